@@ -7,9 +7,11 @@ use paxos::io::Timer;
 use crate::groups::{append, request};
 use crate::kind::Kind;
 use crate::lease::bounds::{FAST, SLOW};
-use crate::replicas::bounds::{Before, Bounds, Changes, FIXED};
+use crate::replicas::bounds::{Before, Bounds, FIXED};
 use crate::txn::bounds::{append_to, get, single, transaction};
-use crate::{claims, expiry, handoff, lease, once, pair, txn};
+use crate::{claims, expiry, handoff, lease, once, pair, txn, watch};
+
+pub mod members;
 
 /// A model of the catalog.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,6 +34,10 @@ const UNHEEDED: &[&str] = &["Heartbeat", "HeartbeatAck", "Preempted"];
 
 /// All models.
 pub fn all() -> Vec<Named> {
+    [with_fixed_members(), members::all()].concat()
+}
+
+fn with_fixed_members() -> Vec<Named> {
     let two_values = consensus();
     vec![
         Named {
@@ -197,6 +203,12 @@ pub fn all() -> Vec<Named> {
             states: 1_737_325,
         },
         Named {
+            name: "watch",
+            about: "two keys change four times, two changes are kept, the shard moves; a watcher reads any past state",
+            kind: Kind::Watch(watch()),
+            states: 217_446,
+        },
+        Named {
             name: "handoff",
             about: "a shard goes from A to B and back; appends and a delete are retried at both, and acknowledged",
             kind: Kind::Handoff(handoff()),
@@ -315,47 +327,9 @@ pub fn all() -> Vec<Named> {
     ]
 }
 
-/// Models of changes of the members. They can be searched by name, but nobody has exhausted them, so they have no
-/// number of states. Once one has, it belongs into [`all`].
-pub fn uncounted() -> Vec<Named> {
-    vec![
-        Named {
-            name: "members-shrink",
-            about: "a leader takes the two others out, one after the other; they elect a leader that doesn't know",
-            kind: Kind::Replicas(members_shrink()),
-            states: 0,
-        },
-        Named {
-            name: "members-grow",
-            about: "a leader that is alone gets two more voters, one after the other; it crashes, another one leads",
-            kind: Kind::Replicas(members_grow()),
-            states: 0,
-        },
-        Named {
-            name: "members-return",
-            about: "a node leaves, drops its replica, and joins again; what an old leader proposed comes late",
-            kind: Kind::Replicas(members_return()),
-            states: 0,
-        },
-        Named {
-            name: "lease-members",
-            about: "the next leader takes the first one out of the group, and writes",
-            kind: Kind::Lease(lease::bounds::Bounds {
-                ticks: 2,
-                rates: worst(),
-                campaigns: [1, 2, 0],
-                heartbeats: [0; 3],
-                changes: Changes { requests: [&[], &[&[2, 3]], &[]], ..FIXED },
-                ..lease()
-            }),
-            states: 0,
-        },
-    ]
-}
-
 /// Finds a model by its name.
 pub fn named(name: &str) -> Option<Named> {
-    all().into_iter().chain(uncounted()).find(|model| model.name == name)
+    all().into_iter().find(|model| model.name == name)
 }
 
 /// Two candidates, one value each, two slots, no crashes.
@@ -369,6 +343,8 @@ pub fn consensus() -> Bounds {
         changes: FIXED,
         before: &[],
         queue: 0,
+        crashing: [true; 3],
+        prompt: false,
         pre_vote: false,
         timers: &[],
         lost: UNHEEDED,
@@ -456,66 +432,6 @@ pub fn leader_change() -> Bounds {
     }
 }
 
-/// Node 1 leads, and takes out node 2 and then node 3. Node 2 may lead, too.
-pub fn members_shrink() -> Bounds {
-    Bounds {
-        campaigns: [3, 1, 0],
-        proposals: [1, 1, 0],
-        last_slot: Slot(3),
-        changes: Changes { requests: [&[&[1], &[1]], &[], &[]], ..FIXED },
-        before: leader_change().before,
-        ..consensus()
-    }
-}
-
-/// Node 1 leads alone, and makes voters of its two standbys. Node 2 may lead, too.
-pub fn members_grow() -> Bounds {
-    Bounds {
-        campaigns: [4, 1, 0],
-        proposals: [1, 0, 0],
-        last_slot: Slot(3),
-        crashes: 1,
-        queue: 1,
-        changes: Changes {
-            voters: &[1],
-            standbys: &[2, 3],
-            requests: [&[&[1, 2, 3], &[1, 2, 3]], &[], &[]],
-            moves: 0,
-        },
-        before: &[(0, Before::Expired(Timer::Election)), (0, Before::Deliver("Promise")), (0, Before::Lose)],
-        ..consensus()
-    }
-}
-
-/// Node 1 leads at an old ballot, and only its Accepts for slot 4 are still on their way. Node 2 leads now, and
-/// has taken both others out. Node 3 may join again.
-pub fn members_return() -> Bounds {
-    Bounds {
-        campaigns: [1, 5, 0],
-        proposals: [4, 1, 0],
-        last_slot: Slot(4),
-        changes: Changes { requests: [&[], &[&[2], &[2], &[2, 3], &[2, 3]], &[]], moves: 2, ..FIXED },
-        before: &[
-            (0, Before::Expired(Timer::Election)),
-            (1, Before::Deliver("Prepare")),
-            (0, Before::Deliver("Promise")),
-            (0, Before::Propose),
-            (0, Before::Propose),
-            (0, Before::Propose),
-            (0, Before::Propose),
-            (0, Before::LoseAllBut(Slot(4))),
-            (1, Before::Expired(Timer::Election)),
-            (2, Before::Deliver("Prepare")),
-            (1, Before::Deliver("Promise")),
-            (1, Before::Change),
-            (2, Before::Deliver("Accept")),
-            (1, Before::Deliver("Accepted")),
-        ],
-        timers: &[Timer::CatchUp],
-        ..consensus()
-    }
-}
-
 /// Two requests of one client and one of another; all log times from 0 to 3.
 pub fn exactly_once() -> once::bounds::Bounds {
     once::bounds::Bounds {
@@ -546,6 +462,12 @@ pub fn expiry() -> expiry::bounds::Bounds {
 /// Two clients that want the same lock. There is time for the lock to expire.
 pub fn claims() -> claims::bounds::Bounds {
     claims::bounds::Bounds { requests: [2, 2], last_time: 4, pauses: true, jump: 1, bug: None }
+}
+
+/// Each of two keys is written and deleted, while their shard moves.
+pub fn watch() -> watch::bounds::Bounds {
+    use watch::bounds::Write::{Delete, Put};
+    watch::bounds::Bounds { writes: [&[Delete, Put], &[Put, Delete]], kept: 2, moves: true }
 }
 
 /// Two clients with three operations on two keys. The shard moves to the other group and back.

@@ -10,6 +10,7 @@ use kvstore::store::Store;
 use paxos::codec;
 use paxos::ids::{Ballot, ClientId, Generation, GroupId, LogTime, NodeId, Sequence};
 use paxos::rsm::batch::BatchBuilder;
+use paxos::rsm::formats::Formats;
 use paxos::rsm::led_time::Tick;
 use paxos::rsm::state_machine::{RequestId, StateMachine};
 use scripted::shard::view;
@@ -60,6 +61,7 @@ pub fn is_answer(reply: &Reply) -> bool {
 pub(crate) fn enter(store: &mut Store, request: &[u8]) -> Vec<(RequestId, Reply)> {
     let mut batch = BatchBuilder::default();
     batch.push(request);
+    batch.need(GroupRequest::decode(request).map_or(Formats::BASE, |request| request.formats()));
     let mut replies = Vec::new();
     store.apply_each(&batch.finish(LogTime(0)), |id, reply| replies.push((id, reply)));
     drop(store.discarded());
@@ -93,11 +95,16 @@ pub(crate) fn tick(store: &mut Store, time: LogTime) {
     store.apply_each(&BatchBuilder::default().finish(time), |_, _| {});
 }
 
+/// The log entry for a command of a group.
+pub(crate) fn entry(command: impl Into<GroupCommand>) -> Vec<u8> {
+    let (client, sequence) = (SENDER.client, SENDER.sequence);
+    GroupRequest { client, sequence, command: command.into() }.encode()
+}
+
 /// Applies a command of another group, or of the group's own leader. Returns everything that is answered in
 /// this step.
 pub(crate) fn enter_command(store: &mut Store, command: GroupCommand) -> Vec<(RequestId, Reply)> {
-    let RequestId { client, sequence } = SENDER;
-    enter(store, &GroupRequest { client, sequence, command }.encode())
+    enter(store, &entry(command))
 }
 
 /// Applies a command of a handoff.

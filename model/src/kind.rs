@@ -11,6 +11,7 @@ use crate::once::{self, Once};
 use crate::pair::{self, backup::Backup, naive::Naive};
 use crate::replicas::{self, Replicas};
 use crate::txn::{self, Commit};
+use crate::watch::{self, Watch};
 
 /// What a model consists of, with its bounds.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,6 +26,8 @@ pub enum Kind {
     Expiry(expiry::bounds::Bounds),
     /// One group, and clients that claim the same lock.
     Claims(claims::bounds::Bounds),
+    /// Two groups, and a client that watches a shard.
+    Watch(watch::bounds::Bounds),
     /// Two groups and the shardmaster.
     Handoff(handoff::bounds::Bounds),
     /// Two groups and transactions over them.
@@ -44,6 +47,7 @@ impl Kind {
             Kind::Once(bounds) => check::run::<Once>(bounds, options),
             Kind::Expiry(bounds) => check::run::<Expiry>(bounds, options),
             Kind::Claims(bounds) => check::run::<Claims>(bounds, options),
+            Kind::Watch(bounds) => check::run::<Watch>(bounds, options),
             Kind::Handoff(bounds) => check::run::<Handoff>(bounds, options),
             Kind::Commit(bounds) => check::run::<Commit>(bounds, options),
             Kind::Naive(bounds) => check::run::<Naive>(bounds, options),
@@ -59,6 +63,7 @@ impl Kind {
             Kind::Once(bounds) => check::explore::<Once>(bounds, address),
             Kind::Expiry(bounds) => check::explore::<Expiry>(bounds, address),
             Kind::Claims(bounds) => check::explore::<Claims>(bounds, address),
+            Kind::Watch(bounds) => check::explore::<Watch>(bounds, address),
             Kind::Handoff(bounds) => check::explore::<Handoff>(bounds, address),
             Kind::Commit(bounds) => check::explore::<Commit>(bounds, address),
             Kind::Naive(bounds) => check::explore::<Naive>(bounds, address),
@@ -74,6 +79,7 @@ impl Kind {
             | Kind::Once(_)
             | Kind::Expiry(_)
             | Kind::Claims(_)
+            | Kind::Watch(_)
             | Kind::Handoff(_)
             | Kind::Commit(_)
             | Kind::Naive(_)

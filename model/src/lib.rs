@@ -3,6 +3,7 @@
 //! - [`replicas`] has the replicas of one group, and [`lease`] the same with clocks;
 //! - [`once`] has one group and its clients, and [`claims`] the same with a lock;
 //! - [`expiry`] has a key that expires, while leaders change and its shard moves;
+//! - [`watch`] has a client that follows the changes of a shard;
 //! - [`handoff`] has two groups and the shardmaster, while a shard moves;
 //! - [`txn`] has two groups and transactions over them;
 //! - [`pair`] has the two small protocols of the crate `replication`, which aren't shipped.
@@ -37,3 +38,4 @@ pub mod replicas;
 pub mod search;
 pub mod steps;
 pub mod txn;
+pub mod watch;

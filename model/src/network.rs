@@ -28,6 +28,13 @@ impl<M> Default for Networks<M> {
 }
 
 impl<M> Networks<M> {
+    /// Takes messages out of the network. States that differ only in these become one.
+    pub fn lose(&self, network: &Arc<Network<M>>, is_lost: impl Fn(&M) -> bool) -> Arc<Network<M>> {
+        let kept = || network.iter().filter(|message| !is_lost(message));
+        let hash = kept().fold(0_u64, |hash, message| hash.wrapping_add(message.hash));
+        if hash == network.hash { network.clone() } else { self.0.share(hash, || kept().cloned().collect()) }
+    }
+
     /// Sends messages, some of which may have been sent before.
     pub fn send<'a>(
         &self,

@@ -15,6 +15,7 @@
 //! - `handoff::messages`: the messages that move a shard between groups.
 //! - `entry`: the log entries that don't come from clients.
 //! - `query`: reads and their answers.
+//! - `resync`: which changes a watcher needs after it has read a shard page by page.
 //! - `shard`: one shard with its data, sessions and transactions.
 //! - `handoff::slot`: what a group holds of one shard, and the phases of a move.
 //! - `store`: the state of a group, with a slot for each shard.
@@ -43,6 +44,7 @@ pub mod key;
 pub mod limits;
 pub mod machine;
 pub mod query;
+pub mod resync;
 pub mod routing;
 pub mod salvage;
 mod scan;

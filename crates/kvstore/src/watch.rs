@@ -6,6 +6,7 @@
 
 use std::ops::ControlFlow;
 
+use paxos::mutants::{self, Mutant};
 use shardmaster::ids::ShardId;
 
 use crate::handoff::NotServing;
@@ -53,7 +54,7 @@ pub(crate) fn free_memory(store: &mut Store) {
         });
         let Some((_, longest)) = bytes.max() else { return };
         let excess = store.history_bytes() - HISTORY_BYTES_MAX;
-        store.change(longest, |slot| slot.forget_changes(excess.saturating_add(FREED_BYTES)));
+        store.forget_changes(longest, excess.saturating_add(FREED_BYTES));
     }
 }
 
@@ -76,6 +77,9 @@ pub(crate) fn changes(
                 let mut found = Found { keys, keys_only, changes: Vec::new(), through: version, room };
                 found.read(shard);
                 room = found.room;
+                if mutants::is_on(Mutant::ThroughTooFar) {
+                    found.through = shard.data().revision;
+                }
                 News::Changes { through: found.through, changes: found.changes, more: room.is_none() }
             }),
             Err(NotServing::Gone(owner)) => News::Elsewhere(owner),
@@ -102,7 +106,7 @@ fn news_of(shard: &Shard, after: Option<u64>, previous: bool, read: impl FnOnce(
         (true, Some(previous_after)) => after >= history.floor().max(previous_after),
         (true, None) => return News::Unwatched,
     };
-    if reaches_back { read(after) } else { News::Gap }
+    if reaches_back || mutants::is_on(Mutant::GapPassedOver) { read(after) } else { News::Gap }
 }
 
 /// The changes of a shard that were found so far.

@@ -148,6 +148,30 @@ seeded! {
         "Keys expire while a transaction has locked them." against "P7: a transaction is decided on what it has read";
     47 RenewalIsWrite "renewal-is-write" in "crates/kvstore/src/shard.rs":
         "A renewal gives the value a new version." against "P13: the version identifies the holder of a lock";
+    48 ExpiresByLeaves "expires-by-leaves" in "crates/kvstore/src/btree/mod.rs":
+        "When too many keys are due for one batch, it stops at the end of a leaf." against "P5: the layout in memory decides nothing";
+    49 UnlockWithoutToken "unlock-without-token" in "crates/kvstore/src/txn/evaluate.rs":
+        "A release deletes the lock whatever its token is." against "P13: only the holder releases a lock";
+    50 HistoryNotMoved "history-not-moved" in "crates/kvstore/src/handoff/pull.rs":
+        "A watched shard moves without its recent changes." against "P11: a watch goes on after a move";
+    51 ThroughTooFar "through-too-far" in "crates/kvstore/src/watch.rs":
+        "An answer claims to cover changes that are newer than those in it." against "P11: an answer says exactly what it covers";
+    52 GapPassedOver "gap-passed-over" in "crates/kvstore/src/watch.rs":
+        "A watcher whose next changes are gone gets the oldest ones that are kept." against "P11: a watcher is told when changes are missing";
+    53 ResyncFromNewestPage "resync-from-newest-page" in "crates/kvstore/src/resync.rs":
+        "After a resync, a watcher gets only the changes after its newest page." against "P11: each page is brought up to date";
+    54 RepliesWhileClosed "replies-while-closed" in "crates/kvstore/src/cut.rs":
+        "A group that is closed for a cut answers writes." against "P14: no client learns of a write after the cut until all groups are closed";
+    55 DutiesWhileClosed "duties-while-closed" in "crates/kvstore/src/cut.rs":
+        "A group that is closed for a cut sends messages to other groups." against "P14: no group learns of a step after the cut until all groups are closed";
+    56 NoSecondLook "no-second-look" in "crates/kvstore/src/cut.rs":
+        "A cut counts although a group has joined meanwhile." against "P14: a cut includes every group that may serve a shard";
+    57 ReopenedCounts "reopened-counts" in "crates/kvstore/src/cut.rs":
+        "A cut counts although a group has opened by itself." against "P14: all groups were closed at one moment";
+    58 HalvesLeftOut "halves-left-out" in "crates/kvstore/src/cut.rs":
+        "A cut lacks the writes that were decided but not installed yet." against "P14: a cut has all of a transaction or nothing";
+    59 RevisionRestored "revision-restored" in "crates/kvstore/src/backup.rs":
+        "A restored shard goes on at the revision in the backup." against "P13: versions and tokens are never used twice";
     0 Canary "canary" in "crates/paxos/src/replica.rs":
         "Every step of a replica fails." against "whoever runs the suite notices failures";
 }
@@ -230,7 +254,7 @@ mod tests {
         assert_eq!(numbers.pop(), Some(0));
         assert!(numbers.is_sorted());
         numbers.dedup();
-        assert_eq!(numbers, (1..=47).collect::<Vec<_>>());
+        assert_eq!(numbers, (1..=59).collect::<Vec<_>>());
         for mutant in Mutant::ALL {
             assert_eq!(Mutant::named(mutant.name()), Some(*mutant), "names are unique");
         }

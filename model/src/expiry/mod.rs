@@ -8,7 +8,6 @@ use std::hash::Hash;
 use std::sync::Arc;
 
 use kvstore::command::{Op, Reply, ShardId};
-use kvstore::entry::{GroupCommand, GroupRequest};
 use kvstore::handoff::HandoffCommand;
 use kvstore::query::{Answer, Query};
 use kvstore::store::Store;
@@ -21,7 +20,7 @@ use shardmaster::orders::Order;
 use stateright::Property;
 
 use crate::expiry::bounds::{Bounds, KEY, SHARD, TTL};
-use crate::groups::{GROUPS, SENDER, check, enter_at, group, hash_of_store, tick_of};
+use crate::groups::{GROUPS, check, enter_at, entry, group, hash_of_store, tick_of};
 use crate::hashed::Shared;
 use crate::memo::Memo;
 use crate::search::{Search, World};
@@ -123,11 +122,6 @@ fn attempt() -> Attempt {
     let age = Age { sent_at: LogTime(0), client: ClientId(9), sequence: Sequence(1) };
     // No group serves the home shard, so only this model ends the attempt.
     Attempt { home: ShardId(1), number: 1, age }
-}
-
-fn entry(command: impl Into<GroupCommand>) -> Vec<u8> {
-    let (client, sequence) = (SENDER.client, SENDER.sequence);
-    GroupRequest { client, sequence, command: command.into() }.encode()
 }
 
 /// Moves the shard from group 0 to group 1, with the shipped commands of the handoff. All entries are logged at the

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use paxos::ids::Slot;
 use paxos::io::{Input, Timer};
-use paxos::message::Envelope;
+use paxos::message::{Envelope, Message};
 use paxos::trace;
 use stateright::Property;
 
@@ -165,6 +165,9 @@ impl World for Lease {
                 }
             }
         }
+        if self.bounds.changes.happen() {
+            next.network = self.networks.lose(&next.network, |sent| is_outdated(&next, sent));
+        }
         Ok(Some(next))
     }
 
@@ -189,6 +192,28 @@ impl World for Lease {
 
     fn steps_taken(&self) -> usize {
         self.steps.count()
+    }
+}
+
+/// Whether a message belongs to a ballot, or to a phase of it, that its receiver has left behind. Models with changes of
+/// the members lose these messages, so that they can afford more ballots.
+fn is_outdated(state: &State, sent: &Envelope<u8>) -> bool {
+    let receiver = &state.nodes[sent.to.0 as usize - 1].replica;
+    match sent.message {
+        Message::Prepare { ballot, .. } => ballot <= receiver.promised(),
+        Message::Promise { ballot, .. } => ballot < receiver.promised() || receiver.leading().is_some(),
+        Message::Accept { ballot, .. }
+        | Message::Accepted { ballot, .. }
+        | Message::Heartbeat { ballot, .. } => ballot < receiver.promised(),
+        // An acknowledgement of the ballot before the change must not give a lease to the ballot after it.
+        Message::HeartbeatAck { ballot, .. } => ballot.node != receiver.promised().node,
+        Message::PreVote { .. }
+        | Message::PreVoteResponse { .. }
+        | Message::Preempted { .. }
+        | Message::AlreadyChosen { .. }
+        | Message::CatchUp { .. }
+        | Message::CatchUpResponse { .. }
+        | Message::Transfer { .. } => false,
     }
 }
 

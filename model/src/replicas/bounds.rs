@@ -15,6 +15,9 @@ use crate::bugs::Bug;
 /// Number of replicas.
 pub const REPLICAS: usize = 3;
 
+/// The receiver of messages that only the checks read.
+pub(super) const NOBODY: NodeId = NodeId(0);
+
 /// Something that happens before the search begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Before {
@@ -28,6 +31,8 @@ pub enum Before {
     Lose,
     /// All messages sent so far are lost, except the Accepts for a slot.
     LoseAllBut(Slot),
+    /// No message sent so far arrives any more, but the checks still count the votes among them.
+    Archive,
     /// The leader is asked for other members.
     Change,
 }
@@ -63,6 +68,8 @@ pub struct Bounds {
     pub crashes: u8,
     /// Maximum number of steps of a node that wait for its disk. If 0, a step and its sync are one event.
     pub queue: usize,
+    /// The nodes that may crash. The steps of the others never wait for the disk.
+    pub crashing: [bool; REPLICAS],
     /// Whether replicas hold a pre-vote before a ballot, and are sticky to the leader.
     pub pre_vote: bool,
     /// Maximum number of checkpoints that each node writes. If there are any, applied entries leave memory at
@@ -76,6 +83,10 @@ pub struct Bounds {
     pub timers: &'static [Timer],
     /// Kinds of messages that are always lost, see [`kind`].
     pub lost: &'static [&'static str],
+    /// Whether messages have fewer ways to arrive, so that more ballots are affordable. What a node sends to itself
+    /// arrives at once. A node may fetch the entries that it lacks at any time, in one event. A Prepare doesn't arrive
+    /// again where it was promised, and a promise is lost once nobody waits for it.
+    pub prompt: bool,
     /// A seeded bug.
     pub bug: Option<Bug>,
 }
@@ -106,10 +117,7 @@ impl Changes {
     /// The membership after these entries.
     pub fn after<'a>(&self, entries: impl IntoIterator<Item = &'a Entry<u8>>) -> Membership {
         let slots = (FIRST_SLOT.0..).map(Slot).zip(entries);
-        slots.fold(self.first(), |present, (slot, entry)| match entry {
-            Entry::Membership(change) => present.next(slot, change).unwrap_or(present),
-            Entry::Noop | Entry::Batch(_) => present,
-        })
+        slots.fold(self.first(), next_membership)
     }
 
     /// The request to the node at an index, after it has proposed this number of changes.
@@ -122,6 +130,15 @@ impl Changes {
     pub fn happen(&self) -> bool {
         self.requests.iter().any(|requests| !requests.is_empty())
     }
+}
+
+/// The membership after a chosen entry. The checks don't use the shipped `Membership::next`, since they have to notice
+/// its bugs.
+pub(super) fn next_membership(present: Membership, (slot, entry): (Slot, &Entry<u8>)) -> Membership {
+    let Entry::Membership(change) = entry else { return present };
+    let differs = |node: &NodeId| present.voters().contains(*node) != change.members.voters.contains(*node);
+    let takes_effect = change.after == present.since && voters().iter().filter(differs).count() <= 1;
+    if takes_effect { Membership { since: slot, members: change.members.clone() } } else { present }
 }
 
 impl Bounds {

@@ -11,6 +11,7 @@ use paxos::message::{Entry, Envelope, Known, Message};
 use paxos::quorum::{Membership, NodeSet};
 
 use crate::hashed::Shared;
+use crate::replicas::bounds::next_membership;
 
 /// What the messages say.
 #[derive(Debug, Default)]
@@ -19,10 +20,10 @@ pub struct Facts {
     pub chosen: BTreeMap<Slot, Vec<(Ballot, Entry<u8>)>>,
     /// The members at the beginning of each ballot that chose something.
     pub members: BTreeMap<Ballot, Membership>,
+    /// The first membership, and each one that a chosen entry has made, in order.
+    pub memberships: Vec<Membership>,
     /// The membership after all that is chosen.
     pub present: Membership,
-    /// A candidate that didn't know the present members was told so.
-    pub outdated: bool,
     /// The highest ballot that each node confirmed in a Promise or an Accepted.
     pub confirmed: BTreeMap<NodeId, Ballot>,
     /// A leader proposed an entry that another leader had proposed before it.
@@ -68,7 +69,6 @@ impl Facts {
         let mut votes: BTreeMap<(Slot, Ballot), NodeSet> = BTreeMap::new();
         let mut asked: BTreeMap<Ballot, Slot> = BTreeMap::new();
         let mut promises = Vec::new();
-        let mut refusals = Vec::new();
         for Envelope { from, to, message } in messages.iter().map(|message| &message.value) {
             match message {
                 Message::Accept { ballot, slot, entry, .. } => {
@@ -90,8 +90,8 @@ impl Facts {
                     facts.confirm(*from, *ballot);
                     promises.push(Promised { by: *from, ballot: *ballot, known, chosen_end: *chosen_end });
                 }
-                Message::AlreadyChosen { ballot, slot, .. } => refusals.push((*slot, *ballot)),
-                Message::PreVote { .. }
+                Message::AlreadyChosen { .. }
+                | Message::PreVote { .. }
                 | Message::PreVoteResponse { .. }
                 | Message::Preempted { .. }
                 | Message::Heartbeat { .. }
@@ -113,7 +113,6 @@ impl Facts {
                     .any(|((_, earlier), old)| earlier.node != ballot.node && old == entry)
         });
         facts.hole_filled = proposed.values().any(|entry| **entry == Entry::Noop);
-        facts.outdated = refusals.iter().any(|slot_and_ballot| !proposed.contains_key(slot_and_ballot));
         // In the order of slots, so that the members at the beginning of a ballot are known.
         for ((slot, ballot), voted) in &votes {
             let asked_from = asked.get(ballot).copied().unwrap_or_default();
@@ -132,16 +131,16 @@ impl Facts {
             }
         }
         facts.present = facts.membership(&first, Slot(u64::MAX));
+        let ends = [Slot::default()].into_iter().chain(facts.chosen.keys().map(|slot| slot.next()));
+        facts.memberships = ends.map(|end| facts.membership(&first, end)).collect();
+        facts.memberships.dedup();
         facts
     }
 
     /// The membership that the entries chosen below `end` have made.
     fn membership(&self, first: &Membership, end: Slot) -> Membership {
         let chosen = self.chosen.range(..end).filter_map(|(slot, chosen)| Some((*slot, &chosen.first()?.1)));
-        chosen.fold(first.clone(), |present, (slot, entry)| match entry {
-            Entry::Membership(change) => present.next(slot, change).unwrap_or(present),
-            Entry::Noop | Entry::Batch(_) => present,
-        })
+        chosen.fold(first.clone(), next_membership)
     }
 
     fn confirm(&mut self, node: NodeId, ballot: Ballot) {

@@ -12,7 +12,7 @@ use stateright::Property;
 use crate::hashed::{Hashed, Shared};
 use crate::memo::Memo;
 use crate::network::{Network, Networks};
-use crate::replicas::bounds::{Before, Bounds, REPLICAS, kind, node_id};
+use crate::replicas::bounds::{Before, Bounds, NOBODY, REPLICAS, kind, node_id};
 use crate::replicas::facts::Facts;
 use crate::replicas::node::{Event, Node, end_of};
 use crate::search::{Search, World};
@@ -60,6 +60,15 @@ impl Replicas {
             }
             Before::Change => vec![Event::Change],
             Before::Lose => return self.with(state, Arc::default()),
+            Before::Archive => {
+                let archived = state.network.iter().map(|sent| {
+                    // The checks tell the ballot of a single voter by its promise to itself.
+                    let to = if sent.to == sent.from { sent.to } else { NOBODY };
+                    Hashed::new(Envelope { to, ..sent.value.clone() })
+                });
+                let network = self.networks.send(&Arc::default(), &archived.collect::<Vec<_>>());
+                return self.with(state, network);
+            }
             Before::LoseAllBut(slot) => {
                 let is_kept = |sent: &&Shared<Envelope<u8>>| matches!(&sent.message, Message::Accept { slot: of, .. } if *of == slot);
                 let network = self.networks.send(&Arc::default(), state.network.iter().filter(is_kept));
@@ -71,9 +80,43 @@ impl Replicas {
             next.unwrap_or(state)
         })
     }
-}
 
-impl Replicas {
+    /// The state after an event at a node, and after the messages that arrive at once. Its facts are still the old ones.
+    fn happen(&self, state: &State, at: usize, event: &Event) -> Checked<Option<State>> {
+        let node = &state.nodes[at];
+        let effect = self.steps.take(&(node, event), || {
+            let after = node.after(&self.bounds, event)?;
+            Ok(after.map(|(node, sent)| {
+                Arc::new((Hashed::new(node), sent.into_iter().map(Hashed::new).collect()))
+            }))
+        })?;
+        let Some((after, sent)) = effect.as_deref() else { return Ok(None) };
+        let is_fetched = |sent: &Envelope<u8>| {
+            self.bounds.prompt && matches!(sent.message, Message::CatchUpResponse { .. })
+        };
+        let is_prompt =
+            |sent: &Envelope<u8>| is_fetched(sent) || (self.bounds.prompt && sent.to == sent.from);
+        let network = self.networks.send(&state.network, sent.iter().filter(|sent| !is_fetched(sent)));
+        if after == node && network == state.network && !sent.iter().any(|sent| is_prompt(sent)) {
+            return Ok(None);
+        }
+        let mut next = State { network, ..state.clone() };
+        next.nodes[at] = after.clone();
+        next.crashes += u8::from(*event == Event::Crash);
+        for sent in sent.iter().filter(|sent| is_prompt(sent)) {
+            let arrived = self.happen(&next, sent.to.0 as usize - 1, &Event::Deliver(sent.clone()))?;
+            next = arrived.unwrap_or(next);
+        }
+        Ok(Some(next))
+    }
+
+    /// Whether a message in the network may still arrive at its node.
+    fn may_arrive(&self, node: &Node, sent: &Envelope<u8>) -> bool {
+        let is_promised =
+            matches!(sent.message, Message::Prepare { ballot, .. } if ballot == node.replica.promised());
+        !self.bounds.prompt || (sent.to != sent.from && !is_promised)
+    }
+
     fn with(&self, state: State, network: Arc<Network<Envelope<u8>>>) -> State {
         State { facts: self.facts(&network), network, ..state }
     }
@@ -110,36 +153,30 @@ impl World for Replicas {
             node.events(&self.bounds, &mut events);
             let others = || state.nodes.iter().map(|other| &other.value);
             node.moves(&self.bounds, others, &mut events);
-            if state.crashes < self.bounds.crashes {
+            if state.crashes < self.bounds.crashes && self.bounds.crashing[at] {
                 events.push(Event::Crash);
             }
             if node.takes_inputs(&self.bounds) {
                 let snapshots = state.nodes.iter().flat_map(|other| node.snapshots(other));
                 events.extend(snapshots.map(|applied| Event::Install(applied.into())));
-                events.extend(sent_to(&state.network, at).cloned().map(Event::Deliver));
+                let arriving = sent_to(&state.network, at).filter(|sent| self.may_arrive(node, sent));
+                events.extend(arriving.cloned().map(Event::Deliver));
+            }
+            if self.bounds.prompt && node.takes_inputs(&self.bounds) {
+                let asking = others().filter(|other| other.takes_inputs(&self.bounds));
+                events.extend(asking.filter_map(|other| other.fetch_from(node)));
             }
             actions.extend(events.drain(..).map(|event| (at, event)));
         }
     }
 
     fn after(&self, state: &State, (at, event): &(usize, Event)) -> Checked<Option<State>> {
-        let node = &state.nodes[*at];
-        let effect = self.steps.take(&(node, event), || {
-            let after = node.after(&self.bounds, event)?;
-            Ok(after.map(|(node, sent)| {
-                Arc::new((Hashed::new(node), sent.into_iter().map(Hashed::new).collect()))
-            }))
-        })?;
-        let Some((after, sent)) = effect.as_deref() else { return Ok(None) };
-        let network = self.networks.send(&state.network, sent);
-        if after == node && network == state.network {
-            return Ok(None);
-        }
-        let facts = self.facts(&network);
-        let mut next = State { network, facts, ..state.clone() };
-        next.nodes[*at] = after.clone();
-        next.crashes += u8::from(*event == Event::Crash);
-        Ok(Some(next))
+        let Some(next) = self.happen(state, *at, event)? else { return Ok(None) };
+        let network = match self.bounds.prompt {
+            true => self.networks.lose(&next.network, |sent| is_unwanted_promise(&next, sent)),
+            false => next.network.clone(),
+        };
+        Ok(Some(self.with(next, network)))
     }
 
     fn describe(&self, (at, event): &(usize, Event)) -> String {
@@ -166,6 +203,13 @@ impl World for Replicas {
     fn steps_taken(&self) -> usize {
         self.steps.count()
     }
+}
+
+/// Whether a message is a promise to another node that is no longer a candidate at this ballot.
+fn is_unwanted_promise(state: &State, sent: &Envelope<u8>) -> bool {
+    let Message::Promise { ballot, .. } = sent.message else { return false };
+    let candidate = &state.nodes[ballot.node.0 as usize - 1].replica;
+    sent.to != sent.from && (candidate.promised() > ballot || candidate.leading().is_some())
 }
 
 /// The messages that were sent to a node.

@@ -17,8 +17,8 @@ use paxos::quorum::Membership;
 use paxos::replica::{Config, FIRST_SLOT, Recovered};
 
 use crate::bugs::Bug;
-use crate::hashed::Shared;
-use crate::replicas::bounds::{Bounds, REPLICAS};
+use crate::hashed::{Hashed, Shared};
+use crate::replicas::bounds::{Bounds, NOBODY, REPLICAS};
 use crate::steps::Checked;
 
 /// Something that happens to a node.
@@ -84,7 +84,8 @@ pub struct Node {
     proposals: u8,
     checkpoints: u8,
     changes: u8,
-    moves: u8,
+    /// How often it has left or joined.
+    pub moves: u8,
     /// The ballots at which this node could dismiss others, with its membership then. They may hear it at any
     /// later time. Empty unless nodes may leave.
     dismissals: BTreeMap<Ballot, Arc<Membership>>,
@@ -118,6 +119,18 @@ impl Node {
         let least = wanted.map(|(_, end)| end.max(applied_end).max(compacted_end));
         let all = (0..=of.applied.len()).map(|length| &of.applied[..length]);
         all.filter(move |applied| least.is_some_and(|least| end_of(applied) >= least))
+    }
+
+    /// The event at another node by which this one fetches what it lacks. `None` if it lacks nothing.
+    pub fn fetch_from(&self, other: &Node) -> Option<Event> {
+        (self.applied.len() < other.applied.len()).then(|| {
+            let message = Message::CatchUp { from: self.replica.chosen_end(), held: Vec::new() };
+            Event::Deliver(Hashed::new(Envelope {
+                from: self.replica.node(),
+                to: other.replica.node(),
+                message,
+            }))
+        })
     }
 
     /// Number of steps that wait for a sync of their own.
@@ -293,7 +306,8 @@ impl Node {
         }
         let mut sent = out.sends;
         let step = Waiting { writes: out.writes, after_sync: out.after_sync };
-        if bounds.queue == 0 || (step.writes.is_empty() && self.unsynced() == 0) {
+        let never_waits = bounds.queue == 0 || !bounds.crashing[self.index()];
+        if never_waits || (step.writes.is_empty() && self.unsynced() == 0) {
             sent.extend(self.reach_disk(step));
             return sent;
         }
@@ -449,7 +463,7 @@ fn unsent_proposals(out: &Output<u8>) -> Vec<Envelope<u8>> {
         });
         if let Some(entry) = entry.filter(|_| envelope.to == envelope.from && !is_sent(slot)) {
             let message = Message::Accept { ballot, slot, entry, chosen_end: Slot::default() };
-            proposals.push(Envelope { from: envelope.from, to: NodeId(0), message });
+            proposals.push(Envelope { from: envelope.from, to: NOBODY, message });
         }
     }
     proposals
@@ -465,6 +479,17 @@ pub(crate) fn acknowledged(leader: &Replica<u8>) -> Vec<Input<u8>> {
         Input::Receive(Envelope { from, to: me, message })
     };
     leader.membership().nodes().filter(|node| *node != me).map(ack).collect()
+}
+
+/// Whether a replica would refuse a Prepare only because its sender doesn't know the present members.
+pub(crate) fn refuses_as_outdated(replica: &Replica<u8>, sent: &Envelope<u8>) -> bool {
+    let Message::Prepare { ballot, chosen_end, .. } = sent.message else { return false };
+    if sent.to != replica.node() || ballot <= replica.promised() || chosen_end > replica.membership().since {
+        return false;
+    }
+    let out = replica.clone().step(MonotonicTime::default(), Input::Receive(sent.clone()));
+    out.writes.is_empty()
+        && out.sends.iter().any(|answer| matches!(answer.message, Message::AlreadyChosen { .. }))
 }
 
 /// The value that a node proposes: 11 is the first one of node 1.

@@ -3,13 +3,13 @@
 use paxos::ids::{Ballot, Slot};
 use paxos::invariants;
 use paxos::io::Timer;
-use paxos::message::Entry;
+use paxos::message::{Entry, Message};
 use paxos::quorum::NodeSet;
 use paxos::replica::FIRST_SLOT;
 use stateright::Property;
 
 use crate::replicas::bounds::{Bounds, REPLICAS};
-use crate::replicas::node::{Node, end_of};
+use crate::replicas::node::{Node, end_of, refuses_as_outdated};
 use crate::replicas::{Replicas, State};
 use crate::search::{Reached, Search};
 
@@ -25,6 +25,8 @@ pub const P3: &str = "P3: one ballot, one entry per slot";
 pub const P4: &str = "P4: one entry chosen per slot, the one handed out";
 /// In every state, so a crash at any moment finds it.
 pub const P6: &str = "P6: a quorum's disks hold what is chosen";
+/// Only where the members change.
+pub const MEMBERS: &str = "P4: a replica's members are those that its chosen entries have made";
 
 type P = Property<Search<Replicas>>;
 
@@ -39,6 +41,10 @@ pub(super) fn all(bounds: &Bounds) -> Vec<P> {
         P::always(P6, |_, state| chosen_is_durable(state)),
         P::sometimes("an entry is chosen and applied", |_, state| applied(state) > 0),
     ];
+    if bounds.changes.happen() {
+        all.extend(of_changes(bounds));
+        return all;
+    }
     if bounds.timers.contains(&Timer::Heartbeat) || bounds.last_slot > FIRST_SLOT {
         all.push(P::sometimes("all replicas apply an entry", |_, state| applied(state) == REPLICAS));
     }
@@ -68,24 +74,69 @@ pub(super) fn all(bounds: &Bounds) -> Vec<P> {
             },
         ));
     }
-    if bounds.changes.happen() {
-        all.push(P::sometimes("the members change", |_, state| state.facts.present.since > Slot::default()));
-        all.push(P::sometimes("other members choose a value", |_, state| {
-            let mut chosen = state.facts.chosen.values().flatten();
-            let others =
-                |ballot| state.facts.members.get(ballot).is_some_and(|it| it.since > Slot::default());
-            chosen.any(|(ballot, entry)| matches!(entry, Entry::Batch(_)) && others(ballot))
-        }));
-        all.push(P::sometimes("a candidate learns that there are other members", |_, state| {
-            state.facts.outdated
-        }));
-    }
     if bounds.crashes > 0 {
         all.push(P::sometimes("an entry is chosen in spite of all crashes", |model, state| {
             state.crashes == model.bounds.crashes && !state.facts.chosen.is_empty()
         }));
     }
     all
+}
+
+/// The properties of a model in which the members change.
+fn of_changes(bounds: &Bounds) -> Vec<P> {
+    let mut all = vec![
+        P::always(MEMBERS, |_, state| members_are_chosen(state)),
+        P::sometimes("the last members choose a value", |model, state| {
+            last_members_choose(&model.bounds, state)
+        }),
+    ];
+    if bounds.campaigns.iter().filter(|ballots| **ballots > 0).count() > 1 {
+        all.push(P::sometimes("a candidate is refused, since there are other members", |_, state| {
+            let mut present = state.nodes.iter().filter(|node| !node.away);
+            present.any(|node| state.network.iter().any(|sent| refuses_as_outdated(&node.replica, sent)))
+        }));
+    }
+    if bounds.changes.requests.iter().filter(|requests| !requests.is_empty()).count() > 1 {
+        all.push(P::sometimes("a change is chosen too late, and has no effect", |_, state| {
+            let is_change = |slot: &&Slot| matches!(first_chosen(state, **slot), Some(Entry::Membership(_)));
+            state.facts.chosen.keys().filter(is_change).count() >= state.facts.memberships.len()
+        }));
+        all.push(P::sometimes("a leader adopts its own removal, and hands over", |_, state| {
+            state.network.iter().any(|sent| matches!(sent.message, Message::Transfer { .. }))
+        }));
+    }
+    if bounds.changes.moves > 0 {
+        all.push(P::sometimes(
+            "a node that dropped its replica has a state again, and is a voter",
+            |_, state| {
+                let is_voter = |node: &Node| node.replica.membership().voters().contains(node.replica.node());
+                state.nodes.iter().any(|node| node.moves > 1 && !node.applied.is_empty() && is_voter(node))
+            },
+        ));
+    }
+    if bounds.crashes > 0 {
+        all.push(P::sometimes("after the crash, a chosen change is adopted and chosen again", |_, state| {
+            state.facts.chosen.values().any(|chosen| matches!(chosen[..], [_, (_, Entry::Membership(_)), ..]))
+        }));
+    }
+    all
+}
+
+fn members_are_chosen(state: &State) -> bool {
+    state.nodes.iter().filter(|node| !node.away).all(|node| {
+        let chosen =
+            state.facts.memberships.iter().rfind(|members| members.since < node.replica.chosen_end());
+        chosen == Some(node.replica.membership())
+    })
+}
+
+/// Whether a value is chosen after as many changes as one leader may propose.
+fn last_members_choose(bounds: &Bounds, state: &State) -> bool {
+    let (facts, changes) =
+        (&state.facts, bounds.changes.requests.iter().map(|requests| requests.len()).max());
+    let Some(last) = facts.memberships.get(changes.unwrap_or(0)) else { return false };
+    let mut chosen = facts.chosen.values().flatten();
+    chosen.any(|(ballot, entry)| matches!(entry, Entry::Batch(_)) && facts.members.get(ballot) == Some(last))
 }
 
 fn no_fault(state: &Reached<State>) -> bool {
@@ -120,16 +171,17 @@ fn first_chosen(state: &State, slot: Slot) -> Option<&Entry<u8>> {
     state.facts.chosen.get(&slot)?.first().map(|(_, entry)| entry)
 }
 
-/// The disks of a quorum hold what is chosen: of the voters that chose it, or of the present ones, since nodes
-/// that have left hold nothing.
+/// The disks of a quorum of the voters that chose an entry hold it. Nodes that have left hold nothing, so it is also
+/// enough if each quorum of the present voters includes a disk that holds it.
 fn chosen_is_durable(state: &State) -> bool {
     let facts = &state.facts;
     facts.chosen.iter().all(|(slot, at)| {
         at.iter().all(|(ballot, entry)| {
             let holders = state.nodes.iter().filter(|node| holds(node, *slot, *ballot, entry));
             let holders: NodeSet = holders.map(|node| node.replica.node()).collect();
-            let members = facts.members.get(ballot).into_iter().chain([&facts.present]);
-            members.into_iter().any(|members| members.voters().is_quorum(&holders))
+            let present = facts.present.voters();
+            facts.members.get(ballot).is_some_and(|members| members.voters().is_quorum(&holders))
+                || !present.is_quorum(&present.nodes().without(&holders))
         })
     })
 }

@@ -17,6 +17,7 @@ use kvstore::command::ShardId;
 use kvstore::cursor::Cursor;
 use kvstore::limits::KEY_BYTES_MAX;
 use kvstore::query::{Answer, Change, ChangeKind, LARGE_BYTES, Pair, WatchedKeys};
+use kvstore::resync::Pages;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use tokio_stream::wrappers::ReceiverStream;
@@ -130,32 +131,6 @@ struct Resync {
     has_looked: bool,
 }
 
-/// The revisions of a shard's pages.
-#[derive(Debug, Default)]
-struct Pages {
-    /// The last key of each page, and the revision to which the page belongs. Neighbours have different revisions.
-    ends: Vec<(Vec<u8>, u64)>,
-    lowest: u64,
-    highest: u64,
-}
-
-impl Pages {
-    fn add(&mut self, last_key: Vec<u8>, revision: u64) {
-        self.lowest = if self.ends.is_empty() { revision } else { self.lowest.min(revision) };
-        self.highest = self.highest.max(revision);
-        match self.ends.last_mut() {
-            Some((end, same)) if *same == revision => *end = last_key,
-            Some(_) | None => self.ends.push((last_key, revision)),
-        }
-    }
-
-    /// Whether a change is newer than the page that its key belongs to. Keys after the last page belong to it.
-    fn is_news(&self, change: &Change) -> bool {
-        let page = self.ends.partition_point(|(end, _)| *end < change.key);
-        self.ends.get(page).or(self.ends.last()).is_none_or(|(_, revision)| change.version > *revision)
-    }
-}
-
 impl Watcher {
     /// Sends responses until one fails. Returns why.
     async fn follow(
@@ -265,7 +240,7 @@ impl Watcher {
         let pages = resync.pages.entry(shard).or_default();
         pages.add(last_key.clone(), revision);
         if end {
-            self.subscription.begin_at(shard, Some(pages.lowest));
+            self.subscription.begin_at(shard, Some(pages.changes_after()));
             resync.unread.pop_front();
             (resync.after, resync.has_looked) = (None, false);
         } else {
@@ -279,7 +254,7 @@ impl Watcher {
         let Some(resync) = &mut self.resync else { return };
         let subscription = &self.subscription;
         resync.pages.retain(|shard, pages| {
-            let has_caught_up = subscription.seen_of(*shard) >= Some(pages.highest);
+            let has_caught_up = subscription.seen_of(*shard) >= Some(pages.synced_at());
             resync.unread.contains(shard) || !has_caught_up
         });
         if resync.unread.is_empty() && resync.pages.is_empty() {

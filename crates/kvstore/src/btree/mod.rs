@@ -14,6 +14,8 @@ use std::fmt;
 use std::ops::Bound;
 use std::sync::Arc;
 
+use paxos::mutants::{self, Mutant};
+
 use crate::btree::deadlines::NEVER;
 use crate::btree::leaf::Leaf;
 use crate::btree::siblings::{Branch, Siblings};
@@ -48,6 +50,11 @@ impl Pairs {
     pub(crate) fn expired(&self, now: u64, max: usize, may_go: impl Fn(&[u8]) -> bool) -> Vec<Vec<u8>> {
         let branches = self.branches.with_deadline_by(now);
         let leaves = branches.flat_map(move |branch| branch.with_deadline_by(now));
+        let mut seen = 0;
+        let leaves = leaves.take_while(|leaf| {
+            seen += leaf.len();
+            seen <= max.max(leaf.len()) || !mutants::is_on(Mutant::ExpiresByLeaves)
+        });
         let pairs = leaves.flat_map(|leaf| leaf.iter(0));
         let expired = pairs.filter(|(_, value)| value.deadline().is_some_and(|deadline| deadline <= now));
         expired.map(|(key, _)| key).filter(|key| may_go(key)).take(max).map(<[u8]>::to_vec).collect()

@@ -117,7 +117,7 @@ impl Filling {
 
     /// Adds the changes of keys after a version. Returns the version of the last one that is covered.
     fn history(&mut self, history: &History, after: u64) -> u64 {
-        if (1..history.floor()).contains(&after) {
+        if (1..history.floor()).contains(&after) || mutants::is_on(Mutant::HistoryNotMoved) {
             // Changes are dropped faster than they are copied. The rest is skipped, so that the move ends.
             return history.end();
         }

@@ -7,6 +7,8 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
+use paxos::mutants::{self, Mutant};
+
 use crate::btree::HAS_DEADLINE;
 use crate::command::number;
 use crate::txn::language::{Compare, Condition, Relation, Txn, TxnError, TxnOp, TxnReply, TxnResult};
@@ -52,6 +54,7 @@ pub(crate) fn evaluate<'a>(
         reads().filter(|key| lookup(key).is_some_and(|(_, version)| version & HAS_DEADLINE != 0)).collect();
     let lookup = |key: &[u8]| lookup(key).map(|(value, version)| (value, version & !HAS_DEADLINE));
     let held = txn.compares.iter().all(|compare| holds(compare, lookup(&compare.key)));
+    let held = held || (mutants::is_on(Mutant::UnlockWithoutToken) && is_release(txn));
     let branch = if held { &txn.then } else { &txn.otherwise };
     let mut run = Run { lookup, bounds, overlay: BTreeMap::new(), written: 0, told: 0 };
     let results = branch.iter().zip(0_u32..).map(|(op, index)| run.step(op).map_err(|error| (index, error)));
@@ -73,6 +76,12 @@ pub(crate) fn evaluate<'a>(
     }
     let writes = run.overlay.into_iter().map(|(key, value)| (key.to_vec(), value)).collect();
     Ok(Evaluated { reply: TxnReply { held, results }, writes, expiries })
+}
+
+/// Whether a transaction is the release of a lock: it compares the version of a key, and deletes the key.
+fn is_release(txn: &Txn) -> bool {
+    let ([compare], [TxnOp::Delete { key }]) = (&txn.compares[..], &txn.then[..]) else { return false };
+    compare.key == *key && matches!(compare.condition, Condition::Version(..))
 }
 
 /// Whether an operation sets a value without regard to the one before.

@@ -1,0 +1,153 @@
+//! The models in which the members of a group change. Each change takes a ballot, so they have more ballots than the
+//! other models of replicas. To make up for it, they begin late, and some of their messages arrive at once.
+
+use paxos::ids::Slot;
+use paxos::io::Timer;
+
+use crate::catalog::{self, Named};
+use crate::kind::Kind;
+use crate::lease;
+use crate::replicas::bounds::Before::{Archive, Change, Deliver, Expired, Lose, LoseAllBut, Propose};
+use crate::replicas::bounds::{Bounds, Changes, FIXED};
+
+pub(super) fn all() -> Vec<Named> {
+    vec![
+        Named {
+            name: "members-grow",
+            about: "a leader that is alone gets two more voters, one after the other; one of them campaigns",
+            kind: Kind::Replicas(grow()),
+            states: 0,
+        },
+        Named {
+            name: "members-grow-crash",
+            about: "as members-grow with one leader, which crashes and loses what isn't synced",
+            kind: Kind::Replicas(grow_crash()),
+            states: 0,
+        },
+        Named {
+            name: "members-shrink",
+            about: "a leader takes a node out, and an earlier leader has proposed to take out this leader",
+            kind: Kind::Replicas(shrink()),
+            states: 0,
+        },
+        Named {
+            name: "members-shrink-twice",
+            about: "a leader takes the two others out, one after the other; they are a quorum of the first members",
+            kind: Kind::Replicas(shrink_twice()),
+            states: 0,
+        },
+        Named {
+            name: "members-return",
+            about: "a node leaves, drops its replica, and joins again; what an old leader proposed comes late",
+            kind: Kind::Replicas(returning()),
+            states: 0,
+        },
+        Named {
+            name: "members-lease",
+            about: "as lease, and the next leader takes the first one out of the group",
+            kind: Kind::Lease(lease()),
+            states: 0,
+        },
+    ]
+}
+
+/// A node may fetch entries at any time, so its own requests for them, and the hints that cause these, add nothing.
+fn changing() -> Bounds {
+    let lost = &["Heartbeat", "HeartbeatAck", "Preempted", "CatchUp", "AlreadyChosen"];
+    Bounds { prompt: true, lost, last_slot: Slot(3), ..catalog::consensus() }
+}
+
+/// Node 1 leads alone, and makes voters of its two standbys. Node 2 may lead, too.
+pub fn grow() -> Bounds {
+    Bounds {
+        campaigns: [3, 1, 0],
+        proposals: [1, 0, 0],
+        changes: Changes {
+            voters: &[1],
+            standbys: &[2, 3],
+            requests: [&[&[1, 2, 3], &[1, 2, 3]], &[], &[]],
+            moves: 0,
+        },
+        before: &[(0, Expired(Timer::Election)), (0, Lose)],
+        ..changing()
+    }
+}
+
+/// As [`grow`], but only node 1 leads, and it crashes once.
+pub fn grow_crash() -> Bounds {
+    Bounds { campaigns: [4, 0, 0], crashes: 1, queue: 1, crashing: [true, false, false], ..grow() }
+}
+
+/// Node 2 has led, and it alone has voted for a value in slot 1 and for the removal of node 1 in slot 2. Node 1 leads
+/// now, elected by itself and node 3, and may take out node 3.
+pub fn shrink() -> Bounds {
+    Bounds {
+        campaigns: [3, 2, 0],
+        proposals: [1, 1, 0],
+        changes: Changes { requests: [&[&[1, 2]], &[&[2, 3]], &[]], ..FIXED },
+        before: &[
+            (1, Expired(Timer::Election)),
+            (0, Deliver("Prepare")),
+            (1, Deliver("Promise")),
+            (1, Propose),
+            (1, Change),
+            (1, Lose),
+            (0, Expired(Timer::Election)),
+            (2, Deliver("Prepare")),
+            (0, Deliver("Promise")),
+            (0, Lose),
+        ],
+        ..changing()
+    }
+}
+
+/// Node 1 leads, and takes out node 2 and then node 3. Node 2 may lead, too.
+pub fn shrink_twice() -> Bounds {
+    Bounds {
+        campaigns: [3, 1, 0],
+        proposals: [1, 1, 0],
+        changes: Changes { requests: [&[&[1], &[1]], &[], &[]], ..FIXED },
+        before: catalog::leader_change().before,
+        ..changing()
+    }
+}
+
+/// Node 1 leads at an old ballot, and only its Accepts for slot 4 are still on their way. Node 2 leads now, and
+/// has taken both others out. Node 3 may join again.
+pub fn returning() -> Bounds {
+    Bounds {
+        campaigns: [1, 5, 0],
+        proposals: [4, 1, 0],
+        last_slot: Slot(5),
+        changes: Changes { requests: [&[], &[&[2], &[2], &[2, 3], &[2, 3]], &[]], moves: 2, ..FIXED },
+        before: &[
+            (0, Expired(Timer::Election)),
+            (1, Deliver("Prepare")),
+            (0, Deliver("Promise")),
+            (0, Propose),
+            (0, Propose),
+            (0, Propose),
+            (0, Propose),
+            (0, LoseAllBut(Slot(4))),
+            (1, Expired(Timer::Election)),
+            (2, Deliver("Prepare")),
+            (1, Deliver("Promise")),
+            (1, Change),
+            (2, Deliver("Accept")),
+            (1, Deliver("Accepted")),
+        ],
+        ..changing()
+    }
+}
+
+/// Node 2 is the next leader, takes out node 1, and writes.
+pub fn lease() -> lease::bounds::Bounds {
+    lease::bounds::Bounds {
+        ticks: 2,
+        rates: catalog::worst(),
+        campaigns: [1, 2, 0],
+        heartbeats: [0; 3],
+        changes: Changes { requests: [&[], &[&[2, 3]], &[]], ..FIXED },
+        ..catalog::lease()
+    }
+}
