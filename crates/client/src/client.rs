@@ -646,6 +646,8 @@ fn failed(reply: &Reply) -> Error {
         | Reply::Handoff(_)
         | Reply::Txn(_)
         | Reply::Expires { .. }
+        | Reply::Cut(_)
+        | Reply::Restore(_)
         | Reply::TxnFailed { .. }
         | Reply::Between(_)
         | Reply::Refused(_) => return Error { outcome: Outcome::Unknown, ..call::unexpected() },

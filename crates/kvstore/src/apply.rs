@@ -18,11 +18,11 @@ use crate::command::{BusyReason, NOBODY, Op, Refusal, Reply, Request, is_group_r
 use crate::entry::{GroupCommand, GroupRequest};
 use crate::handoff::NotServing;
 use crate::limits::HISTORY_BYTES_MAX;
-use crate::query::{Answer, LARGE_BYTES, Query};
+use crate::query::{Answer, LARGE_BYTES, News, Query};
 use crate::session::{Context, Head};
 use crate::store::Store;
 use crate::txn::{Parked, Step, TxnDuty};
-use crate::{expiry, handoff, scan, snapshot, txn, watch};
+use crate::{backup, cut, expiry, handoff, scan, snapshot, txn, watch};
 
 /// How often the store checks for requests that have waited too long for a lock, in ms of log time.
 const EXPIRE_EVERY_MS: u64 = 100;
@@ -38,6 +38,16 @@ impl Store {
         match query {
             Query::Get { shard, key } => scan::get_up_to(LARGE_BYTES, self, *shard, key),
             _ => Ok(self.query(query)),
+        }
+    }
+
+    /// The answer to a query that was weighed before. The group may have closed since.
+    pub(crate) fn query_again(&self, query: &Query) -> Answer {
+        match query {
+            Query::Get { shard, key } => self
+                .visible()
+                .map_or(Answer::Awaiting { shard: *shard }, |state| scan::get(state, *shard, key)),
+            _ => self.query(query),
         }
     }
 
@@ -78,6 +88,7 @@ impl Store {
         if view.tick.is_some() {
             expiry::remove_expired(self);
             watch::end_histories(self, led_ms_before);
+            cut::end_overdue(self);
         }
     }
 }
@@ -113,6 +124,8 @@ fn apply_group_request(store: &mut Store, bytes: &[u8], formats: Formats, step: 
             watch::begin(store, &shards, previous);
             Reply::Acked
         }
+        GroupCommand::Cut(command) => Reply::Cut(cut::apply(store, command)),
+        GroupCommand::Restore(command) => Reply::Restore(Box::new(backup::apply(store, command))),
     };
     step.reply(id, reply);
 }
@@ -217,7 +230,7 @@ fn prefetch_queries<'a>(store: &Store, queries: impl Iterator<Item = &'a Query>)
         queries.filter_map(|query| match query {
             Query::Get { shard, key } | Query::Ttl { shard, key } => Some((*shard, &key[..])),
             Query::Scan { .. } | Query::ScanTtls { .. } | Query::Pull { .. } => None,
-            Query::Changes { .. } | Query::State { .. } => None,
+            Query::Changes { .. } | Query::State { .. } | Query::CutCount | Query::InCut(..) => None,
             Query::Duties | Query::Copies | Query::TxnDuties | Query::Txns => None,
         }),
     );
@@ -244,7 +257,8 @@ impl StateMachine for Store {
     fn is_long(query: &Query) -> bool {
         match query {
             Query::Scan { .. } | Query::ScanTtls { .. } | Query::Pull { .. } | Query::State { .. } => true,
-            Query::Changes { .. } => false,
+            Query::InCut(..) => true,
+            Query::Changes { .. } | Query::CutCount => false,
             Query::Get { .. } | Query::Ttl { .. } | Query::Duties | Query::Copies => false,
             Query::TxnDuties | Query::Txns => false,
         }
@@ -276,10 +290,16 @@ impl StateMachine for Store {
             Query::Copies => Answer::Copies(self.copies()),
             Query::TxnDuties => Answer::TxnDuties(self.txn_duties()),
             Query::Txns => Answer::Txns(self.txns()),
-            Query::Changes { shards, keys, previous, keys_only } => {
-                watch::changes(self, shards, keys, *previous, *keys_only)
-            }
-            Query::State { shard, keys, after } => scan::state(self, *shard, keys, after.as_deref()),
+            Query::Changes { shards, keys, previous, keys_only } => match self.visible() {
+                Some(state) => watch::changes(state, shards, keys, *previous, *keys_only),
+                None => Answer::Changes(shards.iter().map(|(shard, _)| (*shard, News::Behind)).collect()),
+            },
+            Query::State { shard, keys, after } => match self.visible() {
+                Some(state) => scan::state(state, *shard, keys, after.as_deref()),
+                None => Answer::Awaiting { shard: *shard },
+            },
+            Query::CutCount => Answer::CutCount(self.cuts.count()),
+            Query::InCut(id, query) => cut::read(self, *id, query).map_or(Answer::Invalid, Answer::InCut),
         }
     }
 
@@ -305,7 +325,8 @@ impl StateMachine for Store {
     }
 
     fn wakes_in_ms(&self) -> Option<u64> {
-        expiry::wakes_in_ms(self)
+        let cut = self.cuts.next_deadline().map(|(deadline, _)| deadline.saturating_sub(self.led_time.ms));
+        expiry::wakes_in_ms(self).into_iter().chain(cut).min()
     }
 
     fn counts_time(&self) -> bool {
@@ -317,7 +338,11 @@ impl StateMachine for Store {
     }
 
     fn due(&mut self) -> Vec<TxnDuty> {
-        self.due.take()
+        if self.is_closed() { Vec::new() } else { self.due.take() }
+    }
+
+    fn withholds(&self, reply: &Reply) -> bool {
+        self.is_closed() && !matches!(reply, Reply::Cut(_))
     }
 
     fn prefetch(&self, queries: &mut dyn Iterator<Item = &Query>) {
@@ -328,6 +353,9 @@ impl StateMachine for Store {
     /// chosen. So a read that has been waiting since before that batch ignores the lock, and sees the state
     /// before the transaction.
     fn is_blocked(&self, query: &Query, waits_already: bool) -> bool {
+        if self.is_closed() {
+            return !matches!(query, Query::InCut(..));
+        }
         if self.is_idle() {
             return false;
         }
@@ -346,6 +374,7 @@ impl StateMachine for Store {
             Query::Pull { .. } | Query::Duties | Query::Copies | Query::TxnDuties | Query::Txns => false,
             // What a transaction is about to write comes as a later change.
             Query::Changes { .. } | Query::State { .. } => false,
+            Query::CutCount | Query::InCut(..) => false,
         }
     }
 

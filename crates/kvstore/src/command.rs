@@ -15,6 +15,7 @@ use paxos::rsm::state_machine::RequestId;
 use shardmaster::ids::Owner;
 use shardmaster::orders::Report;
 
+use crate::cut::CutReply;
 use crate::key::shard_of;
 use crate::limits::{Limits, TTL_MS_MAX};
 use crate::txn::{Conflict, Txn, TxnAnswer, TxnError, TxnReply};
@@ -275,6 +276,35 @@ pub enum Reply {
         /// Whether the key exists.
         exists: bool,
     },
+    /// To a command about a cut.
+    Cut(CutReply),
+    /// To a command of a restore.
+    Restore(Box<RestoreReply>),
+}
+
+/// The reply to a [`RestoreCommand`](crate::backup::RestoreCommand).
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
+pub enum RestoreReply {
+    /// To `Begin`: the shards that still wait, each with the number of keys and session rows that it has.
+    Waiting(Vec<(ShardId, u64)>),
+    /// To `Load`.
+    Loaded,
+    /// The command had no effect.
+    Refused(RestoreRefusal),
+}
+
+/// Why a group refused a command of a restore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Encode, Decode, thiserror::Error)]
+pub enum RestoreRefusal {
+    /// The group never waited for a backup.
+    #[error("the cluster isn't waiting for a backup")]
+    NotWaiting,
+    /// The group is bound to another backup.
+    #[error("the cluster has already received another backup")]
+    AnotherBackup,
+    /// The part is invalid, or earlier parts are missing.
+    #[error("the backup doesn't fit this cluster")]
+    Invalid,
 }
 
 /// The reply to a handoff command.

@@ -37,6 +37,8 @@ pub(crate) enum Table {
     Time = 11,
     /// The histories of watched shards.
     History = 12,
+    /// The cuts of the group, and the backup that it was restored from.
+    Cuts = 13,
 }
 
 impl Table {

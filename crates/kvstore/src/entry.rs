@@ -11,7 +11,9 @@ use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::RequestId;
 use shardmaster::ids::ShardId;
 
+use crate::backup::RestoreCommand;
 use crate::command::MARK;
+use crate::cut::CutCommand;
 use crate::handoff::HandoffCommand;
 use crate::txn::TxnCommand;
 
@@ -42,6 +44,10 @@ pub enum GroupCommand {
         /// Whether to record previous values, too.
         previous: bool,
     },
+    /// From a node that takes a cut, or whose client reads one.
+    Cut(CutCommand),
+    /// From a node whose client restores a backup.
+    Restore(RestoreCommand),
 }
 
 impl From<HandoffCommand> for GroupCommand {
@@ -81,6 +87,7 @@ impl GroupRequest {
             GroupCommand::Handoff(command) => command.formats(),
             GroupCommand::Txn(command) => command.formats(),
             GroupCommand::Watch { .. } => Formats::HISTORIES,
+            GroupCommand::Cut(_) | GroupCommand::Restore(_) => Formats::SNAPSHOTS,
         }
     }
 

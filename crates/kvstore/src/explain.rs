@@ -9,7 +9,9 @@ use paxos::rsm::state_machine::{RequestId, RequestSummary};
 use shardmaster::command::Command;
 use shardmaster::ids::SHARDMASTER;
 
+use crate::backup::RestoreCommand;
 use crate::command::{NOBODY, Op, Request, is_group_request};
+use crate::cut::CutCommand;
 use crate::entry::{GroupCommand, GroupRequest};
 use crate::handoff::{HandoffCommand, Item};
 use crate::txn::{Decision, Txn, TxnCommand, TxnOp};
@@ -204,6 +206,15 @@ fn group_line(request: &[u8]) -> String {
         GroupCommand::Handoff(command) => handoff_line(command),
         GroupCommand::Txn(command) => txn_line(&command),
         GroupCommand::Watch { shards, .. } => format!("watch {} shards", shards.len()),
+        GroupCommand::Cut(CutCommand::Close { id, .. }) => format!("snapshot {id}: close"),
+        GroupCommand::Cut(CutCommand::Open(id)) => format!("snapshot {id}: open"),
+        GroupCommand::Cut(CutCommand::Keep(id)) => format!("snapshot {id}: keep"),
+        GroupCommand::Cut(CutCommand::Release(id)) => format!("snapshot {id}: release"),
+        GroupCommand::Restore(RestoreCommand::Begin { backup, .. }) => format!("restore {backup}: begin"),
+        GroupCommand::Restore(RestoreCommand::Load { backup, part }) => {
+            let last = if part.last { ", the last" } else { "" };
+            format!("restore {backup}: {} records of {}{last}", part.end() - part.offset, part.shard)
+        }
     }
 }
 

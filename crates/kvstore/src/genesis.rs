@@ -18,6 +18,8 @@ use crate::store::Store;
 
 /// Version of the encoding.
 pub const GENESIS_VERSION: u16 = 3;
+/// Version of a genesis whose shards wait for a backup. It has the same fields.
+const AWAITS_BACKUP_VERSION: u16 = 4;
 /// Default number of shards in a cluster.
 pub const SHARDS_DEFAULT: u16 = 256;
 /// The initial settings of a cluster. They are the same on all nodes and never change.
@@ -35,7 +37,7 @@ pub enum GenesisError {
     #[error("genesis: {0}")]
     Codec(#[from] CodecError),
     /// The genesis was made by another version of the code.
-    #[error("genesis has version {0}, this code knows {GENESIS_VERSION}")]
+    #[error("genesis has version {0}, this code knows {GENESIS_VERSION} and {AWAITS_BACKUP_VERSION}")]
     Version(u16),
     /// A limit or the number of shards or groups is invalid.
     #[error("genesis: {0}")]
@@ -68,6 +70,12 @@ impl Genesis {
         Genesis::new(limits, (0..usize::from(shards)).map(owner).collect())
     }
 
+    /// Makes all shards wait until they are restored from a backup.
+    #[must_use]
+    pub fn awaiting_backup(self) -> Genesis {
+        Genesis { version: AWAITS_BACKUP_VERSION, ..self }
+    }
+
     /// Encodes the genesis for slot 0 of the log and for the options of a node.
     pub fn encode(&self) -> Vec<u8> {
         codec::encode(self)
@@ -79,11 +87,11 @@ impl Genesis {
     /// [`GenesisError`] for any other bytes.
     pub fn decode(bytes: &[u8]) -> Result<Genesis, GenesisError> {
         let version = codec::decode_prefix::<u16>(bytes)?;
-        if version != GENESIS_VERSION {
+        if ![GENESIS_VERSION, AWAITS_BACKUP_VERSION].contains(&version) {
             return Err(GenesisError::Version(version));
         }
         let genesis: Genesis = codec::decode(bytes)?;
-        Genesis::new(genesis.limits, genesis.owners)
+        Ok(Genesis { version, ..Genesis::new(genesis.limits, genesis.owners)? })
     }
 
     /// The replicated limits.
@@ -134,11 +142,14 @@ impl Genesis {
         }
     }
 
-    /// The initial state of a group: it serves its shards, which are empty.
+    /// The initial state of a group: its shards are empty, or wait for a backup.
     pub fn store(&self, group: GroupId) -> Store {
         let owned: Vec<ShardId> =
             (0..self.shards()).map(ShardId).filter(|s| self.owners[usize::from(s.0)] == group).collect();
-        Store::new(self.limits.clone(), self.shards(), &owned)
+        match self.version {
+            AWAITS_BACKUP_VERSION => Store::awaiting_backup(self.limits.clone(), self.shards(), &owned),
+            _ => Store::new(self.limits.clone(), self.shards(), &owned),
+        }
     }
 }
 

@@ -21,6 +21,8 @@
 //! - `txn::commit`, `handoff::apply`: apply the commands of transactions and of moves to a store.
 //! - `expiry`: removes expired keys.
 //! - `watch`: turns the histories of shards on and off, and answers reads of changes.
+//! - `cut`: the state of all groups at one moment.
+//! - `backup`: the contents of a backup, and how groups load them.
 //! - `scan`, `snapshot`: answer reads of keys, and convert a store to pages and back.
 //! - `apply`: applies the log entries of a shard group.
 //! - `explain`: describes log entries as text.
@@ -29,9 +31,11 @@
 //! - `routing`, `genesis`: the first assignment of shards to groups, and the initial state of a cluster.
 
 mod apply;
+pub mod backup;
 mod btree;
 pub mod command;
 pub mod cursor;
+pub mod cut;
 mod digest;
 pub mod entry;
 mod expiry;

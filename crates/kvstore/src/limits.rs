@@ -35,6 +35,15 @@ pub const HISTORY_BYTES_MAX: u64 = 64 << 20;
 /// How long a shard stays watched after the last command to watch it, in ms of led time. `apply` uses it, so it is
 /// the same in all releases.
 pub const HISTORY_KEEP_MS: u64 = 600_000;
+/// Maximum time for which a group stays closed for a cut, in ms of led time. `apply` uses it, so it is the same in
+/// all releases.
+pub const CUT_HOLD_MS_MAX: u64 = 2_400;
+/// How long a group keeps a cut after the last command to keep it, in ms of led time. `apply` uses it, so it is the
+/// same in all releases.
+pub const CUT_KEEP_MS: u64 = 60_000;
+/// Maximum number of cuts that a group keeps. Each may come to take as much memory as the state. `apply` uses it, so
+/// it is the same in all releases.
+pub const CUTS_MAX: usize = 2;
 /// Memory for one recorded outcome, in bytes.
 pub(crate) const OUTCOME_BYTES: usize = 56;
 

@@ -183,6 +183,10 @@ impl StateMachine for Machine {
         }
     }
 
+    fn withholds(&self, reply: &Reply) -> bool {
+        matches!((self, reply), (Machine::Store(store), Reply::Store(reply)) if store.withholds(reply))
+    }
+
     fn describe(&self, batch: &[u8]) -> Option<String> {
         Some(explain::summary(matches!(self, Machine::Master(_)), batch))
     }
@@ -240,9 +244,8 @@ impl StateMachine for Machine {
     fn query(&self, query: &Query) -> Answer {
         match (self, query) {
             (Machine::Master(master), Query::Master(query)) => Answer::Master(master.query(query)),
-            (Machine::Store(store), Query::Store(query) | Query::Large(query)) => {
-                Answer::Store(store.query(query))
-            }
+            (Machine::Store(store), Query::Store(query)) => Answer::Store(store.query(query)),
+            (Machine::Store(store), Query::Large(query)) => Answer::Store(store.query_again(query)),
             (Machine::Store(store), Query::Weighed(query)) => match store.weigh(query) {
                 Ok(answer) => Answer::Store(answer),
                 Err(bytes) => Answer::Large { query: query.clone(), bytes },

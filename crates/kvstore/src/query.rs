@@ -3,6 +3,7 @@
 use bincode::{Decode, Encode};
 use shardmaster::ids::{Epoch, GroupRef, Owner, ShardId};
 
+use crate::cut::{CutAnswer, CutId, CutQuery};
 use crate::handoff::{HandoffCommand, Position, Pulled};
 pub use crate::history::{Change, ChangeKind};
 use crate::key::{shard_of, shard_of_prefix};
@@ -96,6 +97,10 @@ pub enum Query {
         /// The last key seen. The page begins after it.
         after: Option<Vec<u8>>,
     },
+    /// How often the group was closed for a cut.
+    CutCount,
+    /// Reads the group's part of a cut.
+    InCut(CutId, Box<CutQuery>),
 }
 
 /// The keys that a client watches.
@@ -206,6 +211,10 @@ pub enum Answer {
         /// Whether no watched key follows these pairs.
         end: bool,
     },
+    /// To `CutCount`.
+    CutCount(u64),
+    /// To `InCut`.
+    InCut(CutAnswer),
 }
 
 /// What happened in a watched shard.

@@ -151,6 +151,11 @@ impl Shard {
         }
     }
 
+    /// Sets a key in a copy that is being restored from a backup.
+    pub(crate) fn install_pair(&mut self, key: &[u8], version: u64, deadline: Option<u64>, value: &[u8]) {
+        self.data.change(self.id, key, &mut self.digest, |slot| slot.set_until(version, deadline, value));
+    }
+
     /// Records changes until a led time, and previous values if they are wanted.
     pub(crate) fn watch(&mut self, until_ms: u64, previous: bool) {
         let revision = self.data.revision;

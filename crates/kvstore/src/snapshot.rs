@@ -1,7 +1,7 @@
 //! Converts the state to pages of about 4 KiB and back, for checkpoints and for replicas that lag behind.
 //!
 //! The pages are in ascending order of their keys. The first one is a header (format version, scalars, state
-//! hash). If the group has ever had keys that expire, its times follow. Then come, for each shard that the
+//! hash). If the group has ever had keys that expire, its times follow, and likewise its cuts. Then come, for each shard that the
 //! group ever held, its slot and, if there is a copy, the copy's scalars, its pairs in key order, its session
 //! rows in client order, its dirty index in the order of changes, its transactions in the order of their numbers,
 //! and its history if it is watched. Restoring recomputes all hashes, and refuses pages whose state hash differs from the header's. So
@@ -22,6 +22,7 @@ use paxos::rsm::state_machine::{Page, RestoreError};
 use shardmaster::ids::ShardId;
 
 use crate::btree::{Pairs, are_parts};
+use crate::cut::Cuts;
 use crate::handoff::{Copy, Dirty, DirtyItem, DirtyRecord, ShardSlot, SlotRecord};
 use crate::history::{Change, History};
 use crate::key::shard_of;
@@ -36,7 +37,9 @@ const FIRST_VERSION: u16 = 3;
 /// Version of the page format with times.
 const TIMES_VERSION: u16 = 4;
 /// Version of the page format with the histories of watched shards.
-const SNAPSHOT_VERSION: u16 = 5;
+const HISTORIES_VERSION: u16 = 5;
+/// Version of the page format with cuts and restores.
+const SNAPSHOT_VERSION: u16 = 6;
 /// Maximum size of the records in a page, in bytes. A page may always hold one record.
 const PAGE_BYTES: usize = 4 << 10;
 
@@ -63,6 +66,7 @@ struct Times {
 enum PageKey {
     Header,
     Times,
+    Cuts,
     Slot(ShardId),
     Data(ShardId, u32),
     Sessions(ShardId, u32),
@@ -111,6 +115,7 @@ impl PageKey {
         let (shard, table, index) = match self {
             PageKey::Header => return vec![0],
             PageKey::Times => return vec![0, 1],
+            PageKey::Cuts => return vec![0, 2],
             PageKey::Slot(shard) => (shard, 0, 0),
             PageKey::Data(shard, index) => (shard, 1, index),
             PageKey::Sessions(shard, index) => (shard, 2, index),
@@ -127,6 +132,7 @@ impl PageKey {
         match *bytes {
             [0] => Some(PageKey::Header),
             [0, 1] => Some(PageKey::Times),
+            [0, 2] => Some(PageKey::Cuts),
             [1, s0, s1, table, i0, i1, i2, i3] => {
                 let shard = ShardId(u16::from_be_bytes([s0, s1]));
                 let index = u32::from_be_bytes([i0, i1, i2, i3]);
@@ -164,7 +170,7 @@ pub(crate) fn into_pages(store: Store, put: &mut dyn FnMut(Page) -> ControlFlow<
     }
 }
 
-/// The header, and the times if there are any.
+/// The header, and the times and cuts if there are any.
 fn first_pages(store: &Store) -> impl Iterator<Item = Page> + use<> {
     let offset = |(id, slot): (ShardId, &ShardSlot)| Some((id, slot.copy.as_ref()?.shard.offset_ms()));
     let offsets_ms = store.slots().filter_map(offset).filter(|(_, offset_ms)| *offset_ms != 0).collect();
@@ -173,13 +179,15 @@ fn first_pages(store: &Store) -> impl Iterator<Item = Page> + use<> {
     let has_history = |(_, slot): (ShardId, &ShardSlot)| {
         slot.copy.as_ref().is_some_and(|copy| copy.shard.data().history.is_some())
     };
+    let cuts = store.cuts_record().map(|body| Page { key: PageKey::Cuts.encode(), body });
     let version = match store.slots().any(has_history) {
-        true => SNAPSHOT_VERSION,
+        _ if cuts.is_some() => SNAPSHOT_VERSION,
+        true => HISTORIES_VERSION,
         false if has_times => TIMES_VERSION,
         false => FIRST_VERSION,
     };
     let header = header_page(store, version);
-    iter::once(header).chain(has_times.then(|| page(PageKey::Times, &times)))
+    iter::once(header).chain(has_times.then(|| page(PageKey::Times, &times))).chain(cuts)
 }
 
 fn header_page(store: &Store, version: u16) -> Page {
@@ -313,6 +321,9 @@ pub(crate) fn restore(empty: Store, pages: &mut dyn Iterator<Item = Page>) -> Re
         if key == PageKey::Times {
             let times: Times = codec::decode(&page.body).map_err(malformed(key))?;
             (store.led_time, offsets_ms) = (times.led_time, times.offsets_ms);
+        } else if key == PageKey::Cuts {
+            let (table, origin) = codec::decode(&page.body).map_err(malformed(key))?;
+            (store.cuts, store.origin) = (Cuts::new(table), origin);
         } else if let PageKey::Slot(id) = key {
             finish(&mut store, shard.take())?;
             let body: SlotPage = codec::decode(&page.body).map_err(malformed(key))?;
@@ -440,6 +451,7 @@ impl Building {
             }
             PageKey::Header
             | PageKey::Times
+            | PageKey::Cuts
             | PageKey::Slot(_)
             | PageKey::Data(..)
             | PageKey::Sessions(..)

@@ -9,12 +9,15 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
+use paxos::codec;
 use paxos::ids::LogTime;
 use paxos::rsm::led_time::LedTime;
 use shardmaster::ids::{Epoch, ShardId};
 
+use crate::backup::Origin;
 use crate::command::{Reply, Request};
-use crate::digest::{StateDigest, Table, hash_numbers};
+use crate::cut::{CutId, CutTable, Cuts};
+use crate::digest::{StateDigest, Table, hash_bytes, hash_numbers};
 use crate::handoff::{Discarded, NotServing, Open, ShardSlot};
 use crate::limits::Limits;
 use crate::query::{CopyStatus, Duty, TXNS_MAX};
@@ -55,6 +58,10 @@ pub struct Store {
     pub(crate) unreadable: u64,
     /// Whether the group has left the cluster and accepts no shards any more.
     pub(crate) retired: bool,
+    /// The cuts that the group keeps.
+    pub(crate) cuts: Cuts<Store>,
+    /// The backup from which the group was restored, or is being restored.
+    pub(crate) origin: Option<Origin>,
     /// The slots, indexed by shard.
     slots: Arc<Vec<ShardSlot>>,
     /// Shards that are being staged. An idle group needn't search all slots for them.
@@ -84,6 +91,8 @@ impl Store {
             expires_at: Arc::default(),
             unreadable: 0,
             retired: false,
+            cuts: Cuts::new(CutTable::default()),
+            origin: None,
             slots: Arc::new(vec![ShardSlot::default(); usize::from(shards)]),
             staging: Arc::default(),
             busy: Arc::default(),
@@ -95,6 +104,15 @@ impl Store {
         };
         for id in owned {
             store.change(*id, |slot| *slot = ShardSlot::genesis(*id));
+        }
+        store
+    }
+
+    /// Like [`Store::new`], but the shards serve only after they were restored from a backup.
+    pub fn awaiting_backup(limits: Limits, shards: u16, owned: &[ShardId]) -> Store {
+        let mut store = Store::new(limits, shards, &[]);
+        for id in owned {
+            store.change(*id, |slot| *slot = ShardSlot::awaiting_backup(*id));
         }
         store
     }
@@ -182,6 +200,9 @@ impl Store {
     /// The next pulls for the copies that this group is staging, in ascending order of shards. Other copies
     /// cost no time.
     pub fn duties(&self) -> Vec<Duty> {
+        if self.is_closed() {
+            return Vec::new();
+        }
         self.staging.iter().filter_map(|id| self.slot(*id)?.duty(*id, &self.limits)).collect()
     }
 
@@ -204,6 +225,22 @@ impl Store {
     /// Whether the shards served here have no transactions in progress and no waiting requests.
     pub fn is_idle(&self) -> bool {
         self.busy.is_empty()
+    }
+
+    /// Whether the group is closed for a cut. Nothing that happened after the cut may then leave the group (P14).
+    pub fn is_closed(&self) -> bool {
+        self.cuts.closed().is_some()
+    }
+
+    /// The state at a cut, if this replica has it.
+    pub fn cut_state(&self, id: CutId) -> Option<&Store> {
+        self.cuts.state(id)
+    }
+
+    /// The newest state that reads may see without waiting: that of the cut while the group is closed. `None` if this
+    /// replica doesn't have it.
+    pub(crate) fn visible(&self) -> Option<&Store> {
+        self.cuts.closed().map_or(Some(self), |id| self.cut_state(id))
     }
 
     /// Whether the group accepts no shards any more.
@@ -267,6 +304,9 @@ impl Store {
     /// The messages that this group must send because of transactions. Shards without transactions cost no
     /// time.
     pub fn txn_duties(&self) -> Vec<TxnDuty> {
+        if self.is_closed() {
+            return Vec::new();
+        }
         let shards = self.shard_count();
         let mut duties = Vec::new();
         for tables in self.busy().filter_map(|shard| self.shard(shard).ok()) {
@@ -386,7 +426,14 @@ impl Store {
                 hash_numbers(Table::Time, ShardId(0), numbers)
             }
         };
-        led_time.wrapping_add(self.first_scalars_hash())
+        let cuts = self.cuts_record().map_or(0, |record| hash_bytes(Table::Cuts, ShardId(0), &record));
+        led_time.wrapping_add(cuts).wrapping_add(self.first_scalars_hash())
+    }
+
+    /// The cuts and the origin, encoded. `None` if there never were any, as in releases that don't know them.
+    pub(crate) fn cuts_record(&self) -> Option<Vec<u8>> {
+        let is_used = self.origin.is_some() || *self.cuts.table() != CutTable::default();
+        is_used.then(|| codec::encode(&(self.cuts.table(), self.origin)))
     }
 
     fn first_scalars_hash(&self) -> u128 {

@@ -403,7 +403,9 @@ impl World {
             | Query::TxnDuties
             | Query::Txns
             | Query::Changes { .. }
-            | Query::State { .. } => {
+            | Query::State { .. }
+            | Query::CutCount
+            | Query::InCut(..) => {
                 panic!("not a query of clients: {query:?}")
             }
         };

@@ -223,6 +223,8 @@ pub(crate) fn status_of_reply(reply: &Reply, only_try: bool) -> Status {
         | Reply::Acked
         | Reply::Txn(_)
         | Reply::Expires { .. }
+        | Reply::Cut(_)
+        | Reply::Restore(_)
         | Reply::Between(_)
         | Reply::Handoff(_) => {
             status(Code::Internal, "an answer to another operation", "MISMATCHED_REPLY", v1::Outcome::Unknown)

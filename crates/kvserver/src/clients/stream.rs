@@ -392,7 +392,9 @@ fn size_of_answer(answer: &Answer) -> usize {
         | Answer::Txns(_)
         | Answer::Ttl(_)
         | Answer::Changes(_)
-        | Answer::State { .. } => 0,
+        | Answer::State { .. }
+        | Answer::CutCount(_)
+        | Answer::InCut(_) => 0,
     }
 }
 

@@ -10,9 +10,9 @@ use std::sync::Arc;
 
 use bincode::{Decode, Encode};
 use paxos::codec;
-use paxos::ids::LogTime;
+use paxos::ids::{Generation, LogTime};
 use paxos::mutants::{self, Mutant};
-use shardmaster::ids::{Epoch, GroupRef, Owner, ShardId};
+use shardmaster::ids::{Epoch, GroupRef, Owner, SHARDMASTER, ShardId};
 use shardmaster::orders::Report;
 
 use crate::btree::are_parts;
@@ -26,6 +26,9 @@ use crate::query::{Answer, CopyPhase, CopyStatus, Duty};
 use crate::session::{Context, Head, SessionRow, Sweep};
 use crate::shard::{CHANGES_MAX, COUNT_MAX, Shard};
 use crate::txn::{Expiry, Record, TxnAnswer, Txns, is_record_that_moves};
+
+/// The source of a copy that waits for a backup. No shard ever moves from the shardmaster's group.
+const BACKUP: GroupRef = GroupRef { group: SHARDMASTER, generation: Generation(1) };
 
 /// The slot of a shard. Clones share the data of the copy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -262,6 +265,25 @@ impl ShardSlot {
         ShardSlot { fence: Epoch(1), gone: None, copy: Some(copy) }
     }
 
+    /// Like [`ShardSlot::genesis`], but the shard serves only after it was restored from a backup.
+    pub(crate) fn awaiting_backup(shard: ShardId) -> ShardSlot {
+        let copy = staging_copy(shard, Epoch(1), Staging::new(BACKUP, 0));
+        ShardSlot { fence: Epoch(1), gone: None, copy: Some(copy) }
+    }
+
+    pub(crate) fn awaits_backup(&self) -> bool {
+        matches!(&self.copy, Some(Copy { phase: Phase::Staging(staging), .. }) if staging.from == BACKUP)
+    }
+
+    /// Adds records to a copy that awaits a backup. It serves after the last ones.
+    pub(crate) fn restore(&mut self, is_last: bool, install: impl FnOnce(&mut Shard)) {
+        let Some(copy) = &mut self.copy else { return };
+        install(Arc::make_mut(&mut copy.shard));
+        if is_last {
+            copy.phase = Phase::Serving;
+        }
+    }
+
     /// The copy, if it serves.
     pub(crate) fn serving(&self) -> Result<&Shard, NotServing> {
         let Some(copy) = &self.copy else { return Err(NotServing::Gone(self.gone)) };
@@ -403,7 +425,7 @@ impl ShardSlot {
     pub(crate) fn duty(&self, shard: ShardId, limits: &Limits) -> Option<Duty> {
         let copy = self.copy.as_ref()?;
         let Phase::Staging(staging) = &copy.phase else { return None };
-        if staging.mismatches >= MISMATCHES_MAX {
+        if staging.mismatches >= MISMATCHES_MAX || staging.from == BACKUP {
             return None;
         }
         let at = staging.at.clone();

@@ -21,7 +21,7 @@ type Head = (ClientId, Sequence, Sequence, LogTime, ShardId, u32);
 pub(crate) fn foresee(store: &Store, bytes: &[u8]) -> Option<Reply> {
     let limit = store.limits.txn_bytes;
     let (.., kind): Head = codec::decode_prefix(bytes).ok()?;
-    if !TXNS.contains(&kind) || store.digest_bytes() <= limit {
+    if !TXNS.contains(&kind) || store.digest_bytes() <= limit || store.is_closed() {
         return None;
     }
     let request = Request::read(bytes).ok()?;

@@ -160,6 +160,10 @@ impl<S: StateMachine> StateMachine for BatchedStateMachine<S> {
         self.machine.is_blocked(query, waits_already)
     }
 
+    fn withholds(&self, reply: &S::Reply) -> bool {
+        self.machine.withholds(reply)
+    }
+
     fn foresee(&self, request: &[u8]) -> Option<S::Reply> {
         self.machine.foresee(request)
     }

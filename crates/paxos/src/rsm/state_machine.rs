@@ -76,6 +76,11 @@ pub trait StateMachine: Clone + Send + Sync + 'static {
         false
     }
 
+    /// Whether this reply must not be sent yet. The leader keeps it, and asks again after each batch.
+    fn withholds(&self, _reply: &Self::Reply) -> bool {
+        false
+    }
+
     /// Predicts the reply to a request, if it is known without applying the request and the request wouldn't
     /// change the state. The leader calls this while it holds a lease, and sends the reply. Meant for
     /// requests that are expensive to replicate and would be rejected anyway.

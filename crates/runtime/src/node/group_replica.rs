@@ -78,6 +78,8 @@ pub(crate) struct GroupReplica<S: StateMachine> {
     pub(crate) members_progress: Option<MembersProgress>,
     pub(crate) queue: Queue<Caller<S>>,
     waiters: Waiters<Caller<S>>,
+    /// Replies that the state machine doesn't allow to be sent yet, oldest first.
+    withheld: VecDeque<(Caller<S>, S::Reply)>,
     /// Batches that this replica proposed and that aren't applied yet, with their ballots.
     proposed: BTreeMap<Slot, (Ballot, Payload)>,
     /// Quorum reads that wait for the next round of heartbeats.
@@ -128,6 +130,7 @@ impl<S: StateMachine> GroupReplica<S> {
             members_progress: None,
             queue: Queue::default(),
             waiters: Waiters::default(),
+            withheld: VecDeque::new(),
             proposed: BTreeMap::new(),
             reads: Vec::new(),
             rounds: Vec::new(),
@@ -201,14 +204,29 @@ impl<S: StateMachine> GroupReplica<S> {
         }
     }
 
-    /// Passes the replies of this slot to the waiting callers.
+    /// Rejects the callers whose replies are withheld. They learn the outcome by a retry.
+    fn refuse_withheld(&mut self, reason: RefusedReason, leader: Option<NodeId>) {
+        for (caller, _) in std::mem::take(&mut self.withheld) {
+            self.refuse(&caller, reason, leader, true);
+        }
+    }
+
+    /// Passes the replies of this slot to the waiting callers, and earlier ones that are no longer withheld.
     fn hand_out(&mut self, slot: Slot, replies: &mut Vec<(RequestId, S::Reply)>) {
+        let time = self.machine.log_time();
+        while let Some((caller, reply)) =
+            self.withheld.pop_front_if(|(_, reply)| !self.machine.withholds(reply))
+        {
+            caller.sink.answer(caller.number, CallResult::Reply(reply), time.0);
+        }
         if self.waiters.is_empty() {
             return replies.clear();
         }
-        let time = self.machine.log_time();
         for (id, reply) in replies.drain(..) {
-            if let Some(caller) = self.waiters.next(&id, slot) {
+            let Some(caller) = self.waiters.next(&id, slot) else { continue };
+            if self.machine.withholds(&reply) {
+                self.withheld.push_back((caller, reply));
+            } else {
                 caller.sink.answer(caller.number, CallResult::Reply(reply), time.0);
             }
         }
@@ -300,6 +318,7 @@ impl<S: StateMachine> GroupReplica<S> {
             self.refuse(&caller, reason, leader, false);
         }
         self.refuse_proposed(.., reason, leader);
+        self.refuse_withheld(reason, leader);
         self.proposed.clear();
         let reads = std::mem::take(&mut self.reads);
         for read in reads.into_iter().chain(std::mem::take(&mut self.blocked)) {
@@ -320,7 +339,7 @@ impl<S: StateMachine> GroupReplica<S> {
 
     pub(crate) fn has_callers(&self) -> bool {
         let reads = self.reads.len() + self.blocked.len();
-        !(self.queue.is_empty() && self.waiters.is_empty() && reads == 0)
+        !(self.queue.is_empty() && self.waiters.is_empty() && self.withheld.is_empty() && reads == 0)
     }
 
     pub(crate) fn refuse(
@@ -341,6 +360,7 @@ impl<S: StateMachine> GroupReplica<S> {
         now: MonotonicTime,
     ) -> BatchedStateMachine<S> {
         self.refuse_proposed(.., RefusedReason::NotLeader, self.replica.leader_hint());
+        self.refuse_withheld(RefusedReason::NotLeader, self.replica.leader_hint());
         self.proposed.clear();
         self.time_base = (machine.log_time(), now);
         self.digests.clear();

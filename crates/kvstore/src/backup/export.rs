@@ -1,0 +1,71 @@
+//! Turns the pages of a cut into the parts of a backup.
+
+use shardmaster::ids::GroupRef;
+
+use crate::backup::{Part, Position};
+use crate::cut::{CutAnswer, CutQuery, Entry, Manifest, Reader};
+use crate::query::SCAN_BYTES_MAX;
+
+/// Reads a cut shard by shard: first the keys, then the session rows.
+#[derive(Clone, Debug)]
+pub struct Export {
+    position: Position,
+    /// The scan of the current shard.
+    keys: Reader,
+}
+
+impl Export {
+    /// Begins at a position, which is the default one unless an interrupted backup continues.
+    pub fn new(manifest: &Manifest, position: Position) -> Export {
+        Export { keys: Reader::of_shard(manifest, position.shard, position.key.clone()), position }
+    }
+
+    /// The next page to read. `None` at the end.
+    pub fn request(&self, manifest: &Manifest) -> Option<(GroupRef, CutQuery)> {
+        let Position { shard, client, .. } = self.position;
+        let (group, _) = manifest.copies().get(usize::from(shard.0))?;
+        self.keys.request().or(Some((*group, CutQuery::Sessions { shard, after: client })))
+    }
+
+    /// Returns the parts for the requested page. Returns `None` if the answer isn't such a page.
+    pub fn take(&mut self, manifest: &Manifest, answer: CutAnswer) -> Option<Vec<Part>> {
+        match (self.keys.request(), answer) {
+            (Some((group, _)), CutAnswer::Entries(entries, end)) if end || !entries.is_empty() => {
+                self.keys.add(group, entries, end);
+                let runs = split(self.keys.take(manifest)?).into_iter();
+                Some(runs.map(|entries| self.place(Part { entries, ..Part::default() })).collect())
+            }
+            (None, CutAnswer::Sessions(sessions, last)) => {
+                let part = self.place(Part { sessions, last, ..Part::default() });
+                if last {
+                    self.keys = Reader::of_shard(manifest, self.position.shard, None);
+                }
+                Some(vec![part])
+            }
+            _ => None,
+        }
+    }
+
+    /// Makes a part the next one.
+    fn place(&mut self, part: Part) -> Part {
+        let part = Part { shard: self.position.shard, offset: self.position.offset, ..part };
+        self.position.advance(&part);
+        part
+    }
+}
+
+/// Splits a page that the writes of transactions have made too large for a log entry.
+fn split(entries: Vec<Entry>) -> Vec<Vec<Entry>> {
+    let (mut runs, mut bytes): (Vec<Vec<Entry>>, usize) = (Vec::new(), 0);
+    for entry in entries {
+        bytes += entry.bytes();
+        match runs.last_mut() {
+            Some(run) if bytes <= SCAN_BYTES_MAX => run.push(entry),
+            Some(_) | None => {
+                bytes = entry.bytes();
+                runs.push(vec![entry]);
+            }
+        }
+    }
+    runs
+}

@@ -1,0 +1,105 @@
+//! The cuts that a group keeps, and whether it is closed.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bincode::{Decode, Encode};
+
+use crate::cut::command::{CutId, CutReply};
+use crate::limits::{CUT_HOLD_MS_MAX, CUT_KEEP_MS, CUTS_MAX};
+
+/// The replicated part of [`Cuts`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct CutTable {
+    /// How often the group was closed.
+    count: u64,
+    /// The cut for which the group is closed.
+    closed: Option<CutId>,
+    /// All cuts, each with the led time at which it is dropped, in ms.
+    deadlines: BTreeMap<CutId, u64>,
+}
+
+/// The cuts of a group, with their states of type `S`.
+#[derive(Clone)]
+pub(crate) struct Cuts<S> {
+    table: CutTable,
+    /// Not part of the replicated state. A replica that starts from a later checkpoint doesn't have them.
+    states: BTreeMap<CutId, Arc<S>>,
+}
+
+impl<S> Cuts<S> {
+    pub(crate) fn new(table: CutTable) -> Cuts<S> {
+        Cuts { table, states: BTreeMap::new() }
+    }
+
+    pub(crate) fn table(&self) -> &CutTable {
+        &self.table
+    }
+
+    pub(crate) fn count(&self) -> u64 {
+        self.table.count
+    }
+
+    pub(crate) fn closed(&self) -> Option<CutId> {
+        self.table.closed
+    }
+
+    pub(crate) fn state(&self, id: CutId) -> Option<&S> {
+        self.states.get(&id).map(Arc::as_ref)
+    }
+
+    /// The reply to a `Close` that has no effect. `None` if the group may close.
+    pub(crate) fn judge_close(&self, id: CutId, after: u64) -> Option<CutReply> {
+        let CutTable { count, closed, deadlines } = &self.table;
+        if deadlines.contains_key(&id) {
+            Some(CutReply::Closed)
+        } else if closed.is_some() || after != *count {
+            Some(CutReply::Busy)
+        } else {
+            (deadlines.len() >= CUTS_MAX).then_some(CutReply::Full)
+        }
+    }
+
+    pub(crate) fn close(&mut self, id: CutId, state: S, now_ms: u64, hold_ms: u64) {
+        self.table.count = self.table.count.wrapping_add(1);
+        self.table.closed = Some(id);
+        self.table.deadlines.insert(id, now_ms.saturating_add(hold_ms.min(CUT_HOLD_MS_MAX)));
+        self.states.insert(id, Arc::new(state));
+    }
+
+    pub(crate) fn open(&mut self, id: CutId, now_ms: u64) -> CutReply {
+        self.table.closed.take_if(|closed| *closed == id);
+        self.keep(id, now_ms)
+    }
+
+    /// Postpones the deadline of a cut, unless the group is still closed for it.
+    pub(crate) fn keep(&mut self, id: CutId, now_ms: u64) -> CutReply {
+        match self.table.deadlines.get_mut(&id) {
+            Some(deadline) if self.table.closed != Some(id) => {
+                *deadline = now_ms.saturating_add(CUT_KEEP_MS);
+                CutReply::Kept
+            }
+            Some(_) | None => CutReply::Gone,
+        }
+    }
+
+    /// Drops a cut. Returns its state, because freeing it may take long.
+    pub(crate) fn release(&mut self, id: CutId) -> Option<Arc<S>> {
+        self.table.closed.take_if(|closed| *closed == id);
+        self.table.deadlines.remove(&id);
+        self.states.remove(&id)
+    }
+
+    /// The earliest deadline, and its cut.
+    pub(crate) fn next_deadline(&self) -> Option<(u64, CutId)> {
+        self.table.deadlines.iter().map(|(id, deadline)| (*deadline, *id)).min()
+    }
+}
+
+impl<S> PartialEq for Cuts<S> {
+    fn eq(&self, other: &Cuts<S>) -> bool {
+        self.table == other.table
+    }
+}
+
+impl<S> Eq for Cuts<S> {}
