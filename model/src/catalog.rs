@@ -11,6 +11,7 @@ use crate::replicas::bounds::{Before, Bounds, FIXED};
 use crate::txn::bounds::{append_to, get, single, transaction};
 use crate::{claims, expiry, handoff, lease, once, pair, txn, watch};
 
+pub mod cuts;
 pub mod members;
 
 /// A model of the catalog.
@@ -34,10 +35,11 @@ const UNHEEDED: &[&str] = &["Heartbeat", "HeartbeatAck", "Preempted"];
 
 /// All models.
 pub fn all() -> Vec<Named> {
-    [with_fixed_members(), members::all()].concat()
+    [basic(), members::all(), cuts::all()].concat()
 }
 
-fn with_fixed_members() -> Vec<Named> {
+/// The models that have no module of their own.
+fn basic() -> Vec<Named> {
     let two_values = consensus();
     vec![
         Named {
@@ -345,6 +347,7 @@ pub fn consensus() -> Bounds {
         queue: 0,
         crashing: [true; 3],
         prompt: false,
+        fetching: &[],
         pre_vote: false,
         timers: &[],
         lost: UNHEEDED,
@@ -468,6 +471,12 @@ pub fn claims() -> claims::bounds::Bounds {
 pub fn watch() -> watch::bounds::Bounds {
     use watch::bounds::Write::{Delete, Put};
     watch::bounds::Bounds { writes: [&[Delete, Put], &[Put, Delete]], kept: 2, moves: true }
+}
+
+/// [`watch()`] with three writes.
+pub fn watch_of_three() -> watch::bounds::Bounds {
+    use watch::bounds::Write::{Delete, Put};
+    watch::bounds::Bounds { writes: [&[Put], &[Put, Delete]], ..watch() }
 }
 
 /// Two clients with three operations on two keys. The shard moves to the other group and back.

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use crate::check::{self, Options, Outcome};
 use crate::claims::{self, Claims};
+use crate::cut::{self, Cut};
 use crate::expiry::{self, Expiry};
 use crate::handoff::{self, Handoff};
 use crate::lease::{self, Lease};
@@ -32,6 +33,8 @@ pub enum Kind {
     Handoff(handoff::bounds::Bounds),
     /// Two groups and transactions over them.
     Commit(txn::bounds::Bounds),
+    /// Two groups, and consistent cuts of them.
+    Cut(cut::bounds::Bounds),
     /// Naive replication.
     Naive(pair::Bounds),
     /// Primary and backup.
@@ -50,6 +53,7 @@ impl Kind {
             Kind::Watch(bounds) => check::run::<Watch>(bounds, options),
             Kind::Handoff(bounds) => check::run::<Handoff>(bounds, options),
             Kind::Commit(bounds) => check::run::<Commit>(bounds, options),
+            Kind::Cut(bounds) => check::run::<Cut>(bounds, options),
             Kind::Naive(bounds) => check::run::<Naive>(bounds, options),
             Kind::Backup(bounds) => check::run::<Backup>(bounds, options),
         }
@@ -66,6 +70,7 @@ impl Kind {
             Kind::Watch(bounds) => check::explore::<Watch>(bounds, address),
             Kind::Handoff(bounds) => check::explore::<Handoff>(bounds, address),
             Kind::Commit(bounds) => check::explore::<Commit>(bounds, address),
+            Kind::Cut(bounds) => check::explore::<Cut>(bounds, address),
             Kind::Naive(bounds) => check::explore::<Naive>(bounds, address),
             Kind::Backup(bounds) => check::explore::<Backup>(bounds, address),
         }
@@ -82,6 +87,7 @@ impl Kind {
             | Kind::Watch(_)
             | Kind::Handoff(_)
             | Kind::Commit(_)
+            | Kind::Cut(_)
             | Kind::Naive(_)
             | Kind::Backup(_) => None,
         }

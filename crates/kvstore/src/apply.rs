@@ -338,11 +338,11 @@ impl StateMachine for Store {
     }
 
     fn due(&mut self) -> Vec<TxnDuty> {
-        if self.is_closed() { Vec::new() } else { self.due.take() }
+        if self.withholds_duties() { Vec::new() } else { self.due.take() }
     }
 
     fn withholds(&self, reply: &Reply) -> bool {
-        self.is_closed() && !matches!(reply, Reply::Cut(_))
+        self.is_closed() && !matches!(reply, Reply::Cut(_)) && !mutants::is_on(Mutant::RepliesWhileClosed)
     }
 
     fn prefetch(&self, queries: &mut dyn Iterator<Item = &Query>) {

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use paxos::codec;
 use paxos::ids::LogTime;
+use paxos::mutants::{self, Mutant};
 use paxos::rsm::led_time::LedTime;
 use shardmaster::ids::{Epoch, ShardId};
 
@@ -206,7 +207,7 @@ impl Store {
     /// The next pulls for the copies that this group is staging, in ascending order of shards. Other copies
     /// cost no time.
     pub fn duties(&self) -> Vec<Duty> {
-        if self.is_closed() {
+        if self.withholds_duties() {
             return Vec::new();
         }
         self.staging.iter().filter_map(|id| self.slot(*id)?.duty(*id, &self.limits)).collect()
@@ -236,6 +237,11 @@ impl Store {
     /// Whether the group is closed for a cut. Nothing that happened after the cut may then leave the group (P14).
     pub fn is_closed(&self) -> bool {
         self.cuts.closed().is_some()
+    }
+
+    /// Whether the messages to other groups have to wait.
+    pub(crate) fn withholds_duties(&self) -> bool {
+        self.is_closed() && !mutants::is_on(Mutant::DutiesWhileClosed)
     }
 
     /// The state at a cut, if this replica has it.
@@ -310,7 +316,7 @@ impl Store {
     /// The messages that this group must send because of transactions. Shards without transactions cost no
     /// time.
     pub fn txn_duties(&self) -> Vec<TxnDuty> {
-        if self.is_closed() {
+        if self.withholds_duties() {
             return Vec::new();
         }
         let shards = self.shard_count();

@@ -160,17 +160,17 @@ seeded! {
         "A watcher whose next changes are gone gets the oldest ones that are kept." against "P11: a watcher is told when changes are missing";
     53 ResyncFromNewestPage "resync-from-newest-page" in "crates/kvstore/src/resync.rs":
         "After a resync, a watcher gets only the changes after its newest page." against "P11: each page is brought up to date";
-    54 RepliesWhileClosed "replies-while-closed" in "crates/kvstore/src/cut.rs":
+    54 RepliesWhileClosed "replies-while-closed" in "crates/kvstore/src/apply.rs":
         "A group that is closed for a cut answers writes." against "P14: no client learns of a write after the cut until all groups are closed";
-    55 DutiesWhileClosed "duties-while-closed" in "crates/kvstore/src/cut.rs":
+    55 DutiesWhileClosed "duties-while-closed" in "crates/kvstore/src/store.rs":
         "A group that is closed for a cut sends messages to other groups." against "P14: no group learns of a step after the cut until all groups are closed";
-    56 NoSecondLook "no-second-look" in "crates/kvstore/src/cut.rs":
+    56 NoSecondLook "no-second-look" in "crates/kvstore/src/cut/coordinator.rs":
         "A cut counts although a group has joined meanwhile." against "P14: a cut includes every group that may serve a shard";
-    57 ReopenedCounts "reopened-counts" in "crates/kvstore/src/cut.rs":
+    57 ReopenedCounts "reopened-counts" in "crates/kvstore/src/cut/apply.rs":
         "A cut counts although a group has opened by itself." against "P14: all groups were closed at one moment";
-    58 HalvesLeftOut "halves-left-out" in "crates/kvstore/src/cut.rs":
+    58 HalvesLeftOut "halves-left-out" in "crates/kvstore/src/cut/manifest.rs":
         "A cut lacks the writes that were decided but not installed yet." against "P14: a cut has all of a transaction or nothing";
-    59 RevisionRestored "revision-restored" in "crates/kvstore/src/backup.rs":
+    59 RevisionRestored "revision-restored" in "crates/kvstore/src/backup/content.rs":
         "A restored shard goes on at the revision in the backup." against "P13: versions and tokens are never used twice";
     0 Canary "canary" in "crates/paxos/src/replica.rs":
         "Every step of a replica fails." against "whoever runs the suite notices failures";

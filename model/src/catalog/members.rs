@@ -7,7 +7,8 @@ use paxos::io::Timer;
 use crate::catalog::{self, Named};
 use crate::kind::Kind;
 use crate::lease;
-use crate::replicas::bounds::Before::{Archive, Change, Deliver, Expired, Lose, LoseAllBut, Propose};
+use crate::lease::bounds::{FAST, SLOW};
+use crate::replicas::bounds::Before::{Change, Deliver, Expired, Lose, LoseAllBut, Propose};
 use crate::replicas::bounds::{Bounds, Changes, FIXED};
 
 pub(super) fn all() -> Vec<Named> {
@@ -16,42 +17,48 @@ pub(super) fn all() -> Vec<Named> {
             name: "members-grow",
             about: "a leader that is alone gets two more voters, one after the other; one of them campaigns",
             kind: Kind::Replicas(grow()),
-            states: 0,
+            states: 253_795,
         },
         Named {
             name: "members-grow-crash",
             about: "as members-grow with one leader, which crashes and loses what isn't synced",
             kind: Kind::Replicas(grow_crash()),
-            states: 0,
+            states: 110_134,
         },
         Named {
             name: "members-shrink",
             about: "a leader takes a node out, and an earlier leader has proposed to take out this leader",
             kind: Kind::Replicas(shrink()),
-            states: 0,
+            states: 408_164,
         },
         Named {
             name: "members-shrink-twice",
             about: "a leader takes the two others out, one after the other; they are a quorum of the first members",
             kind: Kind::Replicas(shrink_twice()),
-            states: 0,
+            states: 1,
         },
         Named {
             name: "members-return",
             about: "a node leaves, drops its replica, and joins again; what an old leader proposed comes late",
             kind: Kind::Replicas(returning()),
-            states: 0,
+            states: 112_614,
         },
         Named {
             name: "members-lease",
             about: "as lease, and the next leader takes the first one out of the group",
             kind: Kind::Lease(lease()),
-            states: 0,
+            states: 396_918,
+        },
+        Named {
+            name: "members-reads",
+            about: "a leader takes a node out and writes; that node is elected by the old members, and gets a read",
+            kind: Kind::Lease(reads()),
+            states: 2,
         },
     ]
 }
 
-/// A node may fetch entries at any time, so its own requests for them, and the hints that cause these, add nothing.
+/// Nodes catch up only as [`Bounds::fetching`] allows. Their own requests, and the hints that cause these, are lost.
 fn changing() -> Bounds {
     let lost = &["Heartbeat", "HeartbeatAck", "Preempted", "CatchUp", "AlreadyChosen"];
     Bounds { prompt: true, lost, last_slot: Slot(3), ..catalog::consensus() }
@@ -61,6 +68,7 @@ fn changing() -> Bounds {
 pub fn grow() -> Bounds {
     Bounds {
         campaigns: [3, 1, 0],
+        fetching: &[1],
         proposals: [1, 0, 0],
         changes: Changes {
             voters: &[1],
@@ -75,7 +83,14 @@ pub fn grow() -> Bounds {
 
 /// As [`grow`], but only node 1 leads, and it crashes once.
 pub fn grow_crash() -> Bounds {
-    Bounds { campaigns: [4, 0, 0], crashes: 1, queue: 1, crashing: [true, false, false], ..grow() }
+    Bounds {
+        campaigns: [4, 0, 0],
+        fetching: &[],
+        crashes: 1,
+        queue: 1,
+        crashing: [true, false, false],
+        ..grow()
+    }
 }
 
 /// Node 2 has led, and it alone has voted for a value in slot 1 and for the removal of node 1 in slot 2. Node 1 leads
@@ -101,13 +116,22 @@ pub fn shrink() -> Bounds {
     }
 }
 
-/// Node 1 leads, and takes out node 2 and then node 3. Node 2 may lead, too.
+/// Node 1 has proposed to take out node 2. It may then take out node 3, and take node 2 in again as a standby. Node 2
+/// may lead.
 pub fn shrink_twice() -> Bounds {
     Bounds {
-        campaigns: [3, 1, 0],
+        campaigns: [4, 1, 0],
         proposals: [1, 1, 0],
-        changes: Changes { requests: [&[&[1], &[1]], &[], &[]], ..FIXED },
-        before: catalog::leader_change().before,
+        last_slot: Slot(4),
+        changes: Changes { requests: [&[&[1], &[1], &[1, 2]], &[], &[]], ..FIXED },
+        fetching: &[2],
+        before: &[
+            (0, Expired(Timer::Election)),
+            (1, Deliver("Prepare")),
+            (0, Deliver("Promise")),
+            (0, Lose),
+            (0, Change),
+        ],
         ..changing()
     }
 }
@@ -117,6 +141,7 @@ pub fn shrink_twice() -> Bounds {
 pub fn returning() -> Bounds {
     Bounds {
         campaigns: [1, 5, 0],
+        fetching: &[0, 1, 2],
         proposals: [4, 1, 0],
         last_slot: Slot(5),
         changes: Changes { requests: [&[], &[&[2], &[2], &[2, 3], &[2, 3]], &[]], moves: 2, ..FIXED },
@@ -143,11 +168,23 @@ pub fn returning() -> Bounds {
 /// Node 2 is the next leader, takes out node 1, and writes.
 pub fn lease() -> lease::bounds::Bounds {
     lease::bounds::Bounds {
-        ticks: 2,
         rates: catalog::worst(),
         campaigns: [1, 2, 0],
-        heartbeats: [0; 3],
         changes: Changes { requests: [&[], &[&[2, 3]], &[]], ..FIXED },
+        ..catalog::lease()
+    }
+}
+
+/// Node 1 takes out node 2, and writes. Node 2 may lead, and gets a read. The only tick is as long as a lease.
+pub fn reads() -> lease::bounds::Bounds {
+    lease::bounds::Bounds {
+        ticks: 1,
+        rates: [&[2 * SLOW], &[2 * FAST], &[2 * FAST]],
+        campaigns: [2, 1, 0],
+        proposals: [1, 0, 0],
+        heartbeats: [0; 3],
+        reads: [0, 1, 0],
+        changes: Changes { requests: [&[&[1, 3]], &[], &[]], ..FIXED },
         ..catalog::lease()
     }
 }

@@ -166,7 +166,7 @@ impl World for Lease {
             }
         }
         if self.bounds.changes.happen() {
-            next.network = self.networks.lose(&next.network, |sent| is_outdated(&next, sent));
+            next.network = self.networks.lose(&next.network, |sent| is_lost(&next, sent));
         }
         Ok(Some(next))
     }
@@ -195,9 +195,9 @@ impl World for Lease {
     }
 }
 
-/// Whether a message belongs to a ballot, or to a phase of it, that its receiver has left behind. Models with changes of
-/// the members lose these messages, so that they can afford more ballots.
-fn is_outdated(state: &State, sent: &Envelope<u8>) -> bool {
+/// Whether a model with changes of the members loses a message, so that it can afford more ballots: the receiver has
+/// left its ballot or phase behind, or the message is about catching up.
+fn is_lost(state: &State, sent: &Envelope<u8>) -> bool {
     let receiver = &state.nodes[sent.to.0 as usize - 1].replica;
     match sent.message {
         Message::Prepare { ballot, .. } => ballot <= receiver.promised(),
@@ -210,10 +210,8 @@ fn is_outdated(state: &State, sent: &Envelope<u8>) -> bool {
         Message::PreVote { .. }
         | Message::PreVoteResponse { .. }
         | Message::Preempted { .. }
-        | Message::AlreadyChosen { .. }
-        | Message::CatchUp { .. }
-        | Message::CatchUpResponse { .. }
         | Message::Transfer { .. } => false,
+        Message::AlreadyChosen { .. } | Message::CatchUp { .. } | Message::CatchUpResponse { .. } => true,
     }
 }
 

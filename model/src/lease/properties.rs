@@ -7,6 +7,7 @@ use stateright::Property;
 use crate::lease::bounds::Bounds;
 use crate::lease::node::Node;
 use crate::lease::{Lease, State};
+use crate::replicas::node::refuses_as_outdated;
 use crate::search::Search;
 
 /// The shipped replica asserts and its own monitors agree.
@@ -40,10 +41,13 @@ pub(super) fn all(bounds: &Bounds) -> Vec<P> {
         P::sometimes("the next leader holds a lease while the first one leads unaware", |_, state| {
             leases(state).any(|(_, ballot)| ballot.node != NodeId(1)) && first_leads(state)
         }),
-        P::sometimes("the Freeze is acknowledged while the first leader leads unaware", |_, state| {
-            state.frozen.is_some() && first_leads(state)
-        }),
     ];
+    if bounds.proposals[1] > 0 {
+        all.push(P::sometimes(
+            "the Freeze is acknowledged while the first leader leads unaware",
+            |_, state| state.frozen.is_some() && first_leads(state),
+        ));
+    }
     if bounds.reads.iter().any(|reads| *reads > 0) {
         all.push(P::sometimes("a read is answered after a round", |_, state| {
             state.nodes.iter().any(|node| node.answered)
@@ -55,12 +59,26 @@ pub(super) fn all(bounds: &Bounds) -> Vec<P> {
         }));
     }
     if bounds.changes.happen() {
-        all.push(P::sometimes("other members decide while the first leader leads unaware", |_, state| {
-            let decides = |node: &Node| {
-                let since = node.replica.membership().since;
-                since > Slot::default() && node.replica.applied_end() > since.next()
-            };
-            first_leads(state) && state.nodes.iter().any(|node| decides(node))
+        all.push(P::sometimes(
+            "other members decide while a leader of the first ones leads unaware",
+            |_, state| {
+                let decides = |node: &Node| {
+                    let since = node.replica.membership().since;
+                    since > Slot::default() && node.replica.applied_end() > since.next()
+                };
+                let is_unaware = |node: &Node| {
+                    node.replica.leading().is_some() && node.replica.membership().since == Slot::default()
+                };
+                state.nodes.iter().any(|node| is_unaware(node))
+                    && state.nodes.iter().any(|node| decides(node))
+            },
+        ));
+    }
+    if !bounds.changes.requests[0].is_empty() {
+        all.push(P::sometimes("a candidate is refused, since there are other members", |_, state| {
+            let refuses =
+                |node: &Node| state.network.iter().any(|sent| refuses_as_outdated(&node.replica, sent));
+            state.nodes.iter().any(|node| refuses(node))
         }));
     }
     if bounds.transfers > 0 {

@@ -17,6 +17,7 @@ use crate::replicas::Replicas;
 use crate::replicas::bounds::Bounds;
 use crate::search::World;
 use crate::txn::{self, Commit};
+use crate::watch::Watch;
 
 /// What a layer noticed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,6 +58,7 @@ pub const LAYERS: &[Layer] = &[
         about: "the golden scripts of consensus and of shards, as far as they judge properties",
         run: scripts,
     },
+    Layer { name: "watch", unit: "states", about: "a small model of a watch, exhausted", run: watches },
     Layer {
         name: "log",
         unit: "seeds",
@@ -267,6 +269,12 @@ fn time(at: At<'_>) -> Result<u64, Found> {
     let claims = claims::bounds::Bounds { requests: [2, 1], pauses: false, ..catalog::claims() };
     search::<Expiry>("expiry", catalog::expiry(), &mut states, at)?;
     search::<Claims>("claims", claims, &mut states, at)?;
+    Ok(states)
+}
+
+fn watches(at: At<'_>) -> Result<u64, Found> {
+    let mut states = 0;
+    search::<Watch>("watch", catalog::watch_of_three(), &mut states, at)?;
     Ok(states)
 }
 

@@ -15,9 +15,6 @@ use crate::bugs::Bug;
 /// Number of replicas.
 pub const REPLICAS: usize = 3;
 
-/// The receiver of messages that only the checks read.
-pub(super) const NOBODY: NodeId = NodeId(0);
-
 /// Something that happens before the search begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Before {
@@ -31,8 +28,6 @@ pub enum Before {
     Lose,
     /// All messages sent so far are lost, except the Accepts for a slot.
     LoseAllBut(Slot),
-    /// No message sent so far arrives any more, but the checks still count the votes among them.
-    Archive,
     /// The leader is asked for other members.
     Change,
 }
@@ -84,9 +79,11 @@ pub struct Bounds {
     /// Kinds of messages that are always lost, see [`kind`].
     pub lost: &'static [&'static str],
     /// Whether messages have fewer ways to arrive, so that more ballots are affordable. What a node sends to itself
-    /// arrives at once. A node may fetch the entries that it lacks at any time, in one event. A Prepare doesn't arrive
-    /// again where it was promised, and a promise is lost once nobody waits for it.
+    /// arrives at once, and so do entries that it fetches. A Prepare doesn't arrive again where it was promised, and a
+    /// promise is lost once nobody waits for it.
     pub prompt: bool,
+    /// The nodes that may fetch the entries that they lack from any other node, at any time. By index.
+    pub fetching: &'static [usize],
     /// A seeded bug.
     pub bug: Option<Bug>,
 }

@@ -12,7 +12,7 @@ use stateright::Property;
 use crate::hashed::{Hashed, Shared};
 use crate::memo::Memo;
 use crate::network::{Network, Networks};
-use crate::replicas::bounds::{Before, Bounds, NOBODY, REPLICAS, kind, node_id};
+use crate::replicas::bounds::{Before, Bounds, REPLICAS, kind, node_id};
 use crate::replicas::facts::Facts;
 use crate::replicas::node::{Event, Node, end_of};
 use crate::search::{Search, World};
@@ -60,15 +60,6 @@ impl Replicas {
             }
             Before::Change => vec![Event::Change],
             Before::Lose => return self.with(state, Arc::default()),
-            Before::Archive => {
-                let archived = state.network.iter().map(|sent| {
-                    // The checks tell the ballot of a single voter by its promise to itself.
-                    let to = if sent.to == sent.from { sent.to } else { NOBODY };
-                    Hashed::new(Envelope { to, ..sent.value.clone() })
-                });
-                let network = self.networks.send(&Arc::default(), &archived.collect::<Vec<_>>());
-                return self.with(state, network);
-            }
             Before::LoseAllBut(slot) => {
                 let is_kept = |sent: &&Shared<Envelope<u8>>| matches!(&sent.message, Message::Accept { slot: of, .. } if *of == slot);
                 let network = self.networks.send(&Arc::default(), state.network.iter().filter(is_kept));
@@ -161,9 +152,8 @@ impl World for Replicas {
                 events.extend(snapshots.map(|applied| Event::Install(applied.into())));
                 let arriving = sent_to(&state.network, at).filter(|sent| self.may_arrive(node, sent));
                 events.extend(arriving.cloned().map(Event::Deliver));
-            }
-            if self.bounds.prompt && node.takes_inputs(&self.bounds) {
-                let asking = others().filter(|other| other.takes_inputs(&self.bounds));
+                let fetching = self.bounds.fetching.iter().map(|other| &state.nodes[*other]);
+                let asking = fetching.filter(|other| other.takes_inputs(&self.bounds));
                 events.extend(asking.filter_map(|other| other.fetch_from(node)));
             }
             actions.extend(events.drain(..).map(|event| (at, event)));

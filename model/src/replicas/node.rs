@@ -18,7 +18,7 @@ use paxos::replica::{Config, FIRST_SLOT, Recovered};
 
 use crate::bugs::Bug;
 use crate::hashed::{Hashed, Shared};
-use crate::replicas::bounds::{Bounds, NOBODY, REPLICAS};
+use crate::replicas::bounds::{Bounds, REPLICAS};
 use crate::steps::Checked;
 
 /// Something that happens to a node.
@@ -463,7 +463,7 @@ fn unsent_proposals(out: &Output<u8>) -> Vec<Envelope<u8>> {
         });
         if let Some(entry) = entry.filter(|_| envelope.to == envelope.from && !is_sent(slot)) {
             let message = Message::Accept { ballot, slot, entry, chosen_end: Slot::default() };
-            proposals.push(Envelope { from: envelope.from, to: NOBODY, message });
+            proposals.push(Envelope { from: envelope.from, to: NodeId(0), message });
         }
     }
     proposals

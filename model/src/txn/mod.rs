@@ -293,7 +293,7 @@ fn is_retried(reply: &Reply) -> bool {
 }
 
 /// A command in the words of golden scripts.
-fn words(command: &TxnCommand) -> String {
+pub(crate) fn words(command: &TxnCommand) -> String {
     let body = Body::Txn(TxnDuty { to: command.to(), urgent: true, command: command.clone() });
     message::Message { from: Party::Master, to: Party::Master, body }.to_string()
 }

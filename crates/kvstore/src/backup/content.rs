@@ -2,6 +2,7 @@
 
 use bincode::{Decode, Encode};
 use paxos::ids::{ClientId, GroupId, LogTime};
+use paxos::mutants::{self, Mutant};
 use shardmaster::ids::{GroupRef, ShardId};
 
 use crate::cut::{CutId, Entry, Manifest};
@@ -56,6 +57,9 @@ impl Header {
     /// cluster can have assigned after the backup, and above those of restores in earlier minutes. Until the year 2097
     /// it is below 2^53, so JSON keeps it exact.
     pub fn restored_revision(&self, now_s: u64) -> u64 {
+        if mutants::is_on(Mutant::RevisionRestored) {
+            return self.revision;
+        }
         let minute = (self.revision / VERSIONS_PER_MINUTE + 1).max(now_s / 60);
         minute.saturating_mul(VERSIONS_PER_MINUTE)
     }

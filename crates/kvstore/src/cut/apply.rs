@@ -1,5 +1,6 @@
 //! Applies commands about cuts to a store, and drops cuts whose time is over.
 
+use paxos::mutants::{self, Mutant};
 use shardmaster::ids::ShardId;
 
 use crate::cut::{CutCommand, CutId, CutReply, CutTable, Cuts};
@@ -32,6 +33,10 @@ pub(crate) fn end_overdue(store: &mut Store) {
     while let Some((deadline, id)) = store.cuts.next_deadline()
         && deadline <= store.led_time.ms
     {
+        if mutants::is_on(Mutant::ReopenedCounts) && store.cuts.closed() == Some(id) {
+            apply(store, CutCommand::Open(id));
+            continue;
+        }
         release(store, id);
     }
 }

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use paxos::mutants::{self, Mutant};
 use shardmaster::group::{Group, GroupState};
 use shardmaster::ids::GroupRef;
 
@@ -124,7 +125,8 @@ impl Coordinator {
     /// may already serve a shard.
     pub fn on_groups(&mut self, participants: &BTreeSet<GroupRef>) {
         if self.phase == Phase::Checking {
-            self.phase = match participants.iter().find(|at| !self.groups.contains_key(at)) {
+            let new = participants.iter().find(|at| !self.groups.contains_key(at));
+            self.phase = match new.filter(|_| !mutants::is_on(Mutant::NoSecondLook)) {
                 Some(new) => Phase::Failed(CutFailure::Joined(*new)),
                 None => Phase::Opening(self.groups.keys().copied().collect()),
             };

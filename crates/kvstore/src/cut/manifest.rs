@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use paxos::ids::LogTime;
+use paxos::mutants::{self, Mutant};
 use shardmaster::ids::{GroupRef, ShardId};
 
 use crate::cut::{Commit, CopySummary, Entry, Summary};
@@ -53,6 +54,9 @@ impl Manifest {
     /// Adds the writes of these transactions, where a participant still holds the lock that the decision names. If the
     /// lock is gone, the participant has installed them.
     pub fn add_commits(&mut self, commits: Vec<Commit>) {
+        if mutants::is_on(Mutant::HalvesLeftOut) {
+            return;
+        }
         for (shard, decision) in commits.into_iter().flat_map(|commit| commit.pending) {
             let Some((lock, changes)) = decision.committed() else { continue };
             if !self.copies.get(usize::from(shard.0)).is_some_and(|(_, copy)| copy.locks.contains(&lock)) {

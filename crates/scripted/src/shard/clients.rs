@@ -83,6 +83,11 @@ impl Clients {
         self.waiting.insert((at, id.client, id.sequence));
     }
 
+    /// Whether a client waits for this answer.
+    pub(super) fn waits(&self, at: GroupRef, id: RequestId) -> bool {
+        self.waiting.contains(&(at, id.client, id.sequence))
+    }
+
     /// A client stops waiting. Returns whether it waited.
     pub(super) fn stop_waiting(&mut self, at: GroupRef, id: RequestId) -> bool {
         self.waiting.remove(&(at, id.client, id.sequence))

@@ -6,7 +6,8 @@
 //! grow, and each has one owner. P9: a request takes effect once. A retry gets the first answer. The owner of
 //! a shard holds the same values as a plain map that runs each executed request. The last owner keeps its
 //! copy until another group serves the shard, and a staged copy never differs from its seal. P10: at rest,
-//! there are no locks, no pending duties and no waiting requests. P12: no key expires early.
+//! there are no locks, no pending duties and no waiting requests. P12: no key expires early. P14: a cut is one
+//! moment of what clients saw.
 //!
 //! The judge also checks the invariants of the shardmaster, the state hashes (P5), and that fences only grow.
 
@@ -18,11 +19,12 @@ use kvstore::key::shard_of;
 use kvstore::query::{Answer, Pair, Query, ShardCursor, ShardPage};
 use kvstore::store::Store;
 use paxos::ids::{ClientId, Sequence};
-use paxos::rsm::state_machine::StateMachine;
+use paxos::rsm::state_machine::{RequestId, StateMachine};
 use shardmaster::ids::{Epoch, GroupRef, Owner, ShardId};
 use shardmaster::master::Master;
 
 use crate::shard::language;
+use crate::shard::moments::{Moments, Values};
 use crate::shard::reference::Reference;
 use crate::shard::text::{self, lossy};
 
@@ -35,6 +37,8 @@ pub(super) struct Judge {
     revisions: BTreeMap<ShardId, u64>,
     fences: BTreeMap<(GroupRef, ShardId), Epoch>,
     master: Option<Master>,
+    /// What has happened since the last cut began.
+    moments: Option<Moments>,
     /// Whether a message was damaged. A staged copy may then differ from its seal.
     pub(super) damaged: bool,
 }
@@ -49,8 +53,38 @@ impl Judge {
         self.reference.now_ms = now_ms;
     }
 
+    /// A cut begins.
+    pub(super) fn begin_cut(&mut self) {
+        self.moments = Some(Moments::new(self.reference.values()));
+    }
+
+    /// Whether the last cut may have these values.
+    pub(super) fn is_moment(&self, values: &Values) -> bool {
+        self.moments.as_ref().is_some_and(|moments| moments.contains(values))
+    }
+
+    /// The highest revision that any shard has reached.
+    pub(super) fn revision(&self) -> u64 {
+        self.revisions.values().copied().max().unwrap_or(0)
+    }
+
+    /// A client has received the answer to a request.
+    pub(super) fn on_heard(&mut self, request: RequestId) {
+        self.moments.iter_mut().for_each(|moments| moments.acknowledge(request));
+    }
+
     /// Checks the answer to a request.
     pub(super) fn on_reply(&mut self, request: &Request, reply: &Reply) -> Result<(), String> {
+        self.execute(request, reply)?;
+        self.record_step(Some(RequestId { client: request.client, sequence: request.sequence }));
+        Ok(())
+    }
+
+    fn record_step(&mut self, request: Option<RequestId>) {
+        self.moments.iter_mut().for_each(|moments| moments.record(request, self.reference.values()));
+    }
+
+    fn execute(&mut self, request: &Request, reply: &Reply) -> Result<(), String> {
         if matches!(reply, Reply::Refused(_)) {
             return Ok(());
         }
@@ -137,6 +171,8 @@ impl Judge {
         }
         let copies: Vec<(GroupRef, CopyStatus)> =
             groups.flat_map(|(at, store)| store.copies().into_iter().map(move |copy| (at, copy))).collect();
+        // Keys may have expired.
+        self.record_step(None);
         self.check_seals(&copies)?;
         self.check_last(&copies)
     }

@@ -53,6 +53,11 @@ impl Reference {
         self.keys.get(key).map(|held| &held.value)
     }
 
+    /// All keys with their values.
+    pub(super) fn values(&self) -> BTreeMap<Vec<u8>, Vec<u8>> {
+        self.keys.iter().map(|(key, held)| (key.clone(), held.value.clone())).collect()
+    }
+
     /// All pairs of a shard as text.
     pub(super) fn shard_text(&self, shard: ShardId, shards: u16) -> String {
         let keys = self.keys.keys().filter(|key| shard_of(key, shards) == shard);

@@ -29,6 +29,7 @@ pause moves, resume moves     no move starts
 put c1 0/a x [at g2]          c1 writes key a of shard 0; at the owner, if no group is named
 append c1 0/a x, delete c1 0/a, incr c1 0/a 5, cas c1 0/a old new
 put c1 0/a x for 100          the key expires after 100 ms
+fill c1 0/k 50 for 100        the same for 50 keys that begin with k, the highest first
 claim c1 0/a x for 100        the same, if nobody has the key
 expire c1 0/a 100, persist c1 0/a
                               changes when a key expires; the value stays the same
@@ -42,7 +43,16 @@ retry c1 [#2] [at g2]         c1's last request again, or another one, bit for b
 give up c1                    c1 waits for no answer any more, and its next request says so
 get 0/a, scan 0 [at g2]       a read; waits for transactions that are about to change what it reads
 watch 0 [at g2]               the group records the changes of a shard
-changes 0 after 3 [at g2]     its changes after a version
+changes 0 after 3 [at g2]     its changes after a version; `at follower` asks the follower of its owner
+state 0, trim 0               its pairs and their revision; its oldest change is dropped
+follower g1 starts            another replica begins from a snapshot of the present state
+follower g1 applies [2]       it applies the entries since then, or the next two
+follower g1 restarts          it goes back to its snapshot
+cut begin                     a coordinator asks which groups there are; they will stay closed for 300 ms at most
+cut to g1, cut look           its next command reaches a group; it asks again which groups there are
+cut again g1                  its Close reaches a group once more
+cut finish                    it does the rest, and the cut is read if it counts
+cut restore                   the cut is restored into a new cluster of one group
 duties                        what is owed
 send [m|g2]                   what is owed is sent, unless it is under way
 deliver [m->g2] [Stage] [0] [c1] [first=1]
@@ -143,6 +153,11 @@ fn run(world: &mut World, words: &[&str]) -> Result<(), String> {
         ["join" | "leave" | "move" | "swap", ..] | ["pause" | "resume", "moves"] => {
             world.govern(governing(words)?, &words.join(" "));
         }
+        ["changes", shard, "after", version, "at", "follower"] => {
+            return world.changes(ShardId(number(shard)?), number(version)?, None, true);
+        }
+        ["follower", ..] => return follower(world, words),
+        ["cut", ..] => return cut(world, words),
         [words @ .., "at", group] => return ask(world, words, Some(text::group_id(group)?)),
         ["deliver" | "drop" | "copy" | "hold" | "damage" | "redirect", ..] => return network(world, words),
         ["duties"] => {
@@ -188,6 +203,41 @@ fn run(world: &mut World, words: &[&str]) -> Result<(), String> {
     Ok(())
 }
 
+/// Runs the commands for the follower of a group.
+fn follower(world: &mut World, words: &[&str]) -> Result<(), String> {
+    let [_, which, rest @ ..] = words else { return Err(unknown(words)) };
+    let at = group(world, which)?;
+    match rest {
+        ["starts"] => {
+            world.start_follower(at);
+            Ok(())
+        }
+        ["applies"] => world.step_follower(at, |follower| follower.apply(usize::MAX)),
+        ["applies", count] => {
+            let count = number(count)?;
+            world.step_follower(at, |follower| follower.apply(count))
+        }
+        ["restarts"] => world.step_follower(at, |follower| {
+            follower.restart();
+            Ok(())
+        }),
+        _ => Err(unknown(words)),
+    }
+}
+
+/// Runs the commands of the coordinator of a cut.
+fn cut(world: &mut World, words: &[&str]) -> Result<(), String> {
+    match words {
+        [_, "begin"] => world.begin_cut(),
+        [_, "to", which] => world.send_cut(group(world, which)?),
+        [_, "again", which] => world.repeat_close(group(world, which)?),
+        [_, "look"] => world.look_again(),
+        [_, "finish"] => world.finish_cut(),
+        [_, "restore"] => world.restore_cut(),
+        _ => Err(unknown(words)),
+    }
+}
+
 /// Parses the commands of administrators.
 fn governing(words: &[&str]) -> Result<Command, String> {
     match words {
@@ -216,7 +266,18 @@ fn ask(world: &mut World, words: &[&str], at: Option<GroupId>) -> Result<(), Str
     match words {
         ["get", key] => world.read(Reading::key(text::key(key, shards)?, shards), at),
         ["watch", shard] => world.watch(ShardId(number(shard)?), at),
-        ["changes", shard, "after", version] => world.changes(ShardId(number(shard)?), number(version)?, at),
+        ["changes", shard, "after", version] => {
+            world.changes(ShardId(number(shard)?), number(version)?, at, false)
+        }
+        ["state", shard] => world.state(ShardId(number(shard)?), at),
+        ["trim", shard] => world.trim(ShardId(number(shard)?), at),
+        ["fill", client, prefix, count, "for", ms] => {
+            let (prefix, ttl_ms) = (text::key(prefix, shards)?, number(ms)?);
+            let keys =
+                (0..number::<u16>(count)?).rev().map(|n| [&prefix, format!("{n:05}").as_bytes()].concat());
+            let ops = keys.map(|key| Op::PutFor { key, value: Vec::new(), ttl_ms });
+            world.write_all(text::client_id(client)?, ops.collect())
+        }
         ["scan", shard] => world.read(Reading::scan(ShardId(number(shard)?)), at),
         ["retry", client, sequence @ ..] => {
             let sequence = match sequence {
@@ -369,6 +430,8 @@ mod tests {
             "scan 2",
             "retry c1 #1",
             "down g7",
+            "cut finish",
+            "follower g1 applies",
             "join",
             "move x to 1",
         ];

@@ -8,7 +8,7 @@ use kvstore::command::{BusyReason, Op, Refusal, Reply, Request, ShardId};
 use kvstore::entry::{GroupCommand, GroupRequest};
 use kvstore::handoff::{HandoffCommand, Item, Pulled};
 use kvstore::limits::Limits;
-use kvstore::query::{Answer, News, Query, WatchedKeys};
+use kvstore::query::Answer;
 use kvstore::store::Store;
 use kvstore::txn::{TxnAnswer, TxnCommand, TxnDuty};
 use paxos::ids::{Ballot, ClientId, GroupId, Incarnation, LogTime, MonotonicTime, NodeId, Sequence, Slot};
@@ -23,9 +23,13 @@ use shardmaster::master::Master;
 
 use crate::queue::Queue;
 use crate::shard::clients::{Clients, Reading};
+use crate::shard::follower::Follower;
 use crate::shard::judge::Judge;
 use crate::shard::message::{Body, Message, Party};
 use crate::shard::{language, text, view};
+
+mod cuts;
+mod watches;
 
 /// The client id of all requests that don't come from clients.
 const AGENT: ClientId = ClientId(1 << 100);
@@ -63,6 +67,10 @@ pub(super) struct Group {
     clock: LeaderClock,
     /// A paused leader: its state, and its messages in transit.
     paused: Option<(Store, Vec<Message>)>,
+    /// Another replica, if the script has started one.
+    follower: Option<Follower>,
+    /// The replies that its leader keeps while the group is closed for a cut.
+    withheld: Vec<(Request, Reply)>,
 }
 
 /// Makes the batch for an entry at a log time.
@@ -83,6 +91,8 @@ pub(super) struct World {
     /// Reads that wait for locks, with their groups.
     reads: Vec<(GroupRef, Reading)>,
     judge: Judge,
+    /// The last cut that was begun.
+    cut: Option<cuts::Cut>,
     pub(super) clock_ms: u64,
     sequence: u64,
     /// The trace since it was last taken.
@@ -97,7 +107,28 @@ impl Group {
     fn new(limits: &Limits, shards: u16, owned: &[ShardId]) -> Group {
         let store = Store::new(limits.clone(), shards, owned);
         let (ballot, clock) = (Ballot { round: 1, node: NodeId(1) }, LeaderClock::default());
-        Group { store, end: Slot(1), up: true, behind_ms: 0, ballot, clock, paused: None }
+        Group {
+            store,
+            end: Slot(1),
+            up: true,
+            behind_ms: 0,
+            ballot,
+            clock,
+            paused: None,
+            follower: None,
+            withheld: Vec::new(),
+        }
+    }
+
+    /// Applies the next batch, and returns its replies.
+    fn apply(&mut self, batch: Vec<u8>) -> Vec<(RequestId, Reply)> {
+        let mut replies = Vec::new();
+        self.store.apply(self.end, &batch, &mut replies);
+        self.end = self.end.next();
+        if let Some(follower) = &mut self.follower {
+            follower.receive(batch, self.store.state_hash());
+        }
+        replies
     }
 
     /// Builds the batch for an entry, as a leader does.
@@ -122,6 +153,7 @@ impl Group {
     /// Another leader takes over. Its clock has nothing to do with that of the last one.
     fn change_leader(&mut self) {
         self.ballot.round += 1;
+        self.withheld.clear();
     }
 }
 
@@ -143,6 +175,7 @@ impl World {
             clients: Clients::default(),
             reads: Vec::new(),
             judge: Judge::default(),
+            cut: None,
             clock_ms: 0,
             sequence: 0,
             lines: Vec::new(),
@@ -248,6 +281,20 @@ impl World {
         self.attempt(&request, at)
     }
 
+    /// Sends many requests of a client. They leave no trace, and the state is checked only after the last one.
+    pub(super) fn write_all(&mut self, client: ClientId, ops: Vec<Op>) -> Result<(), String> {
+        let lines = self.lines.len();
+        for op in ops {
+            let request = self.clients.request(client, op, self.master.shard_count(), LogTime(self.clock_ms));
+            let at = self.asked(request.shard, None)?;
+            let replies = self.apply(at, &paxos::codec::encode(&request));
+            self.answer_clients(at, replies, Some(RequestId { client, sequence: request.sequence }));
+        }
+        self.lines.truncate(lines);
+        self.check();
+        Ok(())
+    }
+
     /// The group that is asked about a shard: the given one, or the owner that the shardmaster knows.
     fn asked(&self, shard: ShardId, at: Option<GroupId>) -> Result<GroupRef, String> {
         let owner = || self.master.owner(shard).map(|owner| owner.group).ok_or_else(|| format!("no {shard}"));
@@ -308,34 +355,6 @@ impl World {
         Ok(())
     }
 
-    /// Lets a group record the changes of a shard.
-    pub(super) fn watch(&mut self, shard: ShardId, at: Option<GroupId>) -> Result<(), String> {
-        let at = self.asked(shard, at)?;
-        let end = self.groups.get(&at).map_or(Slot(0), |group| group.end);
-        self.note(format!("{} {end} <- watch {shard}", text::group(at)));
-        self.log(at, GroupCommand::Watch { shards: vec![shard], previous: false });
-        self.check();
-        Ok(())
-    }
-
-    /// Reads the changes of a shard after a version. They must have the next versions (P11).
-    pub(super) fn changes(&mut self, shard: ShardId, after: u64, at: Option<GroupId>) -> Result<(), String> {
-        let at = self.asked(shard, at)?;
-        let Some(group) = self.groups.get(&at) else { return Ok(()) };
-        let (shards, keys) = (vec![(shard, Some(after))], WatchedKeys::Prefix(Vec::new()));
-        let query = Query::Changes { shards, keys, previous: false, keys_only: false };
-        let Answer::Changes(news) = group.store.query(&query) else { return Err("no answer".to_string()) };
-        for (_, news) in news {
-            if let News::Changes { through, changes, .. } = &news
-                && !changes.iter().map(|change| change.version).eq(after + 1..=*through)
-            {
-                self.judged(Err(format!("P11: the changes of {shard} after v{after} have holes")));
-            }
-            self.note(format!("{} {shard} after v{after}: {}", text::group(at), text::news(&news)));
-        }
-        Ok(())
-    }
-
     fn answer_read(&mut self, at: GroupRef, reading: &Reading) {
         let Some(group) = self.groups.get(&at) else { return };
         let answer = group.store.query(&reading.query);
@@ -369,6 +388,9 @@ impl World {
             };
             let verdict = self.judge.on_reply(&request, &reply);
             self.judged(verdict);
+            if self.withhold(at, &request, &reply, own == Some(id)) {
+                continue;
+            }
             let (words, waited) = (language::reply(&reply), self.clients.stop_waiting(at, id));
             if own == Some(id) {
                 self.note(format!("  -> {client} {words}"));
@@ -379,6 +401,7 @@ impl World {
             }
             if waited || own == Some(id) {
                 self.clients.hear(&request, &reply, log_time);
+                self.judge.on_heard(id);
             }
             last = Some(id);
         }
@@ -395,10 +418,7 @@ impl World {
             Some(make) => make(entry, time),
             None => group.batch_of(Some(entry), time, self.clock_ms),
         };
-        let mut replies = Vec::new();
-        group.store.apply(group.end, &batch, &mut replies);
-        group.end = group.end.next();
-        replies
+        group.apply(batch)
     }
 
     /// Lets time pass. Leaders propose empty batches where keys expire.
@@ -413,12 +433,17 @@ impl World {
             let (keys, slot) = (group.store.keys(), group.end);
             let time = LogTime(self.clock_ms.saturating_sub(group.behind_ms));
             let batch = group.batch_of(None, time, self.clock_ms);
-            group.store.apply(slot, &batch, &mut Vec::new());
-            group.end = slot.next();
+            let was_closed = group.store.is_closed();
+            group.apply(batch);
+            let has_opened = was_closed && !group.store.is_closed();
             let expired = keys - group.store.keys();
             if expired > 0 {
                 let line = format!("{} {slot}: {expired} expired at {}", text::group(at), self.clock_ms);
                 self.note(line);
+            }
+            if has_opened {
+                self.note(format!("{} {slot}: opens by itself at {}", text::group(at), self.clock_ms));
+                self.act(at);
             }
             self.check();
         }
@@ -442,6 +467,7 @@ impl World {
         let reply = self.log(at, command.into());
         self.lines.extend(view::stepped(&before, &self.view(at)));
         match reply {
+            Some(reply) if self.withholds(at, &reply) => None,
             Some(Reply::Between(answer)) => Some(*answer),
             other => {
                 self.judged(Err(format!("P9: a command between groups is answered {other:?}")));
@@ -452,6 +478,7 @@ impl World {
 
     /// After a step, the leader sends what became due, and answers the reads that waited for this step.
     fn act(&mut self, at: GroupRef) {
+        self.send_withheld(at);
         let Some(group) = self.groups.get_mut(&at) else { return };
         let (due, owed) = (group.store.due(), group.store.txn_duties());
         let served: Vec<ShardId> = group.store.shards().collect();
@@ -583,6 +610,9 @@ impl World {
             Body::Pull(duty) => {
                 self.note(format!("{to} <- {from} {message}"));
                 let Some(group) = self.groups.get(&at) else { return };
+                if group.store.is_blocked(&duty.pull(), false) {
+                    return self.note("  closed: no answer".to_string());
+                }
                 let answer = group.store.query(&duty.pull());
                 match (duty.take(answer.clone()), answer) {
                     (Some(command), _) => {
@@ -631,7 +661,8 @@ impl World {
         if !reply.applied {
             self.check_unchanged(at, &before, "P9: a command without effect left a trace");
         }
-        match reply.report {
+        let report = reply.report;
+        match report.filter(|_| !self.withholds(at, &Reply::Handoff(reply))) {
             Some(report) => {
                 let (from, to, body) = (Party::Group(at), Party::Master, Body::Report(report));
                 self.answer(Message { from, to, body });

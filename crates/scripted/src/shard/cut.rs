@@ -1,0 +1,84 @@
+//! Reads a cut from the stores that keep it, and restores it into a new store. A client does the same over the network.
+
+use std::collections::BTreeMap;
+
+use kvstore::backup::{Export, Header, Position, RestoreCommand};
+use kvstore::cut::{CutAnswer, CutId, CutQuery, Entry, Manifest, Reader};
+use kvstore::query::{Answer, Query};
+use kvstore::store::Store;
+use paxos::rsm::state_machine::StateMachine;
+use shardmaster::ids::GroupRef;
+
+/// A cut that its coordinator has completed.
+pub struct KeptCut<'a> {
+    /// The id of the cut.
+    pub id: CutId,
+    /// Number of shards in the cluster.
+    pub shards: u16,
+    /// A replica of each group that took part.
+    pub stores: BTreeMap<GroupRef, &'a Store>,
+}
+
+impl KeptCut<'_> {
+    /// All keys of the cut, in order.
+    ///
+    /// # Errors
+    /// The cut can't be read, which violates P14.
+    pub fn entries(&self) -> Result<Vec<Entry>, String> {
+        let manifest = self.manifest()?;
+        let (mut reader, mut all) = (Reader::of_prefix(&manifest, &[], false), Vec::new());
+        loop {
+            while let Some((at, query)) = reader.request() {
+                let CutAnswer::Entries(entries, end) = self.ask(at, query) else {
+                    return Err(unreadable(at));
+                };
+                reader.add(at, entries, end);
+            }
+            let Some(entries) = reader.take(&manifest) else { return Ok(all) };
+            all.extend(entries);
+        }
+    }
+
+    /// The commands that restore a backup of the cut, `now_s` seconds after 1970.
+    pub(super) fn restore_commands(&self, now_s: u64) -> Result<Vec<RestoreCommand>, String> {
+        let (manifest, backup) = (self.manifest()?, self.id);
+        let header = Header::new(0, backup, self.stores.keys().copied().collect(), &manifest, now_s);
+        let (revision, log_time) = (header.restored_revision(now_s), header.log_time);
+        let mut commands = vec![RestoreCommand::Begin { backup, revision, log_time }];
+        let mut export = Export::new(&manifest, Position::default());
+        while let Some((at, query)) = export.request(&manifest) {
+            let parts = export.take(&manifest, self.ask(at, query)).ok_or_else(|| unreadable(at))?;
+            commands
+                .extend(parts.into_iter().map(|part| RestoreCommand::Load { backup, part: Box::new(part) }));
+        }
+        Ok(commands)
+    }
+
+    fn manifest(&self) -> Result<Manifest, String> {
+        let (mut summaries, mut commits) = (Vec::new(), Vec::new());
+        for at in self.stores.keys().copied() {
+            // Scripts and models have too few transactions for a second page.
+            let answers = (self.ask(at, CutQuery::Summary), self.ask(at, CutQuery::Commits { after: None }));
+            let (CutAnswer::Summary(summary), CutAnswer::Commits(page, true)) = answers else {
+                return Err(unreadable(at));
+            };
+            summaries.push((at, summary));
+            commits.extend(page);
+        }
+        let mut manifest = Manifest::new(self.shards, summaries)
+            .map_err(|missing| format!("P14: the cut lacks {}", missing.0))?;
+        manifest.add_commits(commits);
+        Ok(manifest)
+    }
+
+    fn ask(&self, at: GroupRef, query: CutQuery) -> CutAnswer {
+        match self.stores.get(&at).map(|store| store.query(&Query::InCut(self.id, Box::new(query)))) {
+            Some(Answer::InCut(answer)) => answer,
+            _ => CutAnswer::Gone,
+        }
+    }
+}
+
+fn unreadable(at: GroupRef) -> String {
+    format!("P14: {at} doesn't answer a read of the cut")
+}

@@ -1,0 +1,56 @@
+//! A second replica of a group. It begins from a snapshot, and applies the log only when a script says so. After each
+//! entry it must have the state that the leader had (P5).
+
+use kvstore::store::Store;
+use paxos::ids::Slot;
+use paxos::rsm::state_machine::StateMachine;
+
+/// A follower.
+pub(super) struct Follower {
+    snapshot: Store,
+    snapshot_end: Slot,
+    /// The batches since the snapshot, each with the leader's state hash after it.
+    log: Vec<(Vec<u8>, u128)>,
+    store: Store,
+    /// Number of batches that are applied.
+    applied: usize,
+}
+
+impl Follower {
+    /// Begins from a snapshot of a leader that has applied the slots below `snapshot_end`.
+    pub(super) fn new(leader: &Store, snapshot_end: Slot) -> Result<Follower, String> {
+        let empty = Store::new(leader.limits().clone(), leader.shard_count(), &[]);
+        let store = empty.restore(&mut leader.pages()).map_err(|error| format!("P5: {error}"))?;
+        Ok(Follower { snapshot: store.clone(), snapshot_end, log: Vec::new(), store, applied: 0 })
+    }
+
+    pub(super) fn receive(&mut self, batch: Vec<u8>, state_hash: u128) {
+        self.log.push((batch, state_hash));
+    }
+
+    /// Applies the next batches, at most `count`.
+    pub(super) fn apply(&mut self, count: usize) -> Result<(), String> {
+        for (batch, state_hash) in self.log[self.applied..].iter().take(count) {
+            let slot = self.applied_end();
+            self.store.apply(slot, batch, &mut Vec::new());
+            self.applied += 1;
+            if self.store.state_hash() != *state_hash {
+                return Err(format!("P5: after {slot}, a follower's state differs from its leader's"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Goes back to the snapshot, and keeps the log.
+    pub(super) fn restart(&mut self) {
+        (self.store, self.applied) = (self.snapshot.clone(), 0);
+    }
+
+    pub(super) fn store(&self) -> &Store {
+        &self.store
+    }
+
+    pub(super) fn applied_end(&self) -> Slot {
+        Slot(self.snapshot_end.0 + self.applied as u64)
+    }
+}

@@ -1,0 +1,232 @@
+//! Takes a cut with the shipped coordinator, one message at a time, and keeps back the replies of closed groups (P14).
+
+use std::collections::BTreeMap;
+
+use kvstore::command::{Reply, Request, ShardId};
+use kvstore::cut::{Action, Coordinator, CutCommand, CutId, Entry};
+use kvstore::entry::{GroupCommand, GroupRequest};
+use kvstore::query::{Answer, Query, WatchedKeys};
+use kvstore::store::Store;
+use paxos::ids::{LogTime, Sequence};
+use paxos::rsm::state_machine::{RequestId, StateMachine};
+use shardmaster::ids::GroupRef;
+
+use super::{AGENT, Group, World};
+use crate::shard::cut::KeptCut;
+use crate::shard::follower::Follower;
+use crate::shard::moments::Values;
+use crate::shard::{language, text};
+
+/// How long a group stays closed at most, in ms.
+const HOLD_MS: u64 = 300;
+const NO_CUT: &str = "no cut has begun";
+
+/// An attempt to take a cut.
+pub(super) struct Cut {
+    id: CutId,
+    coordinator: Coordinator,
+    /// The groups that take part, each with the command that closes it.
+    closes: BTreeMap<GroupRef, CutCommand>,
+}
+
+impl World {
+    pub(in crate::shard) fn begin_cut(&mut self) -> Result<(), String> {
+        let id = CutId(self.cut.as_ref().map_or(1, |last| last.id.0 + 1));
+        let count = |at: GroupRef| match self.groups.get(&at).map(|group| group.store.query(&Query::CutCount))
+        {
+            Some(Answer::CutCount(count)) => Ok((at, count)),
+            _ => Err(format!("{at} doesn't answer")),
+        };
+        let groups = Coordinator::participants(self.master.groups()).into_iter().map(count);
+        let coordinator = Coordinator::new(id, groups.collect::<Result<_, _>>()?, HOLD_MS, false);
+        let Action::Send(closes) = coordinator.action() else {
+            return Err("there are no groups".to_string());
+        };
+        self.note(format!("cut {} of {}", id.0, names(closes.iter().map(|(at, _)| *at))));
+        self.cut = Some(Cut { id, coordinator, closes: closes.into_iter().collect() });
+        self.judge.begin_cut();
+        Ok(())
+    }
+
+    /// Delivers the coordinator's next command for a group.
+    pub(in crate::shard) fn send_cut(&mut self, at: GroupRef) -> Result<(), String> {
+        let next = match self.cut.as_ref().ok_or(NO_CUT)?.coordinator.action() {
+            Action::Send(commands) => commands.into_iter().find(|(to, _)| *to == at),
+            Action::ReadGroups | Action::Done | Action::Failed(_) => None,
+        };
+        self.log_cut(at, next.ok_or("the coordinator has no command for this group")?.1)
+    }
+
+    pub(in crate::shard) fn repeat_close(&mut self, at: GroupRef) -> Result<(), String> {
+        let close = *self.cut.as_ref().ok_or(NO_CUT)?.closes.get(&at).ok_or("the group doesn't take part")?;
+        self.log_cut(at, close)
+    }
+
+    /// The coordinator asks the shardmaster for the groups a second time.
+    pub(in crate::shard) fn look_again(&mut self) -> Result<(), String> {
+        let groups = Coordinator::participants(self.master.groups());
+        self.cut.as_mut().ok_or(NO_CUT)?.coordinator.on_groups(&groups);
+        self.note(format!("m names {}", names(groups.into_iter())));
+        Ok(())
+    }
+
+    /// Runs the coordinator to its end. Then the cut is read and checked, or released.
+    pub(in crate::shard) fn finish_cut(&mut self) -> Result<(), String> {
+        // Close, look, open, and read.
+        for _ in 0..4 {
+            let Cut { id, coordinator, closes } = self.cut.as_ref().ok_or(NO_CUT)?;
+            match coordinator.action() {
+                Action::Send(commands) => {
+                    commands.into_iter().try_for_each(|(at, command)| self.log_cut(at, command))?
+                }
+                Action::ReadGroups => self.look_again()?,
+                Action::Done => {
+                    self.read_cut();
+                    return Ok(());
+                }
+                Action::Failed(failure) => {
+                    let (release, closes) = (CutCommand::Release(*id), closes.clone());
+                    self.note(format!("the cut doesn't count: {failure}"));
+                    return closes.into_keys().try_for_each(|at| self.log_cut(at, release));
+                }
+            }
+        }
+        self.judged(Err("P10: the coordinator of a cut comes to no end".to_string()));
+        Ok(())
+    }
+
+    /// Restores the cut into a new cluster of one group.
+    pub(in crate::shard) fn restore_cut(&mut self) -> Result<(), String> {
+        let restored = self.restored(&self.kept_cut()?);
+        let verdict = restored.map(|lines| self.lines.extend(lines));
+        self.judged(verdict);
+        Ok(())
+    }
+
+    /// Whether a group is closed and keeps this reply back. Another group that asked will ask again.
+    pub(super) fn withholds(&mut self, at: GroupRef, reply: &Reply) -> bool {
+        let withholds = self.groups.get(&at).is_some_and(|group| group.store.withholds(reply));
+        self.lines.extend(withholds.then(|| "  closed: the reply is withheld".to_string()));
+        withholds
+    }
+
+    /// Keeps the reply to a client for later, if the group is closed. Returns whether it did.
+    pub(super) fn withhold(
+        &mut self,
+        at: GroupRef,
+        request: &Request,
+        reply: &Reply,
+        has_just_asked: bool,
+    ) -> bool {
+        let id = id_of(request);
+        if !(has_just_asked || self.clients.waits(at, id)) || !self.withholds(at, reply) {
+            return false;
+        }
+        self.clients.wait(at, id);
+        self.groups.entry(at).and_modify(|group| group.withheld.push((request.clone(), reply.clone())));
+        true
+    }
+
+    /// Sends the replies that a group no longer keeps back.
+    pub(super) fn send_withheld(&mut self, at: GroupRef) {
+        let Some(Group { store, withheld, .. }) = self.groups.get_mut(&at) else { return };
+        for (request, reply) in withheld.extract_if(.., |(_, reply)| !store.withholds(reply)) {
+            if self.clients.stop_waiting(at, id_of(&request)) {
+                let (client, words) = (text::client(request.client), language::reply(&reply));
+                self.lines.push(format!("  -> {client} {} {words}", request.sequence));
+                self.clients.hear(&request, &reply, store.log_time());
+                self.judge.on_heard(id_of(&request));
+            }
+        }
+    }
+
+    fn log_cut(&mut self, at: GroupRef, command: CutCommand) -> Result<(), String> {
+        let end = self.groups.get(&at).filter(|group| group.up).ok_or_else(|| format!("{at} is down"))?.end;
+        let Some(Reply::Cut(reply)) = self.log(at, GroupCommand::Cut(command)) else {
+            return Err("no answer".to_string());
+        };
+        self.note(format!("{} {end} <- {}: {reply:?}", text::group(at), text::variant(&command)));
+        self.cut.as_mut().ok_or(NO_CUT)?.coordinator.on_reply(at, reply);
+        self.act(at);
+        self.check();
+        Ok(())
+    }
+
+    /// Finds a replica of each group that has the cut. One that began from a later snapshot doesn't.
+    fn kept_cut(&self) -> Result<KeptCut<'_>, String> {
+        let done = self.cut.as_ref().filter(|cut| cut.coordinator.action() == Action::Done);
+        let Cut { id, closes, .. } = done.ok_or("no cut is complete")?;
+        let mut stores = BTreeMap::new();
+        for (at, group) in self.groups.iter().filter(|(at, _)| closes.contains_key(at)) {
+            let mut replicas = [&group.store].into_iter().chain(group.follower.as_ref().map(Follower::store));
+            let found = replicas.find(|store| store.cut_state(*id).is_some());
+            stores
+                .insert(*at, found.ok_or_else(|| format!("no replica of {} has the cut", text::group(*at)))?);
+        }
+        Ok(KeptCut { id: *id, shards: self.master.shard_count(), stores })
+    }
+
+    fn read_cut(&mut self) {
+        let entries = match self.kept_cut().map(|cut| cut.entries()) {
+            Ok(Ok(entries)) => entries,
+            Ok(Err(violation)) => return self.judged(Err(violation)),
+            Err(gone) => return self.note(gone),
+        };
+        let shown: Vec<_> =
+            entries.iter().map(|entry| self.pair(&entry.key, &entry.value, entry.version)).collect();
+        let line = format!("the cut has [{}]", shown.join(", "));
+        match self.judge.is_moment(&values(entries)) {
+            true => self.note(line),
+            false => self.judged(Err(format!("P14: {line}, which was so at no moment"))),
+        }
+    }
+
+    /// The shards of a restored cluster, as lines. It must have the keys of the cut (P14), and go on above all versions
+    /// of this cluster (P13).
+    fn restored(&self, cut: &KeptCut<'_>) -> Result<Vec<String>, String> {
+        let shards: Vec<ShardId> = (0..cut.shards).map(ShardId).collect();
+        let store = Store::awaiting_backup(self.limits.clone(), cut.shards, &shards);
+        let mut group = Group { store, ..Group::new(&self.limits, cut.shards, &[]) };
+        for command in cut.restore_commands(self.clock_ms / 1000)?.into_iter().map(GroupCommand::Restore) {
+            let entry = GroupRequest { client: AGENT, sequence: Sequence(group.end.0), command }.encode();
+            let batch = group.batch_of(Some(&entry), LogTime(0), 0);
+            group.apply(batch);
+        }
+        let (mut lines, mut found, used) = (Vec::new(), Values::new(), self.judge.revision());
+        for shard in shards {
+            let query = Query::State { shard, keys: WatchedKeys::Prefix(Vec::new()), after: None };
+            let Answer::State { revision, pairs, .. } = group.store.query(&query) else {
+                return Err(format!("P14: {shard} isn't served after the restore"));
+            };
+            if revision <= used {
+                return Err(format!("P13: {shard} is restored at v{revision}, and v{used} was already used"));
+            }
+            let shown: Vec<_> =
+                pairs.iter().map(|pair| self.pair(&pair.key, &pair.value, pair.version)).collect();
+            lines.push(format!("restored {shard} at v{revision}: [{}]", shown.join(", ")));
+            found.extend(pairs.into_iter().map(|pair| (pair.key, pair.value)));
+        }
+        if found == values(cut.entries()?) {
+            Ok(lines)
+        } else {
+            Err("P14: the restored keys aren't those of the cut".to_string())
+        }
+    }
+
+    /// `0/a=x v3`.
+    fn pair(&self, key: &[u8], value: &[u8], version: u64) -> String {
+        format!("{}={} v{version}", text::full_key(key, self.master.shard_count()), text::lossy(value))
+    }
+}
+
+fn id_of(request: &Request) -> RequestId {
+    RequestId { client: request.client, sequence: request.sequence }
+}
+
+fn values(entries: Vec<Entry>) -> Values {
+    entries.into_iter().map(|entry| (entry.key, entry.value)).collect()
+}
+
+fn names(groups: impl Iterator<Item = GroupRef>) -> String {
+    groups.map(text::group).collect::<Vec<_>>().join(", ")
+}

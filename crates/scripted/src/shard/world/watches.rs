@@ -1,0 +1,100 @@
+//! The commands of watchers, and those for the followers that watchers may ask (P11).
+
+use kvstore::command::ShardId;
+use kvstore::entry::GroupCommand;
+use kvstore::query::{Answer, News, Query, WatchedKeys};
+use paxos::ids::{GroupId, Slot};
+use paxos::rsm::state_machine::StateMachine;
+use shardmaster::ids::GroupRef;
+
+use super::World;
+use crate::shard::follower::Follower;
+use crate::shard::text;
+
+const NO_FOLLOWER: &str = "the group has no follower";
+
+impl World {
+    /// Lets a group record the changes of a shard.
+    pub(in crate::shard) fn watch(&mut self, shard: ShardId, at: Option<GroupId>) -> Result<(), String> {
+        let at = self.asked(shard, at)?;
+        let end = self.groups.get(&at).map_or(Slot(0), |group| group.end);
+        self.note(format!("{} {end} <- watch {shard}", text::group(at)));
+        self.log(at, GroupCommand::Watch { shards: vec![shard], previous: false });
+        self.check();
+        Ok(())
+    }
+
+    /// Reads the changes of a shard after a version. They must have the next versions (P11).
+    pub(in crate::shard) fn changes(
+        &mut self,
+        shard: ShardId,
+        after: u64,
+        at: Option<GroupId>,
+        of_follower: bool,
+    ) -> Result<(), String> {
+        let at = self.asked(shard, at)?;
+        let Some(group) = self.groups.get(&at) else { return Ok(()) };
+        let (shards, keys) = (vec![(shard, Some(after))], WatchedKeys::Prefix(Vec::new()));
+        let query = Query::Changes { shards, keys, previous: false, keys_only: false };
+        let (store, name) = match of_follower {
+            true => (group.follower.as_ref().ok_or(NO_FOLLOWER)?.store(), text::group(at) + " follower"),
+            false => (&group.store, text::group(at)),
+        };
+        let Answer::Changes(news) = store.query(&query) else { return Err("no answer".to_string()) };
+        for (_, news) in news {
+            if let News::Changes { through, changes, .. } = &news
+                && !changes.iter().map(|change| change.version).eq(after + 1..=*through)
+            {
+                self.judged(Err(format!("P11: the changes of {shard} after v{after} have holes")));
+            }
+            self.note(format!("{name} {shard} after v{after}: {}", text::news(&news)));
+        }
+        Ok(())
+    }
+
+    /// Reads the first page of a shard, as a watcher does that has to begin again.
+    pub(in crate::shard) fn state(&mut self, shard: ShardId, at: Option<GroupId>) -> Result<(), String> {
+        let at = self.asked(shard, at)?;
+        let query = Query::State { shard, keys: WatchedKeys::Prefix(Vec::new()), after: None };
+        let answer = self.groups.get(&at).map(|group| group.store.query(&query));
+        let Some(Answer::State { revision, pairs, .. }) = answer else { return Err("no answer".to_string()) };
+        let pairs =
+            pairs.iter().map(|pair| format!("{}={}", text::name(&pair.key), text::lossy(&pair.value)));
+        self.note(format!(
+            "{} {shard} at v{revision}: [{}]",
+            text::group(at),
+            pairs.collect::<Vec<_>>().join(" ")
+        ));
+        Ok(())
+    }
+
+    /// Drops the oldest change of a shard, as a group does whose histories are full.
+    pub(in crate::shard) fn trim(&mut self, shard: ShardId, at: Option<GroupId>) -> Result<(), String> {
+        let at = self.asked(shard, at)?;
+        let group = self.groups.get_mut(&at).filter(|group| group.follower.is_none());
+        group.ok_or("this isn't in the log, so a follower would miss it")?.store.forget_changes(shard, 1);
+        self.check();
+        Ok(())
+    }
+
+    /// Starts a follower from a snapshot of the present state.
+    pub(in crate::shard) fn start_follower(&mut self, at: GroupRef) {
+        let Some(group) = self.groups.get_mut(&at) else { return };
+        let started = Follower::new(&group.store, group.end).map(|follower| group.follower = Some(follower));
+        self.judged(started);
+    }
+
+    /// Lets the follower of a group take a step, which may violate a property.
+    pub(in crate::shard) fn step_follower(
+        &mut self,
+        at: GroupRef,
+        step: impl FnOnce(&mut Follower) -> Result<(), String>,
+    ) -> Result<(), String> {
+        let follower =
+            self.groups.get_mut(&at).and_then(|group| group.follower.as_mut()).ok_or(NO_FOLLOWER)?;
+        let (verdict, end) = (step(follower), follower.applied_end());
+        self.note(format!("{} follower applied_end={end}", text::group(at)));
+        self.judged(verdict);
+        Ok(())
+    }
+}

@@ -1,0 +1,89 @@
+//! What clients saw, and whether a cut is one moment of it (P14). The check knows nothing of how a cut is taken: it
+//! looks for an order of the operations in which the cut is one more read, of all keys.
+
+use crate::cut::bounds::{KEYS, Operation, digit};
+
+/// The values of the keys, by shard. An absent key has an empty value.
+pub type Values = [Vec<u8>; KEYS.len()];
+
+/// A set of operations, one bit for each number.
+pub type Set = u8;
+
+/// One operation, as its client sees it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Call {
+    /// The operations that were answered when this one began. `None` before that.
+    pub after: Option<Set>,
+    /// The answer: the value for a read, and nothing for a write.
+    pub answer: Option<Vec<u8>>,
+}
+
+/// The operations that are answered.
+pub(super) fn answered(calls: &[Call]) -> Set {
+    calls.iter().enumerate().filter(|(_, call)| call.answer.is_some()).map(|(number, _)| 1 << number).sum()
+}
+
+/// The operations of clients, and a cut that has just ended.
+pub(super) struct History<'a> {
+    pub(super) ops: &'a [Operation],
+    pub(super) calls: &'a [Call],
+    /// The operations that were answered when the cut began.
+    pub(super) before_cut: Set,
+    pub(super) cut: &'a Values,
+}
+
+impl History<'_> {
+    /// Whether one order explains the cut and all answers. Operations without an answer may be left out.
+    pub(super) fn is_linearizable(&self) -> bool {
+        self.goes_on(0, &Values::default(), false)
+    }
+
+    fn goes_on(&self, done: Set, values: &Values, has_cut: bool) -> bool {
+        let are_done = |set: Set| set & !done == 0;
+        let has_cut = has_cut || (are_done(self.before_cut) && values == self.cut);
+        if has_cut && are_done(answered(self.calls)) {
+            return true;
+        }
+        let is_ready =
+            |number: &usize| !are_done(1 << number) && self.calls[*number].after.is_some_and(are_done);
+        (0..self.ops.len()).filter(is_ready).any(|number| {
+            let mut next = values.clone();
+            match self.ops[number] {
+                Operation::Append(shard) => next[shard].push(digit(number)),
+                Operation::AppendBoth => next.iter_mut().for_each(|value| value.push(digit(number))),
+                Operation::Get(shard) if self.calls[number].answer.as_ref() == Some(&values[shard]) => {}
+                Operation::Get(_) => return false,
+            }
+            self.goes_on(done | (1 << number), &next, has_cut)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn call(after: Set, answer: Option<&str>) -> Call {
+        Call { after: Some(after), answer: answer.map(Vec::from) }
+    }
+
+    fn explains(ops: &[Operation], calls: &[Call], before_cut: Set, cut: [&str; 2]) -> bool {
+        History { ops, calls, before_cut, cut: &cut.map(Vec::from) }.is_linearizable()
+    }
+
+    #[test]
+    fn a_cut_with_a_write_needs_what_was_seen_before_it() {
+        let ops = [Operation::Append(0), Operation::Get(0), Operation::Append(1)];
+        let calls = |seen| [call(0, None), call(0, Some(seen)), call(0b10, Some(""))];
+        assert!(explains(&ops, &calls(""), 0, ["", "2"]));
+        assert!(explains(&ops, &calls("0"), 0, ["0", "2"]));
+        assert!(!explains(&ops, &calls("0"), 0, ["", "2"]));
+    }
+
+    #[test]
+    fn half_a_transaction_and_a_stale_cut_are_noticed() {
+        let (ops, calls) = ([Operation::AppendBoth], [call(0, Some(""))]);
+        assert!(explains(&ops, &calls, 0, ["", ""]) && explains(&ops, &calls, 1, ["0", "0"]));
+        assert!(!explains(&ops, &calls, 0, ["0", ""]) && !explains(&ops, &calls, 1, ["", ""]));
+    }
+}

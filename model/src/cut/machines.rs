@@ -1,0 +1,202 @@
+//! The steps of one group, and what leaves the group in each. The shipped `Store` decides what a closed group keeps back.
+//!
+//! A reply that is kept back is lost, as if the leader had changed. Every request may arrive again, also right after
+//! the group has opened, so this includes a leader that sends the reply then.
+
+use std::sync::Arc;
+
+use kvstore::command::{Reply, ShardId};
+use kvstore::cut::{CutCommand, CutId, CutReply};
+use kvstore::entry::GroupCommand;
+use kvstore::handoff::{Duty, HandoffCommand};
+use kvstore::query::{Answer, Query};
+use kvstore::store::Store;
+use kvstore::txn::{TxnCommand, TxnDuty, TxnState};
+use paxos::codec;
+use paxos::ids::LogTime;
+use paxos::rsm::batch::BatchBuilder;
+use paxos::rsm::formats::Formats;
+use paxos::rsm::state_machine::{RequestId, StateMachine};
+use shardmaster::orders::{Order, Report};
+
+use crate::cut::bounds::{Bounds, KEYS};
+use crate::groups::{check, enter_at, entry, group, hash_of_store, is_answer, tick_of};
+use crate::hashed::{Hashed, Shared, hash_of};
+use crate::memo::Memo;
+use crate::steps::{Checked, Panics, Steps};
+
+/// Something that reaches a group.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Input {
+    /// The operation of a client, by its number.
+    Operation(usize),
+    /// A command of a coordinator, with the coordinator's number.
+    Cut(usize, CutCommand),
+    /// A command about a transaction.
+    Txn(TxnCommand),
+    /// A command about the move.
+    Handoff(HandoffCommand),
+    /// A pull of the other group.
+    Pull(Duty),
+    /// Led time passes, in ms.
+    Pass(u64),
+}
+
+/// An input, and the index of its group.
+pub type Message = Shared<(usize, Input)>;
+
+/// The state of a group, with what is read off it.
+#[derive(Debug)]
+pub struct Group {
+    pub(super) store: Store,
+    /// The messages that its duties ask for.
+    pub(super) owes: Vec<Message>,
+    /// Whether it coordinates a transaction that isn't decided.
+    pub(super) is_undecided: bool,
+}
+
+/// What leaves a group in a step.
+#[derive(Debug, Default)]
+pub(super) struct Output {
+    pub(super) sent: Vec<Message>,
+    /// The answers to operations, by their numbers.
+    pub(super) answers: Vec<(usize, Vec<u8>)>,
+    pub(super) to_coordinator: Option<CutReply>,
+}
+
+/// A group after a step, and what left it.
+type Done = Arc<(Shared<Group>, Output)>;
+
+/// All states and steps of groups in a search.
+pub(super) struct Machines {
+    bounds: Bounds,
+    steps: Steps<Done>,
+    groups: Memo<Checked<Shared<Group>>>,
+}
+
+/// The id that a coordinator gives to its cut.
+pub(super) fn cut_id(coordinator: usize) -> CutId {
+    CutId(coordinator as u128)
+}
+
+impl Machines {
+    pub(super) fn new(bounds: Bounds, panics: &Arc<Panics>) -> Machines {
+        Machines { bounds, steps: Steps::new(panics), groups: Memo::default() }
+    }
+
+    /// A group whose leader has begun to count time.
+    pub(super) fn first(&self, at: usize) -> Shared<Group> {
+        let mut store = self.bounds.store(at);
+        enter_at(&mut store, tick_of(1, None), None);
+        self.group(at, store).expect("P5: an empty group equals its snapshot")
+    }
+
+    pub(super) fn step(&self, before: &Shared<Group>, message: &Message) -> Checked<Done> {
+        self.steps.take(&(before, message), || {
+            let ((at, input), mut store, mut out) = (&message.value, before.store.clone(), Output::default());
+            for (id, reply) in self.handle(&mut store, *at, input, &mut out) {
+                if !store.withholds(&reply) {
+                    self.on_reply(*at, input, id, reply, &mut out);
+                }
+            }
+            let due = store.due();
+            // What became due in a closed group isn't part of its state. The duties after the opening replace it.
+            if store.is_closed() || !before.store.is_closed() {
+                out.sent.extend(due.into_iter().flat_map(|duty| self.addressed(duty.command)));
+            }
+            Ok(Arc::new((self.group(*at, store)?, out)))
+        })
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.steps.count()
+    }
+
+    /// Answers a read, or applies an entry. Returns the replies of the entry.
+    fn handle(
+        &self,
+        store: &mut Store,
+        at: usize,
+        input: &Input,
+        out: &mut Output,
+    ) -> Vec<(RequestId, Reply)> {
+        let read = |query: Query| (!store.is_blocked(&query, false)).then(|| store.query(&query));
+        let (mut batch, mut step_ms, mut replies) = (BatchBuilder::default(), 0, Vec::new());
+        match input {
+            Input::Operation(number) => {
+                let op = self.bounds.ops[*number];
+                let Some(request) = op.request(*number) else {
+                    let query =
+                        Query::Get { shard: ShardId(op.shard() as u16), key: KEYS[op.shard()].into() };
+                    if let Some(Answer::Value(found)) = read(query) {
+                        out.answers.push((*number, found.unwrap_or_default().0));
+                    }
+                    return replies;
+                };
+                batch.push(&codec::encode(&request));
+            }
+            Input::Pull(duty) => {
+                let chunk = read(duty.pull()).and_then(|answer| duty.take(answer));
+                out.sent.extend(chunk.map(|chunk| Hashed::new((1 - at, Input::Handoff(chunk)))));
+                return replies;
+            }
+            Input::Cut(_, command) => batch.push(&entry(GroupCommand::Cut(*command))),
+            Input::Txn(command) => batch.push(&entry(command.clone())),
+            Input::Handoff(command) => batch.push(&entry(command.clone())),
+            Input::Pass(ms) => step_ms = *ms,
+        }
+        batch.need(Formats::NEWEST);
+        batch.tick(tick_of(1, Some(step_ms)));
+        store.apply_each(&batch.finish(LogTime(0)), |id, reply| replies.push((id, reply)));
+        drop(store.discarded());
+        replies
+    }
+
+    /// Does what the receiver of a reply does.
+    fn on_reply(&self, at: usize, input: &Input, id: RequestId, reply: Reply, out: &mut Output) {
+        match (reply, input) {
+            (Reply::Cut(reply), _) => out.to_coordinator = Some(reply),
+            (Reply::Between(answer), Input::Txn(command)) => {
+                let duty = TxnDuty { to: command.to(), urgent: true, command: command.clone() };
+                out.sent.extend(duty.take(*answer).into_iter().flat_map(|next| self.addressed(next)));
+            }
+            (Reply::Handoff(reply), _) => {
+                if let Some(Report::Moved { shard, epoch }) = reply.report {
+                    let release = HandoffCommand::Order(Order::Release { shard, epoch });
+                    out.sent.push(Hashed::new((1 - at, Input::Handoff(release))));
+                }
+            }
+            (reply, _) => {
+                let mut requests = self.bounds.ops.iter().enumerate().map(|(number, op)| op.request(number));
+                let number =
+                    requests.position(|request| request.is_some_and(|request| request.client == id.client));
+                out.answers.extend(number.filter(|_| is_answer(&reply)).map(|number| (number, Vec::new())));
+            }
+        }
+    }
+
+    /// A command about a transaction, for each group that may serve its shard.
+    fn addressed(&self, command: TxnCommand) -> impl Iterator<Item = Message> + use<> {
+        self.bounds
+            .owners(usize::from(command.to().0))
+            .map(move |to| Hashed::new((to, Input::Txn(command.clone()))))
+    }
+
+    fn group(&self, at: usize, store: Store) -> Checked<Shared<Group>> {
+        // The state hash doesn't cover the clones.
+        let clones: Vec<_> = (0..self.bounds.cuts).map(|number| store.cut_state(cut_id(number))).collect();
+        let hash = hash_of(&(hash_of_store(at, &store), clones));
+        self.groups.get_or(hash, || {
+            check(self.bounds.store(at), &store)?;
+            let mut owes: Vec<_> =
+                store.txn_duties().into_iter().flat_map(|duty| self.addressed(duty.command)).collect();
+            for duty in store.duties() {
+                let inputs =
+                    duty.messages(group(at)).into_iter().map(Input::Handoff).chain([Input::Pull(duty)]);
+                owes.extend(inputs.map(|input| Hashed::new((1 - at, input))));
+            }
+            let is_undecided = store.txns().iter().any(|txn| txn.state == TxnState::Undecided);
+            Ok(Arc::new(Hashed { hash, value: Group { store, owes, is_undecided } }))
+        })
+    }
+}
