@@ -4,8 +4,12 @@
 
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
-use paxos::mutants::Mutant;
+use model::catalog;
+use model::check::{Options, Verdict};
+use model::{cut, lease, replicas, watch};
+use paxos::mutants::{Mutant, switch_on};
 use serde_json::Value;
 
 const BEGIN: &str = "<!-- recorded by model/tests/mutants.rs -->\n";
@@ -72,6 +76,43 @@ fn caught_59_of_59() {
         std::fs::write(&path, [head, BEGIN, &fresh, END, tail].concat()).expect("docs/mutants.md is written");
     } else {
         assert_eq!(old, fresh, "UPDATE_MUTANTS=1 records it anew");
+    }
+}
+
+/// Golden scripts catch most of these bugs first, but a script knows where to look. This is the only test that switches
+/// bugs on in its own process.
+#[test]
+fn the_models_of_members_watches_and_cuts_find_the_bugs_of_their_rules() {
+    use cut::properties::P14;
+    use replicas::properties::{MEMBERS, P0, P1, P4};
+    use watch::properties::{CURSOR, EVENTS, KEPT};
+
+    let cases = [
+        (Mutant::BallotOutlivesMembership, "members-grow-crash", P4),
+        (Mutant::EntriesAboveChange, "members-shrink-twice", P4),
+        (Mutant::OldMembershipElected, "members-shrink-twice", P4),
+        (Mutant::ChangeUnconditional, "members-shrink", MEMBERS),
+        (Mutant::TwoVotersAtOnce, "members-grow", MEMBERS),
+        (Mutant::NewbornJoins, "members-return", MEMBERS),
+        (Mutant::PromiseLeftBehind, "members-return", P1),
+        (Mutant::MembershipNotInSnapshot, "members-return", P0),
+        (Mutant::StandbyCounts, "members-grow", P4),
+        (Mutant::ReadsBesideChange, "members-reads", lease::properties::P7_ROUND),
+        (Mutant::HistoryNotMoved, "watch", KEPT),
+        (Mutant::ThroughTooFar, "watch", CURSOR),
+        (Mutant::GapPassedOver, "watch", EVENTS),
+        (Mutant::ResyncFromNewestPage, "watch", CURSOR),
+        (Mutant::RepliesWhileClosed, "cut", P14),
+        (Mutant::DutiesWhileClosed, "cut-commit", P14),
+        (Mutant::NoSecondLook, "cut-join", P14),
+        (Mutant::ReopenedCounts, "cut", P14),
+        (Mutant::HalvesLeftOut, "cut-commit", P14),
+    ];
+    for (mutant, name, property) in cases {
+        let _on = switch_on(mutant);
+        let options = Options { budget: Duration::from_secs(300), threads: 1, sought: Some(property) };
+        let outcome = catalog::named(name).expect("a model of the catalog").kind.check(options);
+        assert_eq!(outcome.verdict(property), Some(Verdict::Violated), "{mutant} in {name}: {property}");
     }
 }
 

@@ -35,7 +35,7 @@ pub(super) fn all() -> Vec<Named> {
             name: "members-shrink-twice",
             about: "a leader takes the two others out, one after the other; they are a quorum of the first members",
             kind: Kind::Replicas(shrink_twice()),
-            states: 1,
+            states: 15_796,
         },
         Named {
             name: "members-return",
@@ -53,7 +53,7 @@ pub(super) fn all() -> Vec<Named> {
             name: "members-reads",
             about: "a leader takes a node out and writes; that node is elected by the old members, and gets a read",
             kind: Kind::Lease(reads()),
-            states: 2,
+            states: 466_347,
         },
     ]
 }
@@ -116,8 +116,8 @@ pub fn shrink() -> Bounds {
     }
 }
 
-/// Node 1 has proposed to take out node 2. It may then take out node 3, and take node 2 in again as a standby. Node 2
-/// may lead.
+/// Node 1 has taken out node 2, and nobody else knows that this is chosen. It may take out node 3, and take node 2 in
+/// again as a standby. Node 2 may lead.
 pub fn shrink_twice() -> Bounds {
     Bounds {
         campaigns: [4, 1, 0],
@@ -131,6 +131,8 @@ pub fn shrink_twice() -> Bounds {
             (0, Deliver("Promise")),
             (0, Lose),
             (0, Change),
+            (2, Deliver("Accept")),
+            (0, Deliver("Accepted")),
         ],
         ..changing()
     }
