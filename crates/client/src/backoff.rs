@@ -29,6 +29,9 @@ pub(crate) const AWAITING: Backoff =
 /// For probing the members of a group for the leader.
 pub(crate) const DISCOVERY: Backoff =
     Backoff { first: Duration::from_millis(4), most: Duration::from_millis(50) };
+/// For a call about a snapshot. Two nodes that take one at the same time make each other fail. Doesn't grow.
+pub(crate) const SNAPSHOT: Backoff =
+    Backoff { first: Duration::from_millis(200), most: Duration::from_millis(200) };
 /// For reconnecting.
 pub(crate) const CONNECT: Backoff =
     Backoff { first: Duration::from_millis(10), most: Duration::from_millis(200) };

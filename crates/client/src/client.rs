@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore::backup::Header;
 use kvstore::command::{Op, Reply, ShardId};
 use kvstore::key::shard_of;
 use kvstore::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
@@ -27,6 +28,7 @@ use crate::options::{ClientOptions, Consistency, ScanOptions};
 use crate::routing::Routing;
 use crate::scan::Scan;
 use crate::shardmaster::Shardmaster;
+use crate::snapshot::{Restore, Snapshot, SnapshotOptions};
 use crate::transaction::{self, NumberCompare, Transaction, Txn};
 use crate::watch::{Watch, WatchOptions};
 
@@ -392,6 +394,45 @@ impl Client {
     /// cluster runs a release without watches.
     pub async fn watch(&self, keys: WatchedKeys, options: WatchOptions) -> Result<Watch, Error> {
         Watch::begin(self.connection.clone(), keys, options).await
+    }
+
+    /// Takes a snapshot: all keys as they are at one moment during this call. It contains every write that was
+    /// acknowledged before the call, and each transaction whole or not at all. Writes go on while it is read.
+    ///
+    /// ```no_run
+    /// # async fn example(client: client::Client) -> Result<(), client::Error> {
+    /// let snapshot = client.snapshot(client::SnapshotOptions::default()).await?;
+    /// let mut scan = snapshot.scan(b"accounts/", false);
+    /// while let Some(entries) = scan.next_page().await? {
+    ///     entries.iter().for_each(|entry| println!("{}", String::from_utf8_lossy(&entry.value)));
+    /// }
+    /// snapshot.release().await;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// [`ErrorKind::NoLeader`] if any group is down, [`ErrorKind::Busy`] if the cluster keeps two snapshots until the
+    /// timeout, [`ErrorKind::Precondition`] if a node runs a release without snapshots.
+    pub async fn snapshot(&self, options: SnapshotOptions) -> Result<Snapshot, Error> {
+        Snapshot::take(self.connection.clone(), options).await
+    }
+
+    /// Returns the snapshot of an interrupted backup.
+    ///
+    /// # Errors
+    /// One for which [`Error::is_snapshot_gone`] if the cluster doesn't keep it. Otherwise the same as for a read.
+    pub async fn reopen_snapshot(&self, header: &Header) -> Result<Snapshot, Error> {
+        Snapshot::reopen(self.connection.clone(), header).await
+    }
+
+    /// Begins or continues to restore a backup. The cluster must have been started with `awaits_backup`. `now_s` is
+    /// the present time in seconds since 1970, from which the first new versions are derived.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Precondition`] if the cluster doesn't wait for this backup, or has another number of shards.
+    pub async fn restore(&self, header: &Header, now_s: u64) -> Result<Restore, Error> {
+        Restore::begin(self.connection.shared.clone(), header, now_s).await
     }
 
     /// Runs a transaction atomically on any keys, with strict serializability. `txn` is a [`Transaction`] or

@@ -6,6 +6,11 @@ use std::fmt;
 
 use kvstore::txn::TxnError;
 
+// Programs match `ErrorKind` exhaustively and construct `Error`, so neither can grow. The beginning of the message
+// distinguishes these two cases of `ErrorKind::Unavailable`.
+pub(crate) const ANOTHER_CLUSTER: &str = "another cluster answers";
+pub(crate) const SNAPSHOT_GONE: &str = "the snapshot is gone";
+
 /// The error of a failed operation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
@@ -33,9 +38,27 @@ impl Error {
         Err(Error::not_executed(ErrorKind::TooLarge, message))
     }
 
-    /// The stable name of the kind, such as `"NO_LEADER"`.
+    /// The stable name of the error: `"ANOTHER_CLUSTER"`, `"SNAPSHOT_GONE"`, or that of its kind, such as
+    /// `"NO_LEADER"`.
     pub fn code(&self) -> &'static str {
-        self.kind.code()
+        if self.is_another_cluster() {
+            "ANOTHER_CLUSTER"
+        } else if self.is_snapshot_gone() {
+            "SNAPSHOT_GONE"
+        } else {
+            self.kind.code()
+        }
+    }
+
+    /// Whether another cluster has replaced this client's, for example one that was restored from a backup. It may
+    /// lack writes that this client has seen, so the client never uses it. A new client does.
+    pub fn is_another_cluster(&self) -> bool {
+        self.kind == ErrorKind::Unavailable && self.message.starts_with(ANOTHER_CLUSTER)
+    }
+
+    /// Whether the cluster no longer has the snapshot that was being read.
+    pub fn is_snapshot_gone(&self) -> bool {
+        self.kind == ErrorKind::Unavailable && self.message.starts_with(SNAPSHOT_GONE)
     }
 
     /// The step that failed and the reason, if the request was executed without a change. The step of a plain

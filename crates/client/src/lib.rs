@@ -96,10 +96,13 @@
 //! several programs. Both return a [`Claim`], which is renewed in the background. Its [token](Claim::token) grows with
 //! each holder, so that others can refuse a holder that was paused.
 //!
+//! # Snapshots and backups
+//!
+//! Each page of a [`Scan`] is atomic per shard, but the scan as a whole isn't. [`Client::snapshot`] reads all keys as
+//! they were at one moment. A [`Backup`] is a snapshot in a file, and [`Client::restore`] loads it into a new cluster.
+//!
 //! # Limitations
 //!
-//! - There are no snapshot reads over several pages: each page of a [`Scan`] is atomic per shard, but the
-//!   scan as a whole isn't.
 //! - A transaction can't choose its keys from values that it reads. Read first, then run a transaction that
 //!   checks with [`Transaction::when_version`] that nothing has changed.
 
@@ -119,6 +122,7 @@ mod options;
 mod routing;
 mod scan;
 mod shardmaster;
+mod snapshot;
 mod stream;
 mod transaction;
 mod watch;
@@ -131,11 +135,16 @@ pub use claim::{Claim, ClaimOptions};
 pub use client::{Client, Number, Versioned, Written};
 pub use error::{Error, ErrorKind, Outcome};
 pub use expiry::{KeyExpiry, Ttl};
+pub use kvstore::backup::{Header as BackupHeader, Part as BackupPart, Position as BackupPosition};
+pub use kvstore::cut::Entry as SnapshotEntry;
 pub use kvstore::query::WatchedKeys;
 pub use kvstore::txn::{FirstCondition as Condition, Relation, TxnError, TxnOp, TxnReply, TxnResult};
 pub use options::{ClientOptions, Consistency, Cursors, ScanOptions};
 pub use routing::{Group, Location, Member, Routing};
 pub use scan::{Pair, Scan};
 pub use shardmaster::Shardmaster;
+pub use snapshot::{
+    Backup, BackupFileError, BackupReader, BackupWriter, Restore, Snapshot, SnapshotOptions, SnapshotScan,
+};
 pub use transaction::{NumberCompare, Transaction, Txn};
 pub use watch::{Watch, WatchCursor, WatchEvent, WatchFrom, WatchKind, WatchOptions};

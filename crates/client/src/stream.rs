@@ -79,6 +79,10 @@ async fn run_stream(
     }
     let mut heard = 0;
     while let Some(frame) = answers.message().await.map_err(|status| Ended::Failed(status.to_string()))? {
+        if let Some(id) = frame.hello.as_ref().and_then(|hello| hello.cluster[..].try_into().ok()) {
+            // The node didn't know its cluster yet when the stream began.
+            shared.with(|engine| engine.cluster.id = engine.cluster.id.or(Some(u128::from_be_bytes(id))));
+        }
         let table = frame.routing.or(frame.hello.and_then(|hello| hello.routing));
         let answers: Vec<_> = frame.answers.into_iter().map(|a| (a.id, decode(a.result))).collect();
         heard += answers.len();

@@ -59,7 +59,7 @@ pub enum WatchFrom {
 
 /// The position of a watch. It can be stored, to go on later or in another process.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WatchCursor(Cursor);
+pub struct WatchCursor(pub(crate) Cursor);
 
 impl WatchCursor {
     /// The position as bytes.

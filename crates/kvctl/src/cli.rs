@@ -3,6 +3,7 @@
 
 use clap::{Parser, Subcommand};
 
+use crate::backup::BackupCommand;
 use crate::bench::BenchArgs;
 use crate::check::CheckCommand;
 use crate::console::ConsoleArgs;
@@ -147,9 +148,12 @@ pub(crate) enum Command {
     Import(ImportArgs),
     /// Write all records in key order to stdout, in a format that `import` reads
     #[command(
-        after_help = "Examples:\n  kvctl export > all.jsonl\n  kvctl export users/ --format csv > users.csv"
+        after_help = "Examples:\n  kvctl export > all.jsonl\n  kvctl export --snapshot > all.jsonl\n  kvctl export users/ --format csv > users.csv"
     )]
     Export(ExportArgs),
+    /// Create, verify and restore backups of the whole cluster
+    #[command(subcommand)]
+    Backup(BackupCommand),
     /// Show the shard, group and leader of keys
     #[command(after_help = "Example:\n  kvctl locate greeting '{user1}.name'")]
     Locate(LocateArgs),

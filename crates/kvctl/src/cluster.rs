@@ -47,6 +47,8 @@ pub(crate) struct NodeConfig {
     pub(crate) data_dir: PathBuf,
     pub(crate) shards: u32,
     pub(crate) groups: u32,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) awaits_backup: bool,
     pub(crate) listen: Addresses,
     pub(crate) nodes: Vec<Peer>,
     pub(crate) faults: Faults,
@@ -301,6 +303,7 @@ mod tests {
             http: "127.0.0.1:3".into(),
         };
         NodeConfig {
+            awaits_backup: false,
             node: 1,
             data_dir: "/d/n1/data".into(),
             shards: 256,

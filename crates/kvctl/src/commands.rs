@@ -3,14 +3,15 @@
 use clap::CommandFactory as _;
 use serde_json::json;
 
+use crate::backup::BackupCommand;
 use crate::cli::{Cli, Command};
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output::{self, Format};
 use crate::reshard::{config, group, migration, rebalance, shard};
 use crate::{
-    bench, check, console, expiry, export, fault, import, inspect, keys, lock, member, multi, node, scan,
-    status, trace, txn, watch,
+    backup, bench, check, console, expiry, export, fault, import, inspect, keys, lock, member, multi, node,
+    scan, status, trace, txn, watch,
 };
 
 /// Runs a command until it is done or Ctrl-C is pressed.
@@ -24,10 +25,11 @@ pub(crate) async fn run_until_interrupted(command: &Command, context: &Context) 
             | Command::Lock(_)
             | Command::Elect(_)
             | Command::Watch(_)
+            | Command::Backup(BackupCommand::Create(_))
     );
-    if handles_signals {
+    if handles_signals || reads_snapshot(command) {
         // These commands handle Ctrl-C themselves: they wait for operations in flight, record them, heal faults,
-        // release locks and print their position.
+        // release locks and snapshots, and print their position.
         return run(command, context).await;
     }
     tokio::select! {
@@ -54,7 +56,19 @@ async fn run_or_say_why(command: &Command, context: &Context) -> Result<(), Fail
     })
 }
 
+fn reads_snapshot(command: &Command) -> bool {
+    match command {
+        Command::Scan(args) => args.source.snapshot,
+        Command::Export(args) => args.source.snapshot,
+        _ => false,
+    }
+}
+
 fn interrupted(command: &Command) -> Failure {
+    if let Command::Backup(BackupCommand::Restore(_)) = command {
+        return Failure::new(Exit::Interrupted, "INTERRUPTED", "the restore is incomplete")
+            .hint("the same command completes it");
+    }
     if writes_briefly(command) { stopped() } else { Failure::silent(Exit::Interrupted) }
 }
 
@@ -100,6 +114,7 @@ async fn run(command: &Command, context: &Context) -> Result<(), Failure> {
         Command::Watch(args) => watch::run(args, context).await,
         Command::Import(args) => import::run(args, context).await,
         Command::Export(args) => export::run(args, context).await,
+        Command::Backup(command) => backup::run(command, context).await,
         Command::Locate(args) => keys::locate(args, context).await,
         Command::Status(args) => status::run(args, context).await,
         Command::Health => status::health(context).await,

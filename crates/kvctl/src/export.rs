@@ -3,12 +3,13 @@
 use std::io::IsTerminal as _;
 use std::time::Instant;
 
-use client::ScanOptions;
+use client::SnapshotEntry;
 use indicatif::{ProgressBar, ProgressStyle};
 use textfile::Encoding;
 
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
+use crate::listing::{Listing, Selection, SnapshotFlags, list};
 use crate::output::{self, message, plural};
 use crate::records::{LineFormat, Record};
 use crate::spreadsheet;
@@ -23,6 +24,8 @@ pub(crate) struct ExportArgs {
     /// Format of the records
     #[arg(long, value_enum, default_value = "jsonl")]
     format: Format,
+    #[command(flatten)]
+    pub(crate) source: SnapshotFlags,
 }
 
 /// Format of the exported records.
@@ -68,8 +71,11 @@ impl Format {
 }
 
 pub(crate) async fn run(args: &ExportArgs, context: &Context) -> Result<(), Failure> {
-    let options = ScanOptions { consistency: context.consistency(), ..ScanOptions::default() };
-    let mut scan = context.client().await?.scan(&args.prefix.0, options).with_ttls();
+    let selection = Selection { prefix: &args.prefix.0, limit: None, keys_only: false, ttls: true };
+    list(selection, &args.source, context, async |scan| print(scan, args).await).await
+}
+
+async fn print(mut scan: Listing<'_>, args: &ExportArgs) -> Result<(), Failure> {
     let progress = progress();
     let began = Instant::now();
     let mut lines = Vec::from(args.format.header());
@@ -77,19 +83,15 @@ pub(crate) async fn run(args: &ExportArgs, context: &Context) -> Result<(), Fail
     let mut lost = 0;
     while let Some(page) = scan.next_page().await? {
         progress.inc(page.len() as u64);
-        for pair in page {
-            let ttl = scan.take_ttl(&pair.key);
-            // A key that is about to expire still does after an import.
-            let ttl_ms = ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).max(1));
+        for SnapshotEntry { key, value, ttl_ms, .. } in page {
             lost += u64::from(ttl_ms.is_some() && args.format != Format::Jsonl);
-            args.format.write(&Record { ttl_ms, ..Record::new(pair.key, pair.value) }, &mut lines)?;
+            args.format.write(&Record { ttl_ms, ..Record::new(key, value) }, &mut lines)?;
         }
         if std::mem::take(&mut is_first) && args.format != Format::Csv && !begins_plainly(&lines) {
             // Readers skip a blank line, and don't take the bytes after it for a byte order mark.
             lines.insert(0, b'\n');
         }
-        output::data(&lines)?;
-        lines.clear();
+        scan.write(&mut lines, output::data).await?;
     }
     // Without records, this writes the header.
     output::data(&lines)?;

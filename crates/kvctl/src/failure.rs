@@ -128,6 +128,20 @@ impl Failure {
         self
     }
 
+    /// Reports that one of several steps failed. Earlier ones may have taken effect.
+    #[must_use]
+    pub(crate) fn partly(mut self) -> Failure {
+        if self.exit == Exit::Unavailable {
+            self.exit = Exit::Unknown;
+        }
+        self.unknown()
+    }
+
+    /// Whether the cluster has lost the snapshot that the command was reading.
+    pub(crate) fn is_snapshot_gone(&self) -> bool {
+        self.code == "SNAPSHOT_GONE"
+    }
+
     pub(crate) fn message(&self) -> &str {
         &self.message
     }
@@ -193,8 +207,13 @@ impl From<client::Error> for Failure {
         // more data says itself what to do, and the maximum number of groups is unrelated to sizes.
         let is_about_sizes =
             !["limits.state", "which is the most"].iter().any(|part| error.message.contains(part));
-        let hint = hint_of(error.kind, error.outcome)
-            .filter(|_| error.kind != ErrorKind::TooLarge || is_about_sizes);
+        let hint = if error.is_another_cluster() {
+            Some("if the cluster was restored from a backup, start kvctl again")
+        } else if error.is_snapshot_gone() {
+            Some("the output is incomplete; the same command takes a new snapshot")
+        } else {
+            hint_of(error.kind, error.outcome).filter(|_| error.kind != ErrorKind::TooLarge || is_about_sizes)
+        };
         Failure {
             exit: exit_of(error.kind, error.outcome),
             code: error.code().to_owned(),

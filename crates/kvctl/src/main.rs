@@ -3,6 +3,7 @@
 //! `cli` defines the commands, `settings` determines the value of each setting, `failure` defines error
 //! messages and exit codes, and `output` writes results. Each family of commands has its own file.
 
+mod backup;
 mod bench;
 mod check;
 mod cli;
@@ -20,6 +21,7 @@ mod files;
 mod import;
 mod inspect;
 mod keys;
+mod listing;
 mod lock;
 mod member;
 mod members;

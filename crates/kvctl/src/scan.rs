@@ -1,10 +1,11 @@
 //! `scan`: prints pairs in key order, one page at a time.
 
-use client::{Pair, ScanOptions};
+use client::{Pair, SnapshotEntry};
 use serde_json::json;
 
 use crate::context::Context;
 use crate::failure::Failure;
+use crate::listing::{Listing, Selection, SnapshotFlags, list};
 use crate::output::{self, Format, json_bytes};
 use crate::records::{LineFormat, Record, escape};
 use crate::values::Key;
@@ -21,30 +22,39 @@ pub(crate) struct ScanArgs {
     /// Omit the values
     #[arg(long)]
     keys_only: bool,
+    #[command(flatten)]
+    pub(crate) source: SnapshotFlags,
 }
 
 /// Prints all keys that begin with `prefix`, with their values.
 pub(crate) async fn all(prefix: &[u8], context: &Context) -> Result<(), Failure> {
-    run(&ScanArgs { prefix: Key(prefix.to_vec()), limit: None, keys_only: false }, context).await
+    run(
+        &ScanArgs {
+            prefix: Key(prefix.to_vec()),
+            limit: None,
+            keys_only: false,
+            source: SnapshotFlags::default(),
+        },
+        context,
+    )
+    .await
 }
 
 pub(crate) async fn run(args: &ScanArgs, context: &Context) -> Result<(), Failure> {
-    let options = ScanOptions {
-        limit: args.limit,
-        keys_only: args.keys_only,
-        consistency: context.consistency(),
-        ..ScanOptions::default()
-    };
-    let mut scan = context.client().await?.scan(&args.prefix.0, options);
+    let selection =
+        Selection { prefix: &args.prefix.0, limit: args.limit, keys_only: args.keys_only, ttls: false };
+    list(selection, &args.source, context, async |scan| print(scan, args, context).await).await
+}
+
+async fn print(mut scan: Listing<'_>, args: &ScanArgs, context: &Context) -> Result<(), Failure> {
     let mut writer = Writer { format: context.settings.output, keys_only: args.keys_only, count: 0 };
     let mut bytes = Vec::new();
     writer.begin(&mut bytes);
     while let Some(page) = scan.next_page().await? {
-        for pair in page {
-            writer.pair(pair, &mut bytes)?;
+        for SnapshotEntry { key, value, version, .. } in page {
+            writer.pair(Pair { key, value, version }, &mut bytes)?;
         }
-        output::text(&bytes)?;
-        bytes.clear();
+        scan.write(&mut bytes, output::text).await?;
     }
     writer.end(&mut bytes);
     output::data(&bytes)

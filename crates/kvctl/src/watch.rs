@@ -185,7 +185,7 @@ impl Place {
         let Some(cursor) = watch.cursor().filter(|cursor| self.told.as_ref() != Some(cursor)) else {
             return Ok(());
         };
-        let text = format!("{CURSOR_MARK}{}", URL_SAFE_NO_PAD.encode(cursor.to_bytes()));
+        let text = cursor_text(&cursor);
         if let Some(path) = &self.file {
             replace(path, &text).map_err(|error| Failure::local(files::shown(path), &error))?;
         }
@@ -197,8 +197,13 @@ impl Place {
     }
 }
 
+/// Formats a cursor for `--from`.
+pub(crate) fn cursor_text(cursor: &WatchCursor) -> String {
+    format!("{CURSOR_MARK}{}", URL_SAFE_NO_PAD.encode(cursor.to_bytes()))
+}
+
 /// Replaces a file, so that it always has a whole cursor.
-fn replace(path: &Path, text: &str) -> std::io::Result<()> {
+pub(crate) fn replace(path: &Path, text: &str) -> std::io::Result<()> {
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let mut file = tempfile::NamedTempFile::new_in(directory)?;
     writeln!(file, "{text}")?;

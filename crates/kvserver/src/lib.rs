@@ -35,6 +35,7 @@ use paxos::ids::GroupId;
 use runtime::api::Handle;
 use runtime::env::Env;
 use runtime::hosting::GroupInit;
+use runtime::options::NodeOptions;
 use shardmaster::group::NodeInfo;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -45,9 +46,11 @@ use wire::v1::client_server::ClientServer;
 use wire::v1::groups_server::GroupsServer;
 use wire::v1::kv_server::KvServer;
 use wire::v1::shardmaster_server::ShardmasterServer;
+use wire::v1::snapshots_server::SnapshotsServer;
 
 use crate::clients::backlog::Holding;
 use crate::clients::feeds::Feeds;
+use crate::clients::snapshots::SnapshotService;
 use crate::clients::stream::Streams;
 use crate::clients::unary::Unary;
 use crate::cluster::balance::Balancer;
@@ -170,7 +173,11 @@ pub async fn serve_in(env: Env, config: Config) -> Result<Running, ServeError> {
             .max_decoding_message_size(wire::MESSAGE_BYTES_MAX)
             .max_encoding_message_size(wire::MESSAGE_BYTES_MAX),
     ));
-    let options = config.node_options(env.clone(), genesis(&config)?.encode());
+    let genesis = genesis(&config)?;
+    let (empty, waiting) = (genesis.encode(), genesis.awaiting_backup().encode());
+    // `awaits_backup` counts only at the first start of the cluster.
+    let (wanted, other) = if config.awaits_backup { (waiting, empty) } else { (empty, waiting) };
+    let options = NodeOptions { other_genesis: Some(other), ..config.node_options(env.clone(), wanted) };
     let startup = bound.as_ref().map(|bound| Startup::serve(&bound.http.0)).transpose();
     let startup = startup.map_err(|error| listen_error("listen.http", &config.listen.http, error))?;
     let handle = runtime::node::start_with(options, machine, on_peer_port).await?;
@@ -217,7 +224,10 @@ fn services(groups: &Arc<GroupClient>, balancer: &Arc<Balancer>) -> Routes {
         .max_encoding_message_size(max);
     let shardmaster = ShardmasterServer::new(ShardmasterService::new(groups.clone(), balancer.clone()))
         .max_decoding_message_size(ORDER_BYTES_MAX);
-    Routes::new(streams).add_service(admin).add_service(shardmaster)
+    let snapshots = SnapshotsServer::new(SnapshotService::new(groups.clone()))
+        .max_decoding_message_size(CALL_BYTES_MAX)
+        .max_encoding_message_size(max);
+    Routes::new(streams).add_service(admin).add_service(shardmaster).add_service(snapshots)
 }
 
 /// Parses an address on a simulated network.

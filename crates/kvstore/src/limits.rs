@@ -38,6 +38,9 @@ pub const HISTORY_KEEP_MS: u64 = 600_000;
 /// Maximum time for which a group stays closed for a cut, in ms of led time. `apply` uses it, so it is the same in
 /// all releases.
 pub const CUT_HOLD_MS_MAX: u64 = 2_400;
+/// How long a group keeps a new cut until the first command to keep it, in ms of led time. It is short, because the
+/// client may never learn of the cut. `apply` uses it, so it is the same in all releases.
+pub const CUT_FIRST_KEEP_MS: u64 = 5_000;
 /// How long a group keeps a cut after the last command to keep it, in ms of led time. `apply` uses it, so it is the
 /// same in all releases.
 pub const CUT_KEEP_MS: u64 = 60_000;

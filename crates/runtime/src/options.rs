@@ -43,6 +43,8 @@ pub struct NodeOptions {
     /// Configuration of the state machines. It is part of Genesis, equal on all replicas, and can't be
     /// changed. A node that joins later uses the one in Genesis instead.
     pub genesis: Vec<u8>,
+    /// Another configuration with which the cluster may have been created, and which this node accepts, too.
+    pub other_genesis: Option<Vec<u8>>,
     /// Limits and timeouts of the replicas.
     pub limits: Limits,
     /// Limits of the node.

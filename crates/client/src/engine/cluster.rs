@@ -93,6 +93,8 @@ struct Link {
     failures: u32,
     /// Why the node rejected the last connection, if it did.
     refused: Option<String>,
+    /// Whether the last node that answered belonged to another cluster.
+    foreign: bool,
     /// The node has been silent for too long.
     suspect: bool,
     /// The node is shutting down.
@@ -122,6 +124,7 @@ impl Link {
             epoch: 0,
             failures: 0,
             refused: None,
+            foreign: false,
             suspect: false,
             draining: false,
             wanted: Signal::default(),
@@ -279,7 +282,10 @@ impl Cluster {
     /// node was expected at this address; the routing table will have the new address of that one.
     pub(super) fn hello(&mut self, link: LinkId, hello: v1::Hello, now: Instant) -> bool {
         let id = <[u8; 16]>::try_from(hello.cluster.as_ref()).map(u128::from_be_bytes).ok();
-        if id.is_some() && self.id.is_some() && id != self.id {
+        let is_other = self.id.is_some() && id != self.id;
+        self.links[link.0].foreign = is_other && id.is_some();
+        // A node that doesn't know its cluster yet may be about to found another one.
+        if is_other {
             return false;
         }
         let node = NodeId(hello.node);
@@ -437,6 +443,12 @@ impl Cluster {
             return None;
         }
         self.links.iter().find_map(|link| link.refused.clone())
+    }
+
+    /// An address at which another cluster answers, if no node of this client's cluster does.
+    pub(super) fn replaced_at(&self) -> Option<&str> {
+        let foreign = self.links.iter().find(|link| link.foreign)?;
+        (!self.links.iter().any(Link::is_up)).then_some(&foreign.address)
     }
 
     /// Records that an attempt on a link isn't unanswered any more.

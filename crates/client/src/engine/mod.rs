@@ -563,8 +563,10 @@ impl Engine {
 
     /// Handles the first frame of a node. Returns false if this isn't the node that the client expects.
     pub(crate) fn hello(&mut self, link: LinkId, hello: v1::Hello, log_time: LogTime, now: Instant) -> bool {
-        self.session.heard(log_time);
         let is_expected = self.cluster.hello(link, hello, now);
+        if is_expected {
+            self.session.heard(log_time);
+        }
         self.redispatch(now);
         is_expected
     }

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::cluster::Cluster;
 use super::{Call, Phase, Signal};
 use crate::backoff;
-use crate::error::{ErrorKind, Outcome};
+use crate::error::{ANOTHER_CLUSTER, ErrorKind, Outcome};
 use crate::options::ClientOptions;
 
 /// Tick interval while a retry or a search for a leader is pending.
@@ -192,6 +192,10 @@ pub(super) fn due(call: &Call, options: &ClientOptions, now: Instant) -> Option<
 
 /// The error of a call that ends at its deadline.
 pub(super) fn deadline_error(call: &Call, cluster: &Cluster) -> (ErrorKind, String) {
+    if let Some(address) = cluster.replaced_at() {
+        let message = format!("{ANOTHER_CLUSTER} at {address}; it may lack writes that this client has seen");
+        return (ErrorKind::Unavailable, message);
+    }
     let last = call.retries.as_ref().and_then(|retries| retries.last.as_ref()).unwrap_or(&Setback::Silence);
     let group = cluster.router.groups().get(call.group.0).map_or(0, |group| group.id.0);
     match (&call.phase, last) {
@@ -218,9 +222,11 @@ pub(super) fn deadline_error(call: &Call, cluster: &Cluster) -> (ErrorKind, Stri
         (_, Setback::Unrouted | Setback::WrongGroup | Setback::Unspecified) => {
             (ErrorKind::Unavailable, "no node that serves the shard could be reached".to_string())
         }
-        (_, Setback::Moving | Setback::Awaiting | Setback::Busy) => {
-            (ErrorKind::Busy, format!("group {group} is busy"))
-        }
+        (_, Setback::Awaiting) => (
+            ErrorKind::Busy,
+            format!("group {group} still waits for the shard, from another group or from a backup"),
+        ),
+        (_, Setback::Moving | Setback::Busy) => (ErrorKind::Busy, format!("group {group} is busy")),
         (_, Setback::Full(reason)) => (ErrorKind::Busy, reason.to_string()),
         (_, Setback::DiskFull) => {
             (ErrorKind::DiskFull, format!("the leader of group {group} has no room on its disk"))

@@ -15,9 +15,11 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use client::{Client, ClientOptions};
 use rustix::process::Signal;
 use tempfile::TempDir;
 
+use crate::backup::{self, Contents};
 use crate::cluster::{self, Addresses, DemoDirectory, DemoFile, DemoNode, NodeConfig, ParentDeathPipe};
 use crate::failure::{Exit, Failure};
 use crate::output::{has_terminal, message_beside};
@@ -35,7 +37,7 @@ const STOP_WITHIN: Duration = Duration::from_secs(5);
 const TAIL_LINES: usize = 15;
 
 /// Flags of `kvctl demo`.
-#[derive(clap::Args, Debug)]
+#[derive(clap::Args, Clone, Debug)]
 pub(crate) struct DemoArgs {
     /// Number of nodes [default: 3]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=9))]
@@ -50,6 +52,9 @@ pub(crate) struct DemoArgs {
     /// directory]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
+    /// Begin with the data of a backup, and with its number of shards
+    #[arg(long, value_name = "FILE", conflicts_with = "shards")]
+    restore: Option<PathBuf>,
     /// Listen on the ports BASE+N, BASE+100+N and BASE+200+N for node N; 0 selects free ports [default: 7100,
     /// or free ports if any is taken]
     #[arg(long, value_name = "BASE")]
@@ -85,6 +90,12 @@ enum AfterStart<'a> {
 
 pub(crate) async fn run(args: &DemoArgs, flags: &Flags) -> Result<(), Failure> {
     let settings = Settings::load(flags, None)?;
+    let backup = match &args.restore {
+        Some(path) => Some((path.as_path(), backup::check(path, |_| ()).await?)),
+        None => None,
+    };
+    let shards = backup.as_ref().map(|(_, contents)| contents.header.shards().into());
+    let args = &DemoArgs { shards: shards.or(args.shards), ..args.clone() };
     let place = ClusterDirectory::open(args.data_dir.as_deref())?;
     let home = DemoDirectory::open(place.path())?;
     let _lock = lock(&home)?;
@@ -102,7 +113,7 @@ pub(crate) async fn run(args: &DemoArgs, flags: &Flags) -> Result<(), Failure> {
     let mut demo = Demo { home, leash, nodes: Vec::new(), console: Rc::new(console) };
     let began = Instant::now();
     let started = tokio::select! {
-        started = demo.start(&configs) => started,
+        started = demo.start(&configs, backup) => started,
         () = stops.any() => Err(Failure::silent(Exit::Interrupted)),
     };
     let ended = match started {
@@ -187,7 +198,11 @@ struct Demo {
 }
 
 impl Demo {
-    async fn start(&mut self, configs: &[NodeConfig]) -> Result<(), Failure> {
+    async fn start(
+        &mut self,
+        configs: &[NodeConfig],
+        backup: Option<(&Path, Contents)>,
+    ) -> Result<(), Failure> {
         for config in configs {
             let Addresses { client, peer, http } = config.listen.clone();
             let mut child = self.home.spawn(config.node, Some(&self.leash))?;
@@ -203,7 +218,15 @@ impl Demo {
                 return Err(self.not_ready(node, runs()));
             }
         }
-        let endpoints = self.nodes.iter().map(|node| node.client.clone()).collect();
+        let endpoints: Vec<String> = self.nodes.iter().map(|node| node.client.clone()).collect();
+        if let Some((path, contents)) = backup {
+            let options = ClientOptions {
+                endpoints: endpoints.clone(),
+                timeout: cluster::READY_WITHIN,
+                ..ClientOptions::default()
+            };
+            backup::restore_all(path, &contents, None, &Client::connect(options).await?).await?;
+        }
         self.home.write(&DemoFile { v: 1, endpoints, nodes: self.nodes.clone() })
     }
 

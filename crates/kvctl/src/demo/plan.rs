@@ -48,6 +48,7 @@ fn plan_new(home: &DemoDirectory, args: &DemoArgs) -> Result<(Vec<NodeConfig>, b
         data_dir: home.data_path(peer.id),
         shards,
         groups,
+        awaits_backup: args.restore.is_some(),
         listen: peer.addresses.clone(),
         nodes: peers.clone(),
         faults: Faults { enabled: true },
@@ -72,6 +73,10 @@ fn check_known(
             path.display()
         ))
         .hint("move it back, or correct data_dir there"));
+    }
+    if args.restore.is_some() && !config.awaits_backup {
+        let message = format!("{} holds a cluster already", home.path().display());
+        return Err(Failure::usage(message).hint("--restore needs a new --data-dir"));
     }
     let count = u32::try_from(count).unwrap_or(u32::MAX);
     let told = [

@@ -11,7 +11,8 @@ use crate::nodes::leader_of;
 const BEHIND_SLOTS: u64 = 1000;
 
 impl ClusterStatus {
-    /// Returns the groups that can't be written to because they have no leader.
+    /// Returns the groups that can't be written to because they have no leader, and the shards that wait for a
+    /// backup.
     pub(super) fn outages(&self) -> Vec<String> {
         let groups = self.groups();
         let mut members: BTreeMap<u32, BTreeSet<u32>> = BTreeMap::new();
@@ -29,7 +30,15 @@ impl ClusterStatus {
                 let name = name(*group);
                 format!("{name} has no leader ({reached} of {} replicas reachable)", members.len())
             })
+            .chain(self.awaited_backup())
             .collect()
+    }
+
+    fn awaited_backup(&self) -> Option<String> {
+        let shards: u64 = self.answers.iter().flatten().map(|status| u64::from(status.awaiting_backup)).sum();
+        (shards > 0).then(|| {
+            format!("waiting for `kvctl backup restore` to load {}", crate::output::plural(shards, "shard"))
+        })
     }
 
     /// Returns the nodes that answer but don't follow the leader of a group, each with these groups.

@@ -10,6 +10,7 @@ pub(crate) mod large;
 pub(crate) mod page;
 pub(crate) mod refusal;
 pub(crate) mod sessions;
+pub(crate) mod snapshots;
 pub(crate) mod stream;
 pub(crate) mod unary;
 pub(crate) mod unary_txn;

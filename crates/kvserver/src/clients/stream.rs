@@ -64,11 +64,12 @@ impl Client for Streams {
         }
         let hello = hello(context).await?;
         let answers = Arc::new(Answers::new(context.serving.answer_bytes));
+        let is_named = !hello.cluster.is_empty();
         answers.hello(hello, context.log_time());
         let outgoing = Outgoing::new(answers.clone(), context.clone());
         let connection = connection_of(&request);
         let incoming = Incoming { connection, ..Incoming::new(self.groups.clone(), answers) };
-        context.env.spawn(read(incoming, request.into_inner()));
+        context.env.spawn(read(incoming, request.into_inner(), is_named));
         Ok(Response::new(outgoing))
     }
 }
@@ -86,8 +87,8 @@ async fn hello(context: &Context) -> Result<v1::Hello, Status> {
     })
 }
 
-/// Reads a stream to its end.
-async fn read(mut incoming: Incoming, mut frames: Streaming<v1::ClientFrame>) {
+/// Reads a stream to its end. `is_named` says whether its first message had the cluster's id.
+async fn read(mut incoming: Incoming, mut frames: Streaming<v1::ClientFrame>, mut is_named: bool) {
     let context = incoming.context.clone();
     let answers = incoming.answers.clone();
     let closed = context.reached(Phase::Closed);
@@ -102,6 +103,11 @@ async fn read(mut incoming: Incoming, mut frames: Streaming<v1::ClientFrame>) {
             now = context.directory.newer_than(version) => {
                 version = now;
                 answers.routing(context.directory.table().routing(&context.node.leaders()));
+                // The client connected before the cluster was founded. It needs the id to tell other clusters apart.
+                if !is_named && let Ok(hello) = hello(&context).await {
+                    is_named = !hello.cluster.is_empty();
+                    answers.hello(hello, context.log_time());
+                }
             }
             _ = keepalive.tick() => answers.hear_log_time(context.log_time()),
             // This is the last branch, since there may always be another frame.

@@ -2,6 +2,7 @@
 //! rebalancing, the distribution of leaders, and changes of members.
 
 pub(crate) mod balance;
+pub(crate) mod cuts;
 pub(crate) mod directory;
 pub(crate) mod hosting;
 pub(crate) mod leaders;

@@ -135,6 +135,7 @@ pub const KEYS: &[Key<Config>] = &[
     key!("data_dir", Path, 0, 0, data_dir, "Data directory of this node; created if missing."),
     key!("shards", Count, 1, SHARDS_MAX as u64, shards, "Number of shards in the cluster. Fixed at its first start, and the same on every node."),
     key!("groups", Count, 1, GROUPS_MAX as u64, groups, "Number of groups at the cluster's first start, at most one per shard. The same on every node."),
+    key!("awaits_backup", Flag, 0, 0, awaits_backup, "Whether a new cluster serves nothing until `kvctl backup restore` has loaded a backup. Set it on every node. It counts only at the cluster's first start."),
     key!("joins", Flag, 0, 0, joins, "Whether this node joins an existing cluster. `[[nodes]]` then lists the cluster's first nodes and this one. The node learns the others by itself."),
     key!("spread_leaders", Flag, 0, 0, spread_leaders, "Whether the cluster spreads the leaders of groups evenly over the nodes by itself. The same on every node."),
     key!("listen.client", Address, 0, 0, listen.client, "Address to listen on for clients (gRPC). Default: this node's `client` in `[[nodes]]`."),

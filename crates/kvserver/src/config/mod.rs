@@ -56,6 +56,8 @@ pub struct Config {
     pub shards: u16,
     /// Number of groups at the cluster's first start.
     pub groups: u16,
+    /// Whether the shards of a new cluster wait until a backup is restored.
+    pub awaits_backup: bool,
     /// Whether this node joins an existing cluster.
     pub joins: bool,
     /// Whether the cluster spreads leaders by itself while this node leads the shardmaster.
@@ -154,6 +156,7 @@ impl Default for Config {
             data_dir: PathBuf::new(),
             shards: 256,
             groups: 2,
+            awaits_backup: false,
             joins: false,
             spread_leaders: true,
             listen: Listen::default(),
@@ -339,6 +342,7 @@ impl Config {
             founders,
             groups: std::iter::once(SHARDMASTER).chain(routing::groups(self.groups)).collect(),
             genesis,
+            other_genesis: None,
             limits,
             bounds,
             formats: Formats::NEWEST,

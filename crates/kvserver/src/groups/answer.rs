@@ -89,16 +89,26 @@ fn admit(context: &Context, call: v1::GroupCall) -> Result<(GroupId, Call<Machin
         Some(Kind::Write(request)) => {
             let about = machine::about_request(group, &request);
             let (id, formats) = about.ok_or(Rejected::Invalid("not a request"))?;
-            let traits = Traits { formats, grows: false, replaces: replaced_by(group, formats, &request) };
+            let grows = formats >= Formats::SNAPSHOTS && group != SHARDMASTER && is_restore(&request);
+            let traits = Traits { formats, grows, replaces: replaced_by(group, formats, &request) };
             Call::Write { id, request, sent_at: 0, traits }
         }
         Some(Kind::Read(query)) => {
             let query = machine::Query::decode(group, &query).ok_or(Rejected::Invalid("not a query"))?;
-            Call::Read { query, consistency: ReadConsistency::Lease }
+            // A cut never changes, so any replica may answer.
+            let is_in_cut = matches!(query, machine::Query::Store(Query::InCut(..)));
+            Call::Read {
+                query,
+                consistency: if is_in_cut { ReadConsistency::Stale } else { ReadConsistency::Lease },
+            }
         }
         None => return Err(Rejected::Invalid("neither a write nor a read")),
     };
     Ok((group, call))
+}
+
+fn is_restore(request: &[u8]) -> bool {
+    GroupRequest::decode(request).is_ok_and(|request| matches!(request.command, GroupCommand::Restore(_)))
 }
 
 /// The node that a request to the shardmaster replaces, if it does.

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvstore::command::{Op, Reply, Request, ShardId};
+use kvstore::cut::{CutAnswer, CutId, CutQuery};
 use kvstore::entry::{GroupCommand, GroupRequest};
 use kvstore::handoff::{HandoffCommand, HandoffReply};
 use kvstore::key::shard_of;
@@ -166,6 +167,21 @@ impl GroupClient {
         }
     }
 
+    /// Submits a command to the log of a group of shards.
+    ///
+    /// # Errors
+    /// [`GroupClientError`].
+    pub(crate) async fn command(
+        &self,
+        to: GroupRef,
+        command: GroupCommand,
+    ) -> Result<Reply, GroupClientError> {
+        match self.write(to, self.request(command).encode(), Duration::ZERO).await? {
+            Some(machine::Reply::Store(reply)) => Ok(reply),
+            Some(machine::Reply::Master(_)) | None => Err(GroupClientError::Unknown(unreadable())),
+        }
+    }
+
     /// Submits a command about a move to the log of `to`.
     ///
     /// # Errors
@@ -175,8 +191,8 @@ impl GroupClient {
         to: GroupRef,
         command: HandoffCommand,
     ) -> Result<HandoffReply, GroupClientError> {
-        match self.write(to, self.request(command).encode(), Duration::ZERO).await? {
-            Some(machine::Reply::Store(Reply::Handoff(reply))) => Ok(reply),
+        match self.command(to, command.into()).await? {
+            Reply::Handoff(reply) => Ok(reply),
             _ => Err(GroupClientError::Unknown(unreadable())),
         }
     }
@@ -191,9 +207,8 @@ impl GroupClient {
         shards: Vec<ShardId>,
         previous: bool,
     ) -> Result<(), GroupClientError> {
-        let request = self.request(GroupCommand::Watch { shards, previous });
-        match self.write(to, request.encode(), Duration::ZERO).await? {
-            Some(machine::Reply::Store(Reply::Acked)) => Ok(()),
+        match self.command(to, GroupCommand::Watch { shards, previous }).await? {
+            Reply::Acked => Ok(()),
             _ => Err(GroupClientError::Unknown(unreadable())),
         }
     }
@@ -206,6 +221,45 @@ impl GroupClient {
         match self.read(to, &machine::Query::Store(query), Duration::ZERO).await? {
             Some(machine::Answer::Store(answer)) => Ok(answer),
             _ => Err(GroupClientError::NotExecuted(unreadable())),
+        }
+    }
+
+    /// Reads a cut from any replica that has it, if possible from the one on this node. The answer is
+    /// [`CutAnswer::Gone`] if the group was removed, or if a majority answers and no replica has the cut.
+    ///
+    /// # Errors
+    /// [`GroupClientError::NotExecuted`].
+    pub(crate) async fn read_cut(
+        &self,
+        to: GroupRef,
+        id: CutId,
+        query: CutQuery,
+    ) -> Result<Answer, GroupClientError> {
+        const GONE: Answer = Answer::InCut(CutAnswer::Gone);
+        let query = machine::Query::Store(Query::InCut(id, Box::new(query)));
+        let call = GroupCall::One(Kind::Read(query.encode().into()));
+        let (mut members, leader) = (self.members(to), self.leaders.lock().get(&to.group).copied());
+        members.sort_by_key(|node| (*node != self.context.directory.node, Some(*node) != leader));
+        let (mut without, mut why) = (0, format!("{to} isn't known here"));
+        for node in &members {
+            match self.call_node(*node, to, &call).await.map(|answers| found_in(to.group, answers)) {
+                Ok(Some(machine::Answer::Store(Answer::InCut(CutAnswer::Gone)))) => without += 1,
+                Ok(Some(machine::Answer::Store(answer))) => return Ok(answer),
+                Ok(_) => why = unreadable(),
+                Err(failure) => why = format!("{node}: {}", failure.why),
+            }
+        }
+        if 2 * without > members.len() {
+            return Ok(GONE);
+        }
+        // This node's routing table may be too old to tell.
+        match self.query(shardmaster::query::Query::Routing { newer_than: 0 }, Duration::ZERO).await {
+            Ok(shardmaster::query::Answer::Routing(table))
+                if table.groups.iter().all(|group| group.at != to) =>
+            {
+                Ok(GONE)
+            }
+            Ok(_) | Err(_) => Err(GroupClientError::NotExecuted(why)),
         }
     }
 
@@ -226,10 +280,7 @@ impl GroupClient {
         patience: Duration,
     ) -> Result<Option<machine::Answer>, GroupClientError> {
         let answers = self.call(to, &GroupCall::One(Kind::Read(query.encode().into())), patience).await?;
-        Ok(match answers.into_iter().next().and_then(|answer| answer.result) {
-            Some(Answered::Found(bytes)) => machine::Answer::decode(to.group, &bytes),
-            Some(Answered::Reply(_) | Answered::Refusal(_)) | None => None,
-        })
+        Ok(found_in(to.group, answers))
     }
 
     /// Calls the leader of a group. Returns one answer, or one for each write.
@@ -601,6 +652,13 @@ impl GroupClient {
 
 fn unreadable() -> String {
     "an answer that can't be read".to_string()
+}
+
+fn found_in(group: GroupId, answers: Vec<v1::GroupAnswer>) -> Option<machine::Answer> {
+    match answers.into_iter().next()?.result? {
+        Answered::Found(bytes) => machine::Answer::decode(group, &bytes),
+        Answered::Reply(_) | Answered::Refusal(_) => None,
+    }
 }
 
 fn reply_in(group: GroupId, answer: v1::GroupAnswer) -> Option<machine::Reply> {

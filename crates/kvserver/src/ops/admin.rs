@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use kvstore::handoff::CopyPhase;
 use kvstore::query::{Answer, Query};
 use kvstore::txn::TxnStatus;
 use kvstore::{explain, machine};
@@ -178,7 +179,11 @@ impl Admin for Administration {
     async fn status(&self, _: Request<v1::StatusRequest>) -> Result<Response<v1::StatusResponse>, Status> {
         let status = self.context.status_or_unavailable().await?;
         let load = load(&self.context, &[]).await;
+        // A copy that comes from another group has a higher epoch.
+        let awaits_backup = |copy: &&v1::CopyLoad| copy.epoch == 1 && copy.phase == CopyPhase::Staging.word();
+        let awaiting_backup = load.iter().flat_map(|load| &load.copies).filter(awaits_backup).count() as u32;
         Ok(Response::new(v1::StatusResponse {
+            awaiting_backup,
             shard_loads: load.map_or(Vec::new(), |load| load.copies.iter().filter_map(shard_load).collect()),
             node: status.node.0,
             cluster: cluster_bytes(status.cluster),

@@ -183,6 +183,7 @@ fn reflected(services: Routes) -> Result<Routes, ServeError> {
             v1::client_server::SERVICE_NAME,
             v1::admin_server::SERVICE_NAME,
             v1::shardmaster_server::SERVICE_NAME,
+            v1::snapshots_server::SERVICE_NAME,
             tonic_health::pb::health_server::SERVICE_NAME,
         ]
         .into_iter()

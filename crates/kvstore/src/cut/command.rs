@@ -30,7 +30,7 @@ pub enum CutCommand {
         /// Whether to record all changes from here on, so that a watch can continue from the cut.
         watch: bool,
     },
-    /// Opens the group, and keeps the clone for [`CUT_KEEP_MS`](crate::limits::CUT_KEEP_MS).
+    /// Opens the group, and keeps the clone for [`CUT_FIRST_KEEP_MS`](crate::limits::CUT_FIRST_KEEP_MS).
     Open(CutId),
     /// Keeps the clone for another [`CUT_KEEP_MS`](crate::limits::CUT_KEEP_MS).
     Keep(CutId),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bincode::{Decode, Encode};
 
 use crate::cut::command::{CutId, CutReply};
-use crate::limits::{CUT_HOLD_MS_MAX, CUT_KEEP_MS, CUTS_MAX};
+use crate::limits::{CUT_FIRST_KEEP_MS, CUT_HOLD_MS_MAX, CUT_KEEP_MS, CUTS_MAX};
 
 /// The replicated part of [`Cuts`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -69,14 +69,18 @@ impl<S> Cuts<S> {
 
     pub(crate) fn open(&mut self, id: CutId, now_ms: u64) -> CutReply {
         self.table.closed.take_if(|closed| *closed == id);
-        self.keep(id, now_ms)
+        self.keep_until(id, now_ms.saturating_add(CUT_FIRST_KEEP_MS))
+    }
+
+    pub(crate) fn keep(&mut self, id: CutId, now_ms: u64) -> CutReply {
+        self.keep_until(id, now_ms.saturating_add(CUT_KEEP_MS))
     }
 
     /// Postpones the deadline of a cut, unless the group is still closed for it.
-    pub(crate) fn keep(&mut self, id: CutId, now_ms: u64) -> CutReply {
+    fn keep_until(&mut self, id: CutId, until_ms: u64) -> CutReply {
         match self.table.deadlines.get_mut(&id) {
             Some(deadline) if self.table.closed != Some(id) => {
-                *deadline = now_ms.saturating_add(CUT_KEEP_MS);
+                *deadline = until_ms.max(*deadline);
                 CutReply::Kept
             }
             Some(_) | None => CutReply::Gone,

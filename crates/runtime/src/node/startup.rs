@@ -297,7 +297,9 @@ impl<S: StateMachine> Node<S> {
     }
 
     fn check_options(&self, genesis: &Genesis) -> Result<(), StartError> {
-        if genesis.groups != self.options.groups || genesis.config != self.options.genesis {
+        let is_accepted = genesis.config == self.options.genesis
+            || Some(&genesis.config) == self.options.other_genesis.as_ref();
+        if genesis.groups != self.options.groups || !is_accepted {
             let reason = "the configured shards and groups aren't those that the cluster was created with";
             return Err(StartError::Options(reason.to_string()));
         }

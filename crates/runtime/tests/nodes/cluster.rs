@@ -183,6 +183,7 @@ impl Cluster {
             founders: (1..=FOUNDERS).map(NodeId).collect(),
             // Nodes that join later use the configuration in Genesis and ignore these options.
             groups: if id <= FOUNDERS { GROUPS.to_vec() } else { Vec::new() },
+            other_genesis: None,
             genesis: if id <= FOUNDERS { b"config".to_vec() } else { Vec::new() },
             limits: Limits { keep_bytes_min: 1 << 10, keep_bytes_max: 64 << 10, ..Limits::default() },
             bounds: self.bounds.clone(),

@@ -1,0 +1,174 @@
+//! Calls to the `Snapshots` service. Any node accepts them, and all are safe to repeat. The client stays with one
+//! node until a call fails there.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use kvstore::command::Reply;
+use kvstore::cut::{CutAnswer, CutId, CutQuery};
+use kvstore::entry::GroupCommand;
+use kvstore::limits::CUT_HOLD_MS_MAX;
+use kvstore::query::Answer;
+use parking_lot::Mutex;
+use paxos::codec;
+use shardmaster::ids::GroupRef;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::{Code, Response, Status};
+use wire::v1;
+use wire::v1::snapshot_call_request::Kind;
+use wire::v1::snapshots_client::SnapshotsClient;
+
+use crate::access::{Access, Authorized};
+use crate::backoff;
+use crate::call::{Shared, unexpected};
+use crate::error::{ANOTHER_CLUSTER, Error, ErrorKind, SNAPSHOT_GONE};
+
+/// How long groups may stay closed in the first attempt, in ms. The time doubles if it wasn't enough.
+const HOLD_MS: u64 = 300;
+/// Timeout of the first attempt, short enough to leave time for other nodes. It doubles when it has passed.
+const TRY_TIMEOUT: Duration = Duration::from_secs(2);
+/// Metadata key with the reason of a refusal.
+const CODE_KEY: &str = "synod-code";
+
+type Node = SnapshotsClient<Authorized>;
+
+/// A connection to the service. Clones share it.
+#[derive(Clone)]
+pub(super) struct Calls {
+    shared: Arc<Shared>,
+    /// The node that answered last, with its address.
+    node: Arc<Mutex<Option<(String, Node)>>>,
+}
+
+impl Calls {
+    pub(super) fn new(shared: Arc<Shared>) -> Calls {
+        Calls { shared, node: Arc::default() }
+    }
+
+    pub(super) async fn take(&self, watch: bool) -> Result<v1::TakeSnapshotResponse, Error> {
+        let hold = &AtomicU64::new(HOLD_MS);
+        self.call(|mut node| async move {
+            let hold_ms = hold.load(Ordering::Relaxed);
+            let answer = node.take(v1::TakeSnapshotRequest { cluster: self.cluster(), hold_ms, watch }).await;
+            if answer.as_ref().is_err_and(|status| status.code() == Code::Aborted) {
+                hold.store((2 * hold_ms).min(CUT_HOLD_MS_MAX), Ordering::Relaxed);
+            }
+            answer
+        })
+        .await
+    }
+
+    pub(super) async fn command(&self, to: GroupRef, command: GroupCommand) -> Result<Reply, Error> {
+        let result = self.submit(to, Kind::Command(codec::encode(&command).into())).await?;
+        codec::decode(&result).map_err(|_| unexpected())
+    }
+
+    pub(super) async fn read(&self, to: GroupRef, id: CutId, query: CutQuery) -> Result<CutAnswer, Error> {
+        let result = self.submit(to, Kind::Query(codec::encode(&(id, query)).into())).await?;
+        match codec::decode(&result) {
+            Ok(Answer::InCut(CutAnswer::Gone)) => {
+                let message = format!("{SNAPSHOT_GONE}: no replica of group {} has it", to.group.0);
+                Err(Error::not_executed(ErrorKind::Unavailable, message))
+            }
+            Ok(Answer::InCut(answer)) => Ok(answer),
+            Ok(_) | Err(_) => Err(unexpected()),
+        }
+    }
+
+    async fn submit(&self, to: GroupRef, kind: Kind) -> Result<Bytes, Error> {
+        let (group, generation) = (to.group.0, to.generation.0);
+        let request =
+            &v1::SnapshotCallRequest { cluster: self.cluster(), group, generation, kind: Some(kind) };
+        Ok(self.call(|mut node| async move { node.submit(request.clone()).await }).await?.result)
+    }
+
+    fn cluster(&self) -> Bytes {
+        let id = self.shared.with(|engine| engine.cluster.id);
+        id.map_or(Bytes::new(), |id| Bytes::copy_from_slice(&id.to_be_bytes()))
+    }
+
+    /// Tries one node after the other, until the client's timeout.
+    async fn call<T, F>(&self, call: impl Fn(Node) -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
+        let (patience, access) =
+            self.shared.with(|engine| (engine.options.timeout, engine.options.access.clone()));
+        let (end, mut within) = (Instant::now() + patience, TRY_TIMEOUT);
+        // The reason that a node gives says more than that another one can't be reached.
+        let mut reason = None;
+        let mut untried = Vec::new().into_iter();
+        loop {
+            if untried.len() == 0 {
+                untried = self.shared.with(|engine| engine.cluster.reachable()).into_iter();
+            }
+            let known = self.node.lock().clone();
+            let address = known.as_ref().map(|(address, _)| address.clone()).or_else(|| untried.next());
+            let address = address.unwrap_or_default();
+            let attempt = async {
+                let node = match known {
+                    Some((_, node)) => node,
+                    None => connect(&address, patience, &access).await?,
+                };
+                let answer = call(node.clone()).await.map_err(|status| {
+                    let error = error_of(&address, &access, &status);
+                    if status.metadata().contains_key(CODE_KEY) {
+                        reason = Some(error.clone());
+                    }
+                    error
+                })?;
+                *self.node.lock() = Some((address.clone(), node));
+                Ok::<T, Error>(answer.into_inner())
+            };
+            let error =
+                match timeout(within.min(end.saturating_duration_since(Instant::now())), attempt).await {
+                    Ok(Ok(answer)) => return Ok(answer),
+                    Ok(Err(error)) => error,
+                    Err(_) => {
+                        within *= 2;
+                        Error::not_executed(ErrorKind::Timeout, format!("{address} didn't answer in time"))
+                    }
+                };
+            *self.node.lock() = None;
+            if matches!(error.kind, ErrorKind::Invalid | ErrorKind::NotAuthenticated | ErrorKind::NotAllowed)
+            {
+                return Err(error);
+            }
+            untried = untried.filter(|other| *other != address).collect::<Vec<_>>().into_iter();
+            let pause = self.shared.with(|engine| engine.pause(backoff::SNAPSHOT));
+            if Instant::now() + pause >= end {
+                return Err(reason.unwrap_or(error));
+            }
+            sleep(pause).await;
+        }
+    }
+}
+
+async fn connect(address: &str, patience: Duration, access: &Access) -> Result<Node, Error> {
+    let channel = access.channel(address, patience).await?;
+    Ok(SnapshotsClient::with_interceptor(channel, access.bearer())
+        .max_decoding_message_size(wire::MESSAGE_BYTES_MAX))
+}
+
+fn error_of(address: &str, access: &Access, status: &Status) -> Error {
+    let word = status.metadata().get(CODE_KEY).and_then(|word| word.to_str().ok());
+    let (kind, message) = match (status.code(), word) {
+        (Code::Unauthenticated | Code::PermissionDenied, _)
+            if let Some(error) = access.refusal(address, status) =>
+        {
+            return error;
+        }
+        (_, Some("ANOTHER_CLUSTER")) => (ErrorKind::Unavailable, format!("{ANOTHER_CLUSTER} at {address}")),
+        (_, Some("NO_LEADER")) => (ErrorKind::NoLeader, status.message().to_string()),
+        (Code::InvalidArgument | Code::OutOfRange, _) => (ErrorKind::Invalid, status.message().to_string()),
+        (Code::ResourceExhausted | Code::Aborted, _) => (ErrorKind::Busy, status.message().to_string()),
+        (Code::FailedPrecondition, _) => (ErrorKind::Precondition, status.message().to_string()),
+        (Code::Unimplemented, _) => {
+            (ErrorKind::Precondition, format!("{address} runs a release without snapshots"))
+        }
+        _ => (ErrorKind::Unavailable, format!("{address}: {}", status.message())),
+    };
+    Error::not_executed(kind, message)
+}

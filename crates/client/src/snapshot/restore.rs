@@ -1,0 +1,89 @@
+//! Loads a backup into a cluster that waits for one. The groups remember how far they are, so a restore that was
+//! interrupted continues when it is begun again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use kvstore::backup::{Header, Part, RestoreCommand, RestoreRefusal, RestoreReply};
+use kvstore::command::Reply;
+use kvstore::cut::CutId;
+use kvstore::entry::GroupCommand;
+use paxos::ids::{Generation, GroupId};
+use shardmaster::ids::{GroupRef, ShardId};
+
+use crate::call::{Shared, unexpected};
+use crate::error::{Error, ErrorKind};
+use crate::snapshot::calls::Calls;
+
+/// A restore in progress, see [`crate::Client::restore`].
+pub struct Restore {
+    calls: Calls,
+    backup: CutId,
+    /// The shards that don't serve yet, each with its group and the number of records that it had at the beginning.
+    waiting: BTreeMap<ShardId, (GroupRef, u64)>,
+}
+
+impl Restore {
+    pub(crate) async fn begin(shared: Arc<Shared>, header: &Header, now_s: u64) -> Result<Restore, Error> {
+        let routing = shared.with(|engine| engine.cluster.router.snapshot());
+        if routing.shards != header.shards() {
+            let message =
+                format!("the backup has {} shards, and the cluster {}", header.shards(), routing.shards);
+            return Err(Error::not_executed(ErrorKind::Precondition, message));
+        }
+        let mut restore = Restore { calls: Calls::new(shared), backup: header.id, waiting: BTreeMap::new() };
+        let (revision, log_time) = (header.restored_revision(now_s), header.log_time);
+        // A shard can't move while it waits, so it is with one of the cluster's first groups. They are bound in
+        // ascending order, so that only one of two different restores gets past the first.
+        let first = routing.groups.iter().filter(|group| group.generation == Generation(1));
+        let groups: BTreeSet<GroupId> = first.map(|group| group.id).collect();
+        let mut is_bound = false;
+        for at in groups.into_iter().map(|group| GroupRef { group, generation: Generation(1) }) {
+            match restore.send(at, RestoreCommand::Begin { backup: header.id, revision, log_time }).await? {
+                RestoreReply::Waiting(shards) => {
+                    is_bound = true;
+                    restore.waiting.extend(shards.into_iter().map(|(shard, loaded)| (shard, (at, loaded))));
+                }
+                // The group may have joined later.
+                RestoreReply::Refused(RestoreRefusal::NotWaiting) => {}
+                RestoreReply::Refused(refusal) => return Err(refused(refusal)),
+                RestoreReply::Loaded => return Err(unexpected()),
+            }
+        }
+        if is_bound { Ok(restore) } else { Err(refused(RestoreRefusal::NotWaiting)) }
+    }
+
+    /// Whether all shards serve.
+    pub fn is_complete(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    /// Loads the next part of the backup. Returns `false` if the cluster had it already.
+    ///
+    /// # Errors
+    /// The same as for a write, except that the part may have been loaded whatever the error's outcome says. The
+    /// call can be repeated.
+    pub async fn load(&mut self, part: Part) -> Result<bool, Error> {
+        let (shard, is_last) = (part.shard, part.last);
+        let lacking = self.waiting.get(&shard).filter(|(_, loaded)| is_last || *loaded < part.end());
+        let Some((at, _)) = lacking else { return Ok(false) };
+        match self.send(*at, RestoreCommand::Load { backup: self.backup, part: Box::new(part) }).await? {
+            RestoreReply::Loaded if is_last => drop(self.waiting.remove(&shard)),
+            RestoreReply::Loaded => {}
+            RestoreReply::Refused(refusal) => return Err(refused(refusal)),
+            RestoreReply::Waiting(_) => return Err(unexpected()),
+        }
+        Ok(true)
+    }
+
+    async fn send(&self, to: GroupRef, command: RestoreCommand) -> Result<RestoreReply, Error> {
+        match self.calls.command(to, GroupCommand::Restore(command)).await? {
+            Reply::Restore(reply) => Ok(*reply),
+            _ => Err(unexpected()),
+        }
+    }
+}
+
+fn refused(refusal: RestoreRefusal) -> Error {
+    Error::not_executed(ErrorKind::Precondition, refusal.to_string())
+}

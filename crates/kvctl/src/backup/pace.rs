@@ -1,0 +1,87 @@
+//! Limits the rate at which a backup is read or loaded, to leave capacity for other clients.
+
+use std::str::FromStr;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep_until};
+
+/// Units of sizes, in bytes.
+const UNITS: [(&str, u64); 7] = [
+    ("B", 1),
+    ("KiB", 1 << 10),
+    ("MiB", 1 << 20),
+    ("GiB", 1 << 30),
+    ("kB", 1000),
+    ("MB", 1_000_000),
+    ("GB", 1_000_000_000),
+];
+/// Maximum unused time that allows for a higher rate afterwards.
+const BURST: Duration = Duration::from_millis(10);
+
+/// A rate in bytes per second. Never 0.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Rate(u64);
+
+impl FromStr for Rate {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Rate, &'static str> {
+        let text = text.strip_suffix("/s").unwrap_or(text);
+        let (number, unit) = text.split_at(text.bytes().take_while(u8::is_ascii_digit).count());
+        let unit = UNITS.iter().find(|(name, _)| *name == unit.trim_start());
+        let bytes =
+            number.parse::<u64>().ok().zip(unit).and_then(|(number, (_, unit))| number.checked_mul(*unit));
+        bytes
+            .filter(|bytes| *bytes > 0)
+            .map(Rate)
+            .ok_or("a rate is a whole number above 0 with a unit, like 64MiB or 500kB")
+    }
+}
+
+/// Keeps a transfer below a rate.
+pub(super) struct Pace {
+    rate: Rate,
+    /// The time until which the rate is used up.
+    until: Instant,
+}
+
+impl Pace {
+    pub(super) fn new(rate: Rate) -> Pace {
+        Pace { rate, until: Instant::now() }
+    }
+
+    /// Waits until the rate allows for the bytes that were just transferred.
+    pub(super) async fn pay(&mut self, bytes: u64) {
+        let now = Instant::now();
+        self.until += Duration::from_secs_f64(bytes as f64 / self.rate.0 as f64);
+        self.until = self.until.max(now.checked_sub(BURST).unwrap_or(now));
+        if self.until > now {
+            sleep_until(self.until).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rate_needs_a_unit() {
+        assert_eq!("64MiB".parse(), Ok(Rate(64 << 20)));
+        assert_eq!("5 kB/s".parse(), Ok(Rate(5000)));
+        for wrong in ["", "64", "0MiB", "MiB", "-1B", "1.5MB", "99999999999999GiB"] {
+            assert!(wrong.parse::<Rate>().is_err(), "{wrong}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_long_pause_allows_for_no_burst() {
+        let mut pace = Pace::new(Rate(1000));
+        tokio::time::sleep(Duration::from_secs(60)).await;
+        let began = Instant::now();
+        for _ in 0..11 {
+            pace.pay(100).await;
+        }
+        assert_eq!(began.elapsed(), Duration::from_secs(1) - BURST);
+    }
+}

@@ -1,0 +1,155 @@
+//! The gRPC service through which the client library takes and reads snapshots of the cluster, and restores
+//! backups. The node keeps nothing between calls, so a client can continue with any other node.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kvstore::cut::{CutCommand, CutFailure, CutId, CutQuery};
+use kvstore::entry::GroupCommand;
+use kvstore::limits::CUT_HOLD_MS_MAX;
+use paxos::codec;
+use paxos::ids::{Generation, GroupId};
+use paxos::rsm::formats::Formats;
+use shardmaster::ids::{GroupRef, SHARDMASTER};
+use tokio::sync::{Semaphore, oneshot};
+use tonic::{Code, Request, Response, Status};
+use wire::v1;
+use wire::v1::snapshot_call_request::Kind;
+use wire::v1::snapshots_server::Snapshots;
+
+use crate::clients::large::{COPIES, connection_of, room, with_room};
+use crate::clients::refusal::{old_release, status, status_of};
+use crate::cluster::cuts::{self, CutError};
+use crate::context::cluster_bytes;
+use crate::groups::client::{GroupClient, GroupClientError};
+
+/// Maximum size of a query, in bytes: all shards, a prefix and a key.
+const QUERY_BYTES_MAX: usize = 64 << 10;
+/// Maximum number of pages that the node fetches at a time.
+const READS_MAX: usize = 8;
+
+/// The service for snapshots and restores.
+pub(crate) struct SnapshotService {
+    groups: Arc<GroupClient>,
+    /// Lets the node take one cut at a time. Two would only make each other fail.
+    taking: Arc<Semaphore>,
+    reading: Semaphore,
+}
+
+impl SnapshotService {
+    pub(crate) fn new(groups: Arc<GroupClient>) -> SnapshotService {
+        SnapshotService { groups, taking: Arc::new(Semaphore::new(1)), reading: Semaphore::new(READS_MAX) }
+    }
+
+    /// Checks that the client means this cluster, if it names one, and that all nodes know snapshots.
+    fn admit(&self, cluster: &[u8]) -> Result<Bytes, Status> {
+        let context = &self.groups.context;
+        let own = cluster_bytes(context.node.cluster());
+        if own.is_empty() || context.directory.shards() == 0 {
+            return Err(refused(Code::Unavailable, "UNAVAILABLE", "the node is starting"));
+        }
+        if !cluster.is_empty() && cluster != own {
+            return Err(refused(Code::FailedPrecondition, "ANOTHER_CLUSTER", "this is another cluster"));
+        }
+        context.too_old_for(Formats::SNAPSHOTS, None).map_or(Ok(own), |old| Err(status_of(&old_release(old))))
+    }
+
+    async fn command(&self, to: GroupRef, bytes: &[u8]) -> Result<Vec<u8>, Status> {
+        // Other commands are only sent between groups, through the peer port.
+        let Ok(
+            command @ (GroupCommand::Cut(CutCommand::Keep(_) | CutCommand::Release(_))
+            | GroupCommand::Restore(_)),
+        ) = codec::decode(bytes)
+        else {
+            return Err(invalid("not a command of clients"));
+        };
+        let reply = self.groups.command(to, command).await;
+        Ok(codec::encode(&reply.map_err(|error| unanswered(to, &error))?))
+    }
+
+    async fn read(&self, to: GroupRef, bytes: &[u8]) -> Result<Vec<u8>, Status> {
+        let decoded = (bytes.len() <= QUERY_BYTES_MAX).then(|| codec::decode(bytes).ok()).flatten();
+        let (id, query): (CutId, CutQuery) = decoded.ok_or_else(|| invalid("the query can't be read"))?;
+        let answer = self.groups.read_cut(to, id, query).await;
+        Ok(codec::encode(&answer.map_err(|error| unanswered(to, &error))?))
+    }
+}
+
+#[tonic::async_trait]
+impl Snapshots for SnapshotService {
+    async fn take(
+        &self,
+        request: Request<v1::TakeSnapshotRequest>,
+    ) -> Result<Response<v1::TakeSnapshotResponse>, Status> {
+        let v1::TakeSnapshotRequest { cluster, hold_ms, watch } = request.into_inner();
+        let cluster = self.admit(&cluster)?;
+        if !(1..=CUT_HOLD_MS_MAX).contains(&hold_ms) {
+            return Err(invalid(&format!("hold_ms must be between 1 and {CUT_HOLD_MS_MAX}")));
+        }
+        let turn = self.taking.clone().acquire_owned().await;
+        let (groups, (sender, taken)) = (self.groups.clone(), oneshot::channel());
+        // A task of its own opens the groups even if the client has gone.
+        self.groups.context.env.spawn(async move {
+            let _turn = turn;
+            if let Err(Ok(cut)) = sender.send(cuts::take(&groups, hold_ms, watch).await) {
+                cuts::release(&groups, &cut);
+            }
+        });
+        let taken =
+            taken.await.map_err(|_| refused(Code::Unavailable, "STOPPING", "the node is stopping"))?;
+        let cut = taken.map_err(|error| failed(&error))?;
+        let groups =
+            cut.groups.iter().map(|at| v1::SnapshotGroup { group: at.group.0, generation: at.generation.0 });
+        let id = Bytes::copy_from_slice(&cut.id.0.to_be_bytes());
+        Ok(Response::new(v1::TakeSnapshotResponse { id, cluster, groups: groups.collect() }))
+    }
+
+    async fn submit(
+        &self,
+        request: Request<v1::SnapshotCallRequest>,
+    ) -> Result<Response<v1::SnapshotCallResponse>, Status> {
+        let connection = connection_of(&request);
+        let v1::SnapshotCallRequest { cluster, group, generation, kind } = request.into_inner();
+        self.admit(&cluster)?;
+        let to = GroupRef { group: GroupId(group), generation: Generation(generation) };
+        let (result, held) = match kind.filter(|_| to.group != SHARDMASTER) {
+            Some(Kind::Command(bytes)) => (self.command(to, &bytes).await?, None),
+            Some(Kind::Query(bytes)) => {
+                let _turn = self.reading.acquire().await;
+                let page = self.read(to, &bytes).await?;
+                let held = room(&self.groups.context, COPIES * page.len(), connection).await?;
+                (page, Some(held))
+            }
+            None => return Err(invalid("neither a command nor a query for a group of shards")),
+        };
+        Ok(with_room(v1::SnapshotCallResponse { result: result.into() }, held))
+    }
+}
+
+fn refused(code: Code, word: &str, message: &str) -> Status {
+    status(code, message, word, v1::Outcome::NotExecuted)
+}
+
+fn invalid(message: &str) -> Status {
+    refused(Code::InvalidArgument, "INVALID", message)
+}
+
+fn failed(error: &CutError) -> Status {
+    let (code, word) = match error {
+        CutError::Failed(CutFailure::TooSlow(_)) | CutError::Timeout(_) => (Code::Aborted, "TOO_SLOW"),
+        CutError::Failed(CutFailure::Busy(_) | CutFailure::Full(_) | CutFailure::Joined(_)) => {
+            (Code::ResourceExhausted, "BUSY")
+        }
+        CutError::NoShardmaster(_) | CutError::NoGroup(..) => (Code::Unavailable, "NO_LEADER"),
+        CutError::Unexpected => (Code::Internal, "PROTOCOL"),
+    };
+    refused(code, word, &error.to_string())
+}
+
+fn unanswered(to: GroupRef, error: &GroupClientError) -> Status {
+    let (code, outcome) = match error {
+        GroupClientError::NotExecuted(_) => (Code::Unavailable, v1::Outcome::NotExecuted),
+        GroupClientError::Unknown(_) => (Code::Unknown, v1::Outcome::Unknown),
+    };
+    status(code, &format!("group {}: {error}", to.group.0), "NO_LEADER", outcome)
+}
