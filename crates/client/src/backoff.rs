@@ -32,7 +32,10 @@ pub(crate) const DISCOVERY: Backoff =
 /// For reconnecting.
 pub(crate) const CONNECT: Backoff =
     Backoff { first: Duration::from_millis(10), most: Duration::from_millis(200) };
-/// For looking whether a lock is free, about once a second. Doesn't grow.
+/// For taking a lock that was just released, so that its waiters don't all try at once. Doesn't grow.
+pub(crate) const RELEASED: Backoff =
+    Backoff { first: Duration::from_millis(100), most: Duration::from_millis(100) };
+/// For polling a lock that can't be watched, about once a second. Doesn't grow.
 pub(crate) const CLAIM: Backoff =
     Backoff { first: Duration::from_millis(1500), most: Duration::from_millis(1500) };
 
@@ -58,7 +61,7 @@ mod tests {
         #[test]
         fn a_delay_is_never_none_and_bounded(mut round in 0_u32..1000, seed: u64) {
             let mut random = SmallRng::seed_from_u64(seed);
-            for backoff in [CALL, CONFLICT, MOVING, AWAITING, DISCOVERY, CONNECT, CLAIM] {
+            for backoff in [CALL, CONFLICT, MOVING, AWAITING, DISCOVERY, CONNECT, RELEASED, CLAIM] {
                 let delay = backoff.next(&mut round, &mut random);
                 prop_assert!(delay >= backoff.first / 4 && delay <= backoff.most);
             }

@@ -1,21 +1,25 @@
 //! Locks and elections. Both are claims on a key: it is set only if it is absent, it expires unless its holder
 //! renews it, and its version identifies the holder (P13).
 //!
-//! A holder counts on its own clock, from the time at which it first sent the last renewal that was answered. The
+//! A holder counts on its boot clock, from the time at which it first sent the last renewal that was answered. The
 //! cluster executed that renewal later than that. So the holder stops before the key expires, unless it is paused.
 
 use std::fmt;
 use std::time::Duration;
 
+use kvstore::query::WatchedKeys;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep, timeout};
 
+use crate::backoff;
+use crate::boot_time::BootTime;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Outcome};
 use crate::expiry::{KeyExpiry, Ttl};
 use crate::options::Consistency;
 use crate::transaction::Transaction;
+use crate::watch::WatchOptions;
 
 /// Minimum time to live. Its last quarter covers the errors of the clocks: the clock of a leader may jump by two
 /// seconds, and may run faster than that of the holder.
@@ -53,12 +57,12 @@ pub struct Claim {
     token: u64,
     ttl: Duration,
     /// The time at which the last answered renewal was first sent. `None` if the claim is lost.
-    renewed: watch::Receiver<Option<Instant>>,
+    renewed: watch::Receiver<Option<BootTime>>,
     renewing: JoinSet<()>,
 }
 
 impl Claim {
-    fn new(client: Client, name: Vec<u8>, token: u64, ttl: Duration, since: Instant) -> Claim {
+    fn new(client: Client, name: Vec<u8>, token: u64, ttl: Duration, since: BootTime) -> Claim {
         let (sender, renewed) = watch::channel(Some(since));
         let mut renewing = JoinSet::new();
         renewing.spawn(renew(client.clone(), name.clone(), token, ttl, sender));
@@ -124,9 +128,11 @@ impl Claim {
         let mut renewed = self.renewed.clone();
         loop {
             let Some(since) = *renewed.borrow_and_update() else { return };
-            // An error says that the task that renews has ended: the claim is lost.
-            if !matches!(timeout_at(since + age, renewed.changed()).await, Ok(Ok(()))) {
-                return;
+            tokio::select! {
+                biased;
+                // An error says that the task that renews has ended: the claim is lost.
+                changed = renewed.changed() => if changed.is_err() { return },
+                () = since.reaches_age(age) => return,
             }
         }
     }
@@ -150,13 +156,21 @@ pub(crate) async fn obtain(
     if ttl < TTL_MIN {
         return Err(Error::not_executed(ErrorKind::Invalid, "a lock needs a time to live of at least 9 s"));
     }
-    let end = Instant::now().checked_add(wait);
+    let began = Instant::now();
     loop {
         let error = match attempt(client, name, value, ttl).await {
             Ok(claim) => return Ok(claim),
             Err(error) => error,
         };
-        if !passes(error.kind) || !until_free(client, name, end).await {
+        let left = wait.saturating_sub(began.elapsed());
+        let next_chance = async move {
+            match error.kind {
+                ErrorKind::Mismatch { .. } => watch_until_free(client, name).await,
+                // A claim that is sent during an outage may succeed unnoticed, and block the lock.
+                _ => poll_until(client, name, |_| true).await,
+            }
+        };
+        if !passes(error.kind) || left.is_zero() || timeout(left, next_chance).await.is_err() {
             return Err(error);
         }
     }
@@ -181,11 +195,11 @@ async fn attempt(client: &Client, name: &[u8], value: &[u8], ttl: Duration) -> R
 }
 
 async fn take(client: Client, name: Vec<u8>, value: &[u8], ttl: Duration) -> Result<Claim, Error> {
-    let mut since = Instant::now();
+    let mut since = BootTime::now();
     let token = client.claim_for(&name, value, ttl).await?.version;
     // The answer may have taken longer than the claim lives. So the holder begins with a fresh one.
     while since.elapsed() > ttl / 4 {
-        let sent = Instant::now();
+        let sent = BootTime::now();
         if !extend(&client, &name, token, ttl).await? {
             let message = "the lock ended before the answer arrived".to_string();
             return Err(Error {
@@ -199,18 +213,30 @@ async fn take(client: Client, name: Vec<u8>, value: &[u8], ttl: Duration) -> Res
     Ok(Claim::new(client, name, token, ttl, since))
 }
 
-/// Waits until the key seems to be free. Returns `false` if the time ends first.
-async fn until_free(client: &Client, name: &[u8], end: Option<Instant>) -> bool {
+/// Waits until the key seems to be free. It is polled only as long as no node accepts a watch.
+async fn watch_until_free(client: &Client, name: &[u8]) {
+    let mut watch = tokio::select! {
+        biased;
+        Ok(watch) = client.watch(WatchedKeys::Key(name.to_vec()), WatchOptions::default()) => watch,
+        () = poll_until(client, name, |ttl| ttl == Ttl::Absent) => return,
+    };
     loop {
-        let now = Instant::now();
-        if end.is_some_and(|end| end <= now) {
-            return false;
-        }
-        let next = now + client.pause_before_claim();
-        sleep_until(end.map_or(next, |end| end.min(next))).await;
-        // While the cluster is unavailable, there is nothing to do but wait.
-        if matches!(client.ttl(name, Consistency::Lease).await, Ok(Ttl::Absent)) {
-            return true;
+        // The key may have gone before the watch began, and another waiter may have taken it since the last event.
+        let pause = match client.ttl(name, Consistency::Lease).await {
+            Ok(Ttl::Absent) => return,
+            Ok(Ttl::Never | Ttl::In(_)) => watch.next().await.map_or(backoff::CLAIM, |_| backoff::RELEASED),
+            Err(_) => backoff::CLAIM,
+        };
+        sleep(client.pause(pause)).await;
+    }
+}
+
+/// Reads the key's time to live about once a second, until the cluster gives an answer that `is_awaited`.
+async fn poll_until(client: &Client, name: &[u8], is_awaited: fn(Ttl) -> bool) {
+    loop {
+        sleep(client.pause(backoff::CLAIM)).await;
+        if client.ttl(name, Consistency::Lease).await.is_ok_and(is_awaited) {
+            return;
         }
     }
 }
@@ -221,12 +247,12 @@ async fn renew(
     name: Vec<u8>,
     token: u64,
     ttl: Duration,
-    renewed: watch::Sender<Option<Instant>>,
+    renewed: watch::Sender<Option<BootTime>>,
 ) {
     loop {
         let Some(since) = *renewed.borrow() else { return };
-        sleep_until(since + ttl / 4).await;
-        let sent = Instant::now();
+        since.reaches_age(ttl / 4).await;
+        let sent = BootTime::now();
         let answer = extend(&client, &name, token, ttl).await;
         // After that time, the holder has been told that the claim is lost.
         let is_late = since.elapsed() >= lost_after(ttl);

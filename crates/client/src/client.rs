@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use crate::attempt::Attempt;
 use crate::background::Connection;
-use crate::backoff;
+use crate::backoff::Backoff;
 use crate::call::{self, Shared};
 use crate::claim::{self, Claim, ClaimOptions};
 use crate::engine::{Engine, LinkId};
@@ -351,9 +351,9 @@ impl Client {
         self.connection.spawn(task);
     }
 
-    /// A random time until the next look whether a key is free.
-    pub(crate) fn pause_before_claim(&self) -> Duration {
-        self.shared().with(|engine| engine.pause(backoff::CLAIM))
+    /// A random delay within these bounds.
+    pub(crate) fn pause(&self, backoff: Backoff) -> Duration {
+        self.shared().with(|engine| engine.pause(backoff))
     }
 
     /// Scans the keys that begin with `prefix` over all shards, in key order. See [`Scan`].

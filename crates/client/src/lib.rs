@@ -108,6 +108,7 @@ mod admin;
 mod attempt;
 mod background;
 mod backoff;
+mod boot_time;
 mod borrowed;
 mod call;
 mod claim;
