@@ -599,7 +599,11 @@ impl Subscription {
             return Ok(None);
         };
         match news {
-            News::Changes { through, changes, more } => {
+            News::Changes { through, mut changes, more } => {
+                // The history has previous values if any watcher of the shard wants them.
+                if !self.previous {
+                    changes.iter_mut().for_each(|change| change.previous = None);
+                }
                 let needs = *place.needs.get_or_insert(*feed.seen.get_or_insert(through));
                 place.seen = place.seen.max(Some(through));
                 place.is_behind = more || through < needs;
