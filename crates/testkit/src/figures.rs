@@ -43,6 +43,22 @@ pub struct Figures {
     pub unknown: u64,
     /// Number of those that are transactions.
     pub transactions: u64,
+    /// Number of chosen entries that changed the members of a group.
+    pub member_changes: u64,
+    /// Number of jumps of clocks.
+    pub jumps: u64,
+    /// Number of keys that expired, including locks.
+    pub expired: u64,
+    /// Number of times that a client got a lock.
+    pub locks: u64,
+    /// Number of writes of paused holders that their token stopped.
+    pub fenced: u64,
+    /// Number of watches that were opened.
+    pub watches: u64,
+    /// Number of those that resumed from a cursor.
+    pub resumed: u64,
+    /// Number of checked events of watches.
+    pub watch_events: u64,
     /// Number of runs with a violation.
     pub violations: u64,
 }
@@ -68,6 +84,14 @@ impl Figures {
         self.operations += other.operations;
         self.unknown += other.unknown;
         self.transactions += other.transactions;
+        self.member_changes += other.member_changes;
+        self.jumps += other.jumps;
+        self.expired += other.expired;
+        self.locks += other.locks;
+        self.fenced += other.fenced;
+        self.watches += other.watches;
+        self.resumed += other.resumed;
+        self.watch_events += other.watch_events;
         self.violations += other.violations;
     }
 }
@@ -87,6 +111,14 @@ impl fmt::Display for Figures {
         writeln!(
             f,
             "{operations} operations judged, {transactions} of them transactions, {unknown} of unknown outcome"
+        )?;
+        let Figures { member_changes, jumps, expired, locks, fenced, .. } = self;
+        writeln!(f, "{member_changes} changes of members, {jumps} clock jumps, {expired} keys expired")?;
+        writeln!(f, "{locks} locks taken, {fenced} writes of late holders refused")?;
+        let Figures { watches, resumed, watch_events, .. } = self;
+        writeln!(
+            f,
+            "{watches} watches, {resumed} of them resumed from a cursor, {watch_events} events checked"
         )?;
         write!(f, "{} violations", self.violations)
     }

@@ -24,7 +24,7 @@ const USAGE: u8 = 2;
 /// Number of trace lines printed for a failed run.
 const LAST_LINES: usize = 40;
 
-/// Simulates whole clusters in virtual time and checks the properties P0 to P10. Exits with 0 if all
+/// Simulates whole clusters in virtual time and checks the properties P0 to P13. Exits with 0 if all
 /// properties hold, 1 after a violation, and 2 for wrong usage.
 #[derive(Parser)]
 #[command(name = "sim", version, group(ArgGroup::new("what").required(true)))]

@@ -4,16 +4,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::time::Duration;
 
+use client::WatchEvent;
 use history::History;
-use kvstore::command::{Reply, ShardId};
+use kvstore::command::{Op, Reply, ShardId};
+use kvstore::cursor::Cursor;
 use kvstore::handoff::CopyPhase;
+use kvstore::store::Store;
 use paxos::ids::{NodeId, Slot};
 use paxos::io::{Input, Output, Write};
 use paxos::message::{Entry, Envelope, Payload};
 use paxos::replica::Replica;
 use paxos::rsm::state_machine::RequestId;
 use shardmaster::ids::{Epoch, GroupRef};
+
+use crate::plan::Watching;
 
 /// A replica over all its restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -89,6 +95,18 @@ pub enum Observation<'a> {
         /// The node.
         node: NodeId,
     },
+    /// The clock of a node jumped forward.
+    Jumped {
+        /// The length of the jump.
+        by: Duration,
+    },
+    /// Something happened to the watch of a client.
+    Watched {
+        /// The number of the client in the plan.
+        client: u32,
+        /// What happened.
+        what: Watched<'a>,
+    },
     /// Derived: an entry is chosen. A quorum's votes for it are durable, and all earlier slots are chosen.
     Chosen {
         /// The group.
@@ -131,8 +149,35 @@ pub enum Observation<'a> {
         /// The answer.
         reply: &'a Reply,
     },
+    /// Derived: the last chosen entry executed a client's request. A retry isn't reported again.
+    Executed {
+        /// The operation.
+        op: &'a Op,
+        /// Its result.
+        reply: &'a Reply,
+    },
+    /// Derived: the state of a group after its last chosen entry.
+    Stored {
+        /// The group.
+        group: GroupRef,
+        /// The state.
+        store: &'a Store,
+    },
     /// The run is over. The faults were healed, and the cluster had time to come to rest.
     Ended(&'a Ending),
+}
+
+/// An event in the life of a client's watch.
+#[derive(Clone, Copy, Debug)]
+pub enum Watched<'a> {
+    /// A node has accepted a new watch.
+    Began(&'a Watching),
+    /// The watch returned an event, and then had this cursor.
+    Got(&'a WatchEvent, Option<&'a Cursor>),
+    /// The watch was killed.
+    Stopped,
+    /// The watch continues from its cursor.
+    Resumed,
 }
 
 /// The results of a run.

@@ -104,6 +104,11 @@ impl Watch {
         self.state.lock().checkers.unrest()
     }
 
+    /// Whether the watch of a client hasn't reported all changes yet.
+    pub fn watchers_lag(&self) -> bool {
+        self.state.lock().checkers.watchers_lag()
+    }
+
     /// The current groups.
     pub fn groups(&self) -> BTreeSet<GroupRef> {
         self.state.lock().checkers.groups()
@@ -121,7 +126,8 @@ impl Watch {
             |counts: &mut dyn Iterator<Item = i64>| counts.filter(|n| *n > 0).sum::<i64>().unsigned_abs();
         state.figures.lost = sum(&mut state.under_way.values().copied());
         state.figures.doubled = sum(&mut state.under_way.values().map(|n| -n));
-        (state.figures.chosen, state.figures.moves) = (state.checkers.chosen, state.checkers.moves);
+        let State { checkers, figures, .. } = &mut *state;
+        checkers.count(figures);
         (state.figures, state.hash.finish(), std::mem::take(&mut state.lines).into())
     }
 }

@@ -1,4 +1,4 @@
-//! A checker for each property, P0 to P10. Each one is a small state machine over events, independent of the
+//! A checker for each property, P0 to P12. Each one is a small state machine over events, independent of the
 //! others.
 //!
 //! [`Checkers`] passes every event to all of them. It also derives events: P4 determines the chosen entries,
@@ -8,6 +8,8 @@ mod canary;
 mod p0;
 mod p1;
 mod p10;
+mod p11;
+mod p12;
 mod p2;
 mod p3;
 mod p4;
@@ -26,6 +28,7 @@ use std::collections::BTreeSet;
 use kvstore::genesis::Genesis;
 use kvstore::handoff::CopyPhase;
 use paxos::invariants::Violation;
+use paxos::message::Entry;
 use paxos::replica::FIRST_SLOT;
 use shardmaster::ids::GroupRef;
 
@@ -41,8 +44,11 @@ pub use p7::P7;
 pub use p8::P8;
 pub use p9::P9;
 pub use p10::P10;
+pub use p11::P11;
+pub use p12::P12;
 pub use reference::Reference;
 
+use crate::figures::Figures;
 use crate::observation::Observation;
 
 /// Checks a property.
@@ -62,12 +68,16 @@ fn violation(property: &'static str, detail: String) -> Result<(), Violation> {
 pub struct Checkers {
     p4: P4,
     p6: P6,
+    p11: P11,
+    p12: P12,
     others: Vec<Box<dyn Checker>>,
     reference: Reference,
     /// Number of chosen slots.
     pub chosen: u64,
     /// Number of shards that were served by a new group.
-    pub moves: u64,
+    moves: u64,
+    /// Number of chosen entries that change the members of a group.
+    member_changes: u64,
 }
 
 impl Checkers {
@@ -88,10 +98,13 @@ impl Checkers {
         Checkers {
             p4: P4::default(),
             p6: P6::default(),
+            p11: P11::default(),
+            p12: P12::default(),
             others,
             reference: Reference::new(genesis),
             chosen: 0,
             moves: 0,
+            member_changes: 0,
         }
     }
 
@@ -109,6 +122,7 @@ impl Checkers {
         self.tell(seen)?;
         for (group, slot, entry) in self.p4.take_chosen() {
             self.chosen += 1;
+            self.member_changes += u64::from(matches!(entry, Entry::Membership(_)));
             self.tell(&Observation::Chosen { group, slot, entry: &entry })?;
             let first = self.p4.membership(group, FIRST_SLOT);
             for derived in self.reference.apply(group, slot, &entry, &first) {
@@ -122,6 +136,9 @@ impl Checkers {
                 }
                 self.tell(&seen)?;
             }
+            if let Some(store) = self.reference.store(group).cloned() {
+                self.tell(&Observation::Stored { group, store: &store })?;
+            }
         }
         Ok(())
     }
@@ -132,6 +149,17 @@ impl Checkers {
         self.reference.unrest().or_else(|| self.p6.lacks(&self.groups()))
     }
 
+    /// Whether an open watch hasn't reported all changes yet.
+    pub fn watchers_lag(&self) -> bool {
+        self.p11.lacks().is_some()
+    }
+
+    /// Sets the figures that follow from the logs.
+    pub fn count(&self, figures: &mut Figures) {
+        (figures.chosen, figures.moves) = (self.chosen, self.moves);
+        (figures.member_changes, figures.expired) = (self.member_changes, self.p12.expired);
+    }
+
     /// The groups that serve shards, and the shardmaster's group.
     pub fn groups(&self) -> BTreeSet<GroupRef> {
         self.reference.serving()
@@ -139,7 +167,9 @@ impl Checkers {
 
     fn tell(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
         self.p6.observe(seen)?;
-        self.others.iter_mut().try_for_each(|checker| checker.observe(seen))
+        self.others.iter_mut().try_for_each(|checker| checker.observe(seen))?;
+        self.p11.observe(seen)?;
+        self.p12.observe(seen)
     }
 }
 

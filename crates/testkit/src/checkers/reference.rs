@@ -28,6 +28,8 @@ pub struct Reference {
     groups: BTreeMap<GroupRef, Group>,
     /// The home shard of each request in a log, and whether the session table keeps its answer.
     requests: BTreeMap<RequestId, (ShardId, bool)>,
+    /// The operations of those that haven't been executed yet.
+    pending: BTreeMap<RequestId, Op>,
 }
 
 struct Group {
@@ -50,6 +52,10 @@ pub(super) enum Derived {
         recorded: bool,
         reply: Reply,
     },
+    Executed {
+        op: Op,
+        reply: Reply,
+    },
     Reached {
         group: GroupRef,
         end: Slot,
@@ -66,6 +72,7 @@ impl Derived {
             Derived::Answered { group, shard, id, recorded, reply } => {
                 Observation::Answered { group: *group, shard: *shard, id: *id, recorded: *recorded, reply }
             }
+            Derived::Executed { op, reply } => Observation::Executed { op, reply },
             Derived::Reached { group, end, hash } => {
                 Observation::Reached { group: *group, end: *end, hash: *hash }
             }
@@ -81,7 +88,7 @@ fn copies(store: &Store) -> Copies {
 impl Reference {
     /// Creates the initial state.
     pub fn new(genesis: Genesis) -> Reference {
-        Reference { genesis, groups: BTreeMap::new(), requests: BTreeMap::new() }
+        Reference { genesis, groups: BTreeMap::new(), requests: BTreeMap::new(), pending: BTreeMap::new() }
     }
 
     /// Applies the entry of the next slot. Entries of the shardmaster are ignored. `first` is the membership with
@@ -113,6 +120,11 @@ impl Reference {
             derived.push(Derived::Reached { group, end: slot.next(), hash: state.state_hash() });
         }
         derived
+    }
+
+    /// The state of a group of shards.
+    pub(super) fn store(&self, group: GroupRef) -> Option<&Store> {
+        self.groups.get(&group).map(|group| group.state.machine())
     }
 
     /// Describes a transaction or a move in progress.
@@ -170,7 +182,10 @@ impl Reference {
             Op::PutFor { .. } | Op::Expire { .. } | Op::Claim { .. } => true,
         };
         let id = RequestId { client: request.client, sequence: request.sequence };
-        self.requests.entry(id).or_insert((request.shard, recorded));
+        self.requests.entry(id).or_insert_with(|| {
+            self.pending.insert(id, request.op);
+            (request.shard, recorded)
+        });
     }
 
     fn apply_bytes(&mut self, group: GroupRef, slot: Slot, batch: &[u8], derived: &mut Vec<Derived>) {
@@ -181,6 +196,11 @@ impl Reference {
         drop((store.due(), store.discarded()));
         let from = derived.len();
         for (id, reply) in replies {
+            if !matches!(reply, Reply::Refused(_))
+                && let Some(op) = self.pending.remove(&id)
+            {
+                derived.push(Derived::Executed { op, reply: reply.clone() });
+            }
             if let Some((shard, recorded)) = self.requests.get(&id).copied() {
                 derived.push(Derived::Answered { group, shard, id, recorded, reply });
             }
@@ -211,7 +231,7 @@ impl Reference {
 fn is_activation(derived: &Derived) -> bool {
     match derived {
         Derived::Turned { before, after, .. } => serves(*before).is_none() && serves(*after).is_some(),
-        Derived::Answered { .. } | Derived::Reached { .. } => false,
+        Derived::Answered { .. } | Derived::Executed { .. } | Derived::Reached { .. } => false,
     }
 }
 
@@ -272,13 +292,15 @@ mod tests {
             Derived::Turned { after, .. } => after.map_or("none", |(_, phase)| phase.word()),
             Derived::Answered { reply: Reply::Refused(_), .. } => "refused",
             Derived::Answered { .. } => "answered",
+            Derived::Executed { .. } => "executed",
             Derived::Reached { hash, end, .. } => {
                 assert_eq!((*hash, *end), (store.state_hash(), Slot(2)));
                 "reached"
             }
         });
         let begins = [
-            "serving", "serving", "answered", "answered", "moving", "frozen", "refused", "serving", "reached",
+            "serving", "serving", "executed", "answered", "answered", "moving", "frozen", "refused",
+            "serving", "reached",
         ];
         assert_eq!(words.collect::<Vec<_>>(), begins);
     }

@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use scripted::prng::Prng;
 use testcluster::TXN_STEPS;
 
-use super::{Event, Log, Network, Plan, Shape, Step, What, Who};
+use super::text::watched_keys;
+use super::{Event, Log, Network, Plan, Shape, Step, Watching, What, Who};
 
 /// Maximum deviation of a clock, in parts per million. Leases tolerate it.
 const DRIFT_PPM_MAX: u64 = 9_000;
@@ -101,7 +102,61 @@ pub fn draw(seed: u64) -> Plan {
     let mut clients = clients(luck);
     clients.extend(lender(seed));
     clients.extend(holders(seed));
-    Plan { seed, shape, network, log, patience_ms, calm_ms, events, clients }
+    let mut plan = Plan { seed, shape, network, log, patience_ms, calm_ms, events, clients };
+    // Most later seeds also have watchers, renewals and clocks that jump. They have a generator of their own, and
+    // the seeds in `tests/seeds.txt` keep their plans.
+    if seed >= CHANGING_MEMBERS && seed % 4 != 2 {
+        let luck = &mut Prng::new(seed.rotate_left(32) ^ 3);
+        add_watchers(&mut plan, luck);
+        add_renewals(&mut plan, luck);
+        add_jumps(&mut plan, luck);
+    }
+    plan
+}
+
+/// Adds up to two watchers, which are killed and resume a few times. They watch until the run ends.
+fn add_watchers(plan: &mut Plan, luck: &mut Prng) {
+    for client in (20..).take(*luck.pick(&[0, 1, 1, 2])) {
+        let keys = *luck.pick(&["*", "*", "*", "r*", "l*", "e*", "r0", "log0"]);
+        let watching =
+            Watching { keys: watched_keys(keys), from_start: luck.chance(400), previous: luck.chance(300) };
+        let (kills, pause_ms) = (luck.below(4), *luck.pick(&[100, plan.calm_ms / 3]));
+        let mut wait = || Step::Wait(luck.between(1, pause_ms));
+        let mut steps = vec![wait(), Step::Watch(watching.clone())];
+        for _ in 0..kills {
+            steps.extend([wait(), Step::Unwatch, wait(), Step::Watch(watching.clone())]);
+        }
+        plan.clients.insert(client, steps);
+    }
+}
+
+/// In one run of three, adds a client that renews keys.
+fn add_renewals(plan: &mut Plan, luck: &mut Prng) {
+    if luck.chance(333) {
+        let renew = |key: &str| Step::Renew(key.to_string(), luck.between(1, plan.calm_ms / 3));
+        plan.clients.insert(8, ["e8", "e9"].map(renew).into());
+    }
+}
+
+/// In one run of four, lets clocks jump. Locks tolerate one jump, and leases none.
+fn add_jumps(plan: &mut Plan, luck: &mut Prng) {
+    if !luck.chance(250) {
+        return;
+    }
+    let mut count = luck.between(1, 3);
+    for step in plan.clients.values_mut().flatten() {
+        match step {
+            Step::GetLeased(key) => *step = Step::Get(key.clone()),
+            Step::Hold(..) => count = 1,
+            _ => {}
+        }
+    }
+    let mut drawing = Drawing { luck, shape: plan.shape, calm_ms: plan.calm_ms, events: Vec::new() };
+    for _ in 0..count {
+        drawing.push(|it| What::Jump(it.who(), *it.luck.pick(&[100, 1_000, 5_000, 30_000])));
+    }
+    plan.events.extend(drawing.events);
+    plan.events.sort_by_key(|event| event.at_ms);
 }
 
 /// In one run of ten, a node is started from an older copy of its disk. This has a generator of its own, so
@@ -228,6 +283,7 @@ impl Drawing<'_> {
             | What::Leave(_)
             | What::Members(..)
             | What::Replace { .. }
+            | What::Jump(..)
             | What::Heal => None,
             What::Drift(..) => self.luck.chance(300).then_some((500, 4_000)),
             What::Crash(_) | What::CrashAt(..) | What::FailSync(_) => Some((10, 2_500)),
@@ -351,6 +407,17 @@ mod tests {
             assert_eq!(plan.to_string().parse(), Ok(plan));
         }
         assert_eq!(draw(7).shape.spares, 0);
+    }
+
+    #[test]
+    fn late_seeds_mix_expiry_locks_watchers_and_changes_of_members() {
+        let has_all = |plan: Plan| {
+            let text = plan.to_string();
+            [" members ", " jump ", " renew ", " hold ", " unwatch", " crash "]
+                .iter()
+                .all(|word| text.contains(word))
+        };
+        assert!((CHANGING_MEMBERS..).take(2_000).map(draw).any(has_all));
     }
 
     #[test]

@@ -7,6 +7,8 @@ mod text;
 
 use std::collections::BTreeMap;
 
+use kvstore::query::WatchedKeys;
+
 pub use draw::draw;
 pub use text::PlanError;
 
@@ -131,6 +133,8 @@ pub enum What {
     Fill(Who),
     /// A node's clock is fast by this number of parts per million, or slow if it is negative.
     Drift(Who, i64),
+    /// A node's clock jumps forward by this time, in ms. Reads by lease may then be stale.
+    Jump(Who, u64),
     /// A shard moves to a group.
     Move {
         /// The shard.
@@ -185,10 +189,27 @@ pub enum Step {
     /// Sets a key that expires after this time, in ms, and reads it until it is gone. No other step may use the
     /// key.
     Lend(String, u64),
+    /// Like `Lend`, but renews the key once, shortly before it expires.
+    Renew(String, u64),
     /// Takes a lock, and holds it for this time, in ms, unless it is lost before. No other kind of step may use the key.
     Hold(String, u64),
     /// Takes a lock, is paused for this time, in ms, and then writes with the token of the lock.
     Nap(String, u64),
+    /// Watches keys in the background. If the client's last watch was the same, it resumes from its cursor.
+    Watch(Watching),
+    /// Kills the client's watch.
+    Unwatch,
+}
+
+/// What a client watches.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Watching {
+    /// The keys.
+    pub keys: WatchedKeys,
+    /// Whether the watch begins with all keys that exist, instead of the next change.
+    pub from_start: bool,
+    /// Whether it reports previous values.
+    pub previous: bool,
 }
 
 impl Plan {

@@ -15,9 +15,10 @@
 use std::fmt;
 use std::str::FromStr;
 
+use kvstore::query::WatchedKeys;
 use testcluster::TXN_STEPS;
 
-use super::{Event, Log, Network, Plan, Shape, Step, What, Who};
+use super::{Event, Log, Network, Plan, Shape, Step, Watching, What, Who};
 
 /// A syntax error in a plan.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -56,6 +57,7 @@ impl fmt::Display for What {
             What::FailSync(who) => write!(f, "fail-sync {who}"),
             What::Fill(who) => write!(f, "fill {who}"),
             What::Drift(who, ppm) => write!(f, "drift {who} {ppm}ppm"),
+            What::Jump(who, ms) => write!(f, "jump {who} {ms}ms"),
             What::Move { shard, to } => write!(f, "move {shard} {to}"),
             What::Join(group) => write!(f, "join {group}"),
             What::Leave(group) => write!(f, "leave {group}"),
@@ -91,7 +93,19 @@ impl fmt::Display for Step {
             Step::Lend(key, ttl_ms) => write!(f, "lend {key} {ttl_ms}ms"),
             Step::Hold(lock, ms) => write!(f, "hold {lock} {ms}ms"),
             Step::Nap(lock, ms) => write!(f, "nap {lock} {ms}ms"),
+            Step::Renew(key, ttl_ms) => write!(f, "renew {key} {ttl_ms}ms"),
+            Step::Watch(watching) => write!(f, "watch {watching}"),
+            Step::Unwatch => f.write_str("unwatch"),
         }
+    }
+}
+
+impl fmt::Display for Watching {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let star = if matches!(self.keys, WatchedKeys::Prefix(_)) { "*" } else { "" };
+        let start = if self.from_start { " start" } else { "" };
+        let previous = if self.previous { " previous" } else { "" };
+        write!(f, "{}{star}{start}{previous}", String::from_utf8_lossy(self.keys.bytes()))
     }
 }
 
@@ -156,6 +170,11 @@ impl<'a> Words<'a> {
         if word == wanted { Ok(()) } else { Err(format!("`{word}` where `{wanted}` is due")) }
     }
 
+    /// Takes the next word if it is this one.
+    fn flag(&mut self, wanted: &str) -> bool {
+        self.words.clone().next() == Some(wanted) && self.words.next().is_some()
+    }
+
     fn end(mut self) -> Read<()> {
         self.words.next().map_or(Ok(()), |word| Err(format!("`{word}` is too much")))
     }
@@ -204,6 +223,7 @@ fn what(words: &mut Words<'_>) -> Read<What> {
         "fail-sync" => What::FailSync(who(words.word()?)?),
         "fill" => What::Fill(who(words.word()?)?),
         "drift" => What::Drift(who(words.word()?)?, words.with_unit("ppm")?),
+        "jump" => What::Jump(who(words.word()?)?, words.with_unit("ms")?),
         "move" => What::Move { shard: words.number()?, to: words.number()? },
         "join" => What::Join(words.number()?),
         "leave" => What::Leave(words.number()?),
@@ -232,6 +252,14 @@ fn event(mut words: Words<'_>) -> Read<Event> {
     Ok(Event { at_ms, what, lasts_ms })
 }
 
+/// A key, or a prefix followed by `*`.
+pub(super) fn watched_keys(word: &str) -> WatchedKeys {
+    match word.strip_suffix('*') {
+        Some(prefix) => WatchedKeys::Prefix(prefix.into()),
+        None => WatchedKeys::Key(word.into()),
+    }
+}
+
 fn step(mut words: Words<'_>) -> Read<Step> {
     let step = match words.word()? {
         "wait" => Step::Wait(words.with_unit("ms")?),
@@ -247,6 +275,12 @@ fn step(mut words: Words<'_>) -> Read<Step> {
         "lend" => Step::Lend(words.key()?, words.with_unit("ms")?),
         "hold" => Step::Hold(words.key()?, words.with_unit("ms")?),
         "nap" => Step::Nap(words.key()?, words.with_unit("ms")?),
+        "renew" => Step::Renew(words.key()?, words.with_unit("ms")?),
+        "watch" => {
+            let keys = watched_keys(words.word()?);
+            Step::Watch(Watching { keys, from_start: words.flag("start"), previous: words.flag("previous") })
+        }
+        "unwatch" => Step::Unwatch,
         "look" => return Ok(Step::Look(words.words.map(str::to_string).collect())),
         other => return Err(format!("`{other}` is nothing that a client does")),
     };
@@ -352,13 +386,14 @@ mod tests {
             at 1ms crash 2,leader-1 for 500ms\nat 2ms pause leader-0 for 5ms\nat 3ms cut 1 | 2,3\n\
             at 4ms one-way 1 2\nat 5ms clog 2 1 for 9ms\nat 6ms slow 1 3 40ms\nat 7ms stall 1 for 2ms\n\
             at 8ms fail-sync 3\nat 9ms fill 2\nat 10ms drift 1 -9000ppm\nat 11ms move 3 2\nat 12ms join 3\n\
-            at 13ms leave 1\nat 14ms heal\nat 15ms crash-at leader-1 told for 9ms\nat 16ms restore 2\n\
+            at 13ms leave 1\nat 14ms heal\nat 15ms crash-at leader-1 told for 9ms\nat 16ms restore 2\nat 17ms jump 1 900ms\n\
             client 1: wait 20ms\nclient 1: get a\nclient 1: get-leased a\nclient 1: put a\nclient 1: append log0\nclient 1: delete a\n\
             client 1: create a\nclient 2: incr n0 -3\nclient 2: transfer n0 n1 5\nclient 2: swap a b\n\
-            client 2: look a b n0\nclient 2: lend e1 300ms\nclient 2: hold l 5000ms\nclient 3: nap l 9000ms\n";
+            client 2: look a b n0\nclient 2: lend e1 300ms\nclient 2: hold l 5000ms\nclient 3: nap l 9000ms\n\
+            client 3: renew e2 50ms\nclient 4: watch a\nclient 4: unwatch\nclient 4: watch * start previous\n";
         let plan: Plan = text.parse().unwrap();
         assert_eq!(plan.to_string(), text);
-        assert_eq!(plan.parts(), 30);
+        assert_eq!(plan.parts(), 35);
     }
 
     #[test]
@@ -380,7 +415,7 @@ mod tests {
     #[test]
     fn what_is_wrong_is_told_with_its_line() {
         let wrong = |text: &str| text.parse::<Plan>().unwrap_err().to_string();
-        assert_eq!(wrong("seed 1\nat 5ms jump 1"), "line 2: `jump` is nothing that happens");
+        assert_eq!(wrong("seed 1\nat 5ms melt 1"), "line 2: `melt` is nothing that happens");
         assert_eq!(wrong("at 5 heal"), "line 1: `5` lacks its unit, ms");
         assert_eq!(wrong("at 5ms heal now"), "line 1: `now` where `for` is due");
         assert_eq!(wrong("client 1: get"), "line 1: the line is cut short");

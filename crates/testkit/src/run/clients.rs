@@ -13,6 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use super::cluster::Cluster;
 use super::holders::Holders;
+use super::watchers::Watchers;
 use crate::observation::Called;
 use crate::plan::{Plan, Step};
 
@@ -73,13 +74,13 @@ impl Clients {
     /// Connects all clients and starts their steps.
     pub(super) async fn begin(plan: &Plan, cluster: &Arc<Cluster>) -> Clients {
         let (recorder, calls, mut working) = (Recorder::default(), Calls::default(), JoinSet::new());
-        let holders = Holders::default();
+        let (holders, watchers) = (Holders::default(), Watchers::default());
         let keys = plan.clients.values().flatten().flat_map(keys_of).map(str::to_string).collect();
         for (number, steps) in &plan.clients {
             let (cluster, calls, steps, number) = (cluster.clone(), calls.clone(), steps.clone(), *number);
             let name = format!("client {number}: connect");
             let Some(client) = calls.call(&cluster, name, cluster.client()).await else { continue };
-            let (client, holders) = (recorder.wrap(client), holders.clone());
+            let (client, holders, watchers) = (recorder.wrap(client), holders.clone(), watchers.clone());
             working.spawn(async move {
                 for (place, step) in steps.iter().enumerate() {
                     let what = format!("client {number}: {step}");
@@ -89,6 +90,11 @@ impl Clients {
                         Step::Lend(key, ttl_ms) => {
                             lend(&calls, &cluster, client.client(), what, key, *ttl_ms).await;
                         }
+                        Step::Renew(key, ttl_ms) => {
+                            renew(&calls, &cluster, client.client(), what, key, *ttl_ms).await;
+                        }
+                        Step::Watch(watching) => watchers.start(&cluster, number, watching),
+                        Step::Unwatch => watchers.stop(&cluster, number),
                         Step::Hold(lock, ms) | Step::Nap(lock, ms) => {
                             let (time, is_paused) =
                                 (Duration::from_millis(*ms), matches!(step, Step::Nap(..)));
@@ -110,30 +116,36 @@ impl Clients {
     }
 }
 
-/// Sets a key that expires, and reads it until it is gone. It must not go early, and not stay for long after the
-/// last fault (P12).
+/// Sets a key that expires, and reads it until it is gone.
 async fn lend(calls: &Calls, cluster: &Cluster, client: &Client, what: String, key: &str, ttl_ms: u64) {
-    let violated = |detail: String| cluster.watch.violated(Violation { property: "P12", detail });
-    let (began_us, ttl_us) = (cluster.now_us(), ttl_ms * 1_000);
     let put = client.put_for(key.as_bytes(), b"lent", Duration::from_millis(ttl_ms));
-    if calls.call(cluster, what, put).await.is_none() {
-        return;
+    if calls.call(cluster, what, put).await.is_some() {
+        until_gone(cluster, client, key, ttl_ms).await;
     }
+}
+
+/// Like [`lend`], but renews the key shortly before it expires.
+async fn renew(calls: &Calls, cluster: &Cluster, client: &Client, what: String, key: &str, ttl_ms: u64) {
+    let ttl = Duration::from_millis(ttl_ms);
+    calls.call(cluster, what.clone(), client.put_for(key.as_bytes(), b"lent", ttl)).await;
+    sleep(ttl * 9 / 10).await;
+    if calls.call(cluster, what, client.expire(key.as_bytes(), ttl)).await.is_some() {
+        until_gone(cluster, client, key, ttl_ms).await;
+    }
+}
+
+/// Reads a key until it is gone. It must not stay for long after the last fault (P12).
+async fn until_gone(cluster: &Cluster, client: &Client, key: &str, ttl_ms: u64) {
+    let began_us = cluster.now_us();
     loop {
-        let found = client.get(key.as_bytes(), Consistency::Linearizable).await;
-        let lived_us = cluster.now_us() - began_us;
-        match found {
-            // The clocks of the nodes may be fast.
-            Ok(None) if lived_us + ttl_us / 100 < ttl_us => {
-                return violated(format!(
-                    "{key} was to live for {ttl_us} us, and is gone after {lived_us} us"
-                ));
-            }
+        match client.get(key.as_bytes(), Consistency::Linearizable).await {
             Ok(None) => return,
-            Ok(Some(_)) if cluster.now_us() > cluster.calm_us.max(began_us) + ttl_us + LATE_US_MAX => {
-                return violated(format!(
-                    "{key} was to live for {ttl_us} us, and is there after {lived_us} us"
-                ));
+            Ok(Some(_))
+                if cluster.now_us() > cluster.calm_us.max(began_us) + ttl_ms * 1_000 + LATE_US_MAX =>
+            {
+                let lived_ms = (cluster.now_us() - began_us) / 1_000;
+                let detail = format!("{key} was to live for {ttl_ms} ms, and is there after {lived_ms} ms");
+                return cluster.watch.violated(Violation { property: "P12", detail });
             }
             Ok(Some(_)) | Err(_) => sleep(LOOK).await,
         }
@@ -142,7 +154,13 @@ async fn lend(calls: &Calls, cluster: &Cluster, client: &Client, what: String, k
 
 fn keys_of(step: &Step) -> Vec<&str> {
     match step {
-        Step::Wait(_) | Step::Lend(..) | Step::Hold(..) | Step::Nap(..) => Vec::new(),
+        Step::Wait(_)
+        | Step::Lend(..)
+        | Step::Hold(..)
+        | Step::Nap(..)
+        | Step::Renew(..)
+        | Step::Watch(_)
+        | Step::Unwatch => Vec::new(),
         Step::Get(key) | Step::GetLeased(key) | Step::Put(key) | Step::Append(key) => vec![key],
         Step::Delete(key) | Step::Create(key) | Step::Incr(key, _) => vec![key],
         Step::Transfer(a, b, _) | Step::Swap(a, b) => vec![a, b],
@@ -152,7 +170,13 @@ fn keys_of(step: &Step) -> Vec<&str> {
 
 async fn act(client: &Recorded, step: &Step, token: &[u8]) -> Result<(), Error> {
     match step {
-        Step::Wait(_) | Step::Lend(..) | Step::Hold(..) | Step::Nap(..) => Ok(()),
+        Step::Wait(_)
+        | Step::Lend(..)
+        | Step::Hold(..)
+        | Step::Nap(..)
+        | Step::Renew(..)
+        | Step::Watch(_)
+        | Step::Unwatch => Ok(()),
         Step::Get(key) => client.get(key.as_bytes()).await.map(drop),
         Step::GetLeased(key) => client.get_by(key.as_bytes(), Consistency::Lease).await.map(drop),
         Step::Put(key) => client.put(key.as_bytes(), token).await.map(drop),

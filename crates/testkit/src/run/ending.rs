@@ -65,12 +65,13 @@ async fn rest(cluster: &Cluster, idle_us: u64) -> Result<u64, String> {
     }
 }
 
-/// Waits until a replica that was created while the keys were read has caught up.
+/// Waits until a replica that was created while the keys were read has caught up, and so have the watchers.
+/// The checker of P11 reports those that don't.
 async fn caught_up(cluster: &Cluster) -> Result<(), String> {
     let began_us = cluster.now_us();
-    while let Some(unrest) = cluster.watch.unrest() {
+    while cluster.watch.unrest().is_some() || cluster.watch.watchers_lag() {
         if cluster.now_us() > began_us + us(BOUND) {
-            return Err(unrest);
+            return cluster.watch.unrest().map_or(Ok(()), Err);
         }
         sleep(LOOK).await;
     }

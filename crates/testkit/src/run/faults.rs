@@ -122,6 +122,12 @@ impl<'a> Faults<'a> {
             What::Move { .. } | What::Join(_) | What::Leave(_) | What::Members(..) | What::Replace { .. } => {
                 return self.cluster.order(what);
             }
+            What::Jump(who, ms) => {
+                let by = Duration::from_millis(*ms);
+                self.world.machine(node(who)).jump_clock(by);
+                self.cluster.watch.count(|figures| figures.jumps += 1);
+                return self.cluster.watch.observe(&Observation::Jumped { by });
+            }
             What::Heal => return self.end(|number, _| number >= FIRST_EVENT),
             What::Restore(who) => {
                 let node = node(who);

@@ -76,6 +76,7 @@ impl Holders {
             }
         };
         let token = claim.token();
+        cluster.watch.count(|figures| figures.locks += 1);
         cluster.watch.say(|| format!("client {number} has {lock}, token {token}"));
         if let Err(violation) = self.enter(lock, number, token) {
             cluster.watch.violated(violation);
@@ -105,7 +106,7 @@ impl Holders {
                         format!("client {number} writes with token {token} of {lock}, after {newest}");
                     return cluster.watch.violated(Violation { property: "P13", detail });
                 }
-                Ok(_) => return,
+                Ok(reply) => return cluster.watch.count(|figures| figures.fenced += u64::from(!reply.held)),
                 Err(Error { .. }) => {}
             }
         }

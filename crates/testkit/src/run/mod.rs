@@ -7,6 +7,7 @@ mod ending;
 mod faults;
 mod holders;
 mod panics;
+mod watchers;
 
 use std::sync::Arc;
 use std::time::Duration;
