@@ -6,6 +6,7 @@
 //! into one histogram.
 
 mod transfers;
+mod watchers;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -24,6 +25,7 @@ use crate::failure::{Exit, Failure};
 use crate::output::{self, message};
 use crate::prefix;
 use transfers::Transfers;
+use watchers::Watchers;
 
 /// Length of the key prefix of a run, such as `bench/12ab/`.
 const PREFIX_BYTES: usize = 11;
@@ -87,6 +89,18 @@ pub(crate) struct BenchArgs {
     /// Keep the keys after the run instead of deleting them
     #[arg(long)]
     keep: bool,
+    /// Number in the prefix of the keys; runs with the same number use the same keys [default: random]
+    #[arg(long, value_name = "N")]
+    id: Option<u16>,
+    /// Write every key once before the measurement of `put` or `append`
+    #[arg(long)]
+    fill: bool,
+    /// Time to live of the keys that are put, such as 10m
+    #[arg(long, value_name = "TIME", value_parser = crate::expiry::ttl)]
+    ttl: Option<Duration>,
+    /// Number of watchers during the measurement; each watches one of the keys
+    #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u64).range(..=16_000))]
+    watchers: u64,
 }
 
 fn ratio(text: &str) -> Result<f64, String> {
@@ -99,11 +113,17 @@ fn ratio(text: &str) -> Result<f64, String> {
 /// Runs until the time is over or Ctrl-C is pressed, then deletes the keys. A second Ctrl-C leaves them in
 /// the cluster.
 pub(crate) async fn run(args: &BenchArgs, context: &Context) -> Result<(), Failure> {
+    if args.workload == Workload::Txn && (args.fill || args.ttl.is_some() || args.watchers > 0) {
+        return Err(Failure::usage("--fill, --ttl and --watchers don't apply to the workload txn"));
+    }
+    if args.workload == Workload::Append && args.ttl.is_some() && !args.fill {
+        return Err(Failure::usage("an append sets no time to live").hint("--fill puts the keys first"));
+    }
     let mut clients = Vec::new();
     for _ in 0..args.conns {
         clients.push(Client::connect(context.client_options()?).await?);
     }
-    let prefix = format!("bench/{:04x}/", rand::random::<u16>());
+    let prefix = format!("bench/{:04x}/", args.id.unwrap_or_else(rand::random));
     let measured = tokio::select! {
         measured = measure(args, &prefix, clients, context) => measured,
         _ = tokio::signal::ctrl_c() => Err(Failure::silent(Exit::Interrupted)),
@@ -130,9 +150,11 @@ async fn measure(
     let transfers = Arc::new(transfers(args, prefix, &clients).await?);
     let value: Arc<[u8]> = vec![b'x'; args.value_bytes as usize].into();
     let keys = Keys::new(prefix);
-    if matches!(args.workload, Workload::Get | Workload::Mixed) {
+    if args.fill || matches!(args.workload, Workload::Get | Workload::Mixed) {
         fill(args, keys, &clients, &value).await?;
     }
+    let watched: Vec<_> = (0..args.watchers).map(|number| keys.key(number % args.keys).to_vec()).collect();
+    let watchers = Watchers::start(&watched, context).await?;
     let stats = Arc::new(Mutex::new(Stats::new()?));
     let began = Instant::now();
     let end = began + Duration::from_secs(args.seconds);
@@ -145,6 +167,7 @@ async fn measure(
             read_ratio: args.read_ratio,
             keys,
             count: args.keys,
+            ttl: args.ttl,
             transfers: Arc::clone(&transfers),
             value: Arc::clone(&value),
             random: SmallRng::seed_from_u64(u64::from(number)),
@@ -155,7 +178,7 @@ async fn measure(
     callers.join_all().await;
     let seconds = began.elapsed().as_secs_f64();
     let stats = stats.lock();
-    stats.tell(seconds, context)
+    stats.tell(seconds, (args.watchers > 0).then_some(watchers.finish()?), context)
 }
 
 /// Creates the transaction generator of the `txn` workload.
@@ -179,11 +202,14 @@ async fn fill(args: &BenchArgs, keys: Keys, clients: &[Client], value: &Arc<[u8]
     let mut writers = JoinSet::new();
     let count = u64::from(args.clients);
     for (first, client) in (0..count).zip(clients.iter().cycle()) {
-        let (client, value, last) = (client.clone(), Arc::clone(value), args.keys);
+        let (client, value, last, ttl) = (client.clone(), Arc::clone(value), args.keys, args.ttl);
         let mine = (first..last).step_by(usize::try_from(count).unwrap_or(usize::MAX));
         writers.spawn(async move {
             for number in mine {
-                client.put(&keys.key(number), &value).await?;
+                match ttl {
+                    Some(ttl) => client.put_for(&keys.key(number), &value, ttl).await?,
+                    None => client.put(&keys.key(number), &value).await?,
+                };
             }
             Ok::<(), client::Error>(())
         });
@@ -202,6 +228,7 @@ struct Caller {
     read_ratio: f64,
     keys: Keys,
     count: u64,
+    ttl: Option<Duration>,
     transfers: Arc<Transfers>,
     value: Arc<[u8]>,
     random: SmallRng,
@@ -239,6 +266,9 @@ impl Caller {
         }
         if self.workload == Workload::Append {
             return self.client.append(&key, &self.value).await.map(|_| ());
+        }
+        if let Some(ttl) = self.ttl {
+            return self.client.put_for(&key, &self.value, ttl).await.map(|_| ());
         }
         self.client.put(&key, &self.value).await.map(|_| ())
     }
@@ -294,7 +324,7 @@ impl Stats {
         }
     }
 
-    fn tell(&self, seconds: f64, context: &Context) -> Result<(), Failure> {
+    fn tell(&self, seconds: f64, watch_events: Option<u64>, context: &Context) -> Result<(), Failure> {
         if let Some(error) = &self.first {
             message(format!("{} operations failed, the first: [{}] {error}", self.errors, error.code()));
         }
@@ -303,17 +333,22 @@ impl Stats {
         let at = |quantile| self.latency_us.value_at_quantile(quantile);
         let (p50, p99, p999, max) = (at(0.5), at(0.99), at(0.999), self.latency_us.max());
         if context.is_json() {
-            output::object(json!({
+            let mut result = json!({
                 "ops_per_s": per_s,
                 "p50_us": p50,
                 "p99_us": p99,
                 "p999_us": p999,
                 "max_us": max,
                 "errors": self.errors,
-            }))?;
+            });
+            if let Some(events) = watch_events {
+                result["watch_events"] = events.into();
+            }
+            output::object(result)?;
         } else {
+            let events = watch_events.map(|events| format!("   watch events {events}")).unwrap_or_default();
             output::line(format!(
-                "{per_s} ops/s   p50 {p50} µs   p99 {p99} µs   p999 {p999} µs   max {max} µs   errors {}",
+                "{per_s} ops/s   p50 {p50} µs   p99 {p99} µs   p999 {p999} µs   max {max} µs   errors {}{events}",
                 self.errors
             ))?;
         }
