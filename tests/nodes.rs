@@ -338,6 +338,9 @@ impl Nodes {
         for id in ids {
             if let Some(mut child) = self.node_mut(*id).child.take() {
                 child.wait().expect("it can be waited for");
+                if let Some(proxy) = &self.proxy {
+                    proxy.forget(child.id());
+                }
             }
         }
     }

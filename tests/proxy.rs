@@ -10,9 +10,8 @@
 //! simulates a loss as a delay of one retransmission timeout. A cut link holds the data back until it heals,
 //! or until the connection is reset.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -84,6 +83,9 @@ struct Shared {
     links: watch::Sender<Links>,
     /// Nodes by process id.
     processes: parking_lot::Mutex<BTreeMap<u32, u32>>,
+    owners: parking_lot::Mutex<Owners>,
+    /// Nodes whose process has ended.
+    down: parking_lot::Mutex<BTreeSet<u32>>,
     /// Number of forwarded pieces.
     pieces: AtomicU64,
 }
@@ -104,6 +106,8 @@ impl Proxy {
         let shared = Shared {
             links: watch::channel(Links::default()).0,
             processes: parking_lot::Mutex::default(),
+            owners: parking_lot::Mutex::default(),
+            down: parking_lot::Mutex::default(),
             pieces: AtomicU64::new(0),
         };
         Proxy { shared: Arc::new(shared), runtime: runtime.expect("a runtime can be made") }
@@ -121,6 +125,10 @@ impl Proxy {
             loop {
                 // An error of a single connection doesn't stop the proxy.
                 let Ok((stream, peer)) = listener.accept().await else { continue };
+                // Everybody keeps reconnecting to a dead node. Looking up all their processes would stall the proxy.
+                if shared.down.lock().contains(&to) {
+                    continue;
+                }
                 let ends =
                     Ends { shared: shared.clone(), addresses: [peer, here], to, from: OnceLock::new() };
                 tokio::spawn(forward(ends, stream, there));
@@ -131,6 +139,13 @@ impl Proxy {
     /// Registers a process as a node. Its connections count as those of the node.
     pub fn belongs_to(&self, pid: u32, node: u32) {
         self.shared.processes.lock().insert(pid, node);
+        self.shared.down.lock().remove(&node);
+    }
+
+    /// Forgets a process that has ended. Connections to its node are closed at once.
+    pub fn forget(&self, pid: u32) {
+        let node = self.shared.processes.lock().remove(&pid);
+        self.shared.down.lock().extend(node);
     }
 
     /// Sets the faults of one direction.
@@ -186,34 +201,61 @@ impl Proxy {
 impl Shared {
     /// Returns the node whose process opened the connection from the first address to the second.
     fn owner(&self, addresses: [SocketAddr; 2]) -> u32 {
-        let processes = self.processes.lock().clone();
-        let Some(inode) = inode_of(addresses) else { return CLIENT };
-        let wanted = format!("socket:[{inode}]");
-        let owns = |pid: &u32| {
-            let files = std::fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
-            let mut names = files.filter_map(|file| std::fs::read_link(file.path()).ok());
-            names.any(|name| name == Path::new(&wanted))
-        };
-        processes.iter().find(|(pid, _)| owns(pid)).map_or(CLIENT, |(_, node)| *node)
+        let asked = Instant::now();
+        // One search serves all who wait for it. With a search for each, many clients would overload the machine.
+        let mut owners = self.owners.lock();
+        if owners.searched.is_none_or(|searched| searched <= asked) {
+            let processes = self.processes.lock().clone();
+            *owners = Owners::search(&processes);
+        }
+        owners.by_connection.get(&connection_name(addresses)).copied().unwrap_or(CLIENT)
     }
 }
 
-/// Returns the inode of the socket that is connected from the first IPv4 address to the second, according to
-/// `/proc/net/tcp`. Both addresses are needed, because one address may have several connections, even of
-/// different processes.
-fn inode_of(addresses: [SocketAddr; 2]) -> Option<String> {
-    let [Some(local), Some(remote)] = addresses.map(|address| match address {
+/// The connections of the registered processes.
+#[derive(Default)]
+struct Owners {
+    /// When the search for them began.
+    searched: Option<Instant>,
+    by_connection: BTreeMap<String, u32>,
+}
+
+impl Owners {
+    fn search(processes: &BTreeMap<u32, u32>) -> Owners {
+        let searched = Some(Instant::now());
+        let mut by_file = BTreeMap::new();
+        for (pid, node) in processes {
+            let files = std::fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+            let names = files.filter_map(|file| std::fs::read_link(file.path()).ok());
+            by_file.extend(names.map(|name| (name.to_string_lossy().into_owned(), *node)));
+        }
+        let owned = |(name, inode)| Some((name, *by_file.get(&format!("socket:[{inode}]"))?));
+        Owners { searched, by_connection: inodes().into_iter().filter_map(owned).collect() }
+    }
+}
+
+/// Returns the inodes of the sockets in `/proc/net/tcp`, by the names of their connections.
+fn inodes() -> BTreeMap<String, String> {
+    const TIME_WAIT: &str = "06";
+    let inode = |line: &str| {
+        let mut columns = line.split_ascii_whitespace();
+        let (local, remote) = (columns.nth(1)?, columns.next()?);
+        columns.next().filter(|state| *state != TIME_WAIT)?;
+        Some((format!("{local} {remote}"), columns.nth(5)?.to_string()))
+    };
+    std::fs::read_to_string("/proc/net/tcp").unwrap_or_default().lines().filter_map(inode).collect()
+}
+
+/// Names the connection from the first IPv4 address to the second, as `/proc/net/tcp` does. Both addresses are
+/// needed, because one address may have several connections, even of different processes.
+fn connection_name(addresses: [SocketAddr; 2]) -> String {
+    let name = |address| match address {
         // The kernel prints the address as a number in the machine's byte order, although its bytes are in
         // network byte order.
-        SocketAddr::V4(v4) => Some(format!("{:08X}:{:04X}", u32::from_ne_bytes(v4.ip().octets()), v4.port())),
-        SocketAddr::V6(_) => None,
-    }) else {
-        return None;
+        SocketAddr::V4(v4) => format!("{:08X}:{:04X}", u32::from_ne_bytes(v4.ip().octets()), v4.port()),
+        SocketAddr::V6(_) => String::new(),
     };
-    let table = std::fs::read_to_string("/proc/net/tcp").ok()?;
-    let line = table[table.find(&format!(": {local} {remote} "))?..].lines().next()?;
-    // The line begins at the colon before the local address, without the first column.
-    line.split_whitespace().nth(9).map(str::to_string)
+    addresses.map(name).join(" ")
 }
 
 async fn forward(ends: Ends, near: TcpStream, there: SocketAddr) {
@@ -398,7 +440,7 @@ mod tests {
             stream
         });
         let addresses = |stream: &TcpStream| [stream.local_addr().unwrap(), stream.peer_addr().unwrap()];
-        let inodes = streams.each_ref().map(|stream| inode_of(addresses(stream)).unwrap());
+        let inodes = streams.each_ref().map(|stream| inodes().remove(&connection_name(addresses(stream))).unwrap());
         assert_eq!(addresses(&streams[0])[0], addresses(&streams[1])[0]);
         assert_ne!(inodes[0], inodes[1]);
     }
