@@ -440,7 +440,8 @@ mod tests {
             stream
         });
         let addresses = |stream: &TcpStream| [stream.local_addr().unwrap(), stream.peer_addr().unwrap()];
-        let inodes = streams.each_ref().map(|stream| inodes().remove(&connection_name(addresses(stream))).unwrap());
+        let inodes =
+            streams.each_ref().map(|stream| inodes().remove(&connection_name(addresses(stream))).unwrap());
         assert_eq!(addresses(&streams[0])[0], addresses(&streams[1])[0]);
         assert_ne!(inodes[0], inodes[1]);
     }

@@ -239,7 +239,7 @@ impl Store {
 
     /// The newest state that reads may see without waiting: that of the cut while the group is closed. `None` if this
     /// replica doesn't have it.
-    pub(crate) fn visible(&self) -> Option<&Store> {
+    pub fn visible(&self) -> Option<&Store> {
         self.cuts.closed().map_or(Some(self), |id| self.cut_state(id))
     }
 

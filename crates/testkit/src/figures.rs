@@ -59,6 +59,12 @@ pub struct Figures {
     pub resumed: u64,
     /// Number of checked events of watches.
     pub watch_events: u64,
+    /// Number of snapshots of the whole cluster that were read.
+    pub cuts: u64,
+    /// Number of those with a transaction that was committed, but not yet installed everywhere.
+    pub completed: u64,
+    /// Number of backups that were restored and compared.
+    pub restores: u64,
     /// Number of runs with a violation.
     pub violations: u64,
 }
@@ -92,6 +98,9 @@ impl Figures {
         self.watches += other.watches;
         self.resumed += other.resumed;
         self.watch_events += other.watch_events;
+        self.cuts += other.cuts;
+        self.completed += other.completed;
+        self.restores += other.restores;
         self.violations += other.violations;
     }
 }
@@ -119,6 +128,11 @@ impl fmt::Display for Figures {
         writeln!(
             f,
             "{watches} watches, {resumed} of them resumed from a cursor, {watch_events} events checked"
+        )?;
+        let Figures { cuts, completed, restores, .. } = self;
+        writeln!(
+            f,
+            "{cuts} snapshots of the cluster, {completed} of them in the middle of a commit, {restores} restores"
         )?;
         write!(f, "{} violations", self.violations)
     }

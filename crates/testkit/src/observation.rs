@@ -7,7 +7,7 @@ use std::fmt;
 use std::time::Duration;
 
 use client::WatchEvent;
-use history::History;
+use history::{History, Operation};
 use kvstore::command::{Op, Reply, ShardId};
 use kvstore::cursor::Cursor;
 use kvstore::handoff::CopyPhase;
@@ -185,6 +185,8 @@ pub enum Watched<'a> {
 pub struct Ending {
     /// The operations of all clients.
     pub history: History,
+    /// The snapshots of the cluster, each as a transaction that reads all keys.
+    pub snapshots: Vec<Operation>,
     /// The final values of all keys that the clients used.
     pub contents: BTreeMap<Vec<u8>, Vec<u8>>,
     /// The calls of all clients.

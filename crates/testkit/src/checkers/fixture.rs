@@ -51,6 +51,7 @@ pub(super) fn fresh(node: u32) -> Replica<Payload> {
 /// The result of a run without operations.
 pub(super) fn ending() -> Ending {
     Ending {
+        snapshots: Vec::new(),
         history: History::default(),
         contents: BTreeMap::new(),
         calls: Vec::new(),

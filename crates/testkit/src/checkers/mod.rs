@@ -1,4 +1,4 @@
-//! A checker for each property, P0 to P12. Each one is a small state machine over events, independent of the
+//! A checker for each property, except P13, which the holders of locks check. Each one is a small state machine over events, independent of the
 //! others.
 //!
 //! [`Checkers`] passes every event to all of them. It also derives events: P4 determines the chosen entries,
@@ -10,6 +10,7 @@ mod p1;
 mod p10;
 mod p11;
 mod p12;
+mod p14;
 mod p2;
 mod p3;
 mod p4;
@@ -30,7 +31,7 @@ use kvstore::handoff::CopyPhase;
 use paxos::invariants::Violation;
 use paxos::message::Entry;
 use paxos::replica::FIRST_SLOT;
-use shardmaster::ids::GroupRef;
+use shardmaster::ids::{Epoch, GroupRef};
 
 pub use canary::Canary;
 pub use p0::P0;
@@ -46,6 +47,7 @@ pub use p9::P9;
 pub use p10::P10;
 pub use p11::P11;
 pub use p12::P12;
+pub use p14::P14;
 pub use reference::Reference;
 
 use crate::figures::Figures;
@@ -93,6 +95,7 @@ impl Checkers {
             Box::<P9>::default(),
             // The slowest checkers, whose violations often follow from those of the others, come last.
             Box::<P7>::default(),
+            Box::<P14>::default(),
             Box::<P10>::default(),
         ];
         Checkers {
@@ -127,8 +130,8 @@ impl Checkers {
             let first = self.p4.membership(group, FIRST_SLOT);
             for derived in self.reference.apply(group, slot, &entry, &first) {
                 let seen = derived.seen();
-                let staged =
-                    |before: Option<(_, CopyPhase)>| before.is_some_and(|(_, it)| it == CopyPhase::Staging);
+                // A copy of the first epoch comes from a backup.
+                let staged = |before| matches!(before, Some((Epoch(2..), CopyPhase::Staging)));
                 if let Observation::Turned { before, after: Some((_, CopyPhase::Serving)), .. } = seen
                     && staged(before)
                 {

@@ -56,6 +56,7 @@ impl Checker for P11 {
         let checked = match *seen {
             Observation::Stored { store, .. } => {
                 self.shard_count = store.shard_count();
+                let store = store.visible().unwrap_or(store);
                 store.shards().try_for_each(|shard| self.follow(store, shard))
             }
             Observation::Watched { client, what } => {

@@ -133,6 +133,9 @@ impl Reference {
             if !state.machine().is_idle() {
                 return Some(format!("{group} has a transaction"));
             }
+            if state.machine().is_closed() {
+                return Some(format!("{group} is closed"));
+            }
             let moves = copies.iter().find(|(_, (_, phase))| *phase != CopyPhase::Serving);
             moves.map(|(shard, (epoch, phase))| format!("{shard} at {epoch} is {} at {group}", phase.word()))
         })

@@ -103,13 +103,14 @@ pub fn draw(seed: u64) -> Plan {
     clients.extend(lender(seed));
     clients.extend(holders(seed));
     let mut plan = Plan { seed, shape, network, log, patience_ms, calm_ms, events, clients };
-    // Most later seeds also have watchers, renewals and clocks that jump. They have a generator of their own, and
+    // Most later seeds also have watchers, renewals, snapshots and clocks that jump. They have a generator of their own, and
     // the seeds in `tests/seeds.txt` keep their plans.
     if seed >= CHANGING_MEMBERS && seed % 4 != 2 {
         let luck = &mut Prng::new(seed.rotate_left(32) ^ 3);
         add_watchers(&mut plan, luck);
         add_renewals(&mut plan, luck);
         add_jumps(&mut plan, luck);
+        add_snapshots(&mut plan, luck);
     }
     plan
 }
@@ -126,6 +127,21 @@ fn add_watchers(plan: &mut Plan, luck: &mut Prng) {
         for _ in 0..kills {
             steps.extend([wait(), Step::Unwatch, wait(), Step::Watch(watching.clone())]);
         }
+        plan.clients.insert(client, steps);
+    }
+}
+
+/// Adds up to two clients that take snapshots. In some runs, the last one is a backup.
+fn add_snapshots(plan: &mut Plan, luck: &mut Prng) {
+    for client in (30..).take(*luck.pick(&[0, 1, 1, 2])) {
+        let (mut steps, pause_ms) = (Vec::new(), *luck.pick(&[100, plan.calm_ms / 3]));
+        for _ in 0..luck.between(1, 4) {
+            steps.extend([
+                Step::Wait(luck.between(1, pause_ms)),
+                Step::Snapshot(*luck.pick(&[0, 0, 50, 1_000])),
+            ]);
+        }
+        steps.extend(luck.chance(150).then_some(Step::Backup));
         plan.clients.insert(client, steps);
     }
 }

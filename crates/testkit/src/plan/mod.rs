@@ -199,6 +199,11 @@ pub enum Step {
     Watch(Watching),
     /// Kills the client's watch.
     Unwatch,
+    /// Takes a snapshot of the cluster, and reads it after this time, in ms.
+    Snapshot(u64),
+    /// Takes a backup. After the run, the last backup is restored into a cluster with one more group, which suffers
+    /// the same faults.
+    Backup,
 }
 
 /// What a client watches.

@@ -96,6 +96,8 @@ impl fmt::Display for Step {
             Step::Renew(key, ttl_ms) => write!(f, "renew {key} {ttl_ms}ms"),
             Step::Watch(watching) => write!(f, "watch {watching}"),
             Step::Unwatch => f.write_str("unwatch"),
+            Step::Snapshot(ms) => write!(f, "snapshot {ms}ms"),
+            Step::Backup => f.write_str("backup"),
         }
     }
 }
@@ -281,6 +283,8 @@ fn step(mut words: Words<'_>) -> Read<Step> {
             Step::Watch(Watching { keys, from_start: words.flag("start"), previous: words.flag("previous") })
         }
         "unwatch" => Step::Unwatch,
+        "snapshot" => Step::Snapshot(words.with_unit("ms")?),
+        "backup" => Step::Backup,
         "look" => return Ok(Step::Look(words.words.map(str::to_string).collect())),
         other => return Err(format!("`{other}` is nothing that a client does")),
     };

@@ -13,6 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use super::cluster::Cluster;
 use super::holders::Holders;
+use super::snapshots::{Backup, Snapshots};
 use super::watchers::Watchers;
 use crate::observation::Called;
 use crate::plan::{Plan, Step};
@@ -32,6 +33,7 @@ pub(super) struct Clients {
     pub(super) calls: Calls,
     /// All keys in the plan.
     pub(super) keys: BTreeSet<String>,
+    pub(super) snapshots: Snapshots,
     working: JoinSet<()>,
 }
 
@@ -75,12 +77,15 @@ impl Clients {
     pub(super) async fn begin(plan: &Plan, cluster: &Arc<Cluster>) -> Clients {
         let (recorder, calls, mut working) = (Recorder::default(), Calls::default(), JoinSet::new());
         let (holders, watchers) = (Holders::default(), Watchers::default());
-        let keys = plan.clients.values().flatten().flat_map(keys_of).map(str::to_string).collect();
+        let keys: BTreeSet<String> =
+            plan.clients.values().flatten().flat_map(keys_of).map(str::to_string).collect();
+        let snapshots = Snapshots::new(recorder.clone(), keys.clone());
         for (number, steps) in &plan.clients {
             let (cluster, calls, steps, number) = (cluster.clone(), calls.clone(), steps.clone(), *number);
             let name = format!("client {number}: connect");
             let Some(client) = calls.call(&cluster, name, cluster.client()).await else { continue };
             let (client, holders, watchers) = (recorder.wrap(client), holders.clone(), watchers.clone());
+            let snapshots = snapshots.clone();
             working.spawn(async move {
                 for (place, step) in steps.iter().enumerate() {
                     let what = format!("client {number}: {step}");
@@ -95,6 +100,10 @@ impl Clients {
                         }
                         Step::Watch(watching) => watchers.start(&cluster, number, watching),
                         Step::Unwatch => watchers.stop(&cluster, number),
+                        Step::Snapshot(ms) => {
+                            snapshots.take(&cluster, Duration::from_millis(*ms), false).await
+                        }
+                        Step::Backup => snapshots.take(&cluster, Duration::ZERO, true).await,
                         Step::Hold(lock, ms) | Step::Nap(lock, ms) => {
                             let (time, is_paused) =
                                 (Duration::from_millis(*ms), matches!(step, Step::Nap(..)));
@@ -105,7 +114,12 @@ impl Clients {
                 }
             });
         }
-        Clients { recorder, calls, keys, working }
+        Clients { recorder, calls, keys, snapshots, working }
+    }
+
+    /// Adds a client that restores a backup.
+    pub(super) fn restore(&mut self, backup: Backup, cluster: Arc<Cluster>) {
+        self.working.spawn(async move { backup.restore(&cluster).await });
     }
 
     /// Waits until all clients have finished, or until the time is up.
@@ -160,7 +174,9 @@ fn keys_of(step: &Step) -> Vec<&str> {
         | Step::Nap(..)
         | Step::Renew(..)
         | Step::Watch(_)
-        | Step::Unwatch => Vec::new(),
+        | Step::Unwatch
+        | Step::Snapshot(_)
+        | Step::Backup => Vec::new(),
         Step::Get(key) | Step::GetLeased(key) | Step::Put(key) | Step::Append(key) => vec![key],
         Step::Delete(key) | Step::Create(key) | Step::Incr(key, _) => vec![key],
         Step::Transfer(a, b, _) | Step::Swap(a, b) => vec![a, b],
@@ -176,7 +192,9 @@ async fn act(client: &Recorded, step: &Step, token: &[u8]) -> Result<(), Error> 
         | Step::Nap(..)
         | Step::Renew(..)
         | Step::Watch(_)
-        | Step::Unwatch => Ok(()),
+        | Step::Unwatch
+        | Step::Snapshot(_)
+        | Step::Backup => Ok(()),
         Step::Get(key) => client.get(key.as_bytes()).await.map(drop),
         Step::GetLeased(key) => client.get_by(key.as_bytes(), Consistency::Lease).await.map(drop),
         Step::Put(key) => client.put(key.as_bytes(), token).await.map(drop),

@@ -127,7 +127,7 @@ impl Cluster {
         self.client_within(self.patience).await
     }
 
-    async fn client_within(&self, timeout: Duration) -> Result<Client, Error> {
+    pub(super) async fn client_within(&self, timeout: Duration) -> Result<Client, Error> {
         let number = self.clients.fetch_add(1, Ordering::Relaxed) + 1;
         let seed = Some(self.seed.wrapping_mul(1_000).wrapping_add(number));
         let (endpoints, access) = (self.endpoints.clone(), self.access.clone());

@@ -38,7 +38,8 @@ pub(super) async fn reach(cluster: &Arc<Cluster>, mut clients: Clients, healed_u
     };
     let (history, calls, groups) =
         (clients.recorder.history(), clients.calls.taken(), cluster.watch.groups());
-    Ending { history, contents, calls, groups, healed_us, idle_us, rest, bound_us: us(BOUND) }
+    let snapshots = clients.snapshots.reads();
+    Ending { history, snapshots, contents, calls, groups, healed_us, idle_us, rest, bound_us: us(BOUND) }
 }
 
 /// Waits until nothing is in progress and returns the time, or what is still in progress.
