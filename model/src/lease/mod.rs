@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use paxos::ids::Slot;
 use paxos::io::{Input, Timer};
-use paxos::message::Envelope;
+use paxos::message::{Envelope, Message};
 use paxos::trace;
 use stateright::Property;
 
@@ -165,6 +165,9 @@ impl World for Lease {
                 }
             }
         }
+        if self.bounds.changes.happen() {
+            next.network = self.networks.lose(&next.network, |sent| is_lost(&next, sent));
+        }
         Ok(Some(next))
     }
 
@@ -189,6 +192,26 @@ impl World for Lease {
 
     fn steps_taken(&self) -> usize {
         self.steps.count()
+    }
+}
+
+/// Whether a model with changes of the members loses a message, so that it can afford more ballots: the receiver has
+/// left its ballot or phase behind, or the message is about catching up.
+fn is_lost(state: &State, sent: &Envelope<u8>) -> bool {
+    let receiver = &state.nodes[sent.to.0 as usize - 1].replica;
+    match sent.message {
+        Message::Prepare { ballot, .. } => ballot <= receiver.promised(),
+        Message::Promise { ballot, .. } => ballot < receiver.promised() || receiver.leading().is_some(),
+        Message::Accept { ballot, .. }
+        | Message::Accepted { ballot, .. }
+        | Message::Heartbeat { ballot, .. } => ballot < receiver.promised(),
+        // An acknowledgement of the ballot before the change must not give a lease to the ballot after it.
+        Message::HeartbeatAck { ballot, .. } => ballot.node != receiver.promised().node,
+        Message::PreVote { .. }
+        | Message::PreVoteResponse { .. }
+        | Message::Preempted { .. }
+        | Message::Transfer { .. } => false,
+        Message::AlreadyChosen { .. } | Message::CatchUp { .. } | Message::CatchUpResponse { .. } => true,
     }
 }
 
