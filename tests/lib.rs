@@ -28,13 +28,17 @@ pub fn cargo() -> Command {
     command
 }
 
-/// Returns the directory with the `kvctl` and `kvserver` of this build. Builds them if necessary.
+/// Returns the directory with the `kvctl` and `kvserver` of this build. Builds them if necessary. `SYNOD_PROGRAMS`
+/// names another directory, for example one with optimized programs.
 ///
 /// # Panics
 /// If the build fails.
 pub fn binaries() -> &'static Path {
     static DIR: OnceLock<PathBuf> = OnceLock::new();
     DIR.get_or_init(|| {
+        if let Some(dir) = std::env::var_os("SYNOD_PROGRAMS") {
+            return dir.into();
+        }
         let test = std::env::current_exe().expect("a test knows its own path");
         let dir = test.ancestors().nth(2).expect("tests live in target/<profile>/deps").to_path_buf();
         let target = dir.parent().expect("a profile has a target directory");
@@ -62,7 +66,7 @@ pub struct Demo {
 
 /// Unoptimised nodes take long to read a large log when they start.
 fn checkpoint_sooner(command: &mut Command) {
-    if cfg!(debug_assertions) {
+    if cfg!(debug_assertions) && std::env::var_os("SYNOD_PROGRAMS").is_none() {
         command.env("KVSERVER_LIMITS__CHECKPOINT_LOG", "8MiB");
     }
 }

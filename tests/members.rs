@@ -61,11 +61,7 @@ fn one_command_replaces_a_node_that_lost_its_disk() {
     assert!(refused(&nodes, 4, &replace).contains("node 4 hasn't registered"));
     nodes.kill(&[lost]);
     std::fs::remove_dir_all(nodes.node(lost).data()).unwrap();
-    assert_eq!(nodes.add_node(), spare);
-    until("the new node registers", SOON, || {
-        let listed = kvctl(&nodes.endpoints(), &["-o", "json", "node", "list"]);
-        listed.contains("\"id\":4").then_some(())
-    });
+    assert_eq!(nodes.add_registered_node(), spare);
 
     let planned = kvctl(&nodes.endpoints(), &[&replace[..], &["--dry-run"]].concat());
     assert!(planned.contains("shardmaster: ") && planned.contains("nothing was changed"), "{planned}");
@@ -109,12 +105,8 @@ fn a_cluster_of_one_node_grows_to_three_and_changes_all_of_them() {
         }
     };
     for id in 2..=3 {
-        assert_eq!(nodes.add_node(), id);
+        assert_eq!(nodes.add_registered_node(), id);
     }
-    until("the new nodes register", SOON, || {
-        let listed = kvctl(&nodes.endpoints(), &["-o", "json", "node", "list"]);
-        (listed.contains("\"id\":2") && listed.contains("\"id\":3")).then_some(())
-    });
     change(&nodes, &["add", "2", "3"]);
     assert_members(&nodes, &[1, 2, 3]);
 
@@ -134,4 +126,28 @@ fn a_cluster_of_one_node_grows_to_three_and_changes_all_of_them() {
     println!("{}", seen.summary());
     seen.assert_right();
     nodes.await_agreement(&[1, 2, 3]);
+}
+
+#[test]
+fn a_new_node_takes_keys_that_expire_although_it_never_heard_a_node_that_is_down() {
+    let mut nodes = Nodes::start(Plan::new(3));
+    let run = |nodes: &Nodes, line: &str| kvctl(&nodes.endpoints(), &line.split(' ').collect::<Vec<_>>());
+    nodes.await_agreement(&[1, 2, 3]);
+    nodes.kill(&[3]);
+    nodes.add_registered_node();
+    run(&nodes, "group join 3 4 --wait");
+    // Enough keys for every group to have one.
+    for key in 0..16 {
+        run(&nodes, &format!("put k{key} v --ttl 1h"));
+    }
+
+    let silent = "n3 is silent: its replacement is due in";
+    until("status says what will happen", SOON, || run(&nodes, "status").contains(silent).then_some(()));
+    let removed = run(&nodes, "node remove 3 --wait");
+    assert!(
+        removed.contains("group 1: n1 n2 n3 become n1 n2 n4") && removed.ends_with("done\n"),
+        "{removed}"
+    );
+    assert!(run(&nodes, "node remove 3").ends_with("it was so already\n"));
+    assert!(refused(&nodes, 4, &["node", "remove", "2"]).contains("no node can take the place of n2"));
 }

@@ -117,6 +117,9 @@ impl Node {
 /// A cluster. Its nodes end when this is dropped. If the test failed, its directory is kept.
 pub struct Nodes {
     nodes: Vec<Node>,
+    /// The address of node 1, and the highest id so far.
+    first_ip: Ipv4Addr,
+    last_id: u32,
     /// The proxy in front of the nodes, if there is one.
     pub proxy: Option<Proxy>,
     plan: Plan,
@@ -174,8 +177,15 @@ impl Nodes {
             })
             .collect();
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
-        let made =
-            Nodes { nodes, proxy, plan, runtime: runtime.expect("a runtime can be made"), dir: Some(dir) };
+        let made = Nodes {
+            first_ip: nodes[0].ip,
+            last_id: plan.nodes,
+            nodes,
+            proxy,
+            plan,
+            runtime: runtime.expect("a runtime can be made"),
+            dir: Some(dir),
+        };
         made.write_configurations();
         made
     }
@@ -234,22 +244,57 @@ impl Nodes {
     /// # Panics
     /// If it can't be started.
     pub fn add_node(&mut self) -> u32 {
-        let (id, [a, b, c, d]) = (self.nodes.len() as u32 + 1, self.nodes[0].ip.octets());
-        assert!(id <= NODES_MAX && self.proxy.is_none(), "there is room for a node without a proxy");
+        let id = self.last_id + 1;
+        self.last_id = id;
+        let ip = self.address(id);
+        let is_free = self.nodes.iter().all(|node| node.ip != ip);
+        assert!(is_free && self.proxy.is_none(), "there is room for a node without a proxy");
         let node = Node {
             id,
             within: Vec::new(),
             program: None,
-            ip: Ipv4Addr::new(a, b, c, d + id as u8 - 1),
+            ip,
             dir: self.dir().join(format!("n{id}")),
             child: None,
         };
-        let founders = &self.nodes[..self.plan.nodes as usize];
-        let entries: Vec<NodeEntry> = founders.iter().chain([&node]).map(|node| self.entry(node)).collect();
+        let oldest = self.nodes.iter().take(self.plan.nodes as usize);
+        let entries: Vec<NodeEntry> = oldest.chain([&node]).map(|node| self.entry(node)).collect();
         self.write_configuration(&node, &entries, "joins = true\n");
         self.nodes.push(node);
         self.start_node(id);
         id
+    }
+
+    /// Like [`Nodes::add_node`], and waits until the shardmaster knows the node.
+    pub fn add_registered_node(&mut self) -> u32 {
+        let id = self.add_node();
+        until("the new node registers", SOON, || {
+            let listed = crate::kvctl(&self.endpoints(), &["-o", "json", "node", "list"]);
+            listed.contains(&format!("\"id\":{id},")).then_some(id)
+        })
+    }
+
+    /// Kills a node and deletes its data. A later node may get its address.
+    ///
+    /// # Panics
+    /// If the data can't be deleted.
+    pub fn destroy(&mut self, id: u32) {
+        self.kill(&[id]);
+        let node = self.nodes.remove(self.index(id));
+        fs::remove_dir_all(node.data()).expect("a directory can be removed");
+    }
+
+    /// Client addresses of all present and future nodes.
+    pub fn all_endpoints(&self) -> Vec<String> {
+        (1..=NODES_MAX).map(|id| format!("{}:{CLIENT_PORT}", self.address(id))).collect()
+    }
+
+    fn address(&self, id: u32) -> Ipv4Addr {
+        Ipv4Addr::from_bits(self.first_ip.to_bits() + (id - 1) % NODES_MAX)
+    }
+
+    fn index(&self, id: u32) -> usize {
+        self.nodes.iter().position(|node| node.id == id).expect("the cluster has this node")
     }
 
     /// The directory of the cluster.
@@ -267,12 +312,13 @@ impl Nodes {
 
     /// Returns a node.
     pub fn node(&self, id: u32) -> &Node {
-        &self.nodes[id as usize - 1]
+        &self.nodes[self.index(id)]
     }
 
     /// Returns a node to change its options.
     pub fn node_mut(&mut self, id: u32) -> &mut Node {
-        &mut self.nodes[id as usize - 1]
+        let index = self.index(id);
+        &mut self.nodes[index]
     }
 
     /// The proxy in front of the nodes.

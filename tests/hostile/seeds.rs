@@ -215,6 +215,11 @@ fn shardmaster() -> Vec<Call> {
         call("/synod.v1.Shardmaster/Members", vec![Vec::new()]),
         call("/synod.v1.Shardmaster/ChangeMembers", vec![members.encode_to_vec()]),
         call("/synod.v1.Shardmaster/ReplaceNode", vec![replace.encode_to_vec()]),
+        call(
+            "/synod.v1.Shardmaster/RemoveNode",
+            vec![v1::RemoveNodeRequest { node: 3, dry_run: true }.encode_to_vec()],
+        ),
+        call("/synod.v1.Shardmaster/Pin", vec![v1::PinRequest { group: 1, pinned: true }.encode_to_vec()]),
     ]
 }
 

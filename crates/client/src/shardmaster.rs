@@ -13,8 +13,8 @@ use wire::v1::shardmaster_client::ShardmasterClient;
 use wire::v1::{
     ChangeMembersRequest, ChangeResponse, DrainRequest, DrainResponse, HistoryRequest, HistoryResponse,
     JoinRequest, LeaveRequest, MembersRequest, MembersResponse, MigrationsRequest, MigrationsResponse,
-    MoveRequest, NodesRequest, NodesResponse, QueryRequest, RebalanceRequest, RebalanceResponse,
-    ReplaceNodeRequest, ShardMap,
+    MoveRequest, NodesRequest, NodesResponse, PinRequest, PinResponse, QueryRequest, RebalanceRequest,
+    RebalanceResponse, RemoveNodeRequest, ReplaceNodeRequest, ShardMap,
 };
 
 use crate::access::{Access, Authorized};
@@ -173,6 +173,29 @@ impl Shardmaster {
     pub async fn replace_node(&self, old: u32, new: u32, dry_run: bool) -> Result<MembersResponse, Error> {
         let request = ReplaceNodeRequest { old, new, dry_run };
         self.ask(!dry_run, request, |mut node, request| async move { node.replace_node(request).await }).await
+    }
+
+    /// Gives the replicas of a node to other nodes, removes it for good, and returns the groups that change. Otherwise
+    /// like [`Shardmaster::change_members`].
+    ///
+    /// # Errors
+    /// [`ErrorKind::Precondition`] if no other node can take one of the replicas. Otherwise the same as for
+    /// [`Shardmaster::change_members`].
+    pub async fn remove_node(&self, node: u32, dry_run: bool) -> Result<MembersResponse, Error> {
+        let request = RemoveNodeRequest { node, dry_run };
+        self.ask(!dry_run, request, |mut node, request| async move { node.remove_node(request).await }).await
+    }
+
+    /// Sets whether a group keeps its members when the cluster spreads replicas.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Precondition`] if the group is unknown, or a node runs a release that doesn't spread replicas.
+    /// Otherwise the same as for a write.
+    pub async fn pin(&self, group: u32, pinned: bool) -> Result<(), Error> {
+        let request = PinRequest { group, pinned };
+        let PinResponse {} =
+            self.ask(true, request, |mut node, request| async move { node.pin(request).await }).await?;
+        Ok(())
     }
 
     async fn ask<Q: Clone, T, F, Answering>(&self, changes: bool, request: Q, ask: F) -> Result<T, Error>

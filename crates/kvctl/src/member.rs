@@ -70,6 +70,23 @@ pub(crate) enum MemberCommand {
         #[command(flatten)]
         args: MembersArgs,
     },
+    /// Keep the members of a group when the cluster spreads replicas
+    #[command(
+        after_help = "Example:\n  kvctl member pin --group 1\n\n`group join` and `member add`, `remove` and \
+        `replace` pin a group, too. A member that is lost is still replaced."
+    )]
+    Pin {
+        /// Group that keeps its members
+        #[arg(long, value_name = "G")]
+        group: u32,
+    },
+    /// Let the cluster choose the members of a group
+    #[command(after_help = "Example:\n  kvctl member unpin --group 1")]
+    Unpin {
+        /// Group whose replicas may move
+        #[arg(long, value_name = "G")]
+        group: u32,
+    },
     /// Transfer the leadership of a group to another node, without interrupting the service
     #[command(after_help = "Examples:\n  kvctl member transfer-leader --group 1\n  \
         kvctl member transfer-leader --group 1 --to 2\n\nThe new leader stays for an hour, unless its node \
@@ -87,6 +104,8 @@ pub(crate) enum MemberCommand {
 pub(crate) async fn run(command: &MemberCommand, context: &Context) -> Result<(), Failure> {
     let (change, args) = match command {
         MemberCommand::List => return members::list(context).await,
+        MemberCommand::Pin { group } => return members::pin(*group, true, context).await,
+        MemberCommand::Unpin { group } => return members::pin(*group, false, context).await,
         MemberCommand::TransferLeader { group, to } => return transfer_leader(*group, *to, context).await,
         MemberCommand::Add { group, nodes, args } => {
             (Change::Group { group: *group, add: nodes.clone(), remove: Vec::new() }, args)

@@ -35,6 +35,8 @@ pub(crate) enum Change {
     Group { group: u32, add: Vec<u32>, remove: Vec<u32> },
     /// Replaces a node in all groups.
     Node { old: u32, new: u32 },
+    /// Gives the replicas of a node to others.
+    Removal { node: u32 },
 }
 
 impl Change {
@@ -48,6 +50,7 @@ impl Change {
                 shardmaster.change_members(*group, add, remove, dry_run).await
             }
             Change::Node { old, new } => shardmaster.replace_node(*old, *new, dry_run).await,
+            Change::Removal { node } => shardmaster.remove_node(*node, dry_run).await,
         }
     }
 }
@@ -57,13 +60,17 @@ pub(crate) async fn change(change: &Change, args: &MembersArgs, context: &Contex
     let client = context.client().await?;
     let shardmaster = client.shardmaster();
     // This fails if the change is impossible, before anything is announced.
-    let planned = change.request(&shardmaster, true).await?.groups;
-    let already = planned.iter().all(|group| group.settled);
+    let mut planned = change.request(&shardmaster, true).await?.groups;
+    let mut already = planned.iter().all(|group| group.settled);
+    if already && let Change::Node { old: node, .. } | Change::Removal { node } = change {
+        // A node without replicas still has to be removed.
+        already = shardmaster.nodes().await?.nodes.iter().all(|registered| registered.node != *node);
+    }
     if !context.is_json() {
         output::data(announcement(&planned).as_bytes())?;
     }
     if !args.dry_run {
-        change.request(&shardmaster, false).await?;
+        planned = change.request(&shardmaster, false).await?.groups;
     }
     if args.wait {
         wait(&planned, args.wait_timeout, &shardmaster).await?;
@@ -80,7 +87,7 @@ pub(crate) async fn change(change: &Change, args: &MembersArgs, context: &Contex
             })).collect::<Vec<_>>(),
         }));
     }
-    output::line(match (args.dry_run, already, args.wait) {
+    output::line(match (args.dry_run, already, args.wait || planned.is_empty()) {
         (true, _, _) => "nothing was changed",
         (false, true, _) => "it was so already",
         (false, false, true) => "done",
@@ -117,7 +124,7 @@ async fn wait(changed: &[GroupMembers], within: Duration, shardmaster: &Shardmas
     let bar = output::spinner();
     loop {
         let left = match shardmaster.members().await {
-            Ok(MembersResponse { groups }) => {
+            Ok(MembersResponse { groups, .. }) => {
                 let is_changed = |group: &GroupMembers| changed.iter().any(|it| it.group == group.group);
                 let left = groups.iter().filter(|group| is_changed(group) && !group.settled);
                 left.map(|group| format!("{} {}", status::name(group.group), group.progress)).collect()
@@ -147,18 +154,47 @@ async fn wait(changed: &[GroupMembers], within: Duration, shardmaster: &Shardmas
 /// Lists the members of all groups.
 pub(crate) async fn list(context: &Context) -> Result<(), Failure> {
     let client = context.client().await?;
-    let groups = client.shardmaster().members().await?.groups;
+    let members = client.shardmaster().members().await?;
     if context.is_json() {
-        return output::object(json!({ "groups": groups.iter().map(group_json).collect::<Vec<_>>() }));
+        return output::object(members_json(&members));
     }
     let mut table = output::table(["group", "leader", "voters", "standbys", "desired", "state"]);
-    for group in &groups {
+    for group in &members.groups {
         let leader = if group.leader == 0 { "unknown".to_owned() } else { format!("n{}", group.leader) };
-        let state = if group.settled { "as desired".to_owned() } else { group.progress.clone() };
+        let state = if group.settled { "as desired" } else { &group.progress };
+        let state = format!("{state}{}", if group.pinned { ", pinned" } else { "" });
         let (voters, standbys) = (names(&group.voters), names(&group.standbys));
         table.add_row([status::name(group.group), leader, voters, standbys, names(&group.desired), state]);
     }
-    output::line(table.to_string())
+    output::line(table.to_string())?;
+    members.waiting.iter().try_for_each(output::line)
+}
+
+/// Pins or unpins a group.
+pub(crate) async fn pin(group: u32, pinned: bool, context: &Context) -> Result<(), Failure> {
+    context.client().await?.shardmaster().pin(group, pinned).await?;
+    if context.is_json() {
+        return output::object(json!({ "group": group, "pinned": pinned }));
+    }
+    let state = if pinned { "keeps its members, unless one is lost" } else { "may move to other nodes" };
+    output::line(format!("{} {state}", status::name(group)))
+}
+
+/// Describes the changes that are under way and those that wait, one per line.
+pub(crate) fn under_way(members: &MembersResponse) -> Vec<String> {
+    let changing = members.groups.iter().filter(|group| !group.settled).map(|group| {
+        format!(
+            "{} is moving to {}, and {}",
+            status::name(group.group),
+            names(&group.desired),
+            group.progress
+        )
+    });
+    changing.chain(members.waiting.iter().cloned()).collect()
+}
+
+pub(crate) fn members_json(members: &MembersResponse) -> Json {
+    json!({ "groups": members.groups.iter().map(group_json).collect::<Vec<_>>(), "waiting": members.waiting })
 }
 
 fn group_json(group: &GroupMembers) -> Json {
@@ -170,6 +206,7 @@ fn group_json(group: &GroupMembers) -> Json {
         "desired": group.desired,
         "settled": group.settled,
         "progress": group.progress,
+        "pinned": group.pinned,
     })
 }
 

@@ -1,4 +1,4 @@
-//! `node`: lists the nodes, drains them for maintenance, and replaces them.
+//! `node`: lists the nodes, drains them for maintenance, and replaces or removes them.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -56,6 +56,19 @@ pub(crate) enum NodeCommand {
         #[command(flatten)]
         args: MembersArgs,
     },
+    /// Give the replicas of a node to other nodes, and remove it for good
+    #[command(
+        after_help = "Examples:\n  kvctl node remove 5 --wait\n  kvctl node remove 5 --dry-run\n\nEach group \
+        keeps its number of members. The node may be up or down. Its id can't be used again. The cluster makes the \
+        change by itself: Ctrl-C ends only the wait, and you can repeat the command at any time."
+    )]
+    Remove {
+        /// Node that is removed for good
+        #[arg(value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+        node: u32,
+        #[command(flatten)]
+        args: MembersArgs,
+    },
     /// Let a drained node lead groups again
     #[command(
         after_help = "Example:\n  kvctl node resume 3\n\nThe cluster spreads the leaders by itself, which \
@@ -90,6 +103,9 @@ pub(crate) async fn run(command: &NodeCommand, context: &Context) -> Result<(), 
         NodeCommand::Drain { node, wait, args } => change(*node, true, *wait, args, context).await,
         NodeCommand::Replace { old, new, args } => {
             members::change(&Change::Node { old: *old, new: *new }, args, context).await
+        }
+        NodeCommand::Remove { node, args } => {
+            members::change(&Change::Removal { node: *node }, args, context).await
         }
         NodeCommand::Resume { node, wait, args } => change(*node, false, *wait, args, context).await,
     }
@@ -338,6 +354,9 @@ impl Leaders {
             groups.filter(|group| !leads || leader_of(*group, &self.answers) == Some(status.node)).collect()
         };
         let is_drained = |node: &Node| node.id.is_some_and(|id| self.drained.contains(&NodeId(id)));
+        let zone = |answer: &Result<StatusResponse, Failure>| {
+            answer.as_ref().ok().map(|status| status.zone.clone()).filter(|zone| !zone.is_empty())
+        };
         let all = || self.nodes.iter().zip(&self.answers);
         if context.is_json() {
             let node = |(node, answer): (&Node, &Result<StatusResponse, Failure>)| {
@@ -346,6 +365,7 @@ impl Leaders {
                     "address": node.address,
                     "up": answer.is_ok(),
                     "drained": is_drained(node),
+                    "zone": zone(answer),
                     "replicas": answer.as_ref().ok().map(|status| of(status, false)),
                     "leads": answer.as_ref().ok().map(|status| of(status, true)),
                 })
@@ -361,7 +381,8 @@ impl Leaders {
                 (Err(_), true) => "drained, down",
             };
             let groups = |leads| answer.as_ref().map_or_else(|_| String::new(), |it| listed(&of(it, leads)));
-            table.add_row([node.name(), node.address.clone(), state.to_owned(), groups(false), groups(true)]);
+            let name = zone(answer).map_or_else(|| node.name(), |zone| format!("{} ({zone})", node.name()));
+            table.add_row([name, node.address.clone(), state.to_owned(), groups(false), groups(true)]);
         }
         output::line(table.to_string())
     }

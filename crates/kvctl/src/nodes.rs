@@ -9,8 +9,8 @@ use tonic::{Response, Status};
 use wire::v1::admin_client::AdminClient;
 use wire::v1::shardmaster_client::ShardmasterClient;
 use wire::v1::{
-    MigrationsRequest, MigrationsResponse, NodesRequest, RegisteredNode, Routing, RoutingRequest,
-    StatusRequest, StatusResponse,
+    MembersRequest, MembersResponse, MigrationsRequest, MigrationsResponse, NodesRequest, RegisteredNode,
+    Routing, RoutingRequest, StatusRequest, StatusResponse,
 };
 
 use crate::cluster::DemoDirectory;
@@ -151,6 +151,29 @@ pub(crate) async fn migrations(nodes: &[Node], reach: &CallOptions) -> Option<Mi
 pub(crate) async fn registered(nodes: &[Node], reach: &CallOptions) -> Option<Vec<RegisteredNode>> {
     let answer = first_answer(nodes, reach, |mut node| async move { node.nodes(NodesRequest {}).await });
     answer.await.map(|answer| answer.nodes)
+}
+
+/// Returns the members of all groups, or `None` if no node answers in time. Nodes of release 0.1.0 never do.
+pub(crate) async fn members(nodes: &[Node], reach: &CallOptions) -> Option<MembersResponse> {
+    first_answer(nodes, reach, |mut node| async move { node.members(MembersRequest {}).await }).await
+}
+
+/// Returns the members that aren't among the known nodes. A routing table names neither standbys nor nodes that have
+/// only a replica of the shardmaster.
+pub(crate) fn other_members(
+    known: &[Node],
+    registered: &[RegisteredNode],
+    members: &MembersResponse,
+) -> Vec<Node> {
+    let is_member =
+        |id: &u32| members.groups.iter().any(|it| it.voters.contains(id) || it.desired.contains(id));
+    let is_known = |entry: &RegisteredNode| {
+        known.iter().any(|node| {
+            node.id == Some(entry.node) || (node.id.is_none() && node.address == entry.client_address)
+        })
+    };
+    let others = registered.iter().filter(|entry| is_member(&entry.node) && !is_known(entry));
+    others.map(|entry| Node { id: Some(entry.node), address: entry.client_address.clone() }).collect()
 }
 
 /// Sends a call for the shardmaster to all nodes, and returns the first answer.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvstore::machine::{self, Machine};
+use parking_lot::Mutex;
 use paxos::ids::{GroupId, NodeId};
 use paxos::rsm::formats::Formats;
 use rand::RngExt as _;
@@ -62,6 +63,10 @@ pub(crate) struct Context {
     pub(crate) backlog: Backlog,
     pub(crate) dates: Dates,
     pub(crate) placed_leaders: PlacedLeaders,
+    /// The zone of this node; empty if it names none.
+    pub(crate) zone: String,
+    /// While this node leads the shardmaster: what the placement of replicas waits for.
+    pub(crate) placement_notes: Mutex<Vec<String>>,
     phase: watch::Sender<Phase>,
     log_time: AtomicU64,
 }
@@ -87,6 +92,8 @@ impl Context {
             outcomes: Outcomes::default(),
             dates: Dates::default(),
             placed_leaders: PlacedLeaders::default(),
+            zone: config.zone.clone(),
+            placement_notes: Mutex::default(),
             phase: watch::Sender::new(Phase::Serving),
             log_time: AtomicU64::new(0),
         }

@@ -197,6 +197,8 @@ impl Node for FakeNode {
     async fn status(&self) -> Option<NodeStatus> {
         let condition = self.condition.lock().clone();
         Some(NodeStatus {
+            room_bytes: u64::MAX,
+            hears: paxos::quorum::NodeSet::default(),
             node: NodeId(1),
             incarnation: paxos::ids::Incarnation(3),
             cluster: Some(CLUSTER),

@@ -54,6 +54,7 @@ use crate::cluster::balance::Balancer;
 use crate::cluster::hosting::GroupHosting;
 use crate::cluster::leaders::LeaderBalancer;
 use crate::cluster::members::MemberChanges;
+use crate::cluster::placement::ReplicaPlacer;
 use crate::cluster::shardmaster::ShardmasterService;
 use crate::config::Config;
 use crate::context::{Context, Phase};
@@ -199,6 +200,7 @@ pub async fn serve_in(env: Env, config: Config) -> Result<Running, ServeError> {
     tasks.spawn(duties.run());
     tasks.spawn(feeds.run());
     tasks.spawn(LeaderBalancer::new(groups.clone(), balancer.clone(), config.spread_leaders).run());
+    tasks.spawn(ReplicaPlacer::new(groups.clone(), balancer.clone(), &config).run());
     tasks.spawn(balancer.run());
     tasks.spawn(MemberChanges::new(groups.clone()).run());
     tasks.spawn(GroupHosting::new(groups, handle.clone(), own_addresses(&config, &handle)).run());

@@ -191,6 +191,13 @@ fn master_line(request: &[u8]) -> String {
             format!("members of {group}:{changes}")
         }
         Command::ReplaceNode { old, new } => format!("replace {old} by {new}"),
+        Command::Place { removes: Some(node), .. } => format!("remove {node}"),
+        Command::Place { changes, removes: None } => {
+            let groups: Vec<String> = changes.iter().map(|change| change.at.group.to_string()).collect();
+            format!("place the replicas of {}", groups.join(", "))
+        }
+        Command::SetPinned { group, pinned: true } => format!("pin {group}"),
+        Command::SetPinned { group, pinned: false } => format!("unpin {group}"),
         Command::ReportMembers { at, present, saved } => {
             let saved = if saved { ", saved" } else { "" };
             format!("{at} has members {}{saved}", present.members)

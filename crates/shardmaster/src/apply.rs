@@ -56,7 +56,9 @@ impl Master {
             | Command::SetPolicy(_)
             | Command::SetDrained { .. }
             | Command::ChangeMembers { .. }
-            | Command::ReplaceNode { .. } => false,
+            | Command::ReplaceNode { .. }
+            | Command::Place { .. }
+            | Command::SetPinned { .. } => false,
         }
     }
 
@@ -80,6 +82,8 @@ impl Master {
             Command::SetDrained { node, drained } => self.set_drained(*node, *drained),
             Command::ChangeMembers { group, add, remove } => self.change_members(*group, add, remove),
             Command::ReplaceNode { old, new } => self.replace_node(*old, *new),
+            Command::Place { changes, removes } => self.place(changes, *removes),
+            Command::SetPinned { group, pinned } => self.set_pinned(*group, *pinned),
             Command::ReportMembers { at, present, saved } => {
                 self.on_members(*at, present, *saved);
                 Ok(Reply::Done)
@@ -153,6 +157,7 @@ impl StateMachine for Master {
             Query::DryRun(command) => Answer::DryRun(self.clone().execute(command)),
             Query::Drained => Answer::Drained(self.drained.iter().copied().collect()),
             Query::Members => Answer::Members { groups: self.members(), replaced: self.replaced().collect() },
+            Query::Layout => Answer::Layout(self.layout()),
         }
     }
 
@@ -181,7 +186,7 @@ impl StateMachine for Master {
 
     fn state_bytes(&self) -> u64 {
         let entries = self.rows.len() + self.groups.len() + self.nodes.len() + self.moves.len();
-        let entries = entries + self.remnants.len() + self.drained.len();
+        let entries = entries + self.remnants.len() + self.drained.len() + self.pins.len();
         let entries = (entries + self.members.len() + self.former.len()) as u64 + self.memory.len();
         self.history.bytes() + entries * ENTRY_BYTES
     }

@@ -73,6 +73,7 @@ impl Master {
             // removal of a group that can't start.
             self.groups.remove(&group);
             self.members.remove(&group);
+            self.pins.remove(&group);
             self.forget_gone();
         } else {
             self.set_state(group, GroupState::Leaving);

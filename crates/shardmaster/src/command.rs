@@ -9,6 +9,7 @@ use paxos::rsm::state_machine::RequestId;
 
 use crate::group::NodeInfo;
 use crate::ids::{ConfigNum, GroupRef, ShardId};
+use crate::members::PlannedChange;
 use crate::orders::Report;
 use crate::refusal::Refusal;
 
@@ -92,6 +93,20 @@ pub enum Command {
         /// Whether the disks of a majority hold this membership.
         saved: bool,
     },
+    /// Makes changes of members that [`crate::placement`] has planned, all or none.
+    Place {
+        /// The changes.
+        changes: Vec<PlannedChange>,
+        /// A node that is removed for good. The changes must take it out of all groups that aren't leaving.
+        removes: Option<NodeId>,
+    },
+    /// Sets whether a group keeps its members when replicas are spread.
+    SetPinned {
+        /// The group.
+        group: GroupId,
+        /// Whether it keeps them.
+        pinned: bool,
+    },
 }
 
 impl Command {
@@ -110,6 +125,7 @@ impl Command {
             Command::ChangeMembers { .. } | Command::ReplaceNode { .. } | Command::ReportMembers { .. } => {
                 Formats::MEMBERS
             }
+            Command::Place { .. } | Command::SetPinned { .. } => Formats::PLACEMENT,
         }
     }
 }

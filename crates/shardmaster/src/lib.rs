@@ -20,6 +20,7 @@ pub mod members;
 mod membership;
 pub mod moves;
 pub mod orders;
+pub mod placement;
 pub mod query;
 pub mod rebalance;
 mod reconcile;

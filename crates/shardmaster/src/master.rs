@@ -44,6 +44,8 @@ pub struct Master {
     pub(crate) members: OrdMap<GroupId, GroupMembers>,
     /// The nodes that were ever removed from a group.
     pub(crate) former: OrdMap<NodeId, FormerMember>,
+    /// The groups that were pinned or unpinned by a command, each with its id and whether it is pinned.
+    pub(crate) pins: OrdMap<GroupId, (GroupId, bool)>,
 }
 
 /// The state of a shard.
@@ -110,6 +112,7 @@ impl Master {
             founders: members,
             members: OrdMap::new(),
             former: OrdMap::new(),
+            pins: OrdMap::new(),
         };
         let groups = master.groups.values();
         master.history.push("genesis".to_string(), LogTime(0), Vec::new(), groups, owners.into_iter());

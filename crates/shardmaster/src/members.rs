@@ -1,11 +1,14 @@
 //! The desired and the present members of each group, including the shardmaster's own.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use bincode::{Decode, Encode};
-use paxos::ids::{Incarnation, NodeId};
+use paxos::ids::{GroupId, Incarnation, NodeId};
 use paxos::quorum::Membership;
 
 use crate::group::Member;
 use crate::ids::GroupRef;
+use crate::placement::Change;
 
 /// The members of a group, as far as the shardmaster knows.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
@@ -54,5 +57,49 @@ impl GroupMembers {
     pub(crate) fn directory(&self, node: NodeId) -> Option<Incarnation> {
         let desired = self.desired.iter().find(|member| member.node == node).map(|member| member.incarnation);
         desired.or_else(|| self.present.members.directories.get(&node).copied())
+    }
+}
+
+/// What the shardmaster knows about the places of replicas.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
+pub struct Layout {
+    /// The members of all groups, by ascending id.
+    pub groups: Vec<GroupMembers>,
+    /// The groups whose members an operator has chosen.
+    pub pinned: BTreeSet<GroupId>,
+    /// The groups that are leaving. They keep their members.
+    pub leaving: BTreeSet<GroupId>,
+    /// The nodes that weren't removed, with their data directories.
+    pub nodes: BTreeMap<NodeId, Incarnation>,
+    /// The drained nodes.
+    pub drained: BTreeSet<NodeId>,
+}
+
+/// A change of members that takes effect only if no other one has come first.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
+pub struct PlannedChange {
+    /// The group.
+    pub at: GroupRef,
+    /// The [`GroupMembers::number`] that the planner saw.
+    pub after: u64,
+    /// The new members.
+    pub add: Vec<NodeId>,
+    /// The member that leaves.
+    pub remove: Option<NodeId>,
+}
+
+impl Layout {
+    /// The groups that aren't leaving.
+    pub fn staying(&self) -> impl Iterator<Item = &GroupMembers> + '_ {
+        self.groups.iter().filter(|members| !self.leaving.contains(&members.at.group))
+    }
+
+    /// Ties changes to the desired members for which they were planned.
+    pub fn planned(&self, changes: &[Change]) -> Vec<PlannedChange> {
+        let planned = |Change { group, add, remove }: &Change| {
+            let members = self.groups.iter().find(|members| members.at.group == *group)?;
+            Some(PlannedChange { at: members.at, after: members.number, add: add.clone(), remove: *remove })
+        };
+        changes.iter().filter_map(planned).collect()
     }
 }

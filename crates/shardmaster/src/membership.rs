@@ -16,7 +16,7 @@ use crate::command::Reply;
 use crate::group::{Group, Member, NodeInfo};
 use crate::ids::{GroupRef, SHARDMASTER};
 use crate::master::Master;
-use crate::members::{FormerMember, GroupMembers};
+use crate::members::{FormerMember, GroupMembers, Layout, PlannedChange};
 use crate::refusal::Refusal;
 
 impl Master {
@@ -42,6 +42,27 @@ impl Master {
     /// The nodes that are being replaced, or are gone.
     pub fn replaced(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.former.values().filter(|former| former.is_replaced).map(|former| former.member.node)
+    }
+
+    /// What the placement of replicas needs to know.
+    pub fn layout(&self) -> Layout {
+        let groups = self.members();
+        // An operator has named the nodes of each group that isn't one of the cluster's first.
+        let is_pinned = |at: &GroupRef| {
+            self.pins.get(&at.group).map_or(at.generation > Generation(1), |(_, pinned)| *pinned)
+        };
+        let leaving = self.groups.values().filter(|group| !group.state.takes_shards());
+        // One of the first nodes may have been lost before it registered.
+        let members = groups.iter().flat_map(|it| &it.desired).map(|it| (it.node, it.incarnation));
+        let registered = self.nodes.values().map(|info| (info.node, info.incarnation));
+        let is_removed = |node: &NodeId| self.former.get(node).is_some_and(|former| former.is_replaced);
+        Layout {
+            pinned: groups.iter().map(|members| members.at).filter(is_pinned).map(|at| at.group).collect(),
+            leaving: leaving.map(|group| group.at.group).collect(),
+            nodes: registered.chain(members).filter(|(node, _)| !is_removed(node)).collect(),
+            drained: self.drained.iter().copied().collect(),
+            groups,
+        }
     }
 
     pub(crate) fn change_members(
@@ -91,31 +112,64 @@ impl Master {
             return Err(Refusal::DuplicateNode(old));
         }
         let new = self.available(new)?;
-        let groups = self.members();
-        let takes_part = |members: &GroupMembers| {
-            self.groups.get(&members.at.group).is_none_or(|group| group.state.takes_shards())
-        };
         let concerned: Vec<GroupMembers> =
-            groups.iter().filter(|members| members.wants(old) && takes_part(members)).cloned().collect();
+            self.layout().staying().filter(|members| members.wants(old)).cloned().collect();
         if let Some(both) = concerned.iter().find(|members| members.wants(new.node)) {
             return Err(Refusal::MemberAlready { node: new.node, group: both.at.group });
         }
-        let known = self.nodes.get(&old).map(|info| info.incarnation);
-        let directory = known.or_else(|| groups.iter().find_map(|members| members.directory(old)));
-        let directory = directory.or_else(|| self.former.get(&old).map(|former| former.member.incarnation));
-        let incarnation = directory.ok_or(Refusal::UnknownNode(old))?;
+        let member = self.known(old)?;
         for members in concerned {
             let others = members.desired.iter().copied().filter(|member| member.node != old);
             let mut desired: Vec<Member> = others.chain([new]).collect();
             desired.sort_unstable();
             self.want(members, desired);
         }
-        let member = Member { node: old, incarnation };
-        self.former.insert(old, FormerMember { member, is_replaced: true });
-        self.drained.remove(&old);
+        self.remove_node(member);
+        Ok(Reply::Done)
+    }
+
+    pub(crate) fn place(
+        &mut self,
+        changes: &[PlannedChange],
+        removes: Option<NodeId>,
+    ) -> Result<Reply, Refusal> {
+        let mut next = self.clone();
+        for PlannedChange { at, after, add, remove } in changes {
+            if next.members_of(at.group).is_none_or(|members| (members.at, members.number) != (*at, *after)) {
+                return Err(Refusal::OutdatedPlan(at.group));
+            }
+            next.change_members(at.group, add, remove.as_slice())?;
+        }
+        if let Some(node) = removes {
+            if let Some(members) = next.layout().staying().find(|members| members.wants(node)) {
+                return Err(Refusal::OutdatedPlan(members.at.group));
+            }
+            next.remove_node(self.known(node)?);
+        }
+        *self = next;
+        Ok(Reply::Done)
+    }
+
+    pub(crate) fn set_pinned(&mut self, group: GroupId, pinned: bool) -> Result<Reply, Refusal> {
+        self.members_of(group).ok_or(Refusal::UnknownGroup(group))?;
+        self.pins.insert(group, (group, pinned));
+        Ok(Reply::Done)
+    }
+
+    /// A node that has registered, or is or was a member, with its data directory.
+    fn known(&self, node: NodeId) -> Result<Member, Refusal> {
+        let registered = self.nodes.get(&node).map(|info| info.incarnation);
+        let directory =
+            registered.or_else(|| self.members().iter().find_map(|members| members.directory(node)));
+        let directory = directory.or_else(|| self.former.get(&node).map(|former| former.member.incarnation));
+        Ok(Member { node, incarnation: directory.ok_or(Refusal::UnknownNode(node))? })
+    }
+
+    fn remove_node(&mut self, member: Member) {
+        self.former.insert(member.node, FormerMember { member, is_replaced: true });
+        self.drained.remove(&member.node);
         self.forget_gone();
         self.routing_version += 1;
-        Ok(Reply::Done)
     }
 
     fn want(&mut self, members: GroupMembers, desired: Vec<Member>) {

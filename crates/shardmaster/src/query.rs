@@ -9,7 +9,7 @@ use crate::group::{Group, NodeInfo};
 use crate::history::{MapChange, ShardMap};
 use crate::ids::{ConfigNum, Epoch, Owner, ShardId};
 use crate::master::Master;
-use crate::members::GroupMembers;
+use crate::members::{GroupMembers, Layout};
 use crate::moves::{Move, OrphanedCopy, Phase, RemnantKind};
 use crate::rebalance::View;
 
@@ -49,6 +49,8 @@ pub enum Query {
     Drained,
     /// The members of all groups.
     Members,
+    /// The input for the placement of replicas.
+    Layout,
 }
 
 /// The answer to the query of the same name.
@@ -93,6 +95,8 @@ pub enum Answer {
         /// The nodes that are being replaced, or are gone, in ascending order.
         replaced: Vec<NodeId>,
     },
+    /// The input for the placement of replicas.
+    Layout(Layout),
 }
 
 /// The group that serves each shard, and the addresses of all nodes.

@@ -82,6 +82,7 @@ impl Master {
         if self.groups.get(&from.group).is_some_and(retiring) {
             self.groups.remove(&from.group);
             self.members.remove(&from.group);
+            self.pins.remove(&from.group);
             self.forget_gone();
             self.routing_version += 1;
         }

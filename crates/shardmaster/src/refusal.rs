@@ -5,7 +5,8 @@ use paxos::ids::{GroupId, NodeId};
 
 use crate::ids::{SHARDMASTER, ShardId};
 
-fn group_name(group: GroupId) -> String {
+/// The name of a group in messages.
+pub fn group_name(group: GroupId) -> String {
     if group == SHARDMASTER { "the shardmaster's group".to_string() } else { format!("group {}", group.0) }
 }
 
@@ -104,4 +105,7 @@ pub enum Refusal {
         /// The group.
         group: GroupId,
     },
+    /// A change was planned for other desired members than the group has now.
+    #[error("the members of {} were changed in the meantime", group_name(*.0))]
+    OutdatedPlan(GroupId),
 }

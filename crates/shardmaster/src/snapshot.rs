@@ -6,13 +6,13 @@
 //! hash doesn't match the header, which detects missing, duplicated and damaged pages (P5). It also rejects
 //! states that violate an invariant.
 //!
-//! Version 2 adds the table of drained nodes. It is written and hashed only while a node is drained. Without
-//! one, pages and hashes are those of release 0.1.0.
+//! Later versions add tables: drained nodes, changed members, pinned groups. A table is written and hashed only
+//! while it has records. Without any, pages and hashes are those of release 0.1.0.
 
 use bincode::{Decode, Encode};
 use imbl::{OrdMap, OrdSet, Vector};
 use paxos::codec;
-use paxos::ids::{LogTime, NodeId};
+use paxos::ids::{GroupId, LogTime, NodeId};
 use paxos::rsm::state_machine::{Page, RestoreError};
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
@@ -31,6 +31,8 @@ const VERSION: u16 = 1;
 const VERSION_WITH_DRAINED: u16 = 2;
 /// Version of the page format with the tables of changed members.
 const VERSION_WITH_MEMBERS: u16 = 3;
+/// Version of the page format with the table of pinned groups.
+const VERSION_WITH_PINS: u16 = 4;
 /// Maximum size of the records in a page, in bytes. One record is always allowed.
 const PAGE_BYTES: usize = 4 << 10;
 
@@ -45,6 +47,7 @@ const HISTORY: u8 = 7;
 const DRAINED: u8 = 8;
 const MEMBERS: u8 = 9;
 const FORMER: u8 = 10;
+const PINS: u8 = 11;
 
 #[derive(Encode, Decode)]
 struct Header {
@@ -95,6 +98,9 @@ pub(crate) fn state_hash(master: &Master) -> u128 {
         hash_table(&mut hasher, MEMBERS, master.members.values());
         hash_table(&mut hasher, FORMER, master.former.values());
     }
+    if !master.pins.is_empty() {
+        hash_table(&mut hasher, PINS, master.pins.values());
+    }
     hasher.digest128()
 }
 
@@ -106,6 +112,7 @@ fn has_members(master: &Master) -> bool {
 /// The oldest version of the page format that has all tables with records.
 fn version(master: &Master) -> u16 {
     match (has_members(master), master.drained.is_empty()) {
+        _ if !master.pins.is_empty() => VERSION_WITH_PINS,
         (true, _) => VERSION_WITH_MEMBERS,
         (false, false) => VERSION_WITH_DRAINED,
         (false, true) => VERSION,
@@ -139,6 +146,7 @@ pub(crate) fn pages(master: &Master) -> impl Iterator<Item = Page> + '_ {
         .chain(table(DRAINED, master.drained.iter()))
         .chain(table(MEMBERS, master.members.values()))
         .chain(table(FORMER, master.former.values()))
+        .chain(table(PINS, master.pins.values()))
 }
 
 fn page_key(table: u8, index: u32) -> Vec<u8> {
@@ -197,8 +205,8 @@ pub(crate) fn restore(fresh: Master, pages: &mut dyn Iterator<Item = Page>) -> R
 fn read_header(fresh: &Master, page: &Page) -> Result<Header, RestoreError> {
     let malformed = |error: codec::CodecError| refused(format!("header: {error}"));
     let version = codec::decode_prefix::<u16>(&page.body).map_err(malformed)?;
-    if !(VERSION..=VERSION_WITH_MEMBERS).contains(&version) {
-        return Err(refused(format!("version {version}, this code knows up to {VERSION_WITH_MEMBERS}")));
+    if !(VERSION..=VERSION_WITH_PINS).contains(&version) {
+        return Err(refused(format!("version {version}, this code knows up to {VERSION_WITH_PINS}")));
     }
     let header: Header = codec::decode(&page.body).map_err(malformed)?;
     if header.limits != fresh.limits || header.scalars.shards != fresh.shard_count() {
@@ -226,6 +234,7 @@ fn emptied(fresh: Master, scalars: &Scalars) -> Master {
         founders: fresh.founders,
         members: OrdMap::new(),
         former: OrdMap::new(),
+        pins: OrdMap::new(),
     }
 }
 
@@ -257,6 +266,9 @@ fn take(master: &mut Master, page: &Page, shards: usize) -> Result<(), RestoreEr
         Some(FORMER) => {
             let former = records::<FormerMember>(page)?.into_iter();
             master.former.extend(former.map(|former| (former.member.node, former)));
+        }
+        Some(PINS) => {
+            master.pins.extend(records::<(GroupId, bool)>(page)?.into_iter().map(|pin| (pin.0, pin)))
         }
         Some(_) | None => return Err(refused("unknown kind of page")),
     }

@@ -39,6 +39,8 @@ fn commands() -> Vec<Command> {
         Command::SetDrained { node: NodeId(2), drained: true },
         Command::ChangeMembers { group: GroupId(1), add: vec![NodeId(4)], remove: vec![NodeId(1)] },
         Command::ReplaceNode { old: NodeId(3), new: NodeId(5) },
+        Command::Place { changes: Vec::new(), removes: Some(NodeId(5)) },
+        Command::SetPinned { group: GroupId(1), pinned: true },
         Command::ReportMembers {
             at: from,
             present: Membership::first(Voters::new([NodeId(1)])),

@@ -13,6 +13,7 @@ use shardmaster::group::NodeInfo;
 use shardmaster::ids::SHARDMASTER;
 use shardmaster::master::Master;
 use shardmaster::members::GroupMembers;
+use shardmaster::placement::Change;
 use shardmaster::query::{Answer, Query};
 use shardmaster::refusal::Refusal;
 
@@ -139,4 +140,42 @@ fn the_id_of_a_former_member_never_gets_another_directory() {
     let wiped = NodeInfo { incarnation: Incarnation(7), ..info(4) };
     assert_eq!(refusal(&mut master, &Command::Register(wiped)), Refusal::Former(NodeId(4)));
     assert_eq!(command(&mut master, &change(GROUP, &[4], &[])), Reply::Done, "it may come back itself");
+}
+
+#[test]
+fn a_plan_takes_effect_as_a_whole_and_only_if_nothing_came_first() {
+    let mut master = master(8, 2);
+    let removal = |master: &Master, groups: &[u32]| {
+        let of = |id: &u32| Change { group: GroupId(*id), add: vec![NodeId(4)], remove: Some(NodeId(3)) };
+        let changes = master.layout().planned(&groups.iter().map(of).collect::<Vec<_>>());
+        Command::Place { changes, removes: Some(NodeId(3)) }
+    };
+    let (incomplete, late) = (removal(&master, &[0, 1]), removal(&master, &[0, 1, 2]));
+    command(&mut master, &change(GroupId(2), &[5], &[]));
+    let before = master.layout();
+    for refused in [incomplete, late] {
+        assert_eq!(refusal(&mut master, &refused), Refusal::OutdatedPlan(GroupId(2)));
+        assert_eq!(master.layout(), before);
+    }
+    let fresh = removal(&master, &[0, 1, 2]);
+    assert_eq!(command(&mut master, &fresh), Reply::Done);
+    assert_eq!(desired(&master, GroupId(2)), [1, 2, 4, 5]);
+    assert!(!master.layout().nodes.contains_key(&NodeId(3)));
+}
+
+#[test]
+fn a_group_that_an_operator_adds_begins_pinned() {
+    let (mut master, group) = (master(8, 2), GroupId(3));
+    for _ in 0..2 {
+        command(&mut master, &Command::Join { group, nodes: vec![NodeId(4)] });
+        assert_eq!(master.layout().pinned, [group].into());
+        command(&mut master, &Command::SetPinned { group, pinned: false });
+        assert!(master.layout().pinned.is_empty());
+        assert_eq!(master.clone().restore(&mut master.pages()).unwrap(), master);
+        command(&mut master, &Command::Leave { group });
+    }
+    assert_eq!(
+        refusal(&mut master, &Command::SetPinned { group, pinned: true }),
+        Refusal::UnknownGroup(group)
+    );
 }

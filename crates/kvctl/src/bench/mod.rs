@@ -96,8 +96,8 @@ fn ratio(text: &str) -> Result<f64, String> {
     }
 }
 
-/// Runs until the time is over or Ctrl-C is pressed, then deletes the keys. A second Ctrl-C leaves them in
-/// the cluster.
+/// Runs until the time is over or Ctrl-C is pressed, prints the results, and deletes the keys. A second Ctrl-C
+/// leaves them in the cluster.
 pub(crate) async fn run(args: &BenchArgs, context: &Context) -> Result<(), Failure> {
     let mut clients = Vec::new();
     for _ in 0..args.conns {
@@ -105,6 +105,8 @@ pub(crate) async fn run(args: &BenchArgs, context: &Context) -> Result<(), Failu
     }
     let prefix = format!("bench/{:04x}/", rand::random::<u16>());
     let measured = tokio::select! {
+        // Once the callers run, `measure` handles Ctrl-C itself.
+        biased;
         measured = measure(args, &prefix, clients, context) => measured,
         _ = tokio::signal::ctrl_c() => Err(Failure::silent(Exit::Interrupted)),
     };
@@ -152,10 +154,13 @@ async fn measure(
         };
         callers.spawn(caller.work(end));
     }
-    callers.join_all().await;
+    let ended = tokio::select! {
+        _ = callers.join_all() => Ok(()),
+        _ = tokio::signal::ctrl_c() => Err(Failure::silent(Exit::Interrupted)),
+    };
     let seconds = began.elapsed().as_secs_f64();
     let stats = stats.lock();
-    stats.tell(seconds, context)
+    ended.and(stats.tell(seconds, context))
 }
 
 /// Creates the transaction generator of the `txn` workload.

@@ -9,11 +9,13 @@ use std::time::Duration;
 
 use serde_json::{Value as Json, json};
 use wire::v1::{
-    Faults, FaultsRequest, MigrationsResponse, ReplicaStatus, Routing, RoutingRequest, StatusResponse,
+    Faults, FaultsRequest, MembersResponse, MigrationsResponse, ReplicaStatus, Routing, RoutingRequest,
+    StatusResponse,
 };
 
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
+use crate::members::members_json;
 use crate::nodes::{self, Node, leader_of};
 use crate::output::{self, hex};
 use crate::reshard::migration::migration_json;
@@ -84,11 +86,13 @@ struct ClusterStatus {
     faults: Vec<Option<Faults>>,
     /// `None` if the shardmaster can't answer at the moment.
     drained: Option<BTreeSet<u32>>,
+    /// `None` if the shardmaster can't answer at the moment.
+    members: Option<MembersResponse>,
 }
 
 impl ClusterStatus {
     async fn take(context: &Context) -> Result<ClusterStatus, Failure> {
-        let nodes = nodes::discover(context).await?;
+        let mut nodes = nodes::discover(context).await?;
         let reach = nodes::reach(context);
         let tables =
             nodes::on_all(
@@ -98,17 +102,24 @@ impl ClusterStatus {
             );
         let faults =
             nodes::on_all(&nodes, &reach, |mut node| async move { node.get_faults(FaultsRequest {}).await });
-        let (answers, tables, migrations, faults, registered) = tokio::join!(
+        let (mut answers, tables, migrations, faults, registered, members) = tokio::join!(
             nodes::statuses(&nodes, &reach),
             tables,
             nodes::migrations(&nodes, &reach),
             faults,
             nodes::registered(&nodes, &reach),
+            nodes::members(&nodes, &reach),
         );
         let routing = tables.into_iter().flatten().max_by_key(|table| table.version);
-        let faults = faults.into_iter().map(Result::ok).collect();
+        let mut faults: Vec<_> = faults.into_iter().map(Result::ok).collect();
+        if let (Some(registered), Some(members)) = (&registered, &members) {
+            let others = nodes::other_members(&nodes, registered, members);
+            answers.extend(nodes::statuses(&others, &reach).await);
+            nodes.extend(others);
+            faults.resize(nodes.len(), None);
+        }
         let drained = registered.map(|all| all.iter().filter(|it| it.drained).map(|it| it.node).collect());
-        Ok(ClusterStatus { nodes, answers, routing, migrations, faults, drained })
+        Ok(ClusterStatus { nodes, answers, routing, migrations, faults, drained, members })
     }
 
     fn nobody(&self) -> Option<Failure> {
@@ -172,6 +183,7 @@ impl ClusterStatus {
             "groups": groups.collect::<Vec<_>>(),
             "config": migrations.map(|moving| moving.config),
             "migrations": migrations.map(|moving| moving.migrations.iter().map(migration_json).collect::<Vec<_>>()),
+            "members": self.members.as_ref().map(members_json),
             "problems": self.outages(),
             "warnings": self.warnings(),
         })
@@ -267,6 +279,7 @@ mod tests {
             migrations: None,
             faults: vec![None; 3],
             drained: Some(BTreeSet::new()),
+            members: None,
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use wire::v1::Faults;
+use wire::v1::{Faults, ReplicaStatus};
 
 use super::{ClusterStatus, name};
 use crate::nodes::leader_of;
@@ -37,7 +37,7 @@ impl ClusterStatus {
         let mut strays: BTreeMap<u32, Vec<u32>> = BTreeMap::new();
         for (group, replicas) in self.groups() {
             let Some(leader) = leader_of(group, &self.answers) else { continue };
-            for (node, replica) in replicas {
+            for (node, replica) in voters(&replicas, leader) {
                 if node != leader && replica.leader != leader {
                     strays.entry(node).or_default().push(group);
                 }
@@ -65,7 +65,7 @@ impl ClusterStatus {
         for (group, replicas) in self.groups() {
             let Some(leader) = leader_of(group, &self.answers) else { continue };
             let end = replicas.get(&leader).map_or(0, |replica| replica.chosen_end);
-            for (node, replica) in &replicas {
+            for (node, replica) in voters(&replicas, leader) {
                 let behind = end.saturating_sub(replica.applied_end);
                 if behind > BEHIND_SLOTS {
                     warnings.push(format!("n{node} is {behind} slots behind in {}", name(group)));
@@ -79,6 +79,12 @@ impl ClusterStatus {
         }
         warnings
     }
+}
+
+/// The replicas that vote, according to the leader. It is normal that standbys and former members lag.
+fn voters<'a>(replicas: &BTreeMap<u32, &'a ReplicaStatus>, leader: u32) -> Vec<(u32, &'a ReplicaStatus)> {
+    let votes = |node: &u32| replicas.get(&leader).is_none_or(|leading| leading.voters.contains(node));
+    replicas.iter().filter(|(node, _)| votes(node)).map(|(node, replica)| (*node, *replica)).collect()
 }
 
 /// Describes the faults that were injected into the links of a node, if there are any.

@@ -8,6 +8,7 @@ use comfy_table::{Cell, Color};
 use wire::v1::ReplicaStatus;
 
 use super::{ClusterStatus, SHARDMASTER, name};
+use crate::members::under_way;
 use crate::nodes::leader_of;
 use crate::output::{self, human_bytes, human_duration, painted, plural};
 
@@ -26,6 +27,9 @@ impl ClusterStatus {
                 "\n{} on the way{paused} (`kvctl migration list`)",
                 plural(moving.migrations.len() as u64, "shard")
             );
+        }
+        if let Some(changes) = self.members.as_ref().map(under_way).filter(|lines| !lines.is_empty()) {
+            let _ = writeln!(text, "\n{}", changes.join("\n"));
         }
         for node in self.drained.iter().flatten() {
             let led: Vec<String> = self
@@ -118,7 +122,8 @@ fn replicas_cell(speaker: Option<&ReplicaStatus>, replicas: &BTreeMap<u32, &Repl
             behind => format!("n{node}-{behind}"),
         },
     };
-    voters.iter().map(word).collect::<Vec<_>>().join(" ")
+    let standbys = speaker.standbys.iter().map(|node| format!("n{node}:standby"));
+    voters.iter().map(word).chain(standbys).collect::<Vec<_>>().join(" ")
 }
 
 #[cfg(test)]

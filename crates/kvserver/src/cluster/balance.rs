@@ -148,12 +148,17 @@ impl Balancer {
 
     /// Requests the loads of all known nodes in parallel.
     pub(crate) async fn gather(&self) -> Gathered {
+        self.gather_within(PATIENCE).await
+    }
+
+    /// The same with another timeout.
+    pub(super) async fn gather_within(&self, patience: Duration) -> Gathered {
         let table = self.context.directory.table();
         let mut asked = tokio::task::JoinSet::new();
         for node in table.nodes.iter().filter(|(_, entry)| !entry.is_gone()).map(|(node, _)| *node) {
             let groups = self.groups.clone();
             asked.spawn(async move {
-                let load = tokio::time::timeout(PATIENCE, groups.load_of(node)).await;
+                let load = tokio::time::timeout(patience, groups.load_of(node)).await;
                 (node, load.ok().flatten())
             });
         }

@@ -119,7 +119,7 @@ impl MemberChanges {
 pub(crate) fn progress(answer: &Result<LeaderReport, Unchanged>) -> String {
     let names = |nodes: &mut dyn Iterator<Item = String>| nodes.collect::<Vec<_>>().join(", ");
     match answer {
-        Err(error) => error.to_string(),
+        Err(error) => format!("waits, because {error}"),
         Ok(LeaderReport { report, .. }) => match &report.progress {
             MembersProgress::Done => "waits for a checkpoint on a majority".to_string(),
             MembersProgress::Changing => "changes a member".to_string(),

@@ -1,9 +1,11 @@
 //! The cluster as a whole: the routing table, the replicas that this node hosts, the shardmaster's service,
-//! rebalancing, the distribution of leaders, and changes of members.
+//! rebalancing, the distribution of leaders and replicas, and changes of members.
 
 pub(crate) mod balance;
 pub(crate) mod directory;
 pub(crate) mod hosting;
 pub(crate) mod leaders;
+mod member_requests;
 pub(crate) mod members;
+pub(crate) mod placement;
 pub(crate) mod shardmaster;

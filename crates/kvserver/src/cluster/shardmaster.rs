@@ -1,34 +1,37 @@
 //! The gRPC service of the shardmaster: changes of the assignment, ShardMaps, migrations, rebalancing, drained
 //! nodes, members of groups. Every node offers it, and forwards requests to the shardmaster's leader.
 
-use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use paxos::ids::{GroupId, Incarnation, NodeId};
+use paxos::ids::{GroupId, NodeId};
 use paxos::rsm::formats::Formats;
 use shardmaster::command::{Command, Measure, Policy, Reply};
-use shardmaster::group::Member;
 use shardmaster::history::{MapChange, ShardMap};
 use shardmaster::ids::{ConfigNum, SHARDMASTER, ShardId};
-use shardmaster::members::GroupMembers;
+use shardmaster::members::{GroupMembers, Layout};
 use shardmaster::query::{Answer, Migration, Query};
 use shardmaster::refusal::Refusal;
-use tokio::time::timeout;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Request, Response, Status};
 use wire::v1;
 use wire::v1::shardmaster_server::Shardmaster;
 
 use crate::clients::refusal::{old_release, status, status_of};
 use crate::cluster::balance::{Balancer, change_of};
+use crate::cluster::member_requests::MemberRequest;
 use crate::cluster::members::progress;
+use crate::cluster::placement::survey;
 use crate::groups::client::{GroupClient, GroupClientError};
 
 /// How long to look for the shardmaster's leader.
 const PATIENCE: Duration = Duration::from_secs(4);
-/// How long to wait for a node that should be a member of a group.
-const LOAD_TIMEOUT: Duration = Duration::from_millis(1000);
+/// How long to wait for a leader that says what a change waits for. `kvctl status` doesn't wait much longer.
+const PROGRESS_TIMEOUT: Duration = Duration::from_millis(400);
+/// How long a change of members waits for this node to learn of a new node, and how often it looks.
+const NEWS_TIMEOUT: Duration = Duration::from_secs(1);
+const NEWS_POLL: Duration = Duration::from_millis(20);
 
 /// The shardmaster's service.
 pub(crate) struct ShardmasterService {
@@ -73,6 +76,10 @@ impl ShardmasterService {
         match refusal {
             Refusal::UnknownNode(node) if self.groups.context.directory.founders.contains(node) => {
                 status(Code::Unavailable, &refusal.to_string(), "NOT_REGISTERED", v1::Outcome::NotExecuted)
+            }
+            // The client repeats the request, which is then planned again.
+            Refusal::OutdatedPlan(_) => {
+                status(Code::Unavailable, &refusal.to_string(), "BUSY", v1::Outcome::NotExecuted)
             }
             _ => refused(refusal),
         }
@@ -119,85 +126,85 @@ impl ShardmasterService {
     /// Answers a change of members with its result, or with what the result would be.
     async fn change_of_members(
         &self,
-        command: Command,
+        request: MemberRequest,
         dry_run: bool,
-    ) -> Result<v1::MembersResponse, Status> {
-        let old = match command {
-            Command::ReplaceNode { old, .. } => Some(old),
-            _ => None,
-        };
-        if let Some(too_old) = self.groups.context.too_old_for(command.formats(), old) {
-            return Err(status_of(&old_release(too_old)));
-        }
-        if let Answer::DryRun(Reply::Refused(refusal)) = self.query(Query::DryRun(command.clone())).await? {
+    ) -> Result<Response<v1::MembersResponse>, Status> {
+        let context = &self.groups.context;
+        let mut layout = self.layout(request.removed()).await?;
+        let cluster = survey(context, &self.balancer, &layout).await;
+        let prepared = request.prepare(&layout, &cluster)?;
+        if let Answer::DryRun(Reply::Refused(refusal)) =
+            self.query(Query::DryRun(prepared.command.clone())).await?
+        {
             return Err(self.refused(&refusal));
         }
-        let before = self.members_of_groups().await?;
-        let mut changed = changed(&before, &command);
-        let drained = self.drained().await?;
-        self.check_members(&before, &changed, &drained).await?;
-        if !dry_run {
-            self.submit(command).await?;
-            let after = self.members_of_groups().await?;
-            changed = after.into_iter().filter(|after| changed.iter().any(|it| it.at == after.at)).collect();
+        prepared.check(&cluster)?;
+        // The cluster must not undo the operator's choice.
+        if let Command::ChangeMembers { group, .. } = prepared.command
+            && layout.pinned.insert(group)
+            && !dry_run
+        {
+            self.submit(Command::SetPinned { group, pinned: true }).await?;
         }
-        let groups = changed.iter().map(|members| members_of(members, 0, String::new()));
-        Ok(v1::MembersResponse { groups: groups.collect() })
+        if !dry_run {
+            self.submit(prepared.command).await?;
+        }
+        let groups = prepared.groups.iter().map(|members| members_of(members, &layout)).collect();
+        Ok(Response::new(v1::MembersResponse { groups, waiting: Vec::new() }))
     }
 
-    async fn members_of_groups(&self) -> Result<Vec<GroupMembers>, Status> {
-        match self.query(Query::Members).await? {
-            Answer::Members { groups, .. } => Ok(groups),
+    /// Fails while a node other than `removed` runs a release that doesn't place replicas.
+    async fn layout(&self, removed: Option<NodeId>) -> Result<Layout, Status> {
+        let context = &self.groups.context;
+        // This node may not have heard of a node that has just registered, or may not have reached it yet.
+        let caught_up = async {
+            let Answer::Routing(routing) =
+                self.query(Query::Routing { newer_than: context.directory.version() }).await.ok()?
+            else {
+                return None;
+            };
+            Some(context.directory.newer_than(routing.version - 1).await)
+        };
+        let _best_effort = timeout(NEWS_TIMEOUT, caught_up).await;
+        let began = Instant::now();
+        while let Some(old) = context.too_old_for(Formats::PLACEMENT, removed) {
+            if began.elapsed() > NEWS_TIMEOUT {
+                return Err(status_of(&old_release(old)));
+            }
+            sleep(NEWS_POLL).await;
+        }
+        match self.query(Query::Layout).await? {
+            Answer::Layout(layout) => Ok(layout),
             _ => Err(mismatched()),
         }
     }
 
-    /// Checks that new members answer and aren't drained, and that each group would keep a majority.
-    async fn check_members(
-        &self,
-        before: &[GroupMembers],
-        changed: &[GroupMembers],
-        drained: &[NodeId],
-    ) -> Result<(), Status> {
-        let refuse =
-            |code, word, message: String| Err(status(code, &message, word, v1::Outcome::NotExecuted));
-        let mut answers: BTreeMap<NodeId, bool> = BTreeMap::new();
-        for members in changed {
-            let group = GroupName(members.at.group);
-            let present = before.iter().find(|present| present.at == members.at);
-            let mut down = Vec::new();
-            for node in members.desired.iter().map(|member| member.node) {
-                let answers = match answers.get(&node) {
-                    Some(answers) => *answers,
-                    None => {
-                        let load = timeout(LOAD_TIMEOUT, self.groups.load_of(node)).await;
-                        let is_up = load.ok().flatten().is_some();
-                        *answers.entry(node).or_insert(is_up)
-                    }
-                };
-                let is_new = present.is_none_or(|present| !present.wants(node));
-                if is_new && drained.contains(&node) {
-                    let message = format!("{node} is drained: `kvctl node resume {}` comes first", node.0);
-                    return refuse(Code::FailedPrecondition, "PRECONDITION", message);
+    /// The members of all groups, with their leaders and what their changes wait for.
+    async fn progress_of(&self, layout: &Layout) -> Vec<v1::GroupMembers> {
+        let mut asked = JoinSet::new();
+        for members in layout.groups.iter().cloned() {
+            let (groups, mut listed) = (self.groups.clone(), members_of(&members, layout));
+            asked.spawn(async move {
+                listed.leader = groups.context.leader_of(members.at.group).map_or(0, |leader| leader.0);
+                if !members.is_settled() {
+                    // The next step is due anyway, and its answer says what it waits for.
+                    let answer =
+                        timeout(PROGRESS_TIMEOUT, groups.step_members(members.at, Some(&members))).await;
+                    listed.leader = answer.iter().flatten().next().map_or(0, |answer| answer.leader.0);
+                    listed.progress = answer.as_ref().map_or("looks for a leader".to_string(), progress);
                 }
-                if is_new && !answers {
-                    let message = format!("{node} doesn't answer, so it can't become a member of {group}");
-                    return refuse(Code::FailedPrecondition, "PRECONDITION", message);
-                }
-                if !answers {
-                    down.push(node.to_string());
-                }
-            }
-            if 2 * (members.desired.len() - down.len()) <= members.desired.len() {
-                let message = format!("{group} would have no majority: {} doesn't answer", down.join(", "));
-                return refuse(Code::Unavailable, "NO_MAJORITY", message);
-            }
-            if let Err(error) = self.groups.step_members(members.at, None).await {
-                let message = format!("the members of {group} can't change now: {error}");
-                return refuse(Code::Unavailable, "NO_LEADER", message);
-            }
+                listed
+            });
         }
-        Ok(())
+        let mut groups = asked.join_all().await;
+        groups.sort_by_key(|listed| listed.group);
+        groups
+    }
+
+    /// What the placement of replicas waits for, according to the shardmaster's leader.
+    async fn waiting(&self) -> Option<Vec<String>> {
+        let load = self.groups.load_of(self.groups.last_leader(SHARDMASTER)?);
+        Some(timeout(PROGRESS_TIMEOUT, load).await.ok()??.node?.waiting)
     }
 
     async fn policy(&self) -> Result<(bool, Policy), Status> {
@@ -208,52 +215,16 @@ impl ShardmasterService {
     }
 }
 
-/// The name of a group in messages.
-struct GroupName(GroupId);
-
-impl fmt::Display for GroupName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.0 == SHARDMASTER {
-            f.write_str("the shardmaster's group")
-        } else {
-            write!(f, "group {}", self.0.0)
-        }
-    }
-}
-
-/// The groups that a command concerns, with the members that they should have afterwards.
-fn changed(groups: &[GroupMembers], command: &Command) -> Vec<GroupMembers> {
-    let (concerned, add, remove): (Vec<&GroupMembers>, &[NodeId], &[NodeId]) = match command {
-        Command::ChangeMembers { group, add, remove } => {
-            (groups.iter().filter(|members| members.at.group == *group).collect(), add, remove)
-        }
-        Command::ReplaceNode { old, new } => {
-            let concerned = groups.iter().filter(|members| members.wants(*old) || members.wants(*new));
-            (concerned.collect(), std::slice::from_ref(new), std::slice::from_ref(old))
-        }
-        _ => return Vec::new(),
-    };
-    let after = concerned.into_iter().map(|members| {
-        let kept = members.desired.iter().copied().filter(|member| !remove.contains(&member.node));
-        let new = add.iter().filter(|node| !members.wants(**node));
-        let new = new.map(|node| Member { node: *node, incarnation: Incarnation(0) });
-        let mut desired: Vec<Member> = kept.chain(new).collect();
-        desired.sort_unstable();
-        GroupMembers { desired, ..members.clone() }
-    });
-    after.collect()
-}
-
-fn members_of(members: &GroupMembers, leader: u32, progress: String) -> v1::GroupMembers {
+fn members_of(members: &GroupMembers, layout: &Layout) -> v1::GroupMembers {
     let present = &members.present.members;
     v1::GroupMembers {
         group: members.at.group.0,
-        leader,
         voters: present.voters.iter().map(|node| node.0).collect(),
         standbys: present.standbys.iter().map(|node| node.0).collect(),
         desired: members.desired.iter().map(|member| member.node.0).collect(),
         settled: members.is_settled(),
-        progress,
+        pinned: layout.pinned.contains(&members.at.group),
+        ..v1::GroupMembers::default()
     }
 }
 
@@ -461,22 +432,21 @@ impl Shardmaster for ShardmasterService {
     }
 
     async fn members(&self, _: Request<v1::MembersRequest>) -> Result<Response<v1::MembersResponse>, Status> {
-        if let Some(old) = self.too_old_for(Formats::MEMBERS) {
-            return Err(status_of(&old_release(old)));
-        }
-        let mut groups = Vec::new();
-        for members in self.members_of_groups().await? {
-            if members.is_settled() {
-                let leader = self.groups.context.leader_of(members.at.group);
-                groups.push(members_of(&members, leader.map_or(0, |leader| leader.0), String::new()));
-                continue;
+        // An older release wouldn't understand the question, but it may not be the one that leads the shardmaster.
+        let too_old = self.too_old_for(Formats::PLACEMENT);
+        let patience = if too_old.is_some() { Duration::ZERO } else { PATIENCE };
+        let layout = match (self.groups.query(Query::Layout, patience).await, too_old) {
+            (Ok(Answer::Layout(layout)), _) => layout,
+            (Ok(_), _) => return Err(mismatched()),
+            (Err(_), Some(old)) => {
+                let message =
+                    format!("the shardmaster doesn't answer, maybe because {old} runs an older release");
+                return Err(status(Code::Unavailable, &message, "NO_LEADER", v1::Outcome::NotExecuted));
             }
-            // The next step is due anyway, and its answer says what it waits for.
-            let answer = self.groups.step_members(members.at, Some(&members)).await;
-            let leader = answer.as_ref().map_or(0, |answer| answer.leader.0);
-            groups.push(members_of(&members, leader, progress(&answer)));
-        }
-        Ok(Response::new(v1::MembersResponse { groups }))
+            (Err(error), None) => return Err(unanswered(&error)),
+        };
+        let (groups, waiting) = tokio::join!(self.progress_of(&layout), self.waiting());
+        Ok(Response::new(v1::MembersResponse { groups, waiting: waiting.unwrap_or_default() }))
     }
 
     async fn change_members(
@@ -485,9 +455,8 @@ impl Shardmaster for ShardmasterService {
     ) -> Result<Response<v1::MembersResponse>, Status> {
         let v1::ChangeMembersRequest { group, add, remove, dry_run } = request.into_inner();
         let nodes = |nodes: Vec<u32>| nodes.into_iter().map(NodeId).collect();
-        let command =
-            Command::ChangeMembers { group: GroupId(group), add: nodes(add), remove: nodes(remove) };
-        Ok(Response::new(self.change_of_members(command, dry_run).await?))
+        let request = MemberRequest::Change { group: GroupId(group), add: nodes(add), remove: nodes(remove) };
+        self.change_of_members(request, dry_run).await
     }
 
     async fn replace_node(
@@ -495,8 +464,25 @@ impl Shardmaster for ShardmasterService {
         request: Request<v1::ReplaceNodeRequest>,
     ) -> Result<Response<v1::MembersResponse>, Status> {
         let v1::ReplaceNodeRequest { old, new, dry_run } = request.into_inner();
-        let command = Command::ReplaceNode { old: NodeId(old), new: NodeId(new) };
-        Ok(Response::new(self.change_of_members(command, dry_run).await?))
+        let request = MemberRequest::Replace { old: NodeId(old), new: NodeId(new) };
+        self.change_of_members(request, dry_run).await
+    }
+
+    async fn remove_node(
+        &self,
+        request: Request<v1::RemoveNodeRequest>,
+    ) -> Result<Response<v1::MembersResponse>, Status> {
+        let v1::RemoveNodeRequest { node, dry_run } = request.into_inner();
+        self.change_of_members(MemberRequest::Remove(NodeId(node)), dry_run).await
+    }
+
+    async fn pin(&self, request: Request<v1::PinRequest>) -> Result<Response<v1::PinResponse>, Status> {
+        let v1::PinRequest { group, pinned } = request.into_inner();
+        if let Some(old) = self.too_old_for(Formats::PLACEMENT) {
+            return Err(status_of(&old_release(old)));
+        }
+        self.submit(Command::SetPinned { group: GroupId(group), pinned }).await?;
+        Ok(Response::new(v1::PinResponse {}))
     }
 
     async fn drain(&self, request: Request<v1::DrainRequest>) -> Result<Response<v1::DrainResponse>, Status> {

@@ -27,6 +27,8 @@ pub enum Kind {
     File,
     /// `host:port`.
     Address,
+    /// A short name; empty if there is none.
+    Name,
 }
 
 /// The value of a key.
@@ -36,7 +38,7 @@ pub enum Value {
     Number(u64),
     /// Value of a `Flag`.
     Flag(bool),
-    /// Value of a `Path`, a `File` or an `Address`.
+    /// Value of a `Path`, a `File`, an `Address` or a `Name`.
     Text(String),
 }
 
@@ -121,6 +123,8 @@ macro_rules! key {
     };
 }
 
+/// Maximum length of a name.
+const NAME_BYTES_MAX: usize = 63;
 const ANY_NODE: u64 = u32::MAX as u64;
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
@@ -137,6 +141,9 @@ pub const KEYS: &[Key<Config>] = &[
     key!("groups", Count, 1, GROUPS_MAX as u64, groups, "Number of groups at the cluster's first start, at most one per shard. The same on every node."),
     key!("joins", Flag, 0, 0, joins, "Whether this node joins an existing cluster. `[[nodes]]` then lists the cluster's first nodes and this one. The node learns the others by itself."),
     key!("spread_leaders", Flag, 0, 0, spread_leaders, "Whether the cluster spreads the leaders of groups evenly over the nodes by itself. The same on every node."),
+    key!("spread_after", Time, 0, 720 * 3600 * S, spread_after_us, "How long the same nodes must be up before the cluster spreads replicas over them. `0s` means never. The same on every node."),
+    key!("replace_after", Time, 0, 720 * 3600 * S, replace_after_us, "How long a node must be silent before other nodes get its replicas. `0s` means never. The same on every node."),
+    key!("zone", Name, 0, 0, zone, "Rack or data center of this node. The cluster keeps the replicas of a group in different zones where it can."),
     key!("listen.client", Address, 0, 0, listen.client, "Address to listen on for clients (gRPC). Default: this node's `client` in `[[nodes]]`."),
     key!("listen.peer", Address, 0, 0, listen.peer, "Address to listen on for other nodes. Default: this node's `peer` in `[[nodes]]`."),
     key!("listen.http", Address, 0, 0, listen.http, "Address to listen on for HTTP (metrics, health, state). Default: this node's `http` in `[[nodes]]`."),
@@ -215,6 +222,8 @@ impl<T> Key<T> {
             (Kind::Path, _) => Err(expected("a directory in quotes")),
             (Kind::File, toml::Value::String(text)) => Ok(Value::Text(text.clone())),
             (Kind::File, _) => Err(expected("a path in quotes")),
+            (Kind::Name, toml::Value::String(text)) => name(text),
+            (Kind::Name, _) => Err(expected("a name in quotes")),
             (Kind::Address, toml::Value::String(text)) => address(text),
             (Kind::Address, _) => Err(expected("an address in quotes, like \"127.0.0.1:7000\"")),
         }
@@ -228,7 +237,7 @@ impl<T> Key<T> {
         let raw = match self.kind {
             Kind::Count => word.parse().ok().map(toml::Value::Integer),
             Kind::Flag => word.parse().ok().map(toml::Value::Boolean),
-            Kind::Size | Kind::Time | Kind::Path | Kind::File | Kind::Address => None,
+            Kind::Size | Kind::Time | Kind::Path | Kind::File | Kind::Address | Kind::Name => None,
         };
         self.parse(&raw.unwrap_or_else(|| toml::Value::String(word.to_string())))
     }
@@ -247,7 +256,7 @@ impl<T> Key<T> {
                 let show = |number| self.show(&Value::Number(number));
                 format!("{} to {}", show(self.min), show(self.max))
             }
-            Kind::Flag | Kind::Path | Kind::File | Kind::Address => String::new(),
+            Kind::Flag | Kind::Path | Kind::File | Kind::Address | Kind::Name => String::new(),
         }
     }
 
@@ -266,9 +275,19 @@ impl<T> Key<T> {
     pub fn show_toml(&self, value: &Value) -> String {
         match self.kind {
             Kind::Count | Kind::Flag => self.show(value),
-            Kind::Size | Kind::Time | Kind::Path | Kind::File | Kind::Address => {
+            Kind::Size | Kind::Time | Kind::Path | Kind::File | Kind::Address | Kind::Name => {
                 toml::Value::String(self.show(value)).to_string()
             }
+        }
+    }
+}
+
+fn name(text: &str) -> Result<Value, String> {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+    match text.len() <= NAME_BYTES_MAX && text.chars().all(is_allowed) {
+        true => Ok(Value::Text(text.to_string())),
+        false => {
+            Err(format!("a name has up to {NAME_BYTES_MAX} letters, digits, dots, dashes and underscores"))
         }
     }
 }

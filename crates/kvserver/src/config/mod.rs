@@ -60,6 +60,12 @@ pub struct Config {
     pub joins: bool,
     /// Whether the cluster spreads leaders by itself while this node leads the shardmaster.
     pub spread_leaders: bool,
+    /// How long the same nodes must be up until replicas are spread over them; 0 for never.
+    pub spread_after_us: u64,
+    /// How long a node must be silent until others get its replicas; 0 for never.
+    pub replace_after_us: u64,
+    /// The zone of this node; empty if it names none.
+    pub zone: String,
     /// Addresses to listen on.
     pub listen: Listen,
     /// The nodes of the cluster. If this node joins, only the cluster's first nodes and this one.
@@ -156,6 +162,9 @@ impl Default for Config {
             groups: 2,
             joins: false,
             spread_leaders: true,
+            spread_after_us: 300_000_000,
+            replace_after_us: 600_000_000,
+            zone: String::new(),
             listen: Listen::default(),
             nodes: Vec::new(),
             bounds: Bounds::default(),

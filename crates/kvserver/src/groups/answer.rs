@@ -108,6 +108,7 @@ fn replaced_by(group: GroupId, formats: Formats, request: &[u8]) -> Option<NodeI
     }
     match shardmaster::command::Request::decode(request).ok()?.command {
         shardmaster::command::Command::ReplaceNode { old, .. } => Some(old),
+        shardmaster::command::Command::Place { removes, .. } => removes,
         _ => None,
     }
 }
@@ -153,8 +154,17 @@ pub(crate) async fn load(context: &Context, unsaved: &[u32]) -> Option<v1::LoadR
         impaired: impaired || replica.waits_after_restart,
         placed: context.placed_leaders.stays(replica.group, replica.leader, own, now),
         checkpoint_end: replica.checkpoint_end.0,
+        state_bytes: replica.state_bytes,
     });
-    Some(v1::LoadResponse { copies, groups: groups.collect(), p99_us: context.latencies.p99_us() })
+    let node = Some(v1::NodeHealth {
+        incarnation: status.incarnation.0,
+        stopped: status.replicas.iter().any(|replica| replica.role == "stopped"),
+        zone: context.zone.clone(),
+        room_bytes: if impaired { 0 } else { status.room_bytes },
+        hears: status.hears.iter().map(|node| node.0).collect(),
+        waiting: context.placement_notes.lock().clone(),
+    });
+    Some(v1::LoadResponse { node, copies, groups: groups.collect(), p99_us: context.latencies.p99_us() })
 }
 
 fn load_of(context: &Context, group: GroupId, copy: &CopyStatus) -> v1::CopyLoad {

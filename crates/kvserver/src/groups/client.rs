@@ -268,6 +268,11 @@ impl GroupClient {
         Err(if may_be_executed { GroupClientError::Unknown(why) } else { GroupClientError::NotExecuted(why) })
     }
 
+    /// The node that answered the last call to a group.
+    pub(crate) fn last_leader(&self, group: GroupId) -> Option<NodeId> {
+        self.leaders.lock().get(&group).copied()
+    }
+
     pub(super) fn members(&self, to: GroupRef) -> Vec<NodeId> {
         if to.group == SHARDMASTER {
             let masters = self.context.directory.masters();

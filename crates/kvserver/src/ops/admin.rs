@@ -189,6 +189,7 @@ impl Admin for Administration {
             memory_bytes: memory_bytes(),
             log_disk_bytes: status.log_disk_bytes,
             condition: status.condition,
+            zone: self.context.zone.clone(),
         }))
     }
 

@@ -53,9 +53,9 @@ pub(super) struct Leader<C> {
     /// Slots below were already in flight when the resend timer last expired.
     resend_end: Slot,
     /// Members that answered at this ballot since the last quorum check.
-    heard: NodeSet,
+    pub(super) heard: NodeSet,
     /// Members that answered between the two last quorum checks.
-    heard_before: NodeSet,
+    pub(super) heard_before: NodeSet,
     /// The slot of a proposed or adopted change of the members. Nothing is proposed above it, and the ballot
     /// ends once it is chosen.
     pub(super) change: Option<Slot>,

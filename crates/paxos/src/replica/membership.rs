@@ -22,7 +22,7 @@ use crate::ids::{Ballot, MonotonicTime, NodeId, Slot};
 use crate::io::{MembersProgress, Output, Reply};
 use crate::message::{Command, Entry, Envelope, Message};
 use crate::mutants::{self, Mutant};
-use crate::quorum::{DesiredMembers, Membership, MembershipChange, Plan};
+use crate::quorum::{DesiredMembers, Membership, MembershipChange, NodeSet, Plan};
 
 impl<C: Command> Replica<C> {
     /// Whether a message counts although its sender isn't a member here. The sender may know a later
@@ -95,6 +95,12 @@ impl<C: Command> Replica<C> {
     /// applied everything that may have been chosen at earlier ballots.
     pub fn dismisses_at(&self) -> Option<Ballot> {
         self.leader().filter(|leader| self.applied_end >= leader.barrier_end).map(|leader| leader.ballot)
+    }
+
+    /// The members that have answered this leader recently. None if this replica doesn't lead.
+    pub fn members_heard(&self) -> NodeSet {
+        let leader = self.leader().into_iter();
+        leader.flat_map(|leader| leader.heard.iter().chain(leader.heard_before.iter())).collect()
     }
 
     /// Whether the node may drop this replica, because a leader has dismissed it at `ballot`. The statement may

@@ -26,8 +26,10 @@ impl Formats {
     pub const HISTORIES: Formats = Formats(3);
     /// Adds changes of the members of groups.
     pub const MEMBERS: Formats = Formats(4);
+    /// Adds pinned groups, and changes of members that the cluster has planned.
+    pub const PLACEMENT: Formats = Formats(5);
     /// The newest formats that this release can read.
-    pub const NEWEST: Formats = Formats::MEMBERS;
+    pub const NEWEST: Formats = Formats::PLACEMENT;
 
     /// Returns the formats of a batch version, and whether the batch begins with a piece of a long request.
     /// Returns `None` for a version that this release can't read.

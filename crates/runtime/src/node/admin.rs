@@ -2,7 +2,7 @@
 
 use paxos::ids::{GroupId, NodeId, Slot};
 use paxos::io::{Input, MembersProgress};
-use paxos::quorum::DesiredMembers;
+use paxos::quorum::{DesiredMembers, NodeSet};
 use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::StateMachine;
 use tokio::sync::oneshot;
@@ -20,6 +20,7 @@ impl<S: StateMachine> Node<S> {
     pub(crate) fn status(&self) -> NodeStatus {
         let stopped = self.condition.is_some();
         let waiting = self.genesis.is_none().then(|| FIRST_START.to_string());
+        let heard: Vec<NodeSet> = self.hosted.iter().map(|hosted| hosted.replica.members_heard()).collect();
         NodeStatus {
             node: self.options.node,
             incarnation: self.identity.incarnation(),
@@ -34,7 +35,9 @@ impl<S: StateMachine> Node<S> {
                 .collect(),
             log_disk_bytes: self.log.disk_bytes(),
             state_bytes_max: self.options.bounds.state_bytes_max(),
-            serves: !stopped && waiting.is_none() && !self.hosted.iter().any(|h| h.replica.state_lost()),
+            room_bytes: self.room_for_replicas(),
+            hears: heard.iter().flat_map(NodeSet::iter).collect(),
+            serves: !stopped && waiting.is_none() && self.lost_replica().is_none(),
             condition: self
                 .condition
                 .clone()
@@ -44,9 +47,14 @@ impl<S: StateMachine> Node<S> {
         }
     }
 
+    /// A replica that should have a state but has none. A standby begins without one, and nothing depends on it yet.
+    fn lost_replica(&self) -> Option<&GroupReplica<S>> {
+        self.hosted.iter().find(|h| h.replica.state_lost() && h.replica.voters().contains(self.options.node))
+    }
+
     fn trouble(&self) -> Option<String> {
-        let lost = self.hosted.iter().find(|h| h.replica.state_lost());
-        let lost = lost.map(|h| format!("{} lost its state and waits for a snapshot", h.instance.0));
+        let lost =
+            self.lost_replica().map(|h| format!("{} lost its state and waits for a snapshot", h.instance.0));
         lost.or_else(|| self.lacks_room())
     }
 

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use paxos::ids::{Ballot, Generation, GroupId, Incarnation, NodeId, Slot};
-use paxos::quorum::{DesiredMembers, Membership};
+use paxos::quorum::{DesiredMembers, Membership, NodeSet};
 use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::{Counts, RequestId, StateMachine};
 use tokio::sync::{Notify, oneshot, watch};
@@ -142,6 +142,10 @@ pub struct NodeStatus {
     pub log_disk_bytes: u64,
     /// Maximum size of the states before writes that add data are rejected, in bytes; `None` without a limit.
     pub state_bytes_max: Option<u64>,
+    /// Size of the state of further replicas that memory and disk can take, in bytes.
+    pub room_bytes: u64,
+    /// The members that answer in the groups that this node leads.
+    pub hears: NodeSet,
     /// `"ok"`, or the current problem; [`FIRST_START`] until the cluster exists.
     pub condition: String,
     /// Whether the node votes and answers reads. This is still true if disk or memory are full.

@@ -263,6 +263,15 @@ impl<S: StateMachine> Node<S> {
         (least != UNLIMITED).then(|| least.saturating_sub(self.memory.pending_bytes))
     }
 
+    /// Size of the state of further replicas that this node can take, in bytes. Its memory shouldn't run low, and
+    /// its disk must hold two checkpoints.
+    pub(crate) fn room_for_replicas(&self) -> u64 {
+        let limit =
+            self.options.bounds.state_bytes_max().map_or(UNLIMITED, |limit| limit / 100 * LOW_PERCENT);
+        let disk = if self.disk_is_full() { 0 } else { self.volume.spare_bytes / REQUEST_FACTOR };
+        limit.saturating_sub(self.memory.bytes()).min(disk)
+    }
+
     /// The free space of a replica's voters in this turn.
     fn of_voters(&mut self, index: usize) -> OfVoters {
         if let Some(Some(known)) = self.memory.of_voters.get(index) {

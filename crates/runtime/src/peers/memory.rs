@@ -121,6 +121,11 @@ impl Memory {
         is_new
     }
 
+    /// The nodes whose formats are known, with the numbers of these.
+    pub(crate) fn formats(&self) -> &BTreeMap<NodeId, u8> {
+        &self.record.formats
+    }
+
     /// Whether a peer has reported formats that aren't in the file yet. They should be soon: after a restart, new
     /// kinds of entries are refused until all formats are known, and the peer may be down then.
     pub(crate) fn has_new_formats(&self) -> bool {

@@ -143,6 +143,8 @@ impl Network {
         let genesis = self.genesis.lock();
         let memory = self.memory.lock();
         let heard = peer.and_then(|peer| memory.of(peer));
+        let other =
+            |(node, formats): (&NodeId, &u8)| v1::PeerFormats { node: node.0, formats: (*formats).into() };
         v1::PeerHello {
             protocol: wire::PEER_PROTOCOL,
             cluster: genesis.as_ref().map_or(Vec::new(), |g| g.cluster.to_be_bytes().to_vec()).into(),
@@ -159,6 +161,7 @@ impl Network {
             lease_us: Some(granted_us(&self.limits)),
             drift_ppm: self.limits.drift_ppm,
             formats: self.myself.formats.0.into(),
+            others: memory.formats().iter().map(other).collect(),
         }
     }
 
@@ -172,6 +175,22 @@ impl Network {
         let formats = Formats(u8::try_from(formats).unwrap_or(u8::MAX));
         if self.memory.lock().set_formats(node, formats) {
             tracing::info!(%node, %formats, "the peer says what it reads");
+        }
+    }
+
+    /// Whether a node or one of its peers has said which formats it can read.
+    pub(crate) fn knows_formats(&self, node: NodeId) -> bool {
+        self.memory.lock().formats().contains_key(&node)
+    }
+
+    /// Takes a peer's word for the formats of nodes that this one has never heard. Otherwise a new node would refuse
+    /// new kinds of entries for as long as one of them is down.
+    pub(crate) fn heard_of_others(&self, hello: &v1::PeerHello) {
+        for other in &hello.others {
+            let node = NodeId(other.node);
+            if node != self.myself.node && self.incarnation_of(node).is_some() && !self.knows_formats(node) {
+                self.heard_formats(node, other.formats);
+            }
         }
     }
 
@@ -501,6 +520,19 @@ mod tests {
             assert!(matches!(network.admit(copy), Err(Refused::Copy { node: NodeId(2), .. })));
         }
         assert!(network.admit(&hello(7, 77)).is_ok());
+    }
+
+    #[test]
+    fn what_a_node_says_of_its_formats_counts_more_than_what_others_say() {
+        let network = network();
+        let others = [2, 99].map(|node| v1::PeerFormats { node, formats: 4 }).to_vec();
+        let hello = v1::PeerHello { others, ..v1::PeerHello::default() };
+        network.heard_of_others(&hello);
+        assert_eq!(network.formats_of(NodeId(2)), Formats(4));
+        assert!(!network.knows_formats(NodeId(99)), "it isn't a node of this cluster");
+        network.heard_formats(NodeId(2), 0);
+        network.heard_of_others(&hello);
+        assert_eq!(network.formats_of(NodeId(2)), Formats::BASE);
     }
 
     #[test]

@@ -44,6 +44,7 @@ impl Link {
         for (outbox, warns) in [(&self.control, true), (&self.bulk, false)] {
             network.env.spawn(keep_sending(network.clone(), self.peer, outbox.clone(), warns));
         }
+        network.env.spawn(learn_formats(network.clone(), self.peer, self.control.clone()));
     }
 
     /// Whether the peer receives messages now, as far as this node knows.
@@ -162,6 +163,8 @@ pub(crate) const IDENTIFY_FIRST: Duration = Duration::from_secs(1);
 pub(crate) const IDENTIFY_LAST: Duration = Duration::from_secs(8);
 const RETRY_FIRST: Duration = Duration::from_millis(10);
 const RETRY_LAST: Duration = Duration::from_millis(200);
+/// Pause between two questions about the formats of a peer that was never heard.
+const ASK_OTHERS: Duration = Duration::from_millis(500);
 /// A warning is logged when a peer has been unreachable for this time.
 const WARN_AFTER: Duration = Duration::from_secs(10);
 
@@ -230,6 +233,7 @@ pub(crate) async fn find(network: &Network, peer: NodeId, within: Duration) -> R
             Ok((client, hello)) => network.is_peer(peer, &hello).map(|()| {
                 // The formats must be known before messages are sent.
                 network.heard_formats(peer, hello.formats);
+                network.heard_of_others(&hello);
                 Found { client, boot: hello.boot }
             }),
             Err(reason) => Err(reason),
@@ -243,6 +247,25 @@ pub(crate) async fn find(network: &Network, peer: NodeId, within: Duration) -> R
         }
     }
     Err(if met.is_empty() { "no address of it is known".to_string() } else { met.join("; ") })
+}
+
+/// Asks the other nodes in turn which formats `peer` can read, as long as neither it nor one of them has said so.
+async fn learn_formats(network: Arc<Network>, peer: NodeId, outbox: Arc<Outbox>) {
+    let mut others = Vec::new();
+    loop {
+        tokio::time::sleep(ASK_OTHERS).await;
+        if outbox.is_closed() || network.knows_formats(peer) {
+            return;
+        }
+        if others.is_empty() {
+            others = network.addresses.nodes();
+            others.retain(|other| network.knows_formats(*other));
+        }
+        if let Some(other) = others.pop() {
+            // The answer names all formats that this node knows.
+            let _maybe_down = find(&network, other, IDENTIFY_FIRST).await;
+        }
+    }
 }
 
 /// Keeps one stream to `peer` open until the outbox is closed.

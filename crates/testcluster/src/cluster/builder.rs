@@ -26,6 +26,8 @@ pub struct Builder {
     mode: Option<Mode>,
     groups: u16,
     replicas: u32,
+    spares: u32,
+    configure: fn(&mut Config),
     shards: u16,
     seed: Option<u64>,
     timeout: Duration,
@@ -41,6 +43,8 @@ impl Default for Builder {
             mode,
             groups: 2,
             replicas: 3,
+            spares: 0,
+            configure: |_| (),
             shards: 16,
             seed: None,
             timeout,
@@ -109,6 +113,18 @@ impl Builder {
         self
     }
 
+    /// Number of further nodes, which join the cluster without replicas. The default is 0.
+    pub fn spares(mut self, spares: u32) -> Builder {
+        self.spares = spares;
+        self
+    }
+
+    /// Changes the configuration of each node before it starts.
+    pub fn configure(mut self, configure: fn(&mut Config)) -> Builder {
+        self.configure = configure;
+        self
+    }
+
     /// Starts the cluster. Returns when all groups have leaders.
     ///
     /// # Errors
@@ -134,6 +150,9 @@ impl Builder {
         };
         if self.replicas == 0 || self.replicas > 15 {
             return Err(Error::Invalid(format!("{} replicas: from 1 to 15 are possible", self.replicas)));
+        }
+        if self.spares > 15 - self.replicas {
+            return Err(Error::Invalid(format!("{} spares: a cluster has at most 15 nodes", self.spares)));
         }
         let mut tries = 0;
         loop {
@@ -167,24 +186,31 @@ impl Builder {
     async fn await_registered(&self, cluster: &TestCluster) -> Result<(), Error> {
         let (began, master) = (Instant::now(), cluster.client().await?.shardmaster());
         let new = u32::from(self.groups) + 1;
-        loop {
-            match master.join(new, &cluster.nodes(), true).await {
-                Ok(_) => return Ok(()),
-                Err(error) if began.elapsed() > self.timeout => return Err(error.into()),
-                Err(_) => tokio::time::sleep(POLL).await,
+        for node in cluster.nodes() {
+            while let Err(error) = master.join(new, &[node], true).await {
+                if began.elapsed() > self.timeout {
+                    return Err(error.into());
+                }
+                tokio::time::sleep(POLL).await;
             }
         }
+        Ok(())
     }
 
     fn configs(&self, mode: Mode, dir: &Path) -> Result<Vec<Config>, Error> {
-        let configs = match mode {
+        let mut configs = match mode {
             Mode::Live | Mode::Process => {
-                let nodes = free_entries(self.replicas);
+                let nodes = free_entries(self.replicas + self.spares);
                 let nodes = nodes.map_err(|error| Error::io("ports on loopback", error))?;
                 configs(nodes, dir, self.groups, self.shards)
             }
-            Mode::Sim => simulated_configs(self.replicas, self.groups, self.shards),
+            Mode::Sim => simulated_configs(self.replicas + self.spares, self.groups, self.shards),
         };
+        for config in &mut configs {
+            config.joins = config.node > self.replicas;
+            config.nodes.retain(|entry| entry.id <= self.replicas || entry.id == config.node);
+            (self.configure)(config);
+        }
         let wrong = |(key, reason): (String, String)| Error::Invalid(format!("{key}: {reason}"));
         configs.iter().try_for_each(|config| config.validate().map_err(wrong))?;
         Ok(configs)

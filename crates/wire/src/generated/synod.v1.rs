@@ -626,6 +626,9 @@ pub struct StatusResponse {
     /// Load of the shards in the groups that this node leads, since the node's start.
     #[prost(message, repeated, tag = "10")]
     pub shard_loads: ::prost::alloc::vec::Vec<ShardLoad>,
+    /// empty if the node names none
+    #[prost(string, tag = "11")]
+    pub zone: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ShardLoad {
@@ -1168,11 +1171,30 @@ pub struct ReplaceNodeRequest {
     #[prost(bool, tag = "3")]
     pub dry_run: bool,
 }
-/// For a change: only the groups that it concerns.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveNodeRequest {
+    #[prost(uint32, tag = "1")]
+    pub node: u32,
+    #[prost(bool, tag = "2")]
+    pub dry_run: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PinRequest {
+    #[prost(uint32, tag = "1")]
+    pub group: u32,
+    #[prost(bool, tag = "2")]
+    pub pinned: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PinResponse {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MembersResponse {
+    /// For a change: only the groups that it concerns.
     #[prost(message, repeated, tag = "1")]
     pub groups: ::prost::alloc::vec::Vec<GroupMembers>,
+    /// Changes that the cluster will make by itself, and what they wait for, as sentences.
+    #[prost(string, repeated, tag = "2")]
+    pub waiting: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GroupMembers {
@@ -1194,6 +1216,9 @@ pub struct GroupMembers {
     /// If not settled: what the group does, or waits for.
     #[prost(string, tag = "7")]
     pub progress: ::prost::alloc::string::String,
+    /// Whether the group keeps its members when the cluster spreads replicas.
+    #[prost(bool, tag = "8")]
+    pub pinned: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StepMembersRequest {
@@ -1301,6 +1326,29 @@ pub struct LoadResponse {
     /// none.
     #[prost(uint64, tag = "3")]
     pub p99_us: u64,
+    /// absent from old releases
+    #[prost(message, optional, tag = "4")]
+    pub node: ::core::option::Option<NodeHealth>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NodeHealth {
+    /// of its data directory
+    #[prost(fixed64, tag = "1")]
+    pub incarnation: u64,
+    /// its replicas don't vote any more
+    #[prost(bool, tag = "2")]
+    pub stopped: bool,
+    #[prost(string, tag = "3")]
+    pub zone: ::prost::alloc::string::String,
+    /// size of the state that its memory and disk can still take
+    #[prost(uint64, tag = "4")]
+    pub room_bytes: u64,
+    /// members that answer in the groups that it leads
+    #[prost(uint32, repeated, tag = "5")]
+    pub hears: ::prost::alloc::vec::Vec<u32>,
+    /// if it leads the shardmaster: as in MembersResponse
+    #[prost(string, repeated, tag = "6")]
+    pub waiting: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CopyLoad {
@@ -1343,6 +1391,8 @@ pub struct GroupHealth {
     /// End of the slots that the checkpoint on disk contains.
     #[prost(uint64, tag = "6")]
     pub checkpoint_end: u64,
+    #[prost(uint64, tag = "7")]
+    pub state_bytes: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GroupCall {
@@ -1455,6 +1505,16 @@ pub struct PeerHello {
     /// Maximum clock drift that its leases allow for, in parts per million.
     #[prost(uint64, tag = "15")]
     pub drift_ppm: u64,
+    /// The formats of other nodes, as far as the sender knows them.
+    #[prost(message, repeated, tag = "16")]
+    pub others: ::prost::alloc::vec::Vec<PeerFormats>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerFormats {
+    #[prost(uint32, tag = "1")]
+    pub node: u32,
+    #[prost(uint32, tag = "2")]
+    pub formats: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HeardPromise {
@@ -4579,6 +4639,50 @@ pub mod shardmaster_client {
                 .insert(GrpcMethod::new("synod.v1.Shardmaster", "ReplaceNode"));
             self.inner.unary(req, path, codec).await
         }
+        /// Gives the replicas of a node to other nodes, and removes it for good. Otherwise like ChangeMembers.
+        pub async fn remove_node(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RemoveNodeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::MembersResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::PlainCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/synod.v1.Shardmaster/RemoveNode",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("synod.v1.Shardmaster", "RemoveNode"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Sets whether a group keeps its members when the cluster spreads replicas. Join and ChangeMembers pin a group.
+        pub async fn pin(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PinRequest>,
+        ) -> std::result::Result<tonic::Response<super::PinResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::PlainCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/synod.v1.Shardmaster/Pin");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("synod.v1.Shardmaster", "Pin"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -4662,6 +4766,16 @@ pub mod shardmaster_server {
             &self,
             request: tonic::Request<super::ReplaceNodeRequest>,
         ) -> std::result::Result<tonic::Response<super::MembersResponse>, tonic::Status>;
+        /// Gives the replicas of a node to other nodes, and removes it for good. Otherwise like ChangeMembers.
+        async fn remove_node(
+            &self,
+            request: tonic::Request<super::RemoveNodeRequest>,
+        ) -> std::result::Result<tonic::Response<super::MembersResponse>, tonic::Status>;
+        /// Sets whether a group keeps its members when the cluster spreads replicas. Join and ChangeMembers pin a group.
+        async fn pin(
+            &self,
+            request: tonic::Request<super::PinRequest>,
+        ) -> std::result::Result<tonic::Response<super::PinResponse>, tonic::Status>;
     }
     /// Any node accepts these calls and forwards them to the leader of the shardmaster. UNAVAILABLE with the
     /// synod-code NOT_REGISTERED means that one of the cluster's first nodes hasn't finished its start: retry.
@@ -5254,6 +5368,94 @@ pub mod shardmaster_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ReplaceNodeSvc(inner);
+                        let codec = crate::codec::PlainCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/synod.v1.Shardmaster/RemoveNode" => {
+                    #[allow(non_camel_case_types)]
+                    struct RemoveNodeSvc<T: Shardmaster>(pub Arc<T>);
+                    impl<
+                        T: Shardmaster,
+                    > tonic::server::UnaryService<super::RemoveNodeRequest>
+                    for RemoveNodeSvc<T> {
+                        type Response = super::MembersResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RemoveNodeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Shardmaster>::remove_node(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RemoveNodeSvc(inner);
+                        let codec = crate::codec::PlainCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/synod.v1.Shardmaster/Pin" => {
+                    #[allow(non_camel_case_types)]
+                    struct PinSvc<T: Shardmaster>(pub Arc<T>);
+                    impl<T: Shardmaster> tonic::server::UnaryService<super::PinRequest>
+                    for PinSvc<T> {
+                        type Response = super::PinResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PinRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Shardmaster>::pin(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PinSvc(inner);
                         let codec = crate::codec::PlainCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -10,8 +10,9 @@ use wire::v1::shardmaster_server::Shardmaster;
 use wire::v1::{
     ChangeMembersRequest, ChangeResponse, DrainRequest, DrainResponse, GroupMembers, JoinRequest,
     LeaveRequest, MapGroup, MembersRequest, MembersResponse, Migration, MigrationsRequest,
-    MigrationsResponse, MoveRequest, NodesRequest, NodesResponse, QueryRequest, RebalancePolicy,
-    RebalanceRequest, RebalanceResponse, RegisteredNode, ReplaceNodeRequest, ShardChange, ShardMap,
+    MigrationsResponse, MoveRequest, NodesRequest, NodesResponse, PinRequest, PinResponse, QueryRequest,
+    RebalancePolicy, RebalanceRequest, RebalanceResponse, RegisteredNode, RemoveNodeRequest,
+    ReplaceNodeRequest, ShardChange, ShardMap,
 };
 
 use super::World;
@@ -251,7 +252,7 @@ impl Shardmaster for Service {
         let groups: Vec<u32> = self.world.leaders.lock().keys().copied().collect();
         let master = self.world.master.lock();
         let groups = std::iter::once(0).chain(groups).map(|group| master.members(group)).collect();
-        Ok(Response::new(MembersResponse { groups }))
+        Ok(Response::new(MembersResponse { waiting: Vec::new(), groups }))
     }
 
     async fn change_members(
@@ -260,7 +261,15 @@ impl Shardmaster for Service {
     ) -> Result<Response<MembersResponse>, Status> {
         let ChangeMembersRequest { group, add, remove, dry_run } = request.into_inner();
         let group = self.world.master.lock().change_members(group, &add, &remove, dry_run);
-        Ok(Response::new(MembersResponse { groups: vec![group] }))
+        Ok(Response::new(MembersResponse { waiting: Vec::new(), groups: vec![group] }))
+    }
+
+    async fn remove_node(&self, _: Request<RemoveNodeRequest>) -> Result<Response<MembersResponse>, Status> {
+        Err(Status::unimplemented("the fake cluster places no replicas"))
+    }
+
+    async fn pin(&self, _: Request<PinRequest>) -> Result<Response<PinResponse>, Status> {
+        Err(Status::unimplemented("the fake cluster places no replicas"))
     }
 
     async fn replace_node(
@@ -272,7 +281,7 @@ impl Shardmaster for Service {
         let mut master = self.world.master.lock();
         let groups = std::iter::once(0).chain(groups);
         let groups = groups.map(|group| master.change_members(group, &[new], &[old], dry_run)).collect();
-        Ok(Response::new(MembersResponse { groups }))
+        Ok(Response::new(MembersResponse { waiting: Vec::new(), groups }))
     }
 
     /// The next node takes over all groups at once.

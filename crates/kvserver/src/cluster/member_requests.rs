@@ -1,0 +1,144 @@
+//! Checks an operator's request to change members against the present state of the nodes, and turns it into commands
+//! for the shardmaster. A request that was made before passes, so that it can be repeated at any time.
+
+use std::collections::BTreeSet;
+
+use paxos::ids::{GroupId, Incarnation, NodeId};
+use shardmaster::command::Command;
+use shardmaster::group::Member;
+use shardmaster::members::{GroupMembers, Layout};
+use shardmaster::placement::Cluster;
+use shardmaster::refusal::group_name;
+use tonic::{Code, Status};
+use wire::v1;
+
+use crate::clients::refusal::status;
+
+/// A request to change members.
+pub(super) enum MemberRequest {
+    /// Adds and removes members of one group.
+    Change { group: GroupId, add: Vec<NodeId>, remove: Vec<NodeId> },
+    /// Gives all replicas of a node to another one.
+    Replace { old: NodeId, new: NodeId },
+    /// Gives all replicas of a node to those that suit best.
+    Remove(NodeId),
+}
+
+/// What a request comes to.
+pub(super) struct Prepared {
+    pub(super) command: Command,
+    /// The groups that the caller should wait for, with the members that they should have afterwards.
+    pub(super) groups: Vec<GroupMembers>,
+}
+
+impl MemberRequest {
+    /// The node that leaves the cluster for good.
+    pub(super) fn removed(&self) -> Option<NodeId> {
+        match self {
+            MemberRequest::Change { .. } => None,
+            MemberRequest::Replace { old, .. } | MemberRequest::Remove(old) => Some(*old),
+        }
+    }
+
+    pub(super) fn prepare(self, layout: &Layout, cluster: &Cluster) -> Result<Prepared, Status> {
+        let is_repeated = self.removed().is_some_and(|node| !layout.nodes.contains_key(&node));
+        match self {
+            MemberRequest::Change { group, add, remove } => {
+                let concerned = layout.staying().filter(|members| members.at.group == group);
+                let groups = concerned.map(|members| edited(members, &add, &remove)).collect();
+                Ok(Prepared { command: Command::ChangeMembers { group, add, remove }, groups })
+            }
+            MemberRequest::Replace { old, new } => {
+                let groups = layout.staying().filter_map(|members| match members.wants(old) {
+                    true => Some(edited(members, &[new], &[old])),
+                    false => (members.involves(old) || members.wants(new)).then(|| members.clone()),
+                });
+                Ok(Prepared { command: Command::ReplaceNode { old, new }, groups: groups.collect() })
+            }
+            MemberRequest::Remove(node) => removal(node, is_repeated, layout, cluster),
+        }
+    }
+}
+
+fn removal(node: NodeId, is_repeated: bool, layout: &Layout, cluster: &Cluster) -> Result<Prepared, Status> {
+    // The operator will stop the node afterwards, and a group that is leaving gets no other members.
+    let mut leaving = layout.groups.iter().filter(|members| layout.leaving.contains(&members.at.group));
+    if let Some(members) = leaving.find(|members| members.involves(node) && is_up(cluster, node)) {
+        let group = group_name(members.at.group);
+        return Err(precondition(&format!(
+            "{group} is leaving, and needs {node} until its shards have moved"
+        )));
+    }
+    let changes = cluster.clone().removal(node).map_err(|group| {
+        precondition(&format!(
+            "no node can take the place of {node} in {}: add a node with enough room, or shrink the group with \
+             `kvctl member remove --group {} {}`",
+            group_name(group),
+            group.0,
+            node.0
+        ))
+    })?;
+    let groups = layout.staying().filter_map(|members| {
+        let is_open = members.involves(node) || (!members.is_settled() && (is_repeated || !members.saved));
+        match changes.iter().find(|change| change.group == members.at.group) {
+            Some(change) => Some(edited(members, &change.add, &[node])),
+            None => is_open.then(|| members.clone()),
+        }
+    });
+    let command = Command::Place { changes: layout.planned(&changes), removes: Some(node) };
+    Ok(Prepared { command, groups: groups.collect() })
+}
+
+impl Prepared {
+    /// Checks that new members answer and aren't drained, and that each group that changes would keep a majority.
+    pub(super) fn check(&self, cluster: &Cluster) -> Result<(), Status> {
+        for before in &cluster.groups {
+            let Some(after) = self.groups.iter().find(|it| it.at.group == before.id) else { continue };
+            let desired: BTreeSet<NodeId> = after.desired.iter().map(|member| member.node).collect();
+            if desired == before.desired {
+                continue;
+            }
+            let group = group_name(before.id);
+            desired.difference(&before.desired).try_for_each(|new| check_new(cluster, *new, &group))?;
+            let down = desired.iter().filter(|node| !is_up(cluster, **node));
+            let down: Vec<String> = down.map(NodeId::to_string).collect();
+            if 2 * down.len() >= desired.len() {
+                let message = format!("{group} would have no majority: {} doesn't answer", down.join(", "));
+                return Err(status(Code::Unavailable, &message, "NO_MAJORITY", v1::Outcome::NotExecuted));
+            }
+            if !before.has_leader {
+                let message = format!("the members of {group} can't change now: no leader answers");
+                return Err(status(Code::Unavailable, &message, "NO_LEADER", v1::Outcome::NotExecuted));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn check_new(cluster: &Cluster, node: NodeId, group: &str) -> Result<(), Status> {
+    match cluster.nodes.get(&node) {
+        Some(found) if found.is_drained => {
+            Err(precondition(&format!("{node} is drained: `kvctl node resume {}` comes first", node.0)))
+        }
+        Some(found) if found.is_up => Ok(()),
+        Some(_) | None => {
+            Err(precondition(&format!("{node} doesn't answer, so it can't become a member of {group}")))
+        }
+    }
+}
+
+fn is_up(cluster: &Cluster, node: NodeId) -> bool {
+    cluster.nodes.get(&node).is_some_and(|node| node.is_up)
+}
+
+fn precondition(message: &str) -> Status {
+    status(Code::FailedPrecondition, message, "PRECONDITION", v1::Outcome::NotExecuted)
+}
+
+/// A group with other desired members, for display. Their data directories are left out.
+fn edited(members: &GroupMembers, add: &[NodeId], remove: &[NodeId]) -> GroupMembers {
+    let kept = members.desired.iter().map(|member| member.node).filter(|node| !remove.contains(node));
+    let nodes: BTreeSet<NodeId> = kept.chain(add.iter().copied()).collect();
+    let desired = nodes.into_iter().map(|node| Member { node, incarnation: Incarnation(0) }).collect();
+    GroupMembers { desired, ..members.clone() }
+}
