@@ -178,6 +178,7 @@ fn admin() -> Vec<Call> {
         call("/synod.v1.Admin/Trace", vec![trace.encode_to_vec()]),
         call("/synod.v1.Admin/TransferLeader", vec![transfer.encode_to_vec()]),
         call("/synod.v1.Admin/Transactions", vec![Vec::new()]),
+        call("/synod.v1.Admin/Activity", vec![Vec::new()]),
         call("/synod.v1.Admin/SetFaults", vec![faults.encode_to_vec()]),
         call("/synod.v1.Admin/GetFaults", vec![Vec::new()]),
     ]

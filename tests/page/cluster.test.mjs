@@ -155,3 +155,20 @@ test("clicks do the same in Firefox", async (context) => {
   await seeFailover(firefox, context, (words) => firefox.click("button", words));
   assert.deepEqual(firefox.errors, []);
 });
+
+test("members, locks, keys that expire, watchers and snapshots appear", async () => {
+  const shows = (card, pattern) =>
+    browser.until(`${pattern}.test(document.querySelector(".overview .${card}")?.innerText)`);
+  await browser.open(demo.address);
+  await shows("members", /group 1\s+n1 n2 n3\s+as desired/);
+  await demo.run("put", "session", "s3cret", "--ttl", "30m");
+  const commands = [demo.begin("lock", "nightly", "--", "sleep", "120"), demo.begin("watch", "config/")];
+  try {
+    await shows("expiring", /nightly\s+\d+ s\s+\d+\s+process \d+ on .*\s+session\s+\d+ min\s+\d+\s*$/);
+    await shows("watchers", /prefix config.\s+1/);
+  } finally {
+    await Promise.all(commands.map((command) => command.end("SIGTERM")));
+  }
+  await demo.run("del", "session");
+  await browser.until("!document.querySelector('.overview .expiring, .overview .watchers')");
+});

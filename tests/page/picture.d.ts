@@ -16,6 +16,39 @@ export interface Picture {
   minute: Minute;
   lights: Light[];
   commands: Command[];
+  members?: Members;
+  activity?: Activity;
+}
+
+export interface Members {
+  nodes: number[];
+  groups: Membership[];
+  waiting: string[];
+}
+
+export interface Membership {
+  id: number;
+  voters: number[];
+  standbys: number[];
+  desired: number[];
+  pinned: boolean;
+  progress: string;
+}
+
+export interface Activity {
+  expiring: { key: string; ttl_s: number; version: number; holder: string }[];
+  watchers: number;
+  watched: { key: string; prefix: boolean; watchers: number }[];
+  snapshot: Snapshot | null;
+}
+
+export interface Snapshot {
+  id: string;
+  groups: {
+    group: number;
+    state: "closed" | "kept" | "released";
+    closed_us: [from: number, to: number] | null;
+  }[];
 }
 
 export interface Sentence {

@@ -8,6 +8,7 @@ import { files } from "./files.js";
 import { header, sentence } from "./header.js";
 import { listen } from "./keys.js";
 import { minute } from "./minute.js";
+import { overview } from "./overview.js";
 import { shards } from "./ring.js";
 import { isLarge } from "./shapes.js";
 import { sheet } from "./sheets.js";
@@ -32,7 +33,7 @@ function page() {
       ${page === "files" ? files() : nothing}
       ${page === "live" || picture ? sentence() : nothing}
       ${hasNodes && isLarge() ? board() : nothing}
-      ${hasNodes ? [stage(), shards(), minute(), page === "live" ? tries() : nothing] : nothing}
+      ${hasNodes ? [stage(), shards(), minute(), page === "live" ? tries() : nothing, overview()] : nothing}
     </main>
     ${sheet()}`;
 }

@@ -187,7 +187,7 @@ pub async fn serve_in(env: Env, config: Config) -> Result<Running, ServeError> {
     let kv = KvServer::new(Unary::new(groups.clone(), feeds.clone()))
         .max_decoding_message_size(CALL_BYTES_MAX)
         .max_encoding_message_size(wire::MESSAGE_BYTES_MAX);
-    let services = services(&groups, &balancer).add_service(kv.clone()).add_service(health_service);
+    let services = services(&groups, &balancer, &feeds).add_service(kv.clone()).add_service(health_service);
     let ports = match (bound, env.platform()) {
         (Some(bound), _) => bound.serve(&context, kv, services, security)?,
         (None, Some(machine)) => Ports::simulated(&**machine, &config.listen.client, services)?,
@@ -209,12 +209,12 @@ pub async fn serve_in(env: Env, config: Config) -> Result<Running, ServeError> {
 }
 
 /// The services of the client port, except health, reflection and unary calls.
-fn services(groups: &Arc<GroupClient>, balancer: &Arc<Balancer>) -> Routes {
+fn services(groups: &Arc<GroupClient>, balancer: &Arc<Balancer>, feeds: &Arc<Feeds>) -> Routes {
     let max = wire::MESSAGE_BYTES_MAX;
     let streams = ClientServer::new(Streams::new(groups.clone()))
         .max_decoding_message_size(CALL_BYTES_MAX)
         .max_encoding_message_size(max);
-    let admin = AdminServer::new(Administration::new(groups.context.clone()))
+    let admin = AdminServer::new(Administration::new(feeds.clone()))
         .max_decoding_message_size(ORDER_BYTES_MAX)
         .max_encoding_message_size(max);
     let shardmaster = ShardmasterServer::new(ShardmasterService::new(groups.clone(), balancer.clone()))

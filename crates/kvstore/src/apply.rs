@@ -218,7 +218,7 @@ fn prefetch_queries<'a>(store: &Store, queries: impl Iterator<Item = &'a Query>)
             Query::Get { shard, key } | Query::Ttl { shard, key } => Some((*shard, &key[..])),
             Query::Scan { .. } | Query::ScanTtls { .. } | Query::Pull { .. } => None,
             Query::Changes { .. } | Query::State { .. } => None,
-            Query::Duties | Query::Copies | Query::TxnDuties | Query::Txns => None,
+            Query::Duties | Query::Copies | Query::TxnDuties | Query::Txns | Query::Activity => None,
         }),
     );
 }
@@ -246,7 +246,7 @@ impl StateMachine for Store {
             Query::Scan { .. } | Query::ScanTtls { .. } | Query::Pull { .. } | Query::State { .. } => true,
             Query::Changes { .. } => false,
             Query::Get { .. } | Query::Ttl { .. } | Query::Duties | Query::Copies => false,
-            Query::TxnDuties | Query::Txns => false,
+            Query::TxnDuties | Query::Txns | Query::Activity => false,
         }
     }
 
@@ -273,6 +273,7 @@ impl StateMachine for Store {
                 })
             }
             Query::Duties => Answer::Duties(self.duties()),
+            Query::Activity => Answer::Activity { expiring: expiry::sample(self) },
             Query::Copies => Answer::Copies(self.copies()),
             Query::TxnDuties => Answer::TxnDuties(self.txn_duties()),
             Query::Txns => Answer::Txns(self.txns()),
@@ -343,7 +344,12 @@ impl StateMachine for Store {
             Query::Scan { shards, prefix, .. } | Query::ScanTtls { shards, prefix, .. } => {
                 scan::is_blocked(self, shards, prefix, counts)
             }
-            Query::Pull { .. } | Query::Duties | Query::Copies | Query::TxnDuties | Query::Txns => false,
+            Query::Pull { .. }
+            | Query::Duties
+            | Query::Copies
+            | Query::TxnDuties
+            | Query::Txns
+            | Query::Activity => false,
             // What a transaction is about to write comes as a later change.
             Query::Changes { .. } | Query::State { .. } => false,
         }

@@ -8,14 +8,20 @@
 //! Keys go in ascending order of shards, and in key order within a shard. This doesn't depend on how the pairs
 //! are laid out in memory, which differs after a restart (P5).
 
+use std::collections::BTreeSet;
+
 use paxos::mutants::{self, Mutant};
 
 use crate::limits::EXPIRED_MAX;
+use crate::query::ExpiringKey;
 use crate::shard::Shard;
 use crate::store::Store;
 
 /// How long the leader waits before the next empty batch if expired keys can't be removed yet, in ms.
 const RETRY_MS: u64 = 100;
+/// Maximum number of keys in a sample, and maximum size of a value in it.
+const SAMPLE_KEYS: usize = 8;
+const SAMPLE_VALUE_BYTES: usize = 128;
 
 /// Removes keys that have expired, at most [`EXPIRED_MAX`].
 pub(crate) fn remove_expired(store: &mut Store) {
@@ -59,4 +65,27 @@ pub(crate) fn wakes_in_ms(store: &Store) -> Option<u64> {
         })
     };
     Some(if left > 0 || can_remove() { left } else { RETRY_MS })
+}
+
+/// A few keys that expire, beginning with the next one. No index orders keys by deadline, so the others are those
+/// that are quick to find.
+pub(crate) fn sample(store: &Store) -> Vec<ExpiringKey> {
+    let mut found = BTreeSet::new();
+    for shard in store.with_expiring_keys().take(SAMPLE_KEYS).filter_map(|id| store.shard(id).ok()) {
+        let (pairs, now_ms) = (&shard.data().pairs, shard.time_ms(store.led_time.ms));
+        let deadlines = pairs.deadline().into_iter().chain([u64::MAX - 1]);
+        let keys = deadlines.flat_map(|deadline| pairs.expired(deadline, SAMPLE_KEYS, |_| true));
+        found.extend(keys.filter_map(|key| {
+            let value = pairs.get(&key)?;
+            let short = Some(value.as_bytes()).filter(|bytes| bytes.len() <= SAMPLE_VALUE_BYTES);
+            let ttl_ms = value.deadline()?.saturating_sub(now_ms);
+            Some(ExpiringKey {
+                ttl_ms,
+                key,
+                version: value.version(),
+                value: short.unwrap_or_default().to_vec(),
+            })
+        }));
+    }
+    found.into_iter().take(SAMPLE_KEYS).collect()
 }

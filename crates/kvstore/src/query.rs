@@ -96,6 +96,8 @@ pub enum Query {
         /// The last key seen. The page begins after it.
         after: Option<Vec<u8>>,
     },
+    /// A sample of what clients have going on in this group, for display.
+    Activity,
 }
 
 /// The keys that a client watches.
@@ -206,6 +208,24 @@ pub enum Answer {
         /// Whether no watched key follows these pairs.
         end: bool,
     },
+    /// To `Activity`.
+    Activity {
+        /// A few keys that expire, beginning with the next one.
+        expiring: Vec<ExpiringKey>,
+    },
+}
+
+/// A key that expires.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub struct ExpiringKey {
+    /// Time that was left at the last batch of the group.
+    pub ttl_ms: u64,
+    /// The key.
+    pub key: Vec<u8>,
+    /// Version of the value.
+    pub version: u64,
+    /// The value if it is short, such as the name of a lock's holder. Otherwise empty.
+    pub value: Vec<u8>,
 }
 
 /// What happened in a watched shard.

@@ -129,6 +129,11 @@ impl Store {
         self.expires_at.first().map(|(at, _)| *at)
     }
 
+    /// The shards with keys that expire, by their earliest deadline.
+    pub(crate) fn with_expiring_keys(&self) -> impl Iterator<Item = ShardId> + '_ {
+        self.expires_at.iter().map(|(_, shard)| *shard)
+    }
+
     /// The shards in which keys have expired, in ascending order.
     pub(crate) fn with_expired_keys(&self) -> BTreeSet<ShardId> {
         let now = self.led_time.ms;

@@ -170,6 +170,10 @@ pub enum What {
         /// All of them.
         nodes: Vec<u32>,
     },
+    /// The members of all groups, when they changed.
+    Members(Members),
+    /// What clients have going on at a node, when it changed.
+    Activity(Activity),
     /// The transactions that hold locks, when they changed.
     Txns {
         /// All of them.
@@ -373,4 +377,81 @@ pub struct Load {
     pub missing: u64,
     /// Writes that were executed more than once.
     pub twice: u64,
+}
+
+/// The members of all groups, according to the shardmaster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Members {
+    /// The nodes that have registered and aren't gone.
+    pub nodes: Vec<u32>,
+    /// The groups, by id.
+    pub groups: Vec<Membership>,
+    /// Changes that the cluster will make by itself, and what they wait for.
+    pub waiting: Vec<String>,
+}
+
+impl Members {
+    /// Whether a node belongs to the cluster.
+    pub fn has(&self, node: u32) -> bool {
+        self.nodes.contains(&node) || self.groups.iter().any(|group| group.voters.contains(&node))
+    }
+}
+
+/// The present and the desired members of a group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Membership {
+    /// The group.
+    pub id: u32,
+    /// The members that vote.
+    pub voters: Vec<u32>,
+    /// The members that don't vote yet.
+    pub standbys: Vec<u32>,
+    /// The members that it should have.
+    pub desired: Vec<u32>,
+    /// Whether it keeps its members when replicas are spread.
+    pub pinned: bool,
+    /// What its change does or waits for; empty without a change.
+    pub progress: String,
+}
+
+/// The watchers of a node, and the activity in the groups that it leads.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Activity {
+    /// A few keys that expire.
+    pub expiring: Vec<Expiring>,
+    /// Number of all watchers.
+    pub watchers: u64,
+    /// A few of the keys and prefixes that they watch.
+    pub watched: Vec<Watched>,
+    /// The snapshots that groups keep: id and group.
+    pub snapshots: Vec<(String, u32)>,
+}
+
+/// A key that expires.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Expiring {
+    /// The key, as text. A long one is cut off.
+    pub key: String,
+    /// The time that is left.
+    pub ttl_s: u64,
+    /// Its version, which is the fencing token of a lock.
+    pub version: u64,
+    /// The holder, if `kvctl lock` has set the key.
+    pub holder: String,
+}
+
+/// A watched key or prefix.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Watched {
+    /// The key or prefix, as text. A long one is cut off.
+    pub key: String,
+    /// Whether it is a prefix.
+    pub prefix: bool,
+    /// Number of its watchers.
+    pub watchers: u64,
 }

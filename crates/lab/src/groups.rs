@@ -8,7 +8,7 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::event::{self, Detail, Map, Replica};
+use crate::event::{self, Detail, Map, Members, Replica};
 use crate::nodes::Nodes;
 use crate::picture::{Focus, Group, Member, ReplicaRow};
 
@@ -62,6 +62,8 @@ struct State {
     is_assigned: bool,
     /// The members as the assignment lists them.
     members: Vec<u32>,
+    /// The members that don't vote yet.
+    standbys: Vec<u32>,
     shards: u32,
     replicas: BTreeMap<u32, Held>,
     leader: Option<Leader>,
@@ -250,13 +252,22 @@ impl Groups {
             if let Some(state) = self.of_generation(group.id, group.generation) {
                 state.is_assigned = true;
                 state.members.clone_from(&group.nodes);
-                state.replicas.retain(|node, _| group.nodes.contains(node));
+                state.replicas.retain(|node, _| group.nodes.contains(node) || state.standbys.contains(node));
             }
         }
         self.groups.values_mut().for_each(|group| group.shards = 0);
         for (shards, owner) in &map.owners {
             if let Some(group) = self.groups.get_mut(owner) {
                 group.shards = group.shards.saturating_add(*shards);
+            }
+        }
+    }
+
+    /// Takes the standbys of all groups.
+    pub(crate) fn standbys(&mut self, members: &Members) {
+        for group in &members.groups {
+            if let Some(state) = self.groups.get_mut(&group.id) {
+                state.standbys.clone_from(&group.standbys);
             }
         }
     }
@@ -447,8 +458,11 @@ impl Groups {
         // Slot 0 has no entry.
         let from = end.saturating_sub(SHOWN).max(1);
         let slots = from..from.saturating_add(SHOWN);
-        let rows =
-            group.nodes().into_iter().map(|node| row(node, group.replicas.get(&node), &slots, nodes, t));
+        let (voters, row_of) =
+            (group.nodes(), |node: &u32| row(*node, group.replicas.get(node), &slots, nodes, t));
+        let standbys = group.standbys.iter().filter(|node| !voters.contains(node));
+        let standbys = standbys.map(|node| ReplicaRow { role: "standby".into(), ..row_of(node) });
+        let rows = voters.iter().map(row_of).chain(standbys);
         let mut ballots: Vec<(u64, String)> = Vec::new();
         let mut before = None;
         for (slot, Voted { ballot, .. }) in group.entries.range(slots.clone()) {

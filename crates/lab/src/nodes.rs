@@ -165,6 +165,8 @@ impl Nodes {
             | What::Answered { .. }
             | What::Map(_)
             | What::Moving { .. }
+            | What::Members(_)
+            | What::Activity(_)
             | What::Txns { .. }
             | What::Command { .. }
             | What::Load(_)

@@ -3,7 +3,7 @@
 
 use serde::Serialize;
 
-use crate::event::{Move, Txn};
+use crate::event::{Expiring, Members, Move, Txn, Watched};
 
 /// What the viewer chose to see.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -58,6 +58,12 @@ pub struct Picture {
     pub lights: Vec<Light>,
     /// The last commands, oldest first, at most 50. If they are long, the outputs of older ones are left out.
     pub commands: Vec<Command>,
+    /// The members of all groups, once the shardmaster has named them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub members: Option<Members>,
+    /// What clients have going on, if anything.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub activity: Option<Activity>,
 }
 
 /// A sentence about the cluster.
@@ -153,7 +159,7 @@ pub struct Focus {
 pub struct ReplicaRow {
     /// The node.
     pub node: u32,
-    /// `leader`, `candidate`, `canvassing`, `follower`, `stopped`, or `unknown` before its first answer.
+    /// `leader`, `candidate`, `canvassing`, `follower`, `standby`, `stopped`, or `unknown` before its first answer.
     pub role: String,
     /// Whether the node answers. If not, this is the last state that it reported.
     pub up: bool,
@@ -386,4 +392,37 @@ pub struct Command {
     pub output: String,
     /// Its exit code.
     pub exit: i32,
+}
+
+/// What clients have going on in the cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct Activity {
+    /// A few locks and keys that expire.
+    pub expiring: Vec<Expiring>,
+    /// Number of all watchers.
+    pub watchers: u64,
+    /// A few of the keys and prefixes that they watch.
+    pub watched: Vec<Watched>,
+    /// The newest snapshot, until a minute after its end.
+    pub snapshot: Option<Snapshot>,
+}
+
+/// A snapshot of all groups.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct Snapshot {
+    /// Its short id.
+    pub id: String,
+    /// The groups that it has reached.
+    pub groups: Vec<SnapshotPart>,
+}
+
+/// A snapshot in one group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct SnapshotPart {
+    /// The group.
+    pub group: u32,
+    /// `closed` while the group holds back its answers, `kept` while clients can read the snapshot, then `released`.
+    pub state: &'static str,
+    /// When the group was closed and opened, counted from when the first group was closed. `None` if not seen.
+    pub closed_us: Option<(u64, u64)>,
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::event::Members;
 use crate::groups::LeaderChange;
 use crate::picture::{Group, Light, Minute, Next, Node, Ring, Sentence};
 use crate::words::{self, capital, duration, list, plural};
@@ -286,6 +287,13 @@ fn all_is_well(facts: &Facts<'_>) -> Sentence {
         return calm("All is well.".into(), text, next("Write a key", "put greeting hello"));
     }
     calm("All is well.".into(), format!("{nodes}, {}.", plural(facts.keys, "key")), None)
+}
+
+/// A further sentence about the first group whose members are changing.
+pub(crate) fn change_of_members(members: &Members) -> Option<String> {
+    let group = members.groups.iter().find(|group| !group.progress.is_empty())?;
+    let name = if group.id == 0 { "The shardmaster".to_owned() } else { format!("Group {}", group.id) };
+    Some(format!(" {name} is changing its members, and {}.", group.progress))
 }
 
 #[cfg(test)]

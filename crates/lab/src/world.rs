@@ -1,19 +1,21 @@
 //! The state of the cluster after each event, and the picture of it.
 
+mod activity;
 mod clients;
 mod minute;
 mod shards;
 
 use std::collections::VecDeque;
 
-use crate::event::{Event, What, ballot};
+use crate::event::{Event, Members, What, ballot};
 use crate::groups::{Groups, LeaderChange};
 use crate::life::Lives;
 use crate::lights::{Lights, Waits};
 use crate::nodes::{Moment, Nodes};
 use crate::picture::{Command, Minute, Picture, View};
-use crate::sentence::{Facts, HandedOver, sentence};
+use crate::sentence::{Facts, HandedOver, change_of_members, sentence};
 use crate::words::key;
+use activity::Activities;
 use clients::Clients;
 use minute::LastMinute;
 use shards::Shards;
@@ -48,6 +50,8 @@ pub struct World {
     lives: Lives,
     lights: Lights,
     commands: VecDeque<Command>,
+    members: Option<Members>,
+    activities: Activities,
 }
 
 impl World {
@@ -94,6 +98,7 @@ impl World {
             What::Proposed { requests, .. } => {
                 for request in requests {
                     self.lights.proposed(request);
+                    self.activities.proposed(t, group.unwrap_or_default(), request);
                     self.clients.proposed(group.unwrap_or_default(), request);
                 }
             }
@@ -113,6 +118,11 @@ impl World {
                     self.minute.mark(t, None, change, "change");
                 }
             }
+            What::Members(members) => {
+                self.groups.standbys(members);
+                self.members = Some(members.clone());
+            }
+            What::Activity(activity) => self.activities.reported(t, node.unwrap_or_default(), activity),
             What::Moving { shards } => self.shards.moving(shards),
             What::Txns { txns } => self.shards.locked(t, txns),
             What::Load(load) => {
@@ -178,7 +188,8 @@ impl World {
         let mut focus = self.groups.focus(group, &self.nodes, t);
         let client = life.as_ref().and_then(|life| life.rows.iter().find(|row| row.starts_with('c')));
         focus.client = self.clients.row(client.map(String::as_str), group);
-        let (nodes, groups) = (self.nodes.picture(t), self.groups.picture(&self.nodes, t));
+        let (mut nodes, groups) = (self.nodes.picture(t), self.groups.picture(&self.nodes, t));
+        nodes.retain(|node| self.members.as_ref().is_none_or(|members| members.has(node.id)));
         let ring = self.shards.picture(t);
         let minute = Minute { slowest: self.lives.slowest(t), ..self.minute.picture(t, group) };
         let lights =
@@ -190,7 +201,7 @@ impl World {
             .map(|outage| (outage.node, outage.word))
             .collect();
         let change = self.groups.change();
-        let sentence = sentence(&Facts {
+        let mut sentence = sentence(&Facts {
             t,
             nodes: &nodes,
             groups: &groups,
@@ -207,6 +218,7 @@ impl World {
             waited_us: self.minute.longest_since(self.last_trouble().unwrap_or(t)),
             keys: self.groups.keys(),
         });
+        sentence.text.extend(self.members.as_ref().and_then(change_of_members));
         Picture {
             v: VERSION,
             n: self.now.n,
@@ -222,6 +234,8 @@ impl World {
             minute,
             lights,
             commands: self.shown_commands(),
+            members: self.members.clone(),
+            activity: self.activities.picture(&self.nodes, t),
         }
     }
 

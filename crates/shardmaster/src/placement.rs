@@ -136,7 +136,7 @@ impl Cluster {
         let mut plan = Plan::default();
         for (id, node) in self.nodes.iter().filter(|(id, _)| self.replicas_on(**id) > 0) {
             let Some(silent_for) = node.silent_for else { continue };
-            match self.check_lost(node, silent_for, policy).and_then(|()| self.repair(*id)) {
+            match self.repair_if_lost(*id, silent_for, policy) {
                 Ok(change) => plan.change = plan.change.or(change),
                 Err(obstacle) => plan.waiting.push(Waiting::Replacement(*id, obstacle)),
             }
@@ -176,13 +176,21 @@ impl Cluster {
         }
     }
 
-    fn check_lost(&self, node: &Node, silent_for: Duration, policy: &Policy) -> Result<(), Obstacle> {
-        if node.is_drained {
+    fn repair_if_lost(
+        &self,
+        node: NodeId,
+        silent_for: Duration,
+        policy: &Policy,
+    ) -> Result<Option<Change>, Obstacle> {
+        if self.nodes[&node].is_drained {
             return Err(Obstacle::Drained);
         }
-        check_due(silent_for, policy.replace_after.ok_or(Obstacle::Disabled)?)?;
+        let after = policy.replace_after.ok_or(Obstacle::Disabled)?;
+        // An operator should learn early that waiting won't help.
+        let change = self.repair(node)?;
+        check_due(silent_for, after)?;
         let up = self.nodes.values().filter(|node| node.is_up).count();
-        if up > self.members_down().count() { Ok(()) } else { Err(Obstacle::MostAreSilent) }
+        if up > self.members_down().count() { Ok(change) } else { Err(Obstacle::MostAreSilent) }
     }
 
     /// Replaces a lost node in the first group where that is possible.

@@ -43,6 +43,8 @@ enum Subject {
     Moving,
     Txns,
     Drained,
+    Members,
+    Activity(String),
 }
 
 impl Subject {
@@ -56,6 +58,8 @@ impl Subject {
             What::Moving { .. } => Some(Subject::Moving),
             What::Txns { .. } => Some(Subject::Txns),
             What::Drained { .. } => Some(Subject::Drained),
+            What::Members(_) => Some(Subject::Members),
+            What::Activity(_) => Some(Subject::Activity(event.at.clone())),
             What::Sent { .. }
             | What::Got { .. }
             | What::Lost { .. }

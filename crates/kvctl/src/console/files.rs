@@ -30,6 +30,7 @@ const FILES: &[(&str, &[u8])] = embedded![
     "keys.js",
     "live.js",
     "minute.js",
+    "overview.js",
     "player.js",
     "ring.js",
     "said.js",

@@ -16,12 +16,13 @@ use tonic::Response;
 use wire::v1::admin_client::AdminClient;
 use wire::v1::shardmaster_client::ShardmasterClient;
 use wire::v1::{
-    FaultsRequest, LogRequest, LogResponse, MigrationsRequest, NodesRequest, QueryRequest, Routing,
-    RoutingRequest, StatusRequest, TraceRequest, TransactionsRequest,
+    ActivityRequest, FaultsRequest, LogRequest, LogResponse, MembersRequest, MigrationsRequest, NodesRequest,
+    QueryRequest, RegisteredNode, Routing, RoutingRequest, StatusRequest, TraceRequest, TransactionsRequest,
 };
 
 use super::live::Live;
 use super::load::Load;
+use super::overview;
 use super::report::{Answers, Reports};
 use crate::cluster::DemoDirectory;
 use crate::context::Context;
@@ -111,6 +112,7 @@ async fn ask_cluster(live: &Arc<Live>, context: &Context) -> Infallible {
             followers.follow(&known);
             shardmaster.ask(live, &known).await;
             live.report(Reports::links);
+            let known = live.nodes();
             live.set_nodes(live.reported(|reports| refreshed(known, reports.routing())));
         }
         sleep(ASK_EVERY).await;
@@ -151,8 +153,10 @@ struct Followers {
 }
 
 impl Followers {
-    /// Starts to follow new nodes, and those with a new address.
+    /// Starts to follow new nodes, and those with a new address. Stops following those that were removed.
     fn follow(&mut self, nodes: &[Node]) {
+        let removed = self.by_node.extract_if(.., |id, _| nodes.iter().all(|node| node.id != Some(*id)));
+        removed.flat_map(|(_, (_, tasks))| tasks).for_each(|task| task.abort());
         for node in nodes {
             let Some(id) = node.id else { continue };
             match self.by_node.get(&id) {
@@ -218,12 +222,13 @@ impl Follower {
         };
         // The calls share a connection. Nodes of older releases, and those that aren't part of a demo, refuse
         // some of them.
-        let (mut a, mut b, mut c, mut d) = (node.clone(), node.clone(), node.clone(), node);
-        let (status, routing, transactions, logs) = tokio::join!(
+        let [mut a, mut b, mut c, mut d, mut e] = std::array::from_fn(|_| node.clone());
+        let (status, routing, transactions, logs, activity) = tokio::join!(
             a.status(StatusRequest {}),
             b.get_routing(RoutingRequest {}),
             c.transactions(TransactionsRequest {}),
             self.logs(&mut d),
+            e.activity(ActivityRequest {}),
         );
         let status = status.map_err(|status| match self.reach.access.refusal(&self.address, &status) {
             Some(refusal) => Failure::from(refusal),
@@ -235,6 +240,7 @@ impl Follower {
             routing: routing.ok().map(Response::into_inner),
             transactions: transactions.ok().map(Response::into_inner),
             faults: faults.map(Response::into_inner),
+            activity: activity.map(|answer| overview::activity(answer.get_ref())).unwrap_or_default(),
             logs,
         })
     }
@@ -296,7 +302,7 @@ struct ShardmasterLink {
 }
 
 impl ShardmasterLink {
-    /// Asks which shards are moving, what changed the ShardMap, and which nodes are drained.
+    /// Asks which shards are moving, what changed the ShardMap, which nodes are drained, and who the members are.
     async fn ask(&mut self, live: &Live, nodes: &[Node]) {
         let within = self.reach.within;
         if self.connected.is_none() {
@@ -320,10 +326,25 @@ impl ShardmasterLink {
                 live.report(|reports| reports.shardmaster(&migrations, map));
                 if let Some(nodes) = nodes {
                     live.report(|reports| reports.registered(&nodes.get_ref().nodes));
+                    self.ask_members(live, &nodes.get_ref().nodes).await;
                 }
             }
             // The next question goes to another node if this one is down.
             _ => self.connected = None,
         }
+    }
+
+    /// Asks for the members, and updates the nodes to follow.
+    async fn ask_members(&mut self, live: &Live, registered: &[RegisteredNode]) {
+        let Some(shardmaster) = &mut self.connected else { return };
+        let Ok(Ok(answer)) = timeout(self.reach.within, shardmaster.members(MembersRequest {})).await else {
+            return;
+        };
+        let mut known = live.nodes();
+        known.extend(nodes::other_members(&known, registered, answer.get_ref()));
+        let members = overview::members(answer.into_inner(), registered);
+        known.retain(|node| node.id.is_some_and(|id| members.has(id)));
+        live.set_nodes(known);
+        live.report(|reports| reports.members(members));
     }
 }

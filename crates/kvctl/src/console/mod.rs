@@ -13,6 +13,7 @@ mod http;
 mod live;
 mod load;
 mod opened;
+mod overview;
 mod record;
 mod report;
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use kvstore::key::shard_of;
-use lab::event::{Detail, Entry, GroupMembers, Map, Move, Replica, Request, Txn, What};
+use lab::event::{Activity, Detail, Entry, GroupMembers, Map, Members, Move, Replica, Request, Txn, What};
 use shardmaster::ids::SHARDMASTER;
 use wire::v1::{
     Faults, LogResponse, Migration, MigrationsResponse, RegisteredNode, ReplicaStatus, Routing, ShardMap,
@@ -24,6 +24,7 @@ pub(super) struct Answers {
     pub(super) routing: Option<Routing>,
     pub(super) transactions: Option<TransactionsResponse>,
     pub(super) faults: Option<Faults>,
+    pub(super) activity: Activity,
     /// The last slots of the groups that a page shows.
     pub(super) logs: BTreeMap<u32, LogResponse>,
 }
@@ -55,6 +56,8 @@ pub(super) struct Reports {
     moving: Vec<Move>,
     /// The drained nodes.
     drained: Vec<u32>,
+    members: Option<Members>,
+    activities: BTreeMap<u32, Activity>,
     transactions: BTreeMap<u32, TransactionsResponse>,
     locks: Vec<Txn>,
     faults: BTreeMap<u32, Faults>,
@@ -105,7 +108,7 @@ impl Reports {
 
     /// Takes the answers of a node.
     pub(super) fn answered(&mut self, node: u32, answers: Answers) -> Vec<News> {
-        let Answers { status, routing, transactions, faults, logs } = answers;
+        let Answers { status, routing, transactions, faults, activity, logs } = answers;
         if self.cluster.is_empty() {
             self.cluster.clone_from(&status.cluster);
         }
@@ -114,7 +117,9 @@ impl Reports {
         self.replicas
             .retain(|(of, group), _| *of != node || status.replicas.iter().any(|now| now.group == *group));
         for replica in &status.replicas {
-            if replica.group == SHARDMASTER.0 && !replica.voters.is_empty() {
+            // Other replicas may know only earlier members.
+            let knows_best = replica.role == "leader" || self.shardmaster.nodes.is_empty();
+            if replica.group == SHARDMASTER.0 && knows_best {
                 let (id, generation, nodes) = (replica.group, replica.generation, replica.voters.clone());
                 self.shardmaster = GroupMembers { id, generation, nodes };
             }
@@ -133,6 +138,9 @@ impl Reports {
         if let Some(transactions) = transactions {
             self.transactions.insert(node, transactions);
             news.extend(self.locks());
+        }
+        if self.activities.insert(node, activity.clone()).unwrap_or_default() != activity {
+            news.push(News { at: name(node), group: None, what: What::Activity(activity) });
         }
         if let Some(faults) = faults {
             self.faults.insert(node, faults);
@@ -188,6 +196,12 @@ impl Reports {
         }
         self.drained.clone_from(&drained);
         Some(of_cluster(What::Drained { nodes: drained }))
+    }
+
+    /// Takes the members of all groups.
+    pub(super) fn members(&mut self, members: Members) -> Option<News> {
+        let is_new = self.members.replace(members.clone()).as_ref() != Some(&members);
+        is_new.then(|| of_cluster(What::Members(members)))
     }
 
     fn map(&mut self) -> Option<News> {

@@ -75,7 +75,7 @@ pub(crate) fn held_locks<'a>(
 }
 
 /// A key as text, without its end if it is long.
-fn shortened(key: &[u8]) -> String {
+pub(crate) fn shortened(key: &[u8]) -> String {
     let more = if key.len() > KEY_BYTES_MAX { "…" } else { "" };
     format!("{}{more}", String::from_utf8_lossy(&key[..key.len().min(KEY_BYTES_MAX)]))
 }

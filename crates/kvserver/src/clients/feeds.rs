@@ -169,6 +169,15 @@ impl Feeds {
         Arc::new(Feeds { context: groups.context.clone(), groups, state, begun, recording })
     }
 
+    /// The number of all watchers, and at most `max` watched prefixes and keys with their numbers of watchers.
+    pub(crate) fn watched(&self, max: usize) -> (usize, Vec<(WatchedKeys, usize)>) {
+        let Watchers { count, by_key, by_prefix } = &self.state.lock().watchers;
+        let prefixes =
+            by_prefix.values().flatten().map(|(it, all)| (WatchedKeys::Prefix(it.clone()), all.len()));
+        let keys = by_key.iter().map(|(it, all)| (WatchedKeys::Key(it.clone()), all.len()));
+        (*count, prefixes.chain(keys).take(max).collect())
+    }
+
     /// Marks shards for their watchers, and keeps the shards watched, as long as the node runs.
     pub(crate) async fn run(self: Arc<Feeds>) {
         let mut news = self.context.node.news();

@@ -390,6 +390,7 @@ fn size_of_answer(answer: &Answer) -> usize {
         | Answer::Copies(_)
         | Answer::TxnDuties(_)
         | Answer::Txns(_)
+        | Answer::Activity { .. }
         | Answer::Ttl(_)
         | Answer::Changes(_)
         | Answer::State { .. } => 0,

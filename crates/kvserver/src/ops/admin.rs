@@ -17,8 +17,10 @@ use wire::v1;
 use wire::v1::admin_server::Admin;
 use xxhash_rust::xxh3::xxh3_128;
 
+use crate::clients::feeds::Feeds;
 use crate::context::{Context, cluster_bytes};
 use crate::groups::answer::load;
+use crate::ops::activity::activity;
 use crate::ops::failpoints::Point;
 use crate::ops::last_write;
 use crate::ops::metrics::memory_bytes;
@@ -34,13 +36,14 @@ const SLOW_MS_MAX: u32 = 60_000;
 /// The admin service.
 pub(crate) struct Administration {
     context: Arc<Context>,
+    feeds: Arc<Feeds>,
     /// Allows one search through a log at a time, since a search occupies the node's thread.
     search: Semaphore,
 }
 
 impl Administration {
-    pub(crate) fn new(context: Arc<Context>) -> Administration {
-        Administration { context, search: Semaphore::new(1) }
+    pub(crate) fn new(feeds: Arc<Feeds>) -> Administration {
+        Administration { context: feeds.context.clone(), feeds, search: Semaphore::new(1) }
     }
 
     fn group(&self, number: u32) -> Result<GroupId, Status> {
@@ -339,6 +342,13 @@ impl Admin for Administration {
         Ok(Response::new(told))
     }
 
+    async fn activity(
+        &self,
+        _: Request<v1::ActivityRequest>,
+    ) -> Result<Response<v1::ActivityResponse>, Status> {
+        activity(&self.feeds).await.map(Response::new)
+    }
+
     async fn get_faults(&self, _: Request<v1::FaultsRequest>) -> Result<Response<v1::Faults>, Status> {
         Ok(Response::new(self.faults()))
     }
@@ -354,12 +364,13 @@ mod tests {
 
     use super::*;
     use crate::fake::{FakeNode, run};
+    use crate::groups::client::GroupClient;
     use crate::node::Node;
 
     fn service(faults: bool) -> (Arc<FakeNode>, Administration) {
         let node = Arc::new(FakeNode::default());
         let context = FakeNode::context(&node, |config| config.faults = faults);
-        (node, Administration::new(context))
+        (node, Administration::new(Feeds::new(GroupClient::new(context))))
     }
 
     #[test]

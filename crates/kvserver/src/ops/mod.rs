@@ -1,5 +1,6 @@
 //! Operations: status, readiness, metrics, the trace, and faults for tests.
 
+mod activity;
 pub(crate) mod admin;
 pub(crate) mod counters;
 pub(crate) mod failpoints;

@@ -68,6 +68,8 @@ impl History {
             | What::Map(_)
             | What::Moving { .. }
             | What::Txns { .. }
+            | What::Members(_)
+            | What::Activity(_)
             | What::Drained { .. }
             | What::Command { .. }
             | What::Fault { .. }

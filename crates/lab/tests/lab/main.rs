@@ -3,5 +3,6 @@
 mod cluster;
 mod drawing;
 mod golden;
+mod overview;
 mod script;
 mod traffic;

@@ -905,6 +905,51 @@ pub struct Transaction {
     pub keys: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ActivityRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ActivityResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub groups: ::prost::alloc::vec::Vec<GroupActivity>,
+    /// all watchers of this node
+    #[prost(uint64, tag = "2")]
+    pub watchers: u64,
+    /// a few of the keys and prefixes that they watch
+    #[prost(message, repeated, tag = "3")]
+    pub watched: ::prost::alloc::vec::Vec<Watched>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GroupActivity {
+    #[prost(uint32, tag = "1")]
+    pub group: u32,
+    /// a few keys, beginning with the one that expires next
+    #[prost(message, repeated, tag = "2")]
+    pub expiring: ::prost::alloc::vec::Vec<ExpiringKey>,
+    /// short ids of the snapshots that the group keeps
+    #[prost(string, repeated, tag = "3")]
+    pub snapshots: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExpiringKey {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "2")]
+    pub ttl_ms: u64,
+    #[prost(uint64, tag = "3")]
+    pub version: u64,
+    /// empty if it is longer than 128 bytes
+    #[prost(bytes = "bytes", tag = "4")]
+    pub value: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Watched {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "2")]
+    pub prefix: bool,
+    #[prost(uint64, tag = "3")]
+    pub watchers: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FaultsRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Faults {
@@ -3608,6 +3653,29 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("synod.v1.Admin", "Transactions"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns a sample of this node's watchers, and of the expiring keys and the snapshots in the groups that it
+        /// leads. Doesn't need a quorum.
+        pub async fn activity(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ActivityRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ActivityResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::StreamCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/synod.v1.Admin/Activity");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("synod.v1.Admin", "Activity"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Injects faults. Only on nodes started with `faults.enabled`.
         pub async fn set_faults(
             &mut self,
@@ -3710,6 +3778,15 @@ pub mod admin_server {
             request: tonic::Request<super::TransactionsRequest>,
         ) -> std::result::Result<
             tonic::Response<super::TransactionsResponse>,
+            tonic::Status,
+        >;
+        /// Returns a sample of this node's watchers, and of the expiring keys and the snapshots in the groups that it
+        /// leads. Doesn't need a quorum.
+        async fn activity(
+            &self,
+            request: tonic::Request<super::ActivityRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ActivityResponse>,
             tonic::Status,
         >;
         /// Injects faults. Only on nodes started with `faults.enabled`.
@@ -4134,6 +4211,49 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = TransactionsSvc(inner);
+                        let codec = crate::codec::StreamCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/synod.v1.Admin/Activity" => {
+                    #[allow(non_camel_case_types)]
+                    struct ActivitySvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::ActivityRequest>
+                    for ActivitySvc<T> {
+                        type Response = super::ActivityResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ActivityRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::activity(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ActivitySvc(inner);
                         let codec = crate::codec::StreamCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -6,9 +6,10 @@ use tokio_stream::Empty;
 use tonic::{Request, Response, Status};
 use wire::v1::admin_server::Admin;
 use wire::v1::{
-    ExplainRequest, ExplainResponse, Faults, FaultsRequest, LastWriteRequest, LastWriteResponse, LogRequest,
-    LogResponse, ReplicaStatus, Routing, RoutingRequest, StatusRequest, StatusResponse, TraceLine,
-    TraceRequest, TransactionsRequest, TransactionsResponse, TransferLeaderRequest, TransferLeaderResponse,
+    ActivityRequest, ActivityResponse, ExplainRequest, ExplainResponse, Faults, FaultsRequest,
+    LastWriteRequest, LastWriteResponse, LogRequest, LogResponse, ReplicaStatus, Routing, RoutingRequest,
+    StatusRequest, StatusResponse, TraceLine, TraceRequest, TransactionsRequest, TransactionsResponse,
+    TransferLeaderRequest, TransferLeaderResponse,
 };
 
 use super::World;
@@ -65,6 +66,10 @@ impl Admin for Tables {
         _: Request<TransferLeaderRequest>,
     ) -> Result<Response<TransferLeaderResponse>, Status> {
         no()
+    }
+
+    async fn activity(&self, _: Request<ActivityRequest>) -> Result<Response<ActivityResponse>, Status> {
+        Err(Status::unimplemented("only the console asks for it"))
     }
 
     async fn transactions(
