@@ -16,7 +16,8 @@ use tests::{binaries, kvctl_alone, released};
 /// Starts a cluster. None of these tests needs a quick failover, so long timeouts let them pass on a busy
 /// machine, too.
 fn cluster(nodes: u32) -> Nodes {
-    let settings = ["lease=8s", "check-quorum=8s", "election-min=8s", "election-max=12s", "prepare=20s"];
+    let settings =
+        ["lease=8s", "check-quorum=8s", "election-min=8s", "election-max=12s", "prepare=20s", "transfer=8s"];
     let plan = settings.iter().fold(Plan::new(nodes), |plan, it| plan.with(&format!("--timing.{it}")));
     let mut nodes = Nodes::plan(plan.with("--limits.checkpoint-log=1MiB"));
     nodes.start_all();
@@ -125,24 +126,44 @@ fn key_of(nodes: &Nodes, group: u64) -> String {
     keys[at.unwrap_or_else(|| panic!("{found}"))].clone()
 }
 
+/// Returns a cluster whose nodes ended at this step of a transaction, and the keys of the transaction. Returns `None`
+/// if the coordinator has aborted it, as it does when the other group needs more than a second to answer.
+fn crashed_at(step: &str) -> Option<(Nodes, [String; 2])> {
+    let mut nodes = cluster(3);
+    let keys = [1, 2].map(|group| key_of(&nodes, group));
+    // A transaction could still be under way later, and cause the crash.
+    for key in &keys {
+        kvctl(&nodes, &["put", key, "old"]);
+    }
+    // Only the coordinator's leader ends by itself.
+    for (group, node) in [("1", "1"), ("2", "3")] {
+        let words = ["-e", &nodes.endpoint(1), "member", "transfer-leader", "--group", group, "--to", node];
+        until("the transfer", SOON, || kvctl_alone(&words).status.success().then_some(()));
+    }
+    nodes.kill(&[2]);
+    nodes.crash_at(1, step);
+    let [one, other] = keys.each_ref().map(|key| format!("{key}=new"));
+    assert!(
+        !kvctl_alone(&["--timeout", "20s", "-e", &nodes.endpoint(1), "mput", &one, &other]).status.success()
+    );
+    let slots = until("the log", SOON, || nodes.slots(3, 1));
+    let mut entries = slots.iter().filter(|slot| !slot.entry.is_empty()).map(|slot| {
+        let words = ["-e", &nodes.endpoint(3), "explain", "--group", "1", "--slot", &slot.slot.to_string()];
+        until("an entry", SOON, || Some(kvctl_alone(&words)).filter(|it| it.status.success())).stdout
+    });
+    if entries.any(|entry| String::from_utf8_lossy(&entry).contains("too late")) {
+        return None;
+    }
+    until("the crash", SOON, || nodes.ended(1));
+    nodes.kill(&[3]);
+    Some((nodes, keys))
+}
+
 #[test]
 fn a_transaction_is_in_if_it_was_decided_and_its_keys_are_named_if_not() {
     for (step, is_decided) in [("decided", true), ("prepared", false)] {
-        let mut nodes = cluster(3);
-        let [one, other] = [1, 2].map(|group| key_of(&nodes, group));
-        kvctl(&nodes, &["mput", &format!("{one}=old"), &format!("{other}=old")]);
-        // Only the coordinator's leader ends by itself.
-        for (group, node) in [("1", "1"), ("2", "3")] {
-            kvctl(&nodes, &["member", "transfer-leader", "--group", group, "--to", node]);
-        }
-        nodes.kill(&[2]);
-        nodes.crash_at(1, step);
-        let (one_new, other_new) = (format!("{one}=new"), format!("{other}=new"));
-        let words = ["--timeout", "20s", "-e", &nodes.endpoint(1), "mput", &one_new, &other_new];
-        assert!(!kvctl_alone(&words).status.success());
-        until("the crash", SOON, || nodes.ended(1));
-        nodes.kill(&[3]);
-
+        let (nodes, [one, other]) =
+            (0..5).find_map(|_| crashed_at(step)).expect("a transaction that is not aborted");
         let (found, report) = salvaged(&[nodes.node(3).data()]);
         let value = if is_decided { "new" } else { "old" };
         for key in [&one, &other] {

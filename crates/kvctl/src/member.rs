@@ -166,6 +166,8 @@ async fn transfer_leader(group: u32, to: Option<u32>, context: &Context) -> Resu
             order = Some(Instant::now());
             refusal = match call(all[at].address.clone(), reach.clone(), ask).await {
                 Ok(answer) if answer.started => None,
+                // A leader that has given up a transfer prepares again, and leads a moment later.
+                Ok(answer) if answer.message.contains("doesn't lead") => Some(answer.message),
                 Ok(answer) if leader_of(group, &statuses(&all, &reach).await) == leader => {
                     return Err(Failure::new(Exit::Failed, "NOT_STARTED", answer.message));
                 }
