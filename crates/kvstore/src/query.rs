@@ -3,6 +3,7 @@
 use bincode::{Decode, Encode};
 use shardmaster::ids::{Epoch, GroupRef, Owner, ShardId};
 
+use crate::cut::{CutAnswer, CutId, CutQuery};
 use crate::handoff::{HandoffCommand, Position, Pulled};
 pub use crate::history::{Change, ChangeKind};
 use crate::key::{shard_of, shard_of_prefix};
@@ -96,6 +97,10 @@ pub enum Query {
         /// The last key seen. The page begins after it.
         after: Option<Vec<u8>>,
     },
+    /// How often the group was closed for a cut.
+    CutCount,
+    /// Reads the group's part of a cut.
+    InCut(CutId, Box<CutQuery>),
     /// A sample of what clients have going on in this group, for display.
     Activity,
 }
@@ -208,10 +213,16 @@ pub enum Answer {
         /// Whether no watched key follows these pairs.
         end: bool,
     },
+    /// To `CutCount`.
+    CutCount(u64),
+    /// To `InCut`.
+    InCut(CutAnswer),
     /// To `Activity`.
     Activity {
         /// A few keys that expire, beginning with the next one.
         expiring: Vec<ExpiringKey>,
+        /// The cuts that the group keeps.
+        cuts: Vec<CutId>,
     },
 }
 

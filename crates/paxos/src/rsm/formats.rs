@@ -28,8 +28,10 @@ impl Formats {
     pub const MEMBERS: Formats = Formats(4);
     /// Adds pinned groups, and changes of members that the cluster has planned.
     pub const PLACEMENT: Formats = Formats(5);
+    /// Adds snapshots of the whole cluster, and restores of backups.
+    pub const SNAPSHOTS: Formats = Formats(5);
     /// The newest formats that this release can read.
-    pub const NEWEST: Formats = Formats::PLACEMENT;
+    pub const NEWEST: Formats = Formats::SNAPSHOTS;
 
     /// Returns the formats of a batch version, and whether the batch begins with a piece of a long request.
     /// Returns `None` for a version that this release can't read.
