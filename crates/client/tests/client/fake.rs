@@ -402,6 +402,7 @@ impl World {
             | Query::Copies
             | Query::TxnDuties
             | Query::Txns
+            | Query::Activity
             | Query::Changes { .. }
             | Query::State { .. }
             | Query::CutCount
