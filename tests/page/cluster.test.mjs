@@ -169,6 +169,8 @@ test("members, locks, keys that expire, watchers and snapshots appear", async ()
   } finally {
     await Promise.all(commands.map((command) => command.end("SIGTERM")));
   }
+  await demo.run("scan", "--snapshot");
+  await shows("snapshot", /group 1\s+(kept|released)\s+[\d.]+ .?s\s+group 2\s+(kept|released)/);
   await demo.run("del", "session");
   await browser.until("!document.querySelector('.overview .expiring, .overview .watchers')");
 });
