@@ -178,6 +178,7 @@ fn admin() -> Vec<Call> {
         call("/synod.v1.Admin/Trace", vec![trace.encode_to_vec()]),
         call("/synod.v1.Admin/TransferLeader", vec![transfer.encode_to_vec()]),
         call("/synod.v1.Admin/Transactions", vec![Vec::new()]),
+        call("/synod.v1.Admin/Activity", vec![Vec::new()]),
         call("/synod.v1.Admin/SetFaults", vec![faults.encode_to_vec()]),
         call("/synod.v1.Admin/GetFaults", vec![Vec::new()]),
     ]
@@ -215,6 +216,11 @@ fn shardmaster() -> Vec<Call> {
         call("/synod.v1.Shardmaster/Members", vec![Vec::new()]),
         call("/synod.v1.Shardmaster/ChangeMembers", vec![members.encode_to_vec()]),
         call("/synod.v1.Shardmaster/ReplaceNode", vec![replace.encode_to_vec()]),
+        call(
+            "/synod.v1.Shardmaster/RemoveNode",
+            vec![v1::RemoveNodeRequest { node: 3, dry_run: true }.encode_to_vec()],
+        ),
+        call("/synod.v1.Shardmaster/Pin", vec![v1::PinRequest { group: 1, pinned: true }.encode_to_vec()]),
     ]
 }
 

@@ -57,6 +57,7 @@ use crate::cluster::balance::Balancer;
 use crate::cluster::hosting::GroupHosting;
 use crate::cluster::leaders::LeaderBalancer;
 use crate::cluster::members::MemberChanges;
+use crate::cluster::placement::ReplicaPlacer;
 use crate::cluster::shardmaster::ShardmasterService;
 use crate::config::Config;
 use crate::context::{Context, Phase};
@@ -193,7 +194,7 @@ pub async fn serve_in(env: Env, config: Config) -> Result<Running, ServeError> {
     let kv = KvServer::new(Unary::new(groups.clone(), feeds.clone()))
         .max_decoding_message_size(CALL_BYTES_MAX)
         .max_encoding_message_size(wire::MESSAGE_BYTES_MAX);
-    let services = services(&groups, &balancer).add_service(kv.clone()).add_service(health_service);
+    let services = services(&groups, &balancer, &feeds).add_service(kv.clone()).add_service(health_service);
     let ports = match (bound, env.platform()) {
         (Some(bound), _) => bound.serve(&context, kv, services, security)?,
         (None, Some(machine)) => Ports::simulated(&**machine, &config.listen.client, services)?,
@@ -206,6 +207,7 @@ pub async fn serve_in(env: Env, config: Config) -> Result<Running, ServeError> {
     tasks.spawn(duties.run());
     tasks.spawn(feeds.run());
     tasks.spawn(LeaderBalancer::new(groups.clone(), balancer.clone(), config.spread_leaders).run());
+    tasks.spawn(ReplicaPlacer::new(groups.clone(), balancer.clone(), &config).run());
     tasks.spawn(balancer.run());
     tasks.spawn(MemberChanges::new(groups.clone()).run());
     tasks.spawn(GroupHosting::new(groups, handle.clone(), own_addresses(&config, &handle)).run());
@@ -214,12 +216,12 @@ pub async fn serve_in(env: Env, config: Config) -> Result<Running, ServeError> {
 }
 
 /// The services of the client port, except health, reflection and unary calls.
-fn services(groups: &Arc<GroupClient>, balancer: &Arc<Balancer>) -> Routes {
+fn services(groups: &Arc<GroupClient>, balancer: &Arc<Balancer>, feeds: &Arc<Feeds>) -> Routes {
     let max = wire::MESSAGE_BYTES_MAX;
     let streams = ClientServer::new(Streams::new(groups.clone()))
         .max_decoding_message_size(CALL_BYTES_MAX)
         .max_encoding_message_size(max);
-    let admin = AdminServer::new(Administration::new(groups.context.clone()))
+    let admin = AdminServer::new(Administration::new(feeds.clone()))
         .max_decoding_message_size(ORDER_BYTES_MAX)
         .max_encoding_message_size(max);
     let shardmaster = ShardmasterServer::new(ShardmasterService::new(groups.clone(), balancer.clone()))

@@ -231,7 +231,7 @@ fn prefetch_queries<'a>(store: &Store, queries: impl Iterator<Item = &'a Query>)
             Query::Get { shard, key } | Query::Ttl { shard, key } => Some((*shard, &key[..])),
             Query::Scan { .. } | Query::ScanTtls { .. } | Query::Pull { .. } => None,
             Query::Changes { .. } | Query::State { .. } | Query::CutCount | Query::InCut(..) => None,
-            Query::Duties | Query::Copies | Query::TxnDuties | Query::Txns => None,
+            Query::Duties | Query::Copies | Query::TxnDuties | Query::Txns | Query::Activity => None,
         }),
     );
 }
@@ -260,7 +260,7 @@ impl StateMachine for Store {
             Query::InCut(..) => true,
             Query::Changes { .. } | Query::CutCount => false,
             Query::Get { .. } | Query::Ttl { .. } | Query::Duties | Query::Copies => false,
-            Query::TxnDuties | Query::Txns => false,
+            Query::TxnDuties | Query::Txns | Query::Activity => false,
         }
     }
 
@@ -287,6 +287,9 @@ impl StateMachine for Store {
                 })
             }
             Query::Duties => Answer::Duties(self.duties()),
+            Query::Activity => {
+                Answer::Activity { expiring: expiry::sample(self), cuts: self.cuts.ids().collect() }
+            }
             Query::Copies => Answer::Copies(self.copies()),
             Query::TxnDuties => Answer::TxnDuties(self.txn_duties()),
             Query::Txns => Answer::Txns(self.txns()),
@@ -371,7 +374,12 @@ impl StateMachine for Store {
             Query::Scan { shards, prefix, .. } | Query::ScanTtls { shards, prefix, .. } => {
                 scan::is_blocked(self, shards, prefix, counts)
             }
-            Query::Pull { .. } | Query::Duties | Query::Copies | Query::TxnDuties | Query::Txns => false,
+            Query::Pull { .. }
+            | Query::Duties
+            | Query::Copies
+            | Query::TxnDuties
+            | Query::Txns
+            | Query::Activity => false,
             // What a transaction is about to write comes as a later change.
             Query::Changes { .. } | Query::State { .. } => false,
             Query::CutCount | Query::InCut(..) => false,

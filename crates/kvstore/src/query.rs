@@ -101,6 +101,8 @@ pub enum Query {
     CutCount,
     /// Reads the group's part of a cut.
     InCut(CutId, Box<CutQuery>),
+    /// A sample of what clients have going on in this group, for display.
+    Activity,
 }
 
 /// The keys that a client watches.
@@ -215,6 +217,26 @@ pub enum Answer {
     CutCount(u64),
     /// To `InCut`.
     InCut(CutAnswer),
+    /// To `Activity`.
+    Activity {
+        /// A few keys that expire, beginning with the next one.
+        expiring: Vec<ExpiringKey>,
+        /// The cuts that the group keeps.
+        cuts: Vec<CutId>,
+    },
+}
+
+/// A key that expires.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub struct ExpiringKey {
+    /// Time that was left at the last batch of the group.
+    pub ttl_ms: u64,
+    /// The key.
+    pub key: Vec<u8>,
+    /// Version of the value.
+    pub version: u64,
+    /// The value if it is short, such as the name of a lock's holder. Otherwise empty.
+    pub value: Vec<u8>,
 }
 
 /// What happened in a watched shard.

@@ -110,8 +110,8 @@ fn ratio(text: &str) -> Result<f64, String> {
     }
 }
 
-/// Runs until the time is over or Ctrl-C is pressed, then deletes the keys. A second Ctrl-C leaves them in
-/// the cluster.
+/// Runs until the time is over or Ctrl-C is pressed, prints the results, and deletes the keys. A second Ctrl-C
+/// leaves them in the cluster.
 pub(crate) async fn run(args: &BenchArgs, context: &Context) -> Result<(), Failure> {
     if args.workload == Workload::Txn && (args.fill || args.ttl.is_some() || args.watchers > 0) {
         return Err(Failure::usage("--fill, --ttl and --watchers don't apply to the workload txn"));
@@ -125,6 +125,8 @@ pub(crate) async fn run(args: &BenchArgs, context: &Context) -> Result<(), Failu
     }
     let prefix = format!("bench/{:04x}/", args.id.unwrap_or_else(rand::random));
     let measured = tokio::select! {
+        // Once the callers run, `measure` handles Ctrl-C itself.
+        biased;
         measured = measure(args, &prefix, clients, context) => measured,
         _ = tokio::signal::ctrl_c() => Err(Failure::silent(Exit::Interrupted)),
     };
@@ -175,10 +177,13 @@ async fn measure(
         };
         callers.spawn(caller.work(end));
     }
-    callers.join_all().await;
+    let ended = tokio::select! {
+        _ = callers.join_all() => Ok(()),
+        _ = tokio::signal::ctrl_c() => Err(Failure::silent(Exit::Interrupted)),
+    };
     let seconds = began.elapsed().as_secs_f64();
     let stats = stats.lock();
-    stats.tell(seconds, (args.watchers > 0).then_some(watchers.finish()?), context)
+    ended.and(stats.tell(seconds, (args.watchers > 0).then_some(watchers.finish()?), context))
 }
 
 /// Creates the transaction generator of the `txn` workload.

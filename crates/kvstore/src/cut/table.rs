@@ -40,6 +40,10 @@ impl<S> Cuts<S> {
         self.table.count
     }
 
+    pub(crate) fn ids(&self) -> impl Iterator<Item = CutId> + '_ {
+        self.table.deadlines.keys().copied()
+    }
+
     pub(crate) fn closed(&self) -> Option<CutId> {
         self.table.closed
     }

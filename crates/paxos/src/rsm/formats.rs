@@ -26,6 +26,8 @@ impl Formats {
     pub const HISTORIES: Formats = Formats(3);
     /// Adds changes of the members of groups.
     pub const MEMBERS: Formats = Formats(4);
+    /// Adds pinned groups, and changes of members that the cluster has planned.
+    pub const PLACEMENT: Formats = Formats(5);
     /// Adds snapshots of the whole cluster, and restores of backups.
     pub const SNAPSHOTS: Formats = Formats(5);
     /// The newest formats that this release can read.
