@@ -194,6 +194,9 @@ fn grpc(address: &str) {
         };
         let mut kv = wire::v1::kv_client::KvClient::new(channel.clone());
         is_refused(kv.get(wire::v1::GetRequest::default()).await.unwrap_err());
+        let mut snapshots = wire::v1::snapshots_client::SnapshotsClient::new(channel.clone());
+        is_refused(snapshots.take(wire::v1::TakeSnapshotRequest::default()).await.unwrap_err());
+        is_refused(snapshots.submit(wire::v1::SnapshotCallRequest::default()).await.unwrap_err());
         let mut shardmaster = wire::v1::shardmaster_client::ShardmasterClient::new(channel.clone());
         is_refused(shardmaster.query(wire::v1::QueryRequest::default()).await.unwrap_err());
         is_refused(shardmaster.join(wire::v1::JoinRequest::default()).await.unwrap_err());

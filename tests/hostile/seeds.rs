@@ -1,8 +1,10 @@
 //! Valid calls of every service, as a basis for mutations.
 
 use bytes::Bytes;
+use kvstore::backup::RestoreCommand;
 use kvstore::command::{Op, Request, ShardId};
-use kvstore::entry::GroupRequest;
+use kvstore::cut::{CutCommand, CutId, CutQuery};
+use kvstore::entry::{GroupCommand, GroupRequest};
 use kvstore::handoff::HandoffCommand;
 use kvstore::key::shard_of;
 use kvstore::query::Query;
@@ -224,6 +226,23 @@ fn shardmaster() -> Vec<Call> {
     ]
 }
 
+fn snapshots() -> Vec<Call> {
+    use v1::snapshot_call_request::Kind;
+    let command = |command: GroupCommand| Kind::Command(codec::encode(&command).into());
+    let kinds = [
+        command(GroupCommand::Cut(CutCommand::Keep(CutId(7)))),
+        command(GroupCommand::Restore(RestoreCommand::Load { backup: CutId(7), part: Box::default() })),
+        Kind::Query(codec::encode(&(CutId(7), CutQuery::Summary)).into()),
+    ];
+    let submit =
+        |kind| v1::SnapshotCallRequest { cluster: Bytes::new(), group: 1, generation: 1, kind: Some(kind) };
+    let take = v1::TakeSnapshotRequest { cluster: Bytes::new(), hold_ms: 300, watch: true };
+    vec![
+        call("/synod.v1.Snapshots/Take", vec![take.encode_to_vec()]),
+        call("/synod.v1.Snapshots/Submit", kinds.map(|kind| submit(kind).encode_to_vec()).into()),
+    ]
+}
+
 fn peers(cluster: &Bytes) -> Vec<Call> {
     use v1::group_call::Kind;
     let asked = |group, kind| {
@@ -273,7 +292,7 @@ fn peers(cluster: &Bytes) -> Vec<Call> {
 
 /// Returns the calls of all methods of all services, as a node of this cluster would send them.
 pub(crate) fn calls(cluster: &Bytes) -> Vec<Call> {
-    [kv(), admin(), shardmaster(), peers(cluster)].concat()
+    [kv(), admin(), shardmaster(), snapshots(), peers(cluster)].concat()
 }
 
 /// Requests of a browser or a health check.

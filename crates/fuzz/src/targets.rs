@@ -20,6 +20,7 @@ pub const TARGETS: &[(&str, &str)] = &[
     ("store_genesis", "crates/kvstore/tests/fuzz/main.rs"),
     ("store_snapshot", "crates/kvstore/tests/fuzz/main.rs"),
     ("store_forged", "crates/kvstore/tests/fuzz/main.rs"),
+    ("backup_file", "tests/backup.rs"),
     ("config", "crates/kvserver/tests/configuration.rs"),
     ("log_newest", "crates/runtime/src/log/tests/hostile.rs"),
     ("log_older", "crates/runtime/src/log/tests/hostile.rs"),

@@ -5,6 +5,10 @@ use shardmaster::ids::GroupRef;
 use crate::backup::{Part, Position};
 use crate::cut::{CutAnswer, CutQuery, Entry, Manifest, Reader};
 use crate::query::SCAN_BYTES_MAX;
+use crate::session::SessionRow;
+
+/// Maximum size of a session row in a backup, in bytes. A part must fit into one log entry.
+const ROW_BYTES_MAX: usize = 15 << 20;
 
 /// Reads a cut shard by shard: first the keys, then the session rows.
 #[derive(Clone, Debug)]
@@ -35,7 +39,8 @@ impl Export {
                 let runs = split(self.keys.take(manifest)?).into_iter();
                 Some(runs.map(|entries| self.place(Part { entries, ..Part::default() })).collect())
             }
-            (None, CutAnswer::Sessions(sessions, last)) => {
+            (None, CutAnswer::Sessions(mut sessions, last)) => {
+                sessions.iter_mut().for_each(|(_, row)| shrink(row));
                 let part = self.place(Part { sessions, last, ..Part::default() });
                 if last {
                     self.keys = Reader::of_shard(manifest, self.position.shard, None);
@@ -51,6 +56,14 @@ impl Export {
         let part = Part { shard: self.position.shard, offset: self.position.offset, ..part };
         self.position.advance(&part);
         part
+    }
+}
+
+/// Treats the oldest replies of a huge row as acknowledged. Retries of their requests are then refused, so they still
+/// don't run twice.
+fn shrink(row: &mut SessionRow) {
+    while row.bytes() > ROW_BYTES_MAX {
+        row.ack_through = row.outcomes.remove(0).sequence;
     }
 }
 

@@ -10,6 +10,7 @@ use bincode::{Decode, Encode};
 use common::{SHARDS, apply_bytes, batch_of, small_limits, store};
 use fuzz::run::{Target, Verdict};
 use kvstore::command::{Refusal, Reply, Request, ShardId, is_group_request};
+use kvstore::cut::CutQuery;
 use kvstore::entry::GroupRequest;
 use kvstore::genesis::Genesis;
 use kvstore::limits::Limits;
@@ -20,7 +21,7 @@ use paxos::ids::{GroupId, LogTime};
 use paxos::rsm::batch::BatchBuilder;
 use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::{Page, RequestId, StateMachine};
-use seeds::{entries, groups, limits, requests, served};
+use seeds::{CUT, begin_restore, entries, groups, limits, requests, served};
 
 /// Checks that a decoded value survives encoding and decoding.
 fn again<T: Encode + Decode<()> + PartialEq + std::fmt::Debug>(bytes: &[u8]) -> Verdict {
@@ -63,7 +64,10 @@ fn fuzz_requests() {
 #[test]
 fn fuzz_group_requests() {
     let fresh = store(small_limits());
+    let mut restoring = Store::awaiting_backup(small_limits(), SHARDS, &[ShardId(0)]);
+    log(&mut restoring, &begin_restore());
     Target::new("store_group_request", entries()).run(|bytes| {
+        log(&mut restoring.clone(), bytes);
         let mut store = fresh.clone();
         let replies = log(&mut store, bytes);
         let decoded = GroupRequest::decode(bytes);
@@ -116,6 +120,20 @@ fn fuzz_queries() {
         },
         Query::State { shard, keys: WatchedKeys::Key(key.clone()), after: None },
     ];
+    let entries = CutQuery::Entries {
+        shards: vec![shard, ShardId(1)],
+        prefix: b"k".to_vec(),
+        after: None,
+        keys_only: false,
+    };
+    let in_cut = [
+        CutQuery::Summary,
+        CutQuery::Commits { after: None },
+        entries,
+        CutQuery::Sessions { shard, after: None },
+    ];
+    queries.extend(in_cut.map(|query| Query::InCut(CUT, query.into())));
+    queries.push(Query::CutCount);
     queries.extend(groups().iter().flat_map(Store::duties).map(|duty| duty.pull()));
     let stores = [groups(), vec![served]].concat();
     Target::new("store_query", queries.iter().map(codec::encode).collect()).run(|bytes| {

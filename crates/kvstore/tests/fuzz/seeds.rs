@@ -1,7 +1,9 @@
 //! Valid inputs of the decoders: requests, entries between groups, and groups in the middle of a move and a
 //! transaction.
 
+use kvstore::backup::{Part, RestoreCommand};
 use kvstore::command::{Op, Request, ShardId};
+use kvstore::cut::{CutCommand, CutId, Entry};
 use kvstore::entry::GroupCommand;
 use kvstore::handoff::{Chunk, CopyPosition, HandoffCommand, Item, Position};
 use kvstore::limits::Limits;
@@ -17,6 +19,9 @@ use shardmaster::ids::{Epoch, GroupRef};
 use shardmaster::orders::Order;
 
 use crate::common::{SHARDS, apply_bytes, batch_of, between_groups, key, request, store};
+
+pub(crate) const CUT: CutId = CutId(5);
+const CLOSE: CutCommand = CutCommand::Close { id: CUT, after: 0, hold_ms: 300, watch: false };
 
 pub(crate) fn limits() -> Limits {
     Limits {
@@ -111,8 +116,23 @@ pub(crate) fn entries() -> Vec<Vec<u8>> {
     let chunk = Chunk { shard, epoch, from, to, items, left: 2, changes_end: 9, seal: None };
     entries.push(between_groups(HandoffCommand::Chunk(chunk.into())));
     entries.push(between_groups(watch()));
+    let cuts = [CLOSE, CutCommand::Open(CUT), CutCommand::Keep(CUT), CutCommand::Release(CUT)];
+    entries.extend(cuts.map(|command| between_groups(GroupCommand::Cut(command))));
+    let entry = Entry { key: key(0, 1), value: b"v".to_vec(), version: 3, ttl_ms: Some(300) };
+    let part = Part { entries: vec![entry], last: true, ..Part::default() };
+    entries.push(begin_restore());
+    entries
+        .push(between_groups(GroupCommand::Restore(RestoreCommand::Load { backup: CUT, part: part.into() })));
     entries.extend(groups().iter().flat_map(Store::txn_duties).map(|duty| between_groups(duty.command)));
     entries
+}
+
+pub(crate) fn begin_restore() -> Vec<u8> {
+    between_groups(GroupCommand::Restore(RestoreCommand::Begin {
+        backup: CUT,
+        revision: 9,
+        log_time: LogTime(5),
+    }))
 }
 
 fn watch() -> GroupCommand {
@@ -150,6 +170,12 @@ pub(crate) fn groups() -> Vec<Store> {
     log(&mut stores[0], codec::encode(&request(8, 2, 0, 1, Op::Incr { key: key(1, 0), by: 1 })));
     let duties = stores[0].txn_duties();
     duties.into_iter().for_each(|duty| log(&mut stores[1], between_groups(duty.command)));
+    let mut batch = BatchBuilder::default();
+    for command in [CLOSE, CutCommand::Open(CUT)] {
+        batch.push(&between_groups(GroupCommand::Cut(command)));
+    }
+    batch.need(Formats::NEWEST);
+    apply_bytes(&mut stores[0], &batch.finish(LogTime(2)));
     stores
 }
 

@@ -6,6 +6,7 @@
 
 mod common;
 
+mod backups;
 mod draining;
 mod exactly_once;
 mod expiry;

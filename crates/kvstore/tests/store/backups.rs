@@ -1,0 +1,208 @@
+//! Reads cuts page by page, and restores them in another group.
+
+use kvstore::backup::{Export, Header, Part, Position, RestoreCommand, RestoreRefusal, RestoreReply};
+use kvstore::command::{Op, Refusal, Reply, ShardId};
+use kvstore::cut::{CutAnswer, CutCommand, CutId, CutQuery, CutReply, Entry, Manifest, Reader};
+use kvstore::entry::GroupCommand;
+use kvstore::limits::{Limits, VALUE_BYTES_MAX};
+use kvstore::query::{Answer, Query};
+use kvstore::store::Store;
+use kvstore::txn::{Txn, TxnOp};
+use paxos::codec;
+use paxos::ids::{Generation, GroupId, LogTime};
+use paxos::rsm::state_machine::StateMachine;
+use shardmaster::ids::GroupRef;
+
+use crate::common::{SHARDS, between_groups, incr, key, put, request};
+use crate::expiry::Group;
+
+const ID: CutId = CutId(1);
+
+fn command(group: &mut Group, command: CutCommand) -> CutReply {
+    match group.log(0, &[between_groups(GroupCommand::Cut(command))]).pop() {
+        Some(Reply::Cut(reply)) => reply,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn close(id: u128, after: u64) -> CutCommand {
+    CutCommand::Close { id: CutId(id), after, hold_ms: 300, watch: false }
+}
+
+/// A cut of groups, which are numbered from 0.
+struct Cut {
+    stores: Vec<Store>,
+    manifest: Manifest,
+}
+
+fn read(stores: &[Store], at: GroupRef, query: CutQuery) -> CutAnswer {
+    match stores[at.group.0 as usize].query(&Query::InCut(ID, Box::new(query))) {
+        Answer::InCut(answer) => answer,
+        other => panic!("{other:?}"),
+    }
+}
+
+impl Cut {
+    fn of(groups: &mut [Group]) -> Cut {
+        groups.iter_mut().for_each(|group| assert_eq!(command(group, close(1, 0)), CutReply::Closed));
+        let stores: Vec<Store> = groups.iter().map(|group| group.store.clone()).collect();
+        let (mut summaries, mut commits) = (Vec::new(), Vec::new());
+        for at in
+            (0..stores.len() as u32).map(|at| GroupRef { group: GroupId(at), generation: Generation(1) })
+        {
+            let CutAnswer::Summary(summary) = read(&stores, at, CutQuery::Summary) else { panic!() };
+            let CutAnswer::Commits(page, true) = read(&stores, at, CutQuery::Commits { after: None }) else {
+                panic!()
+            };
+            summaries.push((at, summary));
+            commits.extend(page);
+        }
+        let mut manifest = Manifest::new(SHARDS, summaries).unwrap();
+        manifest.add_commits(commits);
+        Cut { stores, manifest }
+    }
+
+    fn scan(&self) -> Vec<Entry> {
+        let (mut reader, mut all) = (Reader::of_prefix(&self.manifest, b"", false), Vec::new());
+        loop {
+            while let Some((at, query)) = reader.request() {
+                let CutAnswer::Entries(entries, end) = read(&self.stores, at, query) else { panic!() };
+                reader.add(at, entries, end);
+            }
+            let Some(entries) = reader.take(&self.manifest) else { return all };
+            all.extend(entries);
+        }
+    }
+
+    fn parts(&self, from: Position) -> Vec<Part> {
+        let (mut export, mut parts) = (Export::new(&self.manifest, from), Vec::new());
+        while let Some((at, query)) = export.request(&self.manifest) {
+            parts.extend(export.take(&self.manifest, read(&self.stores, at, query)).unwrap());
+        }
+        parts
+    }
+}
+
+fn waiting() -> Group {
+    Group::new(Store::awaiting_backup(Limits::default(), SHARDS, &[0, 1, 2, 3].map(ShardId)))
+}
+
+fn restore(group: &mut Group, command: RestoreCommand) -> RestoreReply {
+    match group.log(0, &[between_groups(GroupCommand::Restore(command))]).pop() {
+        Some(Reply::Restore(reply)) => *reply,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn begin(backup: CutId) -> RestoreCommand {
+    RestoreCommand::Begin { backup, revision: 1 << 27, log_time: LogTime(500) }
+}
+
+fn load(group: &mut Group, parts: &[Part]) {
+    restore(group, begin(ID));
+    for part in parts {
+        assert_eq!(
+            restore(group, RestoreCommand::Load { backup: ID, part: part.clone().into() }),
+            RestoreReply::Loaded
+        );
+    }
+}
+
+fn txn(then: Vec<TxnOp>) -> Op {
+    Op::Txn(Box::new(Txn { then, ..Txn::default() }))
+}
+
+#[test]
+fn pending_writes_are_applied_wherever_pages_end_and_a_backup_continues_after_any_part() {
+    let (mut home, mut other) = (Group::of(&[0, 1]), Group::of(&[2, 3]));
+    // Two of these values fill a page.
+    let value = |byte| vec![byte; 400 << 10];
+    for n in 0..6 {
+        home.ask(0, Op::Put { key: key(0, n), value: value(1) });
+        other.ask(0, Op::Put { key: key(2, 2 * n), value: value(1) });
+    }
+    let mut ops = vec![TxnOp::Delete { key: key(0, 0) }];
+    ops.extend([0, 2, 4, 10].map(|n| TxnOp::Delete { key: key(2, n) }));
+    ops.extend([1, 3, 6, 7, 9, 11].map(|n| TxnOp::Put { key: key(2, n), value: value(2) }));
+    let entry = home.entry(txn(ops));
+    home.log(0, &[entry]);
+    let prepare = home.store.txn_duties().into_iter().find(|duty| duty.urgent).unwrap();
+    let Some(Reply::Between(vote)) = other.log(0, &[between_groups(prepare.command.clone())]).pop() else {
+        panic!()
+    };
+    home.log(0, &[between_groups(prepare.take(*vote).unwrap())]);
+
+    let mut expected: Vec<_> = (1..6).map(|n| (key(0, n), 1)).chain([(key(2, 8), 1)]).collect();
+    expected.extend([1, 3, 6, 7, 9, 11].map(|n| (key(2, n), 2)));
+    expected.sort();
+    let brief =
+        |cut: &Cut| cut.scan().into_iter().map(|entry| (entry.key, entry.value[0])).collect::<Vec<_>>();
+    let cut = Cut::of(&mut [home, other]);
+    assert_eq!(brief(&cut), expected);
+
+    let (parts, header) = (cut.parts(Position::default()), Header::new(1, ID, Vec::new(), &cut.manifest, 0));
+    let mut position = Position::default();
+    for (at, part) in parts.iter().enumerate() {
+        assert!(position.accepts(&header, part) && part.entries.len() <= 2);
+        position.advance(part);
+        let mut restored = waiting();
+        load(&mut restored, &[&parts[..=at], &cut.parts(position.clone())].concat());
+        assert_eq!(brief(&Cut::of(&mut [restored])), expected);
+    }
+    assert!(position.is_end(&header));
+}
+
+#[test]
+fn a_restored_shard_remembers_requests_and_ignores_late_parts() {
+    let (mut old, mut new) = (Group::whole(), waiting());
+    old.ask(0, Op::PutFor { key: b"brief".to_vec(), value: Vec::new(), ttl_ms: 1_000 });
+    let retried = [codec::encode(&request(9, 1, 0, 0, incr("n", 1)))];
+    let reply = old.log(400, &retried);
+    let parts = Cut::of(&mut [old]).parts(Position::default());
+    assert_eq!(new.log(0, &retried), [Reply::Refused(Refusal::Awaiting)]);
+    assert!(new.store.duties().is_empty());
+    new.pass(2_000);
+    load(&mut new, &parts[..2]);
+    new.store = waiting().store.restore(&mut new.store.clone().pages()).unwrap();
+    assert_eq!(restore(&mut new, begin(CutId(2))), RestoreReply::Refused(RestoreRefusal::AnotherBackup));
+    load(&mut new, &parts);
+    assert_eq!((new.log(0, &retried), new.store.log_time()), (reply, LogTime(500)));
+    let next = codec::encode(&request(9, 2, 1, 0, incr("n", 1)));
+    assert_eq!(new.log(0, &[next]), [Reply::Number { value: 2, version: (1 << 27) + 1 }]);
+    let before = new.store.clone();
+    load(&mut new, &parts);
+    assert_eq!(new.store, before);
+    assert_eq!(new.store.wakes_in_ms(), Some(600), "time in the file doesn't count");
+    assert_eq!(restore(&mut Group::whole(), begin(ID)), RestoreReply::Refused(RestoreRefusal::NotWaiting));
+}
+
+#[test]
+fn a_session_with_huge_replies_fits_into_a_log_entry_and_repeats_no_request() {
+    let (mut old, mut new) = (Group::whole(), waiting());
+    old.ask(0, Op::Put { key: key(0, 0), value: vec![0; VALUE_BYTES_MAX - (1 << 20)] });
+    let op = txn(vec![TxnOp::Get { key: key(0, 0) }, TxnOp::Incr { key: key(0, 1), by: 1 }]);
+    let requests = [1, 2, 3].map(|sequence| codec::encode(&request(9, sequence, 0, 0, op.clone())));
+    let replies = old.log(0, &requests);
+    let parts = Cut::of(&mut [old]).parts(Position::default());
+    assert!(parts.iter().all(|part| codec::encode(part).len() < 2 * VALUE_BYTES_MAX));
+    load(&mut new, &parts);
+    let again = new.log(0, &requests);
+    assert!(again[0] == Reply::Refused(Refusal::AlreadyAcknowledged) && again[2] == replies[2]);
+}
+
+#[test]
+fn a_group_keeps_two_cuts_for_a_while_and_an_id_never_names_a_second_state() {
+    let mut group = Group::whole();
+    for id in [1, 2] {
+        assert_eq!(command(&mut group, close(id.into(), id - 1)), CutReply::Closed);
+        assert_eq!(command(&mut group, CutCommand::Open(CutId(id.into()))), CutReply::Kept);
+    }
+    assert_eq!(command(&mut group, close(3, 2)), CutReply::Full);
+    command(&mut group, CutCommand::Keep(CutId(2)));
+    let kept = |group: &Group| [1, 2].map(|id| group.store.cut_state(CutId(id)).is_some());
+    (0..59).for_each(|_| group.pass(1_000));
+    assert_eq!(kept(&group), [false, true]);
+    group.ask(1_000, put("a", "1"));
+    assert_eq!(command(&mut group, close(2, 1)), CutReply::Busy);
+    assert_eq!((kept(&group), group.store.wakes_in_ms()), ([false, false], None));
+}
