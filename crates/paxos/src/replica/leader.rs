@@ -417,6 +417,10 @@ impl<C: Command> Replica<C> {
             self.follow(out);
             return;
         }
+        // The successor has begun to take over. If it fails, the timer of the transfer makes this leader go on.
+        if leader.released && leader.transferring.as_ref().is_some_and(|it| it.to == promised.node) {
+            return;
+        }
         leader.refused = true;
         if !leader.fresh {
             self.prepare_again(out);
