@@ -3,8 +3,10 @@
 //! - [`replicas`] has the replicas of one group, and [`lease`] the same with clocks;
 //! - [`once`] has one group and its clients, and [`claims`] the same with a lock;
 //! - [`expiry`] has a key that expires, while leaders change and its shard moves;
+//! - [`watch`] has a client that follows the changes of a shard;
 //! - [`handoff`] has two groups and the shardmaster, while a shard moves;
 //! - [`txn`] has two groups and transactions over them;
+//! - [`cut`] has two groups, of which a consistent cut is taken;
 //! - [`pair`] has the two small protocols of the crate `replication`, which aren't shipped.
 //!
 //! Each is a [`search::World`], which says what a state is and what can happen in it, and has a file with its
@@ -20,6 +22,7 @@ pub mod bugs;
 pub mod catalog;
 pub mod check;
 pub mod claims;
+pub mod cut;
 pub mod expiry;
 pub mod groups;
 pub mod handoff;
@@ -37,3 +40,4 @@ pub mod replicas;
 pub mod search;
 pub mod steps;
 pub mod txn;
+pub mod watch;

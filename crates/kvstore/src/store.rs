@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use paxos::codec;
 use paxos::ids::LogTime;
+use paxos::mutants::{self, Mutant};
 use paxos::rsm::led_time::LedTime;
 use shardmaster::ids::{Epoch, ShardId};
 
@@ -168,6 +169,12 @@ impl Store {
         self.digest.history_bytes
     }
 
+    /// Drops the oldest changes of a watched shard, to free this many bytes. `apply` does it when the histories have too
+    /// much memory. Only models and scripts may call it from outside, since it changes the replicated state.
+    pub fn forget_changes(&mut self, shard: ShardId, free_bytes: u64) {
+        self.change(shard, |slot| slot.forget_changes(free_bytes));
+    }
+
     /// The shards with transactions in progress, in ascending order.
     pub(crate) fn busy(&self) -> impl Iterator<Item = ShardId> + '_ {
         self.busy.iter().copied()
@@ -205,7 +212,7 @@ impl Store {
     /// The next pulls for the copies that this group is staging, in ascending order of shards. Other copies
     /// cost no time.
     pub fn duties(&self) -> Vec<Duty> {
-        if self.is_closed() {
+        if self.withholds_duties() {
             return Vec::new();
         }
         self.staging.iter().filter_map(|id| self.slot(*id)?.duty(*id, &self.limits)).collect()
@@ -237,6 +244,11 @@ impl Store {
         self.cuts.closed().is_some()
     }
 
+    /// Whether the messages to other groups have to wait.
+    pub(crate) fn withholds_duties(&self) -> bool {
+        self.is_closed() && !mutants::is_on(Mutant::DutiesWhileClosed)
+    }
+
     /// The state at a cut, if this replica has it.
     pub fn cut_state(&self, id: CutId) -> Option<&Store> {
         self.cuts.state(id)
@@ -244,7 +256,7 @@ impl Store {
 
     /// The newest state that reads may see without waiting: that of the cut while the group is closed. `None` if this
     /// replica doesn't have it.
-    pub(crate) fn visible(&self) -> Option<&Store> {
+    pub fn visible(&self) -> Option<&Store> {
         self.cuts.closed().map_or(Some(self), |id| self.cut_state(id))
     }
 
@@ -309,7 +321,7 @@ impl Store {
     /// The messages that this group must send because of transactions. Shards without transactions cost no
     /// time.
     pub fn txn_duties(&self) -> Vec<TxnDuty> {
-        if self.is_closed() {
+        if self.withholds_duties() {
             return Vec::new();
         }
         let shards = self.shard_count();

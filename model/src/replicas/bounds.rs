@@ -63,6 +63,8 @@ pub struct Bounds {
     pub crashes: u8,
     /// Maximum number of steps of a node that wait for its disk. If 0, a step and its sync are one event.
     pub queue: usize,
+    /// The nodes that may crash. The steps of the others never wait for the disk.
+    pub crashing: [bool; REPLICAS],
     /// Whether replicas hold a pre-vote before a ballot, and are sticky to the leader.
     pub pre_vote: bool,
     /// Maximum number of checkpoints that each node writes. If there are any, applied entries leave memory at
@@ -76,6 +78,12 @@ pub struct Bounds {
     pub timers: &'static [Timer],
     /// Kinds of messages that are always lost, see [`kind`].
     pub lost: &'static [&'static str],
+    /// Whether messages have fewer ways to arrive, so that more ballots are affordable. What a node sends to itself
+    /// arrives at once, and so do entries that it fetches. A Prepare doesn't arrive again where it was promised, and a
+    /// promise is lost once nobody waits for it.
+    pub prompt: bool,
+    /// The nodes that may fetch the entries that they lack from any other node, at any time. By index.
+    pub fetching: &'static [usize],
     /// A seeded bug.
     pub bug: Option<Bug>,
 }
@@ -106,10 +114,7 @@ impl Changes {
     /// The membership after these entries.
     pub fn after<'a>(&self, entries: impl IntoIterator<Item = &'a Entry<u8>>) -> Membership {
         let slots = (FIRST_SLOT.0..).map(Slot).zip(entries);
-        slots.fold(self.first(), |present, (slot, entry)| match entry {
-            Entry::Membership(change) => present.next(slot, change).unwrap_or(present),
-            Entry::Noop | Entry::Batch(_) => present,
-        })
+        slots.fold(self.first(), next_membership)
     }
 
     /// The request to the node at an index, after it has proposed this number of changes.
@@ -122,6 +127,15 @@ impl Changes {
     pub fn happen(&self) -> bool {
         self.requests.iter().any(|requests| !requests.is_empty())
     }
+}
+
+/// The membership after a chosen entry. The checks don't use the shipped `Membership::next`, since they have to notice
+/// its bugs.
+pub(super) fn next_membership(present: Membership, (slot, entry): (Slot, &Entry<u8>)) -> Membership {
+    let Entry::Membership(change) = entry else { return present };
+    let differs = |node: &NodeId| present.voters().contains(*node) != change.members.voters.contains(*node);
+    let takes_effect = change.after == present.since && voters().iter().filter(differs).count() <= 1;
+    if takes_effect { Membership { since: slot, members: change.members.clone() } } else { present }
 }
 
 impl Bounds {
