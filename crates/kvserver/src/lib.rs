@@ -35,6 +35,7 @@ use paxos::ids::GroupId;
 use runtime::api::Handle;
 use runtime::env::Env;
 use runtime::hosting::GroupInit;
+use runtime::options::NodeOptions;
 use shardmaster::group::NodeInfo;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -45,15 +46,18 @@ use wire::v1::client_server::ClientServer;
 use wire::v1::groups_server::GroupsServer;
 use wire::v1::kv_server::KvServer;
 use wire::v1::shardmaster_server::ShardmasterServer;
+use wire::v1::snapshots_server::SnapshotsServer;
 
 use crate::clients::backlog::Holding;
 use crate::clients::feeds::Feeds;
+use crate::clients::snapshots::SnapshotService;
 use crate::clients::stream::Streams;
 use crate::clients::unary::Unary;
 use crate::cluster::balance::Balancer;
 use crate::cluster::hosting::GroupHosting;
 use crate::cluster::leaders::LeaderBalancer;
 use crate::cluster::members::MemberChanges;
+use crate::cluster::placement::ReplicaPlacer;
 use crate::cluster::shardmaster::ShardmasterService;
 use crate::config::Config;
 use crate::context::{Context, Phase};
@@ -170,7 +174,11 @@ pub async fn serve_in(env: Env, config: Config) -> Result<Running, ServeError> {
             .max_decoding_message_size(wire::MESSAGE_BYTES_MAX)
             .max_encoding_message_size(wire::MESSAGE_BYTES_MAX),
     ));
-    let options = config.node_options(env.clone(), genesis(&config)?.encode());
+    let genesis = genesis(&config)?;
+    let (empty, waiting) = (genesis.encode(), genesis.awaiting_backup().encode());
+    // `awaits_backup` counts only at the first start of the cluster.
+    let (wanted, other) = if config.awaits_backup { (waiting, empty) } else { (empty, waiting) };
+    let options = NodeOptions { other_genesis: Some(other), ..config.node_options(env.clone(), wanted) };
     let startup = bound.as_ref().map(|bound| Startup::serve(&bound.http.0)).transpose();
     let startup = startup.map_err(|error| listen_error("listen.http", &config.listen.http, error))?;
     let handle = runtime::node::start_with(options, machine, on_peer_port).await?;
@@ -186,7 +194,7 @@ pub async fn serve_in(env: Env, config: Config) -> Result<Running, ServeError> {
     let kv = KvServer::new(Unary::new(groups.clone(), feeds.clone()))
         .max_decoding_message_size(CALL_BYTES_MAX)
         .max_encoding_message_size(wire::MESSAGE_BYTES_MAX);
-    let services = services(&groups, &balancer).add_service(kv.clone()).add_service(health_service);
+    let services = services(&groups, &balancer, &feeds).add_service(kv.clone()).add_service(health_service);
     let ports = match (bound, env.platform()) {
         (Some(bound), _) => bound.serve(&context, kv, services, security)?,
         (None, Some(machine)) => Ports::simulated(&**machine, &config.listen.client, services)?,
@@ -199,6 +207,7 @@ pub async fn serve_in(env: Env, config: Config) -> Result<Running, ServeError> {
     tasks.spawn(duties.run());
     tasks.spawn(feeds.run());
     tasks.spawn(LeaderBalancer::new(groups.clone(), balancer.clone(), config.spread_leaders).run());
+    tasks.spawn(ReplicaPlacer::new(groups.clone(), balancer.clone(), &config).run());
     tasks.spawn(balancer.run());
     tasks.spawn(MemberChanges::new(groups.clone()).run());
     tasks.spawn(GroupHosting::new(groups, handle.clone(), own_addresses(&config, &handle)).run());
@@ -207,17 +216,20 @@ pub async fn serve_in(env: Env, config: Config) -> Result<Running, ServeError> {
 }
 
 /// The services of the client port, except health, reflection and unary calls.
-fn services(groups: &Arc<GroupClient>, balancer: &Arc<Balancer>) -> Routes {
+fn services(groups: &Arc<GroupClient>, balancer: &Arc<Balancer>, feeds: &Arc<Feeds>) -> Routes {
     let max = wire::MESSAGE_BYTES_MAX;
     let streams = ClientServer::new(Streams::new(groups.clone()))
         .max_decoding_message_size(CALL_BYTES_MAX)
         .max_encoding_message_size(max);
-    let admin = AdminServer::new(Administration::new(groups.context.clone()))
+    let admin = AdminServer::new(Administration::new(feeds.clone()))
         .max_decoding_message_size(ORDER_BYTES_MAX)
         .max_encoding_message_size(max);
     let shardmaster = ShardmasterServer::new(ShardmasterService::new(groups.clone(), balancer.clone()))
         .max_decoding_message_size(ORDER_BYTES_MAX);
-    Routes::new(streams).add_service(admin).add_service(shardmaster)
+    let snapshots = SnapshotsServer::new(SnapshotService::new(groups.clone()))
+        .max_decoding_message_size(CALL_BYTES_MAX)
+        .max_encoding_message_size(max);
+    Routes::new(streams).add_service(admin).add_service(shardmaster).add_service(snapshots)
 }
 
 /// Parses an address on a simulated network.

@@ -148,6 +148,11 @@ impl Store {
         self.expires_at.first().map(|(at, _)| *at)
     }
 
+    /// The shards with keys that expire, by their earliest deadline.
+    pub(crate) fn with_expiring_keys(&self) -> impl Iterator<Item = ShardId> + '_ {
+        self.expires_at.iter().map(|(_, shard)| *shard)
+    }
+
     /// The shards in which keys have expired, in ascending order.
     pub(crate) fn with_expired_keys(&self) -> BTreeSet<ShardId> {
         let now = self.led_time.ms;
@@ -251,7 +256,7 @@ impl Store {
 
     /// The newest state that reads may see without waiting: that of the cut while the group is closed. `None` if this
     /// replica doesn't have it.
-    pub(crate) fn visible(&self) -> Option<&Store> {
+    pub fn visible(&self) -> Option<&Store> {
         self.cuts.closed().map_or(Some(self), |id| self.cut_state(id))
     }
 

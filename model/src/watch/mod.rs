@@ -130,8 +130,8 @@ impl Watch {
         let (Some(at), Some(&write)) = (state.owner(), next) else { return Ok(()) };
         let version = state.revision() + 1;
         let floor = version.saturating_sub(self.bounds.kept);
-        let is_full = state.groups[at].replica.floor().is_some_and(|found| found < floor);
-        self.step(state, (key, write), |stores| {
+        let is_full = state.floor.is_some_and(|before| before < floor);
+        self.step(state, (key, write, is_full), |stores| {
             if groups::is_answer(&ask(&mut stores[at], &writing(key, write, version))) && is_full {
                 stores[at].forget_changes(SHARD, 1);
             }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use wire::v1::Faults;
+use wire::v1::{Faults, ReplicaStatus};
 
 use super::{ClusterStatus, name};
 use crate::nodes::leader_of;
@@ -11,7 +11,8 @@ use crate::nodes::leader_of;
 const BEHIND_SLOTS: u64 = 1000;
 
 impl ClusterStatus {
-    /// Returns the groups that can't be written to because they have no leader.
+    /// Returns the groups that can't be written to because they have no leader, and the shards that wait for a
+    /// backup.
     pub(super) fn outages(&self) -> Vec<String> {
         let groups = self.groups();
         let mut members: BTreeMap<u32, BTreeSet<u32>> = BTreeMap::new();
@@ -29,7 +30,15 @@ impl ClusterStatus {
                 let name = name(*group);
                 format!("{name} has no leader ({reached} of {} replicas reachable)", members.len())
             })
+            .chain(self.awaited_backup())
             .collect()
+    }
+
+    fn awaited_backup(&self) -> Option<String> {
+        let shards: u64 = self.answers.iter().flatten().map(|status| u64::from(status.awaiting_backup)).sum();
+        (shards > 0).then(|| {
+            format!("waiting for `kvctl backup restore` to load {}", crate::output::plural(shards, "shard"))
+        })
     }
 
     /// Returns the nodes that answer but don't follow the leader of a group, each with these groups.
@@ -37,7 +46,7 @@ impl ClusterStatus {
         let mut strays: BTreeMap<u32, Vec<u32>> = BTreeMap::new();
         for (group, replicas) in self.groups() {
             let Some(leader) = leader_of(group, &self.answers) else { continue };
-            for (node, replica) in replicas {
+            for (node, replica) in voters(&replicas, leader) {
                 if node != leader && replica.leader != leader {
                     strays.entry(node).or_default().push(group);
                 }
@@ -65,7 +74,7 @@ impl ClusterStatus {
         for (group, replicas) in self.groups() {
             let Some(leader) = leader_of(group, &self.answers) else { continue };
             let end = replicas.get(&leader).map_or(0, |replica| replica.chosen_end);
-            for (node, replica) in &replicas {
+            for (node, replica) in voters(&replicas, leader) {
                 let behind = end.saturating_sub(replica.applied_end);
                 if behind > BEHIND_SLOTS {
                     warnings.push(format!("n{node} is {behind} slots behind in {}", name(group)));
@@ -79,6 +88,12 @@ impl ClusterStatus {
         }
         warnings
     }
+}
+
+/// The replicas that vote, according to the leader. It is normal that standbys and former members lag.
+fn voters<'a>(replicas: &BTreeMap<u32, &'a ReplicaStatus>, leader: u32) -> Vec<(u32, &'a ReplicaStatus)> {
+    let votes = |node: &u32| replicas.get(&leader).is_none_or(|leading| leading.voters.contains(node));
+    replicas.iter().filter(|(node, _)| votes(node)).map(|(node, replica)| (*node, *replica)).collect()
 }
 
 /// Describes the faults that were injected into the links of a node, if there are any.

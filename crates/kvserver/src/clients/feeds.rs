@@ -169,6 +169,15 @@ impl Feeds {
         Arc::new(Feeds { context: groups.context.clone(), groups, state, begun, recording })
     }
 
+    /// The number of all watchers, and at most `max` watched prefixes and keys with their numbers of watchers.
+    pub(crate) fn watched(&self, max: usize) -> (usize, Vec<(WatchedKeys, usize)>) {
+        let Watchers { count, by_key, by_prefix } = &self.state.lock().watchers;
+        let prefixes =
+            by_prefix.values().flatten().map(|(it, all)| (WatchedKeys::Prefix(it.clone()), all.len()));
+        let keys = by_key.iter().map(|(it, all)| (WatchedKeys::Key(it.clone()), all.len()));
+        (*count, prefixes.chain(keys).take(max).collect())
+    }
+
     /// Marks shards for their watchers, and keeps the shards watched, as long as the node runs.
     pub(crate) async fn run(self: Arc<Feeds>) {
         let mut news = self.context.node.news();
@@ -599,7 +608,11 @@ impl Subscription {
             return Ok(None);
         };
         match news {
-            News::Changes { through, changes, more } => {
+            News::Changes { through, mut changes, more } => {
+                // The history has previous values if any watcher of the shard wants them.
+                if !self.previous {
+                    changes.iter_mut().for_each(|change| change.previous = None);
+                }
                 let needs = *place.needs.get_or_insert(*feed.seen.get_or_insert(through));
                 place.seen = place.seen.max(Some(through));
                 place.is_behind = more || through < needs;

@@ -56,10 +56,18 @@ pub struct Config {
     pub shards: u16,
     /// Number of groups at the cluster's first start.
     pub groups: u16,
+    /// Whether the shards of a new cluster wait until a backup is restored.
+    pub awaits_backup: bool,
     /// Whether this node joins an existing cluster.
     pub joins: bool,
     /// Whether the cluster spreads leaders by itself while this node leads the shardmaster.
     pub spread_leaders: bool,
+    /// How long the same nodes must be up until replicas are spread over them; 0 for never.
+    pub spread_after_us: u64,
+    /// How long a node must be silent until others get its replicas; 0 for never.
+    pub replace_after_us: u64,
+    /// The zone of this node; empty if it names none.
+    pub zone: String,
     /// Addresses to listen on.
     pub listen: Listen,
     /// The nodes of the cluster. If this node joins, only the cluster's first nodes and this one.
@@ -154,8 +162,12 @@ impl Default for Config {
             data_dir: PathBuf::new(),
             shards: 256,
             groups: 2,
+            awaits_backup: false,
             joins: false,
             spread_leaders: true,
+            spread_after_us: 300_000_000,
+            replace_after_us: 600_000_000,
+            zone: String::new(),
             listen: Listen::default(),
             nodes: Vec::new(),
             bounds: Bounds::default(),
@@ -339,6 +351,7 @@ impl Config {
             founders,
             groups: std::iter::once(SHARDMASTER).chain(routing::groups(self.groups)).collect(),
             genesis,
+            other_genesis: None,
             limits,
             bounds,
             formats: Formats::NEWEST,

@@ -89,16 +89,26 @@ fn admit(context: &Context, call: v1::GroupCall) -> Result<(GroupId, Call<Machin
         Some(Kind::Write(request)) => {
             let about = machine::about_request(group, &request);
             let (id, formats) = about.ok_or(Rejected::Invalid("not a request"))?;
-            let traits = Traits { formats, grows: false, replaces: replaced_by(group, formats, &request) };
+            let grows = formats >= Formats::SNAPSHOTS && group != SHARDMASTER && is_restore(&request);
+            let traits = Traits { formats, grows, replaces: replaced_by(group, formats, &request) };
             Call::Write { id, request, sent_at: 0, traits }
         }
         Some(Kind::Read(query)) => {
             let query = machine::Query::decode(group, &query).ok_or(Rejected::Invalid("not a query"))?;
-            Call::Read { query, consistency: ReadConsistency::Lease }
+            // A cut never changes, so any replica may answer.
+            let is_in_cut = matches!(query, machine::Query::Store(Query::InCut(..)));
+            Call::Read {
+                query,
+                consistency: if is_in_cut { ReadConsistency::Stale } else { ReadConsistency::Lease },
+            }
         }
         None => return Err(Rejected::Invalid("neither a write nor a read")),
     };
     Ok((group, call))
+}
+
+fn is_restore(request: &[u8]) -> bool {
+    GroupRequest::decode(request).is_ok_and(|request| matches!(request.command, GroupCommand::Restore(_)))
 }
 
 /// The node that a request to the shardmaster replaces, if it does.
@@ -108,6 +118,7 @@ fn replaced_by(group: GroupId, formats: Formats, request: &[u8]) -> Option<NodeI
     }
     match shardmaster::command::Request::decode(request).ok()?.command {
         shardmaster::command::Command::ReplaceNode { old, .. } => Some(old),
+        shardmaster::command::Command::Place { removes, .. } => removes,
         _ => None,
     }
 }
@@ -153,8 +164,17 @@ pub(crate) async fn load(context: &Context, unsaved: &[u32]) -> Option<v1::LoadR
         impaired: impaired || replica.waits_after_restart,
         placed: context.placed_leaders.stays(replica.group, replica.leader, own, now),
         checkpoint_end: replica.checkpoint_end.0,
+        state_bytes: replica.state_bytes,
     });
-    Some(v1::LoadResponse { copies, groups: groups.collect(), p99_us: context.latencies.p99_us() })
+    let node = Some(v1::NodeHealth {
+        incarnation: status.incarnation.0,
+        stopped: status.replicas.iter().any(|replica| replica.role == "stopped"),
+        zone: context.zone.clone(),
+        room_bytes: if impaired { 0 } else { status.room_bytes },
+        hears: status.hears.iter().map(|node| node.0).collect(),
+        waiting: context.placement_notes.lock().clone(),
+    });
+    Some(v1::LoadResponse { node, copies, groups: groups.collect(), p99_us: context.latencies.p99_us() })
 }
 
 fn load_of(context: &Context, group: GroupId, copy: &CopyStatus) -> v1::CopyLoad {

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use kvstore::handoff::CopyPhase;
 use kvstore::query::{Answer, Query};
 use kvstore::txn::TxnStatus;
 use kvstore::{explain, machine};
@@ -17,8 +18,10 @@ use wire::v1;
 use wire::v1::admin_server::Admin;
 use xxhash_rust::xxh3::xxh3_128;
 
+use crate::clients::feeds::Feeds;
 use crate::context::{Context, cluster_bytes};
 use crate::groups::answer::load;
+use crate::ops::activity::activity;
 use crate::ops::failpoints::Point;
 use crate::ops::last_write;
 use crate::ops::metrics::memory_bytes;
@@ -34,13 +37,14 @@ const SLOW_MS_MAX: u32 = 60_000;
 /// The admin service.
 pub(crate) struct Administration {
     context: Arc<Context>,
+    feeds: Arc<Feeds>,
     /// Allows one search through a log at a time, since a search occupies the node's thread.
     search: Semaphore,
 }
 
 impl Administration {
-    pub(crate) fn new(context: Arc<Context>) -> Administration {
-        Administration { context, search: Semaphore::new(1) }
+    pub(crate) fn new(feeds: Arc<Feeds>) -> Administration {
+        Administration { context: feeds.context.clone(), feeds, search: Semaphore::new(1) }
     }
 
     fn group(&self, number: u32) -> Result<GroupId, Status> {
@@ -178,7 +182,11 @@ impl Admin for Administration {
     async fn status(&self, _: Request<v1::StatusRequest>) -> Result<Response<v1::StatusResponse>, Status> {
         let status = self.context.status_or_unavailable().await?;
         let load = load(&self.context, &[]).await;
+        // A copy that comes from another group has a higher epoch.
+        let awaits_backup = |copy: &&v1::CopyLoad| copy.epoch == 1 && copy.phase == CopyPhase::Staging.word();
+        let awaiting_backup = load.iter().flat_map(|load| &load.copies).filter(awaits_backup).count() as u32;
         Ok(Response::new(v1::StatusResponse {
+            awaiting_backup,
             shard_loads: load.map_or(Vec::new(), |load| load.copies.iter().filter_map(shard_load).collect()),
             node: status.node.0,
             cluster: cluster_bytes(status.cluster),
@@ -189,6 +197,7 @@ impl Admin for Administration {
             memory_bytes: memory_bytes(),
             log_disk_bytes: status.log_disk_bytes,
             condition: status.condition,
+            zone: self.context.zone.clone(),
         }))
     }
 
@@ -338,6 +347,13 @@ impl Admin for Administration {
         Ok(Response::new(told))
     }
 
+    async fn activity(
+        &self,
+        _: Request<v1::ActivityRequest>,
+    ) -> Result<Response<v1::ActivityResponse>, Status> {
+        activity(&self.feeds).await.map(Response::new)
+    }
+
     async fn get_faults(&self, _: Request<v1::FaultsRequest>) -> Result<Response<v1::Faults>, Status> {
         Ok(Response::new(self.faults()))
     }
@@ -353,12 +369,13 @@ mod tests {
 
     use super::*;
     use crate::fake::{FakeNode, run};
+    use crate::groups::client::GroupClient;
     use crate::node::Node;
 
     fn service(faults: bool) -> (Arc<FakeNode>, Administration) {
         let node = Arc::new(FakeNode::default());
         let context = FakeNode::context(&node, |config| config.faults = faults);
-        (node, Administration::new(context))
+        (node, Administration::new(Feeds::new(GroupClient::new(context))))
     }
 
     #[test]

@@ -53,9 +53,9 @@ pub(super) struct Leader<C> {
     /// Slots below were already in flight when the resend timer last expired.
     resend_end: Slot,
     /// Members that answered at this ballot since the last quorum check.
-    heard: NodeSet,
+    pub(super) heard: NodeSet,
     /// Members that answered between the two last quorum checks.
-    heard_before: NodeSet,
+    pub(super) heard_before: NodeSet,
     /// The slot of a proposed or adopted change of the members. Nothing is proposed above it, and the ballot
     /// ends once it is chosen.
     pub(super) change: Option<Slot>,
@@ -415,6 +415,10 @@ impl<C: Command> Replica<C> {
         }
         if leader_heard.is_some_and(|heard| heard > ballot) {
             self.follow(out);
+            return;
+        }
+        // The successor has begun to take over. If it fails, the timer of the transfer makes this leader go on.
+        if leader.released && leader.transferring.as_ref().is_some_and(|it| it.to == promised.node) {
             return;
         }
         leader.refused = true;

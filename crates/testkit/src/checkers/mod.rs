@@ -1,4 +1,4 @@
-//! A checker for each property, P0 to P10. Each one is a small state machine over events, independent of the
+//! A checker for each property, except P13, which the holders of locks check. Each one is a small state machine over events, independent of the
 //! others.
 //!
 //! [`Checkers`] passes every event to all of them. It also derives events: P4 determines the chosen entries,
@@ -8,6 +8,9 @@ mod canary;
 mod p0;
 mod p1;
 mod p10;
+mod p11;
+mod p12;
+mod p14;
 mod p2;
 mod p3;
 mod p4;
@@ -26,8 +29,9 @@ use std::collections::BTreeSet;
 use kvstore::genesis::Genesis;
 use kvstore::handoff::CopyPhase;
 use paxos::invariants::Violation;
+use paxos::message::Entry;
 use paxos::replica::FIRST_SLOT;
-use shardmaster::ids::GroupRef;
+use shardmaster::ids::{Epoch, GroupRef};
 
 pub use canary::Canary;
 pub use p0::P0;
@@ -41,8 +45,12 @@ pub use p7::P7;
 pub use p8::P8;
 pub use p9::P9;
 pub use p10::P10;
+pub use p11::P11;
+pub use p12::P12;
+pub use p14::P14;
 pub use reference::Reference;
 
+use crate::figures::Figures;
 use crate::observation::Observation;
 
 /// Checks a property.
@@ -62,12 +70,16 @@ fn violation(property: &'static str, detail: String) -> Result<(), Violation> {
 pub struct Checkers {
     p4: P4,
     p6: P6,
+    p11: P11,
+    p12: P12,
     others: Vec<Box<dyn Checker>>,
     reference: Reference,
     /// Number of chosen slots.
     pub chosen: u64,
     /// Number of shards that were served by a new group.
-    pub moves: u64,
+    moves: u64,
+    /// Number of chosen entries that change the members of a group.
+    member_changes: u64,
 }
 
 impl Checkers {
@@ -83,15 +95,19 @@ impl Checkers {
             Box::<P9>::default(),
             // The slowest checkers, whose violations often follow from those of the others, come last.
             Box::<P7>::default(),
+            Box::<P14>::default(),
             Box::<P10>::default(),
         ];
         Checkers {
             p4: P4::default(),
             p6: P6::default(),
+            p11: P11::default(),
+            p12: P12::default(),
             others,
             reference: Reference::new(genesis),
             chosen: 0,
             moves: 0,
+            member_changes: 0,
         }
     }
 
@@ -109,18 +125,22 @@ impl Checkers {
         self.tell(seen)?;
         for (group, slot, entry) in self.p4.take_chosen() {
             self.chosen += 1;
+            self.member_changes += u64::from(matches!(entry, Entry::Membership(_)));
             self.tell(&Observation::Chosen { group, slot, entry: &entry })?;
             let first = self.p4.membership(group, FIRST_SLOT);
             for derived in self.reference.apply(group, slot, &entry, &first) {
                 let seen = derived.seen();
-                let staged =
-                    |before: Option<(_, CopyPhase)>| before.is_some_and(|(_, it)| it == CopyPhase::Staging);
+                // A copy of the first epoch comes from a backup.
+                let staged = |before| matches!(before, Some((Epoch(2..), CopyPhase::Staging)));
                 if let Observation::Turned { before, after: Some((_, CopyPhase::Serving)), .. } = seen
                     && staged(before)
                 {
                     self.moves += 1;
                 }
                 self.tell(&seen)?;
+            }
+            if let Some(store) = self.reference.store(group).cloned() {
+                self.tell(&Observation::Stored { group, store: &store })?;
             }
         }
         Ok(())
@@ -132,6 +152,17 @@ impl Checkers {
         self.reference.unrest().or_else(|| self.p6.lacks(&self.groups()))
     }
 
+    /// Whether an open watch hasn't reported all changes yet.
+    pub fn watchers_lag(&self) -> bool {
+        self.p11.lacks().is_some()
+    }
+
+    /// Sets the figures that follow from the logs.
+    pub fn count(&self, figures: &mut Figures) {
+        (figures.chosen, figures.moves) = (self.chosen, self.moves);
+        (figures.member_changes, figures.expired) = (self.member_changes, self.p12.expired);
+    }
+
     /// The groups that serve shards, and the shardmaster's group.
     pub fn groups(&self) -> BTreeSet<GroupRef> {
         self.reference.serving()
@@ -139,7 +170,9 @@ impl Checkers {
 
     fn tell(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
         self.p6.observe(seen)?;
-        self.others.iter_mut().try_for_each(|checker| checker.observe(seen))
+        self.others.iter_mut().try_for_each(|checker| checker.observe(seen))?;
+        self.p11.observe(seen)?;
+        self.p12.observe(seen)
     }
 }
 

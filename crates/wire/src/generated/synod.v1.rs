@@ -620,12 +620,18 @@ pub struct StatusResponse {
     pub memory_bytes: u64,
     #[prost(uint64, tag = "8")]
     pub log_disk_bytes: u64,
+    /// Number of shards that wait for a backup, in the groups that this node leads.
+    #[prost(uint32, tag = "15")]
+    pub awaiting_backup: u32,
     /// "ok", or the reason why the node doesn't vote or serve
     #[prost(string, tag = "9")]
     pub condition: ::prost::alloc::string::String,
     /// Load of the shards in the groups that this node leads, since the node's start.
     #[prost(message, repeated, tag = "10")]
     pub shard_loads: ::prost::alloc::vec::Vec<ShardLoad>,
+    /// empty if the node names none
+    #[prost(string, tag = "11")]
+    pub zone: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ShardLoad {
@@ -902,6 +908,51 @@ pub struct Transaction {
     pub keys: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ActivityRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ActivityResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub groups: ::prost::alloc::vec::Vec<GroupActivity>,
+    /// all watchers of this node
+    #[prost(uint64, tag = "2")]
+    pub watchers: u64,
+    /// a few of the keys and prefixes that they watch
+    #[prost(message, repeated, tag = "3")]
+    pub watched: ::prost::alloc::vec::Vec<Watched>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GroupActivity {
+    #[prost(uint32, tag = "1")]
+    pub group: u32,
+    /// a few keys, beginning with the one that expires next
+    #[prost(message, repeated, tag = "2")]
+    pub expiring: ::prost::alloc::vec::Vec<ExpiringKey>,
+    /// short ids of the snapshots that the group keeps
+    #[prost(string, repeated, tag = "3")]
+    pub snapshots: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExpiringKey {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "2")]
+    pub ttl_ms: u64,
+    #[prost(uint64, tag = "3")]
+    pub version: u64,
+    /// empty if it is longer than 128 bytes
+    #[prost(bytes = "bytes", tag = "4")]
+    pub value: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Watched {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "2")]
+    pub prefix: bool,
+    #[prost(uint64, tag = "3")]
+    pub watchers: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FaultsRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Faults {
@@ -1168,11 +1219,30 @@ pub struct ReplaceNodeRequest {
     #[prost(bool, tag = "3")]
     pub dry_run: bool,
 }
-/// For a change: only the groups that it concerns.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveNodeRequest {
+    #[prost(uint32, tag = "1")]
+    pub node: u32,
+    #[prost(bool, tag = "2")]
+    pub dry_run: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PinRequest {
+    #[prost(uint32, tag = "1")]
+    pub group: u32,
+    #[prost(bool, tag = "2")]
+    pub pinned: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PinResponse {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MembersResponse {
+    /// For a change: only the groups that it concerns.
     #[prost(message, repeated, tag = "1")]
     pub groups: ::prost::alloc::vec::Vec<GroupMembers>,
+    /// Changes that the cluster will make by itself, and what they wait for, as sentences.
+    #[prost(string, repeated, tag = "2")]
+    pub waiting: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GroupMembers {
@@ -1194,6 +1264,66 @@ pub struct GroupMembers {
     /// If not settled: what the group does, or waits for.
     #[prost(string, tag = "7")]
     pub progress: ::prost::alloc::string::String,
+    /// Whether the group keeps its members when the cluster spreads replicas.
+    #[prost(bool, tag = "8")]
+    pub pinned: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TakeSnapshotRequest {
+    /// if set, nodes of other clusters refuse the call
+    #[prost(bytes = "bytes", tag = "1")]
+    pub cluster: ::prost::bytes::Bytes,
+    /// how long a group may hold back its answers, 1 to 2,400
+    #[prost(uint64, tag = "2")]
+    pub hold_ms: u64,
+    /// record all changes from the snapshot on
+    #[prost(bool, tag = "3")]
+    pub watch: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TakeSnapshotResponse {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub id: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub cluster: ::prost::bytes::Bytes,
+    #[prost(message, repeated, tag = "3")]
+    pub groups: ::prost::alloc::vec::Vec<SnapshotGroup>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SnapshotGroup {
+    #[prost(uint32, tag = "1")]
+    pub group: u32,
+    #[prost(uint64, tag = "2")]
+    pub generation: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SnapshotCallRequest {
+    /// if set, nodes of other clusters refuse the call
+    #[prost(bytes = "bytes", tag = "1")]
+    pub cluster: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "2")]
+    pub group: u32,
+    #[prost(uint64, tag = "3")]
+    pub generation: u64,
+    #[prost(oneof = "snapshot_call_request::Kind", tags = "4, 5")]
+    pub kind: ::core::option::Option<snapshot_call_request::Kind>,
+}
+/// Nested message and enum types in `SnapshotCallRequest`.
+pub mod snapshot_call_request {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Kind {
+        /// kvstore::entry::GroupCommand
+        #[prost(bytes, tag = "4")]
+        Command(::prost::bytes::Bytes),
+        /// kvstore::cut::CutId, then CutQuery
+        #[prost(bytes, tag = "5")]
+        Query(::prost::bytes::Bytes),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SnapshotCallResponse {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub result: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StepMembersRequest {
@@ -1301,6 +1431,29 @@ pub struct LoadResponse {
     /// none.
     #[prost(uint64, tag = "3")]
     pub p99_us: u64,
+    /// absent from old releases
+    #[prost(message, optional, tag = "4")]
+    pub node: ::core::option::Option<NodeHealth>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NodeHealth {
+    /// of its data directory
+    #[prost(fixed64, tag = "1")]
+    pub incarnation: u64,
+    /// its replicas don't vote any more
+    #[prost(bool, tag = "2")]
+    pub stopped: bool,
+    #[prost(string, tag = "3")]
+    pub zone: ::prost::alloc::string::String,
+    /// size of the state that its memory and disk can still take
+    #[prost(uint64, tag = "4")]
+    pub room_bytes: u64,
+    /// members that answer in the groups that it leads
+    #[prost(uint32, repeated, tag = "5")]
+    pub hears: ::prost::alloc::vec::Vec<u32>,
+    /// if it leads the shardmaster: as in MembersResponse
+    #[prost(string, repeated, tag = "6")]
+    pub waiting: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CopyLoad {
@@ -1343,6 +1496,8 @@ pub struct GroupHealth {
     /// End of the slots that the checkpoint on disk contains.
     #[prost(uint64, tag = "6")]
     pub checkpoint_end: u64,
+    #[prost(uint64, tag = "7")]
+    pub state_bytes: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GroupCall {
@@ -1455,6 +1610,16 @@ pub struct PeerHello {
     /// Maximum clock drift that its leases allow for, in parts per million.
     #[prost(uint64, tag = "15")]
     pub drift_ppm: u64,
+    /// The formats of other nodes, as far as the sender knows them.
+    #[prost(message, repeated, tag = "16")]
+    pub others: ::prost::alloc::vec::Vec<PeerFormats>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerFormats {
+    #[prost(uint32, tag = "1")]
+    pub node: u32,
+    #[prost(uint32, tag = "2")]
+    pub formats: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HeardPromise {
@@ -3548,6 +3713,29 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("synod.v1.Admin", "Transactions"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns a sample of this node's watchers, and of the expiring keys and the snapshots in the groups that it
+        /// leads. Doesn't need a quorum.
+        pub async fn activity(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ActivityRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ActivityResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::StreamCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/synod.v1.Admin/Activity");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("synod.v1.Admin", "Activity"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Injects faults. Only on nodes started with `faults.enabled`.
         pub async fn set_faults(
             &mut self,
@@ -3650,6 +3838,15 @@ pub mod admin_server {
             request: tonic::Request<super::TransactionsRequest>,
         ) -> std::result::Result<
             tonic::Response<super::TransactionsResponse>,
+            tonic::Status,
+        >;
+        /// Returns a sample of this node's watchers, and of the expiring keys and the snapshots in the groups that it
+        /// leads. Doesn't need a quorum.
+        async fn activity(
+            &self,
+            request: tonic::Request<super::ActivityRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ActivityResponse>,
             tonic::Status,
         >;
         /// Injects faults. Only on nodes started with `faults.enabled`.
@@ -4074,6 +4271,49 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = TransactionsSvc(inner);
+                        let codec = crate::codec::StreamCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/synod.v1.Admin/Activity" => {
+                    #[allow(non_camel_case_types)]
+                    struct ActivitySvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::ActivityRequest>
+                    for ActivitySvc<T> {
+                        type Response = super::ActivityResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ActivityRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::activity(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ActivitySvc(inner);
                         let codec = crate::codec::StreamCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -4579,6 +4819,50 @@ pub mod shardmaster_client {
                 .insert(GrpcMethod::new("synod.v1.Shardmaster", "ReplaceNode"));
             self.inner.unary(req, path, codec).await
         }
+        /// Gives the replicas of a node to other nodes, and removes it for good. Otherwise like ChangeMembers.
+        pub async fn remove_node(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RemoveNodeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::MembersResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::PlainCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/synod.v1.Shardmaster/RemoveNode",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("synod.v1.Shardmaster", "RemoveNode"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Sets whether a group keeps its members when the cluster spreads replicas. Join and ChangeMembers pin a group.
+        pub async fn pin(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PinRequest>,
+        ) -> std::result::Result<tonic::Response<super::PinResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::PlainCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/synod.v1.Shardmaster/Pin");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("synod.v1.Shardmaster", "Pin"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -4662,6 +4946,16 @@ pub mod shardmaster_server {
             &self,
             request: tonic::Request<super::ReplaceNodeRequest>,
         ) -> std::result::Result<tonic::Response<super::MembersResponse>, tonic::Status>;
+        /// Gives the replicas of a node to other nodes, and removes it for good. Otherwise like ChangeMembers.
+        async fn remove_node(
+            &self,
+            request: tonic::Request<super::RemoveNodeRequest>,
+        ) -> std::result::Result<tonic::Response<super::MembersResponse>, tonic::Status>;
+        /// Sets whether a group keeps its members when the cluster spreads replicas. Join and ChangeMembers pin a group.
+        async fn pin(
+            &self,
+            request: tonic::Request<super::PinRequest>,
+        ) -> std::result::Result<tonic::Response<super::PinResponse>, tonic::Status>;
     }
     /// Any node accepts these calls and forwards them to the leader of the shardmaster. UNAVAILABLE with the
     /// synod-code NOT_REGISTERED means that one of the cluster's first nodes hasn't finished its start: retry.
@@ -5269,6 +5563,94 @@ pub mod shardmaster_server {
                     };
                     Box::pin(fut)
                 }
+                "/synod.v1.Shardmaster/RemoveNode" => {
+                    #[allow(non_camel_case_types)]
+                    struct RemoveNodeSvc<T: Shardmaster>(pub Arc<T>);
+                    impl<
+                        T: Shardmaster,
+                    > tonic::server::UnaryService<super::RemoveNodeRequest>
+                    for RemoveNodeSvc<T> {
+                        type Response = super::MembersResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RemoveNodeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Shardmaster>::remove_node(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RemoveNodeSvc(inner);
+                        let codec = crate::codec::PlainCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/synod.v1.Shardmaster/Pin" => {
+                    #[allow(non_camel_case_types)]
+                    struct PinSvc<T: Shardmaster>(pub Arc<T>);
+                    impl<T: Shardmaster> tonic::server::UnaryService<super::PinRequest>
+                    for PinSvc<T> {
+                        type Response = super::PinResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PinRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Shardmaster>::pin(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PinSvc(inner);
+                        let codec = crate::codec::PlainCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 _ => {
                     Box::pin(async move {
                         let mut response = http::Response::new(
@@ -5306,6 +5688,374 @@ pub mod shardmaster_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "synod.v1.Shardmaster";
     impl<T> tonic::server::NamedService for ShardmasterServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// Generated client implementations.
+pub mod snapshots_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Snapshots of the whole cluster, and restores of backups. Like `Client`, this service uses the encodings of the
+    /// Rust client library. Any node accepts the calls.
+    #[derive(Debug, Clone)]
+    pub struct SnapshotsClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> SnapshotsClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> SnapshotsClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            SnapshotsClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Makes one attempt to take a snapshot. ABORTED means that `hold_ms` was too short.
+        pub async fn take(
+            &mut self,
+            request: impl tonic::IntoRequest<super::TakeSnapshotRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TakeSnapshotResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::PlainCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/synod.v1.Snapshots/Take");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("synod.v1.Snapshots", "Take"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Reads, keeps or releases one group's part of a snapshot, or loads a part of a backup. Safe to repeat.
+        pub async fn submit(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SnapshotCallRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SnapshotCallResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::PlainCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/synod.v1.Snapshots/Submit",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("synod.v1.Snapshots", "Submit"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod snapshots_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with SnapshotsServer.
+    #[async_trait]
+    pub trait Snapshots: std::marker::Send + std::marker::Sync + 'static {
+        /// Makes one attempt to take a snapshot. ABORTED means that `hold_ms` was too short.
+        async fn take(
+            &self,
+            request: tonic::Request<super::TakeSnapshotRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TakeSnapshotResponse>,
+            tonic::Status,
+        >;
+        /// Reads, keeps or releases one group's part of a snapshot, or loads a part of a backup. Safe to repeat.
+        async fn submit(
+            &self,
+            request: tonic::Request<super::SnapshotCallRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SnapshotCallResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Snapshots of the whole cluster, and restores of backups. Like `Client`, this service uses the encodings of the
+    /// Rust client library. Any node accepts the calls.
+    #[derive(Debug)]
+    pub struct SnapshotsServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> SnapshotsServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for SnapshotsServer<T>
+    where
+        T: Snapshots,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/synod.v1.Snapshots/Take" => {
+                    #[allow(non_camel_case_types)]
+                    struct TakeSvc<T: Snapshots>(pub Arc<T>);
+                    impl<
+                        T: Snapshots,
+                    > tonic::server::UnaryService<super::TakeSnapshotRequest>
+                    for TakeSvc<T> {
+                        type Response = super::TakeSnapshotResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::TakeSnapshotRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Snapshots>::take(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = TakeSvc(inner);
+                        let codec = crate::codec::PlainCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/synod.v1.Snapshots/Submit" => {
+                    #[allow(non_camel_case_types)]
+                    struct SubmitSvc<T: Snapshots>(pub Arc<T>);
+                    impl<
+                        T: Snapshots,
+                    > tonic::server::UnaryService<super::SnapshotCallRequest>
+                    for SubmitSvc<T> {
+                        type Response = super::SnapshotCallResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SnapshotCallRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Snapshots>::submit(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SubmitSvc(inner);
+                        let codec = crate::codec::PlainCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for SnapshotsServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "synod.v1.Snapshots";
+    impl<T> tonic::server::NamedService for SnapshotsServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
