@@ -43,6 +43,7 @@ use wire::v1::groups_client::GroupsClient;
 use crate::cluster::directory::MASTER;
 use crate::context::{Context, Phase, cluster_bytes};
 use crate::groups::answer::{answer, answer_all, load};
+use crate::groups::search::LeaderSearch;
 use crate::ops::counters::count;
 use crate::ops::failpoints::Point;
 
@@ -292,14 +293,14 @@ impl GroupClient {
     ) -> Result<Vec<v1::GroupAnswer>, GroupClientError> {
         let until = Instant::now() + patience;
         let members = self.members(to);
-        let mut next = members.iter().copied().cycle();
-        let mut leader = self.leaders.lock().get(&to.group).copied();
-        leader = leader.or_else(|| self.context.leader_of(to.group));
+        let leader = self.leaders.lock().get(&to.group).copied();
+        let tries_min = TRIES.max(members.len() as u32 + 1);
+        let mut search = LeaderSearch::new(members, leader.or_else(|| self.context.leader_of(to.group)));
         let (mut may_be_executed, mut why) = (false, format!("{to} isn't known here"));
         let mut tries = 0;
-        while tries < TRIES || Instant::now() < until {
+        while tries < tries_min || Instant::now() < until {
             tries += 1;
-            let Some(node) = leader.take().or_else(|| next.next()) else { break };
+            let Some(node) = search.next_node() else { break };
             match self.call_node(node, to, call).await {
                 Ok(answers) => {
                     self.leaders.lock().insert(to.group, node);
@@ -309,8 +310,7 @@ impl GroupClient {
                     may_be_executed |= failure.may_be_executed;
                     why = format!("{node}: {}", failure.why);
                     self.leaders.lock().remove(&to.group);
-                    leader = failure.leader.filter(|leader| *leader != node);
-                    if leader.is_none() {
+                    if !search.follow(failure.leader) {
                         sleep(PAUSE).await;
                     }
                 }

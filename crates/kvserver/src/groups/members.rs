@@ -19,6 +19,7 @@ use crate::clients::refusal::refusal_of;
 use crate::context::{Context, cluster_bytes};
 use crate::groups::answer::check_group;
 use crate::groups::client::GroupClient;
+use crate::groups::search::LeaderSearch;
 
 /// How long to wait for the answer of a node.
 const TRY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -54,24 +55,23 @@ impl GroupClient {
         desired: Option<&GroupMembers>,
     ) -> Result<LeaderReport, Unchanged> {
         let members = self.members(at);
-        let mut next = members.iter().copied().cycle();
-        let mut leader = self.leaders.lock().get(&at.group).copied();
-        leader = leader.or_else(|| self.context.leader_of(at.group));
+        let leader = self.leaders.lock().get(&at.group).copied();
+        let mut search = LeaderSearch::new(members, leader.or_else(|| self.context.leader_of(at.group)));
         let mut why = "no member is known".to_string();
         for _ in 0..TRIES {
-            let Some(node) = leader.take().or_else(|| next.next()) else { break };
+            let Some(node) = search.next_node() else { break };
             match self.step_members_on(node, at, desired).await {
                 Ok(Ok(report)) => return Ok(LeaderReport { leader: node, report }),
                 Ok(Err(MembersError::OldRelease(old))) => return Err(Unchanged::OldRelease(old)),
                 Ok(Err(MembersError::NotLeader(hint))) => {
                     why = format!("{node} doesn't lead the group");
-                    leader = hint.filter(|hint| *hint != node);
+                    if search.follow(hint) {
+                        continue;
+                    }
                 }
                 Err(reason) => why = format!("{node}: {reason}"),
             }
-            if leader.is_none() {
-                sleep(PAUSE).await;
-            }
+            sleep(PAUSE).await;
         }
         Err(Unchanged::NoLeader(why))
     }

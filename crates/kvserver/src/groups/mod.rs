@@ -6,5 +6,6 @@ pub(crate) mod client;
 pub(crate) mod duties;
 pub(crate) mod members;
 mod moves;
+mod search;
 pub(crate) mod service;
 mod votes;
