@@ -104,7 +104,7 @@ impl Filling {
         let mut base = CopyPosition::Done;
         if let Some(history) = &shard.data().history {
             let after = if let CopyPosition::History(version) = at.base { version } else { 0 };
-            let version = self.history(history, after);
+            let version = self.history(history, after, dirty);
             base = CopyPosition::History(version);
             // The history comes first. So after all changed items through some number are staged, all changes of
             // keys until then are staged, too.
@@ -116,8 +116,12 @@ impl Filling {
     }
 
     /// Adds the changes of keys after a version. Returns the version of the last one that is covered.
-    fn history(&mut self, history: &History, after: u64) -> u64 {
-        if (1..history.floor()).contains(&after) || mutants::is_on(Mutant::HistoryNotMoved) {
+    fn history(&mut self, history: &History, after: u64, dirty: &Dirty) -> u64 {
+        // A full history drops its oldest changes all the time, and those are copied first. So being overtaken is
+        // normal, unless the move has already seen as many changes as the history holds.
+        let is_overtaken = (1..history.floor()).contains(&after);
+        let is_hopeless = is_overtaken && dirty.changes() >= history.end() - history.floor();
+        if is_hopeless || mutants::is_on(Mutant::HistoryNotMoved) {
             // Changes are dropped faster than they are copied. The rest is skipped, so that the move ends.
             return history.end();
         }

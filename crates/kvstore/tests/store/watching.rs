@@ -274,6 +274,39 @@ fn a_history_moves_with_its_shard_however_long_it_is() {
     );
 }
 
+/// Writes values of which a chunk holds six. If the history `is_full`, each one displaces the oldest change.
+fn put_large(moving: &mut Moving, count: usize, is_full: bool) {
+    for _ in 0..count {
+        moving.here().ask(0, Op::Put { key: key(0, 0), value: vec![b'x'; 10_000] });
+        moving.here().store.forget_changes(ShardId(0), is_full.into());
+    }
+}
+
+#[test]
+fn a_history_that_drops_changes_during_a_move_keeps_the_others() {
+    let mut moving = Moving::new();
+    watch(moving.here(), false);
+    put_large(&mut moving, 60, false);
+    moving.begin();
+    assert!(!moving.copy());
+    put_large(&mut moving, 10, true);
+    assert!((0..100).any(|_| moving.copy()));
+    let found = changes(&moving.here().store, ShardId(0), 10);
+    assert!(found.iter().map(|change| change.version).eq(11..=70));
+}
+
+#[test]
+fn a_move_ends_even_if_changes_are_dropped_faster_than_they_are_copied() {
+    let mut moving = Moving::new();
+    watch(moving.here(), false);
+    put_large(&mut moving, 60, false);
+    moving.begin();
+    assert!((0..300).any(|_| {
+        put_large(&mut moving, 20, true);
+        moving.copy()
+    }));
+}
+
 #[derive(Clone, Debug)]
 enum Step {
     Put(u8, u16),
