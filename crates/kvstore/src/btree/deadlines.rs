@@ -1,6 +1,8 @@
 //! The earliest deadline below each child of an inner node. So the search for expired keys reads only leaves
 //! that contain some, and needs no index of its own.
 
+use prefetch_index::prefetch_index;
+
 /// Later than every deadline.
 pub(super) const NEVER: u64 = u64::MAX;
 
@@ -15,6 +17,12 @@ impl Deadlines {
 
     pub(super) fn get(&self, at: usize) -> u64 {
         self.0.get(at).copied().unwrap_or(NEVER)
+    }
+
+    pub(super) fn prefetch(&self, at: usize) {
+        if !self.0.is_empty() {
+            prefetch_index(&self.0, at);
+        }
     }
 
     /// The earliest one.

@@ -349,7 +349,14 @@ impl Slot<'_> {
 
     /// Sets the value. It is removed at the deadline, if there is one.
     pub(crate) fn set_until(&mut self, version: u64, deadline: Option<u64>, bytes: &[u8]) {
+        let fits = |at: &usize| {
+            self.leaf.len() > 1 && self.leaf.range(*at).len() == pair_bytes(self.key, bytes) + DEADLINE_BYTES
+        };
         match deadline {
+            Some(deadline) if let Some(at) = self.at.filter(fits) => {
+                self.leaf.fill(at, version | HAS_DEADLINE, 0, &deadline.to_le_bytes());
+                self.leaf.fill(at, version | HAS_DEADLINE, DEADLINE_BYTES, bytes);
+            }
             Some(deadline) => {
                 self.set(version | HAS_DEADLINE, &[&deadline.to_le_bytes(), bytes].concat());
             }

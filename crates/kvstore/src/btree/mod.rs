@@ -184,6 +184,9 @@ impl Pairs {
             branch.deadlines.set(at, new, branch.children.len());
         } else if old == first {
             branch.update_deadline(at);
+        } else {
+            // The leaf's earliest deadline stays, and so do those above it.
+            return;
         }
         let first = self.branches.deadlines.get(above);
         if new <= first {

@@ -108,13 +108,17 @@ impl<T: Clone + Default> Siblings<T> {
         prefetch_index(self.guide.as_slice(), GUIDE - 1);
         prefetch_index(slice::from_ref(&self.prefix), 0);
         prefetch_index(slice::from_ref(&self.children), 0);
+        prefetch_index(slice::from_ref(&self.deadlines), 0);
     }
 
     /// The range of children in which the search for a key ends. `None` if the key is outside the common
-    /// prefix.
+    /// prefix. Prefetches their deadlines.
     pub(super) fn part_of(&self, key: &[u8]) -> Option<&[Child<T>]> {
         let rest = key.strip_prefix(self.prefix.as_bytes())?;
-        Some(&self.children[self.part(head(rest))])
+        let part = self.part(head(rest));
+        self.deadlines.prefetch(part.start);
+        self.deadlines.prefetch(part.end.saturating_sub(1));
+        Some(&self.children[part])
     }
 
     pub(super) fn covering(&self, key: &[u8]) -> Option<&T> {
