@@ -28,6 +28,8 @@ use crate::values::Key;
 const CURSOR_MARK: &str = "w1.";
 /// How often the position is printed or saved, if it has changed.
 const CURSOR_EVERY: Duration = Duration::from_secs(1);
+/// Size from which collected lines are written, in bytes.
+const WRITE_BYTES: usize = 64 << 10;
 /// Maximum size of a previous value in the environment of a command, in bytes.
 const ENVIRONMENT_BYTES_MAX: usize = 64 << 10;
 
@@ -157,7 +159,9 @@ async fn follow(
             place.tell(watch)?;
             continue;
         }
-        let shown = shown(&event, context.settings.output, args.previous);
+        let (shown, failed) =
+            with_ready_events(&event, watch, |event| shown(event, context.settings.output, args.previous))
+                .await;
         let is_json = context.is_json();
         let written =
             output::beside(move || if is_json { output::data(&shown) } else { output::text(&shown) });
@@ -167,7 +171,31 @@ async fn follow(
             written = written => written?,
         }
         place.is_handling = false;
+        if let Some(error) = failed.filter(|error| error.kind != ErrorKind::Unavailable) {
+            return Err(error.into());
+        }
     }
+}
+
+/// Returns the lines of an event and of those that have arrived with it, and the error that followed them, if any. Each
+/// write waits for another thread, so one write per line would fall behind busy writers.
+async fn with_ready_events(
+    first: &WatchEvent,
+    watch: &mut Watch,
+    line: impl Fn(&WatchEvent) -> Vec<u8>,
+) -> (Vec<u8>, Option<client::Error>) {
+    let mut lines = line(first);
+    while lines.len() < WRITE_BYTES {
+        tokio::select! {
+            biased;
+            event = watch.next() => match event {
+                Ok(event) => lines.extend(line(&event)),
+                Err(error) => return (lines, Some(error)),
+            },
+            () = std::future::ready(()) => break,
+        }
+    }
+    (lines, None)
 }
 
 /// Says where the watch stands: in a file, or as JSON.

@@ -4,6 +4,8 @@
 //! history has no holes, and whoever has seen all changes through some version finds the next ones (P11), on any
 //! replica, after a restart, and after a move. Nothing is sent when a change is applied.
 
+mod block;
+
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -13,12 +15,13 @@ use shardmaster::ids::ShardId;
 use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128_with_seed};
 
 use crate::digest::{StateDigest, Table, hash_numbers};
-use crate::key::{INLINE_BYTES_MAX, Key};
+use crate::key::INLINE_BYTES_MAX;
+use block::Block;
 
 /// Overhead of an allocation, in bytes.
 const ALLOCATION_BYTES: usize = 32;
 /// Memory that a change takes in the list, in bytes. It decides which changes are dropped, so it must be the same in all
-/// releases, however a compiler lays out [`Recorded`].
+/// releases, however they store it.
 const RECORDED_BYTES: usize = 96;
 
 /// A change of a key.
@@ -59,12 +62,15 @@ pub enum ChangeKind {
 /// A value with its version.
 pub(crate) type Previous = (u64, Arc<[u8]>);
 
-/// The changes of a shard after some version. Clones share them.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The changes of a shard after some version. Clones share all but the newest ones.
+#[derive(Clone, Debug)]
 pub(crate) struct History {
     /// The version before the first change that is kept.
     floor: u64,
-    changes: Vector<Recorded>,
+    /// The older changes. The first block may begin before the floor.
+    full: Vector<Arc<Block>>,
+    /// The newest changes.
+    open: Block,
     /// The led time at which the history ends, in ms.
     until_ms: u64,
     /// Changes after this version are recorded with the previous value of their key. `None` if none are.
@@ -72,55 +78,90 @@ pub(crate) struct History {
     digest: StateDigest,
 }
 
-/// A change. Its version follows from its position.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Recorded {
-    key: Key,
-    kind: ChangeKind,
-    previous: Option<Previous>,
+/// Where the blocks end isn't part of the state: it differs after a restart.
+impl PartialEq for History {
+    fn eq(&self, other: &History) -> bool {
+        let scalars = |it: &History| (it.floor, it.until_ms, it.previous_after, it.digest);
+        scalars(self) == scalars(other) && self.changes().eq(other.changes())
+    }
 }
 
-impl Recorded {
-    pub(crate) fn key(&self) -> &[u8] {
-        self.key.as_bytes()
-    }
+impl Eq for History {}
 
-    pub(crate) fn to_change(&self, version: u64) -> Change {
-        let (kind, previous) = (self.kind.clone(), self.previous.clone());
-        Change { version, key: self.key().to_vec(), kind, previous }
-    }
+/// A borrowed change. Its version follows from its position.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Recorded<'a> {
+    key: &'a [u8],
+    kind: RecordedKind,
+    value: &'a [u8],
+    previous: Option<(u64, &'a [u8])>,
+    /// The same change, if the history has it in this form.
+    shared: Option<&'a Change>,
+}
 
-    /// Memory of the change, in bytes.
-    pub(crate) fn bytes(&self) -> usize {
-        let value = |value: &Arc<[u8]>| ALLOCATION_BYTES + value.len();
-        let key = if self.key().len() > INLINE_BYTES_MAX { ALLOCATION_BYTES + self.key().len() } else { 0 };
-        let kind = match &self.kind {
-            ChangeKind::Put(put) => value(put),
-            ChangeKind::Deleted | ChangeKind::Expired => 0,
+/// The numbers are part of the state hash.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum RecordedKind {
+    Put = 1,
+    Deleted = 2,
+    Expired = 3,
+}
+
+impl<'a> Recorded<'a> {
+    fn new(key: &'a [u8], kind: &'a ChangeKind, previous: Option<&'a Previous>) -> Recorded<'a> {
+        let (kind, value) = match kind {
+            ChangeKind::Put(value) => (RecordedKind::Put, &value[..]),
+            ChangeKind::Deleted => (RecordedKind::Deleted, &[][..]),
+            ChangeKind::Expired => (RecordedKind::Expired, &[][..]),
         };
-        RECORDED_BYTES + key + kind + self.previous.as_ref().map_or(0, |(_, previous)| value(previous))
+        Recorded { kind, ..Recorded::put(key, value, previous) }
+    }
+
+    pub(crate) fn put(key: &'a [u8], value: &'a [u8], previous: Option<&'a Previous>) -> Recorded<'a> {
+        let previous = previous.map(|(version, value)| (*version, &value[..]));
+        Recorded { key, kind: RecordedKind::Put, value, previous, shared: None }
+    }
+
+    pub(crate) fn key(&self) -> &[u8] {
+        self.key
+    }
+
+    pub(crate) fn to_change(self, version: u64) -> Change {
+        if let Some(change) = self.shared {
+            return change.clone();
+        }
+        let kind = match self.kind {
+            RecordedKind::Put => ChangeKind::Put(self.value.into()),
+            RecordedKind::Deleted => ChangeKind::Deleted,
+            RecordedKind::Expired => ChangeKind::Expired,
+        };
+        let previous = self.previous.map(|(version, value)| (version, value.into()));
+        Change { version, key: self.key.to_vec(), kind, previous }
+    }
+
+    /// The memory that the change counts for, in bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        let allocated = |bytes: &[u8]| ALLOCATION_BYTES + bytes.len();
+        let key = if self.key.len() > INLINE_BYTES_MAX { allocated(self.key) } else { 0 };
+        let value = if self.kind == RecordedKind::Put { allocated(self.value) } else { 0 };
+        RECORDED_BYTES + key + value + self.previous.map_or(0, |(_, previous)| allocated(previous))
     }
 
     fn hash(&self, shard: ShardId, version: u64) -> u128 {
-        let (kind, value) = match &self.kind {
-            ChangeKind::Put(value) => (1, &value[..]),
-            ChangeKind::Deleted => (2, &[][..]),
-            ChangeKind::Expired => (3, &[][..]),
-        };
-        let mut seed =
-            xxh3_64_with_seed(self.key(), hash_numbers(Table::History, shard, [version, kind]) as u64);
-        if let Some((version, value)) = &self.previous {
+        let numbers = hash_numbers(Table::History, shard, [version, self.kind as u64]);
+        let mut seed = xxh3_64_with_seed(self.key, numbers as u64);
+        if let Some((version, value)) = self.previous {
             seed = xxh3_64_with_seed(value, seed ^ version);
         }
-        xxh3_128_with_seed(value, seed)
+        xxh3_128_with_seed(self.value, seed)
     }
 }
 
 impl History {
     /// An empty history that begins after this version.
     pub(crate) fn new(floor: u64) -> History {
-        let (changes, digest) = Default::default();
-        History { floor, changes, until_ms: 0, previous_after: None, digest }
+        let (full, digest) = Default::default();
+        History { floor, full, open: Block::new(floor), until_ms: 0, previous_after: None, digest }
     }
 
     /// The version before the first change that is kept.
@@ -130,7 +171,7 @@ impl History {
 
     /// The version of the last change, or of the floor.
     pub(crate) fn end(&self) -> u64 {
-        self.floor.saturating_add(self.changes.len() as u64)
+        self.open.end()
     }
 
     pub(crate) fn until_ms(&self) -> u64 {
@@ -145,7 +186,7 @@ impl History {
     pub(crate) fn keep(&mut self, until_ms: u64, previous: bool) {
         self.until_ms = self.until_ms.max(until_ms);
         if previous {
-            self.previous_after.get_or_insert(self.floor.saturating_add(self.changes.len() as u64));
+            self.previous_after.get_or_insert(self.open.end());
         }
     }
 
@@ -163,45 +204,74 @@ impl History {
         kind: ChangeKind,
         previous: Option<Previous>,
     ) {
+        self.record(shard, version, &Recorded::new(key, &kind, previous.as_ref()));
+    }
+
+    /// Like [`History::push`], for a borrowed change.
+    pub(crate) fn record(&mut self, shard: ShardId, version: u64, change: &Recorded<'_>) {
         if self.end().checked_add(1) != Some(version) {
             *self = History { until_ms: self.until_ms, ..History::new(version.saturating_sub(1)) };
         }
-        let change = Recorded { key: Key::from(key), kind, previous };
-        let bytes = change.bytes();
-        self.digest.add(change.hash(shard, version), bytes);
+        let (hash, bytes) = (change.hash(shard, version), change.bytes());
+        self.digest.add(hash, bytes);
         self.digest.history_bytes += bytes as u64;
-        self.changes.push_back(change);
+        if let Some(full) = self.open.push(change, hash) {
+            self.full.push_back(Arc::new(full));
+        }
     }
 
     /// Drops the oldest changes: those through this version, or more, until so many bytes are free.
-    pub(crate) fn forget(&mut self, shard: ShardId, through: u64, free_bytes: u64) {
+    pub(crate) fn forget(&mut self, through: u64, free_bytes: u64) {
         let bytes_max = self.digest.history_bytes.saturating_sub(free_bytes);
-        while (self.floor < through || self.digest.history_bytes > bytes_max)
-            && let Some(change) = self.changes.pop_front()
-        {
-            self.floor += 1;
-            let bytes = change.bytes();
-            self.digest.remove(change.hash(shard, self.floor), bytes);
-            self.digest.history_bytes -= bytes as u64;
+        loop {
+            let oldest = self.full.front().map_or(&self.open, Arc::as_ref);
+            for (change, hash) in oldest.after(self.floor) {
+                if self.floor >= through && self.digest.history_bytes <= bytes_max {
+                    return;
+                }
+                self.floor += 1;
+                self.digest.remove(hash, change.bytes());
+                self.digest.history_bytes -= change.bytes() as u64;
+            }
+            if self.full.pop_front().is_none() {
+                break;
+            }
         }
         self.floor = self.floor.max(through);
+        self.open = Block::new(self.floor);
     }
 
     /// All changes with their versions, in order.
-    pub(crate) fn changes(&self) -> impl Iterator<Item = (u64, &Recorded)> {
-        (self.floor + 1..).zip(&self.changes)
+    pub(crate) fn changes(&self) -> impl Iterator<Item = (u64, Recorded<'_>)> {
+        self.changes_after(self.floor)
     }
 
     /// Visits the changes after a version, in order.
-    pub(crate) fn visit_after(&self, version: u64, mut visit: impl FnMut(u64, &Recorded) -> ControlFlow<()>) {
-        let first = usize::try_from(version.saturating_sub(self.floor)).unwrap_or(usize::MAX);
-        let mut focus = self.changes.focus();
-        for at in first..self.changes.len() {
-            let Some(change) = focus.get(at) else { return };
-            if visit(self.floor + 1 + at as u64, change).is_break() {
-                return;
-            }
-        }
+    pub(crate) fn visit_after(
+        &self,
+        version: u64,
+        mut visit: impl FnMut(u64, &Recorded<'_>) -> ControlFlow<()>,
+    ) {
+        let _stopped = self.changes_after(version).try_for_each(|(version, change)| visit(version, &change));
+    }
+
+    fn changes_after(&self, version: u64) -> impl Iterator<Item = (u64, Recorded<'_>)> {
+        let version = version.clamp(self.floor, self.end());
+        // Most readers want only the newest changes.
+        let first = if version >= self.open.floor {
+            self.full.len()
+        } else if self.full.back().is_some_and(|last| version >= last.floor) {
+            self.full.len() - 1
+        } else {
+            self.full.binary_search_by_key(&version, |block| block.floor).unwrap_or_else(|next| next - 1)
+        };
+        let blocks = (first..self.full.len()).map(|at| &*self.full[at]).chain([&self.open]);
+        (version + 1..).zip(blocks.flat_map(move |block| block.after(version)).map(|(change, _)| change))
+    }
+
+    /// The memory that all changes count for, in bytes.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.digest.history_bytes
     }
 
     /// Hash and size of the history.
@@ -216,8 +286,8 @@ impl History {
     /// The history with its digest recomputed from scratch.
     pub(crate) fn recomputed(&self, shard: ShardId) -> History {
         let mut again = History::new(self.floor);
-        for (version, Recorded { key, kind, previous }) in self.changes() {
-            again.push(shard, version, key.as_bytes(), kind.clone(), previous.clone());
+        for (version, change) in self.changes() {
+            again.record(shard, version, &change);
         }
         again.set_scalars(self.until_ms, self.previous_after);
         again
@@ -255,7 +325,7 @@ mod tests {
         let mut history = history(10, 200);
         assert_eq!((history.floor(), history.end()), (10, 210));
         assert_eq!(versions_after(&history, 10), (11..=210).collect::<Vec<_>>());
-        history.forget(SHARD, 150, 0);
+        history.forget(150, 0);
         assert_eq!(versions_after(&history, 207), [208, 209, 210]);
         assert_eq!(versions_after(&history, 210), []);
         assert_eq!((history.floor(), history.end()), (150, 210));
@@ -266,12 +336,45 @@ mod tests {
     fn the_oldest_changes_go_first_and_free_what_they_took() {
         let mut history = history(0, 100);
         let before = history.digest(SHARD);
-        history.forget(SHARD, 0, before.history_bytes / 2);
+        history.forget(0, before.history_bytes / 2);
         let after = history.digest(SHARD);
         assert_eq!(history.floor(), 50);
         assert!(after.history_bytes <= before.history_bytes / 2 && after.bytes == after.history_bytes);
-        history.forget(SHARD, 0, u64::MAX);
+        history.forget(0, u64::MAX);
         assert_eq!((history.floor(), history.digest(SHARD).history_bytes), (100, 0));
+    }
+
+    #[test]
+    fn changes_of_all_kinds_and_sizes_come_back_from_any_version() {
+        let change = |version: u64| {
+            let bytes = |factor: u64| {
+                vec![version as u8; [0, 5, 30, 900, 70_000][(version * factor % 31 % 5) as usize]]
+            };
+            let kinds = [ChangeKind::Put(bytes(3).into()), ChangeKind::Deleted, ChangeKind::Expired];
+            let previous = version.is_multiple_of(4).then(|| (version - 1, bytes(7).into()));
+            Change {
+                key: vec![1; version as usize % 40],
+                version,
+                kind: kinds[version as usize % 3].clone(),
+                previous,
+            }
+        };
+        let (all, mut history): (Vec<Change>, _) = ((1..=120).map(change).collect(), History::new(0));
+        for Change { key, version, kind, previous } in all.clone() {
+            history.push(SHARD, version, &key, kind, previous);
+        }
+        let whole = history.clone();
+        for floor in 0..=120 {
+            history.forget(floor, 0);
+            for changes in [history.changes_after(0), whole.changes_after(floor)] {
+                assert!(
+                    changes.map(|(version, it)| it.to_change(version)).eq(all[floor as usize..].to_vec())
+                );
+            }
+            assert!(history == history.recomputed(SHARD));
+        }
+        history.forget(200, 0);
+        assert_eq!((history.floor(), history.end(), history.bytes()), (200, 200, 0));
     }
 
     #[test]

@@ -14,7 +14,7 @@ use crate::btree::{Pairs, Slot, Value};
 use crate::command::{Op, Reply, Request, number};
 use crate::digest::{StateDigest, Table, halves, hash_numbers, hash_pair, pair_bytes};
 use crate::handoff::Item;
-use crate::history::{Change, ChangeKind, History, Previous};
+use crate::history::{Change, ChangeKind, History, Previous, Recorded};
 use crate::session::{Context, Head, Row, SWEEP_STEPS, Sessions, Sweep};
 use crate::txn::{Expiry, Txns};
 
@@ -166,11 +166,11 @@ impl Shard {
     /// Completes the history of a copy that begins to serve. It goes on if the source has one, which begins after
     /// the version `floor`.
     pub(crate) fn finish_history(&mut self, source: Option<(u64, Option<u64>)>, until_ms: u64) {
-        let (id, revision) = (self.id, self.data.revision);
+        let revision = self.data.revision;
         let staged = self.data.history.take();
         let Some((floor, previous_after)) = source else { return };
         let mut history = staged.unwrap_or_else(|| Box::new(History::new(revision)));
-        history.forget(id, floor.min(revision), 0);
+        history.forget(floor.min(revision), 0);
         if history.end() != revision {
             // Changes are missing, so nobody can go on from an earlier version.
             history = Box::new(History::new(revision));
@@ -182,7 +182,7 @@ impl Shard {
     /// Drops the oldest changes of the history, to free this many bytes.
     pub(crate) fn forget_changes(&mut self, free_bytes: u64) {
         if let Some(history) = &mut self.data.history {
-            history.forget(self.id, 0, free_bytes);
+            history.forget(0, free_bytes);
         }
     }
 
@@ -375,7 +375,9 @@ impl Data {
         self.revision += 1;
         let (version, previous) = (self.revision, self.previous(key));
         self.change(id, key, digest, |slot| slot.set_until(version, deadline, bytes));
-        self.record(id, key, previous, |_| ChangeKind::Put(bytes.into()));
+        if let Some(history) = &mut self.history {
+            history.record(id, version, &Recorded::put(key, bytes, previous.as_ref()));
+        }
         Reply::Written { length: bytes.len() as u64, version }
     }
 

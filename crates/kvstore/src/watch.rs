@@ -50,7 +50,7 @@ pub(crate) fn free_memory(store: &mut Store) {
     while store.history_bytes() > HISTORY_BYTES_MAX {
         let bytes = store.slots().map(|(id, slot)| {
             let history = slot.copy.as_ref().and_then(|copy| copy.shard.data().history.as_ref());
-            (history.map_or(0, |history| history.digest(id).history_bytes), id)
+            (history.map_or(0, |history| history.bytes()), id)
         });
         let Some((_, longest)) = bytes.max() else { return };
         let excess = store.history_bytes() - HISTORY_BYTES_MAX;
@@ -124,10 +124,15 @@ impl Found<'_> {
         let Some(history) = &shard.data().history else { return };
         history.visit_after(self.through, |version, recorded| {
             if self.keys.contains(recorded.key()) {
-                let mut change = recorded.to_change(version);
-                if self.keys_only {
-                    (change.kind, change.previous) = (ChangeKind::Deleted, None);
-                }
+                let change = match self.keys_only {
+                    true => Change {
+                        key: recorded.key().to_vec(),
+                        version,
+                        kind: ChangeKind::Deleted,
+                        previous: None,
+                    },
+                    false => recorded.to_change(version),
+                };
                 if !self.take_room(change.bytes()) {
                     return ControlFlow::Break(());
                 }

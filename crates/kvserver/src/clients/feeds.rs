@@ -8,8 +8,9 @@
 //! The changes come from the replicas on this node, whether they lead or not: whatever they have applied is chosen.
 //! Groups that have no replica here are asked through their leaders, a few times a second.
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, HashMap};
+use std::hash::{BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -33,6 +34,10 @@ use crate::groups::client::GroupClient;
 const WATCHERS_MAX: usize = 16_384;
 /// Minimum time between two reads of the changed keys. More changes are then read at once.
 const PAUSE: Duration = Duration::from_millis(1);
+/// Each change that a read finds makes the next pause longer, up to a maximum. A read visits every watched shard, which
+/// takes time from the writers of a busy node.
+const PAUSE_PER_CHANGE: Duration = Duration::from_micros(100);
+const PAUSE_MAX: Duration = Duration::from_millis(20);
 /// How often groups without a replica on this node are asked, and how often leaders are checked.
 const TICK: Duration = Duration::from_millis(200);
 /// Time after which the command to watch a shard is repeated while it has watchers. Its effect lasts twice as long.
@@ -68,12 +73,16 @@ pub(crate) struct Feeds {
 struct State {
     shards: BTreeMap<ShardId, Feed>,
     watchers: Watchers,
+    /// Number of changes that were read since the last pause.
+    changes: u32,
     /// Owners of shards that are newer than the routing table.
     moved: BTreeMap<ShardId, Owner>,
     /// When each group on this node was first seen without a leader.
     leaderless: BTreeMap<GroupId, Instant>,
     /// Since when groups without a replica on this node haven't answered.
     silent: BTreeMap<GroupId, Instant>,
+    /// When the watchers were last woken because of such groups.
+    woken: Option<Instant>,
 }
 
 /// A shard with watchers.
@@ -93,7 +102,8 @@ struct Feed {
 #[derive(Default)]
 struct Watchers {
     count: usize,
-    by_key: BTreeMap<Vec<u8>, Vec<Arc<Marks>>>,
+    /// Every changed key is looked up here. The hasher has no random state, so that simulations repeat.
+    by_key: HashMap<Vec<u8>, Vec<Arc<Marks>>, BuildHasherDefault<DefaultHasher>>,
     /// By the length of the prefix, then by the prefix.
     by_prefix: BTreeMap<usize, BTreeMap<Vec<u8>, Vec<Arc<Marks>>>>,
 }
@@ -150,8 +160,12 @@ impl Watchers {
     }
 
     fn mark_all(&self, shard: ShardId, after: u64) {
+        self.all().for_each(|marks| marks.mark(shard, after));
+    }
+
+    fn all(&self) -> impl Iterator<Item = &Arc<Marks>> {
         let prefixes = self.by_prefix.values().flat_map(BTreeMap::values);
-        self.by_key.values().chain(prefixes).flatten().for_each(|marks| marks.mark(shard, after));
+        self.by_key.values().chain(prefixes).flatten()
     }
 }
 
@@ -174,7 +188,9 @@ impl Feeds {
         let Watchers { count, by_key, by_prefix } = &self.state.lock().watchers;
         let prefixes =
             by_prefix.values().flatten().map(|(it, all)| (WatchedKeys::Prefix(it.clone()), all.len()));
-        let keys = by_key.iter().map(|(it, all)| (WatchedKeys::Key(it.clone()), all.len()));
+        let mut keys: Vec<_> = by_key.iter().collect();
+        keys.sort_unstable_by_key(|(key, _)| *key);
+        let keys = keys.into_iter().map(|(it, all)| (WatchedKeys::Key(it.clone()), all.len()));
         (*count, prefixes.chain(keys).take(max).collect())
     }
 
@@ -202,7 +218,8 @@ impl Feeds {
             while !self.look(is_tick).await {
                 tokio::task::yield_now().await;
             }
-            sleep(PAUSE).await;
+            let changes = std::mem::take(&mut self.state.lock().changes);
+            sleep((PAUSE_PER_CHANGE * changes).clamp(PAUSE, PAUSE_MAX)).await;
         }
     }
 
@@ -249,6 +266,7 @@ impl Feeds {
                 News::Changes { through, changes, more } => {
                     feed.seen = Some(through.max(before));
                     is_complete &= !more;
+                    state.changes = state.changes.saturating_add(changes.len() as u32);
                     match std::mem::take(&mut feed.has_gap) {
                         true => state.watchers.mark_all(shard, before),
                         false => {
@@ -273,10 +291,16 @@ impl Feeds {
 
     fn check_leaders(&self) {
         let (leaders, now) = (self.context.node.leaders(), Instant::now());
-        let leaderless = &mut self.state.lock().leaderless;
+        let State { leaderless, silent, watchers, woken, .. } = &mut *self.state.lock();
         leaderless.retain(|group, _| leaders.contains(&(*group, None)));
         for (group, _) in leaders.into_iter().filter(|(_, leader)| leader.is_none()) {
             leaderless.entry(group).or_insert(now);
+        }
+        // Each watcher finds out whether it is affected, and leaves if so.
+        let is_due = woken.is_none_or(|woken| now - woken >= LEADERLESS / 2);
+        if is_due && leaderless.values().chain(silent.values()).any(|since| now - *since >= LEADERLESS) {
+            *woken = Some(now);
+            watchers.all().for_each(|marks| marks.woken.notify_one());
         }
     }
 
@@ -456,7 +480,7 @@ impl Subscription {
                 if self.began.elapsed() >= LEADERLESS {
                     self.check_leaders()?;
                 }
-                let _in_time = timeout(left.min(LEADERLESS / 2), self.marks.woken.notified()).await;
+                let _in_time = timeout(left, self.marks.woken.notified()).await;
                 (pause, stuck_since) = (RETRY_MIN, None);
                 continue;
             }
