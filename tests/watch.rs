@@ -251,6 +251,25 @@ async fn p11_watchers_see_what_the_logs_say_under_faults_and_moves() {
     }
 }
 
+/// In virtual time. A waiter that polled would take up to 1.5 s.
+#[tokio::test]
+async fn a_waiter_gets_a_released_lock_at_once() {
+    let cluster = TestCluster::builder().mode(Mode::Sim).seed(1).start().await.unwrap();
+    let client = cluster.client().await.unwrap();
+    let lock = async || client.lock(b"lock", client::ClaimOptions::default()).await.unwrap();
+    let mut claim = lock().await;
+    for _ in 0..5 {
+        let release = async move {
+            tokio::time::sleep(Duration::from_millis(500)).await;
+            assert_eq!(claim.release().await, Ok(true));
+            tokio::time::Instant::now()
+        };
+        let (released, next) = tokio::join!(release, lock());
+        assert!(released.elapsed() < Duration::from_millis(300), "{:?}", released.elapsed());
+        claim = next;
+    }
+}
+
 /// Node 1 has no replica of group 2, and asks its leader.
 #[tokio::test]
 async fn a_node_reports_changes_of_groups_that_it_has_no_part_in() {

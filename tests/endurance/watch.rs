@@ -157,6 +157,10 @@ fn a_watcher_that_is_killed_and_moved_gets_each_change_once() {
         scope.spawn(|| {
             while Instant::now() < end {
                 consumer.watch_for(&kvctl, Duration::from_millis(rand::random_range(200..10_000)));
+                if consumer.kills.is_multiple_of(10) {
+                    let left = end.saturating_duration_since(Instant::now()).as_secs();
+                    println!("{} events, {left} s to go", consumer.events.len());
+                }
                 sleep(Duration::from_millis(rand::random_range(0..1_000)));
             }
         });
@@ -175,7 +179,8 @@ fn a_watcher_that_is_killed_and_moved_gets_each_change_once() {
     });
     let written = writers.into_iter().flat_map(|writer| runtime.block_on(writer).unwrap());
     let (watched, others): (Vec<_>, Vec<_>) = written.partition(|event| event.key.starts_with(PREFIX));
-    assert!(consumer.events.iter().all(|event| event.kind != "resync"), "P11: a resync within the window");
+    let resync = consumer.events.iter().position(|event| event.kind == "resync");
+    assert_eq!(resync, None, "P11: a resync among {} changes", watched.len());
     consumer.watch_until(&kvctl, "all changes", |it| it.events.len() >= watched.len());
     compare(&std::mem::take(&mut consumer.events), &watched, &others);
     let (events, rate) = (watched.len(), (watched.len() + others.len()) as u64 / seconds);
