@@ -213,6 +213,7 @@ fn an_interrupted_backup_continues_with_its_snapshot_and_keys_come_back_one_by_o
     assert!(listing(&file) == expected && !Path::new(&partial).exists());
     assert_ends(&run(&["create", &file]), 4, "--overwrite");
 
+    assert_ends(&run(&["create", &format!("{file}s/")]), 2, "regular file");
     assert_ends(&run(&["restore", &file]), 4, "awaits_backup");
     assert_ends(&run(&["restore", &file, "--exact", "record/000000010", "--exact", "x"]), 3, "no key \"x\"");
     assert_ends(
@@ -261,6 +262,15 @@ fn a_demo_begins_with_a_backup_of_version_1_and_a_watch_continues_from_a_snapsho
     fs::write(&config, text.replace("awaits_backup = true", "")).unwrap();
     let again = Demo::start_in(demo.dir(), &[]);
     assert_eq!(again.ok(&["scan", "--snapshot", "--keys-only", "--limit", "2"]), "a\nb\n");
+}
+
+#[test]
+fn a_node_that_awaits_a_backup_serves_no_cluster_that_began_empty() {
+    let mut nodes = Nodes::plan(Plan::new(2));
+    nodes.node_mut(2).within = ["env", "KVSERVER_AWAITS_BACKUP=true"].map(String::from).into();
+    nodes.start_all();
+    assert!(!until("the end of node 2", SOON, || nodes.ended(2)).success());
+    assert!(nodes.node(2).words().contains("created without awaits_backup"));
 }
 
 #[test]

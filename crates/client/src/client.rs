@@ -418,7 +418,8 @@ impl Client {
         Snapshot::take(self.connection.clone(), options).await
     }
 
-    /// Returns the snapshot of an interrupted backup.
+    /// Returns the snapshot of an interrupted backup. Dropping it doesn't release it, so the backup can be
+    /// interrupted again.
     ///
     /// # Errors
     /// One for which [`Error::is_snapshot_gone`] if the cluster doesn't keep it. Otherwise the same as for a read.

@@ -20,7 +20,10 @@ const ELSEWHERE: [(&[&str], &str); 15] = [
         &["members", "info", "dbsize", "alarm"],
         "`kvctl status` shows nodes and groups, and what is wrong with them",
     ),
-    (&["snapshot", "save", "bgsave", "dump"], "`kvctl backup create FILE` saves the cluster; `kvctl export` prints its records"),
+    (
+        &["snapshot", "save", "bgsave", "dump"],
+        "`kvctl backup create FILE` saves the cluster; `kvctl export` prints its records",
+    ),
     (&["restore"], "`kvctl import FILE` reads what `kvctl export` wrote"),
     (&["flushall", "flushdb"], "`kvctl del --prefix PREFIX` removes all keys that begin so"),
     (

@@ -176,9 +176,9 @@ pub async fn serve_in(env: Env, config: Config) -> Result<Running, ServeError> {
     ));
     let genesis = genesis(&config)?;
     let (empty, waiting) = (genesis.encode(), genesis.awaiting_backup().encode());
-    // `awaits_backup` counts only at the first start of the cluster.
-    let (wanted, other) = if config.awaits_backup { (waiting, empty) } else { (empty, waiting) };
-    let options = NodeOptions { other_genesis: Some(other), ..config.node_options(env.clone(), wanted) };
+    // `awaits_backup` may be removed after the restore. But a node that has it must never serve an empty cluster.
+    let (wanted, other_genesis) = if config.awaits_backup { (waiting, None) } else { (empty, Some(waiting)) };
+    let options = NodeOptions { other_genesis, ..config.node_options(env.clone(), wanted) };
     let startup = bound.as_ref().map(|bound| Startup::serve(&bound.http.0)).transpose();
     let startup = startup.map_err(|error| listen_error("listen.http", &config.listen.http, error))?;
     let handle = runtime::node::start_with(options, machine, on_peer_port).await?;

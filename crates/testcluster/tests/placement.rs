@@ -139,6 +139,8 @@ async fn a_leaving_group_without_a_majority_does_not_prevent_a_replacement() {
     master.leave(3, false).await.unwrap();
     let refused = master.remove_node(2, true).await.unwrap_err();
     assert!(refused.message.contains("group 3 is leaving, and needs n2"), "{refused}");
+    let refused = master.remove_node(3, true).await.unwrap_err();
+    assert!(refused.message.contains("needs n3"), "its data may be the only copy: {refused}");
     assert_eq!(master.replace_node(3, 4, false).await.unwrap().groups.len(), 3);
     await_members(&master, "124 124 124 23").await;
 }

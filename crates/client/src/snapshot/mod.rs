@@ -58,6 +58,8 @@ struct Hold {
     id: CutId,
     groups: Vec<GroupRef>,
     keepers: JoinSet<()>,
+    /// Whether the cut outlives this value, so that a backup can continue.
+    is_detached: bool,
 }
 
 impl Snapshot {
@@ -77,14 +79,18 @@ impl Snapshot {
 
     pub(crate) async fn reopen(connection: Arc<Connection>, header: &Header) -> Result<Snapshot, Error> {
         let calls = Calls::new(connection.shared.clone());
-        Snapshot::open(header.cluster, Hold::new(connection, calls, header.id, header.groups.clone())).await
+        let mut hold = Hold::new(connection, calls, header.id, header.groups.clone());
+        hold.is_detached = true;
+        Snapshot::open(header.cluster, hold).await
     }
 
     async fn open(cluster: u128, mut hold: Hold) -> Result<Snapshot, Error> {
         match hold.manifest().await {
             Ok(manifest) => Ok(Snapshot { cluster, hold, manifest }),
             Err(error) => {
-                hold.release().await;
+                if !hold.is_detached || error.is_snapshot_gone() {
+                    hold.release().await;
+                }
                 Err(error)
             }
         }
@@ -128,7 +134,7 @@ impl Snapshot {
 
     /// Lets the nodes keep the snapshot for about a minute, for [`crate::Client::reopen_snapshot`].
     pub fn detach(mut self) {
-        self.hold.groups.clear();
+        self.hold.is_detached = true;
     }
 }
 
@@ -144,7 +150,7 @@ impl Hold {
                 }
             });
         }
-        Hold { connection, calls, id, groups, keepers }
+        Hold { connection, calls, id, groups, keepers, is_detached: false }
     }
 
     async fn read(&self, at: GroupRef, query: CutQuery) -> Result<CutAnswer, Error> {
@@ -193,7 +199,7 @@ impl Hold {
 
 impl Drop for Hold {
     fn drop(&mut self) {
-        if !self.groups.is_empty() && tokio::runtime::Handle::try_current().is_ok() {
+        if !self.is_detached && !self.groups.is_empty() && tokio::runtime::Handle::try_current().is_ok() {
             drop(self.release());
         }
     }

@@ -69,7 +69,8 @@ fn check_target(args: &CreateArgs) -> Result<(), Failure> {
     let path = &args.file;
     // Renaming would replace a link or a device, such as /dev/stdout.
     let found = fs::symlink_metadata(path).ok();
-    if path == Path::new("-") || found.as_ref().is_some_and(|found| !found.is_file()) {
+    let names_directory = path.as_os_str().as_encoded_bytes().ends_with(b"/");
+    if path == Path::new("-") || names_directory || found.as_ref().is_some_and(|found| !found.is_file()) {
         return Err(Failure::usage("a backup needs the name of a regular file").at(shown(path)));
     }
     if found.is_some() && !args.overwrite {
@@ -99,7 +100,9 @@ async fn write(
             Ok(()) => return Ok(Contents { header, keys: writer.position().keys(), bytes: writer.bytes() }),
             Err(failure) if failure.is_snapshot_gone() && attempt < SNAPSHOTS_MAX => {
                 message(format!("{}; beginning again with a new one", failure.message()));
-                *held = None;
+                if let Some(rest) = held.take() {
+                    rest.release().await;
+                }
             }
             Err(failure) => return Err(failure),
         }

@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use client::{BackupHeader, Client, ErrorKind};
 use serde_json::json;
+use shardmaster::group::GroupState;
 
 use crate::backup::keys::{self, Selection};
 use crate::backup::pace::{Pace, Rate};
@@ -57,7 +58,8 @@ pub(super) async fn run(args: &RestoreArgs, context: &Context) -> Result<(), Fai
             format!("restored {} in {}: {}", shown(&args.file), human_duration(took), described(&contents))
         }
     };
-    let moves = if args.map { assign_shards(&contents.header, &client).await? } else { 0 };
+    let moves = if args.map { assign_shards(&contents.header, &client).await } else { Ok(0) };
+    let moves = moves.map_err(|failure| failure.at("the data is restored, but --map failed").partly())?;
     if moves > 0 {
         text += &format!("\nmoving {}; `kvctl migration watch` shows the progress", plural(moves, "shard"));
     }
@@ -108,7 +110,8 @@ async fn assign_shards(header: &BackupHeader, client: &Client) -> Result<u64, Fa
     }
     let (shardmaster, mut moves) = (client.shardmaster(), 0);
     for group in shardmaster.query(0).await?.groups {
-        if let Some(shards) = by_group.get(&group.id) {
+        let stays = [GroupState::Joining, GroupState::Active].iter().any(|state| state.word() == group.state);
+        if stays && let Some(shards) = by_group.get(&group.id) {
             moves += shardmaster.move_shards(shards, group.id, false).await?.changes.len() as u64;
         }
     }

@@ -62,8 +62,13 @@ impl MemberRequest {
 
 fn removal(node: NodeId, is_repeated: bool, layout: &Layout, cluster: &Cluster) -> Result<Prepared, Status> {
     // The operator will stop the node afterwards, and a group that is leaving gets no other members.
+    let is_needed = |members: &GroupMembers| {
+        let voters = members.present.voters();
+        is_up(cluster, node)
+            || 2 * voters.iter().filter(|voter| is_up(cluster, *voter)).count() <= voters.len()
+    };
     let mut leaving = layout.groups.iter().filter(|members| layout.leaving.contains(&members.at.group));
-    if let Some(members) = leaving.find(|members| members.involves(node) && is_up(cluster, node)) {
+    if let Some(members) = leaving.find(|members| members.involves(node) && is_needed(members)) {
         let group = group_name(members.at.group);
         return Err(precondition(&format!(
             "{group} is leaving, and needs {node} until its shards have moved"

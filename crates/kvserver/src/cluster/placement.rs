@@ -75,6 +75,7 @@ impl ReplicaPlacer {
         let mut cluster = survey(&self.context, &self.balancer, &layout).await;
         if let Some((at, before)) = &self.last {
             count_time(&mut cluster, before, at.elapsed().min(LOOK_MAX));
+            keep_zones(&mut cluster, before);
         }
         let Plan { change, waiting } = cluster.plan(&self.policy);
         self.last = Some((Instant::now(), cluster));
@@ -96,6 +97,15 @@ impl ReplicaPlacer {
         match self.groups.submit(command, Duration::ZERO).await.map_err(|error| error.to_string())? {
             Reply::Refused(refusal) => Err(refusal.to_string()),
             Reply::Done | Reply::Changed { .. } => Ok(()),
+        }
+    }
+}
+
+/// A node that doesn't answer is still in its last known zone.
+fn keep_zones(cluster: &mut Cluster, before: &Cluster) {
+    for (id, node) in cluster.nodes.iter_mut().filter(|(_, node)| !node.is_up) {
+        if let Some(known) = before.nodes.get(id) {
+            node.zone.clone_from(&known.zone);
         }
     }
 }

@@ -139,7 +139,7 @@ pub const KEYS: &[Key<Config>] = &[
     key!("data_dir", Path, 0, 0, data_dir, "Data directory of this node; created if missing."),
     key!("shards", Count, 1, SHARDS_MAX as u64, shards, "Number of shards in the cluster. Fixed at its first start, and the same on every node."),
     key!("groups", Count, 1, GROUPS_MAX as u64, groups, "Number of groups at the cluster's first start, at most one per shard. The same on every node."),
-    key!("awaits_backup", Flag, 0, 0, awaits_backup, "Whether a new cluster serves nothing until `kvctl backup restore` has loaded a backup. Set it on every node. It counts only at the cluster's first start."),
+    key!("awaits_backup", Flag, 0, 0, awaits_backup, "Whether a new cluster serves nothing until `kvctl backup restore` has loaded a backup. Set it on every node before the first start. It may be removed afterwards."),
     key!("joins", Flag, 0, 0, joins, "Whether this node joins an existing cluster. `[[nodes]]` then lists the cluster's first nodes and this one. The node learns the others by itself."),
     key!("spread_leaders", Flag, 0, 0, spread_leaders, "Whether the cluster spreads the leaders of groups evenly over the nodes by itself. The same on every node."),
     key!("spread_after", Time, 0, 720 * 3600 * S, spread_after_us, "How long the same nodes must be up before the cluster spreads replicas over them. `0s` means never. The same on every node."),

@@ -300,7 +300,8 @@ impl<S: StateMachine> Node<S> {
         let is_accepted = genesis.config == self.options.genesis
             || Some(&genesis.config) == self.options.other_genesis.as_ref();
         if genesis.groups != self.options.groups || !is_accepted {
-            let reason = "the configured shards and groups aren't those that the cluster was created with";
+            let reason = "the configured shards and groups aren't those that the cluster was created with, or it was \
+                          created without awaits_backup";
             return Err(StartError::Options(reason.to_string()));
         }
         Ok(())
