@@ -8,7 +8,7 @@
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, ExitCode, Stdio};
+use std::process::{Child, Command, ExitCode, Stdio};
 use std::time::Duration;
 use std::{env, fs, thread};
 
@@ -45,7 +45,8 @@ fn main() -> ExitCode {
 fn builds() {
     let released = released::binaries();
     let baseline = env::var_os("BASELINE").map_or_else(|| released.path().to_path_buf(), PathBuf::from);
-    let (old, new) = (Cluster::start(&baseline), Cluster::start(binaries()));
+    // Both get the same load generator, since the keys of `kvctl bench` differ between releases.
+    let [old, new] = [&baseline, binaries()].map(|programs| Cluster::start(programs, &baseline));
     for (workload, callers) in [("put", 1), ("put", 256), ("get", 1), ("get", 256)] {
         // The callers write all keys before they read, which takes a single one long.
         let load = format!("--workload {workload} --clients {callers} --keys {}", 40 * callers);
@@ -58,7 +59,7 @@ fn builds() {
 }
 
 fn console() {
-    let cluster = Cluster::start(binaries());
+    let cluster = Cluster::start(binaries(), binaries());
     let puts = || cluster.bench("--clients 256", 2);
     let with_page = || {
         let _page = Page::open(&cluster.demo);
@@ -84,7 +85,7 @@ fn ttl() {
 /// Compares the puts of 256 callers with two sets of arguments, each in a cluster that has all its keys.
 fn compare_filled(name: &str, arguments: [&str; 2], seconds: u32) {
     let [without, with] = arguments.map(|arguments| {
-        let cluster = Cluster::start(binaries());
+        let cluster = Cluster::start(binaries(), binaries());
         cluster.bench(&format!("{arguments} --fill --clients 4096"), seconds);
         move || cluster.bench(&format!("{arguments} --clients 256"), seconds)
     });
@@ -121,13 +122,19 @@ struct Sample {
 /// A demo cluster of three nodes and two groups.
 struct Cluster {
     demo: Demo,
+    /// The `kvctl` that generates the load.
+    generator: PathBuf,
     _dir: TempDir,
 }
 
 impl Cluster {
-    fn start(programs: &Path) -> Cluster {
+    fn start(programs: &Path, generator: &Path) -> Cluster {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let cluster = Cluster { demo: Demo::start_with(programs, dir.path(), &[]), _dir: dir };
+        let cluster = Cluster {
+            demo: Demo::start_with(programs, dir.path(), &[]),
+            generator: generator.join("kvctl"),
+            _dir: dir,
+        };
         // A new cluster is slower while it creates the segments of its log.
         cluster.bench("--clients 1024", 2);
         cluster
@@ -137,7 +144,11 @@ impl Cluster {
         self.place_leaders();
         let before = self.cpu();
         let line = format!("-o json --timeout 60s bench --seconds {seconds} {arguments}");
-        let result: Value = serde_json::from_str(&self.demo.ok(&words(&line))).expect("bench prints JSON");
+        let mut command = Command::new(&self.generator);
+        let output =
+            command.args(words(&line)).env("KVCTL_DEMO", self.demo.dir()).output().expect("kvctl starts");
+        assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
+        let result: Value = serde_json::from_slice(&output.stdout).expect("bench prints JSON");
         assert!(result["errors"] == 0 && result["watch_events"] != 0, "{line}: {result}");
         self.await_idle();
         let per_second = result["ops_per_s"].as_f64().expect("bench prints its throughput");
