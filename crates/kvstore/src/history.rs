@@ -270,7 +270,7 @@ impl History {
     }
 
     /// The memory that all changes count for, in bytes.
-    pub(crate) fn bytes(&self) -> u64 {
+    pub(crate) fn history_bytes(&self) -> u64 {
         self.digest.history_bytes
     }
 
@@ -374,7 +374,7 @@ mod tests {
             assert!(history == history.recomputed(SHARD));
         }
         history.forget(200, 0);
-        assert_eq!((history.floor(), history.end(), history.bytes()), (200, 200, 0));
+        assert_eq!((history.floor(), history.end(), history.history_bytes()), (200, 200, 0));
     }
 
     #[test]

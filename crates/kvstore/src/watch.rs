@@ -50,7 +50,7 @@ pub(crate) fn free_memory(store: &mut Store) {
     while store.history_bytes() > HISTORY_BYTES_MAX {
         let bytes = store.slots().map(|(id, slot)| {
             let history = slot.copy.as_ref().and_then(|copy| copy.shard.data().history.as_ref());
-            (history.map_or(0, |history| history.bytes()), id)
+            (history.map_or(0, |history| history.history_bytes()), id)
         });
         let Some((_, longest)) = bytes.max() else { return };
         let excess = store.history_bytes() - HISTORY_BYTES_MAX;

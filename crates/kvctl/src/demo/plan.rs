@@ -102,6 +102,7 @@ mod tests {
 
     fn args(nodes: Option<u32>) -> DemoArgs {
         DemoArgs {
+            restore: None,
             nodes,
             groups: None,
             shards: None,
