@@ -2,6 +2,7 @@
 //! quorum.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use kvstore::handoff::CopyPhase;
 use kvstore::query::{Answer, Query};
@@ -31,6 +32,9 @@ use crate::ops::trace::{Tracing, Wanted};
 const LOG_SLOTS_MAX: u64 = 1000;
 /// Maximum number of trace lines that are queued for a reader.
 const TRACE_LINES: usize = 256;
+/// How long the lines of a sampled trace are collected. It is well below the time for which the console holds events
+/// to sort them.
+const TRACE_BURST: Duration = Duration::from_millis(20);
 /// Maximum delay that may be injected, in ms.
 const SLOW_MS_MAX: u32 = 60_000;
 
@@ -177,6 +181,20 @@ fn shard_load(copy: &v1::CopyLoad) -> Option<v1::ShardLoad> {
     serves.then_some(v1::ShardLoad { shard, group, keys, bytes, writes, reads })
 }
 
+/// Returns a line at once if it is ready. Otherwise a sampled trace lets further lines gather behind it, because a
+/// packet for each line would slow down a busy node.
+async fn in_bursts<T>(line: impl Future<Output = T>, sampled: bool) -> T {
+    let mut line = std::pin::pin!(line);
+    tokio::select! {
+        biased;
+        ready = tokio::task::unconstrained(&mut line) => return ready,
+        () = std::future::ready(()), if sampled => {}
+    }
+    let line = line.await;
+    tokio::time::sleep(TRACE_BURST).await;
+    line
+}
+
 #[tonic::async_trait]
 impl Admin for Administration {
     async fn status(&self, _: Request<v1::StatusRequest>) -> Result<Response<v1::StatusResponse>, Status> {
@@ -273,7 +291,7 @@ impl Admin for Administration {
                 let next = tokio::select! {
                     biased;
                     () = lines.closed() => None,
-                    next = tracing.next() => next,
+                    next = in_bursts(tracing.next(), sampled) => next,
                 };
                 let Some(traced) = next else { return };
                 if lines.send(Ok(traced.to_wire(sampled))).await.is_err() {

@@ -133,7 +133,8 @@ impl Reference {
             if !state.machine().is_idle() {
                 return Some(format!("{group} has a transaction"));
             }
-            if state.machine().is_closed() {
+            // A group that has retired may be removed while it is closed.
+            if state.machine().is_closed() && !state.machine().is_retired() {
                 return Some(format!("{group} is closed"));
             }
             let moves = copies.iter().find(|(_, (_, phase))| *phase != CopyPhase::Serving);
