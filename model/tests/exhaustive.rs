@@ -71,5 +71,5 @@ fn two_steps_may_wait_for_the_disk() {
 fn few_full_models_are_small() {
     let is_small = |model: &&catalog::Named| model.states <= 50_000;
     let small: Vec<&str> = catalog::all().iter().filter(is_small).map(|model| model.name).collect();
-    assert_eq!(small, ["expiry", "expiry-move", "naive-replication"]);
+    assert_eq!(small, ["expiry", "expiry-move", "naive-replication", "members-shrink-twice", "cut"]);
 }

@@ -114,9 +114,11 @@ impl Watch {
         self.state.lock().checkers.groups()
     }
 
-    /// Number of slots chosen so far, in all groups.
+    /// Number of slots chosen so far, in all groups. Empty batches don't count: they go on for a minute if a snapshot
+    /// couldn't be released.
     pub fn chosen(&self) -> u64 {
-        self.state.lock().checkers.chosen
+        let checkers = &self.state.lock().checkers;
+        checkers.chosen - checkers.ticks
     }
 
     /// Returns the figures, the hash of all events, and the kept lines of the trace.

@@ -640,6 +640,10 @@ impl Subscription {
                 let needs = *place.needs.get_or_insert(*feed.seen.get_or_insert(through));
                 place.seen = place.seen.max(Some(through));
                 place.is_behind = more || through < needs;
+                if place.is_behind && !more && changes.is_empty() {
+                    // This replica lags behind one that was read before. Reading it again at once would spin.
+                    return Err(News::Behind);
+                }
                 Ok((!changes.is_empty()).then_some(Found::Changes(changes)))
             }
             News::Gap => Ok(Some(Found::Gap)),

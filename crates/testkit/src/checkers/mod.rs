@@ -31,6 +31,7 @@ use kvstore::handoff::CopyPhase;
 use paxos::invariants::Violation;
 use paxos::message::Entry;
 use paxos::replica::FIRST_SLOT;
+use paxos::rsm::batch::BatchView;
 use shardmaster::ids::{Epoch, GroupRef};
 
 pub use canary::Canary;
@@ -76,6 +77,8 @@ pub struct Checkers {
     reference: Reference,
     /// Number of chosen slots.
     pub chosen: u64,
+    /// Number of those that only count time.
+    pub ticks: u64,
     /// Number of shards that were served by a new group.
     moves: u64,
     /// Number of chosen entries that change the members of a group.
@@ -106,6 +109,7 @@ impl Checkers {
             others,
             reference: Reference::new(genesis),
             chosen: 0,
+            ticks: 0,
             moves: 0,
             member_changes: 0,
         }
@@ -125,6 +129,8 @@ impl Checkers {
         self.tell(seen)?;
         for (group, slot, entry) in self.p4.take_chosen() {
             self.chosen += 1;
+            let is_empty = |batch: &[u8]| BatchView::new(batch).is_ok_and(|mut view| view.next().is_none());
+            self.ticks += u64::from(matches!(&entry, Entry::Batch(batch) if is_empty(&batch.0)));
             self.member_changes += u64::from(matches!(entry, Entry::Membership(_)));
             self.tell(&Observation::Chosen { group, slot, entry: &entry })?;
             let first = self.p4.membership(group, FIRST_SLOT);

@@ -1,9 +1,9 @@
 //! P4: at most one entry is chosen per slot. An entry is chosen as soon as a quorum's votes for it at one
 //! ballot are durable, even if no node knows. The other checkers get the chosen entries from here.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use paxos::ids::Slot;
+use paxos::ids::{NodeId, Slot};
 use paxos::invariants::Violation;
 use paxos::io::Write;
 use paxos::message::{Entry, Payload};
@@ -19,6 +19,8 @@ use crate::observation::{At, Observation};
 #[derive(Default)]
 pub struct P4 {
     groups: BTreeMap<GroupRef, Group>,
+    /// The nodes that were started from a copy of their disk.
+    copied: BTreeSet<NodeId>,
 }
 
 struct Group {
@@ -64,7 +66,10 @@ impl Checker for P4 {
                 let group = self.groups.entry(at.group).or_insert_with(group);
                 // More writes may have become durable than were reported before the crash.
                 for (slot, held) in replica.log().from(FIRST_SLOT) {
-                    if let Some((ballot, entry)) = &held.vote {
+                    // A copy may have an unsynced vote that the node lost in a crash, and so never sent.
+                    let is_too_late =
+                        self.copied.contains(&at.node) && group.judge.chosen().contains_key(&slot);
+                    if !is_too_late && let Some((ballot, entry)) = &held.vote {
                         group.judge.voted(at.node, slot, *ballot, entry)?;
                     }
                     if let Some(entry) = &held.chosen {
@@ -78,6 +83,10 @@ impl Checker for P4 {
                 if let Some(group) = self.groups.get_mut(&at.group).filter(|_| out.writes.iter().any(own)) {
                     group.judge.prepares(replica.promised(), replica.chosen_end());
                 }
+                Ok(())
+            }
+            Observation::Replaced { node } => {
+                self.copied.insert(node);
                 Ok(())
             }
             Observation::Durable { at, writes } => writes.iter().try_for_each(|write| self.wrote(at, write)),
