@@ -269,8 +269,7 @@ fn a_node_that_awaits_a_backup_serves_no_cluster_that_began_empty() {
     let mut nodes = Nodes::plan(Plan::new(2));
     nodes.node_mut(2).within = ["env", "KVSERVER_AWAITS_BACKUP=true"].map(String::from).into();
     nodes.start_all();
-    assert!(!until("the end of node 2", SOON, || nodes.ended(2)).success());
-    assert!(nodes.node(2).words().contains("created without awaits_backup"));
+    assert!(nodes.await_condition(2, "created without awaits_backup").replicas.is_empty());
 }
 
 #[test]

@@ -297,7 +297,12 @@ impl<S: StateMachine> Node<S> {
     pub(crate) fn drop_for_lack_of_room(&mut self, index: usize, from: NodeId) {
         Counters::add(&self.shared.counters.dropped, 1);
         let now = self.env().now();
-        if !self.checkpoints.is_writing && self.volume.may_fetch(now) {
+        // A large entry may never fit, although a checkpoint does. Only a newer state gets past it then.
+        let is_too_large = self.log.room() == Room::Plenty
+            && self.log.unsynced_bytes() <= self.options.bounds.unsynced_bytes;
+        let is_blocked =
+            is_too_large && !self.volume.is_stuck && self.hosted[index].stays_blocked(now, FETCH_US);
+        if !self.checkpoints.is_writing && (is_blocked || self.volume.may_fetch(now)) {
             let at_least = self.hosted[index].replica.applied_end().next();
             self.fetch_snapshot(index, from, at_least);
         }

@@ -72,6 +72,8 @@ pub(crate) struct GroupReplica<S: StateMachine> {
     pub(crate) fetching: bool,
     /// Number of snapshots fetched because the replica had no state.
     pub(crate) fetches: u32,
+    /// The slot for whose entry the disk last had no room, and since when.
+    no_room: Option<(Slot, MonotonicTime)>,
     /// The last known change of the members.
     pub(crate) members_since: Slot,
     /// The answer to the last request to change the members.
@@ -126,6 +128,7 @@ impl<S: StateMachine> GroupReplica<S> {
             written_chosen_end: Slot::default(),
             fetching: false,
             fetches: 0,
+            no_room: None,
             members_since: Slot::default(),
             members_progress: None,
             queue: Queue::default(),
@@ -330,6 +333,14 @@ impl<S: StateMachine> GroupReplica<S> {
     pub(crate) fn pending_bytes(&self) -> u64 {
         let proposed: usize = self.proposed.values().map(|(_, batch)| batch.0.len()).sum();
         (self.queue.bytes() + proposed) as u64
+    }
+
+    /// Notes that the disk has no room for an entry. Returns true once in `wait_us` while nothing is applied.
+    pub(crate) fn stays_blocked(&mut self, now: MonotonicTime, wait_us: u64) -> bool {
+        let end = self.replica.applied_end();
+        self.no_room.take_if(|(slot, _)| *slot != end);
+        self.no_room.get_or_insert((end, now));
+        self.no_room.take_if(|(_, since)| now >= since.plus(wait_us)).is_some()
     }
 
     /// Whether this replica leads a group in which another voter can take over.
