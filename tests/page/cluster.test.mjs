@@ -113,7 +113,8 @@ test("the page opens a recording", async () => {
   const recording = demo.begin("console", "--record", file);
   await eventually("a write is recorded", async () => {
     await demo.run("put", "recorded", "yes");
-    return (await readFile(file, "utf8").catch(() => "")).includes("recorded");
+    // A write from before the recording appears in the slots of the log, too, but can't be drawn.
+    return /"k":"proposed".*recorded/.test(await readFile(file, "utf8").catch(() => ""));
   });
   await recording.end();
   const count = (await readFile(file, "utf8")).trim().split("\n").length - 1;

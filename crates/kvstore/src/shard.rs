@@ -32,8 +32,8 @@ pub(crate) struct Shard {
 }
 
 /// Maximum value of a shard's counters. No counter gets this far by counting, so a copy with a higher one
-/// must be forged. Accepting it would make the next increment overflow on every replica.
-pub(crate) const COUNT_MAX: u64 = u64::MAX / 2;
+/// must be forged. Counting on from it could reach the top bit of a version, which marks a deadline.
+pub(crate) const COUNT_MAX: u64 = u64::MAX / 4;
 
 /// Keys and values, with the revision.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
