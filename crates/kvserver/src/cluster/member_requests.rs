@@ -24,7 +24,7 @@ pub(super) enum MemberRequest {
     Remove(NodeId),
 }
 
-/// What a request comes to.
+/// The shardmaster command for a request, and the groups that it affects.
 pub(super) struct Prepared {
     pub(super) command: Command,
     /// The groups that the caller should wait for, with the members that they should have afterwards.
