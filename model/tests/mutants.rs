@@ -65,7 +65,7 @@ fn caught_59_of_59() {
         .filter(|row| row["name"].is_null() != row["caught"].as_array().is_none_or(Vec::is_empty))
         .collect();
     assert!(missed.is_empty(), "false alarms, or not caught: {missed:#?}");
-    assert_eq!((said["caught"].as_u64(), said["of"].as_u64(), code), (Some(59), Some(59), Some(0)));
+    assert_eq!((said["caught"].as_u64(), said["of"].as_u64(), code), (Some(60), Some(60), Some(0)));
 
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/mutants.md");
     let recorded = std::fs::read_to_string(&path).expect("docs/mutants.md");

@@ -172,6 +172,8 @@ seeded! {
         "A cut lacks the writes that were decided but not installed yet." against "P14: a cut has all of a transaction or nothing";
     59 RevisionRestored "revision-restored" in "crates/kvstore/src/backup/content.rs":
         "A restored shard goes on at the revision in the backup." against "P13: versions and tokens are never used twice";
+    60 DroppedUnsettled "dropped-unsettled" in "crates/kvserver/src/cluster/hosting.rs":
+        "A former member drops its replica before the next voters have a checkpoint." against "P6: nobody leaves before a majority has the state on disk";
     0 Canary "canary" in "crates/paxos/src/replica.rs":
         "Every step of a replica fails." against "whoever runs the suite notices failures";
 }
@@ -254,7 +256,7 @@ mod tests {
         assert_eq!(numbers.pop(), Some(0));
         assert!(numbers.is_sorted());
         numbers.dedup();
-        assert_eq!(numbers, (1..=59).collect::<Vec<_>>());
+        assert_eq!(numbers, (1..=60).collect::<Vec<_>>());
         for mutant in Mutant::ALL {
             assert_eq!(Mutant::named(mutant.name()), Some(*mutant), "names are unique");
         }

@@ -16,9 +16,16 @@ pub trait Observer: Send + Sync {
     /// A replica was recovered from disk.
     fn recovered(&self, node: NodeId, instance: GroupInstance, replica: &Replica<Payload>, restarted: bool);
 
-    /// A node dropped its replica, because it left the group. Only the promise remains. If the node joins the group
-    /// again, the next replica begins with [`Observer::recovered`].
-    fn left(&self, _node: NodeId, _instance: GroupInstance) {}
+    /// A node dropped its replica, because the membership of slot `since` doesn't name it. Only the promise
+    /// remains. If the node joins the group again, or crashes before the removal is durable, the next replica begins
+    /// with [`Observer::recovered`].
+    fn left(&self, _node: NodeId, _instance: GroupInstance, _since: Slot) {}
+
+    /// A checkpoint with the state of a replica below slot `end` is durable.
+    fn checkpointed(&self, _node: NodeId, _instance: GroupInstance, _end: Slot) {}
+
+    /// A node has stopped voting in all its groups, for this reason.
+    fn stopped_voting(&self, _node: NodeId, _reason: &str) {}
 
     /// A replica made a step. `replica` is its state after the step. The node hasn't carried out `output`
     /// yet.

@@ -32,7 +32,8 @@ pub(crate) fn is_same(said: GroupInstance, here: GroupInstance) -> bool {
 pub(crate) enum LogRecord {
     /// A change of a replica's durable state.
     Write(Write<Payload>),
-    /// Summary of what older segments contain about a replica. Written at the start of each segment.
+    /// Summary of what older segments contain about a replica. Written at the start of each segment, and after
+    /// each checkpoint.
     State {
         promised: Ballot,
         chosen_end: Slot,

@@ -1,16 +1,19 @@
 //! `sim` simulates whole clusters in virtual time, from seeds or scripts. It replays, traces and minimizes
 //! runs that fail.
 
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result};
 use clap::{ArgGroup, Parser, ValueEnum};
+use indicatif::{ProgressBar, ProgressStyle};
+use parking_lot::Mutex;
 use paxos::mutants::Mutant;
 use serde::Serialize;
 use testkit::figures::Figures;
@@ -23,8 +26,10 @@ const VIOLATED: u8 = 1;
 const USAGE: u8 = 2;
 /// Number of trace lines printed for a failed run.
 const LAST_LINES: usize = 40;
+/// Maximum real time for one of many seeds. A usual run takes less than a second.
+const RUN_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Simulates whole clusters in virtual time and checks the properties P0 to P13. Exits with 0 if all
+/// Simulates whole clusters in virtual time and checks the properties P0 to P14. Exits with 0 if all
 /// properties hold, 1 after a violation, and 2 for wrong usage.
 #[derive(Parser)]
 #[command(name = "sim", version, group(ArgGroup::new("what").required(true)))]
@@ -140,7 +145,8 @@ fn act(arguments: &Arguments) -> Result<u8> {
     }
     let trace = if arguments.trace { Trace::Print } else { Trace::Off };
     let report = run(&plan, &Options { canary: arguments.canary, trace });
-    let failures = failure(arguments, &plan, &report, replay).into_iter().collect();
+    let failures = Vec::from_iter(failure(arguments, &plan, &report, replay));
+    failures.iter().for_each(|failure| print(arguments, failure));
     if arguments.output == Output::Text {
         writeln!(io::stdout(), "hash of the run: {:016x}", report.hash)?;
     }
@@ -166,37 +172,52 @@ fn fresh() -> u64 {
 
 // ------------------------------------------------------------------------------------------------ many seeds
 
+/// The seeds that are being run, each with the time of its start.
+type Running = Mutex<BTreeMap<u64, Instant>>;
+
 fn many(arguments: &Arguments, seeds: Range<u64>) -> Result<u8> {
     let began = Instant::now();
     let jobs = arguments.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
-    let next = AtomicU64::new(seeds.start);
+    let (next, running) = (AtomicU64::new(seeds.start), Running::default());
     let (mut figures, mut failures) = (Figures::default(), Vec::new());
-    let (told, reports) = mpsc::channel();
+    let style = ProgressStyle::with_template("{wide_bar} {pos} of {len} seeds, {eta} left")?;
+    let progress = ProgressBar::new(seeds.end - seeds.start).with_style(style);
+    let (sender, reports) = mpsc::channel();
     std::thread::scope(|scope| {
         for _ in 0..jobs.max(1) {
-            let (told, next, end) = (told.clone(), &next, seeds.end);
+            let (sender, next, running, end) = (sender.clone(), &next, &running, seeds.end);
             scope.spawn(move || {
                 while arguments.budget.is_none_or(|budget| began.elapsed() < budget) {
                     let seed = next.fetch_add(1, Ordering::Relaxed);
-                    if seed >= end {
-                        break;
-                    }
-                    let plan = draw(seed);
-                    let report = run(&plan, &Options { canary: arguments.canary, trace: Trace::Off });
-                    let which = again(arguments, &seed.to_string());
-                    let failed = failure(arguments, &plan, &report, which);
-                    if told.send((report.figures, failed)).is_err() {
+                    if seed >= end || sender.send(run_seed(arguments, seed, running)).is_err() {
                         break;
                     }
                 }
             });
         }
-        drop(told);
-        for (of_run, failed) in reports {
-            figures.add(&of_run);
-            failures.extend(failed);
+        drop(sender);
+        loop {
+            match reports.recv_timeout(Duration::from_secs(1)) {
+                Ok((of_run, failed)) => {
+                    progress.inc(1);
+                    figures.add(&of_run);
+                    failures.extend(failed.inspect(|failure| progress.suspend(|| print(arguments, failure))));
+                }
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => break,
+            }
+            if let Some(failure) = hung(arguments, &running, Instant::now()) {
+                progress.finish_and_clear();
+                print(arguments, &failure);
+                failures.push(failure);
+                figures.add(&Figures { runs: 1, violations: 1, ..Figures::default() });
+                let _closed = conclude(arguments, &figures, std::mem::take(&mut failures));
+                // The thread of this run can't be stopped.
+                std::process::exit(VIOLATED.into());
+            }
         }
     });
+    progress.finish_and_clear();
     failures.sort_by_key(|failure| failure.seed);
     if arguments.output == Output::Text {
         let seconds = began.elapsed().as_secs_f64();
@@ -218,6 +239,24 @@ fn many(arguments: &Arguments, seeds: Range<u64>) -> Result<u8> {
     }
 }
 
+fn run_seed(arguments: &Arguments, seed: u64, running: &Running) -> (Figures, Option<Failure>) {
+    let plan = draw(seed);
+    running.lock().insert(seed, Instant::now());
+    let report = run(&plan, &Options { canary: arguments.canary, trace: Trace::Off });
+    running.lock().remove(&seed);
+    (report.figures, failure(arguments, &plan, &report, again(arguments, &seed.to_string())))
+}
+
+/// Describes a run that doesn't end. Virtual time stands still while a task is in a busy loop, so no checker
+/// notices it.
+fn hung(arguments: &Arguments, running: &Running, now: Instant) -> Option<Failure> {
+    let seed = *running.lock().iter().find(|(_, began)| now - **began >= RUN_TIMEOUT)?.0;
+    let detail =
+        format!("the run hasn't ended after {} s; a task may be in a busy loop", RUN_TIMEOUT.as_secs());
+    let replay = again(arguments, &seed.to_string());
+    Some(Failure { seed, property: "P10", detail, replay, last: Vec::new() })
+}
+
 // ------------------------------------------------------------------------------------------------ failures
 
 /// A run that failed.
@@ -230,8 +269,7 @@ struct Failure {
     last: Vec<String>,
 }
 
-/// Describes a failed run, and prints it at once in text mode. The run is repeated to get its last trace
-/// lines.
+/// Describes a failed run. The run is repeated to get its last trace lines.
 fn failure(arguments: &Arguments, plan: &Plan, report: &Report, replay: String) -> Option<Failure> {
     let violation = report.violation.clone()?;
     let again = run(plan, &Options { canary: arguments.canary, trace: Trace::Keep(LAST_LINES) });
@@ -243,21 +281,17 @@ fn failure(arguments: &Arguments, plan: &Plan, report: &Report, replay: String) 
         ));
     }
     let (property, detail) = (violation.property, violation.detail);
-    let failure = Failure { seed: plan.seed, property, detail, replay, last };
-    if arguments.output == Output::Text {
-        // The reader of the output may be gone.
-        let _closed = tell(&failure);
-    }
-    Some(failure)
+    Some(Failure { seed: plan.seed, property, detail, replay, last })
 }
 
-fn tell(failure: &Failure) -> io::Result<()> {
-    let mut out = io::stdout().lock();
-    for line in &failure.last {
-        writeln!(out, "  {line}")?;
+/// Prints a failure in text mode.
+fn print(arguments: &Arguments, failure: &Failure) {
+    let Failure { seed, property, detail, replay, last } = failure;
+    if arguments.output == Output::Text {
+        let trace: String = last.iter().map(|line| format!("  {line}\n")).collect();
+        // The reader of the output may be gone.
+        let _closed = writeln!(io::stdout(), "{trace}seed {seed}: {property}: {detail}\nreplay: {replay}");
     }
-    writeln!(out, "seed {}: {}: {}", failure.seed, failure.property, failure.detail)?;
-    writeln!(out, "replay: {}", failure.replay)
 }
 
 fn conclude(arguments: &Arguments, figures: &Figures, failures: Vec<Failure>) -> Result<u8> {
@@ -299,4 +333,18 @@ fn make_smaller(arguments: &Arguments, plan: &Plan) -> Result<u8> {
         arguments.to.display()
     )?;
     Ok(VIOLATED)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_run_that_does_not_end_is_reported_with_its_seed() {
+        let (arguments, began) = (Arguments::parse_from(["sim", "--seeds", "0..9"]), Instant::now());
+        let running = Mutex::new(BTreeMap::from([(3, began + RUN_TIMEOUT / 2), (7, began)]));
+        assert!(hung(&arguments, &running, began + RUN_TIMEOUT / 2).is_none());
+        let failure = hung(&arguments, &running, began + RUN_TIMEOUT).unwrap();
+        assert_eq!(failure.replay, "cargo x replay sim 7");
+    }
 }

@@ -50,6 +50,22 @@ pub enum Observation<'a> {
     Left {
         /// The replica.
         at: At,
+        /// The slot of the membership that doesn't name the node.
+        since: Slot,
+    },
+    /// A checkpoint of a replica became durable.
+    Checkpointed {
+        /// The replica.
+        at: At,
+        /// End of the slots that the checkpoint contains, exclusive.
+        end: Slot,
+    },
+    /// A node stopped voting in all its groups.
+    StoppedVoting {
+        /// The node.
+        node: NodeId,
+        /// The reason that its status shows.
+        reason: &'a str,
     },
     /// A replica made a step.
     Stepped {

@@ -217,12 +217,24 @@ impl Observer for Watch {
         state.observe(&Observation::Recovered { at, replica });
     }
 
-    fn left(&self, node: NodeId, life: GroupInstance) {
+    fn left(&self, node: NodeId, life: GroupInstance, since: Slot) {
         let (mut state, at) = (self.state.lock(), at(node, life));
         (5, at.node).hash(&mut state.hash);
         state.leading.remove(&at);
         state.say(|| format!("{at} has left the group"));
-        state.observe(&Observation::Left { at });
+        state.observe(&Observation::Left { at, since });
+    }
+
+    fn checkpointed(&self, node: NodeId, life: GroupInstance, end: Slot) {
+        let (mut state, at) = (self.state.lock(), at(node, life));
+        state.say(|| format!("{at} checkpoint at {end}"));
+        state.observe(&Observation::Checkpointed { at, end });
+    }
+
+    fn stopped_voting(&self, node: NodeId, reason: &str) {
+        let mut state = self.state.lock();
+        state.say(|| format!("{node} stops voting: {reason}"));
+        state.observe(&Observation::StoppedVoting { node, reason });
     }
 
     fn stepped(

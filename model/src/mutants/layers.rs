@@ -49,6 +49,7 @@ const MOVE_SEEDS: u64 = 100;
 const TRANSACTION_SEEDS: u64 = 100;
 const SCHEDULE_SEEDS: u64 = 100;
 const CLUSTER_SEEDS: u64 = 40;
+const MEMBER_SEEDS: u64 = 20;
 
 /// All layers, in the order in which they are run.
 pub const LAYERS: &[Layer] = &[
@@ -116,6 +117,12 @@ pub const LAYERS: &[Layer] = &[
         unit: "seeds",
         about: "whole clusters in virtual time: the shipped nodes and clients, on machines, disks and links that fail",
         run: |at| seeds(CLUSTER_SEEDS, at, cluster),
+    },
+    Layer {
+        name: "members",
+        unit: "seeds",
+        about: "simulated clusters in which the members of groups change",
+        run: |at| seeds(MEMBER_SEEDS, at, |seed| cluster(random::CHANGING_MEMBERS + seed)),
     },
     Layer {
         name: "traces",

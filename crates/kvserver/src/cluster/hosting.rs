@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use kvstore::machine::{self, Machine};
 use paxos::ids::{GroupId, Incarnation, Slot};
+use paxos::mutants::{self, Mutant};
 use runtime::api::Handle;
 use runtime::hosting::{Dismissal, HostError, HostSpec, JoinSpec, Peer};
 use shardmaster::command::Command;
@@ -153,7 +154,9 @@ impl GroupHosting {
                     let membership = Arc::new(members.present.clone());
                     self.handle.join(JoinSpec { group, generation, membership }).await
                 }
-                (false, true) if members.saved => self.leave(members).await,
+                (false, true) if members.saved || mutants::is_on(Mutant::DroppedUnsettled) => {
+                    self.leave(members).await
+                }
                 // The group may still need the replica of a former member.
                 (true, true) | (false, true | false) => continue,
             };

@@ -137,12 +137,26 @@ impl<S: StateMachine> Node<S> {
                 // The replica may have left its group and joined again while the checkpoint was written. Then the
                 // state in it is older than the log.
                 let hosted = &mut self.hosted[index];
-                hosted.durable_end = hosted.durable_end.max(*end);
                 hosted.checkpoint_end = hosted.checkpoint_end.max(*end);
-                self.log.release(instance.0, instance.1, *end);
+                self.observe(|observer, me| observer.checkpointed(me, *instance, *end));
+                self.release_records(index, *end);
             }
         }
         self.write_again();
+    }
+
+    /// Lets the log delete the records of a replica below `end`, after it has recorded this slot. The replica may
+    /// restart without its checkpoint: the files may be lost, or a checkpoint may omit a removed replica before the
+    /// removal is durable. It must then know which votes it can't report any more (P4, P6).
+    fn release_records(&mut self, index: usize, end: Slot) {
+        let hosted = &mut self.hosted[index];
+        let instance = hosted.instance;
+        if end > hosted.durable_end {
+            hosted.durable_end = end;
+            let state = hosted.state_record();
+            self.append(instance, None, &state, true);
+        }
+        self.log.release(instance.0, instance.1, end);
     }
 
     /// Rewrites the live records of idle groups from memory to the end of the log, so that old segments can

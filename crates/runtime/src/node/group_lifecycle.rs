@@ -244,7 +244,7 @@ impl<S: StateMachine> Node<S> {
             self.append(instance, None, &LogRecord::Left(departure), false);
             self.instances.leave(instance, departure);
             self.remove_replica(index);
-            self.observe(|observer, me| observer.left(me, instance));
+            self.observe(|observer, me| observer.left(me, instance, since));
             self.commit();
             self.log.forget(group, generation);
         } else if self.instances.is_hosted(instance) {

@@ -25,7 +25,7 @@ use crate::node::api::{
 };
 use crate::node::queue::{CutBatch, Queue};
 use crate::options::Bounds;
-use crate::record::GroupInstance;
+use crate::record::{GroupInstance, LogRecord};
 
 /// Maximum amount by which a client's timestamp may raise the log time of a batch, in ms.
 const AHEAD_MAX_MS: u64 = 60_000;
@@ -292,6 +292,15 @@ impl<S: StateMachine> GroupReplica<S> {
         self.has_read_clock()
             || self.replica.next_slot() == Some(self.replica.applied_end())
             || !self.needs_clock()
+    }
+
+    /// The log record that summarizes the earlier records of this replica.
+    pub(crate) fn state_record(&self) -> LogRecord {
+        LogRecord::State {
+            promised: self.replica.promised(),
+            chosen_end: self.written_chosen_end,
+            trimmed_end: self.durable_end,
+        }
     }
 
     /// When this leader must propose an empty batch, unless requests arrive before. `None` if it needn't, or

@@ -662,6 +662,7 @@ impl<S: StateMachine> Node<S> {
     /// Stops voting and serving permanently. The node's status shows the reason.
     fn stop_voting(&mut self, reason: String) {
         tracing::error!(%reason, "this node stops voting");
+        self.observe(|observer, me| observer.stopped_voting(me, &reason));
         for hosted in &mut self.hosted {
             hosted.dismiss(RefusedReason::Stopping);
         }
@@ -708,13 +709,6 @@ fn state_records<S: StateMachine>(
         RecordBuf { group, generation, slot: None, bytes }
     };
     let first = genesis.map(|genesis| (NODE, LogRecord::Genesis(genesis.clone())));
-    let states = hosted.iter().map(|h| {
-        let state = LogRecord::State {
-            promised: h.replica.promised(),
-            chosen_end: h.written_chosen_end,
-            trimmed_end: h.durable_end,
-        };
-        (h.instance, state)
-    });
+    let states = hosted.iter().map(|hosted| (hosted.instance, hosted.state_record()));
     first.into_iter().chain(instances.records()).chain(states).map(record).collect()
 }

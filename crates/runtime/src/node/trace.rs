@@ -6,7 +6,7 @@
 //! samples of all nodes, so that a reader of several nodes gets all events of these slots.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use paxos::ids::{GroupId, NodeId, Slot};
 use paxos::io::{Input, Output};
@@ -20,9 +20,11 @@ use crate::node::group_replica::GroupReplica;
 
 /// Maximum number of requests that are described for a proposed batch.
 const REQUESTS_MAX: usize = 16;
-/// Maximum number of slots per second in a sample, over all groups. The console draws one write at a time, and
+/// Up to this number of slots per second, over all groups, a sample contains all of them.
+const COMPLETE_SLOTS: u64 = 128;
+/// Maximum number of slots per second in the sample of a busier node. The console draws one write at a time, and
 /// each further slot costs the nodes and the console processor time that writes need.
-const SAMPLED_SLOTS: u64 = 128;
+const SAMPLED_SLOTS: u64 = 16;
 
 /// An event of a replica on this node. Its text is `g1 n2 write Accepted b1.3 s4 put "a" (1 B)`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,8 +52,10 @@ impl fmt::Display for TraceLine {
 /// Sends the lines of a trace to its readers.
 #[derive(Debug)]
 pub struct Trace {
-    all: broadcast::Sender<TraceLine>,
-    sample: broadcast::Sender<TraceLine>,
+    /// The first reader creates a channel, because its buffer takes more than a MiB.
+    all: OnceLock<broadcast::Sender<TraceLine>>,
+    sample: OnceLock<broadcast::Sender<TraceLine>>,
+    lines_max: usize,
     /// Every reader has a clone. Counting them takes no lock, and is done in every step.
     readers: Arc<()>,
 }
@@ -59,13 +63,13 @@ pub struct Trace {
 impl Trace {
     /// Creates a trace without readers. A reader that falls behind by more than `lines_max` lines loses some.
     pub fn new(lines_max: usize) -> Trace {
-        let channel = || broadcast::channel(lines_max).0;
-        Trace { all: channel(), sample: channel(), readers: Arc::default() }
+        Trace { all: OnceLock::new(), sample: OnceLock::new(), lines_max, readers: Arc::default() }
     }
 
     /// Adds a reader of all lines or of the sample.
     pub fn read(&self, sampled: bool) -> TraceReader {
         let lines = if sampled { &self.sample } else { &self.all };
+        let lines = lines.get_or_init(|| broadcast::Sender::new(self.lines_max));
         TraceReader { lines: lines.subscribe(), _counted: self.readers.clone() }
     }
 
@@ -76,13 +80,14 @@ impl Trace {
 
     /// Sends a line to the readers that want it. Doesn't create the line if there is none.
     pub fn send(&self, in_sample: bool, line: impl FnOnce() -> TraceLine) {
-        let to_all = self.all.receiver_count() > 0;
-        let to_sample = in_sample && self.sample.receiver_count() > 0;
-        if to_all || to_sample {
+        let is_read = |lines: &&broadcast::Sender<TraceLine>| lines.receiver_count() > 0;
+        let all = self.all.get().filter(is_read);
+        let sample = self.sample.get().filter(|lines| in_sample && is_read(lines));
+        if all.is_some() || sample.is_some() {
             let line = line();
             // It is no error if the last reader has just left.
-            let _readers = to_sample.then(|| self.sample.send(line.clone()));
-            let _readers = to_all.then(|| self.all.send(line));
+            let _readers = sample.map(|lines| lines.send(line.clone()));
+            let _readers = all.map(|lines| lines.send(line));
         }
     }
 }
@@ -150,7 +155,7 @@ impl Sampler {
 
 /// The smallest power of two with which a sample of so many slots a second is small enough.
 fn divisor_for(slots: u64) -> u64 {
-    slots.div_ceil(SAMPLED_SLOTS).next_power_of_two()
+    if slots <= COMPLETE_SLOTS { 1 } else { slots.div_ceil(SAMPLED_SLOTS).next_power_of_two() }
 }
 
 impl<S: StateMachine> Node<S> {
@@ -234,17 +239,17 @@ mod tests {
 
     #[test]
     fn a_sample_of_a_busy_second_has_fewer_slots() {
-        let max = SAMPLED_SLOTS;
+        let max = COMPLETE_SLOTS;
         for (applied, divisor) in
-            [(0, 1), (max, 1), (max + 1, 2), (2 * max, 2), (2 * max + 1, 4), (18 * max, 32)]
+            [(0, 1), (max, 1), (max + 1, 16), (2 * max, 16), (2 * max + 1, 32), (18 * max, 256)]
         {
             assert_eq!(sampler(7, applied).divisor, divisor, "after {applied} slots");
         }
         let mut sampler = sampler(7, 3 * max);
         sampler.on_time(8_100_000);
-        assert_eq!(sampler.divisor, 4, "the next second is probably like this one");
+        assert_eq!(sampler.divisor, 32, "the next second is probably like this one");
         sampler.on_time(8_900_000);
-        assert_eq!(sampler.divisor, 4);
+        assert_eq!(sampler.divisor, 32);
         sampler.on_time(9_000_000);
         assert_eq!(sampler.divisor, 1, "nothing was applied for a second");
         (0..3 * max).for_each(|_| sampler.on_applied());
@@ -254,11 +259,11 @@ mod tests {
 
     #[test]
     fn nodes_with_different_loads_have_common_slots() {
-        let (busy, calm) = (sampler(7, 18 * SAMPLED_SLOTS), sampler(7, 3 * SAMPLED_SLOTS));
+        let (busy, calm) = (sampler(7, 18 * COMPLETE_SLOTS), sampler(7, 3 * COMPLETE_SLOTS));
         let told = |sampler: Sampler| {
             (0..1000).filter(move |slot| sampler.includes(Topic::Slot(Slot(*slot)))).collect::<Vec<_>>()
         };
-        assert_eq!((told(busy).len(), told(calm).len()), (32, 250));
+        assert_eq!((told(busy).len(), told(calm).len()), (4, 32));
         assert!(told(busy).iter().all(|slot| told(calm).contains(slot)));
         assert!(busy.includes(Topic::Other) && !busy.includes(Topic::Heartbeat));
     }

@@ -109,6 +109,37 @@ async fn a_node_that_is_restarted_often_makes_checkpoints_all_the_same() {
 }
 
 #[tokio::test]
+async fn a_node_that_lost_its_checkpoint_knows_which_votes_were_deleted() {
+    let mut cluster = Cluster::start(Bounds { segment_bytes: 64 << 10, ..Bounds::default() }).await;
+    for number in 1..=20 {
+        cluster.write(number, 10_000).await;
+    }
+    cluster.settle().await;
+    // No segment begins after this checkpoint, and the older ones are deleted.
+    cluster.handle(1).save_members(GROUP);
+    let saved = async || cluster.replica(1, GROUP).await.unwrap();
+    cluster.until("no checkpoint", async || saved().await.checkpoint_end > Slot(20)).await;
+    let checkpoint_end = saved().await.checkpoint_end;
+    for id in 1..=3 {
+        cluster.stop_node(id).await;
+    }
+    std::fs::remove_file(cluster.dir(1).join("CURRENT")).unwrap();
+
+    cluster.start_node(1).await;
+    assert_eq!(cluster.replica(1, GROUP).await.unwrap().compacted_end, checkpoint_end);
+    assert_eq!(
+        cluster.handle(1).status().await.unwrap().condition,
+        "g1 lost its state and waits for a snapshot"
+    );
+    cluster.start_node(2).await;
+    cluster.start_node(3).await;
+    cluster.write(21, 10).await;
+    cluster.settle().await;
+    assert_eq!(cluster.read(ReadConsistency::Quorum).await.len(), 21);
+    cluster.finish().await;
+}
+
+#[tokio::test]
 async fn a_wiped_node_never_votes_again() {
     let mut cluster = Cluster::start(Bounds::default()).await;
     cluster.write(1, 10).await;

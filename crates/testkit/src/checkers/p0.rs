@@ -102,7 +102,7 @@ impl Checker for P0 {
                 self.lives.retain(|at, _| at.node != node);
                 Ok(())
             }
-            Observation::Left { at } => {
+            Observation::Left { at, .. } => {
                 self.lives.remove(&at);
                 Ok(())
             }

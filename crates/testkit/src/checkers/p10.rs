@@ -1,6 +1,9 @@
 //! P10: after the last fault, every request is answered and the cluster comes to rest within a limited
-//! simulated time.
+//! simulated time. No node stops voting, unless it was started from an older copy of its disk.
 
+use std::collections::BTreeSet;
+
+use paxos::ids::NodeId;
 use paxos::invariants::Violation;
 
 use super::{Checker, violation};
@@ -8,7 +11,10 @@ use crate::observation::{Called, Ending, Observation};
 
 /// The checker of P10.
 #[derive(Default)]
-pub struct P10;
+pub struct P10 {
+    /// The nodes that were started from a copy of their disk.
+    copied: BTreeSet<NodeId>,
+}
 
 /// Returns the violation of a call. There was no fault after `healed_us`.
 fn judged(call: &Called, ending: &Ending) -> Option<String> {
@@ -30,19 +36,32 @@ fn judged(call: &Called, ending: &Ending) -> Option<String> {
     }
 }
 
+fn judge_ending(ending: &Ending) -> Result<(), Violation> {
+    if let Some(detail) = ending.calls.iter().find_map(|call| judged(call, ending)) {
+        return violation("P10", detail);
+    }
+    match &ending.rest {
+        Err(what) => violation("P10", format!("no rest: {what}")),
+        Ok(rest_us) if rest_us.saturating_sub(ending.idle_us) > ending.bound_us => {
+            let after = (rest_us - ending.idle_us) / 1_000;
+            violation("P10", format!("rest only {after} ms after the last client had done its work"))
+        }
+        Ok(_) => Ok(()),
+    }
+}
+
 impl Checker for P10 {
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
-        let Observation::Ended(ending) = seen else { return Ok(()) };
-        if let Some(detail) = ending.calls.iter().find_map(|call| judged(call, ending)) {
-            return violation("P10", detail);
-        }
-        match &ending.rest {
-            Err(what) => violation("P10", format!("no rest: {what}")),
-            Ok(rest_us) if rest_us.saturating_sub(ending.idle_us) > ending.bound_us => {
-                let after = (rest_us - ending.idle_us) / 1_000;
-                violation("P10", format!("rest only {after} ms after the last client had done its work"))
+        match *seen {
+            Observation::Replaced { node } => {
+                self.copied.insert(node);
+                Ok(())
             }
-            Ok(_) => Ok(()),
+            Observation::StoppedVoting { node, reason } if !self.copied.contains(&node) => {
+                violation("P10", format!("{node} stops voting: {reason}"))
+            }
+            Observation::Ended(ending) => judge_ending(ending),
+            _ => Ok(()),
         }
     }
 }
@@ -60,7 +79,7 @@ mod tests {
     /// The last fault ended at 1,000 µs, and the limit is 100 µs.
     fn ended(calls: Vec<Called>, rest: Result<u64, String>) -> Option<&'static str> {
         let ending = Ending { calls, rest, healed_us: 1_000, idle_us: 1_000, bound_us: 100, ..ending() };
-        property(&P10.observe(&Observation::Ended(&ending)))
+        property(&P10::default().observe(&Observation::Ended(&ending)))
     }
 
     #[test]
@@ -81,6 +100,15 @@ mod tests {
         let impatient = |returned_us| Called { patience_us: 50, ..call(1_060, Some(returned_us), Some("x")) };
         assert_eq!(ended(vec![impatient(1_110)], Ok(1_000)), None);
         assert_eq!(ended(vec![impatient(1_070)], Ok(1_000)), Some("P10"), "it had time");
+    }
+
+    #[test]
+    fn only_a_node_with_a_copied_disk_may_stop_voting() {
+        let (mut p10, node) = (P10::default(), NodeId(1));
+        let stopped = Observation::StoppedVoting { node, reason: "older copy" };
+        assert_eq!(property(&p10.observe(&stopped)), Some("P10"));
+        p10.observe(&Observation::Replaced { node }).unwrap();
+        assert_eq!(property(&p10.observe(&stopped)), None);
     }
 
     #[test]

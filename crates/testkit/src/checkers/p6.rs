@@ -1,10 +1,11 @@
 //! P6: a chosen entry survives crashes. After a restart, a replica has everything that was known to be
-//! durable, and at the end the replicas of all members have applied all chosen entries.
+//! durable, and at the end the replicas of all members have applied all chosen entries. A former member drops its
+//! replica only after a majority of the next voters has a checkpoint with their membership.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use paxos::durable::Durable;
-use paxos::ids::Slot;
+use paxos::ids::{NodeId, Slot};
 use paxos::invariants::Violation;
 use paxos::message::{Entry, Payload};
 use paxos::quorum::Membership;
@@ -19,8 +20,11 @@ use crate::observation::{At, Observation};
 pub struct P6 {
     disks: BTreeMap<At, Durable<Payload>>,
     chosen_end: BTreeMap<GroupRef, Slot>,
-    members: BTreeMap<GroupRef, Membership>,
+    /// All memberships of each group, the newest one last.
+    members: BTreeMap<GroupRef, Vec<Membership>>,
     applied_end: BTreeMap<At, Slot>,
+    /// The end of the newest checkpoint that each replica has ever had.
+    checkpoint_end: BTreeMap<At, Slot>,
 }
 
 /// Returns the first write on `disk` that `replica` lacks. Compacted entries are in a checkpoint.
@@ -50,12 +54,28 @@ impl P6 {
     /// Returns the first replica of these groups that hasn't applied all chosen entries.
     pub fn lacks(&self, groups: &BTreeSet<GroupRef>) -> Option<String> {
         // After a group or a member has left, its replicas needn't learn the last slots.
-        let is_member = |at: &At| self.members.get(&at.group).is_none_or(|members| members.contains(at.node));
+        let present = |at: &At| self.members.get(&at.group).and_then(|all| all.last());
+        let is_member = |at: &At| present(at).is_none_or(|members| members.contains(at.node));
         let needed = |at: &At| groups.contains(&at.group) && is_member(at);
         self.applied_end.iter().filter(|(at, _)| needed(at)).find_map(|(at, applied)| {
             let chosen = self.chosen_end.get(&at.group).copied().unwrap_or_default();
             (*applied < chosen).then(|| format!("{at} has applied up to {applied}, and {chosen} is chosen"))
         })
+    }
+
+    fn note_checkpoint(&mut self, at: At, end: Slot) {
+        let newest = self.checkpoint_end.entry(at).or_default();
+        *newest = end.max(*newest);
+    }
+
+    /// Whether a majority of the voters of slot `since` has a checkpoint that contains this slot.
+    fn is_saved(&self, group: GroupRef, since: Slot) -> bool {
+        let has_saved = |node: &NodeId| {
+            self.checkpoint_end.get(&At { node: *node, group }).is_some_and(|end| *end > since)
+        };
+        let mut all = self.members.get(&group).into_iter().flatten();
+        all.find(|members| members.since == since)
+            .is_some_and(|members| members.is_quorum(&members.voters().iter().filter(has_saved).collect()))
     }
 }
 
@@ -64,7 +84,9 @@ impl Checker for P6 {
         match *seen {
             Observation::Recovered { at, replica } => {
                 let found = self.disks.get(&at).and_then(|disk| lost(disk, replica));
-                self.members.entry(at.group).or_insert_with(|| replica.first_membership());
+                self.members.entry(at.group).or_insert_with(|| vec![replica.first_membership()]);
+                // A crash may come between a checkpoint and its report.
+                self.note_checkpoint(at, replica.applied_end());
                 // From now on this is the content of the disk.
                 self.applied_end.insert(at, replica.applied_end());
                 let disk = self.disks.entry(at).or_default();
@@ -84,10 +106,21 @@ impl Checker for P6 {
                 self.applied_end.retain(|at, _| at.node != node);
                 Ok(())
             }
-            Observation::Left { at } => {
-                self.disks.remove(&at);
-                self.applied_end.remove(&at);
+            Observation::Checkpointed { at, end } => {
+                self.note_checkpoint(at, end);
                 Ok(())
+            }
+            Observation::Left { at, since } => {
+                // A crash may undo the removal, and then the earlier slots still count. A replica that joins again
+                // begins above them.
+                let disk = self.disks.entry(at).or_default();
+                disk.votes.retain(|slot, _| *slot <= since);
+                disk.chosen.retain(|slot, _| *slot <= since);
+                self.applied_end.remove(&at);
+                match self.is_saved(at.group, since) {
+                    true => Ok(()),
+                    false => violation("P6", format!("{at} leaves before a majority has saved {since}")),
+                }
             }
             Observation::Replaced { node } => {
                 self.disks.retain(|at, _| at.node != node);
@@ -95,8 +128,8 @@ impl Checker for P6 {
             }
             Observation::Chosen { group, slot, entry } => {
                 self.chosen_end.insert(group, slot.next());
-                if let (Entry::Membership(change), Some(members)) = (entry, self.members.get_mut(&group)) {
-                    *members = members.next(slot, change).unwrap_or_else(|| members.clone());
+                if let (Entry::Membership(change), Some(all)) = (entry, self.members.get_mut(&group)) {
+                    all.extend(all.last().and_then(|members| members.next(slot, change)));
                 }
                 Ok(())
             }
@@ -133,6 +166,16 @@ mod tests {
             let back = p6.observe(&Observation::Recovered { at: at(1), replica: &fresh(1) });
             assert_eq!(property(&back), Some("P6"));
         }
+    }
+
+    #[test]
+    fn a_replica_that_is_dropped_before_a_majority_has_a_checkpoint_is_noticed() {
+        let mut p6 = P6::default();
+        p6.observe(&Observation::Recovered { at: at(1), replica: &fresh(1) }).unwrap();
+        let left = Observation::Left { at: at(3), since: Slot(0) };
+        assert_eq!(property(&p6.observe(&left)), Some("P6"));
+        p6.observe(&Observation::Checkpointed { at: at(2), end: Slot(1) }).unwrap();
+        assert_eq!(property(&p6.observe(&left)), None);
     }
 
     #[test]

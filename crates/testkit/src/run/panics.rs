@@ -10,8 +10,8 @@ use paxos::invariants::Violation;
 use super::replay;
 
 /// The ids of the properties. Assertions begin their messages with an id and a colon.
-const PROPERTIES: [&str; 14] =
-    ["P10", "P11", "P12", "P13", "P0", "P1", "P2", "P3", "P4", "P5", "P6", "P7", "P8", "P9"];
+const PROPERTIES: [&str; 15] =
+    ["P10", "P11", "P12", "P13", "P14", "P0", "P1", "P2", "P3", "P4", "P5", "P6", "P7", "P8", "P9"];
 
 struct Noting {
     seed: u64,
