@@ -236,7 +236,7 @@ fn an_impure_dependency_is_noticed() {
 
 // ------------------------------------------------------------------------------------------------ properties
 
-/// Returns the property ids in a text: the words P0 to P10.
+/// Returns the property ids in a text: P followed by a number.
 fn properties_in(text: &str) -> BTreeSet<String> {
     let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     let is_id = |word: &&str| {

@@ -1,0 +1,9 @@
+//! Tests of live and simulated test clusters.
+
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers, too")]
+
+mod live;
+mod modes;
+mod own_state_machine;
+mod placement;
+mod sim;

@@ -1,0 +1,46 @@
+//! Exhausts small versions of the model of locks, with their exact numbers of states. The model finds each bug in the
+//! code around the shipped code, by the property that it violates.
+
+use model::bugs::Bug;
+use model::catalog;
+use model::claims::Claims;
+use model::claims::bounds::Bounds;
+use model::claims::properties::{ONE, WRITES};
+
+use crate::exhaust::exhaust;
+use crate::found::found;
+
+fn with(bug: Bug) -> Bounds {
+    Bounds { bug: Some(bug), ..catalog::claims() }
+}
+
+#[test]
+fn two_clients_that_look_at_the_clock_share_a_lock() {
+    exhaust::<Claims>(&Bounds { requests: [2, 1], pauses: false, ..catalog::claims() }, 146_686);
+}
+
+#[test]
+fn a_holder_that_counts_from_the_answer_stops_too_late() {
+    found::<Claims>(&with(Bug::CountsFromAnswer), ONE);
+}
+
+#[test]
+fn a_clock_that_jumps_too_far_takes_a_lock_too_early() {
+    found::<Claims>(&Bounds { jump: 2, ..catalog::claims() }, ONE);
+}
+
+#[test]
+fn a_release_without_the_token_frees_the_lock_of_another_client() {
+    let trace = found::<Claims>(&with(Bug::ReleasesAnyClaim), ONE);
+    assert!(trace.contains("sends Release"), "{trace}");
+}
+
+#[test]
+fn a_renewal_without_the_token_renews_the_lock_of_another_client() {
+    found::<Claims>(&with(Bug::RenewsAnyClaim), ONE);
+}
+
+#[test]
+fn a_paused_holder_writes_unless_its_token_is_checked() {
+    found::<Claims>(&Bounds { jump: 0, last_time: 3, ..with(Bug::WritesUnchecked) }, WRITES);
+}

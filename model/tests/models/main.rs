@@ -1,0 +1,14 @@
+//! Exhausts small versions of the models, and checks that they find known bugs.
+
+mod bugs;
+mod claims;
+mod exhaust;
+mod exhaustive;
+mod expiry;
+mod found;
+mod handoff;
+mod lease;
+mod once;
+mod replication;
+mod small;
+mod transactions;

@@ -1,0 +1,285 @@
+//! Tests `kvctl` as users and scripts call it: data commands, every exit code, and invalid input on every
+//! port.
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::process::{Output, Stdio};
+use std::time::{Duration, Instant};
+
+use tests::{Demo, kvctl_alone, page};
+
+fn code(output: &Output) -> i32 {
+    output.status.code().unwrap_or(-1)
+}
+
+fn words(output: &Output) -> String {
+    String::from_utf8_lossy(&output.stderr).into_owned()
+}
+
+#[test]
+fn data_verbs_and_their_exit_codes() {
+    let demo = Demo::start(&["--groups", "2"]);
+    demo.ok(&["put", "name", "synod"]);
+    assert_eq!(demo.ok(&["-o", "raw", "get", "name"]), "synod");
+    demo.ok(&["append", "name", "!"]);
+    assert_eq!(demo.ok(&["-o", "raw", "get", "name"]), "synod!");
+    for consistency in ["linearizable", "lease"] {
+        assert_eq!(demo.ok(&["--consistency", consistency, "-o", "raw", "get", "name"]), "synod!");
+    }
+    demo.ok(&["cas", "name", "synod!", "paxos"]);
+    let mismatch = demo.kvctl(&["cas", "name", "synod!", "raft"]);
+    assert_eq!(code(&mismatch), 4, "{}", words(&mismatch));
+    assert!(words(&mismatch).starts_with("error["), "{}", words(&mismatch));
+    demo.ok(&["incr", "visits"]);
+    assert_eq!(demo.ok(&["incr", "visits", "41"]).split_whitespace().next(), Some("42"));
+    let no_number = demo.kvctl(&["incr", "name"]);
+    assert!(matches!(code(&no_number), 1 | 4), "{}", words(&no_number));
+    demo.ok(&["del", "name"]);
+    let absent = demo.kvctl(&["get", "name"]);
+    assert_eq!(code(&absent), 3, "{}", words(&absent));
+    let keys: Vec<String> = (0..50).map(|i| format!("k{i:03}")).collect();
+    for key in &keys {
+        demo.ok(&["put", key, key]);
+    }
+    let scanned = demo.ok(&["scan", "k", "--keys-only"]);
+    assert_eq!(scanned.lines().collect::<Vec<_>>(), keys.iter().map(String::as_str).collect::<Vec<_>>());
+    let first = demo.ok(&["scan", "k", "--keys-only", "--limit", "3"]);
+    assert_eq!(first.lines().count(), 3);
+}
+
+/// Commands that users of etcdctl, redis-cli and consul type out of habit: the command, its exit code, and a
+/// part of its output.
+const TYPED: &[(&str, i32, &str)] = &[
+    ("put visits 7", 0, "1 byte,"),
+    ("decr visits", 2, "kvctl incr KEY -1"),
+    ("incr visits -1", 0, "6"),
+    ("set user/a 1", 0, "version"),
+    ("set user/b 2", 0, "version"),
+    ("ls", 2, "kvctl scan --keys-only"),
+    ("keys", 2, "kvctl scan --keys-only"),
+    ("exists visits", 2, "kvctl get KEY"),
+    ("mset a 1 b 2", 2, "kvctl mput KEY=VALUE"),
+    ("get --prefix user/", 0, "user/a\t1\nuser/b\t2"),
+    ("rm user/b", 0, "removed"),
+    ("del --prefix user/", 0, "1 key that begin"),
+    ("get user/a", 3, "absent"),
+    ("member list", 0, "as desired"),
+    ("endpoint health", 2, "kvctl health"),
+    ("snapshot save backup.db", 2, "kvctl export"),
+    ("subscribe visits", 2, "kvctl watch"),
+    ("lock visits", 2, "<COMMAND>"),
+    ("unlock visits", 2, "kvctl lock NAME -- COMMAND"),
+    ("setnx visits 1", 2, "kvctl cas --absent"),
+    ("ttl visits", 0, "never expires"),
+    ("put visits", 2, "kvctl put KEY -"),
+    ("-e HOST get visits", 2, "isn't host:port"),
+    ("--timeout 0s get visits", 2, "no answer can come in no time"),
+    ("bench --value-bytes 99999999999", 2, "is not in 0..=8388608"),
+    ("cas visits 5 8", 4, "nothing was written"),
+    ("cas nokey 5 6", 4, "the key is absent"),
+    ("fault isolate --node 1", 0, "node 1 is cut off"),
+    ("fault heal", 0, "all links are whole"),
+    ("fault isolate 1", 0, "node 1 is cut off"),
+    ("fault heal", 0, "all links are whole"),
+    ("fault pause 1", 0, "node 1"),
+    ("fault resume --node 1", 0, "node 1"),
+    ("member transfer-leader --group 77", 5, "there is no group 77"),
+    ("log show --group 77", 3, "group 77"),
+    ("explain visits", 0, "incr \"visits\" -1"),
+    ("config history", 0, "genesis"),
+    ("health", 0, "healthy"),
+    ("bench --seconds 1 --keys 50 --clients 4", 0, "ops/s"),
+];
+
+#[test]
+fn commands_as_people_type_them() {
+    let demo = Demo::start(&["--groups", "2"]);
+    for (line, exit, part) in TYPED {
+        let output = demo.kvctl(&line.split(' ').collect::<Vec<_>>());
+        let said = [&output.stdout[..], &output.stderr].concat();
+        let said = String::from_utf8(said).unwrap();
+        assert!(code(&output) == *exit && said.contains(part), "{line}: {} {said}", code(&output));
+    }
+    assert_eq!(demo.ok(&["scan", "--keys-only"]), "visits\n", "what bench wrote is gone");
+    let url = format!("http://{}", demo.port(1, "client"));
+    assert_eq!(demo.ok(&["-e", &url, "get", "visits"]), "6\n");
+    let mut shell = demo.command(&["shell"]);
+    let mut shell = shell.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    shell.stdin.take().unwrap().write_all(b"kvctl get visits\n").unwrap();
+    assert_eq!(String::from_utf8(shell.wait_with_output().unwrap().stdout).unwrap(), "6\n");
+    let status = demo.ok(&["status"]);
+    assert!(status.lines().all(|line| line.trim_end().chars().count() <= 80), "{status}");
+    demo.ok(&["fault", "isolate", "2"]);
+    let end = Instant::now() + Duration::from_secs(20);
+    while !demo.ok(&["status"]).contains("n2 is cut off") {
+        assert!(Instant::now() < end, "status doesn't show the cut");
+    }
+}
+
+/// The trace of one write on an idle cluster contains exactly the changes on each replica, in chronological
+/// order.
+#[test]
+fn a_trace_shows_what_changes_something() {
+    let demo = Demo::start(&["--groups", "1"]);
+    demo.ok(&["put", "warm", "up"]);
+    // Waits until the followers know that the entry is chosen.
+    std::thread::sleep(Duration::from_secs(2));
+    let trace = demo.command(&["trace"]).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    // `kvctl trace` prints nothing when it is connected to all nodes.
+    std::thread::sleep(Duration::from_secs(1));
+    demo.ok(&["put", "greeting", "hello"]);
+    // Followers learn with the next heartbeat that the entry is chosen.
+    std::thread::sleep(Duration::from_secs(1));
+    rustix::process::kill_process(rustix::process::Pid::from_child(&trace), rustix::process::Signal::INT)
+        .unwrap();
+    let traced = String::from_utf8(trace.wait_with_output().unwrap().stdout).unwrap();
+    let lines: Vec<&str> = traced.lines().collect();
+    assert!((12..=30).contains(&lines.len()), "{traced}");
+    assert!(lines[0].ends_with("propose put \"greeting\" (5 B)"), "{traced}");
+    assert_eq!(lines.iter().filter(|line| line.contains(" chosen s")).count(), 3, "{traced}");
+    assert!(lines.iter().all(|line| line.contains(" g1 n") && line.as_bytes()[2] == b':'), "{traced}");
+}
+
+#[test]
+fn bad_usage_and_limits() {
+    let demo = Demo::start(&["--groups", "1"]);
+    for wrong in
+        [&["put", "k"][..], &["--no-such-flag"], &["frobnicate"], &["get", "k", "--consistency", "sloppy"]]
+    {
+        let output = demo.kvctl(wrong);
+        assert_eq!(code(&output), 2, "{wrong:?}: {}", words(&output));
+    }
+    let long_key = "k".repeat((16 << 10) + 1);
+    let output = demo.kvctl(&["put", &long_key, "v"]);
+    assert_eq!(code(&output), 8, "{}", words(&output));
+    demo.ok(&["put", &"k".repeat(16 << 10), "v"]);
+    let file = demo.dir().join("value");
+    let at_file = format!("@{}", file.display());
+    std::fs::write(&file, vec![b'v'; 8 << 20]).unwrap();
+    demo.ok(&["put", "large", &at_file]);
+    assert_eq!(demo.ok(&["-o", "raw", "get", "large"]).len(), 8 << 20);
+    std::fs::write(&file, vec![b'v'; (8 << 20) + 1]).unwrap();
+    let output = demo.kvctl(&["put", "large", &at_file]);
+    assert_eq!(code(&output), 8, "{}", words(&output));
+    assert!(words(&output).contains("outcome: not executed"), "{}", words(&output));
+    let output = demo.kvctl(&["append", "large", "!"]);
+    assert_eq!(code(&output), 8, "an append past the limit: {}", words(&output));
+    let output = demo.kvctl(&["import", "/no/such/file"]);
+    assert!(matches!(code(&output), 1 | 2), "{}", words(&output));
+    let malformed = demo.dir().join("malformed.jsonl");
+    std::fs::write(&malformed, "{\"key\":\"a\",\"value\":\"1\"}\n{\"key\":\n").unwrap();
+    let output = demo.kvctl(&["import", &malformed.display().to_string()]);
+    assert_eq!(code(&output), 2, "{}", words(&output));
+    assert!(words(&output).contains('2'), "names the line: {}", words(&output));
+}
+
+#[test]
+fn faults_are_refused_outside_demo_clusters() {
+    let output = kvctl_alone(&["fault", "kill", "--node", "1"]);
+    assert_eq!(code(&output), 2, "{}", words(&output));
+}
+
+#[test]
+fn unavailable_unknown_and_interrupted() {
+    let output = kvctl_alone(&["-e", "127.0.0.1:1", "--timeout", "300ms", "put", "k", "v"]);
+    assert_eq!(code(&output), 5, "{}", words(&output));
+    assert!(words(&output).contains("outcome: not executed"), "{}", words(&output));
+
+    let demo = Demo::start(&["--groups", "1"]);
+    demo.ok(&["put", "k", "v"]);
+    let mut trace = demo.command(&["trace", "--all"]);
+    let mut trace = trace.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    let mut first = [0; 1];
+    trace.stdout.as_mut().unwrap().read_exact(&mut first).unwrap();
+    rustix::process::kill_process(rustix::process::Pid::from_child(&trace), rustix::process::Signal::INT)
+        .unwrap();
+    assert_eq!(trace.wait().unwrap().code(), Some(130));
+
+    // With both followers paused, the leader's proposal can't be chosen, so the outcome of the write is
+    // unknown.
+    let leader = demo.leader(1);
+    let followers: Vec<String> = (1..=3).filter(|n| *n != leader).map(|n| n.to_string()).collect();
+    for follower in &followers {
+        demo.ok(&["fault", "pause", "--node", follower]);
+    }
+    let output = demo.kvctl(&["--timeout", "2s", "append", "k", "!"]);
+    assert!(matches!(code(&output), 5 | 6), "{}", words(&output));
+    let status = std::time::Instant::now();
+    let partial = demo.kvctl(&["-o", "json", "status"]);
+    assert!(status.elapsed() < Duration::from_secs(4), "status took {:?}", status.elapsed());
+    assert!(!partial.stdout.is_empty(), "{}", words(&partial));
+    for follower in &followers {
+        demo.ok(&["fault", "resume", "--node", follower]);
+    }
+    demo.ok(&["--timeout", "20s", "put", "after", "all"]);
+    let value = demo.ok(&["-o", "raw", "get", "k"]);
+    if code(&output) == 5 {
+        assert_eq!(value, "v", "not executed means not executed");
+    } else {
+        assert!(value == "v" || value == "v!", "{value}");
+    }
+}
+
+#[test]
+fn garbage_on_every_port_leaves_the_node_alive() {
+    let demo = Demo::start(&["--groups", "1"]);
+    for port in ["client", "peer", "http"] {
+        for garbage in [
+            &b"\0\xff\xfe\xfd"[..],
+            b"GET / HTTP/9.9\r\n\r\n",
+            &[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc],
+            &[b'A'; 100_000],
+        ] {
+            let mut stream = TcpStream::connect(demo.port(1, port)).unwrap();
+            stream.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
+            let _reset = stream.write_all(garbage);
+            let _closed = stream.read(&mut [0; 1024]);
+        }
+        // The HTTP/2 preface, followed by frames that declare the maximum length.
+        let mut stream = TcpStream::connect(demo.port(1, port)).unwrap();
+        let _reset =
+            stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\xff\xff\xff\x00\x00\xff\xff\xff\xff");
+    }
+    demo.ok(&["put", "still", "here"]);
+    let status = demo.ok(&["-o", "json", "status"]);
+    assert!(status.contains("\"ok\""), "{status}");
+    let http = |path| page(&demo.port(1, "http"), path, "");
+    assert!(http("/livez").starts_with("HTTP/1.1 200"));
+    assert!(http("/readyz").starts_with("HTTP/1.1 200"));
+    assert!(http("/metrics").contains("_total"));
+    assert!(http("/api/v1/state").contains("\"v\":1"));
+    assert!(http("/no/such/page").starts_with("HTTP/1.1 404"));
+}
+
+#[test]
+fn import_and_export_are_inverse_and_a_demo_comes_back_with_its_data() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut demo = Demo::start_in(dir.path(), &["--groups", "2", "--shards", "16"]);
+    let ports = demo.endpoints();
+    let mut lines: Vec<String> =
+        (0..2000).map(|i| format!("{{\"key\":\"key-{i:05}\",\"value\":\"value {i}\"}}\n")).collect();
+    lines.push("{\"key\":{\"b64\":\"/wA=\"},\"value\":{\"b64\":\"gIGC\"}}\n".to_string());
+    let input = dir.path().join("in.jsonl");
+    std::fs::write(&input, lines.concat()).unwrap();
+    demo.ok(&["import", &input.display().to_string()]);
+    assert_eq!(demo.ok(&["export"]), lines.concat());
+    assert!(demo.stop(), "a clean stop ends with 0");
+    let demo = Demo::start_in(dir.path(), &[]);
+    assert_eq!(demo.endpoints(), ports, "the same ports");
+    assert_eq!(demo.ok(&["export"]), lines.concat());
+    let located = demo.ok(&["-o", "json", "locate", "key-00001"]);
+    assert!(located.contains("\"shard\""), "{located}");
+    let log = demo.ok(&["log", "show", "--group", "1"]);
+    assert!(log.contains("APPLIED"), "{log}");
+}
+
+#[test]
+fn a_configuration_with_an_unknown_key_is_refused_with_a_suggestion() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("node.toml");
+    std::fs::write(&file, "nodes = []\nshardz = 3\n").unwrap();
+    let mut check = std::process::Command::new(tests::binaries().join("kvserver"));
+    let output = check.args(["config", "check"]).arg(&file).output().unwrap();
+    assert_eq!(code(&output), 2, "{}", words(&output));
+    assert!(words(&output).contains("shards"), "{}", words(&output));
+}

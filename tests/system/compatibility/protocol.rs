@@ -1,0 +1,69 @@
+//! Compares the gRPC services and messages with those of the release. Clients in other languages contain code
+//! generated from them, and nodes of both releases communicate during an upgrade.
+
+use std::collections::BTreeMap;
+
+use prost::Message as _;
+use prost_types::field_descriptor_proto::{Label, Type};
+use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorSet};
+
+/// All services, messages and fields by full name, with the properties that mustn't change.
+#[derive(Default)]
+struct Names(BTreeMap<String, String>);
+
+impl Names {
+    fn of(descriptors: &[u8]) -> Names {
+        let mut names = Names::default();
+        for file in FileDescriptorSet::decode(descriptors).unwrap().file {
+            let package = file.package().to_string();
+            file.message_type.iter().for_each(|message| names.add_message(&package, message));
+            file.enum_type.iter().for_each(|values| names.add_enum(&package, values));
+            for service in &file.service {
+                for method in &service.method {
+                    let (input, output) = (method.input_type(), method.output_type());
+                    let streams = (method.client_streaming(), method.server_streaming());
+                    let name = format!("{package}.{}/{}", service.name(), method.name());
+                    names.0.insert(name, format!("{input} -> {output}, streams {streams:?}"));
+                }
+            }
+        }
+        names
+    }
+
+    fn add_message(&mut self, scope: &str, message: &DescriptorProto) {
+        let name = format!("{scope}.{}", message.name());
+        for field in &message.field {
+            // `optional` doesn't change the encoding of a field.
+            let repeated = if field.label() == Label::Repeated { "repeated " } else { "" };
+            let of = if field.type_name().is_empty() {
+                kind(field.r#type())
+            } else {
+                field.type_name().to_string()
+            };
+            self.0.insert(format!("{name}.{}", field.name()), format!("{repeated}{of} = {}", field.number()));
+        }
+        message.nested_type.iter().for_each(|nested| self.add_message(&name, nested));
+        message.enum_type.iter().for_each(|values| self.add_enum(&name, values));
+    }
+
+    fn add_enum(&mut self, scope: &str, values: &EnumDescriptorProto) {
+        for value in &values.value {
+            self.0.insert(format!("{scope}.{}.{}", values.name(), value.name()), value.number().to_string());
+        }
+    }
+}
+
+fn kind(kind: Type) -> String {
+    format!("{kind:?}").to_lowercase()
+}
+
+#[test]
+fn messages_and_services_are_as_they_were() {
+    let before = Names::of(include_bytes!("../../released/protocol.bin"));
+    let now = Names::of(wire::DESCRIPTORS);
+    assert!(before.0.len() > 100);
+    let lost = before.0.iter().filter(|&(name, was)| now.0.get(name) != Some(was));
+    let lost: Vec<String> =
+        lost.map(|(name, was)| format!("{name}: was {was}, is {:?}", now.0.get(name))).collect();
+    assert!(lost.is_empty(), "changed since the release:\n{}", lost.join("\n"));
+}

@@ -1,0 +1,24 @@
+//! Tests of whole clusters: as processes, in the process of the test, or simulated. They are one binary, because each
+//! further one would link the server again.
+
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers, too")]
+
+mod backup;
+mod calls;
+mod check;
+mod cli;
+mod compatibility;
+mod crowd;
+mod embedded;
+mod lifecycle;
+mod limits;
+mod members;
+mod moves;
+mod replacements;
+mod salvage;
+mod security;
+mod strangers;
+mod transactions;
+mod turns;
+mod upgrade;
+mod watch;

@@ -1,0 +1,151 @@
+//! Changes the members of groups of real processes while clients work.
+
+use std::time::Duration;
+
+use serde_json::{Value as Json, json};
+use tests::nodes::{Nodes, Plan, SOON, until};
+use tests::work::Load;
+use tests::{kvctl, kvctl_alone};
+use tonic::transport::Endpoint;
+use wire::v1;
+use wire::v1::kv_client::KvClient;
+
+const LOAD: Load = Load { clients: 4, keys: 8, pause: Duration::from_millis(5), lost_percent: 0 };
+
+fn members(nodes: &Nodes) -> Json {
+    serde_json::from_str(&kvctl(&nodes.endpoints(), &["-o", "json", "member", "list"])).unwrap()
+}
+
+/// Checks that all groups have these members, and that no change is in progress.
+fn assert_members(nodes: &Nodes, expected: &[u32]) {
+    for group in members(nodes)["groups"].as_array().unwrap() {
+        assert_eq!((&group["voters"], &group["settled"]), (&json!(expected), &json!(true)), "{group}");
+    }
+}
+
+/// Waits until a node has replicas of this number of groups.
+fn await_replicas(nodes: &Nodes, id: u32, count: usize) {
+    let what = format!("{count} replicas on node {id}");
+    until(&what, SOON, || (nodes.status(id)?.replicas.len() == count).then_some(()));
+}
+
+/// Runs a command that must fail with this exit code, and returns what it says.
+fn refused(nodes: &Nodes, code: i32, command: &[&str]) -> String {
+    let output = kvctl_alone(&[&["-e", &nodes.endpoints().join(","), "--timeout", "4s"], command].concat());
+    let words = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(output.status.code(), Some(code), "{command:?}: {words}");
+    words
+}
+
+/// Checks that a node accepts the first watch of all keys.
+fn assert_watch_begins(nodes: &Nodes, id: u32) {
+    let endpoint = Endpoint::from_shared(format!("http://{}", nodes.endpoint(id))).unwrap();
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let mut client = KvClient::new(endpoint.connect().await.unwrap());
+        let mut responses = client.watch(v1::WatchRequest::default()).await.unwrap().into_inner();
+        let first = tokio::time::timeout(SOON, responses.message()).await.unwrap();
+        assert!(!first.unwrap().unwrap().cursor.is_empty());
+    });
+}
+
+#[test]
+fn one_command_replaces_a_node_that_lost_its_disk() {
+    let mut nodes = Nodes::start(Plan::new(3));
+    let running = LOAD.start(nodes.endpoints());
+    let lost = nodes.await_leader(0);
+    let others: Vec<u32> = (1..=3).filter(|id| *id != lost).collect();
+    let (old, spare) = (lost.to_string(), 4);
+    let replace = ["node", "replace", &old, "--with", "4"];
+    assert!(refused(&nodes, 4, &replace).contains("node 4 hasn't registered"));
+    nodes.kill(&[lost]);
+    std::fs::remove_dir_all(nodes.node(lost).data()).unwrap();
+    assert_eq!(nodes.add_registered_node(), spare);
+
+    let planned = kvctl(&nodes.endpoints(), &[&replace[..], &["--dry-run"]].concat());
+    assert!(planned.contains("shardmaster: ") && planned.contains("nothing was changed"), "{planned}");
+    assert_members(&nodes, &[1, 2, 3]);
+    kvctl(&nodes.endpoints(), &[&replace[..], &["--wait"]].concat());
+    let now = [&others[..], &[spare]].concat();
+    assert_members(&nodes, &now);
+    let again = kvctl(&nodes.endpoints(), &[&replace[..], &["--wait"]].concat());
+    assert!(again.ends_with("it was so already\n"), "{again}");
+
+    // The new node never heard the one that is gone, and needn't know what it can read.
+    assert_watch_begins(&nodes, spare);
+
+    // The cluster has its full strength again: any node may fail.
+    nodes.await_agreement(&now);
+    nodes.kill(&others[..1]);
+    nodes.await_serving(SOON);
+    nodes.start_node(others[0]);
+    let seen = running.finish();
+    println!("{}", seen.summary());
+    seen.assert_right();
+    nodes.await_agreement(&now);
+
+    // All nodes find each other again, although their files name a node that is gone.
+    nodes.kill(&now);
+    now.iter().for_each(|id| nodes.start_node(*id));
+    nodes.await_serving(SOON);
+    nodes.await_agreement(&now);
+}
+
+#[test]
+fn a_cluster_of_one_node_grows_to_three_and_changes_all_of_them() {
+    let mut nodes = Nodes::start(Plan::new(1));
+    let running = LOAD.start(nodes.endpoints());
+    let change = |nodes: &Nodes, words: &[&str]| {
+        for group in ["0", "1", "2"] {
+            kvctl(
+                &nodes.endpoints(),
+                &[&["member", words[0], "--group", group], &words[1..], &["--wait"]].concat(),
+            );
+        }
+    };
+    for id in 2..=3 {
+        assert_eq!(nodes.add_registered_node(), id);
+    }
+    change(&nodes, &["add", "2", "3"]);
+    assert_members(&nodes, &[1, 2, 3]);
+
+    nodes.kill(&[3]);
+    nodes.await_serving(SOON);
+    let words = refused(&nodes, 5, &["member", "remove", "--group", "1", "2"]);
+    assert!(words.contains("group 1 would have no majority: n3 doesn't answer"), "{words}");
+    nodes.start_node(3);
+
+    // The first node leaves while it runs, and drops its replicas.
+    change(&nodes, &["remove", "1"]);
+    assert_members(&nodes, &[2, 3]);
+    await_replicas(&nodes, 1, 0);
+    change(&nodes, &["add", "1"]);
+    await_replicas(&nodes, 1, 3);
+    let seen = running.finish();
+    println!("{}", seen.summary());
+    seen.assert_right();
+    nodes.await_agreement(&[1, 2, 3]);
+}
+
+#[test]
+fn a_new_node_takes_keys_that_expire_although_it_never_heard_a_node_that_is_down() {
+    let mut nodes = Nodes::start(Plan::new(3));
+    let run = |nodes: &Nodes, line: &str| kvctl(&nodes.endpoints(), &line.split(' ').collect::<Vec<_>>());
+    nodes.await_agreement(&[1, 2, 3]);
+    nodes.kill(&[3]);
+    nodes.add_registered_node();
+    run(&nodes, "group join 3 4 --wait");
+    // Enough keys for every group to have one.
+    for key in 0..16 {
+        run(&nodes, &format!("put k{key} v --ttl 1h"));
+    }
+
+    let silent = "n3 is silent: its replacement is due in";
+    until("status says what will happen", SOON, || run(&nodes, "status").contains(silent).then_some(()));
+    let removed = run(&nodes, "node remove 3 --wait");
+    assert!(
+        removed.contains("group 1: n1 n2 n3 become n1 n2 n4") && removed.ends_with("done\n"),
+        "{removed}"
+    );
+    assert!(run(&nodes, "node remove 3").ends_with("it was so already\n"));
+    assert!(refused(&nodes, 4, &["node", "remove", "2"]).contains("no node can take the place of n2"));
+}
