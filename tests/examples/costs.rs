@@ -2,8 +2,8 @@
 //! `SYNOD_PROGRAMS=$PWD/target/dist cargo run -p tests --example costs -- [COMPARISON…]`.
 //!
 //! Each comparison runs `kvctl bench` with and without its subject, in turn, and prints a row for
-//! `docs/benchmarks.md`. This program only starts the others, so it needn't be optimized. `ROUNDS` and `KEYS` change
-//! the size, and `BASELINE` names a directory with other programs than the released ones.
+//! `docs/benchmarks.md`. This program only starts the others, so it needn't be optimized. `ROUNDS`, `RUNS` and `KEYS`
+//! change the size, and `BASELINE` names a directory with other programs than the released ones.
 
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
@@ -92,12 +92,22 @@ fn compare_filled(name: &str, arguments: [&str; 2], seconds: u32) {
     compare(name, without, with);
 }
 
-/// Runs both sides in each round, and changes which one comes first.
+/// Each round takes the mean of several runs of both sides, because the speed of a shared machine changes from second
+/// to second. The side that comes first alternates.
 fn compare(name: &str, without: impl Fn() -> Sample, with: impl Fn() -> Sample) {
-    let round = |number: u64| {
+    let pair = |number: u64| {
         let first = number.is_multiple_of(2).then(&without);
         let with = with();
         [first.unwrap_or_else(&without), with]
+    };
+    let round = |_| {
+        let pairs: Vec<[Sample; 2]> = (0..dose("RUNS", 4).max(1)).map(pair).collect();
+        [0, 1].map(|side| {
+            let mean = |figure: fn(&Sample) -> f64| {
+                pairs.iter().map(|pair| figure(&pair[side])).sum::<f64>() / pairs.len() as f64
+            };
+            Sample { per_second: mean(|it| it.per_second), cpu_us: mean(|it| it.cpu_us) }
+        })
     };
     let rounds: Vec<[Sample; 2]> = (0..dose("ROUNDS", 7).max(1)).map(round).collect();
     let spread = |figure: &dyn Fn(&[Sample; 2]) -> f64| {

@@ -217,10 +217,19 @@ fn expire_waiters(store: &mut Store, step: &mut Step<'_>) {
     }
 }
 
-/// Prefetches the keys of the next requests in a batch.
+/// Prefetches the keys of the next requests in a batch, and the histories that will record their changes.
 fn prefetch_requests<'a>(store: &Store, requests: impl Iterator<Item = Result<&'a [u8], BatchError>>) {
     let requests = requests.filter_map(|bytes| Request::read(bytes.ok()?).ok());
-    prefetch_keys(store, requests.filter_map(|request| Some((request.shard, *request.op.raw_key()?))));
+    let keys = requests.filter_map(|request| Some((request.shard, *request.op.raw_key()?)));
+    let (is_watched, mut histories) = (store.history_bytes() > 0, Vec::new());
+    let history = |id: ShardId| store.shard(id).ok()?.data().history.as_deref();
+    let keys = keys.inspect(|(id, _)| {
+        if is_watched {
+            histories.extend(history(*id).inspect(|history| history.prefetch()));
+        }
+    });
+    prefetch_keys(store, keys);
+    histories.iter().for_each(|history| history.prefetch_end());
 }
 
 /// Prefetches the keys of the next queries.
@@ -294,7 +303,7 @@ impl StateMachine for Store {
             Query::TxnDuties => Answer::TxnDuties(self.txn_duties()),
             Query::Txns => Answer::Txns(self.txns()),
             Query::Changes { shards, keys, previous, keys_only } => match self.visible() {
-                Some(state) => watch::changes(state, shards, keys, *previous, *keys_only),
+                Some(state) => watch::changes(state, shards, keys, *previous, keys_only.as_ref()),
                 None => Answer::Changes(shards.iter().map(|(shard, _)| (*shard, News::Behind)).collect()),
             },
             Query::State { shard, keys, after } => match self.visible() {

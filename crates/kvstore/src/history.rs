@@ -5,18 +5,22 @@
 //! replica, after a restart, and after a move. Nothing is sent when a change is applied.
 
 mod block;
+mod filter;
 
 use std::ops::ControlFlow;
+use std::slice;
 use std::sync::Arc;
 
 use bincode::{Decode, Encode};
 use imbl::Vector;
+use prefetch_index::prefetch_index;
 use shardmaster::ids::ShardId;
 use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128_with_seed};
 
 use crate::digest::{StateDigest, Table, hash_numbers};
 use crate::key::INLINE_BYTES_MAX;
 use block::Block;
+pub use filter::KeyFilter;
 
 /// Overhead of an allocation, in bytes.
 const ALLOCATION_BYTES: usize = 32;
@@ -195,6 +199,19 @@ impl History {
         (self.until_ms, self.previous_after) = (until_ms, previous_after);
     }
 
+    /// Prefetches the fields of the history.
+    pub(crate) fn prefetch(&self) {
+        prefetch_index(slice::from_ref(&self.digest), 0);
+        prefetch_index(slice::from_ref(&self.previous_after), 0);
+        prefetch_index(slice::from_ref(&self.floor), 0);
+        self.open.prefetch();
+    }
+
+    /// Prefetches the memory for the next change. Its address is in the fields, so [`History::prefetch`] comes first.
+    pub(crate) fn prefetch_end(&self) {
+        self.open.prefetch_end();
+    }
+
     /// Adds the change with this version. If it isn't the next one, the history begins anew with it.
     pub(crate) fn push(
         &mut self,
@@ -225,6 +242,14 @@ impl History {
         let bytes_max = self.digest.history_bytes.saturating_sub(free_bytes);
         loop {
             let oldest = self.full.front().map_or(&self.open, Arc::as_ref);
+            let (hash, bytes) = oldest.total();
+            let is_all_due = oldest.end() <= through || self.digest.history_bytes >= bytes_max + bytes as u64;
+            if oldest.floor == self.floor && is_all_due {
+                // The changes aren't read, because they have long left the processor's cache.
+                self.floor = oldest.end();
+                self.digest.remove(hash, bytes);
+                self.digest.history_bytes -= bytes as u64;
+            }
             for (change, hash) in oldest.after(self.floor) {
                 if self.floor >= through && self.digest.history_bytes <= bytes_max {
                     return;
@@ -243,7 +268,7 @@ impl History {
 
     /// All changes with their versions, in order.
     pub(crate) fn changes(&self) -> impl Iterator<Item = (u64, Recorded<'_>)> {
-        self.changes_after(self.floor)
+        self.changes_after(self.floor, None)
     }
 
     /// Visits the changes after a version, in order.
@@ -252,10 +277,16 @@ impl History {
         version: u64,
         mut visit: impl FnMut(u64, &Recorded<'_>) -> ControlFlow<()>,
     ) {
-        let _stopped = self.changes_after(version).try_for_each(|(version, change)| visit(version, &change));
+        let _stopped =
+            self.changes_after(version, None).try_for_each(|(version, change)| visit(version, &change));
     }
 
-    fn changes_after(&self, version: u64) -> impl Iterator<Item = (u64, Recorded<'_>)> {
+    /// The changes after a version, in order. With a filter, only those whose keys pass it.
+    pub(crate) fn changes_after<'a>(
+        &'a self,
+        version: u64,
+        filter: Option<&'a KeyFilter>,
+    ) -> impl Iterator<Item = (u64, Recorded<'a>)> {
         let version = version.clamp(self.floor, self.end());
         // Most readers want only the newest changes.
         let first = if version >= self.open.floor {
@@ -266,7 +297,7 @@ impl History {
             self.full.binary_search_by_key(&version, |block| block.floor).unwrap_or_else(|next| next - 1)
         };
         let blocks = (first..self.full.len()).map(|at| &*self.full[at]).chain([&self.open]);
-        (version + 1..).zip(blocks.flat_map(move |block| block.after(version)).map(|(change, _)| change))
+        blocks.flat_map(move |block| block.passing(version, filter))
     }
 
     /// The memory that all changes count for, in bytes.
@@ -345,6 +376,35 @@ mod tests {
     }
 
     #[test]
+    fn dropping_whole_blocks_ends_at_the_same_change_as_dropping_one_by_one() {
+        let whole = history(0, 300);
+        let change_bytes = whole.history_bytes() / 300;
+        for count in 0..=300 {
+            for (through, free_bytes) in
+                [(count, 0), (0, count * change_bytes), (0, (count * change_bytes).saturating_sub(1))]
+            {
+                let mut history = whole.clone();
+                history.forget(through, free_bytes);
+                assert_eq!(history.floor(), count);
+                assert_eq!(history.digest(SHARD), history.recomputed(SHARD).digest(SHARD));
+            }
+        }
+    }
+
+    #[test]
+    fn a_filter_finds_the_changes_of_its_keys_in_blocks_with_the_most_changes() {
+        let mut history = History::new(0);
+        for version in 1..=300 {
+            history.push(SHARD, version, &[(version % 7) as u8], ChangeKind::Deleted, None);
+        }
+        let filter = KeyFilter::of([&[0][..]]);
+        for after in 0..=300 {
+            let found = history.changes_after(after, Some(&filter)).map(|(version, _)| version);
+            assert!(found.eq((after + 1..=300).filter(|version| version % 7 == 0)), "after {after}");
+        }
+    }
+
+    #[test]
     fn changes_of_all_kinds_and_sizes_come_back_from_any_version() {
         let change = |version: u64| {
             let bytes = |factor: u64| {
@@ -366,7 +426,7 @@ mod tests {
         let whole = history.clone();
         for floor in 0..=120 {
             history.forget(floor, 0);
-            for changes in [history.changes_after(0), whole.changes_after(floor)] {
+            for changes in [history.changes_after(0, None), whole.changes_after(floor, None)] {
                 assert!(
                     changes.map(|(version, it)| it.to_change(version)).eq(all[floor as usize..].to_vec())
                 );

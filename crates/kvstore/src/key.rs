@@ -125,6 +125,12 @@ pub(crate) fn first_after<'a>(prefix: &'a [u8], after: Option<&'a [u8]>) -> Boun
     }
 }
 
+/// Whether a key begins with a prefix. The empty prefix isn't passed to `memcmp`: with AVX-512, that function is many
+/// times slower for the dangling pointer of an empty vector.
+pub(crate) fn has_prefix(key: &[u8], prefix: &[u8]) -> bool {
+    prefix.is_empty() || key.starts_with(prefix)
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

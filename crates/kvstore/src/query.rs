@@ -5,8 +5,8 @@ use shardmaster::ids::{Epoch, GroupRef, Owner, ShardId};
 
 use crate::cut::{CutAnswer, CutId, CutQuery};
 use crate::handoff::{HandoffCommand, Position, Pulled};
-pub use crate::history::{Change, ChangeKind};
-use crate::key::{shard_of, shard_of_prefix};
+pub use crate::history::{Change, ChangeKind, KeyFilter};
+use crate::key::{has_prefix, shard_of, shard_of_prefix};
 use crate::txn::{TxnDuty, TxnStatus};
 
 /// Maximum number of pairs in one page of a scan.
@@ -85,8 +85,8 @@ pub enum Query {
         keys: WatchedKeys,
         /// Whether the previous values are needed.
         previous: bool,
-        /// Whether to leave out the values.
-        keys_only: bool,
+        /// If set, the answer has no values, and only the keys that pass this filter.
+        keys_only: Option<KeyFilter>,
     },
     /// Reads the next pairs of a shard, and the revision to which they belong.
     State {
@@ -119,7 +119,7 @@ impl WatchedKeys {
     pub fn contains(&self, key: &[u8]) -> bool {
         match self {
             WatchedKeys::Key(watched) => key == watched,
-            WatchedKeys::Prefix(prefix) => key.starts_with(prefix),
+            WatchedKeys::Prefix(prefix) => has_prefix(key, prefix),
         }
     }
 

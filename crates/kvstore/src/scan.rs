@@ -12,7 +12,7 @@ use std::collections::{BTreeSet, BinaryHeap};
 use shardmaster::ids::ShardId;
 
 use crate::btree::Value;
-use crate::key::first_after;
+use crate::key::{first_after, has_prefix};
 use crate::limits::KEY_BYTES_MAX;
 use crate::query::{Answer, Pair, SCAN_BYTES_MAX, SCAN_PAIRS_MAX, ShardCursor, ShardPage, Ttl, WatchedKeys};
 use crate::shard::Shard;
@@ -248,5 +248,5 @@ fn pairs_after<'a>(
         .pairs
         .iter_from(first_after(prefix, after))
         .map(|(key, value)| Found { key, value })
-        .take_while(move |found| found.key.starts_with(prefix))
+        .take_while(move |found| has_prefix(found.key, prefix))
 }

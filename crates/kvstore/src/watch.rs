@@ -4,14 +4,12 @@
 //! A node whose clients watch a shard logs a command before it answers them, and repeats it while they watch. So a
 //! shard that nobody watches has no history, and costs nothing.
 
-use std::ops::ControlFlow;
-
 use paxos::mutants::{self, Mutant};
 use shardmaster::ids::ShardId;
 
 use crate::handoff::NotServing;
 use crate::limits::{HISTORY_BYTES_MAX, HISTORY_KEEP_MS};
-use crate::query::{Answer, CHANGES_BYTES_MAX, Change, ChangeKind, News, WatchedKeys};
+use crate::query::{Answer, CHANGES_BYTES_MAX, Change, ChangeKind, KeyFilter, News, WatchedKeys};
 use crate::shard::Shard;
 use crate::store::Store;
 
@@ -65,7 +63,7 @@ pub(crate) fn changes(
     shards: &[(ShardId, Option<u64>)],
     keys: &WatchedKeys,
     previous: bool,
-    keys_only: bool,
+    keys_only: Option<&KeyFilter>,
 ) -> Answer {
     if shards.len() > usize::from(store.shard_count()) {
         return Answer::Invalid;
@@ -112,7 +110,7 @@ fn news_of(shard: &Shard, after: Option<u64>, previous: bool, read: impl FnOnce(
 /// The changes of a shard that were found so far.
 struct Found<'a> {
     keys: &'a WatchedKeys,
-    keys_only: bool,
+    keys_only: Option<&'a KeyFilter>,
     changes: Vec<Change>,
     through: u64,
     /// The space left in the answer, in bytes. `None` if it is full.
@@ -122,25 +120,26 @@ struct Found<'a> {
 impl Found<'_> {
     fn read(&mut self, shard: &Shard) {
         let Some(history) = &shard.data().history else { return };
-        history.visit_after(self.through, |version, recorded| {
-            if self.keys.contains(recorded.key()) {
-                let change = match self.keys_only {
-                    true => Change {
-                        key: recorded.key().to_vec(),
-                        version,
-                        kind: ChangeKind::Deleted,
-                        previous: None,
-                    },
-                    false => recorded.to_change(version),
-                };
-                if !self.take_room(change.bytes()) {
-                    return ControlFlow::Break(());
-                }
-                self.changes.push(change);
+        for (version, recorded) in history.changes_after(self.through, self.keys_only) {
+            if !self.keys.contains(recorded.key()) {
+                continue;
             }
-            self.through = version;
-            ControlFlow::Continue(())
-        });
+            let change = match self.keys_only {
+                Some(_) => Change {
+                    key: recorded.key().to_vec(),
+                    version,
+                    kind: ChangeKind::Deleted,
+                    previous: None,
+                },
+                None => recorded.to_change(version),
+            };
+            if !self.take_room(change.bytes()) {
+                self.through = version - 1;
+                return;
+            }
+            self.changes.push(change);
+        }
+        self.through = self.through.max(history.end());
     }
 
     /// Takes the space for a change, if there is enough. The first change always fits.

@@ -66,12 +66,8 @@ pub(super) fn index(key: &[u8]) -> usize {
 }
 
 fn changes(store: &Store, scope: Scope, after: Option<u64>) -> Option<Changes> {
-    let query = Query::Changes {
-        shards: vec![(SHARD, after)],
-        keys: scope.keys(),
-        previous: false,
-        keys_only: false,
-    };
+    let query =
+        Query::Changes { shards: vec![(SHARD, after)], keys: scope.keys(), previous: false, keys_only: None };
     let Answer::Changes(mut news) = store.query(&query) else { return None };
     match news.pop()?.1 {
         News::Changes { through, mut changes, .. } => {

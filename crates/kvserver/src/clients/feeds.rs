@@ -1,6 +1,6 @@
 //! Tells the watchers on this node which shards have changes for them.
 //!
-//! One task reads the keys that have changed in all watched shards: each change once, however many clients watch.
+//! One task reads the watched keys that have changed in all shards: each change once, however many clients watch.
 //! It finds the watchers of a key by the key and by its prefixes, and only *marks* the shard for them. Each
 //! watcher then reads the changes itself, from the version up to which it has seen them. So the node keeps nothing
 //! for a client that reads slowly, and a change can't be lost between a client's old and new position (P11).
@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use kvstore::command::ShardId;
 use kvstore::machine;
-use kvstore::query::{Answer, CHANGES_BYTES_MAX, Change, News, Query, WatchedKeys};
+use kvstore::query::{Answer, CHANGES_BYTES_MAX, Change, KeyFilter, News, Query, WatchedKeys};
 use parking_lot::Mutex;
 use paxos::ids::GroupId;
 use paxos::rsm::formats::Formats;
@@ -34,7 +34,7 @@ use crate::groups::client::GroupClient;
 const WATCHERS_MAX: usize = 16_384;
 /// Minimum time between two reads of the changed keys. More changes are then read at once.
 const PAUSE: Duration = Duration::from_millis(1);
-/// Each change that a read finds makes the next pause longer, up to a maximum. A read visits every watched shard, which
+/// Each change of a watched shard makes the next pause longer, up to a maximum. A read visits every watched shard, which
 /// takes time from the writers of a busy node.
 const PAUSE_PER_CHANGE: Duration = Duration::from_micros(100);
 const PAUSE_MAX: Duration = Duration::from_millis(20);
@@ -73,8 +73,8 @@ pub(crate) struct Feeds {
 struct State {
     shards: BTreeMap<ShardId, Feed>,
     watchers: Watchers,
-    /// Number of changes that were read since the last pause.
-    changes: u32,
+    /// Number of changes in the watched shards since the last pause.
+    changes: u64,
     /// Owners of shards that are newer than the routing table.
     moved: BTreeMap<ShardId, Owner>,
     /// When each group on this node was first seen without a leader.
@@ -94,6 +94,8 @@ struct Feed {
     /// The changes after `seen` are no longer kept, so all watchers must look for themselves.
     has_gap: bool,
     previous: bool,
+    /// The watchers that came after the last read of changed keys began. Its filter may have left out their keys.
+    newcomers: Vec<Arc<Marks>>,
     /// When the last command to watch the shard was executed.
     recorded: Option<Instant>,
 }
@@ -106,6 +108,8 @@ struct Watchers {
     by_key: HashMap<Vec<u8>, Vec<Arc<Marks>>, BuildHasherDefault<DefaultHasher>>,
     /// By the length of the prefix, then by the prefix.
     by_prefix: BTreeMap<usize, BTreeMap<Vec<u8>, Vec<Arc<Marks>>>>,
+    /// A filter for all watched keys. `None` if the watchers have changed since it was made.
+    filter: Option<KeyFilter>,
 }
 
 /// The shards with changes that a watcher hasn't read, each with a version up to which nothing concerns it.
@@ -126,6 +130,7 @@ impl Marks {
 
 impl Watchers {
     fn of(&mut self, keys: &WatchedKeys) -> &mut Vec<Arc<Marks>> {
+        self.filter = None;
         match keys {
             WatchedKeys::Key(key) => self.by_key.entry(key.clone()).or_default(),
             WatchedKeys::Prefix(prefix) => {
@@ -151,6 +156,14 @@ impl Watchers {
         }
     }
 
+    fn filter(&mut self) -> KeyFilter {
+        let make = || match self.by_prefix.is_empty() {
+            true => KeyFilter::of(self.by_key.keys().map(Vec::as_slice)),
+            false => KeyFilter::default(),
+        };
+        self.filter.get_or_insert_with(make).clone()
+    }
+
     /// Marks a shard for the watchers of a key.
     fn mark(&self, shard: ShardId, after: u64, key: &[u8]) {
         let prefixes =
@@ -170,6 +183,15 @@ impl Watchers {
 }
 
 impl State {
+    /// Begins a read of changed keys. Returns the shards with the versions after which to read, and the filter.
+    fn begin_read(&mut self) -> (Vec<(ShardId, Option<u64>)>, KeyFilter) {
+        let shards = self.shards.iter_mut().filter_map(|(shard, feed)| {
+            feed.newcomers = Vec::new();
+            Some((*shard, Some(feed.seen?).filter(|_| !feed.has_gap)))
+        });
+        (shards.collect(), self.watchers.filter())
+    }
+
     fn note_owner(&mut self, shard: ShardId, owner: Option<Owner>) {
         if let Some(owner) = owner {
             self.moved.insert(shard, owner);
@@ -185,7 +207,7 @@ impl Feeds {
 
     /// The number of all watchers, and at most `max` watched prefixes and keys with their numbers of watchers.
     pub(crate) fn watched(&self, max: usize) -> (usize, Vec<(WatchedKeys, usize)>) {
-        let Watchers { count, by_key, by_prefix } = &self.state.lock().watchers;
+        let Watchers { count, by_key, by_prefix, .. } = &self.state.lock().watchers;
         let prefixes =
             by_prefix.values().flatten().map(|(it, all)| (WatchedKeys::Prefix(it.clone()), all.len()));
         let mut keys: Vec<_> = by_key.iter().collect();
@@ -219,6 +241,7 @@ impl Feeds {
                 tokio::task::yield_now().await;
             }
             let changes = std::mem::take(&mut self.state.lock().changes);
+            let changes = u32::try_from(changes).unwrap_or(u32::MAX);
             sleep((PAUSE_PER_CHANGE * changes).clamp(PAUSE, PAUSE_MAX)).await;
         }
     }
@@ -226,16 +249,14 @@ impl Feeds {
     /// Reads the keys that have changed since the last call, and marks their shards. Returns whether these were
     /// all.
     async fn look(&self, also_elsewhere: bool) -> bool {
-        let seen =
-            |(shard, feed): (&ShardId, &Feed)| Some((*shard, Some(feed.seen?).filter(|_| !feed.has_gap)));
-        let shards: Vec<_> = self.state.lock().shards.iter().filter_map(seen).collect();
+        let (shards, filter) = self.state.lock().begin_read();
         let mut is_complete = true;
         for (owner, shards) in self.by_owner(shards, |(shard, _)| *shard) {
             if !also_elsewhere && !self.is_here(owner) {
                 continue;
             }
             let (count, keys) = (shards.len(), WatchedKeys::Prefix(Vec::new()));
-            let query = Query::Changes { shards, keys, previous: false, keys_only: true };
+            let query = Query::Changes { shards, keys, previous: false, keys_only: Some(filter.clone()) };
             let answer = self.read(owner, query, false).await;
             self.note_answer(owner, answer.is_some());
             if let Some(Answer::Changes(news)) = answer {
@@ -266,7 +287,10 @@ impl Feeds {
                 News::Changes { through, changes, more } => {
                     feed.seen = Some(through.max(before));
                     is_complete &= !more;
-                    state.changes = state.changes.saturating_add(changes.len() as u32);
+                    state.changes = state.changes.saturating_add(through.saturating_sub(before));
+                    if through > before {
+                        feed.newcomers.iter().for_each(|marks| marks.mark(shard, before));
+                    }
                     match std::mem::take(&mut feed.has_gap) {
                         true => state.watchers.mark_all(shard, before),
                         false => {
@@ -411,6 +435,7 @@ impl Feeds {
             let feed = state.shards.entry(shard).or_default();
             feed.watchers += 1;
             feed.previous |= previous;
+            feed.newcomers.push(marks.clone());
             let place = Place { seen: from.get(&shard).copied(), needs: feed.seen, is_behind: true };
             places.insert(shard, place);
         }
@@ -595,7 +620,7 @@ impl Subscription {
             }
             let is_long = shards.iter().any(|(shard, seen)| self.is_far_behind(*shard, *seen));
             let (keys, previous) = (self.keys.clone(), self.previous);
-            let query = Query::Changes { shards, keys, previous, keys_only: false };
+            let query = Query::Changes { shards, keys, previous, keys_only: None };
             let Some(Answer::Changes(news)) = self.feeds.read(owner, query, is_long).await else {
                 stuck = Some(no_leader(&format!("{} doesn't answer", owner.group)));
                 continue;
@@ -674,4 +699,33 @@ impl Drop for Subscription {
 /// The status for a client that should try another node.
 fn no_leader(why: &str) -> Status {
     status_of(&refusal(v1::Code::NoLeader, why, v1::Outcome::NotExecuted))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fake::FakeNode;
+
+    #[tokio::test]
+    async fn a_watcher_that_comes_during_a_filtered_read_reads_those_changes_itself() {
+        let feeds = Feeds::new(GroupClient::new(FakeNode::context(&Arc::default(), |_| {})));
+        let watch =
+            |key: &str| feeds.subscribe(WatchedKeys::Key(key.into()), false, &BTreeMap::new()).unwrap();
+        let nothing = |through| News::Changes { through, changes: Vec::new(), more: false };
+        let mut early = watch("{a}early");
+        let shard = early.shards().next().unwrap();
+        early.take(shard, nothing(5)).unwrap();
+
+        let (_, filter) = feeds.state.lock().begin_read();
+        let mut late = watch("{a}late");
+        late.take(shard, nothing(6)).unwrap();
+        feeds.mark(vec![(shard, nothing(9))]);
+
+        let place = |watcher: &mut Subscription| {
+            watcher.take_marks();
+            (watcher.places[&shard].seen, watcher.places[&shard].is_behind)
+        };
+        assert_eq!([place(&mut early), place(&mut late)], [(Some(9), false), (Some(6), true)]);
+        assert_ne!(feeds.state.lock().begin_read().1, filter, "the next read includes the new key");
+    }
 }

@@ -9,7 +9,7 @@ use shardmaster::ids::ShardId;
 
 use crate::cut::{Commit, CopySummary, CutAnswer, CutId, CutQuery, Entry, Summary};
 use crate::handoff::Copy;
-use crate::key::first_after;
+use crate::key::{first_after, has_prefix};
 use crate::query::{SCAN_BYTES_MAX, SCAN_PAIRS_MAX};
 use crate::store::Store;
 use crate::txn::RecordState;
@@ -76,7 +76,7 @@ fn entries(
     for shard in shards {
         let shard = &copy_of(state, *shard)?.shard;
         let pairs = shard.data().pairs.iter_from(first_after(prefix, after));
-        let pairs = pairs.take_while(|(key, _)| key.starts_with(prefix));
+        let pairs = pairs.take_while(|(key, _)| has_prefix(key, prefix));
         rest.push((shard.time_ms(state.led_time.ms), pairs.peekable()));
     }
     // The next key of each shard, lowest first.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use shardmaster::ids::{GroupRef, ShardId};
 
 use crate::cut::{CutQuery, Entry, Manifest};
-use crate::key::{shard_of, shard_of_prefix};
+use crate::key::{has_prefix, shard_of, shard_of_prefix};
 
 /// A scan of a cut. Answer each [request](Reader::request) with [`Reader::add`]; when there is none, call
 /// [`Reader::take`].
@@ -91,7 +91,7 @@ impl Reader {
         }
         entries.sort_by(|a, b| a.key.cmp(&b.key));
         manifest.complete(&mut entries, (self.after.as_deref(), through.as_deref()), |key| {
-            key.starts_with(&self.prefix)
+            has_prefix(key, &self.prefix)
                 && self.shard.is_none_or(|shard| shard_of(key, manifest.shards()) == shard)
         });
         if self.keys_only {

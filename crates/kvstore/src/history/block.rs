@@ -1,24 +1,35 @@
 //! Consecutive changes of a history, packed together. Recording a small change allocates nothing, and dropping it reads
 //! neither its key nor its value.
 
+use std::ops::Range;
+use std::slice;
 use std::sync::Arc;
 
-use super::{Change, Recorded, RecordedKind};
+use prefetch_index::prefetch_index;
+
+use super::filter::{Fingerprint, KeyFilter};
+use super::{Change, RECORDED_BYTES, Recorded, RecordedKind};
 
 /// A block with changes of this size is full, in bytes as [`Recorded::bytes`] counts them.
 const BLOCK_BYTES: usize = 8 << 10;
 /// Maximum size of a packed change. The values of larger ones are shared with their readers instead of copied.
 const PACKED_BYTES_MAX: usize = 2 << 10;
+/// Maximum number of changes in a block.
+const CHANGES_MAX: usize = BLOCK_BYTES.div_ceil(RECORDED_BYTES);
 
 const _: () = assert!(BLOCK_BYTES + PACKED_BYTES_MAX <= u16::MAX as usize, "offsets have two bytes");
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(super) struct Block {
     /// The version before the first change.
     pub(super) floor: u64,
     entries: Vec<Entry>,
+    /// The fingerprint of each entry's key.
+    fingerprints: [Fingerprint; CHANGES_MAX],
     /// The key, the value and the previous value of each packed change.
     packed: Vec<u8>,
+    /// The wrapping sum of the changes' hashes, and the memory that they count for.
+    hash: u128,
     bytes: usize,
 }
 
@@ -42,12 +53,35 @@ enum Place {
 impl Block {
     /// An empty block that begins after this version.
     pub(super) fn new(floor: u64) -> Block {
-        Block { floor, ..Block::default() }
+        let fingerprints = [Fingerprint::default(); CHANGES_MAX];
+        Block { floor, entries: Vec::new(), fingerprints, packed: Vec::new(), hash: 0, bytes: 0 }
     }
 
     /// The version of the last change, or of the floor.
     pub(super) fn end(&self) -> u64 {
         self.floor.saturating_add(self.entries.len() as u64)
+    }
+
+    /// Prefetches the fields that a new change reads.
+    pub(super) fn prefetch(&self) {
+        prefetch_index(slice::from_ref(&self.entries), 0);
+        prefetch_index(slice::from_ref(&self.packed), 0);
+        prefetch_index(slice::from_ref(&self.hash), 0);
+        prefetch_index(slice::from_ref(&self.bytes), 0);
+    }
+
+    /// The hash and the size of all changes together.
+    pub(super) fn total(&self) -> (u128, usize) {
+        (self.hash, self.bytes)
+    }
+
+    /// Prefetches the memory that a small next change is written to.
+    pub(super) fn prefetch_end(&self) {
+        prefetch_index(&self.entries, self.entries.len() + 1);
+        prefetch_index(self.fingerprints.as_slice(), self.entries.len());
+        for offset in [0, 64, 128] {
+            prefetch_index(&self.packed, self.packed.len() + offset);
+        }
     }
 
     /// Adds the next change. If that fills the block, returns its content, and goes on empty with the same buffers.
@@ -62,11 +96,13 @@ impl Block {
             });
             Place::Packed { kind: change.kind, bounds, previous_version }
         };
+        self.fingerprints[self.entries.len()] = Fingerprint::of(change.key);
         self.entries.push(Entry { hash, place });
+        self.hash = self.hash.wrapping_add(hash);
         self.bytes += change.bytes();
         (self.bytes >= BLOCK_BYTES).then(|| {
             let full = self.clone();
-            (self.floor, self.bytes) = (full.end(), 0);
+            (self.floor, self.hash, self.bytes) = (full.end(), 0, 0);
             self.entries.clear();
             self.packed.clear();
             full
@@ -75,8 +111,23 @@ impl Block {
 
     /// The changes after a version, each with its hash.
     pub(super) fn after(&self, version: u64) -> impl Iterator<Item = (Recorded<'_>, u128)> {
-        let skipped = usize::try_from(version.saturating_sub(self.floor)).unwrap_or(usize::MAX);
-        self.entries.iter().skip(skipped).map(|entry| (self.read(&entry.place), entry.hash))
+        self.positions_after(version).map(|at| (self.read(&self.entries[at].place), self.entries[at].hash))
+    }
+
+    /// The changes after a version whose keys pass the filter, each with its version.
+    pub(super) fn passing<'a>(
+        &'a self,
+        version: u64,
+        filter: Option<&'a KeyFilter>,
+    ) -> impl Iterator<Item = (u64, Recorded<'a>)> {
+        let passes = move |at: &usize| filter.is_none_or(|filter| filter.contains(self.fingerprints[*at]));
+        let change =
+            |at: usize| (self.floor.saturating_add(at as u64 + 1), self.read(&self.entries[at].place));
+        self.positions_after(version).filter(passes).map(change)
+    }
+
+    fn positions_after(&self, version: u64) -> Range<usize> {
+        usize::try_from(version.saturating_sub(self.floor)).unwrap_or(usize::MAX)..self.entries.len()
     }
 
     fn read<'a>(&'a self, place: &'a Place) -> Recorded<'a> {

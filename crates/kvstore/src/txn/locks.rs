@@ -17,8 +17,8 @@ use imbl::OrdMap;
 use paxos::ids::LogTime;
 
 use crate::digest::{StateDigest, Table};
-use crate::key::Key;
 use crate::key::first_after;
+use crate::key::{Key, has_prefix};
 use crate::txn::hashed::Hashed;
 use crate::txn::{Access, Age, Attempt, Conflict};
 use shardmaster::ids::ShardId;
@@ -115,7 +115,7 @@ impl Locks {
     ) -> impl Iterator<Item = (&'a [u8], u64)> {
         let keys = self.by_key.range::<_, [u8]>((first_after(prefix, after), Bound::Unbounded));
         let keys = keys.map(|(key, holders)| (key.as_bytes(), holders));
-        let keys = keys.take_while(move |(key, _)| key.starts_with(prefix));
+        let keys = keys.take_while(move |(key, _)| has_prefix(key, prefix));
         keys.filter_map(|(key, holders)| Some((key, writer_among(holders)?)))
     }
 

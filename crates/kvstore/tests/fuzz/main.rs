@@ -116,7 +116,7 @@ fn fuzz_queries() {
             shards: vec![(shard, Some(0)), (ShardId(1), None)],
             keys: WatchedKeys::Prefix(b"k".to_vec()),
             previous: true,
-            keys_only: false,
+            keys_only: None,
         },
         Query::State { shard, keys: WatchedKeys::Key(key.clone()), after: None },
     ];

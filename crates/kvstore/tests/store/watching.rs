@@ -31,7 +31,7 @@ fn everything() -> WatchedKeys {
 }
 
 fn news(store: &Store, shard: ShardId, after: u64, keys: WatchedKeys, previous: bool) -> News {
-    let query = Query::Changes { shards: vec![(shard, Some(after))], keys, previous, keys_only: false };
+    let query = Query::Changes { shards: vec![(shard, Some(after))], keys, previous, keys_only: None };
     match store.query(&query) {
         Answer::Changes(mut news) => news.pop().unwrap().1,
         other => panic!("{other:?}"),

@@ -110,16 +110,16 @@ async fn a_node_that_is_restarted_often_makes_checkpoints_all_the_same() {
 
 #[tokio::test]
 async fn a_node_that_lost_its_checkpoint_knows_which_votes_were_deleted() {
-    let mut cluster = Cluster::start(Bounds { segment_bytes: 64 << 10, ..Bounds::default() }).await;
-    for number in 1..=20 {
+    let bounds = Bounds { segment_bytes: 64 << 10, checkpoint_log_bytes: 128 << 10, ..Bounds::default() };
+    let mut cluster = Cluster::start(bounds).await;
+    // The last write makes a checkpoint of node 1 due, and no segment begins after it.
+    for number in 1..=15 {
         cluster.write(number, 10_000).await;
+        cluster.settle().await;
     }
-    cluster.settle().await;
-    // No segment begins after this checkpoint, and the older ones are deleted.
-    cluster.handle(1).save_members(GROUP);
-    let saved = async || cluster.replica(1, GROUP).await.unwrap();
-    cluster.until("no checkpoint", async || saved().await.checkpoint_end > Slot(20)).await;
-    let checkpoint_end = saved().await.checkpoint_end;
+    let checkpoint_end = async || cluster.replica(1, GROUP).await.unwrap().checkpoint_end;
+    cluster.until("no checkpoint", async || checkpoint_end().await > Slot(1)).await;
+    let checkpoint_end = checkpoint_end().await;
     for id in 1..=3 {
         cluster.stop_node(id).await;
     }
@@ -133,9 +133,9 @@ async fn a_node_that_lost_its_checkpoint_knows_which_votes_were_deleted() {
     );
     cluster.start_node(2).await;
     cluster.start_node(3).await;
-    cluster.write(21, 10).await;
+    cluster.write(16, 10).await;
     cluster.settle().await;
-    assert_eq!(cluster.read(ReadConsistency::Quorum).await.len(), 21);
+    assert_eq!(cluster.read(ReadConsistency::Quorum).await.len(), 16);
     cluster.finish().await;
 }
 

@@ -207,7 +207,7 @@ fn apply(pairs: &mut Pairs, event: &WatchEvent) -> Option<Versioned> {
 
 fn news(store: &Store, shard: ShardId, after: Option<u64>) -> Option<News> {
     let query =
-        Query::Changes { shards: vec![(shard, after)], keys: ALL_KEYS, previous: false, keys_only: false };
+        Query::Changes { shards: vec![(shard, after)], keys: ALL_KEYS, previous: false, keys_only: None };
     let Answer::Changes(mut news) = store.query(&query) else { return None };
     news.pop().map(|(_, news)| news)
 }

@@ -35,7 +35,7 @@ impl World {
         let at = self.asked(shard, at)?;
         let Some(group) = self.groups.get(&at) else { return Ok(()) };
         let (shards, keys) = (vec![(shard, Some(after))], WatchedKeys::Prefix(Vec::new()));
-        let query = Query::Changes { shards, keys, previous: false, keys_only: false };
+        let query = Query::Changes { shards, keys, previous: false, keys_only: None };
         let (store, name) = match of_follower {
             true => (group.follower.as_ref().ok_or(NO_FOLLOWER)?.store(), text::group(at) + " follower"),
             false => (&group.store, text::group(at)),
