@@ -2,11 +2,12 @@
 //! `SYNOD_PROGRAMS=$PWD/target/dist cargo run -p tests --example costs -- [COMPARISON…]`.
 //!
 //! Each comparison runs `kvctl bench` with and without its subject, in turn, and prints a row for
-//! `docs/benchmarks.md`. This program only starts the others, so it needn't be optimized. `ROUNDS`, `RUNS` and `KEYS`
-//! change the size, and `BASELINE` names a directory with other programs than the released ones.
+//! `docs/benchmarks.md`. This program only starts the others, so it needn't be optimized. `ROUNDS` and `KEYS` change
+//! the size, and `BASELINE` names a directory with other programs than the released ones.
 
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitCode, Stdio};
 use std::time::Duration;
@@ -42,82 +43,91 @@ fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
+/// The two sides of a comparison, as indexes.
+const WITHOUT: usize = 0;
+const WITH: usize = 1;
+
 fn builds() {
     let released = released::binaries();
     let baseline = env::var_os("BASELINE").map_or_else(|| released.path().to_path_buf(), PathBuf::from);
-    // Both get the same load generator, since the keys of `kvctl bench` differ between releases.
-    let [old, new] = [&baseline, binaries()].map(|programs| Cluster::start(programs, &baseline));
-    for (workload, callers) in [("put", 1), ("put", 256), ("get", 1), ("get", 256)] {
-        // The callers write all keys before they read, which takes a single one long.
-        let load = format!("--workload {workload} --clients {callers} --keys {}", 40 * callers);
-        compare(
-            &format!("this build: {workload}, {callers}"),
-            || old.bench(&load, 1),
-            || new.bench(&load, 1),
-        );
+    let loads = [("put", 1), ("put", 256), ("get", 1), ("get", 256)];
+    let mut rows = loads.map(|_| Vec::new());
+    for round in rounds() {
+        // Both get the same load generator, since the keys of `kvctl bench` differ between releases.
+        let clusters = both(round, |side| Cluster::start([&baseline, binaries()][side], &baseline));
+        for (row, (workload, callers)) in rows.iter_mut().zip(loads) {
+            // The callers write all keys before they read, which takes a single one long.
+            let load = format!("--workload {workload} --clients {callers} --keys {}", 40 * callers);
+            row.push(measure(2, |side| clusters[side].bench(&load, 1)));
+        }
+    }
+    for (row, (workload, callers)) in rows.iter().zip(loads) {
+        print_row(&format!("this build: {workload}, {callers}"), row);
     }
 }
 
 fn console() {
     let cluster = Cluster::start(binaries(), binaries());
-    let puts = || cluster.bench("--clients 256", 2);
-    let with_page = || {
-        let _page = Page::open(&cluster.demo);
-        puts()
+    let puts = |side| {
+        let _page = (side == WITH).then(|| Page::open(&cluster.demo));
+        cluster.bench("--clients 256", 2)
     };
-    compare("a page of the console", puts, with_page);
+    print_row("a page of the console", &rounds().map(|_| measure(4, puts)).collect::<Vec<_>>());
 }
 
 /// Needs two clusters, because shards keep recording their changes for minutes after the last watcher has left.
 fn watchers(keys: u64) {
-    let plain = format!("--keep --id 1 --keys {keys}");
-    let watched = format!("{plain} --watchers 5000");
-    // Quiet watchers get a message every five seconds, so a shorter round would miss that cost.
-    compare_filled(&format!("5,000 watchers, {keys} keys"), [&plain, &watched], 5);
+    let arguments = ["", " --watchers 5000"].map(|more| format!("--keep --id 1 --keys {keys}{more}"));
+    let round = |round| {
+        let clusters = both(round, |side| Cluster::filled(&arguments[side]));
+        // Quiet watchers get a message every five seconds, so a shorter run would miss that cost.
+        measure(2, |side| clusters[side].bench(&format!("{} --clients 256", arguments[side]), 5))
+    };
+    print_row(&format!("5,000 watchers, {keys} keys"), &rounds().map(round).collect::<Vec<_>>());
 }
 
+/// All rounds use the same two clusters, because it takes minutes to fill them.
 fn ttl() {
     let keys = dose("KEYS", 10_000_000);
-    let plain = format!("--keep --id 1 --keys {keys}");
-    compare_filled(&format!("times to live, {keys} keys"), [&plain, &format!("{plain} --ttl 1h")], 2);
+    let arguments = ["", " --ttl 1h"].map(|more| format!("--keep --id 1 --keys {keys}{more}"));
+    let clusters = both(0, |side| Cluster::filled(&arguments[side]));
+    let round =
+        |round| both(round, |side| clusters[side].bench(&format!("{} --clients 256", arguments[side]), 2));
+    print_row(&format!("times to live, {keys} keys"), &rounds().map(round).collect::<Vec<_>>());
 }
 
-/// Compares the puts of 256 callers with two sets of arguments, each in a cluster that has all its keys.
-fn compare_filled(name: &str, arguments: [&str; 2], seconds: u32) {
-    let [without, with] = arguments.map(|arguments| {
-        let cluster = Cluster::start(binaries(), binaries());
-        cluster.bench(&format!("{arguments} --fill --clients 4096"), seconds);
-        move || cluster.bench(&format!("{arguments} --clients 256"), seconds)
-    });
-    compare(name, without, with);
+fn rounds() -> Range<u64> {
+    0..dose("ROUNDS", 7).max(1)
 }
 
-/// Each round takes the mean of several runs of both sides, because the speed of a shared machine changes from second
-/// to second. The side that comes first alternates.
-fn compare(name: &str, without: impl Fn() -> Sample, with: impl Fn() -> Sample) {
-    let pair = |number: u64| {
-        let first = number.is_multiple_of(2).then(&without);
-        let with = with();
-        [first.unwrap_or_else(&without), with]
-    };
-    let round = |_| {
-        let pairs: Vec<[Sample; 2]> = (0..dose("RUNS", 4).max(1)).map(pair).collect();
-        [0, 1].map(|side| {
-            let mean = |figure: fn(&Sample) -> f64| {
-                pairs.iter().map(|pair| figure(&pair[side])).sum::<f64>() / pairs.len() as f64
-            };
-            Sample { per_second: mean(|it| it.per_second), cpu_us: mean(|it| it.cpu_us) }
-        })
-    };
-    let rounds: Vec<[Sample; 2]> = (0..dose("ROUNDS", 7).max(1)).map(round).collect();
+/// Does something for both sides. Which one comes first changes with each turn.
+fn both<T>(turn: u64, run: impl Fn(usize) -> T) -> [T; 2] {
+    let first = turn.is_multiple_of(2).then(|| run(WITHOUT));
+    let with = run(WITH);
+    [first.unwrap_or_else(|| run(WITHOUT)), with]
+}
+
+/// Returns the means of several runs of both sides, because the speed of a shared machine changes from second to
+/// second.
+fn measure(runs: u64, run: impl Fn(usize) -> Sample) -> [Sample; 2] {
+    let pairs: Vec<[Sample; 2]> = (0..runs).map(|turn| both(turn, &run)).collect();
+    [WITHOUT, WITH].map(|side| {
+        let mean = |figure: fn(&Sample) -> f64| {
+            pairs.iter().map(|pair| figure(&pair[side])).sum::<f64>() / pairs.len() as f64
+        };
+        Sample { per_second: mean(|it| it.per_second), cpu_us: mean(|it| it.cpu_us) }
+    })
+}
+
+fn print_row(name: &str, rounds: &[[Sample; 2]]) {
     let spread = |figure: &dyn Fn(&[Sample; 2]) -> f64| {
         let mut all: Vec<f64> = rounds.iter().map(figure).collect();
         all.sort_by(f64::total_cmp);
         (all[all.len() / 2], all[0], all[all.len() - 1])
     };
     let (ratio, least, most) = spread(&|[without, with]| with.per_second / without.per_second);
-    let [without, with] = [0, 1].map(|side| spread(&|round| round[side].per_second).0);
-    let [cpu_without, cpu_with] = [0, 1].map(|side| spread(&|round| round[side].cpu_us).0);
+    let [without, with] = [WITHOUT, WITH].map(|side| spread(&|round| round[side].per_second).0);
+    let [cpu_without, cpu_with] = [WITHOUT, WITH].map(|side| spread(&|round| round[side].cpu_us).0);
     println!(
         "| {name} | {without:.0} | {with:.0} | {ratio:.2} ({least:.2} to {most:.2}) | {cpu_without:.1} and {cpu_with:.1} µs |"
     );
@@ -147,6 +157,13 @@ impl Cluster {
         };
         // A new cluster is slower while it creates the segments of its log.
         cluster.bench("--clients 1024", 2);
+        cluster
+    }
+
+    /// Starts a cluster, and writes all keys of a load.
+    fn filled(arguments: &str) -> Cluster {
+        let cluster = Cluster::start(binaries(), binaries());
+        cluster.bench(&format!("{arguments} --fill --clients 4096"), 5);
         cluster
     }
 
