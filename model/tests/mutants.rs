@@ -44,7 +44,7 @@ fn table(said: &Value) -> String {
         // Some details change too often, and tell the reader nothing: state hashes, and what a seed does in a
         // whole cluster.
         let (layer, what) = (text(&first["layer"]), text(&first["what"]));
-        let is_cluster = layer == "clusters";
+        let is_cluster = ["clusters", "members"].contains(&&*layer);
         let end = if is_cluster { ":" } else { ": state hash" };
         let by = format!("{layer}: {}", what.split(end).next().unwrap_or_default());
         let after = if is_cluster { String::new() } else { first["after"].to_string() + " " };
@@ -56,7 +56,7 @@ fn table(said: &Value) -> String {
 }
 
 #[test]
-fn caught_59_of_59() {
+fn every_bug_is_caught() {
     let (said, code) = mutants(&[]);
     let missed: Vec<&Value> = said["rows"]
         .as_array()

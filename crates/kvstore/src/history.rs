@@ -245,7 +245,7 @@ impl History {
             let (hash, bytes) = oldest.total();
             let is_all_due = oldest.end() <= through || self.digest.history_bytes >= bytes_max + bytes as u64;
             if oldest.floor == self.floor && is_all_due {
-                // The changes aren't read, because they have long left the processor's cache.
+                // Drops the block without reading its changes, which are unlikely to be cached.
                 self.floor = oldest.end();
                 self.digest.remove(hash, bytes);
                 self.digest.history_bytes -= bytes as u64;

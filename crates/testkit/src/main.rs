@@ -26,7 +26,7 @@ const VIOLATED: u8 = 1;
 const USAGE: u8 = 2;
 /// Number of trace lines printed for a failed run.
 const LAST_LINES: usize = 40;
-/// Maximum real time for one of many seeds. A usual run takes less than a second.
+/// Maximum real time for each run of `--seeds` or `--fresh`. A typical run takes less than a second.
 const RUN_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Simulates whole clusters in virtual time and checks the properties P0 to P14. Exits with 0 if all

@@ -1,8 +1,10 @@
 //! Runs the scripts in `tests/golden/sim` and the seeds in `tests/seeds.txt`, and checks that a plan
 //! determines its run.
 
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::mpsc;
+use std::time::Duration;
+use std::{fs, thread};
 
 use testkit::plan::{Plan, draw};
 use testkit::run::{Options, Report, replay, run};
@@ -10,13 +12,20 @@ use testkit::watch::Trace;
 
 /// Number of trace lines printed for a failed run.
 const LAST_LINES: usize = 60;
+/// Maximum real time for a run. Without optimization, a long one takes some seconds.
+const RUN_TIMEOUT: Duration = Duration::from_secs(600);
 
 fn below_tests(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests").join(path)
 }
 
+/// Runs a plan on a thread of its own, so that a busy loop fails the test instead of blocking it.
 fn judged(plan: &Plan) -> Report {
-    run(plan, &Options { canary: false, trace: Trace::Keep(LAST_LINES) })
+    let ((sender, report), seed, plan) = (mpsc::channel(), plan.seed, plan.clone());
+    thread::spawn(move || {
+        sender.send(run(&plan, &Options { canary: false, trace: Trace::Keep(LAST_LINES) }))
+    });
+    report.recv_timeout(RUN_TIMEOUT).unwrap_or_else(|error| panic!("seed {seed} has no result: {error}"))
 }
 
 #[track_caller]

@@ -8,7 +8,7 @@ use kvstore::entry::GroupCommand;
 use kvstore::handoff::HandoffCommand;
 use kvstore::key::shard_of;
 use kvstore::limits::{HISTORY_BYTES_MAX, HISTORY_KEEP_MS, Limits};
-use kvstore::query::{Answer, Change, ChangeKind, News, Query, WatchedKeys};
+use kvstore::query::{Answer, Change, ChangeKind, KeyFilter, News, Query, WatchedKeys};
 use kvstore::store::Store;
 use kvstore::txn::{Txn, TxnOp};
 use paxos::ids::{Generation, GroupId};
@@ -181,6 +181,27 @@ fn an_answer_has_a_bound_and_the_next_one_goes_on() {
         after = through;
     }
     assert_eq!(answers, [1; 5]);
+}
+
+#[test]
+fn a_filtered_answer_covers_the_other_keys_also_if_it_is_cut_off() {
+    let mut group = Group::whole();
+    watch(&mut group, false);
+    let [watched, other] = ["w", "o"].map(|name| format!("{{tag}}{}", name.repeat(16_000)).into_bytes());
+    for key in [&watched, &other].repeat(100) {
+        group.ask(0, Op::Put { key: key.clone(), value: Vec::new() });
+    }
+    let (shard, filter) = (shard_of(&watched, SHARDS), KeyFilter::of([&watched[..]]));
+    let read = |after| {
+        let (shards, keys_only) = (vec![(shard, Some(after))], Some(filter.clone()));
+        let answer =
+            group.store.query(&Query::Changes { shards, keys: everything(), previous: false, keys_only });
+        let Answer::Changes(news) = answer else { panic!("{answer:?}") };
+        let [(_, News::Changes { through, changes, more })] = &news[..] else { panic!("{news:?}") };
+        (changes.iter().map(|change| change.version).collect::<Vec<_>>(), *through, *more)
+    };
+    assert_eq!(read(0), ((1..130).step_by(2).collect(), 130, true));
+    assert_eq!(read(130), ((131..200).step_by(2).collect(), 200, false));
 }
 
 #[test]

@@ -145,9 +145,11 @@ impl<S: StateMachine> Node<S> {
         self.write_again();
     }
 
-    /// Lets the log delete the records of a replica below `end`, after it has recorded this slot. The replica may
-    /// restart without its checkpoint: the files may be lost, or a checkpoint may omit a removed replica before the
-    /// removal is durable. It must then know which votes it can't report any more (P4, P6).
+    /// Records `end` in the log, and then releases the replica's records below it. The log deletes nothing before this
+    /// record is durable.
+    ///
+    /// A replica may restart without its checkpoint: the files may be lost, or a checkpoint may omit a removed replica
+    /// before the removal is durable. It must then know which votes it can't report any more (P4, P6).
     fn release_records(&mut self, index: usize, end: Slot) {
         let hosted = &mut self.hosted[index];
         let instance = hosted.instance;
