@@ -23,7 +23,7 @@ fn below_tests(path: &str) -> PathBuf {
 fn judged(plan: &Plan) -> Report {
     let ((sender, report), seed, plan) = (mpsc::channel(), plan.seed, plan.clone());
     thread::spawn(move || {
-        sender.send(run(&plan, &Options { canary: false, trace: Trace::Keep(LAST_LINES) }))
+        let _gone = sender.send(run(&plan, &Options { canary: false, trace: Trace::Keep(LAST_LINES) }));
     });
     report.recv_timeout(RUN_TIMEOUT).unwrap_or_else(|error| panic!("seed {seed} has no result: {error}"))
 }

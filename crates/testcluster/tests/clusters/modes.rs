@@ -43,7 +43,7 @@ async fn small(mode: Mode) -> TestCluster {
 
 /// Returns the line that tells how to repeat this test.
 fn replayed(test: &str, mode: Mode) -> String {
-    format!("SYNOD_SEED=42 cargo test {mode}::{test} -- --exact")
+    format!("SYNOD_SEED=42 cargo test modes::{mode}::{test} -- --exact")
 }
 
 async fn a_crashed_node_comes_back_with_its_data_when_the_fault_is_dropped(mode: Mode) {
