@@ -109,6 +109,8 @@ test("the prompt writes a key, and HTML stays text", async () => {
 });
 
 test("the page opens a recording", async () => {
+  // The page lists only the newest writes, so the load of the last page must have ended.
+  await eventually("the console has stopped", async () => (await demo.connections()) === 0);
   const file = join(demo.folder, "incident.jsonl");
   const recording = demo.begin("console", "--record", file);
   await eventually("a write is recorded", async () => {
