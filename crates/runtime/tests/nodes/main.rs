@@ -110,7 +110,7 @@ async fn a_node_that_is_restarted_often_makes_checkpoints_all_the_same() {
 
 #[tokio::test]
 async fn a_node_that_lost_its_checkpoint_knows_which_votes_were_deleted() {
-    let bounds = Bounds { segment_bytes: 64 << 10, checkpoint_log_bytes: 128 << 10, ..Bounds::default() };
+    let bounds = Bounds { segment_bytes: 192 << 10, checkpoint_log_bytes: 128 << 10, ..Bounds::default() };
     let mut cluster = Cluster::start(bounds).await;
     // The last write makes a checkpoint of node 1 due, and no segment begins after it.
     for number in 1..=15 {
