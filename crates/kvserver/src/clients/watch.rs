@@ -225,8 +225,11 @@ impl Watcher {
         let Some(shard) = resync.unread.front().copied() else { return Ok(self.response(Vec::new())) };
         let began = Instant::now();
         let (revision, pairs, end) = loop {
+            // A replica that lags, or has just joined without a state, may have a page from before the watch began.
+            // The history doesn't reach back to it.
             if let Some(Answer::State { revision, pairs, end }) =
                 self.subscription.state(shard, resync.after.clone()).await
+                && Some(revision) >= self.subscription.seen_of(shard)
             {
                 break (revision, pairs, end);
             }
