@@ -12,16 +12,13 @@ use rustix::process::{
     Pid, Signal, WaitId, WaitIdOptions, getpgrp, kill_current_process_group, kill_process_group,
     test_kill_process_group, waitid,
 };
-use tokio::io::AsyncWriteExt as _;
-use tokio::process::{Child, Command};
+use tokio::process::Child;
 use tokio::signal::unix::{Signal as Signals, SignalKind, signal};
 use tokio::time::sleep;
 
+use super::guard::Guard;
 use crate::terminal::{self, SavedTerminal};
 
-/// The shell script of the guard. It kills the process group in `$1` when its stdin ends without a line, because
-/// `kvctl` was killed.
-const GUARD: &str = "trap '' HUP INT TERM; read -r line || kill -s KILL -- \"-$1\"";
 /// Interval between checks whether all processes of a group have ended.
 const GONE_POLL: Duration = Duration::from_millis(100);
 
@@ -29,8 +26,7 @@ const GONE_POLL: Duration = Duration::from_millis(100);
 pub(super) struct Job {
     child: Child,
     group: Pid,
-    /// A process that kills the group if `kvctl` is killed.
-    guard: Child,
+    guard: Guard,
     terminal: Option<LentTerminal>,
 }
 
@@ -61,18 +57,10 @@ impl Job {
         let has_terminal = terminal::is_ours();
         let can_read = if io::stdin().is_terminal() { has_terminal } else { stdin_is_free };
         let terminal = has_terminal.then(LentTerminal::new).transpose()?;
-        let [program, arguments @ ..] = command else { return Err(io::ErrorKind::InvalidInput.into()) };
-        let child = Command::new(program)
-            .args(arguments)
-            .env("SYNOD_TOKEN", token.to_string())
-            .stdin(if can_read { Stdio::inherit() } else { Stdio::null() })
-            .process_group(0)
-            .spawn()?;
+        let guard = Guard::start()?;
+        let child = guard.launch(command, token, if can_read { Stdio::inherit() } else { Stdio::null() })?;
         let id = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
         let group = id.ok_or_else(|| io::Error::other("the command has no process id"))?;
-        let guard = guard(group).inspect_err(|_| {
-            let _gone = kill_process_group(group, Signal::KILL);
-        })?;
         let job = Job { child, group, guard, terminal };
         job.go_on();
         Ok(job)
@@ -142,12 +130,8 @@ impl Job {
     }
 
     /// Ends the guard.
-    pub(super) async fn finish(mut self) {
-        // Errors say that the guard has already ended.
-        if let Some(mut stdin) = self.guard.stdin.take() {
-            let _ended = stdin.write_all(b"\n").await;
-        }
-        let _ended = self.guard.wait().await;
+    pub(super) async fn finish(self) {
+        self.guard.dismiss().await;
     }
 }
 
@@ -172,14 +156,4 @@ fn runs(group: Pid) -> bool {
     };
     test_kill_process_group(group).is_ok()
         && fs::read_dir("/proc").is_ok_and(|mut all| all.any(|process| process.is_ok_and(is_of_group)))
-}
-
-fn guard(group: Pid) -> io::Result<Child> {
-    Command::new("/bin/sh")
-        .args(["-c", GUARD, "sh", &group.as_raw_nonzero().to_string()])
-        .stdin(Stdio::piped())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .process_group(0)
-        .spawn()
 }

@@ -1,5 +1,6 @@
 //! `lock` and `elect`: run a command while this process is the only holder of a claim.
 
+mod guard;
 mod job;
 
 use std::ffi::{OsStr, OsString};
@@ -21,6 +22,7 @@ use crate::failure::{Exit, Failure};
 use crate::output::{message, progress_is_seen, quoted};
 use crate::shutdown::ShutdownSignals;
 use crate::values::Key;
+pub(crate) use guard::run_if_launcher;
 use job::Job;
 
 /// Minimum time to live of a lock in the client library.

@@ -146,6 +146,28 @@ fn a_killed_kvctl_takes_its_command_along_and_the_lock_ends_by_itself() {
 }
 
 #[test]
+fn a_command_is_guarded_from_its_first_moment() {
+    let cluster = Fake::start(1);
+    // The lock outlives its holder, so each round needs another one.
+    for name in (0..30).map(|round| format!("a{round}")) {
+        let (holder, pid, _) = Holder::start(&cluster, &["lock", &name], "kill -s KILL $PPID; sleep 60");
+        await_end(holder.child.id());
+        await_end(pid);
+    }
+}
+
+#[test]
+fn a_program_that_cannot_start_frees_the_lock() {
+    let (cluster, directory) = (Fake::start(1), tempfile::tempdir().unwrap());
+    let script = directory.path().join("script");
+    std::fs::write(&script, "#!/no/such/interpreter\n").unwrap();
+    std::fs::set_permissions(&script, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
+    let (code, _, stderr) = run(&cluster, &["lock", "a", "--", script.to_str().unwrap()]);
+    assert!(code == 1 && stderr.starts_with("error[IO]: cannot run the command: "), "{code} {stderr}");
+    assert_eq!(run(&cluster, &["get", "a"]).0, 3, "the lock is free");
+}
+
+#[test]
 fn a_paused_holder_finds_its_lock_lost() {
     let cluster = Fake::start(1);
     let (holder, pid, token) = Holder::start(&cluster, &["lock", "a", "--ttl", "9s"], "sleep 60");
