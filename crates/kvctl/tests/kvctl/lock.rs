@@ -148,12 +148,16 @@ fn a_killed_kvctl_takes_its_command_along_and_the_lock_ends_by_itself() {
 #[test]
 fn a_command_is_guarded_from_its_first_moment() {
     let cluster = Fake::start(1);
-    // The lock outlives its holder, so each round needs another one.
-    for name in (0..30).map(|round| format!("a{round}")) {
-        let (holder, pid, _) = Holder::start(&cluster, &["lock", &name], "kill -s KILL $PPID; sleep 60");
-        await_end(holder.child.id());
-        await_end(pid);
-    }
+    let kill_holders = |thread| {
+        // The lock outlives its holder, so each round needs another one.
+        for name in (0..15).map(|round| format!("{thread}-{round}")) {
+            let (holder, pid, _) = Holder::start(&cluster, &["lock", &name], "kill -s KILL $PPID; sleep 60");
+            await_end(holder.child.id());
+            await_end(pid);
+        }
+    };
+    // On busy processors, a command often runs before `kvctl` takes its next step.
+    std::thread::scope(|scope| (0..8).for_each(|thread| drop(scope.spawn(move || kill_holders(thread)))));
 }
 
 #[test]
