@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use client::{Client, WatchEvent, WatchFrom, WatchKind, WatchOptions, WatchedKeys};
+use client::{Client, ClientOptions, WatchEvent, WatchFrom, WatchKind, WatchOptions, WatchedKeys};
 use kvstore::genesis::Genesis;
 use kvstore::key::shard_of;
 use kvstore::limits::Limits;
@@ -30,6 +30,7 @@ use serde_json::Value;
 use shardmaster::ids::ShardId;
 use testcluster::{Mode, TestCluster};
 use tests::Demo;
+use tokio::task::JoinSet;
 use tonic::transport::Endpoint;
 use wire::v1;
 use wire::v1::kv_client::KvClient;
@@ -266,6 +267,31 @@ async fn a_waiter_gets_a_released_lock_at_once() {
         assert!(released.elapsed() < Duration::from_millis(300), "{:?}", released.elapsed());
         claim = next;
     }
+}
+
+#[test]
+fn watches_that_begin_together_share_a_connection() {
+    let demo = Demo::start(&["--no-console"]);
+    let sockets = || -> usize {
+        let of_node = |node: &Value| {
+            let files = std::fs::read_dir(format!("/proc/{}/fd", node["pid"])).unwrap();
+            let targets = files.filter_map(|file| std::fs::read_link(file.ok()?.path()).ok());
+            targets.filter(|target| target.to_string_lossy().starts_with("socket:")).count()
+        };
+        demo.json()["nodes"].as_array().unwrap().iter().map(of_node).sum()
+    };
+    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+        let options = ClientOptions { endpoints: demo.endpoints(), ..ClientOptions::default() };
+        let client = Client::connect(options).await.unwrap();
+        let before = sockets();
+        let watch = |number: u8| {
+            let client = client.clone();
+            async move { client.watch(WatchedKeys::Key(vec![number]), WatchOptions::default()).await.unwrap() }
+        };
+        let watches = (0..150).map(watch).collect::<JoinSet<_>>().join_all().await;
+        // The nodes may also connect to each other meanwhile.
+        assert!(sockets() < before + 40, "{before} sockets before {} watches, then {}", watches.len(), sockets());
+    });
 }
 
 /// Node 1 has no replica of group 2, and asks its leader.

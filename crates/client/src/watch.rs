@@ -12,6 +12,7 @@ use kvstore::key::shard_of;
 use kvstore::limits::KEY_BYTES_MAX;
 use kvstore::query::WatchedKeys;
 use parking_lot::Mutex;
+use tokio::sync::OnceCell;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::transport::Endpoint;
@@ -147,32 +148,28 @@ pub(crate) struct WatchChannels(Mutex<Vec<WatchChannel>>);
 #[derive(Clone)]
 struct WatchChannel {
     address: String,
-    channel: Channel,
-    /// Counts the clones.
-    users: Arc<()>,
+    /// Empty until one of the watches has connected. The others wait for it.
+    channel: Arc<OnceCell<Channel>>,
 }
 
 impl WatchChannels {
-    /// A connection to this node with room for another watch.
-    fn shared(&self, address: &str) -> Option<WatchChannel> {
+    /// A connection to this node with room for another watch. It may not be open yet.
+    fn to(&self, address: &str) -> WatchChannel {
         let mut channels = self.0.lock();
         // The list has a clone of its own.
-        channels.retain(|channel| Arc::strong_count(&channel.users) > 1);
-        let has_room = |channel: &&WatchChannel| {
-            channel.address == address && Arc::strong_count(&channel.users) <= CHANNEL_WATCHES
-        };
-        channels.iter().find(has_room).cloned()
-    }
-
-    fn add(&self, address: &str, channel: Channel) -> WatchChannel {
-        let added = WatchChannel { address: address.to_string(), channel, users: Arc::new(()) };
-        self.0.lock().push(added.clone());
-        added
+        channels.retain(|it| Arc::strong_count(&it.channel) > 1);
+        let has_room =
+            |it: &&WatchChannel| it.address == address && Arc::strong_count(&it.channel) <= CHANNEL_WATCHES;
+        channels.iter().find(has_room).cloned().unwrap_or_else(|| {
+            let added = WatchChannel { address: address.to_string(), channel: Arc::default() };
+            channels.push(added.clone());
+            added
+        })
     }
 
     /// Lets no further watch use a connection, because it may be broken.
     fn remove(&self, broken: &WatchChannel) {
-        self.0.lock().retain(|channel| !Arc::ptr_eq(&channel.users, &broken.users));
+        self.0.lock().retain(|it| !Arc::ptr_eq(&it.channel, &broken.channel));
     }
 }
 
@@ -336,11 +333,9 @@ impl Watch {
 async fn open_at(connection: &Connection, address: &str, request: v1::WatchRequest) -> Result<Opened, Error> {
     let access = connection.shared.with(|engine| engine.options.access.clone());
     let channels = &connection.watch_channels;
-    let channel = match channels.shared(address) {
-        Some(channel) => channel,
-        None => channels.add(address, connect(&access, address).await?),
-    };
-    let mut node = KvClient::with_interceptor(channel.channel.clone(), access.bearer())
+    let channel = channels.to(address);
+    let open = channel.channel.get_or_try_init(|| connect(&access, address)).await?;
+    let mut node = KvClient::with_interceptor(open.clone(), access.bearer())
         .max_decoding_message_size(wire::MESSAGE_BYTES_MAX);
     let failed = |status: Status| {
         channels.remove(&channel);
