@@ -9,6 +9,10 @@ use paxos::rsm::formats::Formats;
 use crate::env::Env;
 use crate::log::SPARES_MAX;
 
+/// A checkpoint is due when the live log reaches this fraction (1/n) of the state's size. A restart reads the
+/// live log into memory and applies it, which costs several times as much per byte as reading the state. A
+/// checkpoint writes this many bytes of state per byte of log.
+const STATE_PER_LOG: u64 = 3;
 /// Maximum size of an encoded request, in bytes: two values of maximum size (for a compare-and-swap), a key,
 /// and the encoding overhead.
 pub const REQUEST_BYTES_MAX: usize = 17 << 20;
@@ -122,11 +126,16 @@ impl Bounds {
         self
     }
 
-    /// Maximum number of segments that the log keeps for reuse: those that the smallest checkpoint releases
-    /// at once, half as many again for nodes that write their checkpoints in turn and for data written
+    /// Size of the live log that triggers a checkpoint of a state of this size, in bytes.
+    pub(crate) fn log_per_checkpoint(&self, state_bytes: u64) -> u64 {
+        self.checkpoint_log_bytes.max(state_bytes / STATE_PER_LOG)
+    }
+
+    /// Maximum number of segments that the log keeps for reuse: those that a checkpoint of a state of this size
+    /// releases at once, half as many again for nodes that write their checkpoints in turn and for data written
     /// meanwhile, and four more.
-    pub(crate) fn spares_max(&self) -> usize {
-        let released = self.checkpoint_log_bytes.saturating_mul(3) / 2 / self.segment_bytes.max(1);
+    pub(crate) fn spares_max(&self, state_bytes: u64) -> usize {
+        let released = self.log_per_checkpoint(state_bytes).saturating_mul(3) / 2 / self.segment_bytes.max(1);
         usize::try_from(released).unwrap_or(SPARES_MAX).saturating_add(4).min(SPARES_MAX)
     }
 }
@@ -152,6 +161,12 @@ impl Default for Bounds {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_larger_state_keeps_more_spares() {
+        let spares = [0, 96, 320, 100_000].map(|mib: u64| Bounds::default().spares_max(mib << 20));
+        assert_eq!(spares, [7, 7, 13, SPARES_MAX]);
+    }
 
     #[test]
     fn the_log_takes_a_small_part_of_a_small_volume() {

@@ -382,6 +382,12 @@ impl Log {
         }
     }
 
+    /// Changes [`LogOptions::spares_max`], within its limits. Spares beyond a lower maximum stay until they are used.
+    pub(crate) fn set_spares_max(&self, spares_max: usize) {
+        let mut queue = self.shared.queue.lock();
+        queue.spares_max = spares_max.clamp(queue.spares_wanted, SPARES_MAX);
+    }
+
     /// If `saves` is set, the log keeps only the minimum number of spares, which leaves disk space for other
     /// uses.
     pub fn save_room(&self, saves: bool) {

@@ -19,10 +19,6 @@ use crate::record::{GroupInstance, LogRecord};
 
 /// Number of log segments that an idle group may keep alive before its live records are rewritten.
 const PINNED_SEGMENTS: usize = 8;
-/// A checkpoint is due when the live log reaches this fraction (1/n) of the state's size. A restart reads the
-/// live log into memory and applies it, which costs several times as much per byte as reading the state. A
-/// checkpoint writes this many bytes of state per byte of log.
-const STATE_PER_LOG: u64 = 3;
 /// The log's size on disk, divided by this number, also counts as its length. Each frame occupies whole
 /// physical sectors, so short frames need much more space on disk than they contain.
 const DISK_PER_LOG: u64 = 4;
@@ -52,7 +48,7 @@ fn due_at(bounds: &Bounds, state_bytes: u64, node: NodeId) -> u64 {
     // The threshold differs between nodes. Otherwise all nodes would write their checkpoints at the same
     // time, because they have the same log.
     let stagger = bounds.checkpoint_log_bytes / 8 * u64::from(node.0 % 4);
-    bounds.checkpoint_log_bytes.max(state_bytes / STATE_PER_LOG) + stagger
+    bounds.log_per_checkpoint(state_bytes) + stagger
 }
 
 /// How often a replica without state doubles the memory for entries that it can't apply yet.
@@ -81,6 +77,8 @@ impl<S: StateMachine> Node<S> {
             return;
         }
         self.expect_checkpoint();
+        let state_bytes = self.hosted.iter().map(|hosted| hosted.machine.state_bytes()).sum();
+        self.log.set_spares_max(self.options.bounds.spares_max(state_bytes));
         let segment = self.log.newest_segment();
         self.checkpoints.covered_bytes = self.checkpoints.log_bytes;
         self.checkpoints.covered_segment = segment;

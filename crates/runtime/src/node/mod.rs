@@ -139,19 +139,22 @@ impl<S: StateMachine> Node<S> {
             if timer.is_elapsed() || due < timer.deadline() {
                 timer.as_mut().reset(due);
             }
+            let mut woken = pin!(inbox.wake.notified());
+            if woken.as_mut().enable() || timer.is_elapsed() {
+                // The next turn is already due. Streams build their frames first, and calls that arrive meanwhile
+                // are handled in that turn, too. Yielding costs a system call, so a node that waits anyway doesn't.
+                tokio::task::yield_now().await;
+            }
             // In both cases a turn follows.
             tokio::select! {
                 biased;
-                () = inbox.wake.notified() => {}
+                () = woken => {}
                 () = &mut timer => {}
             }
             self.turn();
             if self.has_stopped() {
                 break;
             }
-            // Streams can now build their frames, and calls that arrive meanwhile are handled together in the
-            // next turn.
-            tokio::task::yield_now().await;
         }
         self.end();
     }

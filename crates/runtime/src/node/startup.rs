@@ -224,7 +224,7 @@ fn open_log(
     let hooks = Hooks { waker: Box::new(move || wake()), on_fatal: Box::new(on_fatal) };
     let wanted = LogOptions {
         segment_bytes: options.bounds.segment_bytes,
-        spares_max: options.bounds.spares_max(),
+        spares_max: options.bounds.spares_max(0),
         threads: env.platform().is_none(),
         salt_seed: env.platform().map(|machine| machine.random_seed()),
         ..LogOptions::new(identity.incarnation().0)

@@ -63,7 +63,8 @@ fn a_steady_load_recycles_nearly_all_and_takes_no_more_room_than_before() {
     let mut peaks = Vec::new();
     for spares_max in [2, 6] {
         let fs = SimFs::new(3);
-        let mut log = try_open_in(&dir(), &fs, LogOptions { spares_max, ..options() }).unwrap().log;
+        let mut log = open(&fs).log;
+        log.set_spares_max(spares_max);
         let (mut peak, mut recycled) = (0, 0);
         for round in 0..20 {
             recycled += work(&fs, &mut log, round * 25..round * 25 + 25, |_| 700);
