@@ -1,14 +1,16 @@
-//! Processes on this machine: their states, signals to them, and HTTP readiness checks.
+//! Processes on this machine: their states and exit codes, signals to them, and HTTP readiness checks.
 
 use std::fs;
+use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
+use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::failure::Failure;
+use crate::failure::{Exit, Failure};
 
 /// Interval between checks whether a process has ended.
 const GONE_POLL: Duration = Duration::from_millis(5);
@@ -103,6 +105,12 @@ async fn http_status(address: &str, path: &str) -> std::io::Result<u16> {
     Ok(std::str::from_utf8(&head[9..]).ok().and_then(|code| code.parse().ok()).unwrap_or(0))
 }
 
+/// The exit code of a command, as shells report it.
+pub(crate) fn exit_code(status: ExitStatus) -> u8 {
+    let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal));
+    code.and_then(|code| u8::try_from(code).ok()).unwrap_or(Exit::Failed as u8)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -147,5 +155,11 @@ mod tests {
         let within = Duration::from_secs(5);
         assert!(!http_ok(&address, "/readyz", within).await);
         assert!(http_ok(&address, "/readyz", within).await);
+    }
+
+    #[test]
+    fn a_command_that_a_signal_ended_has_the_code_of_the_signal() {
+        assert_eq!(exit_code(ExitStatus::from_raw(3 << 8)), 3);
+        assert_eq!(exit_code(ExitStatus::from_raw(Signal::TERM.as_raw())), 143);
     }
 }

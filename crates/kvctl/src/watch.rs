@@ -3,9 +3,8 @@
 use std::ffi::{OsStr, OsString};
 use std::io::Write as _;
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
-use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{ExitStatus, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -20,6 +19,7 @@ use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::files;
 use crate::output::{self, Format, json_bytes, message, quoted};
+use crate::process::exit_code;
 use crate::records::escape;
 use crate::shutdown::ShutdownSignals;
 use crate::values::Key;
@@ -310,12 +310,6 @@ async fn run_command(command: &[OsString], event: WatchEvent) -> Result<u8, Fail
         let _unread = stdin.write_all(&value).await;
     }
     child.wait().await.map(exit_code).map_err(|error| failed(&error))
-}
-
-/// The exit code of a command, as shells report it.
-fn exit_code(status: ExitStatus) -> u8 {
-    let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal));
-    code.and_then(|code| u8::try_from(code).ok()).unwrap_or(Exit::Failed as u8)
 }
 
 #[cfg(test)]

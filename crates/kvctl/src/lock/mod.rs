@@ -7,9 +7,7 @@ use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::PermissionsExt as _;
-use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
-use std::process::ExitStatus;
 use std::time::Duration;
 
 use client::{Claim, ClaimOptions, Client, Consistency, ErrorKind};
@@ -20,6 +18,7 @@ use crate::context::Context;
 use crate::expiry;
 use crate::failure::{Exit, Failure};
 use crate::output::{message, progress_is_seen, quoted};
+use crate::process::exit_code;
 use crate::shutdown::ShutdownSignals;
 use crate::values::Key;
 pub(crate) use guard::run_if_launcher;
@@ -269,12 +268,6 @@ impl<'a> Holder<'a> {
     }
 }
 
-/// The exit code of a command, as shells report it.
-fn exit_code(status: ExitStatus) -> u8 {
-    let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal));
-    code.and_then(|code| u8::try_from(code).ok()).unwrap_or(Exit::Failed as u8)
-}
-
 /// Whether there is such a program, in PATH if the name has no slash.
 fn is_program(name: &OsStr) -> bool {
     let is_executable = |path: &Path| {
@@ -309,11 +302,5 @@ mod tests {
             assert_eq!(is_program(OsStr::new(name)), is_one, "{name}");
         }
         assert!(!is_program(OsStr::new("")));
-    }
-
-    #[test]
-    fn a_command_that_a_signal_ended_has_the_code_of_the_signal() {
-        assert_eq!(exit_code(ExitStatus::from_raw(3 << 8)), 3);
-        assert_eq!(exit_code(ExitStatus::from_raw(Signal::TERM.as_raw())), 143);
     }
 }
