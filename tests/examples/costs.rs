@@ -13,6 +13,7 @@ use std::process::{Child, Command, ExitCode, Stdio};
 use std::time::Duration;
 use std::{env, fs, thread};
 
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 use tests::nodes::{SOON, until};
@@ -58,7 +59,7 @@ fn builds() {
         for (row, (workload, callers)) in rows.iter_mut().zip(loads) {
             // The callers write all keys before they read, which takes a single one long.
             let load = format!("--workload {workload} --clients {callers} --keys {}", 40 * callers);
-            row.push(measure(2, |side| clusters[side].bench(&load, 1)));
+            row.push(measure_pairs(3, |turn| interleaved(&clusters, &load, turn)));
         }
     }
     for (row, (workload, callers)) in rows.iter().zip(loads) {
@@ -107,10 +108,34 @@ fn both<T>(turn: u64, run: impl Fn(usize) -> T) -> [T; 2] {
     [first.unwrap_or_else(|| run(WITHOUT)), with]
 }
 
+/// Runs a load on both clusters during the same two seconds. The load generators take turns, each for a short slice
+/// of time, so both sides see the same changes in the machine's speed. This suits only loads that leave little work
+/// behind, because the nodes of one side go on during the other side's slice.
+fn interleaved(clusters: &[Cluster; 2], arguments: &str, turn: u64) -> [Sample; 2] {
+    const SLICE: Duration = Duration::from_millis(50);
+    clusters.iter().for_each(Cluster::place_leaders);
+    let mut runs = both(turn, |side| clusters[side].start_bench(arguments, 2));
+    runs.iter_mut().for_each(|run| run.signal(Signal::STOP));
+    while runs.iter_mut().any(Run::is_running) {
+        for run in &mut runs {
+            run.signal(Signal::CONT);
+            thread::sleep(SLICE);
+            run.signal(Signal::STOP);
+        }
+    }
+    // Each side had half of the time.
+    runs.map(Run::finish).map(|sample| Sample { per_second: 2.0 * sample.per_second, ..sample })
+}
+
 /// Returns the means of several runs of both sides, because the speed of a shared machine changes from second to
 /// second.
 fn measure(runs: u64, run: impl Fn(usize) -> Sample) -> [Sample; 2] {
-    let pairs: Vec<[Sample; 2]> = (0..runs).map(|turn| both(turn, &run)).collect();
+    measure_pairs(runs, |turn| both(turn, &run))
+}
+
+/// Like [`measure`], for a function that runs both sides.
+fn measure_pairs(runs: u64, run: impl Fn(u64) -> [Sample; 2]) -> [Sample; 2] {
+    let pairs: Vec<[Sample; 2]> = (0..runs).map(run).collect();
     [WITHOUT, WITH].map(|side| {
         let mean = |figure: fn(&Sample) -> f64| {
             pairs.iter().map(|pair| figure(&pair[side])).sum::<f64>() / pairs.len() as f64
@@ -169,20 +194,16 @@ impl Cluster {
 
     fn bench(&self, arguments: &str, seconds: u32) -> Sample {
         self.place_leaders();
-        let before = self.cpu();
+        self.start_bench(arguments, seconds).finish()
+    }
+
+    fn start_bench(&self, arguments: &str, seconds: u32) -> Run<'_> {
+        let cpu_before = self.cpu();
         let line = format!("-o json --timeout 60s bench --seconds {seconds} {arguments}");
         let mut command = Command::new(&self.generator);
-        let output =
-            command.args(words(&line)).env("KVCTL_DEMO", self.demo.dir()).output().expect("kvctl starts");
-        assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
-        let result: Value = serde_json::from_slice(&output.stdout).expect("bench prints JSON");
-        assert!(result["errors"] == 0 && result["watch_events"] != 0, "{line}: {result}");
-        self.await_idle();
-        let per_second = result["ops_per_s"].as_f64().expect("bench prints its throughput");
-        Sample {
-            per_second,
-            cpu_us: (self.cpu() - before).as_secs_f64() * 1e6 / per_second / f64::from(seconds),
-        }
+        command.args(words(&line)).env("KVCTL_DEMO", self.demo.dir());
+        let generator = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("kvctl starts");
+        Run { cluster: self, generator, line, seconds, cpu_before }
     }
 
     /// Lets each node lead one group. Throughput depends on where the leaders are.
@@ -217,6 +238,39 @@ impl Cluster {
         };
         let all: u64 = self.demo.json()["nodes"].as_array().into_iter().flatten().map(ticks).sum();
         Duration::from_millis(10 * all)
+    }
+}
+
+/// A running `kvctl bench`.
+struct Run<'a> {
+    cluster: &'a Cluster,
+    generator: Child,
+    line: String,
+    seconds: u32,
+    cpu_before: Duration,
+}
+
+impl Run<'_> {
+    fn is_running(&mut self) -> bool {
+        self.generator.try_wait().expect("kvctl is a child process").is_none()
+    }
+
+    fn signal(&mut self, signal: Signal) {
+        if self.is_running() {
+            kill_process(Pid::from_child(&self.generator), signal).expect("kvctl is a child process");
+        }
+    }
+
+    fn finish(self) -> Sample {
+        let Run { cluster, generator, line, seconds, cpu_before } = self;
+        let output = generator.wait_with_output().expect("kvctl is a child process");
+        assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
+        let result: Value = serde_json::from_slice(&output.stdout).expect("bench prints JSON");
+        assert!(result["errors"] == 0 && result["watch_events"] != 0, "{line}: {result}");
+        cluster.await_idle();
+        let per_second = result["ops_per_s"].as_f64().expect("bench prints its throughput");
+        let cpu_us = (cluster.cpu() - cpu_before).as_secs_f64() * 1e6;
+        Sample { per_second, cpu_us: cpu_us / per_second / f64::from(seconds) }
     }
 }
 

@@ -148,8 +148,8 @@ pub(crate) struct WatchChannels(Mutex<Vec<WatchChannel>>);
 #[derive(Clone)]
 struct WatchChannel {
     address: String,
-    /// Empty until one of the watches has connected. The others wait for it.
-    channel: Arc<OnceCell<Channel>>,
+    /// Empty while one of the watches connects. The others wait for it, and share its result.
+    channel: Arc<OnceCell<Result<Channel, Error>>>,
 }
 
 impl WatchChannels {
@@ -334,9 +334,10 @@ async fn open_at(connection: &Connection, address: &str, request: v1::WatchReque
     let access = connection.shared.with(|engine| engine.options.access.clone());
     let channels = &connection.watch_channels;
     let channel = channels.to(address);
-    let open = channel.channel.get_or_try_init(|| connect(&access, address)).await?;
-    let mut node = KvClient::with_interceptor(open.clone(), access.bearer())
-        .max_decoding_message_size(wire::MESSAGE_BYTES_MAX);
+    let open = channel.channel.get_or_init(|| connect(&access, address)).await.clone();
+    let open = open.inspect_err(|_| channels.remove(&channel))?;
+    let mut node =
+        KvClient::with_interceptor(open, access.bearer()).max_decoding_message_size(wire::MESSAGE_BYTES_MAX);
     let failed = |status: Status| {
         channels.remove(&channel);
         let refused = access.refusal(address, &status).or_else(|| final_error(&status));

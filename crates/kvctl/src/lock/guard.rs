@@ -10,7 +10,6 @@ use std::ffi::OsString;
 use std::io::{self, PipeWriter, Write as _};
 use std::os::fd::{AsRawFd as _, RawFd};
 use std::os::unix::process::CommandExt as _;
-use std::path::Path;
 use std::process::{self, ExitCode, Stdio};
 use std::{env, fs};
 
@@ -21,7 +20,7 @@ use crate::output::Format;
 
 const SCRIPT: &str =
     "trap '' HUP INT TERM; read -r group || exit; read -r line || kill -s KILL -- \"-$group\"";
-/// The first argument of a launcher. The descriptor of the pipe and the command follow.
+/// The first argument of a launcher. The descriptor of the pipe, the output format and the command follow.
 const LAUNCHER: &str = "--launch-guarded";
 /// This program. Unlike its path, this name stays valid when an upgrade replaces the file.
 const OWN_PROGRAM: &str = "/proc/self/exe";
@@ -40,13 +39,19 @@ impl Guard {
         Ok(Guard { process: shell.spawn()?, pipe })
     }
 
-    /// Starts the command that this guard watches, as the leader of a new process group.
-    pub(super) fn launch(&self, command: &[OsString], token: u64, stdin: Stdio) -> io::Result<Child> {
-        let program = if Path::new(OWN_PROGRAM).exists() { OWN_PROGRAM.into() } else { env::current_exe()? };
+    /// Starts the command that this guard watches, as the leader of a new process group. `is_json` chooses the
+    /// format of the error if the program can't be executed.
+    pub(super) fn launch(
+        &self,
+        command: &[OsString],
+        token: u64,
+        stdin: Stdio,
+        is_json: bool,
+    ) -> io::Result<Child> {
         // Unlike the original, this duplicate stays open in the launcher.
         let pipe = rustix::io::dup(&self.pipe)?;
-        Command::new(program)
-            .args([LAUNCHER, &pipe.as_raw_fd().to_string()])
+        Command::new(OWN_PROGRAM)
+            .args([LAUNCHER, &pipe.as_raw_fd().to_string(), if is_json { "json" } else { "text" }])
             .args(command)
             .env("SYNOD_TOKEN", token.to_string())
             .stdin(stdin)
@@ -68,17 +73,18 @@ pub(crate) fn run_if_launcher() -> Option<ExitCode> {
     let mut arguments = env::args_os().skip(1);
     arguments.next().filter(|first| first == LAUNCHER)?;
     let pipe = arguments.next()?.to_str()?.parse().ok()?;
+    let format = if arguments.next()? == "json" { Format::Json } else { Format::Text };
     let program = arguments.next()?;
     let error = match name_own_group(pipe) {
         Ok(()) => process::Command::new(program).args(arguments).exec(),
         Err(error) => error,
     };
-    Some(ExitCode::from(Failure::local("cannot run the command", &error).tell(Format::Text)))
+    Some(ExitCode::from(Failure::local("cannot run the command", &error).tell(format)))
 }
 
 /// Tells the guard the group of this process. Then closes the pipe, which the command would otherwise keep open.
 fn name_own_group(pipe: RawFd) -> io::Result<()> {
-    let mut reopened = fs::File::options().append(true).open(format!("/dev/fd/{pipe}"))?;
+    let mut reopened = fs::File::options().append(true).open(format!("/proc/self/fd/{pipe}"))?;
     reopened.write_all(format!("{}\n", process::id()).as_bytes())?;
     Ok(nix::unistd::close(pipe)?)
 }

@@ -17,6 +17,7 @@ use tokio::signal::unix::{Signal as Signals, SignalKind, signal};
 use tokio::time::sleep;
 
 use super::guard::Guard;
+use crate::context::Context;
 use crate::terminal::{self, SavedTerminal};
 
 /// Interval between checks whether all processes of a group have ended.
@@ -52,13 +53,14 @@ impl Drop for LentTerminal {
 
 impl Job {
     /// Starts a command with the claim's token in `SYNOD_TOKEN`. It can read from the terminal if `kvctl` could.
-    pub(super) fn start(command: &[OsString], token: u64, stdin_is_free: bool) -> io::Result<Job> {
+    pub(super) fn start(command: &[OsString], token: u64, context: &Context) -> io::Result<Job> {
         // Otherwise Ctrl-Z would stop `kvctl`, but not the command, which would outlive the lock.
         let has_terminal = terminal::is_ours();
-        let can_read = if io::stdin().is_terminal() { has_terminal } else { stdin_is_free };
+        let can_read = if io::stdin().is_terminal() { has_terminal } else { context.stdin_is_free };
         let terminal = has_terminal.then(LentTerminal::new).transpose()?;
         let guard = Guard::start()?;
-        let child = guard.launch(command, token, if can_read { Stdio::inherit() } else { Stdio::null() })?;
+        let stdin = if can_read { Stdio::inherit() } else { Stdio::null() };
+        let child = guard.launch(command, token, stdin, context.is_json())?;
         let id = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
         let group = id.ok_or_else(|| io::Error::other("the command has no process id"))?;
         let job = Job { child, group, guard, terminal };

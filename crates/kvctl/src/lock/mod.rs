@@ -232,7 +232,7 @@ impl<'a> Holder<'a> {
     /// Runs the command until it ends, until `kvctl` is told to end, or until the claim is at risk. Then releases the
     /// claim.
     async fn work(&mut self, claim: Claim) -> Result<Ended, Failure> {
-        let started = Job::start(&self.work.command, claim.token(), self.context.stdin_is_free);
+        let started = Job::start(&self.work.command, claim.token(), self.context);
         let mut job = match started {
             Ok(job) => job,
             Err(error) => {

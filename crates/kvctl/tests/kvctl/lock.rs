@@ -168,6 +168,9 @@ fn a_program_that_cannot_start_frees_the_lock() {
     std::fs::set_permissions(&script, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
     let (code, _, stderr) = run(&cluster, &["lock", "a", "--", script.to_str().unwrap()]);
     assert!(code == 1 && stderr.starts_with("error[IO]: cannot run the command: "), "{code} {stderr}");
+    let (code, _, stderr) = run(&cluster, &["-o", "json", "lock", "a", "--", script.to_str().unwrap()]);
+    let error: serde_json::Value = serde_json::from_str(&stderr).unwrap();
+    assert_eq!((code, error["error"]["code"].as_str()), (1, Some("IO")));
     assert_eq!(run(&cluster, &["get", "a"]).0, 3, "the lock is free");
 }
 

@@ -144,6 +144,8 @@ impl<S: StateMachine> Node<S> {
                 // The next turn is already due. Streams build their frames first, and calls that arrive meanwhile
                 // are handled in that turn, too. Yielding costs a system call, so a node that waits anyway doesn't.
                 tokio::task::yield_now().await;
+                // Their notifications needn't cause another turn.
+                pin!(inbox.wake.notified()).enable();
             }
             // In both cases a turn follows.
             tokio::select! {
