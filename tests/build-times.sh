@@ -19,13 +19,16 @@ dir=$(mktemp -d "${TMPDIR:-/tmp}/synod-build-times.XXXXXX")
 trap 'rm -rf "$dir"' EXIT
 unset CARGO_TARGET_DIR
 
-# Runs a command, and prints how long it took. Shows the end of its output if it fails.
+# Runs a command, and prints how long it took. Keeps its output if it fails.
 timed() {
   local name=$1 began=$SECONDS code=0
   shift
   "$@" >"$dir/log" 2>&1 || code=$?
   printf '%s\t%s\t%s\t%s\t%s\n' "$round" "$commit" "$name" $((SECONDS - began)) "$code"
-  if [ "$code" != 0 ]; then tail -n 30 "$dir/log" >&2; fi
+  if [ "$code" != 0 ]; then
+    cp "$dir/log" "$dir.$round.$commit.$name.log"
+    echo "the output is in $dir.$round.$commit.$name.log" >&2
+  fi
 }
 
 # Stops the demo at the last line of its banner, where a terminal would get the prompt.

@@ -5,6 +5,7 @@ use kvstore::genesis::Genesis;
 use kvstore::key::shard_of;
 use kvstore::limits::Limits;
 use kvstore::machine::{self, Machine};
+use kvstore::query::Query;
 use kvstore::store::Store;
 use parking_lot::Mutex;
 use paxos::codec;
@@ -235,4 +236,28 @@ async fn changes_that_are_gone_lead_to_a_resync() {
         known.take(next(&mut responses).await);
     }
     assert_eq!((known.resyncs, known.keys[&b"k"[..]].clone()), (1, (10, b"9".to_vec())));
+}
+
+#[tokio::test]
+async fn a_resync_takes_no_page_from_before_the_watch_began() {
+    let mut world = World::new();
+    let empty = world.stores.lock().clone();
+    world.put("a", "old");
+    // A replica that has just joined, and has no state yet, answers the first read of a page.
+    let (respond, empty) = (world.node.respond.lock().take().unwrap(), Mutex::new(Some(empty)));
+    *world.node.respond.lock() = Some(Box::new(move |numbered| match &numbered.1 {
+        Call::Read { query: machine::Query::Large(query @ Query::State { .. }), .. }
+            if let Some(empty) = empty.lock().take() =>
+        {
+            CallResult::Found(machine::Answer::Store(empty[&numbered.0].query(query)))
+        }
+        _ => respond(numbered),
+    }));
+    let keys = Some(v1::watch_request::Keys::Key("a".into()));
+    let mut responses = world.watch(v1::WatchRequest { keys, with_state: true, ..Default::default() }).await;
+    let mut known = Known::default();
+    while !known.is_synced {
+        known.take(next(&mut responses).await);
+    }
+    assert_eq!((known.resyncs, known.keys), (1, BTreeMap::from([(b"a".to_vec(), (1, b"old".to_vec()))])));
 }
