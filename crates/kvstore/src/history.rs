@@ -69,6 +69,7 @@ pub(crate) type Previous = (u64, Arc<[u8]>);
 /// The changes of a shard after some version. Clones share all but the newest ones.
 #[derive(Clone, Debug)]
 pub(crate) struct History {
+    shard: ShardId,
     /// The version before the first change that is kept.
     floor: u64,
     /// The older changes. The first block may begin before the floor.
@@ -79,13 +80,16 @@ pub(crate) struct History {
     until_ms: u64,
     /// Changes after this version are recorded with the previous value of their key. `None` if none are.
     previous_after: Option<u64>,
+    /// The digest of the changes.
     digest: StateDigest,
+    /// The hash of `floor`, `until_ms` and `previous_after`. It is cached because every request needs it.
+    scalars_hash: u128,
 }
 
 /// Where the blocks end isn't part of the state: it differs after a restart.
 impl PartialEq for History {
     fn eq(&self, other: &History) -> bool {
-        let scalars = |it: &History| (it.floor, it.until_ms, it.previous_after, it.digest);
+        let scalars = |it: &History| (it.floor, it.until_ms, it.previous_after, it.digest());
         scalars(self) == scalars(other) && self.changes().eq(other.changes())
     }
 }
@@ -163,9 +167,19 @@ impl<'a> Recorded<'a> {
 
 impl History {
     /// An empty history that begins after this version.
-    pub(crate) fn new(floor: u64) -> History {
-        let (full, digest) = Default::default();
-        History { floor, full, open: Block::new(floor), until_ms: 0, previous_after: None, digest }
+    pub(crate) fn new(shard: ShardId, floor: u64) -> History {
+        let (full, until_ms, previous_after, digest, scalars_hash) = Default::default();
+        let open = Block::new(floor);
+        let mut history =
+            History { shard, floor, full, open, until_ms, previous_after, digest, scalars_hash };
+        history.hash_scalars();
+        history
+    }
+
+    fn hash_scalars(&mut self) {
+        let [has_previous, previous_after] = self.previous_after.map_or([0, 0], |after| [1, after]);
+        let numbers = [self.floor, self.until_ms, has_previous, previous_after];
+        self.scalars_hash = hash_numbers(Table::History, self.shard, numbers);
     }
 
     /// The version before the first change that is kept.
@@ -188,23 +202,28 @@ impl History {
 
     /// Keeps the history until a led time, and records previous values from now on if that is wanted.
     pub(crate) fn keep(&mut self, until_ms: u64, previous: bool) {
-        self.until_ms = self.until_ms.max(until_ms);
-        if previous {
-            self.previous_after.get_or_insert(self.open.end());
-        }
+        self.set_scalars(self.until_ms.max(until_ms), self.previous_after.or(previous.then(|| self.end())));
     }
 
     /// Sets what isn't a change, for a copy or a snapshot.
     pub(crate) fn set_scalars(&mut self, until_ms: u64, previous_after: Option<u64>) {
         (self.until_ms, self.previous_after) = (until_ms, previous_after);
+        self.hash_scalars();
     }
 
     /// Prefetches the fields of the history.
     pub(crate) fn prefetch(&self) {
         prefetch_index(slice::from_ref(&self.digest), 0);
         prefetch_index(slice::from_ref(&self.previous_after), 0);
-        prefetch_index(slice::from_ref(&self.floor), 0);
+        prefetch_index(slice::from_ref(&self.scalars_hash), 0);
+        prefetch_index(slice::from_ref(&self.shard), 0);
         self.open.prefetch();
+    }
+
+    /// Prefetches what a filter reads of the newest changes. [`History::prefetch`] comes first.
+    pub(crate) fn prefetch_newest(&self) {
+        prefetch_index(slice::from_ref(&self.floor), 0);
+        self.open.prefetch_entries();
     }
 
     /// Prefetches the memory for the next change. Its address is in the fields, so [`History::prefetch`] comes first.
@@ -213,23 +232,19 @@ impl History {
     }
 
     /// Adds the change with this version. If it isn't the next one, the history begins anew with it.
-    pub(crate) fn push(
-        &mut self,
-        shard: ShardId,
-        version: u64,
-        key: &[u8],
-        kind: ChangeKind,
-        previous: Option<Previous>,
-    ) {
-        self.record(shard, version, &Recorded::new(key, &kind, previous.as_ref()));
+    pub(crate) fn push(&mut self, version: u64, key: &[u8], kind: ChangeKind, previous: Option<Previous>) {
+        self.record(version, &Recorded::new(key, &kind, previous.as_ref()));
     }
 
     /// Like [`History::push`], for a borrowed change.
-    pub(crate) fn record(&mut self, shard: ShardId, version: u64, change: &Recorded<'_>) {
+    pub(crate) fn record(&mut self, version: u64, change: &Recorded<'_>) {
+        debug_assert!(version > 0, "the first change has version 1");
         if self.end().checked_add(1) != Some(version) {
-            *self = History { until_ms: self.until_ms, ..History::new(version.saturating_sub(1)) };
+            let until_ms = self.until_ms;
+            *self = History::new(self.shard, version.saturating_sub(1));
+            self.set_scalars(until_ms, None);
         }
-        let (hash, bytes) = (change.hash(shard, version), change.bytes());
+        let (hash, bytes) = (change.hash(self.shard, version), change.bytes());
         self.digest.add(hash, bytes);
         self.digest.history_bytes += bytes as u64;
         if let Some(full) = self.open.push(change, hash) {
@@ -237,9 +252,13 @@ impl History {
         }
     }
 
-    /// Drops the oldest changes: those through this version, or more, until so many bytes are free.
+    /// Drops the oldest changes: those through this version, and more if that frees less than `free_bytes`.
     pub(crate) fn forget(&mut self, through: u64, free_bytes: u64) {
-        let bytes_max = self.digest.history_bytes.saturating_sub(free_bytes);
+        self.raise_floor(through, self.digest.history_bytes.saturating_sub(free_bytes));
+        self.hash_scalars();
+    }
+
+    fn raise_floor(&mut self, through: u64, bytes_max: u64) {
         loop {
             let oldest = self.full.front().map_or(&self.open, Arc::as_ref);
             let (hash, bytes) = oldest.total();
@@ -250,11 +269,12 @@ impl History {
                 self.digest.remove(hash, bytes);
                 self.digest.history_bytes -= bytes as u64;
             }
-            for (change, hash) in oldest.after(self.floor) {
+            for (version, change) in oldest.after(self.floor, None) {
                 if self.floor >= through && self.digest.history_bytes <= bytes_max {
                     return;
                 }
-                self.floor += 1;
+                self.floor = version;
+                let hash = oldest.stored_hash(version).unwrap_or_else(|| change.hash(self.shard, version));
                 self.digest.remove(hash, change.bytes());
                 self.digest.history_bytes -= change.bytes() as u64;
             }
@@ -297,7 +317,7 @@ impl History {
             self.full.binary_search_by_key(&version, |block| block.floor).unwrap_or_else(|next| next - 1)
         };
         let blocks = (first..self.full.len()).map(|at| &*self.full[at]).chain([&self.open]);
-        blocks.flat_map(move |block| block.passing(version, filter))
+        blocks.flat_map(move |block| block.after(version, filter))
     }
 
     /// The memory that all changes count for, in bytes.
@@ -306,19 +326,17 @@ impl History {
     }
 
     /// Hash and size of the history.
-    pub(crate) fn digest(&self, shard: ShardId) -> StateDigest {
+    pub(crate) fn digest(&self) -> StateDigest {
         let mut digest = self.digest;
-        let [has_previous, previous_after] = self.previous_after.map_or([0, 0], |after| [1, after]);
-        let numbers = [self.floor, self.until_ms, has_previous, previous_after];
-        digest.add(hash_numbers(Table::History, shard, numbers), 0);
+        digest.add(self.scalars_hash, 0);
         digest
     }
 
     /// The history with its digest recomputed from scratch.
-    pub(crate) fn recomputed(&self, shard: ShardId) -> History {
-        let mut again = History::new(self.floor);
+    pub(crate) fn recomputed(&self) -> History {
+        let mut again = History::new(self.shard, self.floor);
         for (version, change) in self.changes() {
-            again.record(shard, version, &change);
+            again.record(version, &change);
         }
         again.set_scalars(self.until_ms, self.previous_after);
         again
@@ -332,10 +350,10 @@ mod tests {
     const SHARD: ShardId = ShardId(3);
 
     fn history(floor: u64, count: u64) -> History {
-        let mut history = History::new(floor);
+        let mut history = History::new(SHARD, floor);
         for version in floor + 1..=floor + count {
             let value = format!("{version:04}").into_bytes().into();
-            history.push(SHARD, version, b"key", ChangeKind::Put(value), None);
+            history.push(version, b"key", ChangeKind::Put(value), None);
         }
         history
     }
@@ -360,19 +378,19 @@ mod tests {
         assert_eq!(versions_after(&history, 207), [208, 209, 210]);
         assert_eq!(versions_after(&history, 210), []);
         assert_eq!((history.floor(), history.end()), (150, 210));
-        assert_eq!(history, history.recomputed(SHARD));
+        assert_eq!(history, history.recomputed());
     }
 
     #[test]
     fn the_oldest_changes_go_first_and_free_what_they_took() {
         let mut history = history(0, 100);
-        let before = history.digest(SHARD);
+        let before = history.digest();
         history.forget(0, before.history_bytes / 2);
-        let after = history.digest(SHARD);
+        let after = history.digest();
         assert_eq!(history.floor(), 50);
         assert!(after.history_bytes <= before.history_bytes / 2 && after.bytes == after.history_bytes);
         history.forget(0, u64::MAX);
-        assert_eq!((history.floor(), history.digest(SHARD).history_bytes), (100, 0));
+        assert_eq!((history.floor(), history.digest().history_bytes), (100, 0));
     }
 
     #[test]
@@ -386,16 +404,16 @@ mod tests {
                 let mut history = whole.clone();
                 history.forget(through, free_bytes);
                 assert_eq!(history.floor(), count);
-                assert_eq!(history.digest(SHARD), history.recomputed(SHARD).digest(SHARD));
+                assert_eq!(history.digest(), history.recomputed().digest());
             }
         }
     }
 
     #[test]
     fn a_filter_finds_the_changes_of_its_keys_in_blocks_with_the_most_changes() {
-        let mut history = History::new(0);
+        let mut history = History::new(SHARD, 0);
         for version in 1..=300 {
-            history.push(SHARD, version, &[(version % 7) as u8], ChangeKind::Deleted, None);
+            history.push(version, &[(version % 7) as u8], ChangeKind::Deleted, None);
         }
         let filter = KeyFilter::of([&[0][..]]);
         for after in 0..=300 {
@@ -419,9 +437,9 @@ mod tests {
                 previous,
             }
         };
-        let (all, mut history): (Vec<Change>, _) = ((1..=120).map(change).collect(), History::new(0));
+        let (all, mut history): (Vec<Change>, _) = ((1..=120).map(change).collect(), History::new(SHARD, 0));
         for Change { key, version, kind, previous } in all.clone() {
-            history.push(SHARD, version, &key, kind, previous);
+            history.push(version, &key, kind, previous);
         }
         let whole = history.clone();
         for floor in 0..=120 {
@@ -431,7 +449,7 @@ mod tests {
                     changes.map(|(version, it)| it.to_change(version)).eq(all[floor as usize..].to_vec())
                 );
             }
-            assert!(history == history.recomputed(SHARD));
+            assert!(history == history.recomputed());
         }
         history.forget(200, 0);
         assert_eq!((history.floor(), history.end(), history.history_bytes()), (200, 200, 0));
@@ -440,8 +458,8 @@ mod tests {
     #[test]
     fn a_change_that_isnt_the_next_one_begins_a_new_history() {
         let mut history = history(0, 5);
-        history.push(SHARD, 9, b"key", ChangeKind::Deleted, None);
+        history.push(9, b"key", ChangeKind::Deleted, None);
         assert_eq!((history.floor(), history.end()), (8, 9));
-        assert_eq!(history, history.recomputed(SHARD));
+        assert_eq!(history, history.recomputed());
     }
 }

@@ -143,8 +143,8 @@ impl Shard {
                 txns.set_record(*id, number, record, digest);
             }
             Item::Change(Change { key, version, kind, previous }) => {
-                let begin = || Box::new(History::new(version.saturating_sub(1)));
-                data.history.get_or_insert_with(begin).push(*id, version, &key, kind, previous);
+                let begin = || Box::new(History::new(*id, version.saturating_sub(1)));
+                data.history.get_or_insert_with(begin).push(version, &key, kind, previous);
             }
             // The copy as a whole takes them.
             Item::ShardTime(_) | Item::History { .. } => {}
@@ -159,7 +159,7 @@ impl Shard {
     /// Records changes until a led time, and previous values if they are wanted.
     pub(crate) fn watch(&mut self, until_ms: u64, previous: bool) {
         let revision = self.data.revision;
-        let history = self.data.history.get_or_insert_with(|| Box::new(History::new(revision)));
+        let history = self.data.history.get_or_insert_with(|| Box::new(History::new(self.id, revision)));
         history.keep(until_ms, previous);
     }
 
@@ -169,11 +169,11 @@ impl Shard {
         let revision = self.data.revision;
         let staged = self.data.history.take();
         let Some((floor, previous_after)) = source else { return };
-        let mut history = staged.unwrap_or_else(|| Box::new(History::new(revision)));
+        let mut history = staged.unwrap_or_else(|| Box::new(History::new(self.id, revision)));
         history.forget(floor.min(revision), 0);
         if history.end() != revision {
             // Changes are missing, so nobody can go on from an earlier version.
-            history = Box::new(History::new(revision));
+            history = Box::new(History::new(self.id, revision));
         }
         history.set_scalars(until_ms, previous_after);
         self.data.history = Some(history);
@@ -291,7 +291,7 @@ impl Shard {
     pub(crate) fn digest_with_history(&self) -> StateDigest {
         let mut digest = self.digest;
         if let Some(history) = &self.data.history {
-            digest.replace(StateDigest::default(), history.digest(self.id));
+            digest.replace(StateDigest::default(), history.digest());
         }
         digest
     }
@@ -376,7 +376,7 @@ impl Data {
         let (version, previous) = (self.revision, self.previous(key));
         self.change(id, key, digest, |slot| slot.set_until(version, deadline, bytes));
         if let Some(history) = &mut self.history {
-            history.record(id, version, &Recorded::put(key, bytes, previous.as_ref()));
+            history.record(version, &Recorded::put(key, bytes, previous.as_ref()));
         }
         Reply::Written { length: bytes.len() as u64, version }
     }
@@ -389,15 +389,9 @@ impl Data {
     }
 
     /// Adds the change that made the present revision to the history, if there is one.
-    fn record(
-        &mut self,
-        id: ShardId,
-        key: &[u8],
-        previous: Option<Previous>,
-        kind: impl FnOnce(&Pairs) -> ChangeKind,
-    ) {
+    fn record(&mut self, key: &[u8], previous: Option<Previous>, kind: impl FnOnce(&Pairs) -> ChangeKind) {
         if let Some(history) = &mut self.history {
-            history.push(id, self.revision, key, kind(&self.pairs), previous);
+            history.push(self.revision, key, kind(&self.pairs), previous);
         }
     }
 
@@ -426,7 +420,7 @@ impl Data {
             slot.append(version, tail);
             length = slot.value().map_or(0, |value| value.as_bytes().len());
         });
-        self.record(id, key, previous, |pairs| {
+        self.record(key, previous, |pairs| {
             ChangeKind::Put(pairs.get(key).map_or_else(Default::default, |value| value.as_bytes().into()))
         });
         Reply::Written { length: length as u64, version }
@@ -458,7 +452,7 @@ impl Data {
         let existed = self.remove(id, key, digest);
         if existed {
             self.revision += 1;
-            self.record(id, key, previous, |_| kind);
+            self.record(key, previous, |_| kind);
         }
         Reply::Deleted { existed }
     }

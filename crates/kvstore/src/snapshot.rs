@@ -440,7 +440,7 @@ impl Building {
             PageKey::History(id, 0) if id == self.id => {
                 let scalars = codec::decode(body).map_err(malformed(key))?;
                 let HistoryScalars { floor, until_ms, previous_after } = scalars;
-                let mut history = Box::new(History::new(floor));
+                let mut history = Box::new(History::new(self.id, floor));
                 history.set_scalars(until_ms, previous_after);
                 self.data.history = Some(history);
                 in_place(floor <= COUNT_MAX, key)
@@ -480,7 +480,7 @@ impl Building {
         let Change { key, version, kind, previous } = change;
         let is_next = version == history.end().saturating_add(1) && version <= COUNT_MAX;
         if is_next {
-            history.push(self.id, version, &key, kind, previous);
+            history.push(version, &key, kind, previous);
         }
         is_next
     }

@@ -8,6 +8,7 @@ use paxos::mutants::{self, Mutant};
 use shardmaster::ids::ShardId;
 
 use crate::handoff::NotServing;
+use crate::history::History;
 use crate::limits::{HISTORY_BYTES_MAX, HISTORY_KEEP_MS};
 use crate::query::{Answer, CHANGES_BYTES_MAX, Change, ChangeKind, KeyFilter, News, WatchedKeys};
 use crate::shard::Shard;
@@ -67,6 +68,13 @@ pub(crate) fn changes(
 ) -> Answer {
     if shards.len() > usize::from(store.shard_count()) {
         return Answer::Invalid;
+    }
+    if keys_only.is_some() {
+        // A filtered read visits all watched shards and finds little in each, so cache misses would dominate it.
+        let history = |id: ShardId| store.shard(id).ok()?.data().history.as_deref();
+        let histories = || shards.iter().filter_map(|(id, _)| history(*id));
+        histories().for_each(History::prefetch);
+        histories().for_each(History::prefetch_newest);
     }
     let (mut all, mut room) = (Vec::with_capacity(shards.len()), Some(CHANGES_BYTES_MAX));
     for (id, after) in shards {

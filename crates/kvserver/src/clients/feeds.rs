@@ -37,7 +37,10 @@ const PAUSE: Duration = Duration::from_millis(1);
 /// Each change of a watched shard makes the next pause longer, up to a maximum. A read visits every watched shard, which
 /// takes time from the writers of a busy node.
 const PAUSE_PER_CHANGE: Duration = Duration::from_micros(100);
-const PAUSE_MAX: Duration = Duration::from_millis(20);
+const PAUSE_MAX: Duration = Duration::from_millis(50);
+/// Long waits for changes end on a grid with this spacing. Quiet watchers then get their progress messages together,
+/// and those on one connection share a system call.
+const WAKE_GRID: Duration = Duration::from_millis(500);
 /// How often groups without a replica on this node are asked, and how often leaders are checked.
 const TICK: Duration = Duration::from_millis(200);
 /// Time after which the command to watch a shard is repeated while it has watchers. Its effect lasts twice as long.
@@ -63,6 +66,8 @@ pub(crate) struct Feeds {
     pub(crate) context: Arc<Context>,
     groups: Arc<GroupClient>,
     state: Mutex<State>,
+    /// The origin of [`WAKE_GRID`].
+    created: Instant,
     /// Notified when there are watchers.
     begun: Notify,
     /// Held while a command to watch shards is under way, so that many new watchers need only a few.
@@ -202,7 +207,14 @@ impl State {
 impl Feeds {
     pub(crate) fn new(groups: Arc<GroupClient>) -> Arc<Feeds> {
         let (state, begun, recording) = Default::default();
-        Arc::new(Feeds { context: groups.context.clone(), groups, state, begun, recording })
+        let (context, created) = (groups.context.clone(), Instant::now());
+        Arc::new(Feeds { context, groups, state, created, begun, recording })
+    }
+
+    /// Returns the end of a wait that begins now. A long wait is cut short to end on the grid.
+    fn deadline(&self, now: Instant, wait: Duration) -> Instant {
+        let past_grid = (now + wait - self.created).as_nanos() % WAKE_GRID.as_nanos();
+        if wait > WAKE_GRID { now + wait - Duration::from_nanos(past_grid as u64) } else { now + wait }
     }
 
     /// The number of all watchers, and at most `max` watched prefixes and keys with their numbers of watchers.
@@ -497,7 +509,9 @@ impl Subscription {
             self.take_marks();
             if !self.places.values().any(|place| place.is_behind) {
                 let now = Instant::now();
-                let left = until.get_or_insert(now + wait).saturating_duration_since(now);
+                let left = until
+                    .get_or_insert_with(|| self.feeds.deadline(now, wait))
+                    .saturating_duration_since(now);
                 if left.is_zero() {
                     return Ok(Vec::new());
                 }
@@ -706,12 +720,15 @@ mod tests {
     use super::*;
     use crate::fake::FakeNode;
 
+    fn nothing(through: u64) -> News {
+        News::Changes { through, changes: Vec::new(), more: false }
+    }
+
     #[tokio::test]
     async fn a_watcher_that_comes_during_a_filtered_read_reads_those_changes_itself() {
         let feeds = Feeds::new(GroupClient::new(FakeNode::context(&Arc::default(), |_| {})));
         let watch =
             |key: &str| feeds.subscribe(WatchedKeys::Key(key.into()), false, &BTreeMap::new()).unwrap();
-        let nothing = |through| News::Changes { through, changes: Vec::new(), more: false };
         let mut early = watch("{a}early");
         let shard = early.shards().next().unwrap();
         early.take(shard, nothing(5)).unwrap();
@@ -727,5 +744,28 @@ mod tests {
         };
         assert_eq!([place(&mut early), place(&mut late)], [(Some(9), false), (Some(6), true)]);
         assert_ne!(feeds.state.lock().begin_read().1, filter, "the next read includes the new key");
+    }
+
+    #[tokio::test]
+    async fn a_replica_that_lags_behind_an_earlier_read_makes_the_watcher_wait() {
+        let feeds = Feeds::new(GroupClient::new(FakeNode::context(&Arc::default(), |_| {})));
+        let watch = || feeds.subscribe(WatchedKeys::Key("a".into()), false, &BTreeMap::new()).unwrap();
+        let mut early = watch();
+        let shard = early.shards().next().unwrap();
+        early.take(shard, nothing(9)).unwrap();
+        let mut late = watch();
+        assert_eq!(late.take(shard, nothing(5)), Err(News::Behind));
+        assert_eq!(late.take(shard, nothing(9)), Ok(None));
+    }
+
+    #[tokio::test]
+    async fn long_waits_end_together_and_never_late() {
+        let feeds = Feeds::new(GroupClient::new(FakeNode::context(&Arc::default(), |_| {})));
+        let end_ms = |now_ms, wait_ms| {
+            let [now, wait] = [now_ms, wait_ms].map(Duration::from_millis);
+            (feeds.deadline(feeds.created + now, wait) - feeds.created).as_millis()
+        };
+        assert_eq!([0, 1, 499, 500].map(|now_ms| end_ms(now_ms, 5_000)), [5_000, 5_000, 5_000, 5_500]);
+        assert_eq!([0, 20].map(|wait_ms| end_ms(499, wait_ms)), [499, 519]);
     }
 }

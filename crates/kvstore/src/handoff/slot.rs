@@ -382,7 +382,7 @@ impl ShardSlot {
             let dirty = copy.phase.dirty().map(|dirty| dirty.recomputed(shard.id()));
             let txns = shard.txns().recomputed(shard.id());
             let (mut data, sessions) = (shard.data().clone(), shard.sessions().clone());
-            data.history = data.history.map(|history| Box::new(history.recomputed(shard.id())));
+            data.history = data.history.map(|history| Box::new(history.recomputed()));
             let mut again = Shard::from_parts(shard.id(), data, sessions, txns);
             again.set_offset_ms(shard.offset_ms());
             let phase = copy.phase.record().into_phase(dirty.unwrap_or_default());

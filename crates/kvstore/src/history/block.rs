@@ -1,9 +1,9 @@
-//! Consecutive changes of a history, packed together. Recording a small change allocates nothing, and dropping it reads
-//! neither its key nor its value.
+//! Consecutive changes of a history, packed together. Recording a small change allocates nothing, and dropping a whole
+//! block reads none of its changes.
 
 use std::ops::Range;
-use std::slice;
 use std::sync::Arc;
+use std::{mem, slice};
 
 use prefetch_index::prefetch_index;
 
@@ -16,6 +16,8 @@ const BLOCK_BYTES: usize = 8 << 10;
 const PACKED_BYTES_MAX: usize = 2 << 10;
 /// Maximum number of changes in a block.
 const CHANGES_MAX: usize = BLOCK_BYTES.div_ceil(RECORDED_BYTES);
+/// A packed change begins with its kind, and the lengths of its key and its value.
+const HEADER_BYTES: usize = 5;
 
 const _: () = assert!(BLOCK_BYTES + PACKED_BYTES_MAX <= u16::MAX as usize, "offsets have two bytes");
 
@@ -23,51 +25,43 @@ const _: () = assert!(BLOCK_BYTES + PACKED_BYTES_MAX <= u16::MAX as usize, "offs
 pub(super) struct Block {
     /// The version before the first change.
     pub(super) floor: u64,
-    entries: Vec<Entry>,
-    /// The fingerprint of each entry's key.
-    fingerprints: [Fingerprint; CHANGES_MAX],
-    /// The key, the value and the previous value of each packed change.
+    /// Number of changes.
+    count: usize,
+    entries: [Entry; CHANGES_MAX],
+    /// Each small change: header, key and value, then the previous version and value if it has them.
     packed: Vec<u8>,
+    /// Each large change, with its hash.
+    shared: Vec<(Arc<Change>, u128)>,
     /// The wrapping sum of the changes' hashes, and the memory that they count for.
     hash: u128,
     bytes: usize,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 struct Entry {
-    hash: u128,
-    place: Place,
-}
-
-#[derive(Clone, Debug)]
-enum Place {
-    /// `bounds` has the start of the key, and the ends of the key, the value and the previous value.
-    Packed {
-        kind: RecordedKind,
-        bounds: [u16; 4],
-        previous_version: Option<u64>,
-    },
-    Shared(Arc<Change>),
+    key: Fingerprint,
+    /// Where the change ends in `packed`. A large change takes no space there.
+    end: u16,
 }
 
 impl Block {
     /// An empty block that begins after this version.
     pub(super) fn new(floor: u64) -> Block {
-        let fingerprints = [Fingerprint::default(); CHANGES_MAX];
-        Block { floor, entries: Vec::new(), fingerprints, packed: Vec::new(), hash: 0, bytes: 0 }
+        let entries = [Entry::default(); CHANGES_MAX];
+        Block { floor, count: 0, entries, packed: Vec::new(), shared: Vec::new(), hash: 0, bytes: 0 }
     }
 
     /// The version of the last change, or of the floor.
     pub(super) fn end(&self) -> u64 {
-        self.floor.saturating_add(self.entries.len() as u64)
+        self.floor.saturating_add(self.count as u64)
     }
 
     /// Prefetches the fields that a new change reads.
     pub(super) fn prefetch(&self) {
-        prefetch_index(slice::from_ref(&self.entries), 0);
+        prefetch_index(slice::from_ref(&self.count), 0);
         prefetch_index(slice::from_ref(&self.packed), 0);
         prefetch_index(slice::from_ref(&self.hash), 0);
-        prefetch_index(slice::from_ref(&self.bytes), 0);
+        prefetch_index(slice::from_ref(&self.floor), 0);
     }
 
     /// The hash and the size of all changes together.
@@ -75,72 +69,102 @@ impl Block {
         (self.hash, self.bytes)
     }
 
+    /// Prefetches the entry of the next change, and with it those of the newest changes.
+    pub(super) fn prefetch_entries(&self) {
+        prefetch_index(self.entries.as_slice(), self.count);
+    }
+
     /// Prefetches the memory that a small next change is written to.
     pub(super) fn prefetch_end(&self) {
-        prefetch_index(&self.entries, self.entries.len() + 1);
-        prefetch_index(self.fingerprints.as_slice(), self.entries.len());
+        self.prefetch_entries();
         for offset in [0, 64, 128] {
             prefetch_index(&self.packed, self.packed.len() + offset);
         }
     }
 
-    /// Adds the next change. If that fills the block, returns its content, and goes on empty with the same buffers.
+    /// Adds the next change. If that fills the block, returns its content, and goes on empty.
     pub(super) fn push(&mut self, change: &Recorded<'_>, hash: u128) -> Option<Block> {
-        let place = if change.bytes() > PACKED_BYTES_MAX {
-            Place::Shared(Arc::new(change.to_change(self.end().saturating_add(1))))
+        if change.bytes() > PACKED_BYTES_MAX {
+            self.shared.push((Arc::new(change.to_change(self.end().saturating_add(1))), hash));
         } else {
-            let (previous_version, previous) = change.previous.unzip();
-            let bounds = [&[], change.key, change.value, previous.unwrap_or_default()].map(|part| {
-                self.packed.extend_from_slice(part);
-                self.packed.len() as u16
-            });
-            Place::Packed { kind: change.kind, bounds, previous_version }
-        };
-        self.fingerprints[self.entries.len()] = Fingerprint::of(change.key);
-        self.entries.push(Entry { hash, place });
+            pack(change, &mut self.packed);
+        }
+        self.entries[self.count] = Entry { key: Fingerprint::of(change.key), end: self.packed.len() as u16 };
+        self.count += 1;
         self.hash = self.hash.wrapping_add(hash);
         self.bytes += change.bytes();
-        (self.bytes >= BLOCK_BYTES).then(|| {
-            let full = self.clone();
-            (self.floor, self.hash, self.bytes) = (full.end(), 0, 0);
-            self.entries.clear();
-            self.packed.clear();
-            full
-        })
+        (self.bytes >= BLOCK_BYTES).then(|| self.take())
     }
 
-    /// The changes after a version, each with its hash.
-    pub(super) fn after(&self, version: u64) -> impl Iterator<Item = (Recorded<'_>, u128)> {
-        self.positions_after(version).map(|at| (self.read(&self.entries[at].place), self.entries[at].hash))
+    /// Returns the block, and leaves an empty one that follows it, with about as much space.
+    fn take(&mut self) -> Block {
+        let used = self.packed.len();
+        let next = Block { packed: Vec::with_capacity(used + used / 8), ..Block::new(self.end()) };
+        let mut full = mem::replace(self, next);
+        if full.packed.capacity() > used + used / 4 {
+            // Unlike `shrink_to_fit`, a copy frees the spare memory with every allocator.
+            full.packed = full.packed.as_slice().to_vec();
+        }
+        full
     }
 
-    /// The changes after a version whose keys pass the filter, each with its version.
-    pub(super) fn passing<'a>(
+    /// The changes after a version, each with its version. With a filter, only those whose keys pass it.
+    pub(super) fn after<'a>(
         &'a self,
         version: u64,
         filter: Option<&'a KeyFilter>,
     ) -> impl Iterator<Item = (u64, Recorded<'a>)> {
-        let passes = move |at: &usize| filter.is_none_or(|filter| filter.contains(self.fingerprints[*at]));
-        let change =
-            |at: usize| (self.floor.saturating_add(at as u64 + 1), self.read(&self.entries[at].place));
-        self.positions_after(version).filter(passes).map(change)
+        let passes = move |at: &usize| filter.is_none_or(|filter| filter.contains(self.entries[*at].key));
+        self.positions_after(version).filter(passes).map(|at| self.read(at))
+    }
+
+    /// The hash of the change with this version, if the change is large. Small ones are cheap to hash again.
+    pub(super) fn stored_hash(&self, version: u64) -> Option<u128> {
+        self.large(version).map(|(_, hash)| *hash)
+    }
+
+    fn large(&self, version: u64) -> Option<&(Arc<Change>, u128)> {
+        self.shared.iter().find(|(change, _)| change.version == version)
     }
 
     fn positions_after(&self, version: u64) -> Range<usize> {
-        usize::try_from(version.saturating_sub(self.floor)).unwrap_or(usize::MAX)..self.entries.len()
+        usize::try_from(version.saturating_sub(self.floor)).unwrap_or(usize::MAX)..self.count
     }
 
-    fn read<'a>(&'a self, place: &'a Place) -> Recorded<'a> {
-        match place {
-            Place::Packed { kind, bounds, previous_version } => {
-                let part = |at: usize| &self.packed[usize::from(bounds[at])..usize::from(bounds[at + 1])];
-                let previous = previous_version.map(|version| (version, part(2)));
-                Recorded { key: part(0), kind: *kind, value: part(1), previous, shared: None }
-            }
-            Place::Shared(change) => Recorded {
-                shared: Some(change),
-                ..Recorded::new(&change.key, &change.kind, change.previous.as_ref())
-            },
+    fn read(&self, at: usize) -> (u64, Recorded<'_>) {
+        let version = self.floor.saturating_add(at as u64 + 1);
+        if let Some((change, _)) = self.large(version) {
+            let recorded = Recorded::new(&change.key, &change.kind, change.previous.as_ref());
+            return (version, Recorded { shared: Some(change), ..recorded });
         }
+        let start = at.checked_sub(1).map_or(0, |before| self.entries[before].end);
+        (version, unpack(&self.packed[usize::from(start)..usize::from(self.entries[at].end)]))
     }
+}
+
+fn pack(change: &Recorded<'_>, packed: &mut Vec<u8>) {
+    let [key, value] = [change.key, change.value].map(|part| (part.len() as u16).to_le_bytes());
+    let header: [u8; HEADER_BYTES] = [change.kind as u8, key[0], key[1], value[0], value[1]];
+    packed.extend_from_slice(&header);
+    packed.extend_from_slice(change.key);
+    packed.extend_from_slice(change.value);
+    if let Some((version, value)) = change.previous {
+        packed.extend_from_slice(&version.to_le_bytes());
+        packed.extend_from_slice(value);
+    }
+}
+
+/// Reads the bytes that [`pack`] has written for one change.
+fn unpack(packed: &[u8]) -> Recorded<'_> {
+    let (header, rest) = packed.split_at(HEADER_BYTES);
+    let kind = match header[0] {
+        kind if kind == RecordedKind::Put as u8 => RecordedKind::Put,
+        kind if kind == RecordedKind::Deleted as u8 => RecordedKind::Deleted,
+        _ => RecordedKind::Expired,
+    };
+    let length = |at: usize| usize::from(u16::from_le_bytes([header[at], header[at + 1]]));
+    let (key, rest) = rest.split_at(length(1));
+    let (value, rest) = rest.split_at(length(3));
+    let previous = rest.split_first_chunk().map(|(version, value)| (u64::from_le_bytes(*version), value));
+    Recorded { key, kind, value, previous, shared: None }
 }
