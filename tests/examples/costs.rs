@@ -59,7 +59,8 @@ fn builds() {
         for (row, (workload, callers)) in rows.iter_mut().zip(loads) {
             // The callers write all keys before they read, which takes a single one long.
             let load = format!("--workload {workload} --clients {callers} --keys {}", 40 * callers);
-            row.push(measure_pairs(3, |turn| interleaved(&clusters, &load, turn)));
+            let start = |side: usize| clusters[side].start_bench(&load, 2);
+            row.push(measure_pairs(3, |turn| interleaved(&clusters, turn, start)));
         }
     }
     for (row, (workload, callers)) in rows.iter().zip(loads) {
@@ -81,8 +82,10 @@ fn watchers(keys: u64) {
     let arguments = ["", " --watchers 5000"].map(|more| format!("--keep --id 1 --keys {keys}{more}"));
     let round = |round| {
         let clusters = both(round, |side| Cluster::filled(&arguments[side]));
-        // Quiet watchers get a message every five seconds, so a shorter run would miss that cost.
-        measure(2, |side| clusters[side].bench(&format!("{} --clients 256", arguments[side]), 5))
+        // A short run would miss the messages to quiet watchers, and depend on whether it includes a checkpoint.
+        interleaved(&clusters, round, |side| {
+            clusters[side].start_bench(&format!("{} --clients 256", arguments[side]), 30).with_nodes()
+        })
     };
     print_row(&format!("5,000 watchers, {keys} keys"), &rounds().map(round).collect::<Vec<_>>());
 }
@@ -108,13 +111,12 @@ fn both<T>(turn: u64, run: impl Fn(usize) -> T) -> [T; 2] {
     [first.unwrap_or_else(|| run(WITHOUT)), with]
 }
 
-/// Runs a load on both clusters during the same two seconds. The load generators take turns, each for a short slice
-/// of time, so both sides see the same changes in the machine's speed. This suits only loads that leave little work
-/// behind, because the nodes of one side go on during the other side's slice.
-fn interleaved(clusters: &[Cluster; 2], arguments: &str, turn: u64) -> [Sample; 2] {
+/// Runs a load on both clusters during the same period. The runs take turns, each for a short slice of time, so both sides
+/// see the same changes in the machine's speed.
+fn interleaved<'a>(clusters: &[Cluster; 2], turn: u64, start: impl Fn(usize) -> Run<'a>) -> [Sample; 2] {
     const SLICE: Duration = Duration::from_millis(50);
     clusters.iter().for_each(Cluster::place_leaders);
-    let mut runs = both(turn, |side| clusters[side].start_bench(arguments, 2));
+    let mut runs = both(turn, start);
     runs.iter_mut().for_each(|run| run.signal(Signal::STOP));
     while runs.iter_mut().any(Run::is_running) {
         for run in &mut runs {
@@ -123,6 +125,7 @@ fn interleaved(clusters: &[Cluster; 2], arguments: &str, turn: u64) -> [Sample; 
             run.signal(Signal::STOP);
         }
     }
+    runs.iter_mut().for_each(|run| run.signal(Signal::CONT));
     // Each side had half of the time.
     runs.map(Run::finish).map(|sample| Sample { per_second: 2.0 * sample.per_second, ..sample })
 }
@@ -185,10 +188,10 @@ impl Cluster {
         cluster
     }
 
-    /// Starts a cluster, and writes all keys of a load.
+    /// Starts a cluster, writes all keys of a load, and runs the load so that memory and logs reach their steady size.
     fn filled(arguments: &str) -> Cluster {
         let cluster = Cluster::start(binaries(), binaries());
-        cluster.bench(&format!("{arguments} --fill --clients 4096"), 5);
+        cluster.bench(&format!("{arguments} --fill --clients 4096"), 15);
         cluster
     }
 
@@ -203,7 +206,7 @@ impl Cluster {
         let mut command = Command::new(&self.generator);
         command.args(words(&line)).env("KVCTL_DEMO", self.demo.dir());
         let generator = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("kvctl starts");
-        Run { cluster: self, generator, line, seconds, cpu_before }
+        Run { cluster: self, generator, nodes: Vec::new(), line, seconds, cpu_before }
     }
 
     /// Lets each node lead one group. Throughput depends on where the leaders are.
@@ -231,13 +234,19 @@ impl Cluster {
 
     /// The CPU time that the nodes have used.
     fn cpu(&self) -> Duration {
-        let ticks = |node: &Value| -> u64 {
-            let stat = fs::read_to_string(format!("/proc/{}/stat", node["pid"])).expect("the node runs");
+        let ticks = |node: Pid| -> u64 {
+            let stat =
+                fs::read_to_string(format!("/proc/{}/stat", node.as_raw_nonzero())).expect("the node runs");
             // Fields 14 and 15 are the time in the program and in the kernel, in hundredths of a second.
             stat.split(' ').skip(13).take(2).filter_map(|field| field.parse::<u64>().ok()).sum()
         };
-        let all: u64 = self.demo.json()["nodes"].as_array().into_iter().flatten().map(ticks).sum();
-        Duration::from_millis(10 * all)
+        Duration::from_millis(10 * self.pids().into_iter().map(ticks).sum::<u64>())
+    }
+
+    fn pids(&self) -> Vec<Pid> {
+        let pid = |node: &Value| Pid::from_raw(node["pid"].as_i64()?.try_into().ok()?);
+        let demo = self.demo.json();
+        demo["nodes"].as_array().into_iter().flatten().map(|node| pid(node).expect("the node runs")).collect()
     }
 }
 
@@ -245,12 +254,19 @@ impl Cluster {
 struct Run<'a> {
     cluster: &'a Cluster,
     generator: Child,
+    /// The nodes that stop and continue with the generator.
+    nodes: Vec<Pid>,
     line: String,
     seconds: u32,
     cpu_before: Duration,
 }
 
 impl Run<'_> {
+    /// Makes the nodes take turns, too. Otherwise their checkpoints would use the slices of the other side.
+    fn with_nodes(self) -> Self {
+        Run { nodes: self.cluster.pids(), ..self }
+    }
+
     fn is_running(&mut self) -> bool {
         self.generator.try_wait().expect("kvctl is a child process").is_none()
     }
@@ -259,10 +275,11 @@ impl Run<'_> {
         if self.is_running() {
             kill_process(Pid::from_child(&self.generator), signal).expect("kvctl is a child process");
         }
+        self.nodes.iter().for_each(|node| kill_process(*node, signal).expect("the node runs"));
     }
 
     fn finish(self) -> Sample {
-        let Run { cluster, generator, line, seconds, cpu_before } = self;
+        let Run { cluster, generator, line, seconds, cpu_before, .. } = self;
         let output = generator.wait_with_output().expect("kvctl is a child process");
         assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
         let result: Value = serde_json::from_slice(&output.stdout).expect("bench prints JSON");
