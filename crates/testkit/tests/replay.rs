@@ -90,6 +90,24 @@ fn a_plan_decides_its_run() {
     assert_ne!(judged(&draw(4)).hash, again.hash);
 }
 
+/// A limit that `docs/storage.md` states: no other node can notice the copy.
+#[test]
+fn the_only_member_of_a_group_loses_entries_if_it_starts_from_an_older_copy() {
+    let script = "\
+        seed 1798257839836427
+        cluster nodes=3 groups=1 shards=8 spares=1
+        network delay=200us..2000us lost=5 doubled=0 reordered=0
+        log keep=1048576 checkpoint=100000
+        patience 1000ms
+        calm 4067ms
+        at 66ms members 1 3
+        at 1923ms restore 3
+        client 8: renew e8 769ms
+        client 8: renew e9 529ms";
+    let report = judged(&script.parse().unwrap());
+    assert_eq!(report.violation.map(|violation| violation.property), Some("P4"));
+}
+
 #[test]
 fn the_canary_fails_every_run() {
     let report = run(&draw(0), &Options { canary: true, trace: Trace::Off });

@@ -96,8 +96,9 @@ pub fn draw(seed: u64) -> Plan {
         }
     }
     let mut events = drawing.events;
-    events.extend(copy(seed, &shape, calm_ms));
-    events.extend(changes_of_members(seed, &shape, calm_ms));
+    let changes = changes_of_members(seed, &shape, calm_ms);
+    events.extend(copy(seed, &shape, calm_ms, &changes));
+    events.extend(changes);
     events.sort_by_key(|event| event.at_ms);
     let mut clients = clients(luck);
     clients.extend(lender(seed));
@@ -177,12 +178,19 @@ fn add_jumps(plan: &mut Plan, luck: &mut Prng) {
 
 /// In one run of ten, a node is started from an older copy of its disk. This has a generator of its own, so
 /// that the other events of a seed stay the same.
-fn copy(seed: u64, shape: &Shape, calm_ms: u64) -> Option<Event> {
+///
+/// It is never a node that becomes the only member of a group. No other node knows its votes in that group, so the
+/// copy would lose chosen entries unnoticed.
+fn copy(seed: u64, shape: &Shape, calm_ms: u64, changes_of_members: &[Event]) -> Option<Event> {
     let mut luck = Prng::new(!seed);
     if !luck.chance(100) {
         return None;
     }
     let node = u32::try_from(luck.between(1, u64::from(shape.nodes))).unwrap_or(1);
+    let is_only_member = |event: &Event| matches!(&event.what, What::Members(_, nodes) if *nodes == [node]);
+    if changes_of_members.iter().any(is_only_member) {
+        return None;
+    }
     let what = What::Restore(Who::Node(node));
     Some(Event { at_ms: luck.below(calm_ms), what, lasts_ms: None })
 }
@@ -423,6 +431,20 @@ mod tests {
             assert_eq!(plan.to_string().parse(), Ok(plan));
         }
         assert_eq!(draw(7).shape.spares, 0);
+    }
+
+    #[test]
+    fn the_only_member_of_a_group_never_starts_from_a_copy() {
+        let mut copies = 0;
+        for plan in (CHANGING_MEMBERS..).take(2_000).map(draw) {
+            for event in &plan.events {
+                let What::Restore(Who::Node(node)) = event.what else { continue };
+                let is_alone = |event: &Event| matches!(&event.what, What::Members(_, all) if *all == [node]);
+                assert!(!plan.events.iter().any(is_alone), "{plan}");
+                copies += 1;
+            }
+        }
+        assert!(copies > 100, "{copies}");
     }
 
     #[test]
