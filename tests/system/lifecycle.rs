@@ -54,6 +54,27 @@ fn leadership_goes_to_a_node_that_was_just_restarted() {
     }
 }
 
+#[test]
+fn a_transfer_waits_for_the_election_of_a_leader() {
+    let mut nodes = Nodes::start(Plan::new(3));
+    nodes.kill(&[2, 3]);
+    until("a group without a leader", SOON, || nodes.leader(1).is_none().then_some(()));
+    let (endpoints, first) = (nodes.endpoints(), nodes.endpoint(1));
+    let transfer = ["member", "transfer-leader", "--group", "1", "--to", "1"];
+
+    let refused = kvctl_alone(&[&["--timeout", "1s", "-e", &first][..], &transfer].concat());
+    let words = String::from_utf8(refused.stderr).unwrap();
+    assert_eq!(refused.status.code(), Some(5), "{words}");
+    assert!(words.contains("error[NO_LEADER]: group 1 has no leader (1 of 3 nodes answer)"), "{words}");
+
+    let waiting = std::thread::spawn(move || kvctl(&endpoints, &transfer));
+    std::thread::sleep(Duration::from_millis(1_500));
+    assert!(!waiting.is_finished(), "the command gave up");
+    nodes.start_node(2);
+    let words = waiting.join().unwrap();
+    assert!(words.contains("n1 leads"), "{words}");
+}
+
 /// The ballots of the leaders of all groups, by node. They change with each new leader.
 fn ballots(nodes: &Nodes) -> Vec<Vec<(u32, u64)>> {
     let leading = |id| {

@@ -135,8 +135,7 @@ fn crashed_at(step: &str) -> Option<(Nodes, [String; 2])> {
     }
     // Only the coordinator's leader ends by itself.
     for (group, node) in [("1", "1"), ("2", "3")] {
-        let words = ["-e", &nodes.endpoint(1), "member", "transfer-leader", "--group", group, "--to", node];
-        until("the transfer", SOON, || kvctl_alone(&words).status.success().then_some(()));
+        kvctl(&nodes, &["member", "transfer-leader", "--group", group, "--to", node]);
     }
     nodes.kill(&[2]);
     nodes.crash_at(1, step);

@@ -123,11 +123,10 @@ async fn replica_to_ask(group: u32, node: Option<u32>, context: &Context) -> Res
             Err(nodes::nobody(&all, answers.iter().find_map(|answer| answer.as_ref().err())))
         }
         None => {
-            let who = wanted.map_or_else(
-                || "no node that answers".to_owned(),
-                |node| format!("n{node} doesn't answer, or"),
-            );
-            let message = format!("{who} has a replica of group {}", group);
+            let message = match wanted {
+                Some(node) => format!("n{node} doesn't answer, or isn't a node of this cluster"),
+                None => format!("no node that answers has a replica of group {group}"),
+            };
             Err(Failure::new(Exit::NotFound, "NOT_FOUND", message)
                 .hint("`kvctl status` shows nodes and groups"))
         }

@@ -141,7 +141,15 @@ async fn transfer_leader(group: u32, to: Option<u32>, context: &Context) -> Resu
         let from = match (first, leader) {
             (Some(from), _) => from,
             (None, Some(leader)) => *first.insert(leader),
-            (None, None) => return Err(no_leader(group, &all, &answers)),
+            (None, None) => {
+                check_group(group, &all, &answers)?;
+                if Instant::now() >= end {
+                    return Err(no_leader(group, &answers));
+                }
+                // The group may be electing one.
+                tokio::time::sleep(POLL).await;
+                continue;
+            }
         };
         // The answers are in the order of the nodes.
         let at = answers.iter().position(|answer| answer.as_ref().is_ok_and(|it| Some(it.node) == leader));
@@ -181,16 +189,22 @@ async fn transfer_leader(group: u32, to: Option<u32>, context: &Context) -> Resu
     }
 }
 
-fn no_leader(group: u32, all: &[Node], answers: &[Result<StatusResponse, Failure>]) -> Failure {
+/// Fails if it is pointless to wait for a leader, because no node answers or the group doesn't exist.
+fn check_group(group: u32, all: &[Node], answers: &[Result<StatusResponse, Failure>]) -> Result<(), Failure> {
+    if answers.iter().all(Result::is_err) {
+        return Err(nodes::nobody(all, answers.iter().find_map(|answer| answer.as_ref().err())));
+    }
+    let groups: Vec<u32> = answers.iter().flatten().flat_map(|it| &it.replicas).map(|it| it.group).collect();
+    // During the first start of a cluster, no node has replicas yet.
+    if answers.iter().all(Result::is_ok) && !groups.is_empty() && !groups.contains(&group) {
+        return Err(Failure::new(Exit::Unavailable, "NO_GROUP", format!("there is no group {group}")));
+    }
+    Ok(())
+}
+
+fn no_leader(group: u32, answers: &[Result<StatusResponse, Failure>]) -> Failure {
     let reached = answers.iter().flatten().count();
-    if reached == 0 {
-        return nodes::nobody(all, answers.iter().find_map(|answer| answer.as_ref().err()));
-    }
-    let has_group = |status: &StatusResponse| status.replicas.iter().any(|replica| replica.group == group);
-    if reached == all.len() && !answers.iter().flatten().any(has_group) {
-        return Failure::new(Exit::Unavailable, "NO_GROUP", format!("there is no group {group}"));
-    }
-    let message = format!("group {group} has no leader ({reached} of {} nodes answer)", all.len());
+    let message = format!("group {group} has no leader ({reached} of {} nodes answer)", answers.len());
     Failure::new(Exit::Unavailable, "NO_LEADER", message)
 }
 
