@@ -222,10 +222,9 @@ fn prefetch_requests<'a>(store: &Store, requests: impl Iterator<Item = Result<&'
     let requests = requests.filter_map(|bytes| Request::read(bytes.ok()?).ok());
     let keys = requests.filter_map(|request| Some((request.shard, *request.op.raw_key()?)));
     let (is_watched, mut histories) = (store.history_bytes() > 0, Vec::new());
-    let history = |id: ShardId| store.shard(id).ok()?.data().history.as_deref();
     let keys = keys.inspect(|(id, _)| {
         if is_watched {
-            histories.extend(history(*id).inspect(|history| history.prefetch()));
+            histories.extend(store.history(*id).inspect(|history| history.prefetch()));
         }
     });
     prefetch_keys(store, keys);

@@ -20,6 +20,7 @@ use crate::command::{Reply, Request};
 use crate::cut::{CutId, CutTable, Cuts};
 use crate::digest::{StateDigest, Table, hash_bytes, hash_numbers};
 use crate::handoff::{Discarded, NotServing, Open, ShardSlot};
+use crate::history::History;
 use crate::limits::Limits;
 use crate::query::{CopyStatus, Duty, TXNS_MAX};
 use crate::session::{Context, Head};
@@ -162,6 +163,11 @@ impl Store {
     /// The served shards whose changes are recorded, in ascending order.
     pub(crate) fn watched(&self) -> impl Iterator<Item = ShardId> + '_ {
         self.watched.iter().copied()
+    }
+
+    /// The history of a shard, if the shard is served and watched.
+    pub(crate) fn history(&self, shard: ShardId) -> Option<&History> {
+        self.shard(shard).ok()?.data().history.as_deref()
     }
 
     /// Memory of all histories, in bytes.

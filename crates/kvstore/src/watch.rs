@@ -33,10 +33,7 @@ pub(crate) fn end_histories(store: &mut Store, before_ms: u64) {
     if before_ms / CHECK_EVERY_MS == now_ms / CHECK_EVERY_MS {
         return;
     }
-    let until_ms = |shard: &ShardId| {
-        let history = store.shard(*shard).ok().and_then(|shard| shard.data().history.as_ref());
-        history.map_or(u64::MAX, |history| history.until_ms())
-    };
+    let until_ms = |shard: &ShardId| store.history(*shard).map_or(u64::MAX, History::until_ms);
     let ended: Vec<ShardId> = store.watched().filter(|shard| until_ms(shard) <= now_ms).collect();
     for shard in ended {
         let history = store.change(shard, |slot| slot.take_history()).flatten();
@@ -71,8 +68,7 @@ pub(crate) fn changes(
     }
     if keys_only.is_some() {
         // A filtered read visits all watched shards and finds little in each, so cache misses would dominate it.
-        let history = |id: ShardId| store.shard(id).ok()?.data().history.as_deref();
-        let histories = || shards.iter().filter_map(|(id, _)| history(*id));
+        let histories = || shards.iter().filter_map(|(id, _)| store.history(*id));
         histories().for_each(History::prefetch);
         histories().for_each(History::prefetch_newest);
     }
