@@ -141,7 +141,7 @@ fn crashed_at(step: &str) -> Option<(Nodes, [String; 2])> {
     nodes.crash_at(1, step);
     let [one, other] = keys.each_ref().map(|key| format!("{key}=new"));
     assert!(
-        !kvctl_alone(&["--timeout", "20s", "-e", &nodes.endpoint(1), "mput", &one, &other]).status.success()
+        !kvctl_alone(&["--timeout", "10s", "-e", &nodes.endpoint(1), "mput", &one, &other]).status.success()
     );
     let slots = until("the log", SOON, || nodes.slots(3, 1));
     let mut entries = slots.iter().filter(|slot| !slot.entry.is_empty()).map(|slot| {
