@@ -184,10 +184,6 @@ fn write_crate(dir: &Path) {
     let _ = writeln!(manifest, "scripted = {{ git = \"{}\" }}", url());
     manifest.push_str(FEATURES);
     manifest.push_str(&profiles(&fs::read_to_string(root().join("Cargo.toml")).unwrap()));
-    // The last table sets the optimization of packages. Like the workspace, doesn't optimize those of Synod.
-    for package in fs::read_dir(root().join("crates")).unwrap() {
-        let _ = writeln!(manifest, "{} = {{ opt-level = 0 }}", package.unwrap().file_name().display());
-    }
     write_empty(dir, &manifest);
     fs::create_dir(dir.join("tests")).unwrap();
     fs::write(dir.join("tests/shop.rs"), block(&page, "rust")).unwrap();
