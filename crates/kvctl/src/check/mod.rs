@@ -161,7 +161,7 @@ impl<'a> Run<'a> {
         led.extend(moves.then_some(shardmaster::ids::SHARDMASTER.0));
         let length = Duration::from_secs(args.seconds);
         let trouble = FaultInjector::new(context, rng(seed, 0), args.faults, led, length).await?;
-        let mover = moves.then(|| Mover::new(client, rng(seed, 1), groups.clone()));
+        let mover = if moves { Some(Mover::new(client, rng(seed, 1), groups.clone()).await?) } else { None };
         message(format!("seed {seed}"));
         // The prefix is new for each run, even with the same seed.
         let prefix = format!("check/{:08x}/", rand::random::<u32>());

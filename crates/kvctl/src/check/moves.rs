@@ -24,6 +24,8 @@ pub(super) struct Mover {
     client: Client,
     random: SmallRng,
     groups: Vec<u32>,
+    /// The group of each shard before the run. A routing table can't tell: it may be outdated.
+    before: Vec<u32>,
     /// The original group of each moved shard.
     origins: BTreeMap<u32, u32>,
     moves: u32,
@@ -31,8 +33,9 @@ pub(super) struct Mover {
 
 impl Mover {
     /// `groups` must contain at least two groups.
-    pub(super) fn new(client: Client, random: SmallRng, groups: Vec<u32>) -> Mover {
-        Mover { client, random, groups, origins: BTreeMap::new(), moves: 0 }
+    pub(super) async fn new(client: Client, random: SmallRng, groups: Vec<u32>) -> Result<Mover, Failure> {
+        let before = client.shardmaster().query(0).await?.desired;
+        Ok(Mover { client, random, groups, before, origins: BTreeMap::new(), moves: 0 })
     }
 
     /// Returns the number of moves that the shardmaster accepted.
@@ -62,8 +65,9 @@ impl Mover {
         let (shard, from) = (u32::from(place.shard.0), place.group.0);
         let others: Vec<u32> = self.groups.iter().copied().filter(|group| *group != from).collect();
         let to = others[self.random.random_range(0..others.len())];
+        let Some(origin) = self.before.get(usize::from(place.shard.0)) else { return Ok(()) };
         // Record the origin before the request, because the response may be lost.
-        self.origins.entry(shard).or_insert(from);
+        self.origins.insert(shard, *origin);
         match self.client.shardmaster().move_shards(&[shard], to, false).await {
             Ok(change) => self.moves += u32::from(!change.already),
             Err(error) if error.kind == ErrorKind::NotAuthenticated => return Err(error.into()),
@@ -76,9 +80,15 @@ impl Mover {
     /// Moves all shards back to their original groups and waits until they arrive.
     pub(super) async fn put_back(&mut self) {
         let end = Instant::now() + BACK_WITHIN;
+        // A move without an answer may still wait in the shardmaster's log, where no read sees it. So the first
+        // requests also name the shards that seem to be back: the log orders them after that move.
+        let mut all = true;
         while !self.origins.is_empty() && Instant::now() < end {
             // Retry after a failure: the shardmaster may be electing a leader.
-            if self.ask_back().await.is_err() || !self.origins.is_empty() {
+            if self.ask_back(all).await.is_ok() {
+                all = false;
+            }
+            if !self.origins.is_empty() {
                 tokio::time::sleep(POLL).await;
             }
         }
@@ -90,14 +100,16 @@ impl Mover {
             ));
         }
     }
-    /// Requests the return of shards that are assigned to another group, and forgets those that are back.
-    async fn ask_back(&mut self) -> Result<(), client::Error> {
+
+    /// Requests the return of `all` shards, or only of those that are assigned to another group. Forgets the shards
+    /// that are back.
+    async fn ask_back(&mut self, all: bool) -> Result<(), client::Error> {
         let shardmaster = self.client.shardmaster();
         let map = shardmaster.query(0).await?;
         let mut away: BTreeMap<u32, Vec<u32>> = BTreeMap::new();
         for (shard, origin) in &self.origins {
             let wanted = usize::try_from(*shard).ok().and_then(|shard| map.desired.get(shard));
-            if wanted != Some(origin) {
+            if all || wanted != Some(origin) {
                 away.entry(*origin).or_default().push(*shard);
             }
         }
