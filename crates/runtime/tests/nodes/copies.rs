@@ -86,6 +86,8 @@ async fn a_copy_that_was_made_while_the_node_ran_is_refused_also_after_a_restart
         cluster.write(number, 10).await;
     }
     cluster.settle().await;
+    // The leader announces its votes every 100 ms, and on a fast disk all these writes take less.
+    tokio::time::sleep(Duration::from_millis(500)).await;
     for id in 1..=3 {
         cluster.stop_node(id).await;
     }
