@@ -1,6 +1,6 @@
 // Drives a headless Chromium through its debugging pipe, without a package and without a port.
 
-import { Page } from "./page.mjs";
+import { eventually, Page } from "./page.mjs";
 
 const OPTIONS = [
   "--headless",
@@ -107,6 +107,14 @@ export class Browser extends Page {
     }[key];
     await this.send("Input.dispatchKeyEvent", { type: "keyDown", key, text, windowsVirtualKeyCode: code });
     await this.send("Input.dispatchKeyEvent", { type: "keyUp", key, windowsVirtualKeyCode: code });
+  }
+
+  /** Presses Tab until the element with this text has the focus. */
+  tabTo(text) {
+    return eventually(`Tab reaches ${text}`, async () => {
+      if (await this.run(`document.activeElement.textContent === ${JSON.stringify(text)}`)) return true;
+      await this.press("Tab");
+    });
   }
 
   /** Chooses a file in an input for files. */

@@ -11,6 +11,8 @@ let server;
 const text = (selector) => browser.text(selector);
 const click = (selector) => browser.click(selector);
 const says = (words) => browser.says(words);
+/** Waits for a request. The page shows some choices before it sends them to the console. */
+const requests = (request) => eventually(request, () => server.asked.includes(request));
 
 before(async () => {
   browser = await new Browser().start();
@@ -26,7 +28,7 @@ beforeEach(async (context) => {
     assert.deepEqual(errors, []);
   });
 });
-after(() => browser.stop());
+after(() => browser?.stop());
 
 test("somebody kills the leader and starts it again, with one button each", async () => {
   assert.match(await text(".sentence button"), /Kill the leader/);
@@ -70,8 +72,8 @@ test("the last picture stays when the console ends, and the page goes on when it
 });
 
 test("everything can be reached with the keyboard", async () => {
-  while (!(await browser.run("document.activeElement.matches('.sentence button')")))
-    await browser.press("Tab");
+  await browser.tabTo("Kill the leader");
+  assert.ok(await browser.run("document.activeElement.matches('.sentence button')"));
   await browser.press("Enter");
   await says("n1 is down.");
   // The button keeps the focus, and now starts the node.
@@ -101,7 +103,7 @@ test("everything can be reached with the keyboard", async () => {
   for (const letter of "ann") await browser.press(letter);
   await browser.press("Enter");
   await browser.until("document.querySelector('.found')");
-  assert.ok(server.asked.includes("GET /v1/live/locate?key=ann"));
+  await requests("GET /v1/live/locate?key=ann");
   await browser.press("/");
   await browser.until("document.querySelector('[name=slot]')");
   await browser.run("document.querySelector('[name=slot]').focus()");
@@ -120,7 +122,7 @@ test("a click on a second of the last minute shows its slowest write", async () 
   // 30 seconds ago, it was a write to group 2.
   await clickAt(0.5);
   await browser.until("document.querySelector('select').value === 'w511'");
-  assert.ok(server.asked.includes("GET /v1/live/pictures?group=2&life=w511"), server.asked.join("\n"));
+  await requests("GET /v1/live/pictures?group=2&life=w511");
   await browser.press("t");
   await click(".minute button.link");
   await browser.until("document.querySelector('select').value === 'w512'");

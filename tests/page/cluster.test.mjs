@@ -54,8 +54,12 @@ async function seeFailover(page, context, press) {
     page.until(`${events}.includes("chosen") && ${events}.some((text) => /\\banswer\\b/.test(text))`),
   );
   await page.until(leader);
-  const killed = await page.run(leader);
+  // The leader may change at any time, so the page notes which node leads at the moment of the click.
+  await page.run(
+    `addEventListener("click", () => { window.killed = ${leader} }, { capture: true, once: true })`,
+  );
   await press("Kill the leader");
+  const killed = await page.run("window.killed");
   await step(`${killed} is killed`, page.until(`${down} === "${killed}"`));
   await step("another node leads", page.until(`${leader} && ${leader} !== "${killed}"`));
   await step("no write was lost", page.says(`${killed} is down.`, "none was lost, none ran twice"));
@@ -63,8 +67,9 @@ async function seeFailover(page, context, press) {
   await step(`${killed} is back`, page.until(`${leader} && !${down}`));
 }
 
-/** Checks for a while that no client calls a node. */
+/** Waits until the last connection to a node is closed, and checks for a while that no client calls one. */
 async function isQuiet() {
+  await eventually("no connection is left", async () => (await demo.connections()) === 0);
   const calls = await demo.calls();
   for (const end = Date.now() + QUIET_MS; Date.now() < end; await pause(20)) {
     assert.equal(await demo.connections(), 0);
@@ -83,10 +88,7 @@ test("the keyboard alone does the same", async (context) => {
     await browser.until(
       `[...document.querySelectorAll("button:enabled")].some((it) => it.textContent === "${words}")`,
     );
-    await eventually(`Tab reaches ${words}`, async () => {
-      if (await browser.run(`document.activeElement.textContent === "${words}"`)) return true;
-      await browser.press("Tab");
-    });
+    await browser.tabTo(words);
     await browser.press("Enter");
   });
 });
@@ -140,6 +142,8 @@ test("a page says that its console was killed", async () => {
   await console.end("SIGKILL");
   await browser.says("The console has ended.");
   assert.ok(await browser.run(leader), "the last picture stays");
+  // The browser reports each failed attempt to reconnect, until the page is closed.
+  await browser.open("about:blank");
   browser.errors = [];
 });
 
@@ -148,7 +152,6 @@ test("when the last page is closed, the console leaves the nodes alone", async (
   await browser.until(leader);
   assert.notEqual(await demo.connections(), 0);
   await browser.open("about:blank");
-  await eventually("no connection is left", async () => (await demo.connections()) === 0);
   await isQuiet();
 });
 

@@ -2,10 +2,17 @@
 // pictures. Killing a node leads to one picture, starting it to another. Run it to open the page in a browser.
 
 import { readFile } from "node:fs/promises";
+import { setTimeout as pause } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { serve } from "./serve.mjs";
 
 export const KEY = "0123456789abcdef";
+
+/**
+ * Delay before a request is handled. A test that doesn't wait for a request or its answer then fails on every
+ * machine, not only on a busy one.
+ */
+const LATENCY_MS = 100;
 
 const frozen = async (name) =>
   JSON.parse(await readFile(new URL(`frozen/${name}.json`, import.meta.url), "utf8"));
@@ -39,6 +46,9 @@ export class Console {
     const json = (value, status = 200) => response.writeHead(status).end(JSON.stringify(value));
     let body = "";
     for await (const part of request.setEncoding("utf8")) body += part;
+    await pause(LATENCY_MS);
+    // The page has cancelled the request. A stream that started now would never end.
+    if (request.socket.destroyed) return true;
     this.asked.push(`${request.method} ${url.pathname}${url.search}${body && ` ${body.slice(0, 100)}`}`);
     if (request.headers.authorization !== `Bearer ${KEY}`) {
       json({ error: "open the address that `kvctl console` printed" }, 401);
