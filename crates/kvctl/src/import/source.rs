@@ -41,8 +41,8 @@ impl Input {
         if facts.is_dir() {
             return Err(Failure::usage("is a directory").at(path.display()));
         }
-        // `/dev/stdin` may be a regular file, but it is a different one each time.
-        let is_alias = ["/dev", "/proc"].iter().any(|folder| path.starts_with(folder));
+        // These paths may lead to a regular file, but to a different one each time.
+        let is_alias = ["/dev/stdin", "/dev/fd", "/proc"].iter().any(|alias| path.starts_with(alias));
         if !facts.is_file() || is_alias {
             return Ok(Input::Stream(Arc::new(file)));
         }
@@ -180,5 +180,22 @@ fn read_all(from: impl Read, send: &mpsc::Sender<io::Result<Vec<u8>>>) -> io::Re
             return Ok(());
         }
         text.consume(length);
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use std::os::fd::AsRawFd as _;
+
+    use super::*;
+
+    #[test]
+    fn a_file_in_shared_memory_can_be_resumed_but_not_through_its_descriptor() {
+        let file = tempfile::NamedTempFile::new_in("/dev/shm").unwrap();
+        assert_eq!(Input::open(file.path()).unwrap().path(), Some(file.path()));
+        for folder in ["/dev/fd", "/proc/self/fd"] {
+            let alias = Path::new(folder).join(file.as_raw_fd().to_string());
+            assert_eq!(Input::open(&alias).unwrap().path(), None, "{folder}");
+        }
     }
 }
