@@ -147,7 +147,7 @@ impl Demo {
     /// Returns a command that runs `kvctl` against this cluster.
     pub fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(self.programs.join("kvctl"));
-        command.args(arguments).env("KVCTL_DEMO", &self.dir).stdin(Stdio::null());
+        command.args(arguments).env("KVCTL_DEMO", &self.dir).envs([NODE_TIMEOUT]).stdin(Stdio::null());
         checkpoint_sooner(&mut command);
         command
     }
@@ -227,13 +227,16 @@ impl Drop for Demo {
     }
 }
 
+/// The environment variable that keeps `kvctl` from reporting a node as down only because the machine is busy.
+pub const NODE_TIMEOUT: (&str, &str) = ("KVCTL_NODE_TIMEOUT", "4s");
+
 /// Runs `kvctl` without a cluster.
 ///
 /// # Panics
 /// If it can't be started.
 pub fn kvctl_alone(arguments: &[&str]) -> Output {
     let mut command = Command::new(binaries().join("kvctl"));
-    command.args(arguments).env_remove("KVCTL_DEMO").stdin(Stdio::null());
+    command.args(arguments).env_remove("KVCTL_DEMO").envs([NODE_TIMEOUT]).stdin(Stdio::null());
     command.output().expect("kvctl starts")
 }
 

@@ -69,7 +69,11 @@ fn assert_ends(output: &Output, code: i32, part: &str) {
 
 fn command(nodes: &Nodes, arguments: &[&str]) -> Command {
     let mut command = Command::new(binaries().join("kvctl"));
-    command.args(["-e", &nodes.endpoints().join(",")]).args(arguments).env("KVCTL_TIMEOUT", "30s");
+    command
+        .args(["-e", &nodes.endpoints().join(",")])
+        .args(arguments)
+        .env("KVCTL_TIMEOUT", "30s")
+        .envs([tests::NODE_TIMEOUT]);
     command
 }
 

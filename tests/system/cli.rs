@@ -202,15 +202,21 @@ fn unavailable_unknown_and_interrupted() {
     for follower in &followers {
         demo.ok(&["fault", "pause", "--node", follower]);
     }
+    let mut patient = demo.command(&["--timeout", "60s", "--node-timeout", "60s", "-o", "json", "status"]);
+    let patient = patient.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let output = demo.kvctl(&["--timeout", "2s", "append", "k", "!"]);
     assert!(matches!(code(&output), 5 | 6), "{}", words(&output));
     let status = std::time::Instant::now();
-    let partial = demo.kvctl(&["-o", "json", "status"]);
+    let partial = demo.command(&["-o", "json", "status"]).env_remove(tests::NODE_TIMEOUT.0).output().unwrap();
     assert!(status.elapsed() < Duration::from_secs(4), "status took {:?}", status.elapsed());
     assert!(!partial.stdout.is_empty(), "{}", words(&partial));
     for follower in &followers {
         demo.ok(&["fault", "resume", "--node", follower]);
     }
+    // With a longer node timeout, `status` waits until the paused nodes answer.
+    let complete = String::from_utf8(patient.wait_with_output().unwrap().stdout).unwrap();
+    assert!(String::from_utf8_lossy(&partial.stdout).contains("no answer in 900 ms"), "{partial:?}");
+    assert!(complete.contains("\"nodes\"") && !complete.contains("no answer in"), "{complete}");
     demo.ok(&["--timeout", "20s", "put", "after", "all"]);
     let value = demo.ok(&["-o", "raw", "get", "k"]);
     if code(&output) == 5 {

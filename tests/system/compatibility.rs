@@ -282,6 +282,7 @@ fn data_of_the_release_opens_whole() {
             .args(["--endpoints", "127.0.0.1:27401,127.0.0.1:27402,127.0.0.1:27403"])
             .args(words)
             .env_remove("KVCTL_DEMO")
+            .envs([tests::NODE_TIMEOUT])
             .stdin(Stdio::null());
         command.output().unwrap()
     };

@@ -27,7 +27,9 @@ impl Background {
     fn start(nodes: &Nodes, line: &str) -> Background {
         let mut command = Command::new(binaries().join("kvctl"));
         command.args(["--timeout", "30s", "-e", &nodes.endpoints().join(",")]).args(line.split(' '));
-        Background(command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap())
+        Background(
+            command.envs([tests::NODE_TIMEOUT]).stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap(),
+        )
     }
 
     fn is_running(&mut self) -> bool {

@@ -74,7 +74,7 @@ impl Node {
     fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(tests::binaries().join("kvctl"));
         command.args(["-e", &self.0.endpoint(1)]).args(arguments).env_clear().env("KVCTL_TIMEOUT", "20s");
-        command.stdin(Stdio::null());
+        command.envs([tests::NODE_TIMEOUT]).stdin(Stdio::null());
         command
     }
 

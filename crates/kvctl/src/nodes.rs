@@ -18,9 +18,6 @@ use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::settings::Endpoints;
 
-/// Timeout of a call to one node. It keeps the time for finding the nodes and calling all of them under 2 s.
-const NODE_WITHIN: Duration = Duration::from_millis(900);
-
 /// A node and its address for clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Node {
@@ -54,7 +51,7 @@ impl CallOptions {
 
 /// Returns the options for a call to one node.
 pub(crate) fn reach(context: &Context) -> CallOptions {
-    CallOptions { within: context.settings.timeout.min(NODE_WITHIN), access: context.settings.access.clone() }
+    CallOptions { within: context.settings.node_timeout, access: context.settings.access.clone() }
 }
 
 /// Returns all nodes, ordered by id. They come from the routing table of the first node that answers and, for
@@ -206,8 +203,12 @@ pub(crate) fn nobody(nodes: &[Node], reason: Option<&Failure>) -> Failure {
     }
     let addresses = nodes.iter().map(|node| node.address.as_str()).collect::<Vec<_>>().join(", ");
     let why = reason.map(|failure| format!(": {}", failure.message())).unwrap_or_default();
-    Failure::new(Exit::Unavailable, "UNAVAILABLE", format!("no node answers ({addresses}){why}"))
-        .hint("is the cluster running, and are the --endpoints right? `kvctl demo` starts one")
+    let hint = if reason.is_some_and(Failure::is_timeout) {
+        "are the --endpoints right? If the nodes are busy or far away, raise --node-timeout"
+    } else {
+        "is the cluster running, and are the --endpoints right? `kvctl demo` starts one"
+    };
+    Failure::new(Exit::Unavailable, "UNAVAILABLE", format!("no node answers ({addresses}){why}")).hint(hint)
 }
 
 /// Returns the node that leads a group, according to the nodes themselves. If several nodes report that they
@@ -269,5 +270,14 @@ mod tests {
         let failure = answers[0].as_ref().unwrap_err();
         assert_eq!(failure.exit(), Exit::Unavailable);
         assert!(nobody(&[node], Some(failure)).report().contains("127.0.0.1:1"));
+    }
+
+    #[tokio::test]
+    async fn a_silent_node_leads_to_a_hint_about_the_node_timeout() {
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let nodes = [Node { id: None, address: silent.local_addr().unwrap().to_string() }];
+        let answers = statuses(&nodes, &CallOptions::plain(Duration::from_millis(50))).await;
+        let report = nobody(&nodes, answers[0].as_ref().err()).report();
+        assert!(report.contains("raise --node-timeout"), "{report}");
     }
 }

@@ -16,6 +16,8 @@ use crate::output::Format;
 /// Default endpoints: the ports that `kvctl demo` uses if they are free.
 const DEFAULT_ENDPOINTS: [&str; 3] = ["127.0.0.1:7101", "127.0.0.1:7102", "127.0.0.1:7103"];
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
+/// With this timeout, `status` finds the nodes and calls all of them within 2 s, even if some don't answer.
+const DEFAULT_NODE_TIMEOUT: Duration = Duration::from_millis(900);
 
 /// Flags of all commands.
 #[derive(clap::Args, Clone, Debug, Default)]
@@ -33,6 +35,11 @@ pub(crate) struct Flags {
     /// Timeout of an operation including its retries, such as 500ms or 2m [env: KVCTL_TIMEOUT] [default: 5s]
     #[arg(long, global = true, value_name = "TIME", value_parser = timeout)]
     pub(crate) timeout: Option<Duration>,
+
+    /// How long status and other commands that ask all nodes wait for each one; at most --timeout
+    /// [env: KVCTL_NODE_TIMEOUT] [default: 900ms]
+    #[arg(long, global = true, value_name = "TIME", value_parser = timeout)]
+    pub(crate) node_timeout: Option<Duration>,
 
     /// Consistency of reads: linearizable, lease or stale [env: KVCTL_CONSISTENCY] [default: linearizable]
     #[arg(long, global = true, value_enum, value_name = "KIND", hide_possible_values = true)]
@@ -64,6 +71,7 @@ impl Flags {
         }
         self.output = self.output.or(outer.output);
         self.timeout = self.timeout.or(outer.timeout);
+        self.node_timeout = self.node_timeout.or(outer.node_timeout);
         self.consistency = self.consistency.or(outer.consistency);
         self.cacert = self.cacert.or_else(|| outer.cacert.clone());
         self.cert = self.cert.or_else(|| outer.cert.clone());
@@ -101,6 +109,8 @@ pub(crate) struct Settings {
     pub(crate) endpoints: Endpoints,
     pub(crate) output: Format,
     pub(crate) timeout: Duration,
+    /// Timeout of an admin call to one node. It is never longer than `timeout`.
+    pub(crate) node_timeout: Duration,
     pub(crate) consistency: ReadConsistency,
     /// Credentials and trusted certificates.
     pub(crate) access: Access,
@@ -115,6 +125,7 @@ pub(crate) struct File {
     endpoints: Option<Addresses>,
     output: Option<Format>,
     timeout: Option<String>,
+    node_timeout: Option<String>,
     consistency: Option<ReadConsistency>,
     cacert: Option<PathBuf>,
     cert: Option<PathBuf>,
@@ -202,17 +213,12 @@ impl Settings {
                 AccessFiles::of_flags(flags).or(AccessFiles::of_environment(env)).or(of_file)
             }
         };
-        let timeout = match (flags.timeout, env("KVCTL_TIMEOUT"), file.timeout) {
-            (Some(timeout), ..) => timeout,
-            (None, Some(text), _) => {
-                self::timeout(&text).map_err(|e| Failure::usage(e).at("KVCTL_TIMEOUT"))?
-            }
-            (None, None, Some(text)) => self::timeout(&text).map_err(|e| Failure::usage(e).at("timeout"))?,
-            (None, None, None) => DEFAULT_TIMEOUT,
-        };
+        let timeout = pick_timeout(flags.timeout, env, "timeout", file.timeout)?.unwrap_or(DEFAULT_TIMEOUT);
+        let node_timeout = pick_timeout(flags.node_timeout, env, "node_timeout", file.node_timeout)?;
         Ok(Settings {
             endpoints,
             timeout,
+            node_timeout: node_timeout.unwrap_or(DEFAULT_NODE_TIMEOUT).min(timeout),
             output: pick(flags.output, env("KVCTL_OUTPUT"), "KVCTL_OUTPUT", file.output)?,
             consistency: pick(
                 flags.consistency,
@@ -247,6 +253,22 @@ fn pick<T: clap::ValueEnum + Default>(
         }),
         (None, None) => Ok(file.unwrap_or_default()),
     }
+}
+
+/// Returns the timeout of the flag, the environment or the file, in this order. `key` is its name in the file.
+fn pick_timeout(
+    flag: Option<Duration>,
+    env: &dyn Fn(&str) -> Option<String>,
+    key: &str,
+    file: Option<String>,
+) -> Result<Option<Duration>, Failure> {
+    let variable = format!("KVCTL_{}", key.to_uppercase());
+    let (source, text) = match (flag, env(&variable), file) {
+        (None, Some(text), _) => (variable.as_str(), text),
+        (None, None, Some(text)) => (key, text),
+        _ => return Ok(flag),
+    };
+    timeout(&text).map(Some).map_err(|e| Failure::usage(e).at(source))
 }
 
 fn names<T: clap::ValueEnum>() -> String {
@@ -329,6 +351,25 @@ mod tests {
 
         let with_flag = resolve(&flags, &env, file).unwrap();
         assert_eq!(with_flag.endpoints, Endpoints::Listed(vec!["g:1".into()]));
+    }
+
+    #[test]
+    fn the_node_timeout_can_be_raised_up_to_the_timeout() {
+        let millis = |flags: &Flags, env: &[(&str, &str)], file: &str| {
+            resolve(flags, env, file).map(|it| it.node_timeout.as_millis()).map_err(|it| it.report())
+        };
+        let none = Flags::default();
+        let flag = Flags { node_timeout: Some(Duration::from_secs(4)), ..Flags::default() };
+        let (env, file) = ([("KVCTL_NODE_TIMEOUT", "3s")], "node_timeout = '2s'");
+        assert_eq!(millis(&none, &[], ""), Ok(900));
+        assert_eq!(millis(&none, &[], file), Ok(2000));
+        assert_eq!(millis(&none, &env, file), Ok(3000));
+        assert_eq!(millis(&flag, &env, file), Ok(4000));
+        assert_eq!(millis(&flag, &[], "timeout = '500ms'"), Ok(500));
+        assert!(
+            millis(&none, &[("KVCTL_NODE_TIMEOUT", "3")], "").unwrap_err().contains("KVCTL_NODE_TIMEOUT")
+        );
+        assert!(millis(&none, &[], "node_timeout = '0s'").unwrap_err().contains("node_timeout"));
     }
 
     #[test]

@@ -32,6 +32,8 @@ fn kvctl_at<S: AsRef<OsStr>>(endpoints: &str, args: &[S]) -> Command {
     }
     // No home, no configuration file.
     command.env_remove("HOME").env_remove("XDG_CONFIG_HOME");
+    // A node must not count as down only because the machine is busy.
+    command.env("KVCTL_NODE_TIMEOUT", "4s");
     command.arg("-e").arg(endpoints).args(args);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     command
