@@ -216,7 +216,7 @@ fn unavailable_unknown_and_interrupted() {
     // With a longer node timeout, `status` waits until the paused nodes answer.
     let complete = String::from_utf8(patient.wait_with_output().unwrap().stdout).unwrap();
     assert!(String::from_utf8_lossy(&partial.stdout).contains("no answer in 900 ms"), "{partial:?}");
-    assert!(complete.contains("\"nodes\"") && !complete.contains("no answer in"), "{complete}");
+    assert_eq!(complete.matches("\"up\":true").count(), 3, "{complete}");
     demo.ok(&["--timeout", "20s", "put", "after", "all"]);
     let value = demo.ok(&["-o", "raw", "get", "k"]);
     if code(&output) == 5 {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use client::{Access, Authorized};
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 use tonic::{Response, Status};
 use wire::v1::admin_client::AdminClient;
 use wire::v1::shardmaster_client::ShardmasterClient;
@@ -46,6 +47,22 @@ impl CallOptions {
     /// Options for a demo cluster, which uses no TLS and needs no credentials.
     pub(crate) fn plain(within: Duration) -> CallOptions {
         CallOptions { within, access: Access::default() }
+    }
+
+    /// Waits for a call until the timeout. The connection has a timer of the same length, and the failure is the
+    /// same whichever fires first.
+    pub(crate) async fn limit<T>(
+        &self,
+        call: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Failure> {
+        let began = Instant::now();
+        match tokio::time::timeout(self.within, call).await {
+            Ok(answer) if answer.is_ok() || began.elapsed() < self.within => answer,
+            _ => {
+                let message = format!("no answer in {} ms", self.within.as_millis());
+                Err(Failure::new(Exit::Unavailable, "TIMEOUT", message))
+            }
+        }
     }
 }
 
@@ -120,18 +137,16 @@ where
     F: FnOnce(AdminClient<Authorized>) -> Answering,
     Answering: Future<Output = Result<Response<T>, Status>>,
 {
-    let CallOptions { within, access } = reach;
-    let answered = tokio::time::timeout(within, async {
-        let node = client::admin(&address, within, &access).await?;
+    let CallOptions { within, access } = &reach;
+    let answered = reach.limit(async {
+        let node = client::admin(&address, *within, access).await?;
         let failed = |status| match access.refusal(&address, &status) {
             Some(refusal) => Failure::from(refusal),
             None => Failure::from(status),
         };
         Ok(ask(node).await.map_err(failed)?.into_inner())
     });
-    answered.await.unwrap_or_else(|_| {
-        Err(Failure::new(Exit::Unavailable, "TIMEOUT", format!("no answer in {} ms", within.as_millis())))
-    })
+    answered.await
 }
 
 /// Returns the status of each of these nodes.
@@ -270,6 +285,21 @@ mod tests {
         let failure = answers[0].as_ref().unwrap_err();
         assert_eq!(failure.exit(), Exit::Unavailable);
         assert!(nobody(&[node], Some(failure)).report().contains("127.0.0.1:1"));
+    }
+
+    #[tokio::test]
+    async fn a_timeout_has_one_message_even_if_the_timer_of_the_connection_fires_first() {
+        let reach = CallOptions::plain(Duration::from_millis(20));
+        let expired = async {
+            // Blocks, so that the timer of `limit` can't fire.
+            std::thread::sleep(reach.within);
+            Err::<(), _>(Failure::from(Status::cancelled("Timeout expired")))
+        };
+        assert_eq!(reach.limit(expired).await.unwrap_err().message(), "no answer in 20 ms");
+
+        let refused = async { Err::<(), _>(Failure::from(Status::unavailable("refused"))) };
+        let reach = CallOptions::plain(Duration::from_secs(60));
+        assert_eq!(reach.limit(refused).await.unwrap_err().message(), "refused");
     }
 
     #[tokio::test]

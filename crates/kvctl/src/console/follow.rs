@@ -195,15 +195,11 @@ impl Follower {
     async fn ask(self: Arc<Self>) {
         let mut connected = None;
         loop {
-            match timeout(self.reach.within, self.ask_once(&mut connected)).await {
-                Ok(Ok(answers)) => self.live.answered(self.node, answers),
-                failed => {
+            match self.reach.limit(self.ask_once(&mut connected)).await {
+                Ok(answers) => self.live.answered(self.node, answers),
+                Err(failure) => {
                     connected = None;
-                    let why = match failed {
-                        Ok(Err(failure)) => failure.message().to_owned(),
-                        _ => format!("no answer in {} ms", self.reach.within.as_millis()),
-                    };
-                    let why = self.state_of_process().map_or(why, str::to_owned);
+                    let why = self.state_of_process().unwrap_or(failure.message()).to_owned();
                     self.live.report(|reports| reports.silent(self.node, why));
                 }
             }
