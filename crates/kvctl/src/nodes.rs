@@ -287,18 +287,17 @@ mod tests {
         assert!(nobody(&[node], Some(failure)).report().contains("127.0.0.1:1"));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_timeout_has_one_message_even_if_the_timer_of_the_connection_fires_first() {
         let reach = CallOptions::plain(Duration::from_millis(20));
         let expired = async {
-            // Blocks, so that the timer of `limit` can't fire.
-            std::thread::sleep(reach.within);
+            // The timer of the connection, in virtual time.
+            tokio::time::sleep(reach.within).await;
             Err::<(), _>(Failure::from(Status::cancelled("Timeout expired")))
         };
         assert_eq!(reach.limit(expired).await.unwrap_err().message(), "no answer in 20 ms");
 
         let refused = async { Err::<(), _>(Failure::from(Status::unavailable("refused"))) };
-        let reach = CallOptions::plain(Duration::from_secs(60));
         assert_eq!(reach.limit(refused).await.unwrap_err().message(), "refused");
     }
 

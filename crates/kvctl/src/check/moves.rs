@@ -1,6 +1,6 @@
 //! Moves shards of the keys in use to other groups, and back to their original groups at the end of the run.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -26,8 +26,8 @@ pub(super) struct Mover {
     groups: Vec<u32>,
     /// The group of each shard before the run. A routing table can't tell: it may be outdated.
     before: Vec<u32>,
-    /// The original group of each moved shard.
-    origins: BTreeMap<u32, u32>,
+    /// The shards that may have left their original group.
+    moved: BTreeSet<u32>,
     moves: u32,
 }
 
@@ -35,7 +35,7 @@ impl Mover {
     /// `groups` must contain at least two groups.
     pub(super) async fn new(client: Client, random: SmallRng, groups: Vec<u32>) -> Result<Mover, Failure> {
         let before = client.shardmaster().query(0).await?.desired;
-        Ok(Mover { client, random, groups, before, origins: BTreeMap::new(), moves: 0 })
+        Ok(Mover { client, random, groups, before, moved: BTreeSet::new(), moves: 0 })
     }
 
     /// Returns the number of moves that the shardmaster accepted.
@@ -65,9 +65,8 @@ impl Mover {
         let (shard, from) = (u32::from(place.shard.0), place.group.0);
         let others: Vec<u32> = self.groups.iter().copied().filter(|group| *group != from).collect();
         let to = others[self.random.random_range(0..others.len())];
-        let Some(origin) = self.before.get(usize::from(place.shard.0)) else { return Ok(()) };
-        // Record the origin before the request, because the response may be lost.
-        self.origins.insert(shard, *origin);
+        // Record the shard before the request, because the response may be lost.
+        self.moved.insert(shard);
         match self.client.shardmaster().move_shards(&[shard], to, false).await {
             Ok(change) => self.moves += u32::from(!change.already),
             Err(error) if error.kind == ErrorKind::NotAuthenticated => return Err(error.into()),
@@ -83,17 +82,17 @@ impl Mover {
         // A move without an answer may still wait in the shardmaster's log, where no read sees it. So the first
         // requests also name the shards that seem to be back: the log orders them after that move.
         let mut all = true;
-        while !self.origins.is_empty() && Instant::now() < end {
+        while !self.moved.is_empty() && Instant::now() < end {
             // Retry after a failure: the shardmaster may be electing a leader.
             if self.ask_back(all).await.is_ok() {
                 all = false;
             }
-            if !self.origins.is_empty() {
+            if !self.moved.is_empty() {
                 tokio::time::sleep(POLL).await;
             }
         }
-        if !self.origins.is_empty() {
-            let shards: Vec<String> = self.origins.keys().map(u32::to_string).collect();
+        if !self.moved.is_empty() {
+            let shards: Vec<String> = self.moved.iter().map(u32::to_string).collect();
             message(format!(
                 "shards {} aren't back where they were: kvctl migration list",
                 shards.join(", ")
@@ -107,10 +106,9 @@ impl Mover {
         let shardmaster = self.client.shardmaster();
         let map = shardmaster.query(0).await?;
         let mut away: BTreeMap<u32, Vec<u32>> = BTreeMap::new();
-        for (shard, origin) in &self.origins {
-            let wanted = usize::try_from(*shard).ok().and_then(|shard| map.desired.get(shard));
-            if all || wanted != Some(origin) {
-                away.entry(*origin).or_default().push(*shard);
+        for (shard, (origin, wanted)) in (0..).zip(self.before.iter().zip(&map.desired)) {
+            if self.moved.contains(&shard) && (all || wanted != origin) {
+                away.entry(*origin).or_default().push(shard);
             }
         }
         for (group, shards) in &away {
@@ -119,7 +117,7 @@ impl Mover {
         let moving = shardmaster.migrations().await?.migrations;
         let is_back = |shard: &u32| moving.iter().all(|migration| migration.shard != *shard);
         let asked = |shard: &u32| away.values().flatten().any(|away| away == shard);
-        self.origins.retain(|shard, _| asked(shard) || !is_back(shard));
+        self.moved.retain(|shard| asked(shard) || !is_back(shard));
         Ok(())
     }
 }
