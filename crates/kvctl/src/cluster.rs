@@ -4,8 +4,8 @@
 //! only once, so that the cluster restarts on the same ports. `DIR/nN/data` is the node's data directory, and
 //! `DIR/nN/kvserver.log` contains its output.
 
-use std::fs::{self, File};
-use std::io::{self, PipeReader, PipeWriter, Write as _};
+use std::fs::{self, File, TryLockError};
+use std::io::{self, PipeReader, PipeWriter};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use tokio::process::{Child, Command};
 
+use crate::durable;
 use crate::failure::{Exit, Failure};
 use crate::process::{self, State};
 
@@ -159,7 +160,8 @@ impl DemoDirectory {
     /// addresses by now.
     pub(crate) fn running(&self) -> Result<DemoFile, Failure> {
         let file = self.read()?;
-        let is_over = || File::open(self.lock_path()).is_ok_and(|lock| lock.try_lock_shared().is_ok());
+        let is_free = |lock: File| !matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock));
+        let is_over = || File::open(self.lock_path()).is_ok_and(is_free);
         if file.nodes.iter().all(|node| self.state(node) == State::Gone) && is_over() {
             return Err(self.nobody_runs());
         }
@@ -192,7 +194,7 @@ impl DemoDirectory {
     /// same.
     pub(crate) fn set_pid(&self, id: u32, pid: u32) -> Result<(), Failure> {
         let path = self.0.join("demo.json.lock");
-        let lock = File::create(&path).and_then(|file| file.lock().map(|()| file));
+        let lock = durable::open_lock(&path).and_then(|file| durable::lock(&file).map(|()| file));
         let _lock = lock.map_err(|e| Failure::local(path.display(), &e))?;
         let mut file = self.read()?;
         for node in file.nodes.iter_mut().filter(|node| node.id == id) {
@@ -280,16 +282,8 @@ fn server_path() -> Result<PathBuf, Failure> {
     ))
 }
 
-/// Writes a temporary file and renames it to `path`, so that a reader sees either the old or the new
-/// contents.
-pub(crate) fn replace_file(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
-    let mut temporary = path.as_os_str().to_owned();
-    temporary.push(".new");
-    let temporary = PathBuf::from(temporary);
-    File::create(&temporary)
-        .and_then(|mut file| file.write_all(bytes))
-        .and_then(|()| fs::rename(&temporary, path))
-        .map_err(|e| Failure::local(path.display(), &e))
+fn replace_file(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
+    durable::replace_public(path, bytes).map_err(|e| Failure::local(path.display(), &e))
 }
 
 #[cfg(test)]

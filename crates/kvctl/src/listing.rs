@@ -57,6 +57,8 @@ pub(crate) async fn list(
         print(Listing::Snapshot { scan: snapshot.scan(prefix, keys_only), left: limit.unwrap_or(u64::MAX) })
             .await?;
         let Some(path) = &flags.cursor else { return Ok(()) };
+        // After a crash, the cursor must not be ahead of the output.
+        crate::durable::sync_stdout()?;
         let saved = watch::replace(path, &watch::cursor_text(&snapshot.cursor()));
         saved.map_err(|e| Failure::local(files::shown(path), &e))
     };

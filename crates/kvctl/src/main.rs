@@ -13,6 +13,7 @@ mod console;
 mod context;
 mod credentials;
 mod demo;
+mod durable;
 mod expiry;
 mod export;
 mod failure;

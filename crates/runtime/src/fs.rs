@@ -280,6 +280,17 @@ struct RealLock {
 
 impl FsLock for RealLock {}
 
+/// Explains the error of a file system that has no locks.
+fn lock_error(error: io::Error) -> io::Error {
+    use rustix::io::Errno;
+    let unsupported = [Errno::NOLCK, Errno::NOSYS, Errno::NOTSUP, Errno::OPNOTSUPP, Errno::INVAL];
+    if !Errno::from_io_error(&error).is_some_and(|code| unsupported.contains(&code)) {
+        return error;
+    }
+    let reason = "its file system has no locks, so a second process could damage the data; use a local disk";
+    io::Error::new(ErrorKind::Unsupported, format!("{reason}: {error}"))
+}
+
 impl FsFile for RealFile {
     fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
         let is_large = bytes.len() >= DIRECT_BYTES;
@@ -402,7 +413,7 @@ impl Fs for RealFs {
         match file.try_lock() {
             Ok(()) => Ok(Box::new(RealLock { _held: file })),
             Err(TryLockError::WouldBlock) => Err(ErrorKind::WouldBlock.into()),
-            Err(TryLockError::Error(error)) => Err(error),
+            Err(TryLockError::Error(error)) => Err(lock_error(error)),
         }
     }
 }

@@ -1,11 +1,10 @@
 //! `kvctl console --record FILE`: keeps the newest events of a cluster in a file, for an incident to look at
 //! later.
 
-use std::ffi::OsString;
 use std::fs::File;
 use std::io::{BufWriter, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
@@ -19,7 +18,7 @@ use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output::{self, human_bytes, message, plural};
 use crate::shutdown::ShutdownSignals;
-use crate::{files, nodes};
+use crate::{durable, files, nodes};
 
 /// Interval between writes to the file.
 const WRITE_EVERY: Duration = Duration::from_millis(200);
@@ -62,7 +61,8 @@ pub(super) async fn run(path: &Path, context: &Context) -> Result<(), Failure> {
         () = follow::run(&live, None, context, stop) => Ok(()),
     };
     let ended = ended.and_then(|()| recorder.write(&live));
-    recorder.finish()?;
+    let hint = format!("earlier events may be intact: kvctl console {}", files::shell_word(path));
+    recorder.finish().map_err(|failure| failure.hint(hint))?;
     recorder.report(context)?;
     ended
 }
@@ -92,7 +92,7 @@ impl Recorder<'_> {
     fn create<'a>(path: &'a Path, live: &Live) -> Result<Recorder<'a>, Failure> {
         let file = create(path).map_err(|error| match error.kind() {
             std::io::ErrorKind::AlreadyExists => {
-                Failure::usage("exists already").at(files::shown(path)).hint("take another name")
+                Failure::usage("already exists").at(files::shown(path)).hint("choose another name")
             }
             _ => Failure::usage(error.to_string()).at(files::shown(path)),
         })?;
@@ -104,12 +104,21 @@ impl Recorder<'_> {
         let (file, run) = (BufWriter::new(file), live.run());
         let mut recorder =
             Recorder { path, file, progress, run, last: 0, events: 0, bytes: 0, bytes_max: BYTES_MAX };
-        recorder.write_all(live)?;
+        let begun = recorder.write_all(live).and_then(|()| recorder.flush());
+        if let Err(failure) = begun {
+            // The file would be in the way of the next attempt.
+            let _removed = std::fs::remove_file(path);
+            return Err(failure);
+        }
         Ok(recorder)
     }
 
     fn failure(&self, error: &std::io::Error) -> Failure {
         Failure::local(files::shown(self.path), error)
+    }
+
+    fn flush(&mut self) -> Result<(), Failure> {
+        self.file.flush().map_err(|error| self.failure(&error))
     }
 
     fn append(&mut self, line: &[u8]) -> Result<(), Failure> {
@@ -130,15 +139,17 @@ impl Recorder<'_> {
 
     /// Replaces the file by one with the newest events only.
     fn drop_oldest(&mut self, live: &Live) -> Result<(), Failure> {
-        let mut name = OsString::from(self.path);
-        name.push(".new");
-        let new = PathBuf::from(name);
-        // A recorder that was killed may have left it.
-        let _absent = std::fs::remove_file(&new);
-        self.file = BufWriter::new(create(&new).map_err(|error| self.failure(&error))?);
-        self.write_all(live)?;
-        let replaced = self.file.flush().and_then(|()| std::fs::rename(&new, self.path));
-        replaced.map_err(|error| self.failure(&error))
+        let (last, lines) = live.recording();
+        let (mut text, mut events) = (Vec::new(), 0);
+        for (index, line) in lines.enumerate() {
+            text.extend_from_slice(&line);
+            events = index;
+        }
+        let replaced = durable::replace(self.path, &text);
+        let file = replaced.and_then(|()| File::options().append(true).open(self.path));
+        self.file = BufWriter::new(file.map_err(|error| self.failure(&error))?);
+        (self.last, self.events, self.bytes) = (last, events, text.len());
+        Ok(())
     }
 
     /// Writes all new events. Fails if they belong to another cluster.
@@ -166,7 +177,7 @@ impl Recorder<'_> {
                 (self.last, self.events) = (self.last + 1, self.events + 1);
             }
         }
-        self.file.flush().map_err(|error| self.failure(&error))?;
+        self.flush()?;
         self.progress.set_message(self.size());
         self.progress.tick();
         Ok(())
@@ -179,7 +190,8 @@ impl Recorder<'_> {
     /// Makes the file durable.
     fn finish(&mut self) -> Result<(), Failure> {
         self.progress.finish_and_clear();
-        let synced = self.file.flush().and_then(|()| self.file.get_ref().sync_all());
+        self.flush()?;
+        let synced = durable::sync(self.file.get_ref()).and_then(|()| durable::sync_name(self.path));
         synced.map_err(|error| self.failure(&error))
     }
 

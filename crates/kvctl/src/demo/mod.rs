@@ -21,6 +21,7 @@ use tempfile::TempDir;
 
 use crate::backup::{self, Contents};
 use crate::cluster::{self, Addresses, DemoDirectory, DemoFile, DemoNode, NodeConfig, ParentDeathPipe};
+use crate::durable::{self, FileLock};
 use crate::failure::{Exit, Failure};
 use crate::output::{has_terminal, message_beside};
 use crate::process::{self, State};
@@ -172,11 +173,19 @@ impl ClusterDirectory {
 /// Locks the directory until the process ends, so that only one demo runs in it.
 fn lock(home: &DemoDirectory) -> Result<File, Failure> {
     let path = home.lock_path();
-    let file = File::create(&path).map_err(|e| Failure::local(path.display(), &e))?;
-    file.try_lock().map_err(|_| {
-        Failure::new(Exit::Usage, "IN_USE", format!("a demo runs in {} already", home.path().display()))
-    })?;
-    Ok(file)
+    let failed = |error| Failure::local(path.display(), &error);
+    let file = durable::open_lock(&path).map_err(failed)?;
+    let directory = home.path().display();
+    match durable::try_lock(&file).map_err(failed)? {
+        FileLock::Acquired => Ok(file),
+        FileLock::Busy => {
+            Err(Failure::new(Exit::Usage, "IN_USE", format!("a demo runs in {directory} already")))
+        }
+        FileLock::Unsupported => Err(Failure::usage(format!(
+            "{directory} is on a file system without locks, which the nodes need"
+        ))
+        .hint("choose a directory on a local disk with --data-dir")),
+    }
 }
 
 /// Stops nodes that outlived an earlier demo in this directory because another `kvctl` had restarted them.

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::format::Format;
 use super::tracker::FilePosition;
-use crate::cluster::replace_file;
+use crate::durable;
 use crate::failure::Failure;
 use crate::files;
 
@@ -158,7 +158,8 @@ impl Note {
             session: self.session.map(session),
         };
         let text = serde_json::to_string(&written).map_err(|e| Failure::usage(e.to_string()))?;
-        replace_file(path, text.as_bytes())
+        durable::replace(path, text.as_bytes())
+            .map_err(|e| Failure::local(files::shown(path), &e))
             .map_err(|failure| failure.hint("--progress PATH notes it elsewhere"))
     }
 

@@ -3,6 +3,7 @@
 //! An error ends a command, but never the shell. Connections are reused by later commands.
 
 mod complete;
+mod history;
 pub(crate) mod words;
 
 use std::path::{Path, PathBuf};
@@ -104,9 +105,8 @@ impl Shell {
         let mut editor: Editor<Verbs, DefaultHistory> =
             Editor::with_config(config).map_err(|e| readline_failed(&e))?;
         editor.set_helper(Some(Verbs::new(definition())));
-        if let Some(path) = &history {
-            // On the first start there is no history.
-            let _ = editor.load_history(path);
+        for command in history.as_deref().map(history::load).unwrap_or_default() {
+            editor.add_history_entry(command).map_err(|e| readline_failed(&e))?;
         }
         message("`help` lists the commands, Tab completes them, `exit` or Ctrl-D ends.");
         loop {
@@ -126,8 +126,7 @@ impl Shell {
         }
         if let Some(path) = &history {
             // The history is a convenience. Its loss isn't worth a message.
-            let _ = path.parent().map(std::fs::create_dir_all);
-            let _ = editor.save_history(path);
+            let _ = history::save(path, editor.history().iter());
         }
         Ok(())
     }

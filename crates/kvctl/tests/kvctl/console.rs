@@ -321,7 +321,7 @@ fn a_recording_is_written_and_opened() {
     assert_eq!(wrong.status, 400);
 
     let (code, _, stderr) = run(&cluster, &["console", "--record", path]);
-    assert!(code == 2 && stderr.contains("exists already"), "{code} {stderr}");
+    assert!(code == 2 && stderr.contains("already exists"), "{code} {stderr}");
     assert_eq!(std::fs::read_to_string(&file).unwrap(), lines, "it isn't overwritten");
 }
 

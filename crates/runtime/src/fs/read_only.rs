@@ -91,7 +91,7 @@ impl Fs for ReadOnlyFs {
         match file.try_lock_shared() {
             Ok(()) => Ok(Box::new(RealLock { _held: file })),
             Err(TryLockError::WouldBlock) => Err(ErrorKind::WouldBlock.into()),
-            Err(TryLockError::Error(error)) => Err(error),
+            Err(TryLockError::Error(error)) => Err(super::lock_error(error)),
         }
     }
 }

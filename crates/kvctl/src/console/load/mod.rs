@@ -9,7 +9,6 @@ mod clients;
 mod expected;
 mod pace;
 
-use std::fs::File;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -22,6 +21,7 @@ use tokio::time::timeout;
 use super::live::Live;
 use crate::cluster::DemoDirectory;
 use crate::context::Context;
+use crate::durable::{self, FileLock};
 use crate::failure::Failure;
 use crate::output;
 use pace::Pace;
@@ -80,7 +80,8 @@ impl Load {
     /// Starts the clients, unless another console has clients on this cluster. They would write the same
     /// keys.
     pub(super) fn start(&self, live: &Arc<Live>) -> Option<RunningLoad> {
-        let lock = File::create(self.demo.load_lock_path()).ok().filter(|lock| lock.try_lock().is_ok());
+        let lock = durable::open_lock(&self.demo.load_lock_path()).ok();
+        let lock = lock.filter(|lock| durable::try_lock(lock).is_ok_and(|lock| lock != FileLock::Busy));
         self.is_taken.store(lock.is_none(), Ordering::Relaxed);
         let lock = lock?;
         let over = watch::Sender::new(false);
