@@ -3,7 +3,7 @@
 //!
 //! Each comparison runs `kvctl bench` with and without its subject, in turn, and prints a row for
 //! `docs/benchmarks.md`. This program only starts the others, so it needn't be optimized. `ROUNDS` and `KEYS` change
-//! the size, and `BASELINE` names a directory with other programs than the released ones.
+//! the size, and `BASELINE` names a directory with other programs than those of the previous release.
 
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
@@ -49,8 +49,8 @@ const WITHOUT: usize = 0;
 const WITH: usize = 1;
 
 fn builds() {
-    let released = released::binaries();
-    let baseline = env::var_os("BASELINE").map_or_else(|| released.path().to_path_buf(), PathBuf::from);
+    let previous = || released::binaries(released::Profile::Dist).to_path_buf();
+    let baseline = env::var_os("BASELINE").map_or_else(previous, PathBuf::from);
     let loads = [("put", 1), ("put", 256), ("get", 1), ("get", 256)];
     let mut rows = loads.map(|_| Vec::new());
     for round in rounds() {

@@ -1,7 +1,8 @@
-//! The public interface of `client`, `testcluster` and `paxos::rsm` as release 2e1952b had it: programs written against that
-//! release must go on compiling and working.
+//! The public interface of `client`, `testcluster` and `paxos::rsm` as earlier releases had it: programs written against
+//! them must go on compiling and working.
 //!
-//! These files use every public item of the release. Structs are built and taken apart field by field, enums are matched
+//! These files use every public item of 0.1.0, and `since_0_2` uses those that 0.2.0 added.
+//! Structs are built and taken apart field by field, enums are matched
 //! without a wildcard, and traits are implemented with the required methods only, so a change that would break a user's
 //! program breaks this build. Add to these files what is new in a release; never change what is here to make it compile.
 
@@ -9,6 +10,7 @@
 #![allow(deprecated, reason = "old names must go on working")]
 
 mod client_library;
+mod since_0_2;
 mod state_machine;
 mod test_cluster;
 

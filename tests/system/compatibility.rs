@@ -1,22 +1,23 @@
-//! Tests compatibility with release 2e1952b: its data directories can be opened without loss, scripts get the
-//! same JSON and exit codes, and its clients and nodes can communicate with those of this build.
+//! Tests compatibility with earlier releases: their data can be opened without loss, scripts get the same JSON and
+//! exit codes, and their clients and nodes can communicate with those of this build.
 //!
-//! The answers of the release are recorded in `tests/released/`. After adding calls to [`CALLS`], record them
-//! with the programs of the release: `RECORD_RELEASE=1 cargo test --workspace --test system compatibility`.
+//! The answers of each release are recorded in `tests/released/`. Add new calls at the end of [`CALLS`], and record
+//! them with the previous release: `RECORD_RELEASE=1 cargo test --workspace --test system scripts_get`.
 
+mod data;
 mod protocol;
 mod shape;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
-use std::process::{Child, Command, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Child, Command};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use sha2::{Digest as _, Sha256};
-use tests::{Demo, released};
+use tests::Demo;
+use tests::nodes::{SOON, until};
+use tests::released::{self, Profile, Release};
 
 /// Calls of `kvctl`, which run in this order on a new demo cluster of three nodes. Words with spaces are in
 /// single quotes.
@@ -108,9 +109,49 @@ version
 get
 nonsense
 -o nonsense get a
+health
+put e 1 --ttl 1h
+ttl e
+ttl n
+ttl absent
+expire e 2h
+expire absent 2h
+persist e
+lock m -- true
+lock m -- false
+lock lock -- true
+elect chief me -- true
+get --prefix {t}
+get --escaped lock
+del --prefix {t}
+scan --snapshot
+export e --snapshot
+export e --format csv
+explain n
+watch n --exact --from start
+watch n --from nonsense
+member list
+member remove --group 1 3 --dry-run
+member add --group 1 9
+member replace --group 1 3 --with 9
+member pin --group 1
+member unpin --group 1
+node list
+node drain 3 --dry-run
+node drain 3 --wait
+node resume 3
+node remove 9
+node replace 3 --with 9
+backup create all.backup
+backup verify all.backup
+backup restore all.backup --exact e
+backup restore all.backup --prefix e --dry-run
+backup restore all.backup
+backup verify absent
+backup verify /dev/null
 ";
 
-/// The recorded answers of the release.
+/// The recorded answers of a release.
 #[derive(Serialize, Deserialize)]
 struct Recorded {
     /// Answers of `kvctl`, by call.
@@ -131,6 +172,9 @@ struct Answer {
     code: i32,
     /// The shape of the JSON, see `shape.rs`.
     json: Value,
+    /// The shape of the JSON on stderr. Release 0.1.0 printed none.
+    #[serde(default, skip_serializing_if = "Value::is_null")]
+    error: Value,
 }
 
 fn words_of(call: &str) -> Vec<&str> {
@@ -184,19 +228,59 @@ fn words_in(completion: &str) -> BTreeMap<String, BTreeSet<String>> {
     found
 }
 
+/// Runs `kvctl`. A watch doesn't end by itself, so its first event counts.
+fn call(demo: &Demo, words: &[&str]) -> Answer {
+    let mut command = demo.command(words);
+    command.current_dir(demo.dir()).env("KVCTL_TIMEOUT", "30s");
+    if words.ends_with(&["--from", "start"]) {
+        let line = first_line_with("\"key\"", &mut command);
+        return Answer { code: 0, json: json_in(line.as_bytes()), error: Value::Null };
+    }
+    let output = command.output().unwrap();
+    Answer {
+        code: output.status.code().unwrap(),
+        json: json_in(&output.stdout),
+        error: json_in(&output.stderr),
+    }
+}
+
+/// Processes that are killed when this is dropped.
+struct Running(Vec<Child>);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        for child in &mut self.0 {
+            let _gone = child.kill();
+            let _ended = child.wait();
+        }
+    }
+}
+
+/// Runs a command until it prints a line that contains `part`, and returns this line.
+fn first_line_with(part: &str, command: &mut Command) -> String {
+    let output = tempfile::NamedTempFile::new().unwrap();
+    let _running = Running(vec![command.stdout(output.reopen().unwrap()).spawn().unwrap()]);
+    until(&format!("a line with {part}"), SOON, || {
+        let text = fs::read_to_string(output.path()).unwrap();
+        text.split_inclusive('\n').find(|line| line.ends_with('\n') && line.contains(part)).map(String::from)
+    })
+}
+
 /// Records the answers of these programs.
 fn ask(programs: &Path) -> Recorded {
     let home = tempfile::tempdir().unwrap();
     let demo = Demo::start_with(programs, home.path(), &[]);
-    let answer =
-        |output: Output| Answer { code: output.status.code().unwrap(), json: json_in(&output.stdout) };
-    let calls = calls().map(|(name, words)| (name, answer(demo.kvctl(&words)))).collect();
+    let calls = calls().map(|(name, words)| (name, call(&demo, &words))).collect();
     let http = demo.port(1, "http");
     let get = |path: &str| {
         let (code, body) = page(&http, path);
-        (path.to_string(), Answer { code, json: json_in(body.as_bytes()) })
+        (path.to_string(), Answer { code, json: json_in(body.as_bytes()), error: Value::Null })
     };
-    let pages = ["/livez", "/readyz", "/metrics", "/api/v1/state", "/nowhere"].map(get).into();
+    let mut pages = BTreeMap::from(["/livez", "/readyz", "/metrics", "/api/v1/state", "/nowhere"].map(get));
+    pages.insert(
+        "demo.json".to_string(),
+        Answer { code: 0, json: shape::of(&demo.json()), error: Value::Null },
+    );
     let (_, metrics) = page(&http, "/metrics");
     // These two metrics may be removed, because Prometheus expects times in seconds.
     let is_kept = |name: &String| !["synod_uptime_ms", "synod_replica_log_time_ms"].contains(&name.as_str());
@@ -214,97 +298,45 @@ fn ask(programs: &Path) -> Recorded {
 
 #[test]
 fn scripts_get_what_they_got() {
-    let file = released::folder().join("commands.json");
     if std::env::var_os("RECORD_RELEASE").is_some() {
-        let release = released::binaries();
-        let text = serde_json::to_string_pretty(&ask(release.path())).unwrap();
-        return fs::write(file, text + "\n").unwrap();
+        let text = serde_json::to_string_pretty(&ask(released::binaries(Profile::Dev))).unwrap();
+        return fs::write(released::PREVIOUS.file("commands.json"), text + "\n").unwrap();
     }
-    let before: Recorded = serde_json::from_str(&fs::read_to_string(file).unwrap()).unwrap();
     let now = ask(tests::binaries());
+    for release in released::ALL {
+        assert_nothing_is_lost(release, &now);
+    }
+    let recorded = recorded_by(released::PREVIOUS).calls;
+    assert!(now.calls.keys().eq(recorded.keys()), "record the new calls");
+}
+
+fn recorded_by(release: Release) -> Recorded {
+    serde_json::from_str(&fs::read_to_string(release.file("commands.json")).unwrap()).unwrap()
+}
+
+fn assert_nothing_is_lost(release: Release, now: &Recorded) {
+    let before = recorded_by(release);
     let mut lost = Vec::new();
     for (name, was) in before.calls.iter().chain(&before.pages) {
         match now.calls.get(name).or_else(|| now.pages.get(name)) {
             None => lost.push(format!("{name}: isn't in CALLS any more")),
             Some(is) if is.code != was.code => lost.push(format!("{name}: was {}, is {}", was.code, is.code)),
-            Some(is) => shape::compare(&was.json, &is.json, name, &mut lost),
+            Some(is) => {
+                shape::compare(&was.json, &is.json, name, &mut lost);
+                shape::compare(&was.error, &is.error, name, &mut lost);
+            }
         }
     }
-    assert_eq!(
-        calls().filter(|(name, _)| !before.calls.contains_key(name)).count(),
-        0,
-        "record the new calls"
-    );
     lost.extend(before.metrics.difference(&now.metrics).map(|name| format!("/metrics: no {name}")));
     for (command, words) in &before.words {
         let offered = now.words.get(command).cloned().unwrap_or_default();
         lost.extend(words.difference(&offered).map(|word| format!("{command}: no {word}")));
     }
-    assert!(lost.is_empty(), "gone since the release:\n{}", lost.join("\n"));
+    assert!(lost.is_empty(), "gone since {}:\n{}", release.version, lost.join("\n"));
     let dir = tempfile::tempdir().unwrap();
     let configuration = dir.path().join("node.toml");
     fs::write(&configuration, before.configuration).unwrap();
     let mut check = Command::new(tests::binaries().join("kvserver"));
     let checked = check.args(["config", "check"]).arg(configuration).output().unwrap();
     assert!(checked.status.success(), "{}", String::from_utf8_lossy(&checked.stderr));
-}
-
-/// Processes that are killed when this is dropped.
-struct Running(Vec<Child>);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        for child in &mut self.0 {
-            let _gone = child.kill();
-            let _ended = child.wait();
-        }
-    }
-}
-
-#[test]
-fn data_of_the_release_opens_whole() {
-    let data = released::data();
-    // The data contains the addresses of its cluster, so only one instance of this test can run on a machine
-    // at a time.
-    let lock = fs::File::create(std::env::temp_dir().join("synod-released-data.lock")).unwrap();
-    lock.lock().unwrap();
-    let mut running = Running(Vec::new());
-    for node in ["n1", "n2", "n3"] {
-        let home = data.dir.path().join(node);
-        let log = fs::File::create(home.join("log")).unwrap();
-        let mut command = Command::new(tests::binaries().join("kvserver"));
-        command.args(["--config", "node.toml"]).current_dir(&home).stdin(Stdio::null()).stderr(log);
-        running.0.push(command.spawn().unwrap());
-    }
-    let kvctl = |words: &[&str]| {
-        let mut command = Command::new(tests::binaries().join("kvctl"));
-        command
-            .args(["--endpoints", "127.0.0.1:27401,127.0.0.1:27402,127.0.0.1:27403"])
-            .args(words)
-            .env_remove("KVCTL_DEMO")
-            .envs([tests::NODE_TIMEOUT])
-            .stdin(Stdio::null());
-        command.output().unwrap()
-    };
-    let began = Instant::now();
-    while !kvctl(&["get", "n"]).status.success() {
-        let logs =
-            || ["n1", "n2", "n3"].map(|n| fs::read_to_string(data.dir.path().join(n).join("log")).unwrap());
-        assert!(began.elapsed() < Duration::from_secs(60), "no service:\n{}", logs().join("\n"));
-    }
-    let export = kvctl(&["export", "--format", "tsv"]);
-    assert!(export.status.success(), "{}", String::from_utf8_lossy(&export.stderr));
-    let hash: String = Sha256::digest(&export.stdout).iter().map(|byte| format!("{byte:02x}")).collect();
-    assert_eq!(
-        hash,
-        data.export_sha256,
-        "{} records",
-        export.stdout.split(|byte| *byte == b'\n').count() - 1
-    );
-    let history: Value = serde_json::from_slice(&kvctl(&["-o", "json", "config", "history"]).stdout).unwrap();
-    let changes = history["configs"].as_array().unwrap().iter();
-    let changes: Vec<String> =
-        changes.map(|it| format!("{} {}", it["config"], it["change"].as_str().unwrap())).collect();
-    assert_eq!(changes, data.history);
-    assert_eq!(kvctl(&["incr", "n", "1"]).stdout, b"8\n");
 }

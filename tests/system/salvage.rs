@@ -186,18 +186,20 @@ fn tsv_sha256(records: &str) -> String {
 }
 
 #[test]
-fn data_of_the_release_can_be_salvaged() {
-    let data = released::data();
-    let dirs: Vec<PathBuf> = ["n1", "n2", "n3"].map(|node| data.dir.path().join(node).join("data")).into();
-    for some in [&dirs[..], &dirs[..2], &dirs[1..], &dirs[2..]] {
-        let (records, report) = salvaged(some);
-        assert_eq!(tsv_sha256(&records), data.export_sha256, "{some:?}: {report}");
+fn data_of_earlier_releases_can_be_salvaged() {
+    for release in released::ALL {
+        let data = release.data();
+        let dirs: Vec<PathBuf> = data.nodes.iter().map(|node| node.join("data")).collect();
+        for some in [&dirs[..], &dirs[..2], &dirs[1..], &dirs[2..]] {
+            let (records, report) = salvaged(some);
+            assert_eq!(tsv_sha256(&records), data.export_sha256, "{some:?}: {report}");
+        }
     }
 }
 
 #[test]
 fn what_cannot_be_salvaged_is_refused_by_name() {
-    let (one, other) = (released::data(), released::data());
+    let (one, other) = (released::V0_1.data(), released::V0_1.data());
     let [n1, n2] = ["n1", "n2"].map(|node| one.dir.path().join(node).join("data"));
     let copy = other.dir.path().join("n1").join("data");
     refused(&salvage(&[n1.clone(), copy]), 2, "both belong to node 1");

@@ -1,45 +1,53 @@
-//! Upgrades a cluster of the release node by node while clients work. No operation may fail, replicas of both
-//! releases must have the same state, and a downgrade must be possible until the last node is upgraded.
+//! Upgrades a cluster of the previous release node by node while clients work. No operation may fail, replicas of
+//! both releases must have the same state, and a downgrade must be possible until the last node is upgraded.
 
 use std::io::Read as _;
+use std::path::Path;
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use client::{Client, Condition, ErrorKind, Relation, ScanOptions, Transaction, WatchOptions, WatchedKeys};
+use client::{
+    ClaimOptions, Client, Condition, ErrorKind, Relation, ScanOptions, SnapshotOptions, Transaction, Watch,
+    WatchKind, WatchOptions, WatchedKeys,
+};
 use kvstore::genesis::Genesis;
 use lzma_rust2::XzReader;
 use paxos::codec;
 use paxos::ids::{Generation, GroupId, Incarnation, NodeId, Slot};
 use paxos::rsm::state_machine::StateMachine as _;
 use tests::nodes::{Nodes, Plan, SOON, bound};
-use tests::released;
+use tests::released::{self, Profile};
 use tests::work::{Load, connect, runtime};
 use tests::{kvctl, kvctl_alone};
 
 /// The log of a group: its id, its generation, and all entries with the state hash after each one.
 type Log = (u32, u64, Vec<(Vec<u8>, u128)>);
 
-/// The logs come from twenty random scripts about shard moves and transactions, which ran with the build of
-/// the release.
+/// The logs come from scripts about shards, which ran with the build of each release: random scripts with moves
+/// and transactions, and for 0.2.0 also the golden scripts, with expiry, watches and snapshots.
 #[test]
 fn released_log_entries_give_the_same_state() {
-    let packed = std::fs::read(released::folder().join("entries.bin.xz")).unwrap();
-    let mut bytes = Vec::new();
-    XzReader::new(&packed[..], true).read_to_end(&mut bytes).unwrap();
-    let scripts: Vec<(Vec<u8>, Vec<Log>)> = codec::decode(&bytes).unwrap();
     let founders: Vec<_> = (1..=3).map(|node| (NodeId(node), Incarnation(u64::from(node)))).collect();
-    let mut entries = 0;
-    for (script, (genesis, logs)) in scripts.iter().enumerate() {
-        let genesis = Genesis::decode(genesis).unwrap();
-        for (group, generation, log) in logs {
-            let mut machine = genesis.machine(GroupId(*group), Generation(*generation), &founders);
-            for (number, (batch, hash)) in (1..).zip(log) {
-                machine.apply(Slot(number), batch, &mut Vec::new());
-                assert_eq!(machine.state_hash(), *hash, "script {script}, group {group}, entry {number}");
-                entries += 1;
+    for release in released::ALL {
+        let packed = std::fs::read(release.file("entries.bin.xz")).unwrap();
+        let mut bytes = Vec::new();
+        XzReader::new(&packed[..], true).read_to_end(&mut bytes).unwrap();
+        let scripts: Vec<(Vec<u8>, Vec<Log>)> = codec::decode(&bytes).unwrap();
+        let mut entries = 0;
+        for (script, (genesis, logs)) in scripts.iter().enumerate() {
+            let genesis = Genesis::decode(genesis).unwrap();
+            for (group, generation, log) in logs {
+                let mut machine = genesis.machine(GroupId(*group), Generation(*generation), &founders);
+                for (number, (batch, hash)) in (1..).zip(log) {
+                    machine.apply(Slot(number), batch, &mut Vec::new());
+                    let place = format_args!("script {script}, group {group}, entry {number}");
+                    assert_eq!(machine.state_hash(), *hash, "{}, {place}", release.version);
+                    entries += 1;
+                }
             }
         }
+        assert!(entries > 3_000, "{entries} entries of {}", release.version);
     }
-    assert!(entries > 3_000, "{entries} entries");
 }
 
 /// Sends each kind of write that clients of the release know, to both groups.
@@ -69,6 +77,36 @@ async fn write_everything(client: &Client, round: u32) {
         assert!(client.transact(transfer).await.unwrap().held);
     }
     assert!(client.scan(b"", ScanOptions::default()).next_page().await.unwrap().is_some());
+    client.put_for(&key("short"), b"1", Duration::from_millis(100)).await.unwrap();
+    assert!(client.expire(&a, Duration::from_secs(3600)).await.unwrap());
+    let options = ClaimOptions { ttl: Duration::from_secs(60), ..ClaimOptions::default() };
+    assert!(client.lock(&key("lock"), options).await.unwrap().release().await.unwrap());
+    let snapshot = client.snapshot(SnapshotOptions::default()).await.unwrap();
+    assert_eq!(snapshot.scan(&n, false).next_page().await.unwrap().unwrap()[0].value, b"1");
+    snapshot.release().await;
+}
+
+/// Runs the everyday commands of the `kvctl` in this directory.
+fn use_kvctl(programs: &Path, endpoints: &[String]) {
+    let run = |words: &[&str]| {
+        let mut command = Command::new(programs.join("kvctl"));
+        command
+            .args(["--timeout", "30s", "-e", &endpoints.join(",")])
+            .args(words)
+            .envs([tests::NODE_TIMEOUT]);
+        let output = command.stdin(Stdio::null()).output().unwrap();
+        assert!(
+            output.status.success(),
+            "{programs:?} {words:?}: {}",
+            String::from_utf8_lossy(&output.stderr)
+        );
+        String::from_utf8(output.stdout).unwrap()
+    };
+    run(&["put", "typed", "by hand", "--ttl", "1h"]);
+    assert_eq!(run(&["get", "typed"]), "by hand\n");
+    assert_eq!(run(&["lock", "job", "--", "echo", "alone"]), "alone\n");
+    assert_eq!(run(&["export", "typed", "--snapshot", "--format", "tsv"]), "typed\tby hand\n");
+    run(&["status"]);
 }
 
 /// Creates a group on all nodes. A node of the release refuses this until all nodes have registered.
@@ -85,12 +123,10 @@ fn join_group_3(endpoints: &[String]) {
 }
 
 #[test]
+#[ignore = "slow: builds the previous release"]
 fn a_released_cluster_is_upgraded_node_by_node_under_load() {
-    if !released::can_run() {
-        return;
-    }
-    let programs = released::binaries();
-    let old = programs.path().join("kvserver");
+    let programs = released::binaries(Profile::Dev);
+    let old = programs.join("kvserver");
     let mut nodes = Nodes::plan(Plan::new(3));
     for id in nodes.ids() {
         nodes.node_mut(id).program = Some(old.clone());
@@ -101,6 +137,8 @@ fn a_released_cluster_is_upgraded_node_by_node_under_load() {
     let client = runtime.block_on(connect(nodes.endpoints()));
     let load = Load { clients: 4, keys: 8, pause: Duration::from_millis(5), lost_percent: 0 };
     let running = load.start(nodes.endpoints());
+    let watched = WatchedKeys::Prefix(b"watched/".to_vec());
+    let mut watch = runtime.block_on(client.watch(watched, WatchOptions::default())).unwrap();
 
     // Upgrades two nodes, downgrades one of them, and upgrades the rest. Meanwhile nodes of both releases
     // lead groups.
@@ -111,10 +149,10 @@ fn a_released_cluster_is_upgraded_node_by_node_under_load() {
         nodes.start_node(id);
         nodes.await_condition(id, "ok");
         runtime.block_on(write_everything(&client, round));
+        runtime.block_on(assert_next_change_arrives(&client, &mut watch, round));
+        use_kvctl(programs, &nodes.endpoints());
+        use_kvctl(tests::binaries(), &nodes.endpoints());
         if round == 2 {
-            assert_drain_is_refused(&nodes.endpoints(), 3);
-            let refused = runtime.block_on(watch(&client)).unwrap_err();
-            assert!(refused.message.contains("runs a release"), "{refused}");
             join_group_3(&nodes.endpoints());
             kvctl(&nodes.endpoints(), &["group", "leave", "1", "--wait"]);
         }
@@ -124,34 +162,24 @@ fn a_released_cluster_is_upgraded_node_by_node_under_load() {
     seen.assert_right();
     nodes.await_agreement(&nodes.ids());
     kvctl(&nodes.endpoints(), &["node", "drain", "3", "--wait"]);
-    runtime.block_on(watch(&client)).unwrap();
     nodes.await_agreement(&nodes.ids());
 }
 
-/// Watches a key, and waits for a change.
-async fn watch(client: &Client) -> Result<(), client::Error> {
-    let mut watch = client.watch(WatchedKeys::Key(b"watched".to_vec()), WatchOptions::default()).await?;
-    client.put(b"watched", b"1").await?;
-    watch.next().await.map(|event| assert_eq!(event.value, b"1"))
-}
-
-/// A node of the release can't read that a node is drained. The refusal names it.
-fn assert_drain_is_refused(endpoints: &[String], old: u32) {
-    let output = kvctl_alone(&["-e", &endpoints.join(","), "node", "drain", "2"]);
-    let words = String::from_utf8(output.stderr).unwrap();
-    let expected = format!("n{old} runs a release that can't read this request");
-    assert!(output.status.code() == Some(4) && words.contains(&expected), "{:?} {words}", output.status);
+/// Writes a watched key, which must be the next event: nothing is missing or repeated, and there is no resync.
+async fn assert_next_change_arrives(client: &Client, watch: &mut Watch, round: u32) {
+    let key = format!("watched/{round}").into_bytes();
+    client.put(&key, b"1").await.unwrap();
+    let event = watch.next().await.unwrap();
+    assert_eq!((event.kind, event.key), (WatchKind::Put, key));
 }
 
 #[test]
+#[ignore = "slow: builds the previous release"]
 fn a_node_of_the_release_hands_over_leaderships_and_gets_some() {
-    if !released::can_run() {
-        return;
-    }
-    let programs = released::binaries();
+    let programs = released::binaries(Profile::Dev);
     let mut nodes = Nodes::plan(Plan { groups: 4, ..Plan::new(3) });
     for id in nodes.ids() {
-        nodes.node_mut(id).program = Some(programs.path().join("kvserver"));
+        nodes.node_mut(id).program = Some(programs.join("kvserver"));
     }
     nodes.start_all();
     nodes.await_serving(SOON);
@@ -161,18 +189,8 @@ fn a_node_of_the_release_hands_over_leaderships_and_gets_some() {
         nodes.start_node(id);
         nodes.await_condition(id, "ok");
     }
-    let lead = |nodes: &Nodes, group: &str, to: &str| {
-        kvctl(&nodes.endpoints(), &["member", "transfer-leader", "--group", group, "--to", to]);
-    };
-    ["0", "1", "2", "3", "4"].iter().for_each(|group| lead(&nodes, group, "1"));
-    // After a restart, the nodes don't remember that an operator has chosen these leaders.
-    for id in [2, 3] {
-        nodes.stop(id);
-        nodes.start_node(id);
-        nodes.await_condition(id, "ok");
-    }
-    assert_eq!(nodes.led_by(1).map(|led| led.len()), Some(5));
-    // The leaders are spread by the node that leads the shardmaster, if its release can do that.
-    lead(&nodes, "0", "2");
+    kvctl(&nodes.endpoints(), &["node", "drain", "1", "--wait"]);
+    assert_eq!(nodes.led_by(1), Some(Vec::new()));
+    kvctl(&nodes.endpoints(), &["node", "resume", "1"]);
     nodes.await_even_leaders(bound(30));
 }

@@ -1,5 +1,5 @@
-//! Compares the gRPC services and messages with those of the release. Clients in other languages contain code
-//! generated from them, and nodes of both releases communicate during an upgrade.
+//! Compares the gRPC services and messages with those of earlier releases. Clients in other languages contain
+//! code generated from them, and nodes of two releases communicate during an upgrade.
 
 use std::collections::BTreeMap;
 
@@ -59,11 +59,13 @@ fn kind(kind: Type) -> String {
 
 #[test]
 fn messages_and_services_are_as_they_were() {
-    let before = Names::of(include_bytes!("../../released/protocol.bin"));
     let now = Names::of(wire::DESCRIPTORS);
-    assert!(before.0.len() > 100);
-    let lost = before.0.iter().filter(|&(name, was)| now.0.get(name) != Some(was));
-    let lost: Vec<String> =
-        lost.map(|(name, was)| format!("{name}: was {was}, is {:?}", now.0.get(name))).collect();
-    assert!(lost.is_empty(), "changed since the release:\n{}", lost.join("\n"));
+    for release in tests::released::ALL {
+        let before = Names::of(&std::fs::read(release.file("protocol.bin")).unwrap());
+        assert!(before.0.len() > 100);
+        let lost = before.0.iter().filter(|&(name, was)| now.0.get(name) != Some(was));
+        let lost: Vec<String> =
+            lost.map(|(name, was)| format!("{name}: was {was}, is {:?}", now.0.get(name))).collect();
+        assert!(lost.is_empty(), "changed since {}:\n{}", release.version, lost.join("\n"));
+    }
 }
