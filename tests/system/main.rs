@@ -17,6 +17,8 @@ mod moves;
 mod replacements;
 mod salvage;
 mod security;
+mod short_terms;
+mod small_limits;
 mod strangers;
 mod transactions;
 mod turns;

@@ -21,6 +21,7 @@ use crate::clients::backlog::{Backlog, Large};
 use crate::clients::sessions::Dates;
 use crate::cluster::directory::Directory;
 use crate::cluster::leaders::PlacedLeaders;
+use crate::cluster::placement::WaitingPlan;
 use crate::config::{Config, Serving};
 use crate::node::Node;
 use crate::ops::counters::{Loads, Outcomes, Traffic};
@@ -66,7 +67,7 @@ pub(crate) struct Context {
     /// The zone of this node; empty if it names none.
     pub(crate) zone: String,
     /// While this node leads the shardmaster: what the placement of replicas waits for.
-    pub(crate) placement_notes: Mutex<Vec<String>>,
+    pub(crate) placement_notes: Mutex<Option<WaitingPlan>>,
     phase: watch::Sender<Phase>,
     log_time: AtomicU64,
 }

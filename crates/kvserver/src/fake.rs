@@ -105,6 +105,7 @@ impl FakeNode {
             checkpoint_end: Slot(5),
             log_bytes: 100,
             state_bytes: 200,
+            reclaimable_bytes: 0,
             room_bytes: Some(800),
             log_time: 5000,
             idle_ms: 30,
@@ -198,6 +199,7 @@ impl Node for FakeNode {
         let condition = self.condition.lock().clone();
         Some(NodeStatus {
             room_bytes: u64::MAX,
+            reclaimable_room_bytes: 600,
             hears: paxos::quorum::NodeSet::default(),
             node: NodeId(1),
             incarnation: paxos::ids::Incarnation(3),

@@ -54,6 +54,7 @@ use crate::clients::snapshots::SnapshotService;
 use crate::clients::stream::Streams;
 use crate::clients::unary::Unary;
 use crate::cluster::balance::Balancer;
+use crate::cluster::histories::HistoryTrimmer;
 use crate::cluster::hosting::GroupHosting;
 use crate::cluster::leaders::LeaderBalancer;
 use crate::cluster::members::MemberChanges;
@@ -209,6 +210,7 @@ pub async fn serve_in(env: Env, config: Config) -> Result<Running, ServeError> {
     tasks.spawn(LeaderBalancer::new(groups.clone(), balancer.clone(), config.spread_leaders).run());
     tasks.spawn(ReplicaPlacer::new(groups.clone(), balancer.clone(), &config).run());
     tasks.spawn(balancer.run());
+    tasks.spawn(HistoryTrimmer::new(groups.clone()).run());
     tasks.spawn(MemberChanges::new(groups.clone()).run());
     tasks.spawn(GroupHosting::new(groups, handle.clone(), own_addresses(&config, &handle)).run());
     tracing::info!(node = config.node, %client_addr, %http_addr, "serving");

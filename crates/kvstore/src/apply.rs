@@ -124,6 +124,10 @@ fn apply_group_request(store: &mut Store, bytes: &[u8], formats: Formats, step: 
             watch::begin(store, &shards, previous);
             Reply::Acked
         }
+        GroupCommand::TrimHistories(through) => {
+            watch::trim(store, &through);
+            Reply::Acked
+        }
         GroupCommand::Cut(command) => Reply::Cut(cut::apply(store, command)),
         GroupCommand::Restore(command) => Reply::Restore(Box::new(backup::apply(store, command))),
     };
@@ -333,6 +337,14 @@ impl StateMachine for Store {
 
     fn state_bytes(&self) -> u64 {
         self.digest_bytes()
+    }
+
+    fn reclaimable_bytes(&self) -> u64 {
+        self.history_bytes()
+    }
+
+    fn in_progress_bytes(&self) -> u64 {
+        self.txn_bytes()
     }
 
     fn wakes_in_ms(&self) -> Option<u64> {

@@ -77,6 +77,8 @@ pub(crate) struct StateDigest {
     pub(crate) bytes: u64,
     /// The part of it that histories take, in bytes.
     pub(crate) history_bytes: u64,
+    /// The part of it that transactions and waiting requests take, in bytes.
+    pub(crate) txn_bytes: u64,
 }
 
 impl StateDigest {
@@ -92,12 +94,25 @@ impl StateDigest {
         self.bytes = self.bytes.wrapping_sub(bytes as u64);
     }
 
+    /// Adds a record of a transaction table.
+    pub(crate) fn add_txn(&mut self, hash: u128, bytes: usize) {
+        self.add(hash, bytes);
+        self.txn_bytes = self.txn_bytes.wrapping_add(bytes as u64);
+    }
+
+    /// Removes a record of a transaction table.
+    pub(crate) fn remove_txn(&mut self, hash: u128, bytes: usize) {
+        self.remove(hash, bytes);
+        self.txn_bytes = self.txn_bytes.wrapping_sub(bytes as u64);
+    }
+
     /// Replaces the digest of a part of the state.
     pub(crate) fn replace(&mut self, before: StateDigest, after: StateDigest) {
         self.hash = self.hash.wrapping_sub(before.hash).wrapping_add(after.hash);
         self.bytes = self.bytes.wrapping_sub(before.bytes).wrapping_add(after.bytes);
         self.history_bytes =
             self.history_bytes.wrapping_sub(before.history_bytes).wrapping_add(after.history_bytes);
+        self.txn_bytes = self.txn_bytes.wrapping_sub(before.txn_bytes).wrapping_add(after.txn_bytes);
     }
 }
 

@@ -48,6 +48,9 @@ pub enum GroupCommand {
     Cut(CutCommand),
     /// From a node whose client restores a backup.
     Restore(RestoreCommand),
+    /// From a node that lacks memory or disk space for the histories: drops the changes of each of these shards through
+    /// a version, in whatever copy the group holds.
+    TrimHistories(Vec<(ShardId, u64)>),
 }
 
 impl From<HandoffCommand> for GroupCommand {
@@ -88,6 +91,7 @@ impl GroupRequest {
             GroupCommand::Txn(command) => command.formats(),
             GroupCommand::Watch { .. } => Formats::HISTORIES,
             GroupCommand::Cut(_) | GroupCommand::Restore(_) => Formats::SNAPSHOTS,
+            GroupCommand::TrimHistories(_) => Formats::HISTORY_TRIMS,
         }
     }
 

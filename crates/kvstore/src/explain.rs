@@ -213,6 +213,7 @@ fn group_line(request: &[u8]) -> String {
         GroupCommand::Handoff(command) => handoff_line(command),
         GroupCommand::Txn(command) => txn_line(&command),
         GroupCommand::Watch { shards, .. } => format!("watch {} shards", shards.len()),
+        GroupCommand::TrimHistories(shards) => format!("trim the histories of {} shards", shards.len()),
         GroupCommand::Cut(CutCommand::Close { id, .. }) => format!("snapshot {id}: close"),
         GroupCommand::Cut(CutCommand::Open(id)) => format!("snapshot {id}: open"),
         GroupCommand::Cut(CutCommand::Keep(id)) => format!("snapshot {id}: keep"),

@@ -1,19 +1,19 @@
 //! The state machine of any group: the shardmaster for group 0, a store for every other group. The same nodes
 //! host both kinds, and write them to the same log.
 
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 
 use paxos::codec;
 use paxos::ids::{GroupId, LogTime, Slot};
 use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::{Counts, Page, RequestId, RequestSummary, RestoreError, StateMachine};
-use shardmaster::ids::SHARDMASTER;
+use shardmaster::ids::{SHARDMASTER, ShardId};
 use shardmaster::master::Master;
 
 use crate::entry::GroupRequest;
 use crate::store::Store;
 use crate::txn::{Attempt, TxnDuty};
-use crate::{command, explain, query, txn};
+use crate::{command, explain, query, txn, watch};
 
 /// The replicated state of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -48,6 +48,8 @@ pub enum Query {
     /// A query for a store on this node, from its leader: the number of bytes in the votes that an attempt
     /// has received.
     ReadSoFar(Attempt),
+    /// A query for a store on this node: which changes its histories contain.
+    Histories,
 }
 
 /// The answer to a query.
@@ -66,6 +68,9 @@ pub enum Answer {
     },
     /// To [`Query::ReadSoFar`], in bytes.
     ReadSoFar(u64),
+    /// To [`Query::Histories`]: for each shard with recorded changes, the version before the first of them and that of
+    /// the last.
+    Histories(Vec<(ShardId, Range<u64>)>),
 }
 
 /// The id of a request between groups, which matches its reply, and the formats that a release must support
@@ -87,7 +92,7 @@ impl Query {
             Query::Master(query) => codec::encode(query),
             Query::Store(query) => codec::encode(query),
             // These queries are never sent to another node.
-            Query::Weighed(_) | Query::Large(_) | Query::ReadSoFar(_) => Vec::new(),
+            Query::Weighed(_) | Query::Large(_) | Query::ReadSoFar(_) | Query::Histories => Vec::new(),
         }
     }
 
@@ -124,7 +129,7 @@ impl Answer {
         match self {
             Answer::Master(answer) => codec::encode(answer),
             Answer::Store(answer) => codec::encode(answer),
-            Answer::Large { .. } | Answer::ReadSoFar(_) => Vec::new(),
+            Answer::Large { .. } | Answer::ReadSoFar(_) | Answer::Histories(_) => Vec::new(),
         }
     }
 
@@ -228,7 +233,7 @@ impl StateMachine for Machine {
             Query::Master(query) => Master::is_long(query),
             Query::Store(query) | Query::Weighed(query) => Store::is_long(query),
             Query::Large(_) => true,
-            Query::ReadSoFar(_) => false,
+            Query::ReadSoFar(_) | Query::Histories => false,
         }
     }
 
@@ -236,7 +241,7 @@ impl StateMachine for Machine {
         if let Machine::Store(store) = self {
             store.prefetch(&mut queries.filter_map(|query| match query {
                 Query::Store(query) | Query::Weighed(query) => Some(query),
-                Query::Master(_) | Query::Large(_) | Query::ReadSoFar(_) => None,
+                Query::Master(_) | Query::Large(_) | Query::ReadSoFar(_) | Query::Histories => None,
             }));
         }
     }
@@ -253,10 +258,15 @@ impl StateMachine for Machine {
             (Machine::Store(store), Query::ReadSoFar(attempt)) => {
                 Answer::ReadSoFar(store.read_so_far(attempt))
             }
+            (Machine::Store(store), Query::Histories) => Answer::Histories(watch::spans(store)),
             // A query names its group, so the following combinations don't occur.
             (
                 Machine::Master(_),
-                Query::Store(_) | Query::Weighed(_) | Query::Large(_) | Query::ReadSoFar(_),
+                Query::Store(_)
+                | Query::Weighed(_)
+                | Query::Large(_)
+                | Query::ReadSoFar(_)
+                | Query::Histories,
             ) => Answer::Store(query::Answer::Invalid),
             (Machine::Store(_), Query::Master(_)) => Answer::Store(query::Answer::Invalid),
         }
@@ -295,6 +305,14 @@ impl StateMachine for Machine {
             Machine::Master(master) => master.state_bytes(),
             Machine::Store(store) => store.state_bytes(),
         }
+    }
+
+    fn reclaimable_bytes(&self) -> u64 {
+        self.store().map_or(0, Store::reclaimable_bytes)
+    }
+
+    fn in_progress_bytes(&self) -> u64 {
+        self.store().map_or(0, Store::in_progress_bytes)
     }
 
     fn pages(&self) -> Box<dyn Iterator<Item = Page> + '_> {

@@ -144,7 +144,7 @@ impl Outcome {
     }
 
     fn bytes(&self) -> usize {
-        OUTCOME_BYTES + reply_bytes(&self.reply)
+        self.reply.stored_bytes()
     }
 }
 
@@ -167,6 +167,13 @@ fn reply_numbers(reply: &Reply) -> [u64; 3] {
         }
         Reply::TxnFailed { op, error } => [9, u64::from(op), error as u64],
         Reply::Expires { exists } => [10, u64::from(exists), 0],
+    }
+}
+
+impl Reply {
+    /// Memory that the reply takes while a session table stores it, in bytes.
+    pub fn stored_bytes(&self) -> usize {
+        OUTCOME_BYTES + reply_bytes(self)
     }
 }
 

@@ -179,10 +179,10 @@ impl Shard {
         self.data.history = Some(history);
     }
 
-    /// Drops the oldest changes of the history, to free this many bytes.
-    pub(crate) fn forget_changes(&mut self, free_bytes: u64) {
+    /// Like [`History::forget`], if there is a history.
+    pub(crate) fn forget_changes(&mut self, through: u64, free_bytes: u64) {
         if let Some(history) = &mut self.data.history {
-            history.forget(0, free_bytes);
+            history.forget(through, free_bytes);
         }
     }
 

@@ -175,10 +175,15 @@ impl Store {
         self.digest.history_bytes
     }
 
+    /// Memory of all transactions and waiting requests, in bytes.
+    pub(crate) fn txn_bytes(&self) -> u64 {
+        self.digest.txn_bytes
+    }
+
     /// Drops the oldest changes of a watched shard, to free this many bytes. `apply` does it when the histories have too
     /// much memory. Only models and scripts may call it from outside, since it changes the replicated state.
     pub fn forget_changes(&mut self, shard: ShardId, free_bytes: u64) {
-        self.change(shard, |slot| slot.forget_changes(free_bytes));
+        self.change(shard, |slot| slot.forget_changes(0, free_bytes));
     }
 
     /// The shards with transactions in progress, in ascending order.

@@ -4,10 +4,12 @@
 //! A node whose clients watch a shard logs a command before it answers them, and repeats it while they watch. So a
 //! shard that nobody watches has no history, and costs nothing.
 
+use std::ops::Range;
+
 use paxos::mutants::{self, Mutant};
 use shardmaster::ids::ShardId;
 
-use crate::handoff::NotServing;
+use crate::handoff::{NotServing, ShardSlot};
 use crate::history::History;
 use crate::limits::{HISTORY_BYTES_MAX, HISTORY_KEEP_MS};
 use crate::query::{Answer, CHANGES_BYTES_MAX, Change, ChangeKind, KeyFilter, News, WatchedKeys};
@@ -44,14 +46,28 @@ pub(crate) fn end_histories(store: &mut Store, before_ms: u64) {
 /// Drops the oldest changes of the longest histories, until all of them fit into the memory for histories.
 pub(crate) fn free_memory(store: &mut Store) {
     while store.history_bytes() > HISTORY_BYTES_MAX {
-        let bytes = store.slots().map(|(id, slot)| {
-            let history = slot.copy.as_ref().and_then(|copy| copy.shard.data().history.as_ref());
-            (history.map_or(0, |history| history.history_bytes()), id)
-        });
+        let bytes = store.slots().map(|(id, slot)| (slot.history().map_or(0, History::history_bytes), id));
         let Some((_, longest)) = bytes.max() else { return };
         let excess = store.history_bytes() - HISTORY_BYTES_MAX;
         store.forget_changes(longest, excess.saturating_add(FREED_BYTES));
     }
+}
+
+/// Drops the changes of each shard through a version. A late or repeated command drops nothing newer.
+pub(crate) fn trim(store: &mut Store, through: &[(ShardId, u64)]) {
+    for (shard, through) in through.iter().take(usize::from(store.shard_count())) {
+        let Some(history) = store.slot(*shard).and_then(ShardSlot::history) else { continue };
+        let through = history.end().min(*through);
+        if through > history.floor() {
+            store.change(*shard, |slot| slot.forget_changes(through, 0));
+        }
+    }
+}
+
+/// For each copy with recorded changes: the version before the first of them, and that of the last.
+pub(crate) fn spans(store: &Store) -> Vec<(ShardId, Range<u64>)> {
+    let histories = store.slots().filter_map(|(id, slot)| Some((id, slot.history()?)));
+    histories.map(|(id, it)| (id, it.floor()..it.end())).filter(|(_, span)| !span.is_empty()).collect()
 }
 
 /// The changes of several shards, each after its version. If there isn't room for all of them, later shards are cut

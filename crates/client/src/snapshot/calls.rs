@@ -132,8 +132,13 @@ impl Calls {
                     }
                 };
             *self.node.lock() = None;
-            if matches!(error.kind, ErrorKind::Invalid | ErrorKind::NotAuthenticated | ErrorKind::NotAllowed)
-            {
+            if matches!(
+                error.kind,
+                ErrorKind::Invalid
+                    | ErrorKind::TooLarge
+                    | ErrorKind::NotAuthenticated
+                    | ErrorKind::NotAllowed
+            ) {
                 return Err(error);
             }
             untried = untried.filter(|other| *other != address).collect::<Vec<_>>().into_iter();
@@ -162,6 +167,9 @@ fn error_of(address: &str, access: &Access, status: &Status) -> Error {
         }
         (_, Some("ANOTHER_CLUSTER")) => (ErrorKind::Unavailable, format!("{ANOTHER_CLUSTER} at {address}")),
         (_, Some("NO_LEADER")) => (ErrorKind::NoLeader, status.message().to_string()),
+        (_, Some("STATE_FULL" | "TOO_LARGE")) => (ErrorKind::TooLarge, status.message().to_string()),
+        (_, Some("DISK_FULL")) => (ErrorKind::DiskFull, status.message().to_string()),
+        (_, Some("BUSY")) => (ErrorKind::Busy, status.message().to_string()),
         (Code::InvalidArgument | Code::OutOfRange, _) => (ErrorKind::Invalid, status.message().to_string()),
         (Code::ResourceExhausted | Code::Aborted, _) => (ErrorKind::Busy, status.message().to_string()),
         (Code::FailedPrecondition, _) => (ErrorKind::Precondition, status.message().to_string()),

@@ -77,7 +77,7 @@ impl Restore {
     }
 
     async fn send(&self, to: GroupRef, command: RestoreCommand) -> Result<RestoreReply, Error> {
-        match self.calls.command(to, GroupCommand::Restore(command)).await? {
+        match self.calls.command(to, GroupCommand::Restore(command)).await.map_err(with_next_step)? {
             Reply::Restore(reply) => Ok(*reply),
             _ => Err(unexpected()),
         }
@@ -86,4 +86,15 @@ impl Restore {
 
 fn refused(refusal: RestoreRefusal) -> Error {
     Error::not_executed(ErrorKind::Precondition, refusal.to_string())
+}
+
+/// A part always fits into a request, so only the memory of a node can be too small. The node suggests deleting keys,
+/// which doesn't help here.
+fn with_next_step(error: Error) -> Error {
+    if error.kind != ErrorKind::TooLarge {
+        return error;
+    }
+    let message = "the backup doesn't fit into the memory of a node (limits.state; `kvctl status` shows which): \
+        raise the limit, and repeat the restore";
+    Error { message: message.to_string(), ..error }
 }

@@ -140,6 +140,14 @@ fn failed(error: &CutError) -> Status {
         CutError::Failed(CutFailure::Busy(_) | CutFailure::Full(_) | CutFailure::Joined(_)) => {
             (Code::ResourceExhausted, "BUSY")
         }
+        CutError::NoShardmaster(GroupClientError::Refused(refusal))
+        | CutError::NoGroup(_, GroupClientError::Refused(refusal)) => {
+            // The attempt is released, so it has no effect even if a group was closed.
+            return status_of(&v1::Refusal {
+                outcome: v1::Outcome::NotExecuted.into(),
+                ..(**refusal).clone()
+            });
+        }
         CutError::NoShardmaster(_) | CutError::NoGroup(..) => (Code::Unavailable, "NO_LEADER"),
         CutError::Unexpected => (Code::Internal, "PROTOCOL"),
     };
@@ -150,6 +158,7 @@ fn unanswered(to: GroupRef, error: &GroupClientError) -> Status {
     let (code, outcome) = match error {
         GroupClientError::NotExecuted(_) => (Code::Unavailable, v1::Outcome::NotExecuted),
         GroupClientError::Unknown(_) => (Code::Unknown, v1::Outcome::Unknown),
+        GroupClientError::Refused(refusal) => return status_of(refusal),
     };
     status(code, &format!("group {}: {error}", to.group.0), "NO_LEADER", outcome)
 }

@@ -47,6 +47,11 @@ const PAUSE_MIN: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// Maximum size of a chunk when a value is read in chunks. Every gRPC library accepts it.
 const CHUNK_BYTES: usize = 1 << 20;
+/// Maximum size of a reply that a shard stores until this node's next write to it, in bytes. Larger ones are
+/// acknowledged at once, because they count towards `limits.state`.
+const STORED_REPLY_BYTES_MAX: usize = 8 << 10;
+/// How long that acknowledgement may delay the response.
+const ACK_TIMEOUT: Duration = Duration::from_millis(100);
 /// Maximum number of unary calls in progress. Further calls are refused as busy.
 const CALLS_MAX: usize = 4096;
 
@@ -157,8 +162,14 @@ impl Unary {
                 // The request counts as unanswered until this is dropped.
                 let ticket: PendingRequest =
                     self.sessions.next(shard).ok_or_else(|| self.rejected(&Rejected::Busy))?;
+                let is_stored = !matches!(&op, Op::Txn(txn) if txn.is_read_only());
                 let request = ticket.request(shard, self.context.log_time(), op);
-                self.execute_in_time(request, |log_time| log_time, &mut effort).await?.0
+                let (reply, _) = self.execute_in_time(request, |log_time| log_time, &mut effort).await?;
+                drop(ticket);
+                if is_stored && reply.stored_bytes() > STORED_REPLY_BYTES_MAX {
+                    self.acknowledge(shard, Effort::new(headers)).await;
+                }
+                reply
             }
         };
         match reply {
@@ -166,6 +177,13 @@ impl Unary {
             Reply::Txn(_) | Reply::Expires { .. } => Ok(reply),
             reply => Err(effort.end(status_of_reply(&reply, !has_session && effort.is_only_try()))),
         }
+    }
+
+    /// Lets a shard drop the replies that it stores for this node's session. If that fails, the next write does it.
+    async fn acknowledge(&self, shard: ShardId, mut effort: Effort) {
+        let Some(ticket) = self.sessions.next(shard) else { return };
+        let request = ticket.request(shard, self.context.log_time(), Op::Ack);
+        let _best_effort = tokio::time::timeout(ACK_TIMEOUT, self.execute(&request, &mut effort)).await;
     }
 
     /// Executes a write in the caller's session. Adds a timestamp if the caller didn't.

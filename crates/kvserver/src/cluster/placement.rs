@@ -8,7 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore::machine;
 use paxos::ids::{Incarnation, NodeId};
+use paxos::quorum::NodeSet;
 use paxos::rsm::formats::Formats;
 use shardmaster::command::{Command, Reply};
 use shardmaster::ids::SHARDMASTER;
@@ -59,18 +61,18 @@ impl ReplicaPlacer {
         }
     }
 
-    /// Makes one change if one is due. Returns what waits, for operators.
-    async fn round(&mut self) -> Vec<String> {
+    /// Makes one change if one is due. Returns the plan if a part of it has to wait.
+    async fn round(&mut self) -> Option<WaitingPlan> {
         // A leader prepares again after each change of its members, so only another leader ends the count.
         match self.context.leader_of(SHARDMASTER) {
             Some(leader) if leader == self.context.directory.node => {}
             other => {
                 self.last.take_if(|(at, _)| other.is_some() || at.elapsed() > LOOK_MAX);
-                return Vec::new();
+                return None;
             }
         }
         let Ok(Answer::Layout(layout)) = self.groups.query(Query::Layout, Duration::ZERO).await else {
-            return Vec::new();
+            return None;
         };
         let mut cluster = survey(&self.context, &self.balancer, &layout).await;
         if let Some((at, before)) = &self.last {
@@ -78,15 +80,19 @@ impl ReplicaPlacer {
             keep_zones(&mut cluster, before);
         }
         let Plan { change, waiting } = cluster.plan(&self.policy);
-        self.last = Some((Instant::now(), cluster));
-        let mut notes: Vec<String> = waiting.iter().map(ToString::to_string).collect();
+        self.last = Some((Instant::now(), cluster.clone()));
+        let mut failure = None;
         if let Some(change) = change {
             match self.submit(&layout, &change).await {
                 Ok(()) => tracing::info!(%change, "the cluster moves a replica"),
-                Err(reason) => notes.push(format!("{change}, but not yet: {reason}")),
+                Err(reason) => failure = Some(reason),
             }
         }
-        notes
+        (!waiting.is_empty() || failure.is_some()).then_some(WaitingPlan {
+            cluster,
+            policy: self.policy,
+            failure,
+        })
     }
 
     async fn submit(&self, layout: &Layout, change: &Change) -> Result<(), String> {
@@ -99,6 +105,40 @@ impl ReplicaPlacer {
             Reply::Done | Reply::Changed { .. } => Ok(()),
         }
     }
+}
+
+/// The input of a plan of which a part has to wait.
+#[derive(Clone)]
+pub(crate) struct WaitingPlan {
+    cluster: Cluster,
+    policy: Policy,
+    /// Why the change that was due couldn't be submitted.
+    failure: Option<String>,
+}
+
+/// What the placement of replicas waits for, for operators. The plan is made again with the present members and the
+/// nodes that this one `hears`: since the last look, an operator may have replaced or restarted a node.
+pub(crate) async fn notes(context: &Context, hears: &NodeSet) -> Vec<String> {
+    let waiting = context.placement_notes.lock().clone();
+    let Some(WaitingPlan { mut cluster, policy, failure }) = waiting else { return Vec::new() };
+    let layout = context.read(SHARDMASTER, machine::Query::Master(Query::Layout)).await;
+    let Some(machine::Answer::Master(Answer::Layout(layout))) = layout else { return Vec::new() };
+    for (id, node) in &mut cluster.nodes {
+        node.is_drained = layout.drained.contains(id);
+        node.silent_for.take_if(|_| hears.contains(*id));
+    }
+    cluster.groups.retain_mut(|group| {
+        let Some(members) = layout.staying().find(|members| members.at.group == group.id) else {
+            return false;
+        };
+        group.desired = members.desired.iter().map(|member| member.node).collect();
+        group.is_settled = members.is_settled();
+        group.is_pinned = layout.pinned.contains(&group.id);
+        true
+    });
+    let Plan { change, waiting } = cluster.plan(&policy);
+    let failed = change.zip(failure).map(|(change, reason)| format!("{change}, but not yet: {reason}"));
+    waiting.iter().map(ToString::to_string).chain(failed).collect()
 }
 
 /// A node that doesn't answer is still in its last known zone.

@@ -254,6 +254,7 @@ fn unanswered(error: &GroupClientError) -> Status {
             status(Code::Unavailable, &message, "NO_LEADER", v1::Outcome::NotExecuted)
         }
         GroupClientError::Unknown(_) => status(Code::Unknown, &message, "TIMEOUT", v1::Outcome::Unknown),
+        GroupClientError::Refused(refusal) => status_of(refusal),
     }
 }
 
@@ -438,12 +439,12 @@ impl Shardmaster for ShardmasterService {
         let layout = match (self.groups.query(Query::Layout, patience).await, too_old) {
             (Ok(Answer::Layout(layout)), _) => layout,
             (Ok(_), _) => return Err(mismatched()),
-            (Err(_), Some(old)) => {
+            (Err(GroupClientError::NotExecuted(_) | GroupClientError::Unknown(_)), Some(old)) => {
                 let message =
                     format!("the shardmaster doesn't answer, maybe because {old} runs an older release");
                 return Err(status(Code::Unavailable, &message, "NO_LEADER", v1::Outcome::NotExecuted));
             }
-            (Err(error), None) => return Err(unanswered(&error)),
+            (Err(error), _) => return Err(unanswered(&error)),
         };
         let (groups, waiting) = tokio::join!(self.progress_of(&layout), self.waiting());
         Ok(Response::new(v1::MembersResponse { groups, waiting: waiting.unwrap_or_default() }))

@@ -19,6 +19,7 @@ use wire::v1::group_answer::Result as Answered;
 use wire::v1::group_call::Kind;
 
 use crate::clients::refusal::{Rejected, refusal, refusal_of};
+use crate::cluster::placement;
 use crate::context::{Context, Phase};
 use crate::groups::votes::Granted;
 use crate::ops::counters::ShardCalls;
@@ -164,7 +165,7 @@ pub(crate) async fn load(context: &Context, unsaved: &[u32]) -> Option<v1::LoadR
         impaired: impaired || replica.waits_after_restart,
         placed: context.placed_leaders.stays(replica.group, replica.leader, own, now),
         checkpoint_end: replica.checkpoint_end.0,
-        state_bytes: replica.state_bytes,
+        state_bytes: replica.state_bytes.saturating_sub(replica.reclaimable_bytes),
     });
     let node = Some(v1::NodeHealth {
         incarnation: status.incarnation.0,
@@ -172,7 +173,7 @@ pub(crate) async fn load(context: &Context, unsaved: &[u32]) -> Option<v1::LoadR
         zone: context.zone.clone(),
         room_bytes: if impaired { 0 } else { status.room_bytes },
         hears: status.hears.iter().map(|node| node.0).collect(),
-        waiting: context.placement_notes.lock().clone(),
+        waiting: placement::notes(context, &status.hears).await,
     });
     Some(v1::LoadResponse { node, copies, groups: groups.collect(), p99_us: context.latencies.p99_us() })
 }

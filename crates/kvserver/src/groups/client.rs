@@ -26,6 +26,7 @@ use kvstore::query::{Answer, Query};
 use kvstore::txn::{TxnAnswer, TxnCommand, TxnDuty};
 use parking_lot::Mutex;
 use paxos::ids::{ClientId, GroupId, NodeId, Sequence};
+use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::RequestId;
 use rand::RngExt;
 use runtime::api::{Call, CallResult, Sink, Traits};
@@ -40,6 +41,7 @@ use wire::v1::group_answer::Result as Answered;
 use wire::v1::group_call::Kind;
 use wire::v1::groups_client::GroupsClient;
 
+use crate::clients::refusal::old_release;
 use crate::cluster::directory::MASTER;
 use crate::context::{Context, Phase, cluster_bytes};
 use crate::groups::answer::{answer, answer_all, load};
@@ -74,7 +76,7 @@ const DOWN_AFTER: Duration = Duration::from_millis(1000);
 const PROBE: Duration = Duration::from_millis(200);
 
 /// The reason why a call failed.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub(crate) enum GroupClientError {
     /// The call wasn't executed.
     #[error("{0}")]
@@ -82,6 +84,9 @@ pub(crate) enum GroupClientError {
     /// The call may have been executed, or may still be.
     #[error("{0}")]
     Unknown(String),
+    /// The group's leader refused the call. The outcome covers all tries.
+    #[error("{}", .0.message)]
+    Refused(Box<v1::Refusal>),
 }
 
 /// A message about a transaction, from a group that this node leads to the group of a shard.
@@ -107,6 +112,8 @@ struct NoAnswer {
     leader: Option<NodeId>,
     may_be_executed: bool,
     why: String,
+    /// The refusal, if its reason isn't that the node doesn't lead the group.
+    refusal: Option<Box<v1::Refusal>>,
 }
 
 /// The client between groups. Each node has one.
@@ -297,7 +304,7 @@ impl GroupClient {
         let tries_min = TRIES.max(members.len() as u32 + 1);
         let mut search = LeaderSearch::new(members, leader.or_else(|| self.context.leader_of(to.group)));
         let (mut may_be_executed, mut why) = (false, format!("{to} isn't known here"));
-        let mut tries = 0;
+        let (mut tries, mut refusal) = (0, None);
         while tries < tries_min || Instant::now() < until {
             tries += 1;
             let Some(node) = search.next_node() else { break };
@@ -309,6 +316,11 @@ impl GroupClient {
                 Err(failure) => {
                     may_be_executed |= failure.may_be_executed;
                     why = format!("{node}: {}", failure.why);
+                    // The leader's reason says more than that the next node doesn't lead.
+                    refusal = failure.refusal.or(refusal);
+                    if refusal.as_ref().is_some_and(|refusal| refusal.code() == v1::Code::TooLarge) {
+                        break;
+                    }
                     self.leaders.lock().remove(&to.group);
                     if !search.follow(failure.leader) {
                         sleep(PAUSE).await;
@@ -316,7 +328,30 @@ impl GroupClient {
                 }
             }
         }
-        Err(if may_be_executed { GroupClientError::Unknown(why) } else { GroupClientError::NotExecuted(why) })
+        Err(match refusal {
+            Some(mut refusal) => {
+                refusal.set_outcome(if may_be_executed {
+                    v1::Outcome::Unknown
+                } else {
+                    v1::Outcome::NotExecuted
+                });
+                GroupClientError::Refused(refusal)
+            }
+            None if may_be_executed => GroupClientError::Unknown(why),
+            None => GroupClientError::NotExecuted(why),
+        })
+    }
+
+    /// The refusal to pass on to the caller, unless it only means that the node doesn't lead the group.
+    fn reason_in(&self, refusal: &v1::Refusal) -> Option<v1::Refusal> {
+        match refusal.code() {
+            v1::Code::Busy | v1::Code::DiskFull | v1::Code::TooLarge | v1::Code::OldRelease => {
+                Some(refusal.clone())
+            }
+            // This node has encoded the call, so only an older release can't read it.
+            v1::Code::Invalid => self.context.too_old_for(Formats::NEWEST, None).map(old_release),
+            _ => None,
+        }
     }
 
     /// The node that answered the last call to a group.
@@ -345,6 +380,7 @@ impl GroupClient {
             leader: None,
             may_be_executed: !matches!(call, GroupCall::One(Kind::Read(_))),
             why: why.to_string(),
+            refusal: None,
         };
         let answers = match timeout(TRY_TIMEOUT, self.answers_of(node, to, call)).await {
             Ok(None) => return Err(NoAnswer { may_be_executed: false, ..lost("it can't be reached") }),
@@ -368,6 +404,7 @@ impl GroupClient {
                     .iter()
                     .any(|refusal| refusal.outcome_or_unknown() != v1::Outcome::NotExecuted),
                 why: first.message.clone(),
+                refusal: self.reason_in(first).map(Box::new),
             }),
             Some(_) | None => Ok(answers),
         }

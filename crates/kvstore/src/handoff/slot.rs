@@ -347,10 +347,15 @@ impl ShardSlot {
         self.serving().is_ok_and(|shard| shard.data().history.is_some())
     }
 
-    /// Drops the oldest changes that the copy has recorded, to free this many bytes.
-    pub(crate) fn forget_changes(&mut self, free_bytes: u64) {
+    /// The history of the copy, in any phase.
+    pub(crate) fn history(&self) -> Option<&History> {
+        self.copy.as_ref()?.shard.data().history.as_deref()
+    }
+
+    /// Like [`History::forget`], if the copy has a history.
+    pub(crate) fn forget_changes(&mut self, through: u64, free_bytes: u64) {
         if let Some(copy) = &mut self.copy {
-            Arc::make_mut(&mut copy.shard).forget_changes(free_bytes);
+            Arc::make_mut(&mut copy.shard).forget_changes(through, free_bytes);
         }
     }
 

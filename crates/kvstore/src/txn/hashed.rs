@@ -32,11 +32,11 @@ impl<T: Encode> Hashed<T> {
     }
 
     pub(crate) fn add_to(&self, digest: &mut StateDigest) {
-        digest.add(self.0.hash, self.0.bytes);
+        digest.add_txn(self.0.hash, self.0.bytes);
     }
 
     pub(crate) fn remove_from(&self, digest: &mut StateDigest) {
-        digest.remove(self.0.hash, self.0.bytes);
+        digest.remove_txn(self.0.hash, self.0.bytes);
     }
 
     /// Approximate memory, in bytes.

@@ -258,11 +258,11 @@ impl Parked {
     }
 
     fn add_to(&self, shard: ShardId, number: u64, digest: &mut StateDigest) {
-        digest.add(self.hash(shard, number), self.request.len() + PARKED_BYTES);
+        digest.add_txn(self.hash(shard, number), self.request.len() + PARKED_BYTES);
     }
 
     fn remove_from(&self, shard: ShardId, number: u64, digest: &mut StateDigest) {
-        digest.remove(self.hash(shard, number), self.request.len() + PARKED_BYTES);
+        digest.remove_txn(self.hash(shard, number), self.request.len() + PARKED_BYTES);
     }
 }
 

@@ -417,3 +417,23 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_trim_drops_the_changes_through_its_version_and_no_others() {
+    let (mut group, (key, shard)) = (Group::whole(), one());
+    group.other = Some(group.store.clone());
+    watch(&mut group, false);
+    for _ in 0..5 {
+        group.ask(0, append(&key, "x"));
+    }
+    let mut trim = |through| {
+        let command = GroupCommand::TrimHistories(vec![(shard, through), (ShardId(SHARDS), 1)]);
+        assert_eq!(group.log(0, &[between_groups(command)]), [Reply::Acked]);
+        let is_gap = |after: &u64| news(&group.store, shard, *after, everything(), false) == News::Gap;
+        (0..=5).filter(is_gap).count()
+    };
+    assert_eq!([3, 3, 1, u64::MAX].map(&mut trim), [3, 3, 3, 5]);
+    assert_eq!(group.store.reclaimable_bytes(), 0);
+    group.ask(0, append(&key, "x"));
+    assert_eq!(changes(&group.store, shard, 5).len(), 1, "the history goes on");
+}

@@ -217,6 +217,14 @@ impl<S: StateMachine> StateMachine for BatchedStateMachine<S> {
         self.machine.state_bytes() + self.arrived.len() as u64
     }
 
+    fn reclaimable_bytes(&self) -> u64 {
+        self.machine.reclaimable_bytes()
+    }
+
+    fn in_progress_bytes(&self) -> u64 {
+        self.machine.in_progress_bytes() + self.arrived.len() as u64
+    }
+
     fn discarded(&mut self) -> Option<Box<dyn Send>> {
         self.machine.discarded()
     }

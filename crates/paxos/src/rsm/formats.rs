@@ -30,8 +30,10 @@ impl Formats {
     pub const PLACEMENT: Formats = Formats(5);
     /// Adds snapshots of the whole cluster, and restores of backups.
     pub const SNAPSHOTS: Formats = Formats(5);
+    /// Adds the command that trims the histories of watched shards.
+    pub const HISTORY_TRIMS: Formats = Formats(6);
     /// The newest formats that this release can read.
-    pub const NEWEST: Formats = Formats::SNAPSHOTS;
+    pub const NEWEST: Formats = Formats::HISTORY_TRIMS;
 
     /// Returns the formats of a batch version, and whether the batch begins with a piece of a long request.
     /// Returns `None` for a version that this release can't read.

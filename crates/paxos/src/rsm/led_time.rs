@@ -37,6 +37,8 @@ pub struct Tick {
 pub struct LeaderClock {
     /// The ballot and the time of the last reading.
     last: Option<(Ballot, MonotonicTime)>,
+    /// The sum of the steps at that ballot, in ms.
+    counted_ms: u64,
 }
 
 impl LeaderClock {
@@ -46,10 +48,15 @@ impl LeaderClock {
         self.last.filter(|(at, _)| *at == ballot).map(|(_, read)| read)
     }
 
+    /// The sum of all steps since the last first reading, in ms.
+    pub fn counted_ms(&self) -> u64 {
+        self.counted_ms
+    }
+
     /// Reads the clock for the next batch.
     pub fn read(&mut self, ballot: Ballot, now: MonotonicTime) -> Tick {
         let Some(last) = self.last(ballot) else {
-            self.last = Some((ballot, now));
+            *self = LeaderClock { last: Some((ballot, now)), counted_ms: 0 };
             return Tick { ballot, step_ms: None };
         };
         let elapsed_ms = now.0.saturating_sub(last.0) / 1000;
@@ -57,6 +64,7 @@ impl LeaderClock {
         // Parts of a millisecond count for the next step. Otherwise nothing would ever add up under load.
         let read = if elapsed_ms == u64::from(step_ms) { last.plus(elapsed_ms * 1000) } else { now };
         self.last = Some((ballot, read));
+        self.counted_ms += u64::from(step_ms);
         Tick { ballot, step_ms: Some(step_ms) }
     }
 }

@@ -148,6 +148,18 @@ pub trait StateMachine: Clone + Send + Sync + 'static {
     /// Approximate size of the state in memory, in bytes.
     fn state_bytes(&self) -> u64;
 
+    /// The part of [`StateMachine::state_bytes`] that the program drops when memory or disk space is scarce, such as
+    /// recent changes. No write is refused because of it.
+    fn reclaimable_bytes(&self) -> u64 {
+        0
+    }
+
+    /// The part of [`StateMachine::state_bytes`] that belongs to requests in progress. A write that doesn't fit only
+    /// because of it is refused as busy, so that the client retries.
+    fn in_progress_bytes(&self) -> u64 {
+        0
+    }
+
     /// Returns data that `apply` removed and that takes long to free. Called after each apply. The caller
     /// drops the data on another thread.
     fn discarded(&mut self) -> Option<Box<dyn Send>> {

@@ -30,12 +30,14 @@ impl<S: StateMachine> Node<S> {
             replicas: (0..self.hosted.len())
                 .map(|index| ReplicaStatus {
                     room_bytes: self.room_bytes(index),
+                    reclaimable_bytes: self.reclaimable_bytes(&self.hosted[index].machine),
                     ..self.hosted[index].status(stopped)
                 })
                 .collect(),
             log_disk_bytes: self.log.disk_bytes(),
             state_bytes_max: self.options.bounds.state_bytes_max(),
             room_bytes: self.room_for_replicas(),
+            reclaimable_room_bytes: self.room_for_reclaimable(),
             hears: heard.iter().flat_map(NodeSet::iter).collect(),
             serves: !stopped && waiting.is_none() && self.lost_replica().is_none(),
             condition: self
@@ -99,8 +101,17 @@ impl<S: StateMachine> Node<S> {
         {
             return Err(format!("{to} is no other voter of {group}"));
         }
-        self.step(index, Input::Transfer(to));
+        self.hand_over(index, to);
         Ok(())
+    }
+
+    /// Starts a leadership transfer. An idle leader first logs the time since its last batch, because its successor
+    /// can't count it (P12).
+    fn hand_over(&mut self, index: usize, to: Option<NodeId>) {
+        if self.condition.is_none() && self.hosted[index].wakes_at().is_some() && self.may_propose(index) {
+            self.propose_batch(index, 0, self.env().now());
+        }
+        self.step(index, Input::Transfer(to));
     }
 
     pub(crate) fn change_members(
@@ -162,7 +173,7 @@ impl<S: StateMachine> Node<S> {
                 self.stopping = Some((self.env().now().plus(STOP_US), vec![answer]));
                 for index in 0..self.hosted.len() {
                     if self.hosted[index].can_hand_over() {
-                        self.step(index, Input::Transfer(None));
+                        self.hand_over(index, None);
                     }
                 }
             }

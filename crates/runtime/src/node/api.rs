@@ -100,7 +100,7 @@ pub enum RefusedReason {
     NotLeader,
     /// This node has no replica of the group.
     UnknownGroup,
-    /// A queue is full.
+    /// A queue is full, or the requests in progress take the free memory.
     Busy,
     /// The disk has no room for writes.
     DiskFull,
@@ -144,6 +144,8 @@ pub struct NodeStatus {
     pub state_bytes_max: Option<u64>,
     /// Size of the state of further replicas that memory and disk can take, in bytes.
     pub room_bytes: u64,
+    /// The space that the data leaves for the reclaimable parts of all states, in memory and on disk, in bytes.
+    pub reclaimable_room_bytes: u64,
     /// The members that answer in the groups that this node leads.
     pub hears: NodeSet,
     /// `"ok"`, or the current problem; [`FIRST_START`] until the cluster exists.
@@ -188,6 +190,8 @@ pub struct ReplicaStatus {
     pub log_bytes: u64,
     /// Size of the state, in bytes.
     pub state_bytes: u64,
+    /// The part of it that can be dropped, in bytes. 0 while a node runs a release that can't do that.
+    pub reclaimable_bytes: u64,
     /// How much the state may still grow until a voter reaches its memory limit, in bytes; `None` if no voter
     /// has a limit.
     pub room_bytes: Option<u64>,

@@ -4,12 +4,16 @@
 //! Only the leader checks this, before it proposes a request. `apply` never depends on it. Requests that free
 //! space are always accepted, and so are requests between groups, which must be completed.
 //!
+//! Only data counts towards the memory limit. The reclaimable part of the states doesn't: the program keeps it within
+//! [`Node::room_for_reclaimable`]. Requests in progress make a write wait, but don't make it fail.
+//!
 //! A new checkpoint is written before the old one is removed. Only checkpoints free disk space: that of
 //! deleted data and that of the older log. Writes that add data are therefore rejected while there still is
 //! room for a checkpoint.
 
 use paxos::ids::{MonotonicTime, NodeId};
 use paxos::message::{CaughtUpEntry, Message, Payload};
+use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::StateMachine;
 
 use crate::fs::Space;
@@ -41,6 +45,8 @@ const SEGMENTS: u64 = 2;
 const GAIN_PART: u64 = 8;
 /// Disk space reserved per byte of a request: in the log, and in the next checkpoint.
 const REQUEST_FACTOR: u64 = 3;
+/// A volume holds states of this fraction (1/n) of its size: two checkpoints, and the log between them.
+const VOLUME_PART: u64 = 3;
 /// A follower without space for a checkpoint fetches the leader's state, which may have become smaller. These
 /// are the first and the longest time until the next attempt, in µs.
 const FETCH_US: u64 = 5_000_000;
@@ -49,8 +55,11 @@ const FETCH_MAX_US: u64 = 600_000_000;
 /// The memory usage of the states in this turn.
 #[derive(Default)]
 pub(crate) struct MemoryUse {
-    state_bytes: u64,
-    /// Size of the requests that were accepted and aren't applied yet, in bytes.
+    /// Size of the states without the next two parts, in bytes.
+    data_bytes: u64,
+    /// Size of the part of the states that can be dropped, in bytes.
+    reclaimable_bytes: u64,
+    /// Size of the requests that were accepted and haven't ended yet, in bytes.
     pending_bytes: u64,
     /// For each replica, the free space of its voters. Computed for the first request of a turn.
     of_voters: Vec<Option<OfVoters>>,
@@ -69,7 +78,7 @@ struct OfVoters {
 impl MemoryUse {
     /// Size of the states after all accepted requests are applied, in bytes.
     pub(crate) fn bytes(&self) -> u64 {
-        self.state_bytes + self.pending_bytes
+        self.data_bytes + self.reclaimable_bytes + self.pending_bytes
     }
 }
 
@@ -184,8 +193,7 @@ impl<S: StateMachine> Node<S> {
     /// Measures the states, updates the free space that peers are informed about, and rejects queued requests
     /// if the disk is full.
     pub(crate) fn check_room(&mut self) {
-        self.memory.state_bytes = self.hosted.iter().map(|hosted| hosted.machine.state_bytes()).sum();
-        self.memory.pending_bytes = self.hosted.iter().map(|hosted| hosted.pending_bytes()).sum();
+        self.measure_states();
         self.memory.of_voters.clear();
         self.memory.of_voters.resize(self.hosted.len(), None);
         self.check_volume();
@@ -193,7 +201,7 @@ impl<S: StateMachine> Node<S> {
         let room = match self.options.bounds.state_bytes_max() {
             Some(limit) => {
                 self.log_level(limit);
-                limit.saturating_sub(self.memory.state_bytes)
+                limit.saturating_sub(self.memory.data_bytes)
             }
             None => UNLIMITED,
         };
@@ -207,13 +215,45 @@ impl<S: StateMachine> Node<S> {
         }
     }
 
+    fn measure_states(&mut self) {
+        let (mut total, mut reclaimable, mut in_progress, mut unapplied) = (0, 0, 0, 0);
+        for hosted in &self.hosted {
+            total += hosted.machine.state_bytes();
+            reclaimable += self.reclaimable_bytes(&hosted.machine);
+            in_progress += hosted.machine.in_progress_bytes();
+            unapplied += hosted.pending_bytes();
+        }
+        self.memory.data_bytes = total.saturating_sub(reclaimable + in_progress);
+        self.memory.reclaimable_bytes = reclaimable;
+        self.memory.pending_bytes = in_progress + unapplied;
+    }
+
+    /// Size of the part of a state that can be dropped, in bytes. While a node can't read the log entries that drop it,
+    /// it counts as data.
+    pub(crate) fn reclaimable_bytes(&self, machine: &impl StateMachine) -> u64 {
+        let bytes = machine.reclaimable_bytes();
+        if bytes > 0 && self.peer_below(Formats::HISTORY_TRIMS, None).is_some() { 0 } else { bytes }
+    }
+
+    /// The space that the data leaves for the reclaimable parts of all states, in memory and on disk, in bytes.
+    pub(crate) fn room_for_reclaimable(&self) -> u64 {
+        if self.disk_is_full() {
+            return 0;
+        }
+        let Volume { free_bytes, log_bytes, checkpoint: (checkpoint_bytes, _), .. } = self.volume;
+        let reserved = 4 * SEGMENTS * self.options.bounds.segment_bytes;
+        let usable = free_bytes.saturating_add(log_bytes + checkpoint_bytes).saturating_sub(reserved);
+        let limit = self.options.bounds.state_bytes_max().unwrap_or(UNLIMITED);
+        limit.min(usable / VOLUME_PART).saturating_sub(self.memory.data_bytes)
+    }
+
     /// Whether this node's disk has no room for more data.
     pub(crate) fn disk_is_full(&self) -> bool {
         self.log.disk_full() || self.volume.is_full()
     }
 
     fn log_level(&mut self, limit: u64) {
-        let state_bytes = self.memory.state_bytes;
+        let state_bytes = self.memory.data_bytes;
         let level = self.memory.level.next_of_memory(state_bytes, limit);
         if std::mem::replace(&mut self.memory.level, level) == level {
             return;
@@ -249,8 +289,12 @@ impl<S: StateMachine> Node<S> {
         if !disk_takes {
             return Err(RefusedReason::DiskFull);
         }
-        if traits.grows && least.saturating_sub(self.memory.pending_bytes) < request_bytes as u64 {
+        if traits.grows && least < request_bytes as u64 {
             return Err(RefusedReason::StateFull);
+        }
+        // The requests in progress may only overwrite data, so this one may fit after them.
+        if traits.grows && least - (request_bytes as u64) < self.memory.pending_bytes {
+            return Err(RefusedReason::Busy);
         }
         self.memory.pending_bytes += request_bytes as u64;
         Ok(())
@@ -269,7 +313,7 @@ impl<S: StateMachine> Node<S> {
         let limit =
             self.options.bounds.state_bytes_max().map_or(UNLIMITED, |limit| limit / 100 * LOW_PERCENT);
         let disk = if self.disk_is_full() { 0 } else { self.volume.spare_bytes / REQUEST_FACTOR };
-        limit.saturating_sub(self.memory.bytes()).min(disk)
+        limit.saturating_sub(self.memory.data_bytes + self.memory.pending_bytes).min(disk)
     }
 
     /// The free space of a replica's voters in this turn.
@@ -349,7 +393,7 @@ impl<S: StateMachine> Node<S> {
         (self.memory.level == Level::Full).then(|| {
             format!(
                 "memory is full: the state has {} of {} MiB (limits.state); writes are refused, except for deletes",
-                self.memory.state_bytes >> 20,
+                self.memory.data_bytes >> 20,
                 limit >> 20
             )
         })

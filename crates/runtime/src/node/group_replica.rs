@@ -32,6 +32,9 @@ const AHEAD_MAX_MS: u64 = 60_000;
 /// Maximum time between two batches while something in the state ends by itself, in ms. Well below
 /// [`STEP_MS_MAX`](paxos::rsm::led_time::STEP_MS_MAX), so that led time doesn't fall behind.
 const PAUSE_MS_MAX: u64 = 1_000;
+/// A new leader begins with this time between two batches, in ms, and doubles it. The time after its last batch never
+/// counts, so at least half of a short term does.
+const PAUSE_MS_MIN: u64 = 50;
 /// Replicas compare their state hashes at multiples of this number of slots.
 pub(crate) const DIGEST_SLOTS: u64 = 1024;
 /// Maximum number of slots in a `LogView`.
@@ -307,7 +310,8 @@ impl<S: StateMachine> GroupReplica<S> {
     /// if other batches are on their way.
     pub(crate) fn wakes_at(&self) -> Option<MonotonicTime> {
         let ballot = self.replica.leading()?;
-        let wakes_in_ms = self.machine.wakes_in_ms()?.min(PAUSE_MS_MAX);
+        let pause_ms = self.clock.counted_ms().clamp(PAUSE_MS_MIN, PAUSE_MS_MAX);
+        let wakes_in_ms = self.machine.wakes_in_ms()?.min(pause_ms);
         let is_idle = self.queue.is_empty() && self.replica.in_flight() == 0 && self.replica.can_propose();
         let last = self.clock.last(ballot);
         is_idle.then(|| last.map_or(MonotonicTime(0), |last| last.plus(wakes_in_ms * 1000)))
@@ -402,6 +406,7 @@ impl<S: StateMachine> GroupReplica<S> {
             checkpoint_end: self.checkpoint_end,
             log_bytes: self.replica.log().bytes(),
             state_bytes: self.machine.state_bytes(),
+            reclaimable_bytes: 0,
             room_bytes: None,
             log_time: self.machine.log_time().0,
             idle_ms: self.env.now().0.saturating_sub(self.time_base.1.0) / 1000,

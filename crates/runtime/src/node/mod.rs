@@ -574,17 +574,21 @@ impl<S: StateMachine> Node<S> {
             }
             let bytes_max = if is_empty { Some(0) } else { share.take(self.hosted[index].queue.bytes()) };
             let Some(bytes_max) = bytes_max else { break };
-            let time = self.log_time();
-            let cut = self.hosted[index].cut_batch(bytes_max, &self.options.bounds, time, now);
-            let Some((batch, requests)) = cut else { continue };
-            Counters::add(&self.shared.counters.batches, 1);
-            Counters::add(&self.shared.counters.requests, requests as u64);
-            self.step(index, Input::Propose(batch));
+            self.propose_batch(index, bytes_max, now);
         }
         let more = |index: usize| !self.hosted[index].queue.is_empty() && self.may_propose(index);
         if (0..self.hosted.len()).any(more) {
             self.inbox.wake.notify_one();
         }
+    }
+
+    fn propose_batch(&mut self, index: usize, bytes_max: usize, now: MonotonicTime) {
+        let time = self.log_time();
+        let cut = self.hosted[index].cut_batch(bytes_max, &self.options.bounds, time, now);
+        let Some((batch, requests)) = cut else { return };
+        Counters::add(&self.shared.counters.batches, 1);
+        Counters::add(&self.shared.counters.requests, requests as u64);
+        self.step(index, Input::Propose(batch));
     }
 
     /// The timestamp of the next batch of any group. All groups use the highest log time, because clients

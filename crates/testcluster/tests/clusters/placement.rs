@@ -142,3 +142,15 @@ async fn a_leaving_group_without_a_majority_does_not_prevent_a_replacement() {
     assert_eq!(master.replace_node(3, 4, false).await.unwrap().groups.len(), 3);
     await_members(&master, "124 124 124 23").await;
 }
+
+#[tokio::test]
+async fn no_replacement_is_due_once_an_operator_has_replaced_the_node() {
+    let (cluster, master) = start(3, 1, |_| {}).await;
+    let _lost = cluster.crash(1).await.unwrap();
+    sleep(Duration::from_secs(7)).await;
+    let is_announced =
+        async || master.members().await.unwrap().waiting.iter().any(|note| note.starts_with("n1 "));
+    assert!(is_announced().await);
+    master.replace_node(1, 4, false).await.unwrap();
+    assert!(!is_announced().await);
+}

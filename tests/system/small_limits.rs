@@ -1,0 +1,190 @@
+//! Simulated clusters with little memory or disk space. As long as the data fits, no feature makes a write fail.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::{
+    Access, Client, Dialer, ErrorKind, SnapshotOptions, Transaction, WatchKind, WatchOptions, WatchedKeys,
+};
+use kvserver::config::Config;
+use testcluster::{Builder, Mode, TestCluster};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+use wire::v1;
+use wire::v1::kv_client::KvClient;
+use wire::v1::txn_op::Op;
+
+const KIB: usize = 1 << 10;
+/// The `limits.state` of the smallest node. Simulations are slow with much data, so all sizes are an eighth of those in
+/// `tests/endurance/memory.rs`.
+const LIMIT: u64 = 4 << 20;
+const LARGE: usize = 128 * KIB;
+const SHARDS: u16 = 16;
+
+fn simulated(configure: fn(&mut Config)) -> Builder {
+    TestCluster::builder().mode(Mode::Sim).seed(36).groups(2).shards(SHARDS).configure(configure)
+}
+
+fn small(config: &mut Config) {
+    config.bounds.state_bytes = LIMIT;
+}
+
+fn key(number: usize) -> Vec<u8> {
+    format!("data/{number}").into_bytes()
+}
+
+fn prefix(text: &str) -> WatchedKeys {
+    WatchedKeys::Prefix(text.into())
+}
+
+/// The size of the states on the node that holds most, in bytes.
+async fn state_bytes(cluster: &TestCluster) -> u64 {
+    let statuses = cluster.view().await.nodes.into_values().filter_map(|node| node.status.ok());
+    statuses.map(|status| status.replicas.iter().map(|replica| replica.state_bytes).sum()).max().unwrap()
+}
+
+/// Overwrites `keys` keys once, at the same time.
+async fn overwrite(client: &Client, keys: usize, value_bytes: usize) {
+    let mut puts = JoinSet::new();
+    for number in 0..keys {
+        let client = client.clone();
+        puts.spawn(async move { client.put(&key(number), &vec![7; value_bytes]).await.unwrap() });
+    }
+    puts.join_all().await;
+}
+
+async fn back_up(client: &Client) -> usize {
+    let snapshot = client.snapshot(SnapshotOptions { watch: true }).await.unwrap();
+    let (mut backup, mut keys) = (snapshot.backup(Default::default()), 0);
+    while let Some(part) = backup.next_part().await.unwrap() {
+        keys += part.entries.len();
+    }
+    snapshot.release().await;
+    keys
+}
+
+/// Writes three times the limit, while a watcher gets every change, backups are taken, and a group joins and leaves.
+async fn overwrite_while_watched(cluster: TestCluster, keys: usize, value_bytes: usize) {
+    let (client, rounds) = (cluster.client().await.unwrap(), 24);
+    let mut watch = client.watch(prefix("data/"), WatchOptions::default()).await.unwrap();
+    let watcher = tokio::spawn(async move {
+        for _ in 0..rounds * keys {
+            assert_eq!(watch.next().await.unwrap().kind, WatchKind::Put);
+        }
+    });
+    for round in 0..rounds {
+        overwrite(&client, keys, value_bytes).await;
+        match round {
+            6 => cluster.join(3).await.unwrap(),
+            14 => cluster.leave(1).await.unwrap(),
+            7 | 15 => assert_eq!(back_up(&client).await, keys),
+            _ => {}
+        }
+        sleep(Duration::from_millis(300)).await;
+        let bytes = state_bytes(&cluster).await;
+        assert!(bytes <= LIMIT, "{bytes} bytes in round {round}");
+    }
+    tokio::time::timeout(Duration::from_secs(60), watcher).await.unwrap().unwrap();
+    cluster.wait().settled().await.unwrap();
+    cluster.check().replicas().await.unwrap();
+}
+
+#[tokio::test]
+async fn large_values_are_overwritten_while_they_are_watched_backed_up_and_resharded() {
+    overwrite_while_watched(simulated(small).start().await.unwrap(), 4, LARGE).await;
+}
+
+#[tokio::test]
+async fn histories_of_small_values_fit_the_node_with_the_least_memory() {
+    let cluster =
+        simulated(|config| config.bounds.state_bytes = [0, LIMIT, 64 * LIMIT][config.node as usize - 1]);
+    overwrite_while_watched(cluster.start().await.unwrap(), 300, 1_500).await;
+}
+
+#[tokio::test]
+async fn histories_give_way_to_new_data() {
+    let cluster = simulated(small).replicas(1).start().await.unwrap();
+    let client = cluster.client().await.unwrap();
+    let _watch = client.watch(prefix("other/"), WatchOptions::default()).await.unwrap();
+    let mut written = 0;
+    let error = loop {
+        match client.put(&key(written), &[7; LARGE]).await {
+            Ok(_) => written += 1,
+            Err(error) => break error,
+        }
+    };
+    assert_eq!((written, error.kind), (LIMIT as usize / LARGE - 1, ErrorKind::TooLarge), "{error}");
+    sleep(Duration::from_secs(5)).await;
+    assert!(state_bytes(&cluster).await <= LIMIT + 2 * LARGE as u64);
+}
+
+#[tokio::test]
+async fn histories_fit_a_nearly_full_disk() {
+    let cluster =
+        simulated(|config| config.bounds.segment_bytes = 256 << 10).replicas(1).start().await.unwrap();
+    let client = cluster.client().await.unwrap();
+    let _full = cluster.full_disk(1, 8 << 20).await.unwrap();
+    let _watch = client.watch(prefix("other/"), WatchOptions::default()).await.unwrap();
+    for _ in 0..24 {
+        overwrite(&client, 4, LARGE).await;
+        sleep(Duration::from_millis(500)).await;
+    }
+}
+
+#[tokio::test]
+async fn writes_in_progress_make_others_wait_but_not_fail() {
+    let cluster = simulated(small).groups(4).replicas(1).start().await.unwrap();
+    let (client, mut writes) = (cluster.client().await.unwrap(), JoinSet::new());
+    for number in 0..64 {
+        let client = client.clone();
+        writes.spawn(async move {
+            client.put(&key(number % 8), &[7; LARGE]).await.unwrap();
+            let both = Transaction::new().put(key(number % 8), [8; LARGE]).put(format!("last/{number}"), "");
+            client.transact(both).await.unwrap();
+        });
+    }
+    writes.join_all().await;
+}
+
+#[tokio::test]
+async fn a_backup_that_exceeds_the_limit_is_refused_by_name() {
+    let (header, parts) = {
+        let source = simulated(|_| {}).replicas(1).start().await.unwrap();
+        let client = source.client().await.unwrap();
+        overwrite(&client, 12, LARGE).await;
+        let snapshot = client.snapshot(SnapshotOptions::default()).await.unwrap();
+        let (mut backup, mut parts) = (snapshot.backup(Default::default()), Vec::new());
+        while let Some(part) = backup.next_part().await.unwrap() {
+            parts.push(part);
+        }
+        (snapshot.header(0), parts)
+    };
+    let target = simulated(|config| (config.awaits_backup, config.bounds.state_bytes) = (true, 1 << 20));
+    let target = target.start().await.unwrap();
+    let mut restore = target.client().await.unwrap().restore(&header, 0).await.unwrap();
+    for part in parts {
+        if let Err(error) = restore.load(part).await {
+            assert!(error.kind == ErrorKind::TooLarge && error.message.contains("limits.state"), "{error:?}");
+            return;
+        }
+    }
+    panic!("the whole backup was loaded");
+}
+
+#[tokio::test]
+async fn large_replies_to_unary_transactions_arent_stored() {
+    let cluster = simulated(small).replicas(1).start().await.unwrap();
+    cluster.client().await.unwrap().put(b"large", &[7; 4 * LARGE]).await.unwrap();
+    let access =
+        Access { dialer: Some(Dialer(Arc::new(cluster.world().unwrap().outside()))), ..Access::default() };
+    let mut kv =
+        KvClient::new(access.channel(&cluster.endpoints()[0], Duration::from_secs(5)).await.unwrap());
+    // The first key chooses the shard that stores the reply.
+    for number in 0..4 * usize::from(SHARDS) {
+        let put = Op::Put(v1::TxnPut { key: key(number).into(), ..Default::default() });
+        let get = Op::Get("large".into());
+        let then = [put, get].map(|op| v1::TxnOp { op: Some(op) }).to_vec();
+        kv.txn(v1::TxnRequest { then, ..Default::default() }).await.unwrap();
+    }
+    assert!(state_bytes(&cluster).await < LIMIT / 2);
+}
