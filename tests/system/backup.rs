@@ -64,7 +64,11 @@ fn assert_balanced(listing: &str) {
 #[track_caller]
 fn assert_ends(output: &Output, code: i32, part: &str) {
     let said = String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned();
-    assert!(output.status.code() == Some(code) && said.contains(part), "{}: {said}", output.status);
+    assert!(
+        crate::exit_code(output.status) == Some(code) && said.contains(part),
+        "{}: {said}",
+        output.status
+    );
 }
 
 fn command(nodes: &Nodes, arguments: &[&str]) -> Command {

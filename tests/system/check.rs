@@ -108,7 +108,7 @@ fn interrupted_in_the_middle_of_a_fault_it_leaves_nothing_broken() {
             _ => is_cut(node),
         });
         rustix::process::kill_process(Pid::from_child(&check), signal).unwrap();
-        assert_eq!(check.wait().unwrap().code(), Some(130), "{faults}");
+        assert_eq!(crate::exit_code(check.wait().unwrap()), Some(130), "{faults}");
         assert_whole(&demo);
         assert_eq!(desired(&demo), before, "{faults}: shards are back where they were");
         let left = demo.ok(&["scan", "check/", "--keys-only"]).lines().count();

@@ -193,7 +193,7 @@ fn unavailable_unknown_and_interrupted() {
     trace.stdout.as_mut().unwrap().read_exact(&mut first).unwrap();
     rustix::process::kill_process(rustix::process::Pid::from_child(&trace), rustix::process::Signal::INT)
         .unwrap();
-    assert_eq!(trace.wait().unwrap().code(), Some(130));
+    assert_eq!(crate::exit_code(trace.wait().unwrap()), Some(130));
 
     // With both followers paused, the leader's proposal can't be chosen, so the outcome of the write is
     // unknown.

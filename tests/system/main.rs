@@ -24,3 +24,9 @@ mod transactions;
 mod turns;
 mod upgrade;
 mod watch;
+
+/// The exit code as a shell reports it: 128 plus the number of a signal that ended the process.
+fn exit_code(status: std::process::ExitStatus) -> Option<i32> {
+    use std::os::unix::process::ExitStatusExt as _;
+    status.code().or(status.signal().map(|signal| 128 + signal))
+}

@@ -364,7 +364,7 @@ impl Watching {
         let pid = rustix::process::Pid::from_child(&self.child);
         rustix::process::kill_process(pid, rustix::process::Signal::INT).unwrap();
         while self.object().is_some() {}
-        self.child.wait().unwrap().code()
+        crate::exit_code(self.child.wait().unwrap())
     }
 }
 

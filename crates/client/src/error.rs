@@ -61,6 +61,32 @@ impl Error {
         self.kind == ErrorKind::Unavailable && self.message.starts_with(SNAPSHOT_GONE)
     }
 
+    /// Whether the error can go away by itself, so that a caller that waits should try again. Before a write is
+    /// repeated, check its [`outcome`](Error::outcome).
+    pub fn is_temporary(&self) -> bool {
+        match self.kind {
+            ErrorKind::Unavailable => !self.is_another_cluster() && !self.is_snapshot_gone(),
+            ErrorKind::Timeout
+            | ErrorKind::NoLeader
+            | ErrorKind::Busy
+            | ErrorKind::DiskFull
+            | ErrorKind::Conflict
+            | ErrorKind::SessionExpired => true,
+            ErrorKind::NotAuthenticated
+            | ErrorKind::NotAllowed
+            | ErrorKind::TooLarge
+            | ErrorKind::Invalid
+            | ErrorKind::Mismatch { .. }
+            | ErrorKind::NotANumber
+            | ErrorKind::TxnFailed { .. }
+            | ErrorKind::SequenceReused
+            | ErrorKind::AlreadyAcknowledged
+            | ErrorKind::Precondition
+            | ErrorKind::Cancelled
+            | ErrorKind::Protocol => false,
+        }
+    }
+
     /// The step that failed and the reason, if the request was executed without a change. The step of a plain
     /// operation is 0.
     pub fn failed_step(&self) -> Option<(u32, TxnError)> {

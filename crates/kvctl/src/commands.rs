@@ -11,7 +11,7 @@ use crate::output::{self, Format};
 use crate::reshard::{config, group, migration, rebalance, shard};
 use crate::{
     backup, bench, check, console, expiry, export, fault, import, inspect, keys, lock, member, multi, node,
-    scan, status, trace, txn, watch,
+    scan, shutdown, status, trace, txn, watch,
 };
 
 /// Runs a command until it is done or Ctrl-C is pressed.
@@ -34,7 +34,7 @@ pub(crate) async fn run_until_interrupted(command: &Command, context: &Context) 
     }
     tokio::select! {
         done = run_or_say_why(command, context) => done,
-        _ = tokio::signal::ctrl_c() => Err(interrupted(command)),
+        () = shutdown::interrupt() => Err(interrupted(command)),
     }
 }
 

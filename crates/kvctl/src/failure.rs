@@ -46,6 +46,7 @@ pub(crate) struct Failure {
     outcome: Option<&'static str>,
     /// Exit code of a command that `kvctl` ran. It replaces `exit`.
     command: Option<u8>,
+    is_temporary: bool,
 }
 
 impl Exit {
@@ -68,7 +69,8 @@ impl Exit {
 
 impl Failure {
     pub(crate) fn new(exit: Exit, code: impl Into<String>, message: impl Into<String>) -> Failure {
-        Failure { exit, code: code.into(), message: message.into(), hint: None, outcome: None, command: None }
+        let (code, message, is_temporary) = (code.into(), message.into(), exit == Exit::Unavailable);
+        Failure { exit, code, message, hint: None, outcome: None, command: None, is_temporary }
     }
 
     /// Creates a failure for wrong usage or configuration.
@@ -151,6 +153,11 @@ impl Failure {
         self.code == "TIMEOUT"
     }
 
+    /// Whether a command that waits should try again. [`client::Error::is_temporary`] decides for each error code.
+    pub(crate) fn is_temporary(&self) -> bool {
+        self.is_temporary
+    }
+
     pub(crate) fn exit(&self) -> Exit {
         self.exit
     }
@@ -223,6 +230,7 @@ impl From<client::Error> for Failure {
                 Outcome::Unknown => "unknown",
                 Outcome::Executed => "executed",
             }),
+            is_temporary: error.is_temporary(),
             message: error.message,
             command: None,
         }

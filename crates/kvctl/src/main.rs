@@ -78,12 +78,17 @@ fn main() -> ExitCode {
         Err(error) => return ExitCode::from(Failure::local("cannot start", &error).tell(Format::Text)),
     };
     let flags = cli.flags.clone();
+    let is_shell = matches!(cli.command, Command::Shell);
     let code = match runtime.block_on(run(cli)) {
         Ok(()) => 0,
         Err(failure) => failure.tell(settings::format(&flags)),
     };
     // A thread may still be waiting for a key press on stdin.
     runtime.shutdown_background();
+    // In a shell, a signal ends only one command.
+    if !is_shell {
+        shutdown::end_by_signal(code);
+    }
     ExitCode::from(code)
 }
 

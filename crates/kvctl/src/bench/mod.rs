@@ -24,6 +24,7 @@ use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output::{self, message};
 use crate::prefix;
+use crate::shutdown;
 use transfers::Transfers;
 use watchers::Watchers;
 
@@ -128,7 +129,7 @@ pub(crate) async fn run(args: &BenchArgs, context: &Context) -> Result<(), Failu
         // Once the callers run, `measure` handles Ctrl-C itself.
         biased;
         measured = measure(args, &prefix, clients, context) => measured,
-        _ = tokio::signal::ctrl_c() => Err(Failure::silent(Exit::Interrupted)),
+        () = shutdown::interrupt() => Err(Failure::silent(Exit::Interrupted)),
     };
     if args.keep {
         message(format!("the keys begin with {prefix}"));
@@ -136,7 +137,7 @@ pub(crate) async fn run(args: &BenchArgs, context: &Context) -> Result<(), Failu
     }
     let removed = tokio::select! {
         removed = prefix::remove_quietly(prefix.as_bytes(), context) => removed,
-        _ = tokio::signal::ctrl_c() => Err(Failure::silent(Exit::Interrupted)),
+        () = shutdown::interrupt() => Err(Failure::silent(Exit::Interrupted)),
     };
     let Err(failure) = removed else { return measured };
     message(format!("keys are left; this removes them: kvctl del --prefix {prefix}"));
@@ -179,7 +180,7 @@ async fn measure(
     }
     let ended = tokio::select! {
         _ = callers.join_all() => Ok(()),
-        _ = tokio::signal::ctrl_c() => Err(Failure::silent(Exit::Interrupted)),
+        () = shutdown::interrupt() => Err(Failure::silent(Exit::Interrupted)),
     };
     let seconds = began.elapsed().as_secs_f64();
     let stats = stats.lock();

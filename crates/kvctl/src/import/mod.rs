@@ -27,13 +27,13 @@ use client::{Client, ClientOptions, ErrorKind};
 use indicatif::{ProgressBar, ProgressStyle};
 use kvstore::limits::SESSION_WINDOW;
 use paxos::ids::{ClientId, Sequence};
-use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::task::JoinSet;
 
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::files;
 use crate::output::{self, message, plural};
+use crate::shutdown::ShutdownSignals;
 use format::Format;
 use note::{Job, Note};
 use reader::{Entry, Reader, Records};
@@ -97,14 +97,14 @@ impl ImportArgs {
 
 pub(crate) async fn run(args: &ImportArgs, context: &Context) -> Result<(), Failure> {
     let mut interrupts =
-        signal(SignalKind::interrupt()).map_err(|e| Failure::local("cannot listen for signals", &e))?;
+        ShutdownSignals::interrupts().map_err(|e| Failure::local("cannot listen for signals", &e))?;
     let input = Input::open(&args.file)?;
     if matches!(input, Input::Stdin) && !context.stdin_is_free {
         return Err(Failure::usage("stdin is the shell's own here").hint("import FILE reads a file"));
     }
     let (note, records) = tokio::select! {
         prepared = prepare(args, &input, context) => prepared?,
-        _ = interrupts.recv() => return Err(Failure::silent(Exit::Interrupted)),
+        () = interrupts.any() => return Err(Failure::silent(Exit::Interrupted)),
     };
     if note.place.records > 0 {
         message(format!("goes on after {}", plural(note.place.records, "record")));
@@ -190,7 +190,7 @@ struct Sent {
 }
 
 impl Import<'_> {
-    async fn work(&mut self, mut reader: Reader, mut interrupts: Signal) -> Result<(), Failure> {
+    async fn work(&mut self, mut reader: Reader, mut interrupts: ShutdownSignals) -> Result<(), Failure> {
         let mut next: Option<Entry> = None;
         let mut is_read = false;
         self.pace.begin();
@@ -215,7 +215,7 @@ impl Import<'_> {
                 () = tokio::time::sleep(SETTLE_AFTER), if self.session.is_some() && self.in_flight.is_empty() => {
                     self.settle().await?;
                 }
-                _ = interrupts.recv() => {
+                () = interrupts.any() => {
                     if self.failure.as_ref().is_some_and(|failure| failure.exit() == Exit::Interrupted) {
                         // The second Ctrl-C doesn't wait. The note still contains the session.
                         return Err(Failure::silent(Exit::Interrupted));

@@ -15,6 +15,7 @@ mod reshard;
 mod transactions;
 
 use std::ffi::OsStr;
+use std::os::unix::process::ExitStatusExt as _;
 use std::process::{Command, Output, Stdio};
 
 use fake::Fake;
@@ -39,10 +40,11 @@ fn kvctl_at<S: AsRef<OsStr>>(endpoints: &str, args: &[S]) -> Command {
     command
 }
 
-/// Exit code, stdout and stderr.
+/// Exit code as a shell reports it, stdout and stderr.
 fn told(output: &Output) -> (i32, String, String) {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    (output.status.code().unwrap_or(-1), text(&output.stdout), text(&output.stderr))
+    let code = output.status.code().or(output.status.signal().map(|signal| 128 + signal));
+    (code.unwrap(), text(&output.stdout), text(&output.stderr))
 }
 
 fn run<S: AsRef<OsStr>>(cluster: &Fake, args: &[S]) -> (i32, String, String) {
