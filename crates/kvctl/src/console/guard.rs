@@ -2,8 +2,9 @@
 //!
 //! The console can run commands on a demo cluster, so neither another user of the machine nor a foreign web
 //! page may use it. Its port is open on 127.0.0.1 only. A request for data needs the random key that is part
-//! of the printed address. `Host` must be the address itself, because any other name may have been pointed to
-//! 127.0.0.1 by a foreign page (DNS rebinding). `Origin` must be the console's own page.
+//! of the printed address. `Host` must name the loopback interface, because any other name may have been pointed to
+//! 127.0.0.1 by a foreign page (DNS rebinding). Its port may be any, since `ssh -L` can forward another one. `Origin`
+//! must be the page at that same port.
 
 use std::sync::Arc;
 
@@ -26,20 +27,21 @@ const HEADERS: [(HeaderName, &str); 5] = [
     (header::CACHE_CONTROL, "no-store"),
     (HeaderName::from_static("cross-origin-resource-policy"), "same-origin"),
 ];
+/// Names of the loopback interface.
+const LOOPBACK: [&str; 3] = ["127.0.0.1", "localhost", "[::1]"];
 /// Types of the bodies that a page sends. A foreign page can't send them without the consent of the console.
 const BODY_TYPES: [&str; 2] = ["application/json", "application/x-ndjson"];
 
 /// The address and the key of a console.
 pub(super) struct Guard {
     key: String,
-    /// The values of `Host` that name the console.
-    hosts: [String; 2],
+    port: u16,
 }
 
 /// Why a request is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Refusal {
-    /// `Host` isn't the address of the console.
+    /// `Host` doesn't name the loopback interface.
     Host,
     /// The request comes from another page, or it changes something and doesn't say which page sent it.
     Origin,
@@ -53,21 +55,20 @@ impl Guard {
     /// Creates a random key for the console that listens at this port.
     pub(super) fn new(port: u16) -> Guard {
         let key = format!("{:032x}", rand::random::<u128>());
-        // Browsers leave out the default port.
-        let host = |name: &str| if port == 80 { name.to_owned() } else { format!("{name}:{port}") };
-        Guard { key, hosts: [host("127.0.0.1"), host("localhost")] }
+        Guard { key, port }
     }
 
     /// Returns the address to open in a browser. Browsers don't send the part after `#`, so the key appears
     /// in no log.
     pub(super) fn address(&self) -> String {
-        format!("http://{}/#k={}", self.hosts[0], self.key)
+        format!("http://127.0.0.1:{}/#k={}", self.port, self.key)
     }
 
-    fn check_source(&self, method: &Method, uri: &Uri, headers: &HeaderMap) -> Result<(), Refusal> {
-        let is_own = |host: &[u8]| self.hosts.iter().any(|own| own.as_bytes().eq_ignore_ascii_case(host));
+    fn check_source(method: &Method, uri: &Uri, headers: &HeaderMap) -> Result<(), Refusal> {
+        let port = only(headers, header::HOST).and_then(loopback_port).ok_or(Refusal::Host)?;
+        let is_own = |host: &[u8]| loopback_port(host) == Some(port);
         let in_uri = uri.authority().is_none_or(|authority| is_own(authority.as_str().as_bytes()));
-        if !in_uri || !only(headers, header::HOST).is_some_and(is_own) {
+        if !in_uri {
             return Err(Refusal::Host);
         }
         let changes = !matches!(*method, Method::GET | Method::HEAD);
@@ -95,6 +96,16 @@ impl Guard {
     }
 }
 
+/// Returns the port of `host[:port]` if the host is the loopback interface.
+fn loopback_port(authority: &[u8]) -> Option<u16> {
+    let authority = str::from_utf8(authority).ok()?.to_ascii_lowercase();
+    match LOOPBACK.iter().find_map(|name| authority.strip_prefix(name))? {
+        // Browsers leave out the default port.
+        "" => Some(80),
+        rest => rest.strip_prefix(':')?.parse().ok(),
+    }
+}
+
 /// Returns the value of a header that occurs exactly once.
 fn only(headers: &HeaderMap, name: HeaderName) -> Option<&[u8]> {
     let mut values = headers.get_all(name).iter();
@@ -117,8 +128,8 @@ impl IntoResponse for Refusal {
 }
 
 /// Refuses requests that don't come from the console's own page, and adds the headers of every response.
-pub(super) async fn admit_page(State(guard): State<Arc<Guard>>, request: Request, next: Next) -> Response {
-    let mut response = match guard.check_source(request.method(), request.uri(), request.headers()) {
+pub(super) async fn admit_page(request: Request, next: Next) -> Response {
+    let mut response = match Guard::check_source(request.method(), request.uri(), request.headers()) {
         Ok(()) => next.run(request).await,
         Err(refusal) => refusal.into_response(),
     };
@@ -159,7 +170,7 @@ mod tests {
 
     #[track_caller]
     fn check(method: Method, uri: &str, pairs: &[(&'static str, &str)], expected: Result<(), Refusal>) {
-        let checked = Guard::new(7400).check_source(&method, &uri.parse().unwrap(), &headers(pairs));
+        let checked = Guard::check_source(&method, &uri.parse().unwrap(), &headers(pairs));
         assert_eq!(checked, expected, "{method} {uri} {pairs:?}");
     }
 
@@ -174,8 +185,23 @@ mod tests {
     }
 
     #[test]
+    fn the_page_may_be_opened_at_a_forwarded_port() {
+        for host in ["127.0.0.1:9000", "localhost", "[::1]:9000"] {
+            let origin = format!("http://{host}");
+            check(Method::POST, "/", &[("host", host), ("origin", &origin), PAGE[2]], Ok(()));
+            check(Method::POST, "/", &[("host", host), PAGE[1], PAGE[2]], Err(Refusal::Origin));
+        }
+    }
+
+    #[test]
     fn another_host_is_refused() {
-        for host in ["", "127.0.0.1", "127.0.0.1:7401", "evil.example:7400", "127.0.0.1:7400.evil.example"] {
+        for host in [
+            "",
+            "localhost.evil.example",
+            "127.0.0.11:7400",
+            "evil.example:7400",
+            "127.0.0.1:7400.evil.example",
+        ] {
             check(Method::GET, "/", &[("host", host)], Err(Refusal::Host));
         }
         check(Method::GET, "/", &[], Err(Refusal::Host));

@@ -117,13 +117,13 @@ fn router(site: Arc<Site>, guard: Arc<Guard>) -> Router {
         .route("/v1/worlds", post(open).layer(DefaultBodyLimit::max(lab::recording::BYTES_MAX)))
         .route("/v1/{world}/picture", get(picture))
         .route("/v1/{world}/events", get(events))
-        .route_layer(middleware::from_fn_with_state(Arc::clone(&guard), admit_key));
+        .route_layer(middleware::from_fn_with_state(guard, admit_key));
     let files =
         get(async |State(site): State<Arc<Site>>, uri: Uri| files::file(uri.path(), site.web.as_ref()));
     with_key
         .fallback(files)
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
-        .layer(middleware::from_fn_with_state(guard, admit_page))
+        .layer(middleware::from_fn(admit_page))
         .with_state(site)
 }
 
