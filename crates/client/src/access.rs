@@ -151,6 +151,11 @@ impl Access {
         Endpoint::from_shared(format!("https://{address}"))?.tls_config(config)
     }
 
+    /// Makes a connection send the token with each call.
+    pub fn authorize(&self, channel: Channel) -> Authorized {
+        InterceptedService::new(channel, self.bearer())
+    }
+
     /// The interceptor that adds the token to each call.
     pub(crate) fn bearer(&self) -> Bearer {
         Bearer(self.token.clone())

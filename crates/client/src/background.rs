@@ -1,4 +1,5 @@
-//! The background tasks of a client: one per link, the ticker, and one that fetches routing tables.
+//! The background tasks of a client: one per link, the ticker, one that fetches routing tables, and one that
+//! keeps an idle client connected.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,6 +21,8 @@ const REFRESH_PAUSE: Duration = Duration::from_millis(20);
 /// The same pause, while the client has no routing table.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
+/// Interval at which the client checks that enough nodes are connected.
+const STAY_CONNECTED: Duration = Duration::from_secs(1);
 
 /// The state of a client with its tasks. They end with it.
 pub(crate) struct Connection {
@@ -36,6 +39,7 @@ impl Connection {
         let mut tasks = JoinSet::new();
         tasks.spawn(tick(shared.clone()));
         tasks.spawn(refresh(shared.clone()));
+        tasks.spawn(stay_connected(shared.clone()));
         tasks.spawn(run_links(shared.clone()));
         Connection { shared, watch_channels: WatchChannels::default(), tasks: Mutex::new(tasks) }
     }
@@ -68,6 +72,14 @@ async fn run_links(shared: Arc<Shared>) {
             links.spawn(stream::run(shared.clone(), LinkId(links.len())));
         }
         shared.raised(|engine| &mut engine.cluster.added).await;
+    }
+}
+
+/// Keeps the client connected while it makes no calls, so that it learns of new nodes before the old ones are gone.
+async fn stay_connected(shared: Arc<Shared>) {
+    loop {
+        tokio::time::sleep(STAY_CONNECTED).await;
+        shared.with(|engine| engine.cluster.stay_connected());
     }
 }
 
@@ -104,12 +116,9 @@ async fn refresh(shared: Arc<Shared>) {
     let access = shared.with(|engine| engine.options.access.clone());
     loop {
         shared.raised(|engine| &mut engine.cluster.outdated).await;
-        for address in shared.with(|engine| engine.cluster.reachable()).into_iter().take(3) {
-            let Some(table) = fetch(&address, &access).await else { continue };
-            // If this node's table isn't newer, another node may have a newer one.
-            if shared.with(|engine| engine.learn(&table, Instant::now())) {
-                break;
-            }
+        if !fetch_newer(&shared, &access).await {
+            // Each node sends its table when the client connects.
+            shared.with(|engine| engine.cluster.want_all());
         }
         if shared.with(|engine| engine.cluster.router.is_ready()) {
             tokio::time::sleep(REFRESH_PAUSE).await;
@@ -119,6 +128,17 @@ async fn refresh(shared: Arc<Shared>) {
             shared.with(|engine| engine.cluster.want_refresh());
         }
     }
+}
+
+/// Asks a few connected nodes for their tables. Returns whether one was newer.
+async fn fetch_newer(shared: &Shared, access: &Access) -> bool {
+    for address in shared.with(|engine| engine.cluster.connected()).into_iter().take(3) {
+        let Some(table) = fetch(&address, access).await else { continue };
+        if shared.with(|engine| engine.learn(&table, Instant::now())) {
+            return true;
+        }
+    }
+    false
 }
 
 async fn fetch(address: &str, access: &Access) -> Option<Routing> {

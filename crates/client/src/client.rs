@@ -104,7 +104,8 @@ impl Client {
             Ok(Ok(())) => Ok(client),
             Ok(Err(why)) => Err(Error::not_executed(ErrorKind::NotAuthenticated, why)),
             Err(_) => {
-                let message = format!("no node answered at {}", endpoints.join(", "));
+                let why = client.shared().with(|engine| engine.cluster.why_turned_away().map(str::to_string));
+                let message = why.unwrap_or_else(|| format!("no node answered at {}", endpoints.join(", ")));
                 Err(Error::not_executed(ErrorKind::Unavailable, message))
             }
         }
@@ -674,10 +675,12 @@ fn failed(reply: &Reply) -> Error {
             ErrorKind::Mismatch { version: *version },
             match version {
                 0 => "the key is absent".to_string(),
-                _ => format!("the value is another one, version {version}"),
+                _ => format!("the value differs (version {version})"),
             },
         ),
-        Reply::NotANumber => (ErrorKind::NotANumber, "not a decimal i64, or past its range".to_string()),
+        Reply::NotANumber => {
+            (ErrorKind::NotANumber, "the value or the result is not a 64-bit integer".to_string())
+        }
         Reply::ValueTooLarge => {
             (ErrorKind::TooLarge, format!("the value would have more than {VALUE_BYTES_MAX} bytes"))
         }

@@ -7,8 +7,9 @@ use std::fmt;
 use kvstore::txn::TxnError;
 
 // Programs match `ErrorKind` exhaustively and construct `Error`, so neither can grow. The beginning of the message
-// distinguishes these two cases of `ErrorKind::Unavailable`.
+// distinguishes these cases of `ErrorKind::Unavailable`.
 pub(crate) const ANOTHER_CLUSTER: &str = "another cluster answers";
+pub(crate) const OLD_RELEASE: &str = "the cluster isn't fully upgraded";
 pub(crate) const SNAPSHOT_GONE: &str = "the snapshot is gone";
 
 /// The error of a failed operation.
@@ -29,12 +30,18 @@ impl Error {
         Error { kind, outcome: Outcome::NotExecuted, message: message.into() }
     }
 
+    /// The error of a client whose cluster was replaced by the one at this address.
+    pub(crate) fn another_cluster(address: &str) -> Error {
+        let message = format!("{ANOTHER_CLUSTER} at {address}; it may lack writes that this client has seen");
+        Error::not_executed(ErrorKind::Unavailable, message)
+    }
+
     /// Checks the size of a key or a value before anything is sent.
     pub(crate) fn check_size(bytes: &[u8], most: usize, what: &str) -> Result<(), Error> {
         if bytes.len() <= most {
             return Ok(());
         }
-        let message = format!("{what} has {} bytes, at most {most} are allowed", bytes.len());
+        let message = format!("{what} has {} bytes; the limit is {most}", bytes.len());
         Err(Error::not_executed(ErrorKind::TooLarge, message))
     }
 
@@ -54,6 +61,11 @@ impl Error {
     /// lack writes that this client has seen, so the client never uses it. A new client does.
     pub fn is_another_cluster(&self) -> bool {
         self.kind == ErrorKind::Unavailable && self.message.starts_with(ANOTHER_CLUSTER)
+    }
+
+    /// Whether the request needs a newer release than a node runs. A retry fails until that node is upgraded.
+    pub fn is_old_release(&self) -> bool {
+        self.kind == ErrorKind::Unavailable && self.message.starts_with(OLD_RELEASE)
     }
 
     /// Whether the cluster no longer has the snapshot that was being read.

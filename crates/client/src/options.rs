@@ -14,7 +14,8 @@ use crate::access::Access;
 /// ```
 #[derive(Clone, Debug)]
 pub struct ClientOptions {
-    /// Addresses (`host:port`) of some nodes. One reachable node is enough, since it names the others.
+    /// Addresses (`host:port`) of some nodes. One reachable node is enough: it names the others, and relays the
+    /// calls for those that the client can't reach.
     pub endpoints: Vec<String>,
     /// Maximum duration of an operation, including retries.
     pub timeout: Duration,

@@ -210,6 +210,11 @@ impl Shardmaster {
         let mut last = Error::not_executed(ErrorKind::Unavailable, "no node is known");
         let mut has_reason = false;
         loop {
+            if let Some(error) =
+                self.shared.with(|engine| engine.cluster.replaced_at().map(Error::another_cluster))
+            {
+                return Err(with_outcome(error, lost));
+            }
             let (mut locked_out, mut was_let_in) = (None, false);
             for address in self.shared.with(|engine| engine.cluster.reachable()) {
                 let within = end.saturating_duration_since(Instant::now()).min(TRY_TIMEOUT);

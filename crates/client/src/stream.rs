@@ -1,19 +1,24 @@
 //! The stream to one node: connects when the link is needed, sends the engine's calls, and passes answers
 //! back until the stream breaks.
 //!
+//! If the node's address doesn't lead to the node, or not at once, the stream is also opened through another node,
+//! see [`wire::relay`]. The client keeps trying the address, and a direct stream replaces the relayed one.
+//!
 //! The sending side is a [`Stream`] that gRPC polls itself, so a call reaches the socket without a detour
 //! through another task. Answers are decoded outside of any lock, since a value may be several megabytes.
 
+use std::convert::Infallible;
 use std::future::poll_fn;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use paxos::codec;
 use paxos::ids::{Generation, GroupId, LogTime, NodeId};
 use shardmaster::ids::{Epoch, GroupRef, Owner};
-use tokio::time::Instant;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::Stream;
 use tonic::Status;
 use tonic::transport::Endpoint;
@@ -22,7 +27,7 @@ use wire::v1::{self, ClientFrame, ServerFrame, answer};
 
 use crate::access::Access;
 use crate::call::Shared;
-use crate::engine::{LinkId, NextFrame, Refused, Response};
+use crate::engine::{LinkId, NextFrame, Path, Refused, Response, cluster_id};
 use crate::routing::Routing;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -31,6 +36,13 @@ const KEEPALIVE_EVERY: Duration = Duration::from_secs(5);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 const STREAM_WINDOW: u32 = 4 << 20;
 const CONNECTION_WINDOW: u32 = 8 << 20;
+/// How long a direct connection may take before a relay is tried, too.
+const HEAD_START: Duration = Duration::from_millis(50);
+/// First and longest pause between two direct attempts while a link is relayed. The pause doubles each time.
+const DIRECT_PAUSE_MIN: Duration = Duration::from_millis(200);
+const DIRECT_PAUSE_MAX: Duration = Duration::from_secs(10);
+/// Metadata key with the reason of a refusal.
+const CODE_KEY: &str = "synod-code";
 
 /// Number of answers after which the reader yields. Their callers then run while the data is still in the CPU
 /// caches.
@@ -39,49 +51,155 @@ const ANSWERS: usize = 128;
 /// The task of a link: connects whenever the link is wanted.
 pub(crate) async fn run(shared: Arc<Shared>, link: LinkId) {
     let access = shared.with(|engine| engine.options.access.clone());
+    let connector = Connector { shared: shared.clone(), link, access };
     loop {
         shared.raised(|engine| engine.cluster.wanted(link)).await;
-        let (epoch, address) = shared.with(|engine| engine.cluster.connecting(link, Instant::now()));
-        let ended = run_stream(&shared, link, epoch, &address, &access).await;
-        if let Err(reason) = &ended {
-            tracing::debug!(%address, %reason, "a stream ended");
-        }
-        let refused = ended.err().and_then(Ended::refused);
-        let pause = shared.with(|engine| engine.down(link, refused, Instant::now()));
+        shared.with(|engine| engine.cluster.connecting(link, Instant::now()));
+        let Err(ended) = connector.run().await;
+        tracing::debug!(link = link.0, reason = %ended, "a stream ended");
+        let (refused, busy) = match ended {
+            Ended::Refused(why) => (Some(why), None),
+            Ended::Busy(why) => (None, Some(why)),
+            Ended::Failed(_) => (None, None),
+        };
+        let pause = shared.with(|engine| {
+            engine.cluster.turned_away(link, busy);
+            engine.down(link, refused, Instant::now())
+        });
         if !pause.is_zero() {
-            tokio::time::sleep(pause).await;
+            sleep(pause).await;
         }
     }
 }
 
-/// Runs one stream, from connecting to its end.
-async fn run_stream(
-    shared: &Arc<Shared>,
+/// Opens the streams of a link.
+struct Connector {
+    shared: Arc<Shared>,
     link: LinkId,
-    epoch: u64,
-    address: &str,
-    access: &Access,
-) -> Result<(), Ended> {
-    let mut answers = tokio::time::timeout(HELLO_TIMEOUT, open(shared, link, epoch, address, access))
-        .await
-        .map_err(|_| Ended::Failed("no answer to the connection".to_string()))??;
-    let first = tokio::time::timeout(HELLO_TIMEOUT, answers.message())
-        .await
-        .map_err(|_| Ended::Failed("no hello".to_string()))?
-        .map_err(|status| Ended::early(access, address, &status))?;
-    let Some(ServerFrame { hello: Some(hello), log_time, .. }) = first else {
-        return Err(Ended::Failed("the first frame has no hello".to_string()));
-    };
-    if !shared.with(|engine| engine.hello(link, hello, LogTime(log_time), Instant::now())) {
-        return Err(Ended::Failed(
-            "a node of another cluster, or another node than the routing table says".to_string(),
-        ));
+    access: Access,
+}
+
+/// A stream to the right node that carries no calls yet.
+struct Opened {
+    hello: v1::Hello,
+    log_time: LogTime,
+    path: Path,
+    answers: tonic::Streaming<ServerFrame>,
+    /// Starts the sending side, with the number of the stream.
+    start: oneshot::Sender<u64>,
+}
+
+impl Connector {
+    /// Connects the link, and runs it until it breaks.
+    async fn run(&self) -> Result<Infallible, Ended> {
+        let opened = self.connect().await?;
+        serve(&self.shared, self.link, opened).await
     }
+
+    /// Returns a direct stream. Until there is one, runs the link through a relay if possible.
+    async fn connect(&self) -> Result<Opened, Ended> {
+        let mut direct = pin!(self.open_directly(Duration::ZERO));
+        let mut failure = match timeout(HEAD_START, &mut direct).await {
+            Ok(Ok(opened)) => return Ok(opened),
+            Ok(Err(ended)) => Some(ended),
+            Err(_) => None,
+        };
+        let Some((relay, node)) = self.shared.with(|engine| engine.cluster.relay_for(self.link)) else {
+            return if let Some(ended) = failure { Err(ended) } else { direct.await };
+        };
+        let mut pause = DIRECT_PAUSE_MIN;
+        if failure.is_some() {
+            direct.set(self.open_directly(pause));
+        }
+        let mut relayed =
+            pin!(async { serve(&self.shared, self.link, self.open(&relay, Some(node)).await?).await });
+        let Err(ended) = loop {
+            tokio::select! {
+                biased;
+                opened = &mut direct => match opened {
+                    Ok(opened) => return Ok(opened),
+                    Err(ended) => failure = Some(ended),
+                },
+                ended = &mut relayed => break ended,
+            }
+            pause = (2 * pause).min(DIRECT_PAUSE_MAX);
+            direct.set(self.open_directly(pause));
+        };
+        match failure {
+            _ if self.shared.with(|engine| engine.cluster.is_up(self.link)) => Err(ended),
+            Some(failure) => Err(failure),
+            None => direct.await,
+        }
+    }
+
+    async fn open_directly(&self, after: Duration) -> Result<Opened, Ended> {
+        if !after.is_zero() {
+            sleep(after).await;
+        }
+        let address = self.shared.with(|engine| engine.cluster.next_address(self.link));
+        self.open(&address, None).await
+    }
+
+    /// Opens a stream at this address, to the node there or through it to the node `behind`.
+    async fn open(&self, address: &str, behind: Option<NodeId>) -> Result<Opened, Ended> {
+        let (start, started) = oneshot::channel();
+        let calls =
+            Calls { shared: self.shared.clone(), link: self.link, epoch: StreamNumber::Awaited(started) };
+        let response = timeout(HELLO_TIMEOUT, self.call(address, behind, calls))
+            .await
+            .map_err(|_| Ended::Failed(format!("{address} didn't answer in time")))??;
+        let path = match behind {
+            Some(_) => Path::Relayed,
+            None if response.metadata().contains_key(wire::relay::NODE_KEY) => Path::Direct,
+            None => Path::DirectToOld,
+        };
+        let mut answers = response.into_inner();
+        let first = timeout(HELLO_TIMEOUT, answers.message())
+            .await
+            .map_err(|_| Ended::Failed(format!("{address} sent no hello")))?
+            .map_err(|status| Ended::early(&self.access, address, &status))?;
+        let Some(ServerFrame { hello: Some(hello), log_time, .. }) = first else {
+            return Err(Ended::Failed(format!("the first frame from {address} has no hello")));
+        };
+        if !self.shared.with(|engine| engine.cluster.accepts(self.link, &hello, path)) {
+            return Err(Ended::Failed(format!("another node or cluster answers at {address}")));
+        }
+        Ok(Opened { hello, log_time: LogTime(log_time), path, answers, start })
+    }
+
+    async fn call(
+        &self,
+        address: &str,
+        behind: Option<NodeId>,
+        calls: Calls,
+    ) -> Result<tonic::Response<tonic::Streaming<ServerFrame>>, Ended> {
+        let connected = self.access.connect(address, None, prepared).await;
+        let channel = connected.map_err(|error| match error.refused() {
+            Some(why) => Ended::Refused(format!("{address}: {why}")),
+            None => Ended::Failed(format!("{address}: {}", error.told())),
+        })?;
+        let channel = match behind {
+            Some(node) => wire::relay::through(channel, node.0),
+            None => channel,
+        };
+        let mut node = ClientClient::new(self.access.authorize(channel))
+            .max_decoding_message_size(wire::MESSAGE_BYTES_MAX)
+            .max_encoding_message_size(wire::MESSAGE_BYTES_MAX);
+        node.connect(calls).await.map_err(|status| Ended::early(&self.access, address, &status))
+    }
+}
+
+/// Makes a stream the one of its link, and passes its answers to the engine until it ends.
+async fn serve(shared: &Shared, link: LinkId, opened: Opened) -> Result<Infallible, Ended> {
+    let Opened { hello, log_time, path, mut answers, start } = opened;
+    let epoch = shared.with(|engine| engine.hello(link, hello, path, log_time, Instant::now()));
+    // If the sending side is gone, the answers end too.
+    let _started = start.send(epoch);
     let mut heard = 0;
     while let Some(frame) = answers.message().await.map_err(|status| Ended::Failed(status.to_string()))? {
-        if let Some(id) = frame.hello.as_ref().and_then(|hello| hello.cluster[..].try_into().ok()) {
+        if let Some(id) = frame.hello.as_ref().and_then(cluster_id) {
             // The node didn't know its cluster yet when the stream began.
-            shared.with(|engine| engine.cluster.id = engine.cluster.id.or(Some(u128::from_be_bytes(id))));
+            shared.with(|engine| engine.cluster.id = engine.cluster.id.or(Some(id)));
         }
         let table = frame.routing.or(frame.hello.and_then(|hello| hello.routing));
         let answers: Vec<_> = frame.answers.into_iter().map(|a| (a.id, decode(a.result))).collect();
@@ -95,7 +213,7 @@ async fn run_stream(
             let_others_run().await;
         }
     }
-    Ok(())
+    Err(Ended::Failed("the node closed the stream".to_string()))
 }
 
 /// Yields once to tasks that are ready. Unlike tokio's `yield_now`, it doesn't make the runtime poll the
@@ -110,25 +228,6 @@ async fn let_others_run() {
         Poll::Pending
     })
     .await;
-}
-
-async fn open(
-    shared: &Arc<Shared>,
-    link: LinkId,
-    epoch: u64,
-    address: &str,
-    access: &Access,
-) -> Result<tonic::Streaming<ServerFrame>, Ended> {
-    let channel = access.connect(address, None, prepared).await.map_err(|error| match error.refused() {
-        Some(why) => Ended::Refused(format!("{address}: {why}")),
-        None => Ended::Failed(error.told()),
-    })?;
-    let mut node = ClientClient::with_interceptor(channel, access.bearer())
-        .max_decoding_message_size(wire::MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(wire::MESSAGE_BYTES_MAX);
-    let calls = Calls { shared: shared.clone(), link, epoch };
-    let opened = node.connect(calls).await.map(tonic::Response::into_inner);
-    opened.map_err(|status| Ended::early(access, address, &status))
 }
 
 fn prepared(endpoint: Endpoint) -> Endpoint {
@@ -148,6 +247,9 @@ enum Ended {
     /// One side rejected the other's credentials or certificate.
     #[error("{0}")]
     Refused(String),
+    /// The node doesn't take the stream now, for this reason.
+    #[error("{0}")]
+    Busy(String),
     /// Any other reason.
     #[error("{0}")]
     Failed(String),
@@ -158,14 +260,10 @@ impl Ended {
     fn early(access: &Access, address: &str, status: &Status) -> Ended {
         match access.refusal(address, status) {
             Some(refusal) => Ended::Refused(refusal.message),
+            None if status.metadata().contains_key(CODE_KEY) => {
+                Ended::Busy(format!("{address}: {}", status.message()))
+            }
             None => Ended::Failed(status.to_string()),
-        }
-    }
-
-    fn refused(self) -> Option<String> {
-        match self {
-            Ended::Refused(why) => Some(why),
-            Ended::Failed(_) => None,
         }
     }
 }
@@ -174,16 +272,28 @@ impl Ended {
 struct Calls {
     shared: Arc<Shared>,
     link: LinkId,
-    epoch: u64,
+    epoch: StreamNumber,
+}
+
+/// The number of a stream. A link may open two streams at once, and only the one that gets a number carries calls.
+enum StreamNumber {
+    Awaited(oneshot::Receiver<u64>),
+    Known(u64),
 }
 
 impl Stream for Calls {
     type Item = ClientFrame;
 
-    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<ClientFrame>> {
-        let (taken, attempts) = self.shared.with(|engine| {
-            (engine.take(self.link, self.epoch, Instant::now(), context), engine.reports.take())
-        });
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<ClientFrame>> {
+        let epoch = match &mut self.epoch {
+            StreamNumber::Known(epoch) => *epoch,
+            // No stream has the number 0, so the engine ends this one.
+            StreamNumber::Awaited(number) => ready!(Pin::new(number).poll(context)).unwrap_or(0),
+        };
+        self.epoch = StreamNumber::Known(epoch);
+        let (taken, attempts) = self
+            .shared
+            .with(|engine| (engine.take(self.link, epoch, Instant::now(), context), engine.reports.take()));
         if let Some(attempts) = attempts {
             attempts.send();
         }

@@ -3,13 +3,16 @@
 use std::cell::RefCell;
 use std::path::Path;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use client::{Access, BorrowedSession, Client, ClientOptions, Consistency};
+use parking_lot::Mutex;
 
 use crate::cluster::{DemoDirectory, ParentDeathPipe};
 use crate::failure::{Exit, Failure};
 use crate::output::Format;
+use crate::route::Relay;
 use crate::settings::{Endpoints, ReadConsistency, Settings};
 
 /// A connection that later commands can reuse, with the endpoints, timeout and credentials that it was
@@ -24,6 +27,8 @@ pub(crate) struct Context {
     pub(crate) leash: Option<Rc<ParentDeathPipe>>,
     /// Whether a command may read stdin. In a shell, stdin belongs to the shell.
     pub(crate) stdin_is_free: bool,
+    /// The endpoint that relays admin calls, once [`crate::nodes::discover`] has found one.
+    pub(crate) relay: Arc<Mutex<Option<Relay>>>,
     connected: RefCell<Connected>,
     /// Whether the process ends after a few writes.
     writes_briefly: bool,
@@ -38,7 +43,15 @@ impl Context {
         stdin_is_free: bool,
     ) -> Context {
         let (connected, borrowed) = (RefCell::new(connected), RefCell::default());
-        Context { settings, leash, stdin_is_free, connected, writes_briefly: false, borrowed }
+        Context {
+            settings,
+            leash,
+            stdin_is_free,
+            relay: Arc::default(),
+            connected,
+            writes_briefly: false,
+            borrowed,
+        }
     }
 
     /// Prepares for a command that writes a few times before the process ends. Such a command borrows a
@@ -118,7 +131,7 @@ impl Context {
             }
         });
         told.await.unwrap_or_else(|_| {
-            let message = "no node says which cluster it belongs to";
+            let message = "waiting for the first start of all nodes";
             Err(Failure::new(Exit::Unavailable, "UNAVAILABLE", message))
         })
     }

@@ -90,6 +90,11 @@ impl Failure {
         Failure::from(client::Error { kind, outcome, message })
     }
 
+    /// Converts the error of an admin call to the node at this address.
+    pub(crate) fn of_call(address: &str, access: &client::Access, status: tonic::Status) -> Failure {
+        access.refusal(address, &status).map_or_else(|| Failure::from(status), Failure::from)
+    }
+
     /// Ends a command without a message, because it was interrupted or its output is closed.
     pub(crate) fn silent(exit: Exit) -> Failure {
         Failure::new(exit, "", "")
@@ -142,6 +147,10 @@ impl Failure {
     /// Whether the cluster has lost the snapshot that the command was reading.
     pub(crate) fn is_snapshot_gone(&self) -> bool {
         self.code == "SNAPSHOT_GONE"
+    }
+
+    pub(crate) fn code(&self) -> &str {
+        &self.code
     }
 
     pub(crate) fn message(&self) -> &str {
@@ -216,6 +225,8 @@ impl From<client::Error> for Failure {
             !["limits.state", "which is the most"].iter().any(|part| error.message.contains(part));
         let hint = if error.is_another_cluster() {
             Some("if the cluster was restored from a backup, start kvctl again")
+        } else if error.is_old_release() {
+            Some("`kvctl status` shows the release of each node")
         } else if error.is_snapshot_gone() {
             Some("the output is incomplete; the same command takes a new snapshot")
         } else {

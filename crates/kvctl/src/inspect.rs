@@ -7,7 +7,7 @@ use wire::v1::{ExplainRequest, ExplainResponse, LastWriteRequest, LogRequest, Lo
 
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
-use crate::nodes::{self, Node, call, leader_of};
+use crate::nodes::{self, Node, call_node, leader_of};
 use crate::output::{self, human_bytes};
 use crate::trace::time_of_day;
 use crate::values::Key;
@@ -87,7 +87,7 @@ pub(crate) async fn log(command: &LogCommand, context: &Context) -> Result<(), F
         let limit = u32::try_from(range.end - range.start).unwrap_or(u32::MAX);
         let (from, to) = (range.start, range.end);
         let request = LogRequest { group: args.group, from, to, limit, ..LogRequest::default() };
-        call(node.address.clone(), reach.clone(), move |mut admin| async move { admin.log(request).await })
+        call_node(node.clone(), reach.clone(), move |mut admin| async move { admin.log(request).await })
     };
     let range = match &args.slot {
         Some(range) => range.clone(),
@@ -201,7 +201,7 @@ async fn last_write(key: &[u8], context: &Context) -> Result<LogPosition, Failur
     let ask = move |mut admin: wire::v1::admin_client::AdminClient<client::Authorized>| async move {
         admin.last_write(request).await
     };
-    let answer = call(node.address, nodes::reach(context), ask).await?;
+    let answer = call_node(node, nodes::reach(context), ask).await?;
     answer.slot.map(|slot| LogPosition { group, slot }).ok_or_else(|| {
         let message = format!(
             "no write of this key in the log of group {group}, which begins at slot {}",

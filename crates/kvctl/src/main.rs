@@ -35,6 +35,7 @@ mod prefix;
 mod process;
 mod records;
 mod reshard;
+mod route;
 mod scan;
 mod settings;
 mod shell;

@@ -10,7 +10,7 @@ use wire::v1::{StatusResponse, TransferLeaderRequest};
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::members::{self, Change, MembersArgs};
-use crate::nodes::{self, Node, call, leader_of, statuses};
+use crate::nodes::{self, Node, call_node, leader_of, statuses};
 use crate::output;
 
 /// Interval between checks whether the transfer is done.
@@ -158,7 +158,7 @@ async fn transfer_leader(group: u32, to: Option<u32>, context: &Context) -> Resu
         if let Some(leader) = leader.filter(|leader| to.map_or(*leader != from, |to| *leader == to)) {
             if let Some(at) = at.filter(|_| leader == from) {
                 // The group then stays there. Nodes of earlier releases refuse this, and don't spread leaders.
-                let _refused = call(all[at].address.clone(), reach.clone(), ask).await;
+                let _refused = call_node(all[at].clone(), reach.clone(), ask).await;
             }
             return done(context, group, from, leader);
         }
@@ -172,7 +172,7 @@ async fn transfer_leader(group: u32, to: Option<u32>, context: &Context) -> Resu
         }
         if let Some(at) = at.filter(|_| order.is_none_or(|order| order.elapsed() >= ORDER_AGAIN)) {
             order = Some(Instant::now());
-            refusal = match call(all[at].address.clone(), reach.clone(), ask).await {
+            refusal = match call_node(all[at].clone(), reach.clone(), ask).await {
                 Ok(answer) if answer.started => None,
                 // A leader that has given up a transfer prepares again, and leads a moment later.
                 Ok(answer) if answer.message.contains("doesn't lead") => Some(answer.message),

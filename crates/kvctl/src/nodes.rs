@@ -1,12 +1,15 @@
 //! Finds the nodes of a cluster, and sends admin calls to all of them in parallel.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use client::{Access, Authorized};
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tonic::{Response, Status};
+use wire::channel::Channel;
 use wire::v1::admin_client::AdminClient;
 use wire::v1::shardmaster_client::ShardmasterClient;
 use wire::v1::{
@@ -17,6 +20,7 @@ use wire::v1::{
 use crate::cluster::DemoDirectory;
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
+use crate::route::{self, Relay};
 use crate::settings::Endpoints;
 
 /// A node and its address for clients.
@@ -41,12 +45,33 @@ pub(crate) struct CallOptions {
     pub(crate) within: Duration,
     /// Credentials and trusted certificates.
     pub(crate) access: Access,
+    /// The endpoint through which nodes are reached if their own addresses fail.
+    relay: Arc<Mutex<Option<Relay>>>,
 }
 
 impl CallOptions {
     /// Options for a demo cluster, which uses no TLS and needs no credentials.
     pub(crate) fn plain(within: Duration) -> CallOptions {
-        CallOptions { within, access: Access::default() }
+        CallOptions { within, access: Access::default(), relay: Arc::default() }
+    }
+
+    /// Connects to the admin service of a node.
+    pub(crate) async fn admin(&self, node: &Node) -> Result<AdminClient<Authorized>, Failure> {
+        Ok(route::admin(self.channel(node).await?, &self.access))
+    }
+
+    /// Connects to the shardmaster through a node.
+    pub(crate) async fn shardmaster(&self, node: &Node) -> Result<ShardmasterClient<Authorized>, Failure> {
+        let channel = self.access.authorize(self.channel(node).await?);
+        Ok(ShardmasterClient::new(channel).max_decoding_message_size(wire::MESSAGE_BYTES_MAX))
+    }
+
+    async fn channel(&self, node: &Node) -> Result<Channel, Failure> {
+        let relay = self.relay.lock().clone();
+        match relay.zip(node.id) {
+            Some((relay, id)) => relay.connect(id, &node.address, self.within, &self.access).await,
+            None => Ok(self.access.channel(&node.address, self.within).await?),
+        }
     }
 
     /// Waits for a call until the timeout. The connection has a timer of the same length, and the failure is the
@@ -68,7 +93,8 @@ impl CallOptions {
 
 /// Returns the options for a call to one node.
 pub(crate) fn reach(context: &Context) -> CallOptions {
-    CallOptions { within: context.settings.node_timeout, access: context.settings.access.clone() }
+    let (within, access) = (context.settings.node_timeout, context.settings.access.clone());
+    CallOptions { within, access, relay: context.relay.clone() }
 }
 
 /// Returns all nodes, ordered by id. They come from the routing table of the first node that answers and, for
@@ -85,14 +111,22 @@ pub(crate) async fn discover(context: &Context) -> Result<Vec<Node>, Failure> {
     let reach = reach(context);
     let mut asked = JoinSet::new();
     for node in &known {
-        let ask =
-            |mut node: AdminClient<Authorized>| async move { node.get_routing(RoutingRequest {}).await };
+        let address = node.address.clone();
+        let ask = |mut node: AdminClient<Authorized>| async move {
+            let response = node.get_routing(RoutingRequest {}).await?;
+            let relay = Relay::at(&address, response.metadata());
+            Ok(response.map(|routing| (routing, relay)))
+        };
         asked.spawn(call(node.address.clone(), reach.clone(), ask));
     }
     let mut refused = None;
     while let Some(answer) = asked.join_next().await {
         match answer {
-            Ok(Ok(routing)) if !routing.groups.is_empty() => return Ok(with_members(&known, &routing)),
+            Ok(Ok((routing, relay))) if !routing.groups.is_empty() => {
+                // The nodes of a demo are on this machine.
+                *context.relay.lock() = relay.filter(|_| !context.speaks_to_demo());
+                return Ok(with_members(&known, &routing));
+            }
             Ok(Err(failure)) if failure.exit() == Exit::NotAllowed => refused = Some(failure),
             Ok(Ok(_) | Err(_)) | Err(_) => {}
         }
@@ -121,7 +155,7 @@ where
     F: Fn(AdminClient<Authorized>) -> Answering + Clone + Send + 'static,
     Answering: Future<Output = Result<Response<T>, Status>> + Send + 'static,
 {
-    let start = |node: &Node| tokio::spawn(call(node.address.clone(), reach.clone(), ask.clone()));
+    let start = |node: &Node| tokio::spawn(call_node(node.clone(), reach.clone(), ask.clone()));
     let asked: Vec<_> = nodes.iter().map(start).collect();
     let mut answers = Vec::with_capacity(asked.len());
     for answer in asked {
@@ -131,20 +165,24 @@ where
     answers
 }
 
-/// Sends an admin call to one node. The timeout includes the time for connecting.
+/// Sends an admin call to whichever node answers at an address. The timeout includes the time for connecting.
 pub(crate) async fn call<T, F, Answering>(address: String, reach: CallOptions, ask: F) -> Result<T, Failure>
 where
     F: FnOnce(AdminClient<Authorized>) -> Answering,
     Answering: Future<Output = Result<Response<T>, Status>>,
 {
-    let CallOptions { within, access } = &reach;
+    call_node(Node { id: None, address }, reach, ask).await
+}
+
+/// Sends an admin call to one node. The timeout includes the time for connecting.
+pub(crate) async fn call_node<T, F, Answering>(node: Node, reach: CallOptions, ask: F) -> Result<T, Failure>
+where
+    F: FnOnce(AdminClient<Authorized>) -> Answering,
+    Answering: Future<Output = Result<Response<T>, Status>>,
+{
     let answered = reach.limit(async {
-        let node = client::admin(&address, *within, access).await?;
-        let failed = |status| match access.refusal(&address, &status) {
-            Some(refusal) => Failure::from(refusal),
-            None => Failure::from(status),
-        };
-        Ok(ask(node).await.map_err(failed)?.into_inner())
+        let answer = ask(reach.admin(&node).await?).await;
+        Ok(answer.map_err(|status| Failure::of_call(&node.address, &reach.access, status))?.into_inner())
     });
     answered.await
 }
@@ -196,10 +234,10 @@ where
     Answering: Future<Output = Result<Response<T>, Status>> + Send + 'static,
 {
     let mut asked = JoinSet::new();
-    for address in nodes.iter().map(|node| node.address.clone()) {
-        let (CallOptions { within, access }, ask) = (reach.clone(), ask.clone());
-        asked.spawn(tokio::time::timeout(within, async move {
-            let node = client::shardmaster(&address, within, &access).await.ok()?;
+    for node in nodes.iter().cloned() {
+        let (reach, ask) = (reach.clone(), ask.clone());
+        asked.spawn(tokio::time::timeout(reach.within, async move {
+            let node = reach.shardmaster(&node).await.ok()?;
             Some(ask(node).await.ok()?.into_inner())
         }));
     }

@@ -115,7 +115,7 @@ async fn follow(node: Node, request: TraceRequest, reach: CallOptions, lines: mp
     let name = node.name();
     let mut was_there = true;
     while !lines.is_closed() {
-        if let Some(mut stream) = open(&node.address, request, &reach).await {
+        if let Some(mut stream) = open(&node, request, &reach).await {
             was_there = true;
             while let Ok(Some(mut line)) = stream.message().await {
                 if line.lost_before > 0 {
@@ -139,12 +139,12 @@ async fn follow(node: Node, request: TraceRequest, reach: CallOptions, lines: mp
 }
 
 async fn open(
-    address: &str,
+    node: &Node,
     request: TraceRequest,
     reach: &CallOptions,
 ) -> Option<tonic::Streaming<TraceLine>> {
     let opened = async {
-        let mut admin = client::admin(address, reach.within, &reach.access).await.ok()?;
+        let mut admin = reach.admin(node).await.ok()?;
         Some(admin.trace(request).await.ok()?.into_inner())
     };
     tokio::time::timeout(reach.within, opened).await.ok().flatten()

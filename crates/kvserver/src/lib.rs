@@ -50,6 +50,7 @@ use wire::v1::snapshots_server::SnapshotsServer;
 
 use crate::clients::backlog::Holding;
 use crate::clients::feeds::Feeds;
+use crate::clients::relay::{Relay, RelayedCalls};
 use crate::clients::snapshots::SnapshotService;
 use crate::clients::stream::Streams;
 use crate::clients::unary::Unary;
@@ -169,12 +170,13 @@ pub async fn serve_in(env: Env, config: Config) -> Result<Running, ServeError> {
             simulated("listen.http", &config.listen.http)?,
         ),
     };
-    let between = InterGroupService::default();
+    let (between, relayed) = (InterGroupService::default(), RelayedCalls::default());
     let on_peer_port = Routes::new(Holding(
         GroupsServer::new(between.clone())
             .max_decoding_message_size(wire::MESSAGE_BYTES_MAX)
             .max_encoding_message_size(wire::MESSAGE_BYTES_MAX),
-    ));
+    ))
+    .add_service(relayed.clone());
     let genesis = genesis(&config)?;
     let (empty, waiting) = (genesis.encode(), genesis.awaiting_backup().encode());
     // `awaits_backup` may be removed after the restore. But a node that has it must never serve an empty cluster.
@@ -195,7 +197,8 @@ pub async fn serve_in(env: Env, config: Config) -> Result<Running, ServeError> {
     let kv = KvServer::new(Unary::new(groups.clone(), feeds.clone()))
         .max_decoding_message_size(CALL_BYTES_MAX)
         .max_encoding_message_size(wire::MESSAGE_BYTES_MAX);
-    let services = services(&groups, &balancer, &feeds).add_service(kv.clone()).add_service(health_service);
+    let services =
+        services(&groups, &balancer, &feeds, &relayed).add_service(kv.clone()).add_service(health_service);
     let ports = match (bound, env.platform()) {
         (Some(bound), _) => bound.serve(&context, kv, services, security)?,
         (None, Some(machine)) => Ports::simulated(&**machine, &config.listen.client, services)?,
@@ -217,8 +220,14 @@ pub async fn serve_in(env: Env, config: Config) -> Result<Running, ServeError> {
     Ok(Running { client_addr, http_addr, handle, context, health, ports, tasks })
 }
 
-/// The services of the client port, except health, reflection and unary calls.
-fn services(groups: &Arc<GroupClient>, balancer: &Arc<Balancer>, feeds: &Arc<Feeds>) -> Routes {
+/// The services of the client port, except health, reflection and unary calls. Two of them also answer
+/// `relayed` calls.
+fn services(
+    groups: &Arc<GroupClient>,
+    balancer: &Arc<Balancer>,
+    feeds: &Arc<Feeds>,
+    relayed: &RelayedCalls,
+) -> Routes {
     let max = wire::MESSAGE_BYTES_MAX;
     let streams = ClientServer::new(Streams::new(groups.clone()))
         .max_decoding_message_size(CALL_BYTES_MAX)
@@ -231,7 +240,10 @@ fn services(groups: &Arc<GroupClient>, balancer: &Arc<Balancer>, feeds: &Arc<Fee
     let snapshots = SnapshotsServer::new(SnapshotService::new(groups.clone()))
         .max_decoding_message_size(CALL_BYTES_MAX)
         .max_encoding_message_size(max);
-    Routes::new(streams).add_service(admin).add_service(shardmaster).add_service(snapshots)
+    let relay = Relay::new(groups.context.clone());
+    let per_node = Routes::new(relay.around(streams)).add_service(relay.around(admin));
+    relayed.begin(groups.context.clone(), per_node.clone());
+    per_node.add_service(shardmaster).add_service(snapshots)
 }
 
 /// Parses an address on a simulated network.

@@ -65,6 +65,15 @@ impl Channel {
     pub fn instead(carry: Arc<dyn Carry>) -> Channel {
         Channel(Transport::Instead(carry))
     }
+
+    /// Sends a request as soon as the connection can take it, and returns the response.
+    ///
+    /// # Errors
+    /// If the connection fails.
+    pub async fn send(mut self, request: http::Request<Body>) -> Result<http::Response<Body>, StdError> {
+        std::future::poll_fn(|context| self.poll_ready(context)).await?;
+        self.call(request).await
+    }
 }
 
 impl From<transport::Channel> for Channel {

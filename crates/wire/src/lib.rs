@@ -8,6 +8,7 @@
 pub mod channel;
 pub mod codec;
 pub mod fields;
+pub mod relay;
 
 /// Generated code of package `synod.v1`.
 #[allow(missing_docs, unreachable_pub, clippy::all)]

@@ -7,6 +7,9 @@
 //! routing table has another address for a node, the node also has a link of its own, which follows the
 //! table. The client uses whichever of the two works.
 //!
+//! A link whose address doesn't lead to its node is *relayed*: its stream passes through a node that the client does
+//! reach. Only [`crate::stream`] handles such a link differently.
+//!
 //! While a group has no leader, its calls wait in a queue, so that thousands of them cost nothing during an
 //! election. The client sends *probes* to the members: small linearizable reads, which only an active leader
 //! can answer. Every member is probed at once and then every few milliseconds, including the old leader,
@@ -42,6 +45,12 @@ const CONNECT_PATIENCE: Duration = Duration::from_millis(250);
 const SILENCE_PER_MIB: Duration = Duration::from_millis(100);
 /// How long to wait before an unanswered probe is repeated on the same stream.
 const PROBE_AGAIN: Duration = Duration::from_secs(1);
+/// Number of failures after which the client tries a relay for a node that it has reached directly before. Such a
+/// node is more likely down than out of reach.
+const RELAY_AFTER_FAILURES: u32 = 3;
+/// Number of members to which even an idle client stays connected. They send each new routing table. One isn't
+/// enough, since a node that was replaced may not learn of it.
+const MEMBERS_CONNECTED: usize = 2;
 /// Marks the ids of probes on the wire. The rest of the id is the index of the group.
 const PROBE_BIT: u64 = 1 << 63;
 
@@ -61,6 +70,17 @@ enum State {
     Down,
     Connecting(Instant),
     Up,
+}
+
+/// How a stream reaches its node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Path {
+    /// At the link's address.
+    Direct,
+    /// At the link's address, where a node of an earlier release answers. It doesn't relay.
+    DirectToOld,
+    /// Through another node.
+    Relayed,
 }
 
 /// The next step of a stream's sending side.
@@ -86,13 +106,15 @@ struct Link {
     endpoint: bool,
     /// The node that last answered at this address, or that the routing table places there.
     node: Option<NodeId>,
-    /// A connection to this node has succeeded before.
-    proven: bool,
+    /// The path of the last connection that succeeded.
+    path: Option<Path>,
     state: State,
     epoch: u64,
     failures: u32,
     /// Why the node rejected the last connection, if it did.
     refused: Option<String>,
+    /// Why the node turned the last connection away for now, if it gave a reason.
+    busy: Option<String>,
     /// Whether the last node that answered belonged to another cluster.
     foreign: bool,
     /// The node has been silent for too long.
@@ -119,11 +141,12 @@ impl Link {
             moved: None,
             endpoint: node.is_none(),
             node,
-            proven: false,
+            path: None,
             state: State::Down,
             epoch: 0,
             failures: 0,
             refused: None,
+            busy: None,
             foreign: false,
             suspect: false,
             draining: false,
@@ -141,6 +164,22 @@ impl Link {
         self.state == State::Up
     }
 
+    /// Whether the link's address led to its node at the last connection.
+    fn was_direct(&self) -> bool {
+        matches!(self.path, Some(Path::Direct | Path::DirectToOld))
+    }
+
+    /// Whether the link is connected at its own address.
+    fn is_direct(&self) -> bool {
+        self.is_up() && self.was_direct()
+    }
+
+    /// Whether a rejection at this address concerns the client. Any other address may only be valid inside the
+    /// cluster's network, and lead to a stranger from here.
+    fn is_trusted(&self) -> bool {
+        self.endpoint || self.was_direct()
+    }
+
     /// Whether the link is connected and the node responds.
     fn is_usable(&self) -> bool {
         self.is_up() && !self.suspect && !self.draining
@@ -152,8 +191,9 @@ impl Link {
     }
 
     /// Sort key for choosing among the links to one node. The lowest one is the best.
-    fn demerits(&self) -> (bool, bool, u32) {
-        (!self.is_usable(), !self.is_up(), self.failures.saturating_sub(u32::from(self.proven)))
+    fn demerits(&self) -> (bool, bool, bool, u32) {
+        let failures = self.failures.saturating_sub(u32::from(self.path.is_some()));
+        (!self.is_usable(), !self.is_up(), !self.is_direct(), failures)
     }
 
     fn want(&mut self, wakers: &mut Vec<Waker>) {
@@ -181,6 +221,8 @@ struct Search {
     round: u32,
     /// Time of the last answer from a leader of this group.
     answered: Option<Instant>,
+    /// The leader that the last denial named.
+    named: Option<NodeId>,
 }
 
 /// Why a call can't be sent to a group now.
@@ -252,11 +294,84 @@ impl Cluster {
         self.links[link.0].node
     }
 
-    /// Addresses of all links, working ones first.
-    pub(crate) fn reachable(&self) -> Vec<String> {
-        let mut links: Vec<&Link> = self.links.iter().collect();
+    /// Whether a link is connected.
+    pub(crate) fn is_up(&self, link: LinkId) -> bool {
+        self.links[link.0].is_up()
+    }
+
+    /// Whether the node at a link runs an earlier release than this client.
+    pub(super) fn is_old(&self, link: LinkId) -> bool {
+        self.links[link.0].path == Some(Path::DirectToOld)
+    }
+
+    /// Addresses for calls that any node accepts, the best first: those of connected nodes, and the endpoints. Any
+    /// other address may lead nowhere or to another cluster. The client connects to them now, so a later call returns
+    /// those that work.
+    pub(crate) fn reachable(&mut self) -> Vec<String> {
+        self.want_all();
+        let is_alone = !self.links.iter().any(Link::is_direct);
+        let is_untried = |link: &Link| link.failures == 0 && !link.is_up();
+        let is_listed = |link: &&Link| link.is_direct() || (link.endpoint && (is_alone || is_untried(link)));
+        let mut links: Vec<&Link> = self.links.iter().filter(is_listed).collect();
         links.sort_by_key(|link| (!link.is_usable(), link.failures));
         links.into_iter().map(|link| link.address.clone()).collect()
+    }
+
+    /// Addresses at which nodes of this cluster are connected, responsive ones first.
+    pub(crate) fn connected(&self) -> Vec<String> {
+        let mut links: Vec<&Link> = self.links.iter().filter(|link| link.is_direct()).collect();
+        links.sort_by_key(|link| !link.is_usable());
+        links.into_iter().map(|link| link.address.clone()).collect()
+    }
+
+    /// Returns the address of a node that can relay a link, and the link's node.
+    pub(crate) fn relay_for(&mut self, id: LinkId) -> Option<(String, NodeId)> {
+        if !self.links.iter().any(Link::is_direct) {
+            // An endpoint may be a name or a load balancer that leads to another node by now.
+            self.want_endpoints();
+        }
+        let link = &self.links[id.0];
+        let node = link.node.filter(|node| self.link_to(*node) == Some(id))?;
+        if link.was_direct() && link.failures < RELAY_AFTER_FAILURES {
+            return None;
+        }
+        let relays = self.links.iter().filter(|relay| relay.is_up() && relay.path == Some(Path::Direct));
+        let relays: Vec<&Link> = relays.collect();
+        let relay = relays.get(link.failures as usize % relays.len().max(1))?;
+        Some((relay.address.clone(), node))
+    }
+
+    /// Connects to further nodes if too few members are connected.
+    pub(crate) fn stay_connected(&mut self) {
+        let members = self.all_member_links();
+        let (up, down): (Vec<LinkId>, Vec<LinkId>) = members.into_iter().partition(|link| self.is_up(*link));
+        if up.len() >= MEMBERS_CONNECTED {
+            return;
+        }
+        match down.into_iter().min_by_key(|link| self.links[link.0].failures) {
+            Some(next) if !up.is_empty() && self.links[next.0].failures == 0 => self.want(next),
+            Some(_) => self.want_all(),
+            None => {}
+        }
+    }
+
+    /// Requests connections to the endpoints, and to the members of all groups.
+    pub(crate) fn want_all(&mut self) {
+        self.want_endpoints();
+        for link in self.all_member_links() {
+            self.want(link);
+        }
+    }
+
+    fn want_endpoints(&mut self) {
+        for link in self.links.iter_mut().filter(|link| link.endpoint) {
+            link.want(&mut self.wakers);
+        }
+    }
+
+    fn all_member_links(&self) -> Vec<LinkId> {
+        let is_member = |node: &NodeId| self.router.groups().iter().any(|group| group.members.contains(node));
+        self.by_node.iter().filter(|(node, _)| is_member(node)).map(|(_, link)| *link).collect()
     }
 
     /// Requests a connection.
@@ -269,34 +384,47 @@ impl Cluster {
         &mut self.links[link.0].wanted
     }
 
-    /// Records that a connection is being made. Returns the number of its stream, and the node's address.
-    pub(crate) fn connecting(&mut self, link: LinkId, now: Instant) -> (u64, String) {
+    /// Records that a connection is being made.
+    pub(crate) fn connecting(&mut self, link: LinkId, now: Instant) {
         let link = &mut self.links[link.0];
-        link.address = link.moved.take().unwrap_or(std::mem::take(&mut link.address));
         link.state = State::Connecting(now);
         link.epoch += 1;
-        (link.epoch, link.address.clone())
     }
 
-    /// Handles the first frame of a node. Returns false if the node belongs to another cluster, or if another
-    /// node was expected at this address; the routing table will have the new address of that one.
-    pub(super) fn hello(&mut self, link: LinkId, hello: v1::Hello, now: Instant) -> bool {
-        let id = <[u8; 16]>::try_from(hello.cluster.as_ref()).map(u128::from_be_bytes).ok();
-        let is_other = self.id.is_some() && id != self.id;
-        self.links[link.0].foreign = is_other && id.is_some();
+    /// Returns the address for the next direct connection of a link.
+    pub(crate) fn next_address(&mut self, link: LinkId) -> String {
+        let link = &mut self.links[link.0];
+        link.address = link.moved.take().unwrap_or(std::mem::take(&mut link.address));
+        link.address.clone()
+    }
+
+    /// Checks the first frame of a node. Returns false if the node belongs to another cluster, or if another node
+    /// was expected.
+    pub(crate) fn accepts(&mut self, link: LinkId, hello: &v1::Hello, path: Path) -> bool {
+        let id = cluster_id(hello);
         // A node that doesn't know its cluster yet may be about to found another one.
-        if is_other {
-            return false;
+        let is_other = self.id.is_some() && id != self.id;
+        // While the cluster is being founded, only an endpoint can tell which cluster is meant.
+        let is_early =
+            self.id.is_none() && id.is_some() && self.links.iter().any(|it| it.endpoint && it.is_up());
+        let link = &mut self.links[link.0];
+        let is_expected = link.node == Some(NodeId(hello.node));
+        if path == Path::Relayed {
+            return !is_other && is_expected;
         }
-        let node = NodeId(hello.node);
+        link.foreign = is_other && id.is_some();
+        !is_other && (link.endpoint || (is_expected && !is_early))
+    }
+
+    /// Handles the first frame of a node, which was accepted. Returns the number of the stream.
+    pub(super) fn hello(&mut self, link: LinkId, hello: v1::Hello, path: Path, now: Instant) -> u64 {
+        let (node, id) = (NodeId(hello.node), cluster_id(&hello));
         let speaker = &mut self.links[link.0];
         let before = speaker.node.filter(|before| *before != node);
-        if before.is_some() && !speaker.endpoint {
-            return false;
-        }
         self.id = self.id.or(id);
         speaker.node = Some(node);
-        speaker.proven = true;
+        speaker.path = Some(path);
+        speaker.busy = None;
         speaker.state = State::Up;
         speaker.failures = 0;
         speaker.refused = None;
@@ -318,17 +446,21 @@ impl Cluster {
         }
         self.probe_new(node, link, now);
         self.changed.raise(&mut self.wakers);
-        true
+        self.links[link.0].epoch
     }
 
     /// Applies a routing table from any source. Returns whether it was newer.
     pub(super) fn learn(&mut self, table: &Routing, now: Instant) -> bool {
+        let had_table = self.router.is_ready();
         let is_news = self.router.update(table);
         if is_news {
             self.owners_changed = true;
             self.changed.raise(&mut self.wakers);
             for member in table.groups.iter().flat_map(|group| &group.members) {
                 self.know(member.node, &member.address, now);
+            }
+            if had_table {
+                self.stay_connected();
             }
         }
         for group in &table.groups {
@@ -442,12 +574,22 @@ impl Cluster {
         if !self.links.iter().all(fails) {
             return None;
         }
-        self.links.iter().find_map(|link| link.refused.clone())
+        self.links.iter().filter(|link| link.is_trusted()).find_map(|link| link.refused.clone())
+    }
+
+    /// Records why a node turned a connection away for now.
+    pub(crate) fn turned_away(&mut self, link: LinkId, why: Option<String>) {
+        self.links[link.0].busy = why;
+    }
+
+    /// The reason why a node turned the client away for now, if one did.
+    pub(crate) fn why_turned_away(&self) -> Option<&str> {
+        self.links.iter().filter(|link| link.is_trusted()).find_map(|link| link.busy.as_deref())
     }
 
     /// An address at which another cluster answers, if no node of this client's cluster does.
-    pub(super) fn replaced_at(&self) -> Option<&str> {
-        let foreign = self.links.iter().find(|link| link.foreign)?;
+    pub(crate) fn replaced_at(&self) -> Option<&str> {
+        let foreign = self.links.iter().find(|link| link.foreign && link.is_trusted())?;
         (!self.links.iter().any(Link::is_up)).then_some(&foreign.address)
     }
 
@@ -560,6 +702,18 @@ impl Cluster {
         let links = self.member_links(group);
         let usable = links.iter().filter(|link| self.links[link.0].is_usable()).count();
         (usable, self.router.group(group).members.len())
+    }
+
+    /// The members of a group that don't respond.
+    pub(super) fn missing(&self, group: GroupIndex) -> Vec<NodeId> {
+        let responds = |node: &NodeId| self.link_to(*node).is_some_and(|link| self.links[link.0].is_usable());
+        self.router.group(group).members.iter().copied().filter(|node| !responds(node)).collect()
+    }
+
+    /// The node that the other members of a group name as their leader, if this client can't connect to it.
+    pub(super) fn unreachable_leader(&self, group: GroupIndex) -> Option<NodeId> {
+        let named = self.searches.get(group.0)?.named;
+        named.filter(|node| self.link_to(*node).is_none_or(|link| !self.is_up(link)))
     }
 
     /// Requests a newer routing table.
@@ -718,6 +872,7 @@ impl Cluster {
     ) {
         let Some(node) = self.links[link.0].node else { return };
         let follow = self.router.deny(group, node);
+        self.search(group).named = hint.as_ref().map(|(leader, _)| *leader);
         if let Some((leader, address)) = hint
             && follow
             && leader != node
@@ -745,6 +900,7 @@ impl Cluster {
         let search = self.search(group);
         if leads {
             search.answered = Some(now);
+            search.named = None;
         }
         if is_news || !search.waiting.is_empty() {
             self.resume(group);
@@ -768,6 +924,11 @@ impl Cluster {
             self.router.deny(group, node);
         }
     }
+}
+
+/// The id of a node's cluster; `None` until the cluster exists.
+pub(crate) fn cluster_id(hello: &v1::Hello) -> Option<u128> {
+    <[u8; 16]>::try_from(hello.cluster.as_ref()).map(u128::from_be_bytes).ok()
 }
 
 /// Builds a probe. Returns `None` if the group serves no shard that could be read.

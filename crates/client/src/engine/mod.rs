@@ -18,21 +18,23 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvstore::command::{BusyReason, Refusal, Reply, ShardId};
-use kvstore::query::Answer;
+use kvstore::command::{BusyReason, Refusal, Reply, Request, ShardId};
+use kvstore::query::{Answer, Query};
+use paxos::codec;
 use paxos::ids::{ClientId, GroupId, LogTime, NodeId, Sequence};
+use paxos::rsm::formats::Formats;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use shardmaster::ids::Owner;
 use tokio::time::Instant;
 use wire::v1::{self, Code};
 
-pub(crate) use cluster::{LinkId, NextFrame};
+pub(crate) use cluster::{LinkId, NextFrame, Path, cluster_id};
 pub(crate) use session::RequestStamp;
 
 use crate::attempt::AttemptReports;
 use crate::backoff::Backoff;
-use crate::error::{Error, ErrorKind, Outcome};
+use crate::error::{Error, ErrorKind, OLD_RELEASE, Outcome};
 use crate::options::{ClientOptions, Consistency};
 use crate::routing::Routing;
 use cluster::{Cluster, NoRoute};
@@ -181,6 +183,18 @@ impl Call {
         match self.kind {
             Kind::Write => self.attempts.given_up(),
             Kind::Read(_) => Outcome::NotExecuted,
+        }
+    }
+
+    /// Whether a node of the first release can't decode the request.
+    fn is_new_kind(&self) -> bool {
+        match self.kind {
+            Kind::Write => {
+                Request::read(&self.body).is_ok_and(|request| request.op.formats() > Formats::BASE)
+            }
+            Kind::Read(_) => {
+                matches!(codec::decode(&self.body), Ok(Query::Ttl { .. } | Query::ScanTtls { .. }))
+            }
         }
     }
 
@@ -561,14 +575,23 @@ impl Engine {
 
     // -------------------------------------------------------------------------------------------- answers
 
-    /// Handles the first frame of a node. Returns false if this isn't the node that the client expects.
-    pub(crate) fn hello(&mut self, link: LinkId, hello: v1::Hello, log_time: LogTime, now: Instant) -> bool {
-        let is_expected = self.cluster.hello(link, hello, now);
-        if is_expected {
-            self.session.heard(log_time);
+    /// Handles the first frame of a node that [`Cluster::accepts`]. Returns the number of the stream.
+    pub(crate) fn hello(
+        &mut self,
+        link: LinkId,
+        hello: v1::Hello,
+        path: Path,
+        log_time: LogTime,
+        now: Instant,
+    ) -> u64 {
+        if self.cluster.is_up(link) {
+            // A direct stream replaces a relayed one.
+            self.down(link, None, now);
         }
+        let epoch = self.cluster.hello(link, hello, path, now);
+        self.session.heard(log_time);
         self.redispatch(now);
-        is_expected
+        epoch
     }
 
     /// Applies a routing table from any source. Returns whether it was newer.
@@ -694,8 +717,16 @@ impl Engine {
         }
         let setback = match refused.code {
             Code::TooLarge => return self.fail(key, ErrorKind::TooLarge, refused.message),
+            // The client has validated the request, so the node doesn't know its kind.
+            Code::Invalid if self.cluster.is_old(link) && call.is_new_kind() => {
+                let node = self.cluster.node_at(link).unwrap_or_default();
+                let message = format!("{OLD_RELEASE}: {node} runs a release that can't read this request");
+                return self.fail(key, ErrorKind::Unavailable, message);
+            }
             Code::Invalid => return self.fail(key, ErrorKind::Invalid, refused.message),
-            Code::OldRelease => return self.fail(key, ErrorKind::Unavailable, refused.message),
+            Code::OldRelease => {
+                return self.fail(key, ErrorKind::Unavailable, format!("{OLD_RELEASE}: {}", refused.message));
+            }
             _ if !acts => return,
             Code::WrongGroup => return self.wrong_group(key, refused.owner, refused.leader, now),
             Code::Stopping | Code::NotLeader | Code::NoLeader => {
@@ -709,7 +740,7 @@ impl Engine {
             Code::Busy => Setback::Busy,
             Code::DiskFull => Setback::DiskFull,
             Code::GroupUnreachable => Setback::GroupUnreachable(refused.message),
-            Code::Unspecified => Setback::Unspecified,
+            Code::Unspecified => Setback::Unspecified(refused.message),
         };
         self.retry(key, setback, now);
     }

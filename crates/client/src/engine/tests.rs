@@ -3,13 +3,17 @@
 use std::task::{Context, Waker};
 
 use bytes::Bytes;
-use kvstore::command::ShardId;
+use kvstore::command::{Op, Request, ShardId};
 use paxos::ids::{ClientId, LogTime, NodeId, Sequence};
 use proptest::prelude::*;
 use tokio::time::Instant;
 use wire::v1;
 
-use super::{ATTEMPT_MASK, Engine, GENERATION_MASK, INDEX_BITS, Key, Kind, LinkId, NextFrame, Slab, Target};
+use super::{
+    ATTEMPT_MASK, Engine, GENERATION_MASK, INDEX_BITS, Key, Kind, LinkId, NextFrame, Path, Slab, Target,
+};
+use super::{Event, Refused, Response};
+use crate::error::{Error, ErrorKind};
 use crate::options::ClientOptions;
 use crate::routing::Routing;
 
@@ -22,18 +26,31 @@ fn table(version: u64, addresses: [&str; 3]) -> v1::Routing {
 
 /// Connects a link, and lets this node of this cluster answer.
 fn connect(engine: &mut Engine, link: usize, node: u32, cluster: u8) -> bool {
+    connect_on(Path::Direct, engine, link, node, cluster)
+}
+
+fn connect_on(path: Path, engine: &mut Engine, link: usize, node: u32, cluster: u8) -> bool {
     let (link, now) = (LinkId(link), Instant::now());
     engine.cluster.connecting(link, now);
+    engine.cluster.next_address(link);
     let routing = Some(table(1, ["n1:1", "n2:1", "n3:1"]));
     let hello = v1::Hello { node, cluster: Bytes::from(vec![cluster; 16]), routing, ..v1::Hello::default() };
-    engine.hello(link, hello, LogTime(1), now)
+    let is_accepted = engine.cluster.accepts(link, &hello, path);
+    if is_accepted {
+        engine.hello(link, hello, path, LogTime(1), now);
+    }
+    is_accepted
 }
 
 /// An engine with a connection to its endpoint, where node 1 answers.
 fn engine() -> Engine {
+    engine_on(Path::Direct)
+}
+
+fn engine_on(path: Path) -> Engine {
     let options = ClientOptions { endpoints: vec!["n1:1".to_string()], ..ClientOptions::default() };
     let mut engine = Engine::new(options, (ClientId(7), Sequence(1)), 1, Instant::now());
-    assert!(connect(&mut engine, 0, 1, 1) && engine.cluster.links() == 3);
+    assert!(connect_on(path, &mut engine, 0, 1, 1) && engine.cluster.links() == 3);
     engine
 }
 
@@ -122,4 +139,51 @@ proptest! {
         prop_assert_eq!(id >> 63, 0);
         prop_assert_eq!(Key::from_wire(id), (key, attempt));
     }
+}
+
+/// Sends a write to node 1, which gives this answer. Returns the error of the write at its deadline.
+fn error_of_put_with_ttl(engine: &mut Engine, answer: impl FnOnce(u64) -> Vec<(u64, Response)>) -> Error {
+    let now = Instant::now();
+    let mut led = table(2, ["n1:1", "n2:1", "n3:1"]);
+    led.groups[0].leader = 1;
+    engine.learn(&Routing::from_wire(led).unwrap(), now);
+    let request: Request = Request {
+        client: ClientId(7),
+        sequence: Sequence(1),
+        ack_through: Sequence(0),
+        sent_at: LogTime(1),
+        shard: ShardId(0),
+        op: Op::PutFor { key: b"k".to_vec(), value: Vec::new(), ttl_ms: 1000 },
+    };
+    let key = engine.begin(Target::Shard(ShardId(0)), Kind::Write, 1, now).unwrap();
+    engine.submit(key, paxos::codec::encode(&request).into(), now);
+    let mut context = Context::from_waker(Waker::noop());
+    let NextFrame::Frame(frame) = engine.take(LinkId(0), 1, now, &mut context) else { panic!("no frame") };
+    engine.heard(LinkId(0), answer(frame.calls[0].id), LogTime(1), now);
+    engine.tick(now + engine.options.timeout);
+    let Some(Event::Done(Err(error))) = engine.event(key) else { panic!("no error") };
+    error
+}
+
+fn refusal(code: v1::Code, leader: Option<(NodeId, String)>) -> Response {
+    let message = "the node's message".to_string();
+    Response::Refused(Box::new(Refused { code, message, leader, owner: None, unknown: false }))
+}
+
+#[test]
+fn an_old_node_that_cannot_decode_a_request_is_named() {
+    let invalid = |id| vec![(id, refusal(v1::Code::Invalid, None))];
+    assert_eq!(error_of_put_with_ttl(&mut engine(), invalid).kind, ErrorKind::Invalid);
+
+    let error = error_of_put_with_ttl(&mut engine_on(Path::DirectToOld), invalid);
+    assert!(error.is_old_release() && error.message.contains("n1 runs a release"), "{error}");
+}
+
+#[test]
+fn a_leader_that_cannot_be_reached_is_not_reported_as_missing() {
+    let mut engine = engine_on(Path::DirectToOld);
+    engine.down(LinkId(1), None, Instant::now());
+    let redirect = |id| vec![(id, refusal(v1::Code::NotLeader, Some((NodeId(2), "n2:1".to_string()))))];
+    let error = error_of_put_with_ttl(&mut engine, redirect);
+    assert_eq!(error.message, "n2 leads group 1, but can't be reached at n2:1");
 }

@@ -10,9 +10,10 @@ use rand::rngs::SmallRng;
 use tokio::time::Instant;
 
 use super::cluster::Cluster;
+use super::router::GroupIndex;
 use super::{Call, Phase, Signal};
 use crate::backoff;
-use crate::error::{ANOTHER_CLUSTER, ErrorKind, Outcome};
+use crate::error::{Error, ErrorKind, Outcome};
 use crate::options::ClientOptions;
 
 /// Tick interval while a retry or a search for a leader is pending.
@@ -103,8 +104,8 @@ pub(super) enum Setback {
     /// A transaction lost against another one. The next attempt keeps the transaction's age, so it eventually
     /// wins.
     Conflict(Conflict),
-    /// The node doesn't say why.
-    Unspecified,
+    /// The node refused with a code that this client doesn't know, and with this message.
+    Unspecified(String),
 }
 
 /// The failures that a call has met so far.
@@ -151,7 +152,7 @@ impl Retries {
             | Setback::Full(_)
             | Setback::DiskFull
             | Setback::GroupUnreachable(_)
-            | Setback::Unspecified => backoff::CALL.next(&mut self.refusals, random),
+            | Setback::Unspecified(_) => backoff::CALL.next(&mut self.refusals, random),
         };
         self.last = Some(setback);
         pause
@@ -193,8 +194,8 @@ pub(super) fn due(call: &Call, options: &ClientOptions, now: Instant) -> Option<
 /// The error of a call that ends at its deadline.
 pub(super) fn deadline_error(call: &Call, cluster: &Cluster) -> (ErrorKind, String) {
     if let Some(address) = cluster.replaced_at() {
-        let message = format!("{ANOTHER_CLUSTER} at {address}; it may lack writes that this client has seen");
-        return (ErrorKind::Unavailable, message);
+        let Error { kind, message, .. } = Error::another_cluster(address);
+        return (kind, message);
     }
     let last = call.retries.as_ref().and_then(|retries| retries.last.as_ref()).unwrap_or(&Setback::Silence);
     let group = cluster.router.groups().get(call.group.0).map_or(0, |group| group.id.0);
@@ -202,35 +203,58 @@ pub(super) fn deadline_error(call: &Call, cluster: &Cluster) -> (ErrorKind, Stri
         (Phase::Waiting | Phase::Granted, _) => {
             (ErrorKind::Busy, "too many operations of this client are in flight".to_string())
         }
-        (Phase::Leaderless, _) => {
-            let (reachable, members) = cluster.responding(call.group);
-            let kind = if reachable == 0 { ErrorKind::Unavailable } else { ErrorKind::NoLeader };
-            (kind, format!("group {group} has no leader ({reachable} of {members} replicas reachable)"))
-        }
+        (Phase::Leaderless, _) => leaderless_error(call.group, cluster),
         (Phase::Queued(link), _) => {
             (ErrorKind::Unavailable, format!("{} can't be reached", cluster.address(*link)))
         }
-        // A transaction that lost against others reports the conflict, whatever the state of its last
-        // attempt.
+        // These reasons outlast an attempt, so they are reported even if a retry is in flight.
         (_, Setback::Conflict(why)) => {
-            (ErrorKind::Conflict, format!("the transaction didn't get through: {why}"))
+            (ErrorKind::Conflict, format!("the transaction couldn't commit: {why}"))
         }
         (_, Setback::GroupUnreachable(message)) => (ErrorKind::NoLeader, message.clone()),
+        (_, Setback::Awaiting) => (
+            ErrorKind::Busy,
+            format!("group {group} is still waiting for the shard, from another group or from a backup"),
+        ),
+        (_, Setback::Full(reason)) => (ErrorKind::Busy, reason.to_string()),
+        (_, Setback::DiskFull) => {
+            (ErrorKind::DiskFull, format!("the disk of the leader of group {group} is full"))
+        }
         (Phase::Sent(link, _), _) => {
             (ErrorKind::Timeout, format!("{} didn't answer in time", cluster.address(*link)))
         }
-        (_, Setback::Unrouted | Setback::WrongGroup | Setback::Unspecified) => {
+        (_, Setback::Unspecified(message)) if !message.is_empty() => {
+            (ErrorKind::Unavailable, message.clone())
+        }
+        (_, Setback::Unrouted | Setback::WrongGroup | Setback::Unspecified(_)) => {
             (ErrorKind::Unavailable, "no node that serves the shard could be reached".to_string())
         }
-        (_, Setback::Awaiting) => (
-            ErrorKind::Busy,
-            format!("group {group} still waits for the shard, from another group or from a backup"),
-        ),
         (_, Setback::Moving | Setback::Busy) => (ErrorKind::Busy, format!("group {group} is busy")),
-        (_, Setback::Full(reason)) => (ErrorKind::Busy, reason.to_string()),
-        (_, Setback::DiskFull) => {
-            (ErrorKind::DiskFull, format!("the leader of group {group} has no room on its disk"))
-        }
         (_, Setback::Silence) => (ErrorKind::Timeout, format!("group {group} didn't answer in time")),
     }
+}
+
+/// The error of a call for which the client found no leader.
+fn leaderless_error(index: GroupIndex, cluster: &Cluster) -> (ErrorKind, String) {
+    let group = cluster.router.group(index).id.0;
+    let (reachable, members) = cluster.responding(index);
+    let missing: Vec<String> = cluster.missing(index).iter().map(ToString::to_string).collect();
+    if reachable == 0 {
+        let why = cluster.why_turned_away().map(|why| format!(": {why}")).unwrap_or_default();
+        return (ErrorKind::Unavailable, format!("no replica of group {group} can be reached{why}"));
+    }
+    if cluster.id.is_none() && !missing.is_empty() {
+        return (ErrorKind::NoLeader, format!("waiting for the first start of {}", missing.join(", ")));
+    }
+    if let Some(leader) = cluster.unreachable_leader(index) {
+        let address = cluster.router.address(leader);
+        return (
+            ErrorKind::Unavailable,
+            format!("{leader} leads group {group}, but can't be reached at {address}"),
+        );
+    }
+    (
+        ErrorKind::NoLeader,
+        format!("group {group} has no leader ({reachable} of {members} replicas reachable)"),
+    )
 }

@@ -208,11 +208,15 @@ impl Follower {
         }
     }
 
+    async fn connect(&self) -> Result<AdminClient<Authorized>, Failure> {
+        self.reach.admin(&Node { id: Some(self.node), address: self.address.clone() }).await
+    }
+
     async fn ask_once(&self, connected: &mut Option<AdminClient<Authorized>>) -> Result<Answers, Failure> {
         let node = match connected {
             Some(node) => node.clone(),
             None => {
-                let node = client::admin(&self.address, self.reach.within, &self.reach.access).await?;
+                let node = self.connect().await?;
                 connected.insert(node).clone()
             }
         };
@@ -274,8 +278,7 @@ impl Follower {
         loop {
             let request = TraceRequest { group: 0, without_routine: true, sampled: true };
             let opened = async {
-                let mut node =
-                    client::admin(&self.address, self.reach.within, &self.reach.access).await.ok()?;
+                let mut node = self.connect().await.ok()?;
                 Some(node.trace(request).await.ok()?.into_inner())
             };
             if let Ok(Some(mut lines)) = timeout(self.reach.within, opened).await {
@@ -304,7 +307,7 @@ impl ShardmasterLink {
         if self.connected.is_none() {
             let is_up = |node: &&Node| node.id.is_some_and(|id| live.reported(|reports| reports.is_up(id)));
             let Some(node) = nodes.iter().find(is_up) else { return };
-            let connecting = client::shardmaster(&node.address, within, &self.reach.access);
+            let connecting = self.reach.shardmaster(node);
             self.connected = timeout(within, connecting).await.ok().and_then(Result::ok);
         }
         let Some(shardmaster) = &mut self.connected else { return };

@@ -13,14 +13,15 @@ use kvstore::machine::{self, Machine};
 use kvstore::query::{Answer, Query};
 use paxos::codec;
 use paxos::ids::{GroupId, NodeId};
-use runtime::api::{Call, CallResult, ReadConsistency, Refused, RefusedReason};
+use paxos::rsm::formats::Formats;
+use runtime::api::{Call, CallResult, FIRST_START, ReadConsistency, Refused, RefusedReason};
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 use wire::v1;
 use wire::v1::group_answer::Result as Answered;
 
-use crate::clients::refusal::{Rejected, refusal_of, status_of, status_of_timeout, unsure};
+use crate::clients::refusal::{Rejected, old_release, refusal_of, status_of, status_of_timeout, unsure};
 use crate::context::{Context, Phase, cluster_bytes};
 use crate::groups::client::GroupClient;
 
@@ -174,6 +175,8 @@ impl Forwarder {
         let here = self.context.directory.node;
         let began = Instant::now();
         let (mut node, mut turn, mut pause, mut patience) = (here, 0, PAUSE_MIN, TRY);
+        // The last answer of a leader. It says more than the redirect or the timeout that happens to come last.
+        let mut reason = None;
         loop {
             let group = match to {
                 // The group may be removed meanwhile.
@@ -194,7 +197,15 @@ impl Forwarder {
                     return Ok(told);
                 }
                 Tried::Told(told) => (None, Some(told)),
+                // This node has validated the call, so the other one doesn't know its kind.
+                Tried::Refused(refused) if node != here && refused.code() == v1::Code::Invalid => {
+                    return Err(effort.end(status_of(&old_release(node))));
+                }
                 Tried::Refused(refused) => (Some(refused), None),
+                // The caller mustn't go to that node either, which would ignore the options that it doesn't know.
+                Tried::TakesNone if is_new_kind(call) => {
+                    return Err(effort.end(status_of(&old_release(node))));
+                }
                 Tried::TakesNone => {
                     let refused = self.context.directory.led_by(node);
                     return Err(effort.end(status_of(&refused)));
@@ -213,21 +224,45 @@ impl Forwarder {
             let leader = (leader != 0 && leader != node.0).then_some(NodeId(leader));
             let is_over = effort.is_over_after(pause) || self.context.phase() >= Phase::Closed;
             let is_enough = !effort.unsure && began.elapsed() >= LOOK_FOR_LEADER;
-            match (refused, told) {
-                (Some(refused), _) if is_over || is_enough || !is_for_another(&refused) => {
-                    return Err(effort.end(status_of(&refused)));
+            let is_told = told.is_some();
+            let is_leaderless = refused.as_ref().is_some_and(|refused| refused.code() == v1::Code::NoLeader);
+            reason = told.or(reason.filter(|_| !is_leaderless));
+            match refused {
+                Some(refused) if !is_for_another(&refused) => return Err(effort.end(status_of(&refused))),
+                _ if (is_over || is_enough)
+                    && let Some(told) = reason.take() =>
+                {
+                    return Ok(told);
                 }
-                (None, Some(told)) if is_over || is_enough => return Ok(told),
-                (None, None) if is_over => return Err(effort.end(timed_out(call))),
-                _ => {}
+                Some(refused) if is_over || is_enough => return Err(effort.end(self.final_status(refused))),
+                None if is_over => return Err(effort.end(timed_out(call))),
+                Some(_) | None => {}
             }
             // If this node names another leader, that one is tried without a pause.
             if node != here || leader.is_none() {
                 tokio::time::sleep(pause).await;
                 pause = (pause * 2).min(PAUSE_MAX);
             }
-            node = leader.unwrap_or_else(|| self.any_of(group, &mut turn));
+            if !is_told {
+                node = leader.unwrap_or_else(|| self.any_of(group, &mut turn));
+            }
         }
+    }
+
+    /// Returns the status of a call for which no leader was found.
+    fn final_status(&self, refused: v1::Refusal) -> Status {
+        let is_first_start = refused.code() == v1::Code::NoLeader && self.context.node.cluster().is_none();
+        let message = match refused.code() {
+            _ if is_first_start => FIRST_START.to_string(),
+            v1::Code::NotLeader => {
+                format!(
+                    "n{} leads the group, but {} can't reach it",
+                    refused.leader, self.context.directory.node
+                )
+            }
+            _ => refused.message.clone(),
+        };
+        status_of(&v1::Refusal { message, ..refused })
     }
 
     /// Returns the node to try if no leader is known. This is the local node if it has a replica of the
@@ -349,6 +384,14 @@ pub(crate) async fn execute(
 
 fn is_write(call: &Call<Machine>) -> bool {
     matches!(call, Call::Write { .. })
+}
+
+/// Whether a node of the first release doesn't know this kind of call.
+fn is_new_kind(call: &Call<Machine>) -> bool {
+    match call {
+        Call::Write { traits, .. } => traits.formats > Formats::BASE,
+        Call::Read { query, .. } => matches!(query, machine::Query::Store(Query::Ttl { .. })),
+    }
 }
 
 /// Encodes a call in the format of the client protocol.

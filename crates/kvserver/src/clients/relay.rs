@@ -1,0 +1,326 @@
+//! Relays calls of the `Client` and `Admin` services to the node that they name, for clients that can reach only
+//! this node. See [`wire::relay`].
+//!
+//! The relay passes bytes in both directions. It neither decodes nor repeats a request, so a relayed stream has the
+//! guarantees of a direct one. HTTP/2 flow control limits the bytes that the relay holds.
+//!
+//! A relayed call travels to the peer port of its destination, and is never relayed again. There it counts as a
+//! connection of a client, so the same limits apply.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::{Arc, OnceLock};
+use std::task::{Context as TaskContext, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use hyper::body::{Body as HttpBody, Frame};
+use parking_lot::Mutex;
+use paxos::ids::NodeId;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tonic::body::Body;
+use tonic::codegen::http::{HeaderMap, HeaderValue, Request, Response};
+use tonic::codegen::{BoxFuture, Service};
+use tonic::server::NamedService;
+use tonic::service::Routes;
+use tonic::transport::Endpoint;
+use tonic::{Code, Status};
+use wire::channel::Channel;
+use wire::relay::{CLUSTER_KEY, NODE_KEY};
+use wire::v1;
+
+use crate::clients::backlog::keep_room;
+use crate::clients::refusal::{Rejected, refusal_of, status, status_invalid, status_of};
+use crate::context::{Context, Phase};
+use crate::ports::connections::{Connection, UnderWay};
+
+/// On the peer port, this name precedes the path of a relayed call.
+const RELAYED: &str = "synod.v1.Relayed";
+/// The headers that are relayed. The token isn't, since the peer port is unencrypted.
+const HEADERS: [&str; 4] = ["content-type", "te", "grpc-timeout", NODE_KEY];
+/// Maximum number of calls that a node relays at the same time.
+const CALLS_MAX: u32 = 2048;
+/// Maximum size of the part of a response that waits here for its client, in bytes.
+const STREAM_WINDOW: u32 = 256 << 10;
+/// Timeout for connecting to another node.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+/// Idle time after which a connection is pinged, and timeout of the ping.
+const KEEP_ALIVE: Duration = Duration::from_secs(2);
+
+/// Sends calls to other nodes.
+pub(crate) struct Relay {
+    context: Arc<Context>,
+    /// The connection to each node, with its address. Groups don't use these, so that no client can delay them.
+    channels: Mutex<BTreeMap<NodeId, (String, Channel)>>,
+    calls: Arc<Semaphore>,
+}
+
+impl Relay {
+    pub(crate) fn new(context: Arc<Context>) -> Arc<Relay> {
+        let calls = Arc::new(Semaphore::new(CALLS_MAX as usize));
+        Arc::new(Relay { context, channels: Mutex::default(), calls })
+    }
+
+    /// Makes a service relay the calls that name another node.
+    pub(crate) fn around<S>(self: &Arc<Relay>, service: S) -> Relaying<S> {
+        Relaying { relay: self.clone(), service }
+    }
+
+    async fn send(&self, node: NodeId, request: Request<Body>) -> Result<Response<Body>, Status> {
+        let (context, own) = (&self.context, self.context.directory.node);
+        if context.phase() > Phase::Serving {
+            return Err(status_of(&refusal_of(&Rejected::Stopping)));
+        }
+        let permit = self.calls.clone().try_acquire_owned();
+        let permit = permit.map_err(|_| busy(&format!("{own} already relays {CALLS_MAX} calls")))?;
+        let unreachable = || Status::unavailable(format!("{own} can't reach {node}"));
+        let channel = self.channel(node).filter(|_| !context.is_cut(node)).ok_or_else(unreachable)?;
+
+        let (client, body) = request.into_parts();
+        let connection = client.extensions.get::<Arc<Connection>>().cloned();
+        let body = Body::new(RelayedBody { body, connection, _permit: None });
+        let mut relayed = Request::post(format!("/{RELAYED}{}", client.uri.path()))
+            .version(client.version)
+            .header(CLUSTER_KEY, cluster_value(context));
+        for name in HEADERS {
+            if let Some(value) = client.headers.get(name) {
+                relayed = relayed.header(name, value);
+            }
+        }
+        let relayed = relayed.body(body).map_err(|error| status_invalid(&error.to_string()))?;
+        let response = channel.send(relayed).await.map_err(|_| unreachable())?;
+        let is_unknown = Status::from_header_map(response.headers())
+            .is_some_and(|status| status.code() == Code::Unimplemented);
+        if is_unknown && !response.headers().contains_key(NODE_KEY) {
+            let message = format!("{node} runs a release that can't be reached through {own}: upgrade it");
+            return Err(status(Code::FailedPrecondition, &message, "OLD_RELEASE", v1::Outcome::NotExecuted));
+        }
+        Ok(response.map(|body| Body::new(RelayedBody { body, connection: None, _permit: Some(permit) })))
+    }
+
+    /// Returns `None` if the node's address is unknown.
+    fn channel(&self, node: NodeId) -> Option<Channel> {
+        let address = self.context.node.address_of(node)?;
+        let mut channels = self.channels.lock();
+        if let Some((_, channel)) = channels.get(&node).filter(|(known, _)| *known == address) {
+            return Some(channel.clone());
+        }
+        let tuned = |endpoint: Endpoint| {
+            endpoint
+                .connect_timeout(CONNECT_TIMEOUT)
+                .tcp_nodelay(true)
+                .initial_stream_window_size(STREAM_WINDOW)
+                // Clients that don't read their responses can't use up the window of the others.
+                .initial_connection_window_size(STREAM_WINDOW * CALLS_MAX)
+                .http2_keep_alive_interval(KEEP_ALIVE)
+                .keep_alive_timeout(KEEP_ALIVE)
+        };
+        let channel = self.context.env.connect_lazily(&address, tuned)?;
+        channels.insert(node, (address, channel.clone()));
+        Some(channel)
+    }
+}
+
+/// A service that answers the calls for this node, and relays those for other nodes.
+#[derive(Clone)]
+pub(crate) struct Relaying<S> {
+    relay: Arc<Relay>,
+    service: S,
+}
+
+impl<S: NamedService> NamedService for Relaying<S> {
+    const NAME: &'static str = S::NAME;
+}
+
+impl<S> Service<Request<Body>> for Relaying<S>
+where
+    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
+    S::Future: Send + 'static,
+{
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<Response<Body>, Infallible>;
+
+    fn poll_ready(&mut self, cx: &mut TaskContext<'_>) -> Poll<Result<(), Infallible>> {
+        self.service.poll_ready(cx)
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        let relay = self.relay.clone();
+        let own = relay.context.directory.node;
+        match destination(request.headers()) {
+            Err(invalid) => Box::pin(std::future::ready(Ok(invalid.into_http()))),
+            Ok(Some(node)) if node != own => {
+                Box::pin(async move { Ok(relay.send(node, request).await.unwrap_or_else(Status::into_http)) })
+            }
+            Ok(_) => {
+                let response = self.service.call(request);
+                Box::pin(async move {
+                    let mut response = response.await?;
+                    response.headers_mut().insert(NODE_KEY, own.0.into());
+                    response.headers_mut().insert(CLUSTER_KEY, cluster_value(&relay.context));
+                    Ok(response)
+                })
+            }
+        }
+    }
+}
+
+/// The service on the peer port that answers relayed calls. It is on the port before the node has started.
+#[derive(Clone, Default)]
+pub(crate) struct RelayedCalls {
+    started: Arc<OnceLock<(Arc<Context>, Routes)>>,
+}
+
+impl RelayedCalls {
+    /// Starts to pass calls to these services.
+    pub(crate) fn begin(&self, context: Arc<Context>, services: Routes) {
+        // Called once, when the node has started.
+        let _first = self.started.set((context, services));
+    }
+
+    async fn answer(self, mut request: Request<Body>) -> Result<Response<Body>, Status> {
+        let started = self.started.get().cloned();
+        let (context, mut services) = started.ok_or_else(|| Status::unavailable("the node is starting"))?;
+        check_destination(&context, request.headers())?;
+        let path = request.uri().path().get(1 + RELAYED.len()..).unwrap_or_default();
+        *request.uri_mut() = path.parse().map_err(|_| status_invalid("the path of the call is invalid"))?;
+        let seat = Seat::take(context.clone())?;
+        request.extensions_mut().clear();
+        request.extensions_mut().insert(seat.connection.clone());
+        let under_way = UnderWay::new(seat.connection.clone());
+        let Ok(response) = services.call(request).await;
+        drop(under_way);
+        let (head, body) = keep_room(response, Some(seat.connection.clone()), true).into_parts();
+        let (frames, receiver) = mpsc::channel(1);
+        context.env.spawn(seat.pump(body, frames));
+        Ok(Response::from_parts(head, Body::new(PumpedBody(receiver))))
+    }
+}
+
+impl NamedService for RelayedCalls {
+    const NAME: &'static str = RELAYED;
+}
+
+impl Service<Request<Body>> for RelayedCalls {
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<Response<Body>, Infallible>;
+
+    fn poll_ready(&mut self, _cx: &mut TaskContext<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        let answer = self.clone().answer(request);
+        Box::pin(async move { Ok(answer.await.unwrap_or_else(Status::into_http)) })
+    }
+}
+
+/// The node that a call names, if it names one.
+fn destination(headers: &HeaderMap) -> Result<Option<NodeId>, Status> {
+    let Some(value) = headers.get(NODE_KEY) else { return Ok(None) };
+    let node = value.to_str().ok().and_then(|text| text.parse().ok());
+    node.map(|node| Some(NodeId(node))).ok_or_else(|| status_invalid("synod-node must be the id of a node"))
+}
+
+/// Checks that a relayed call is meant for this node. Another node or cluster may have had its address before.
+fn check_destination(context: &Context, headers: &HeaderMap) -> Result<(), Status> {
+    let cluster = cluster_value(context);
+    let is_ours = cluster.is_empty() || headers.get(CLUSTER_KEY) == Some(&cluster);
+    if is_ours && destination(headers)? == Some(context.directory.node) {
+        return Ok(());
+    }
+    Err(Status::unavailable("another node or cluster answers at the node's peer address"))
+}
+
+fn cluster_value(context: &Context) -> HeaderValue {
+    let digits = context.node.cluster().map_or(String::new(), |id| format!("{id:032x}"));
+    HeaderValue::try_from(digits).expect("digits are valid in a header")
+}
+
+fn busy(message: &str) -> Status {
+    status(Code::ResourceExhausted, message, "BUSY", v1::Outcome::NotExecuted)
+}
+
+type BodyFrame = Result<Frame<Bytes>, Status>;
+
+/// The place of a relayed call among the connections of clients. It is freed when this is dropped.
+struct Seat {
+    context: Arc<Context>,
+    connection: Arc<Connection>,
+}
+
+impl Seat {
+    fn take(context: Arc<Context>) -> Result<Seat, Status> {
+        let node = context.directory.node;
+        let entered = context.connections.enter();
+        let seat = entered.map(|entered| Seat { context, connection: entered.connection });
+        seat.filter(|seat| seat.connection.over().is_none())
+            .ok_or_else(|| busy(&format!("all connections of {node} are in use (limits.connections)")))
+    }
+
+    /// Passes on a response until it ends, or until the node closes the connection. This needs a task, since HTTP/2
+    /// doesn't poll the response of a client that doesn't read.
+    async fn pump(self, mut body: Body, frames: mpsc::Sender<BodyFrame>) {
+        let pass_on = async {
+            while let Ok(room) = frames.reserve().await
+                && let Some(frame) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await
+            {
+                room.send(frame);
+            }
+        };
+        tokio::select! {
+            biased;
+            () = self.connection.closed() => {}
+            () = frames.closed() => {}
+            () = pass_on => {}
+        }
+    }
+}
+
+impl Drop for Seat {
+    fn drop(&mut self) {
+        self.context.connections.leave(&self.connection);
+    }
+}
+
+/// The receiving end of [`Seat::pump`].
+struct PumpedBody(mpsc::Receiver<BodyFrame>);
+
+impl HttpBody for PumpedBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut TaskContext<'_>) -> Poll<Option<BodyFrame>> {
+        self.0.poll_recv(cx)
+    }
+}
+
+/// A request or a response on its way through the relay.
+struct RelayedBody {
+    body: Body,
+    /// For a request: the client's connection, which isn't idle while data arrives.
+    connection: Option<Arc<Connection>>,
+    /// For a response: its place among the relayed calls.
+    _permit: Option<OwnedSemaphorePermit>,
+}
+
+impl HttpBody for RelayedBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut TaskContext<'_>) -> Poll<Option<BodyFrame>> {
+        let frame = Pin::new(&mut self.body).poll_frame(cx);
+        if let (Poll::Ready(_), Some(connection)) = (&frame, &self.connection) {
+            connection.used();
+        }
+        frame
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+}

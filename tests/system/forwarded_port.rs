@@ -1,0 +1,65 @@
+//! Tests `kvctl` with processes of which it can reach only one.
+
+use std::fs;
+use std::net::TcpListener;
+
+use tests::nodes::{Nodes, Plan, SOON, until};
+use tests::{kvctl, kvctl_alone};
+
+#[test]
+fn commands_work_through_one_port() {
+    let stranger = Nodes::start(Plan::new(1));
+    let mut nodes = Nodes::plan(Plan { groups: 3, ..Plan::new(3) });
+    let silent = TcpListener::bind((nodes.node(3).ip, 0)).unwrap();
+    // The nodes advertise the address of another cluster, one that refuses, and one that never answers.
+    let advertised =
+        [stranger.endpoint(1), format!("{}:1", nodes.node(2).ip), silent.local_addr().unwrap().to_string()];
+    for id in nodes.ids() {
+        let path = nodes.dir().join(format!("n{id}/node.toml"));
+        let mut config = fs::read_to_string(&path).unwrap();
+        for (id, address) in (1..).zip(&advertised) {
+            let entry = |address: &str| format!("id = {id}\nclient = {address:?}");
+            config = config.replace(&entry(&nodes.endpoint(id)), &entry(address));
+        }
+        fs::write(path, config).unwrap();
+    }
+    nodes.start_all();
+    nodes.await_serving(SOON);
+    let port = [nodes.endpoint(2)];
+    let run = |line: &str| kvctl(&port, &line.split(' ').collect::<Vec<_>>());
+    let file = |name: &str| nodes.dir().join(name).display().to_string();
+
+    for node in 1..=3 {
+        run(&format!("member transfer-leader --group {node} --to {node}"));
+    }
+    let records: String = (0..50).map(|number| format!("key-{number}\t{number}\n")).collect();
+    fs::write(file("records.tsv"), records).unwrap();
+    run(&format!("import {}", file("records.tsv")));
+    run("mput a=1 b=2 c=3 d=4");
+    assert_eq!(run("get c").trim(), "3");
+    assert_eq!(run("export").lines().count(), 54);
+    assert_eq!(run("lock job -- echo held").trim(), "held");
+    assert!(!run("locate a").contains("unknown"));
+    run(&format!("backup create {}", file("backup")));
+    run("shard move 0 --to 3 --wait");
+    assert!(run("log show --group 1 --node 3").contains("on n3"));
+
+    assert!(run("health").starts_with("healthy"));
+    let status: serde_json::Value = serde_json::from_str(&run("-o json status")).unwrap();
+    let groups = status["groups"].as_array().unwrap();
+    assert!(groups.len() == 4 && groups.iter().all(|it| it["replicas"].as_array().unwrap().len() == 3));
+    assert_eq!(kvctl(&stranger.endpoints(), &["export"]), "");
+}
+
+#[test]
+fn a_put_names_the_node_that_has_never_started() {
+    let mut nodes = Nodes::plan(Plan::new(3));
+    nodes.start_node(1);
+    nodes.start_node(2);
+    until("the reason", SOON, || {
+        let output = kvctl_alone(&["-e", &nodes.endpoint(1), "--timeout", "1s", "put", "k", "v"]);
+        let message = String::from_utf8(output.stderr).unwrap();
+        (message.contains("waiting for the first start of n3\n") && output.status.code() == Some(5))
+            .then_some(())
+    });
+}
