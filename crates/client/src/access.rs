@@ -91,7 +91,7 @@ impl Token {
         let fits = !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic());
         let value = fits.then(|| format!("Bearer {token}").parse().ok()).flatten();
         let mut value: MetadataValue<Ascii> = value.ok_or_else(|| {
-            Error::not_executed(ErrorKind::Invalid, "a token is ASCII without spaces, and not empty")
+            Error::not_executed(ErrorKind::Invalid, "a token must be non-empty ASCII text without spaces")
         })?;
         value.set_sensitive(true);
         Ok(Token(value))
@@ -120,7 +120,7 @@ impl Access {
         let Some(tls) = &self.tls else { return Ok(()) };
         let invalid = |message: String| Error::not_executed(ErrorKind::Invalid, message);
         if !String::from_utf8_lossy(&tls.ca).contains("-----BEGIN CERTIFICATE") {
-            return Err(invalid("the authority holds no CERTIFICATE as PEM".to_string()));
+            return Err(invalid("the CA file contains no PEM certificate".to_string()));
         }
         self.endpoint("localhost:1").map(drop).map_err(|e| invalid(told(&e)))
     }

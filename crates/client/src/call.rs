@@ -207,7 +207,7 @@ pub(crate) async fn page(
 fn misfit(response: &Response) -> Error {
     match response {
         Response::Found(Answer::Invalid) => {
-            Error::not_executed(ErrorKind::Invalid, "the node refuses the query")
+            Error::not_executed(ErrorKind::Invalid, "the node rejected the query as invalid")
         }
         _ => unexpected(),
     }
@@ -215,7 +215,7 @@ fn misfit(response: &Response) -> Error {
 
 /// The error for an answer that doesn't fit the request.
 pub(crate) fn unexpected() -> Error {
-    Error::not_executed(ErrorKind::Protocol, "a node answered something else than was asked")
+    Error::not_executed(ErrorKind::Protocol, "a node sent an unexpected response")
 }
 
 /// Acknowledges all received replies to the shards that still keep them. Best effort, with a short timeout.

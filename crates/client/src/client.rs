@@ -92,7 +92,7 @@ impl Client {
     /// [`ErrorKind::NotAuthenticated`] if every node rejects this client.
     pub async fn connect(options: ClientOptions) -> Result<Client, Error> {
         if options.endpoints.is_empty() {
-            return Err(Error::not_executed(ErrorKind::Invalid, "no endpoint is given"));
+            return Err(Error::not_executed(ErrorKind::Invalid, "no endpoint was given"));
         }
         options.access.check()?;
         let mut luck: StdRng = options.seed.map_or_else(rand::make_rng, StdRng::seed_from_u64);
@@ -342,7 +342,7 @@ impl Client {
         let op = Op::Claim { key, value, ttl_ms: millis(ttl)? };
         match call::write(self.shared(), shard, &op).await? {
             Reply::Mismatch { version } => {
-                let message = format!("another client has it, version {version}");
+                let message = format!("another client holds the lock, version {version}");
                 Err(Error { kind: ErrorKind::Mismatch { version }, outcome: Outcome::Executed, message })
             }
             reply => written(reply),

@@ -51,7 +51,9 @@ pub(crate) fn millis(ttl: Duration) -> Result<u64, Error> {
     let ttl_ms = u64::try_from(ttl.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
     match ttl_ms {
         1..=TTL_MS_MAX => Ok(ttl_ms),
-        _ => Err(Error::not_executed(ErrorKind::Invalid, "a key expires after 1 ms to 10 years")),
+        _ => {
+            Err(Error::not_executed(ErrorKind::Invalid, "the time to live must be between 1 ms and 10 years"))
+        }
     }
 }
 

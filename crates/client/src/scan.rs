@@ -230,7 +230,10 @@ impl Merge {
     /// Creates the position of each shard, now that the number of shards is known.
     fn spread(&mut self, shards: u16) -> Result<(), Error> {
         if self.prefix.len() > KEY_BYTES_MAX {
-            return Err(Error::not_executed(ErrorKind::TooLarge, "the prefix is longer than any key"));
+            return Err(Error::not_executed(
+                ErrorKind::TooLarge,
+                "the prefix exceeds the maximum size of a key",
+            ));
         }
         if self.shards.is_empty() {
             let place = |shard| ShardProgress { shard, after: self.start.clone(), end: false };

@@ -212,14 +212,8 @@ mod tests {
     fn the_operation_that_failed_is_named_where_it_is_known() {
         let told = |txn: Transaction, op| failed(&Txn::from(txn).into(), op, TxnError::Mismatch).message;
         let plain = Transaction::new().get(b"a").incr(b"n\n", 1).otherwise().get(b"x").get(b"y");
-        assert_eq!(
-            told(plain.clone(), 1),
-            "operation 2 of the transaction, on \"n\\n\": the value isn't as expected"
-        );
-        assert_eq!(
-            told(plain.when_present(b"a"), 1),
-            "operation 2 of the transaction: the value isn't as expected"
-        );
+        assert_eq!(told(plain.clone(), 1), "operation 2 of the transaction, on \"n\\n\": the value differs");
+        assert_eq!(told(plain.when_present(b"a"), 1), "operation 2 of the transaction: the value differs");
     }
 
     #[test]

@@ -281,18 +281,18 @@ fn hint_of(kind: ErrorKind, outcome: Outcome) -> Option<&'static str> {
         (ErrorKind::Unavailable, _) => {
             Some("is the cluster running, and are the --endpoints right? `kvctl demo` starts one")
         }
-        (ErrorKind::NotAuthenticated, _) => Some(
-            "which --token-file, --cacert, --cert and --key does the cluster take? see docs/operations.md",
-        ),
+        (ErrorKind::NotAuthenticated, _) => {
+            Some("check --token-file, --cacert, --cert and --key; see docs/operations.md")
+        }
         (ErrorKind::Timeout | ErrorKind::NoLeader, _) => Some("`kvctl status` shows which replicas are up"),
         (ErrorKind::Busy, _) => Some("try again later, or with a longer --timeout"),
         (ErrorKind::DiskFull, _) => Some("the leader's disk is full: `kvctl status` shows which node"),
-        (ErrorKind::Conflict, _) => Some("`kvctl txn list` shows what is in the way"),
+        (ErrorKind::Conflict, _) => Some("`kvctl txn list` shows the conflicting transactions"),
         (ErrorKind::TooLarge | ErrorKind::TxnFailed { error: TxnError::TooLarge, .. }, _) => Some(
-            "a key has at most 16 KiB, a value at most 8 MiB, a transaction 128 keys and 8 MiB to read or write",
+            "the limits are 16 KiB for a key, 8 MiB for a value, and 128 keys and 8 MiB for a transaction",
         ),
         (ErrorKind::NotANumber | ErrorKind::TxnFailed { error: TxnError::NotANumber, .. }, _) => {
-            Some("incr works on decimal numbers of 64 bits")
+            Some("incr works on 64-bit integers, written in decimal")
         }
         _ => None,
     }

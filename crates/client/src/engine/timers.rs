@@ -201,7 +201,7 @@ pub(super) fn deadline_error(call: &Call, cluster: &Cluster) -> (ErrorKind, Stri
     let group = cluster.router.groups().get(call.group.0).map_or(0, |group| group.id.0);
     match (&call.phase, last) {
         (Phase::Waiting | Phase::Granted, _) => {
-            (ErrorKind::Busy, "too many operations of this client are in flight".to_string())
+            (ErrorKind::Busy, "this client has too many operations in flight".to_string())
         }
         (Phase::Leaderless, _) => leaderless_error(call.group, cluster),
         (Phase::Queued(link), _) => {

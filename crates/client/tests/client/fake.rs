@@ -407,7 +407,7 @@ impl World {
             | Query::State { .. }
             | Query::CutCount
             | Query::InCut(..) => {
-                panic!("not a query of clients: {query:?}")
+                panic!("clients may not send this query: {query:?}")
             }
         };
         let stale = consistency == v1::Consistency::Stale as i32;

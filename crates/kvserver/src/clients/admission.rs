@@ -24,7 +24,7 @@ const QUERY_BYTES_MAX: usize = 32 << 20;
 
 /// Variant indexes of `Query::Scan` and `Query::ScanTtls` in an encoded query.
 const SCANS: [u32; 2] = [1, 8];
-const TOO_MANY_CURSORS: Rejected = Rejected::Invalid("a scan with more cursors than there are shards");
+const TOO_MANY_CURSORS: Rejected = Rejected::Invalid("the scan has more cursors than there are shards");
 
 /// A validated call.
 pub(crate) struct Admitted {
@@ -71,15 +71,17 @@ pub(crate) fn consistency(number: i32) -> Result<ReadConsistency, Rejected> {
 /// Validates an encoded request.
 pub(crate) fn admit_write(shards: u16, request: Bytes) -> Result<Admitted, Rejected> {
     if request.len() > REQUEST_BYTES_MAX {
-        return Err(Rejected::TooLarge("the request is larger than any key and value may be"));
+        return Err(Rejected::TooLarge("the request exceeds the size limit"));
     }
     if is_group_request(&request) {
-        return Err(Rejected::Invalid("sessions are named by anything but zero"));
+        return Err(Rejected::Invalid("the session id must not be zero"));
     }
-    let view = Request::read(&request).map_err(|_| Rejected::Invalid("the request can't be read"))?;
+    let view = Request::read(&request).map_err(|_| {
+        Rejected::Invalid("the node can't decode the request; it may be older than the client")
+    })?;
     check_sizes(&view.op)?;
     if view.sequence == Sequence(0) {
-        return Err(Rejected::Invalid("sequences begin at 1"));
+        return Err(Rejected::Invalid("sequence numbers begin at 1"));
     }
     let shard = checked_shard(shards, view.shard)?;
     let (others, writes) = match &view.op {
@@ -117,7 +119,7 @@ fn other_shards(shards: u16, home: ShardId, txn: &Txn) -> Result<Vec<ShardId>, R
 
 fn check_ttl(ttl_ms: u64) -> Result<(), Rejected> {
     let fits = (1..=TTL_MS_MAX).contains(&ttl_ms);
-    fits.then_some(()).ok_or(Rejected::Invalid("a key expires after 1 ms to 10 years"))
+    fits.then_some(()).ok_or(Rejected::Invalid("the time to live must be between 1 ms and 10 years"))
 }
 
 fn check_txn(txn: &Txn) -> Result<(), Rejected> {
@@ -125,7 +127,7 @@ fn check_txn(txn: &Txn) -> Result<(), Rejected> {
     txn.check(TXN_KEYS_MAX, TXN_BYTES_MAX).map_err(|unfit| match unfit {
         InvalidTxn::NoKey => Rejected::Invalid("the transaction names no key"),
         InvalidTxn::Operations => {
-            Rejected::TooLarge("the transaction has more than 256 compares, or operations")
+            Rejected::TooLarge("the transaction has more than 256 comparisons or operations")
         }
         InvalidTxn::Key => Rejected::TooLarge("the key is larger than 16 KiB"),
         InvalidTxn::Keys(_) => Rejected::TooLarge("the transaction names more than 128 keys"),
@@ -166,7 +168,7 @@ fn checked_shard(shards: u16, shard: ShardId) -> Result<ShardId, Rejected> {
 
 fn admit_read(shards: u16, query: &[u8], consistency: ReadConsistency) -> Result<Admitted, Rejected> {
     if query.len() > QUERY_BYTES_MAX {
-        return Err(Rejected::TooLarge("the query is larger than a cursor for each shard may be"));
+        return Err(Rejected::TooLarge("the query exceeds the size limit"));
     }
     // An encoded scan begins with its number of cursors. A decoded cursor takes more memory than its
     // encoding, so the number is checked first.
@@ -174,7 +176,8 @@ fn admit_read(shards: u16, query: &[u8], consistency: ReadConsistency) -> Result
     if begins.is_ok_and(|(kind, cursors)| SCANS.contains(&kind) && cursors > u64::from(shards)) {
         return Err(TOO_MANY_CURSORS);
     }
-    let query: Query = codec::decode(query).map_err(|_| Rejected::Invalid("the query can't be read"))?;
+    let query: Query = codec::decode(query)
+        .map_err(|_| Rejected::Invalid("the node can't decode the query; it may be older than the client"))?;
     admit_query(shards, query, consistency)
 }
 
@@ -192,7 +195,7 @@ pub(crate) fn admit_query(
         Query::Scan { shards: cursors, prefix, .. } | Query::ScanTtls { shards: cursors, prefix, .. } => {
             check_key(prefix)?;
             if cursors.is_empty() {
-                return Err(Rejected::Invalid("a scan of no shard"));
+                return Err(Rejected::Invalid("the scan names no shard"));
             }
             for cursor in cursors {
                 check_key(cursor.after.as_deref().unwrap_or_default())?;
@@ -201,7 +204,7 @@ pub(crate) fn admit_query(
             None
         }
         // Other queries are only sent between groups, through the peer port.
-        _ => return Err(Rejected::Invalid("not a query of clients")),
+        _ => return Err(Rejected::Invalid("clients may not send this query")),
     };
     let query = match query {
         Query::Get { .. } => machine::Query::Weighed(query),

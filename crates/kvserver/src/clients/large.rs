@@ -61,7 +61,7 @@ pub(crate) async fn room(
     bytes: usize,
     connection: Option<Arc<Connection>>,
 ) -> Result<BacklogPermit, Status> {
-    let message = "the client doesn't take its answers: what waits for it has filled limits.answers";
+    let message = "the client isn't reading its responses, and they have filled limits.answers";
     let busy = |_| status(Code::ResourceExhausted, message, "BUSY", v1::Outcome::NotExecuted);
     timeout(PATIENCE, context.backlog.hold(bytes, connection)).await.map_err(busy)
 }

@@ -26,6 +26,8 @@ const VERSION_KEY: &str = "synod-version";
 const STATE_FULL: &str = "no memory is left for more data on a node of the group (limits.state; `kvctl status` shows which): \
     delete keys, or give the nodes more memory";
 
+const AWAITING: &str = "the group is still waiting for the shard, from another group or from a backup";
+
 /// The reason why a call was refused before it reached the node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Rejected {
@@ -56,12 +58,16 @@ impl Directory {
             .filter(|leader| *leader != self.node || refused.reason != RefusedReason::NotLeader);
         let (code, message) = match (refused.reason, leader) {
             (RefusedReason::NotLeader, Some(_)) => (v1::Code::NotLeader, "another node leads the group"),
-            (RefusedReason::NotLeader, None) => (v1::Code::NoLeader, "no leader of the group is known here"),
-            (RefusedReason::UnknownGroup, _) => (v1::Code::WrongGroup, "no replica of the group is here"),
+            (RefusedReason::NotLeader, None) => {
+                (v1::Code::NoLeader, "this node knows no leader of the group")
+            }
+            (RefusedReason::UnknownGroup, _) => {
+                (v1::Code::WrongGroup, "this node has no replica of the group")
+            }
             (RefusedReason::Busy, _) => (v1::Code::Busy, "a queue of the node is full"),
             (RefusedReason::DiskFull, _) => (v1::Code::DiskFull, "the node's disk is full"),
             (RefusedReason::StateFull, _) => (v1::Code::TooLarge, STATE_FULL),
-            (RefusedReason::TooLarge, _) => (v1::Code::TooLarge, "the request doesn't fit a batch"),
+            (RefusedReason::TooLarge, _) => (v1::Code::TooLarge, "the request is too large for a log entry"),
             (RefusedReason::Stopping, _) => (v1::Code::Stopping, "the node is stopping"),
             (RefusedReason::Unreachable(group), _) => return unreachable(group),
             (RefusedReason::OldRelease(node), _) => return old_release(node),
@@ -100,7 +106,7 @@ fn unreachable(group: GroupId) -> v1::Refusal {
 
 pub(crate) fn old_release(node: NodeId) -> v1::Refusal {
     let message = format!(
-        "{node} runs a release that can't read this request, or was never heard: upgrade or start it, and try again"
+        "{node} runs a release that can't read this request, or has never connected: upgrade or start it, and try again"
     );
     refusal(v1::Code::OldRelease, &message, v1::Outcome::NotExecuted)
 }
@@ -113,7 +119,7 @@ pub(crate) fn refusal_of(rejected: &Rejected) -> v1::Refusal {
         Rejected::Invalid(what) => refusal(v1::Code::Invalid, what),
         Rejected::Busy => refusal(v1::Code::Busy, "too many calls in flight"),
         Rejected::Stopping => refusal(v1::Code::Stopping, "the node is stopping"),
-        Rejected::UnknownGroup => refusal(v1::Code::WrongGroup, "no such group is known here"),
+        Rejected::UnknownGroup => refusal(v1::Code::WrongGroup, "this node doesn't know the group"),
         Rejected::Unreachable(group) => unreachable(*group),
     }
 }
@@ -193,13 +199,13 @@ pub(crate) fn status_of_reply(reply: &Reply, only_try: bool) -> Status {
     let executed = v1::Outcome::Executed;
     match reply {
         Reply::Mismatch { version } => {
-            let message = format!("the value isn't as expected; its version is {version}");
+            let message = format!("the value differs (version {version})");
             let mut status = status(Code::FailedPrecondition, &message, "MISMATCH", executed);
             insert(status.metadata_mut(), VERSION_KEY, &version.to_string());
             status
         }
         Reply::NotANumber => {
-            let message = "the value isn't a number, or would pass its range";
+            let message = "the value or the result is not a 64-bit integer";
             status(Code::FailedPrecondition, message, "NOT_A_NUMBER", executed)
         }
         Reply::ValueTooLarge => {
@@ -226,9 +232,12 @@ pub(crate) fn status_of_reply(reply: &Reply, only_try: bool) -> Status {
         | Reply::Cut(_)
         | Reply::Restore(_)
         | Reply::Between(_)
-        | Reply::Handoff(_) => {
-            status(Code::Internal, "an answer to another operation", "MISMATCHED_REPLY", v1::Outcome::Unknown)
-        }
+        | Reply::Handoff(_) => status(
+            Code::Internal,
+            "the reply doesn't match the operation",
+            "MISMATCHED_REPLY",
+            v1::Outcome::Unknown,
+        ),
     }
 }
 
@@ -248,7 +257,8 @@ pub(crate) fn status_of_session(refusal: &Refusal, only_try: bool) -> Status {
         Refusal::Conflict(_) => (Code::Aborted, "CONFLICT", not),
         Refusal::Invalid => (Code::InvalidArgument, "INVALID", not),
     };
-    status(code, &refusal.to_string(), word, outcome)
+    let message = if *refusal == Refusal::Awaiting { AWAITING.to_string() } else { refusal.to_string() };
+    status(code, &message, word, outcome)
 }
 
 /// The status of an invalid call.

@@ -448,7 +448,7 @@ impl GroupClient {
         };
         Some(answers.and_then(|answers| match answers.len() == expected {
             true => Ok(answers),
-            false => Err(Status::internal("other answers than were asked for")),
+            false => Err(Status::internal("the number of answers doesn't match the number of requests")),
         }))
     }
 

@@ -35,7 +35,7 @@ pub(crate) enum Unchanged {
     #[error("no leader answers: {0}")]
     NoLeader(String),
     /// This node runs a release that can't read changes of members.
-    #[error("{0} runs a release that can't read changes of members, or was never heard")]
+    #[error("{0} runs a release that can't read changes of members, or has never connected")]
     OldRelease(NodeId),
 }
 
@@ -188,7 +188,7 @@ fn decoded(
         }
         ("handing over", Some(to)) => MembersProgress::HandingOver(to),
         ("outdated", _) => MembersProgress::Outdated,
-        (other, _) => return Err(format!("{other:?} is no progress that is known here")),
+        (other, _) => return Err(format!("{other:?} is an unknown state of progress")),
     };
     let dismisses_at = answer.dismisses_at.map(|round| Ballot { round, node });
     Ok(Ok(MembersReport { membership: Arc::new(membership), progress, dismisses_at }))

@@ -135,7 +135,7 @@ fn check_cluster(context: &Context, from: u32, cluster: &[u8]) -> Result<(), Sta
     let caller = from.map_or("a node".to_string(), |node| node.to_string());
     is_ours
         .then_some(())
-        .ok_or_else(|| Status::failed_precondition(format!("{caller} doesn't ask for this cluster")))
+        .ok_or_else(|| Status::failed_precondition(format!("{caller} belongs to another cluster")))
 }
 
 /// Validates a client's call that another node has forwarded, as if it had arrived here.

@@ -254,10 +254,10 @@ pub enum TxnResult {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Encode, Decode, thiserror::Error)]
 pub enum TxnError {
     /// An incr of a value that isn't a decimal i64, or whose result would be out of range.
-    #[error("the value isn't a number, or would pass its range")]
+    #[error("the value or the result is not a 64-bit integer")]
     NotANumber,
     /// A cas whose value wasn't as expected.
-    #[error("the value isn't as expected")]
+    #[error("the value differs")]
     Mismatch,
     /// A value would be larger than allowed, or the transaction reads or writes more in total than allowed.
     #[error("too large")]
