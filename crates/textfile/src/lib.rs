@@ -6,11 +6,12 @@
 //! file, a spreadsheet or a database), the error names the format and, if there is one, a command that
 //! converts it.
 //!
-//! [`Record`] is a key with its value, as it stands in files of JSON Lines.
+//! [`Record`] is a key with its value, as it stands in files of JSON Lines. [`units`] parses durations and sizes.
 
 mod encoding;
 mod reader;
 mod record;
+pub mod units;
 
 use std::fmt;
 use std::fs::File;

@@ -5,16 +5,6 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
-/// Units of sizes, in bytes.
-const UNITS: [(&str, u64); 7] = [
-    ("B", 1),
-    ("KiB", 1 << 10),
-    ("MiB", 1 << 20),
-    ("GiB", 1 << 30),
-    ("kB", 1000),
-    ("MB", 1_000_000),
-    ("GB", 1_000_000_000),
-];
 /// Maximum unused time that allows for a higher rate afterwards.
 const BURST: Duration = Duration::from_millis(10);
 
@@ -23,18 +13,14 @@ const BURST: Duration = Duration::from_millis(10);
 pub(crate) struct Rate(u64);
 
 impl FromStr for Rate {
-    type Err = &'static str;
+    type Err = String;
 
-    fn from_str(text: &str) -> Result<Rate, &'static str> {
-        let text = text.strip_suffix("/s").unwrap_or(text);
-        let (number, unit) = text.split_at(text.bytes().take_while(u8::is_ascii_digit).count());
-        let unit = UNITS.iter().find(|(name, _)| *name == unit.trim_start());
-        let bytes =
-            number.parse::<u64>().ok().zip(unit).and_then(|(number, (_, unit))| number.checked_mul(*unit));
-        bytes
-            .filter(|bytes| *bytes > 0)
-            .map(Rate)
-            .ok_or("a rate is a whole number above 0 with a unit, like 64MiB or 500kB")
+    fn from_str(text: &str) -> Result<Rate, String> {
+        match textfile::units::size(text.strip_suffix("/s").unwrap_or(text)) {
+            Ok(0) => Err("the rate must be greater than zero".to_owned()),
+            Ok(bytes) => Ok(Rate(bytes)),
+            Err(error) => Err(error.to_string()),
+        }
     }
 }
 
@@ -69,7 +55,8 @@ mod tests {
     fn a_rate_needs_a_unit() {
         assert_eq!("64MiB".parse(), Ok(Rate(64 << 20)));
         assert_eq!("5 kB/s".parse(), Ok(Rate(5000)));
-        for wrong in ["", "64", "0MiB", "MiB", "-1B", "1.5MB", "99999999999999GiB"] {
+        assert_eq!("1.5MB".parse(), Ok(Rate(1_500_000)));
+        for wrong in ["", "64", "0MiB", "MiB", "-1B", "99999999999999GiB"] {
             assert!(wrong.parse::<Rate>().is_err(), "{wrong}");
         }
     }

@@ -89,7 +89,7 @@ fn an_unknown_key_is_refused_with_a_suggestion() {
 fn a_value_of_the_wrong_kind_is_refused() {
     let cases = [
         ("[limits]\nbatch = 5", "limits.batch: expected a size in quotes"),
-        ("[limits]\nbatch = \"5\"", "limits.batch: \"5\": a size needs a whole number and a unit"),
+        ("[limits]\nbatch = \"5\"", "limits.batch: \"5\": a size needs a number and a unit"),
         ("[limits]\npipeline = \"two\"", "limits.pipeline: expected a whole number"),
         ("[limits]\npipeline = -2", "limits.pipeline: -2 is negative"),
         ("[timing]\nlease = 300", "timing.lease: expected a duration in quotes"),

@@ -1,20 +1,20 @@
 //! Parses and formats durations and sizes with units, such as `"100ms"` and `"64MiB"`.
 
-/// Units of durations, largest first, in µs.
+use textfile::units;
+
+/// Units in which durations are shown, largest first, in µs.
 const TIMES: [(&str, u64); 5] =
     [("h", 3_600_000_000), ("m", 60_000_000), ("s", 1_000_000), ("ms", 1000), ("us", 1)];
-/// Units of sizes, largest first, in bytes.
+/// Units in which sizes are shown, largest first, in bytes.
 const SIZES: [(&str, u64); 4] = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
-/// Further units that are accepted.
-const DECIMAL_SIZES: [(&str, u64); 3] = [("GB", 1_000_000_000), ("MB", 1_000_000), ("kB", 1000)];
 
-/// Parses a duration. Returns µs.
+/// Parses a duration. Returns µs, rounded up.
 ///
 /// # Errors
 /// Says what is wrong with the text.
 pub fn parse_time(text: &str) -> Result<u64, String> {
-    let units: Vec<_> = TIMES.to_vec();
-    parse(text, &units, "a duration needs a whole number and a unit, like \"100ms\" (us, ms, s, m, h)")
+    let time = units::duration(text).map_err(|error| format!("{text:?}: {error}"))?;
+    Ok(u64::try_from(time.as_nanos().div_ceil(1000)).unwrap_or(u64::MAX))
 }
 
 /// Parses a size. Returns bytes.
@@ -22,24 +22,7 @@ pub fn parse_time(text: &str) -> Result<u64, String> {
 /// # Errors
 /// Says what is wrong with the text.
 pub fn parse_size(text: &str) -> Result<u64, String> {
-    let units: Vec<_> = SIZES.iter().chain(&DECIMAL_SIZES).copied().collect();
-    parse(
-        text,
-        &units,
-        "a size needs a whole number and a unit, like \"64MiB\" (B, KiB, MiB, GiB, kB, MB, GB)",
-    )
-}
-
-fn parse(text: &str, units: &[(&str, u64)], expected: &str) -> Result<u64, String> {
-    let text = text.trim();
-    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-    let (number, unit) = text.split_at(digits);
-    let factor = units.iter().find(|(name, _)| *name == unit.trim_start()).map(|(_, factor)| *factor);
-    let number = number.parse::<u64>().ok();
-    let (Some(number), Some(factor)) = (number, factor) else {
-        return Err(format!("{text:?}: {expected}"));
-    };
-    number.checked_mul(factor).ok_or_else(|| format!("{text:?} is too large"))
+    units::size(text).map_err(|error| format!("{text:?}: {error}"))
 }
 
 /// Formats a duration in the largest unit that is exact.
@@ -69,6 +52,8 @@ mod tests {
     fn units_are_read() {
         assert_eq!(parse_time("100ms"), Ok(100_000));
         assert_eq!(parse_time("2 s"), Ok(2_000_000));
+        assert_eq!(parse_time("1m1.5s"), Ok(61_500_000));
+        assert_eq!(parse_time("0.1us"), Ok(1));
         assert_eq!(parse_size("64MiB"), Ok(64 << 20));
         assert_eq!(parse_size("5MB"), Ok(5_000_000));
         assert_eq!(parse_size("0B"), Ok(0));
@@ -76,7 +61,7 @@ mod tests {
 
     #[test]
     fn what_lacks_a_number_or_a_unit_is_refused() {
-        for text in ["", "5", "ms", "5 parsecs", "1.5s", "-1s", "5mib"] {
+        for text in ["", "5", "ms", "5 parsecs", "-1s", "5mib"] {
             assert!(parse_time(text).is_err() && parse_size(text).is_err(), "{text:?}");
         }
         assert!(parse_size("99999999999GiB").unwrap_err().contains("too large"));
