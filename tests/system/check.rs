@@ -77,7 +77,7 @@ fn leases_without_faults() {
     let output = demo.kvctl(&["--consistency", "lease", "check", "linearizable", "--seconds", "1"]);
     let told = String::from_utf8_lossy(&output.stdout);
     assert_eq!(code(&output), 0, "{told}\n{}", words(&output));
-    assert!(told.starts_with("linearizable: ") && told.contains("judged in "), "{told}");
+    assert!(told.starts_with("linearizable: ") && told.contains("checked in "), "{told}");
     assert!(!told.contains("faults") && !told.contains("moves"), "{told}");
 }
 

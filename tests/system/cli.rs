@@ -47,6 +47,41 @@ fn data_verbs_and_their_exit_codes() {
     assert_eq!(first.lines().count(), 3);
 }
 
+#[test]
+fn health_reports_a_degraded_cluster_and_waiting_commands_outlast_an_outage() {
+    let demo = Demo::start(&["--groups", "2"]);
+    let killed = demo.ok(&["fault", "kill", "leader", "--group", "g2"]);
+    let first = format!("n{}", killed.split(' ').nth(1).unwrap());
+    let health = demo.ok(&["health", "--wait", "2m"]);
+    assert!(health.contains("degraded") && health.contains(&format!("{first} is down")), "{health}");
+
+    let killed = demo.ok(&["fault", "kill", "leader", "--group", "shardmaster"]);
+    let second = format!("n{}", killed.split(' ').nth(1).unwrap());
+    assert_eq!(code(&demo.kvctl(&["health", "--wait", "200ms"])), 5);
+    let lines = [
+        "health --wait 2m",
+        "shard move s7 --to g2 --wait",
+        "member add --group g1 n1 --wait",
+        "node resume n1 --wait",
+    ];
+    let waiting = lines.map(|line| {
+        let mut command = demo.command(&line.split(' ').collect::<Vec<_>>());
+        command.args(["--timeout", "1s"]).stdout(Stdio::piped()).stderr(Stdio::piped());
+        command.spawn().unwrap()
+    });
+    let waiting = waiting.map(|mut child| {
+        let mut notice = [0; 8];
+        child.stderr.as_mut().unwrap().read_exact(&mut notice).unwrap();
+        assert_eq!(&notice, b"waiting:");
+        child
+    });
+    demo.ok(&["fault", "start", &second]);
+    for (line, child) in lines.into_iter().zip(waiting) {
+        let output = child.wait_with_output().unwrap();
+        assert_eq!(code(&output), 0, "{line}: {}", words(&output));
+    }
+}
+
 /// Commands that users of etcdctl, redis-cli and consul type out of habit: the command, its exit code, and a
 /// part of its output.
 const TYPED: &[(&str, i32, &str)] = &[
@@ -61,7 +96,7 @@ const TYPED: &[(&str, i32, &str)] = &[
     ("mset a 1 b 2", 2, "kvctl mput KEY=VALUE"),
     ("get --prefix user/", 0, "user/a\t1\nuser/b\t2"),
     ("rm user/b", 0, "removed"),
-    ("del --prefix user/", 0, "1 key that begin"),
+    ("del --prefix user/", 0, "1 key with prefix"),
     ("get user/a", 3, "absent"),
     ("member list", 0, "as desired"),
     ("endpoint health", 2, "kvctl health"),
@@ -73,18 +108,20 @@ const TYPED: &[(&str, i32, &str)] = &[
     ("ttl visits", 0, "never expires"),
     ("put visits", 2, "kvctl put KEY -"),
     ("-e HOST get visits", 2, "isn't host:port"),
-    ("--timeout 0s get visits", 2, "no answer can come in no time"),
+    ("--timeout 0s get visits", 2, "must be greater than zero"),
     ("bench --value-bytes 99999999999", 2, "is not in 0..=8388608"),
     ("cas visits 5 8", 4, "nothing was written"),
     ("cas nokey 5 6", 4, "the key is absent"),
     ("fault isolate --node 1", 0, "node 1 is cut off"),
-    ("fault heal", 0, "all links are whole"),
+    ("fault heal", 0, "all links restored"),
     ("fault isolate 1", 0, "node 1 is cut off"),
-    ("fault heal", 0, "all links are whole"),
+    ("fault heal", 0, "all links restored"),
     ("fault pause 1", 0, "node 1"),
     ("fault resume --node 1", 0, "node 1"),
     ("member transfer-leader --group 77", 5, "there is no group 77"),
     ("log show --group 77", 3, "group 77"),
+    ("trace --group g77", 3, "there is no group 77"),
+    ("log show --group shardmaster --slot s0 --node leader", 0, "shardmaster on n"),
     ("explain visits", 0, "incr \"visits\" -1"),
     ("config history", 0, "genesis"),
     ("health", 0, "healthy"),

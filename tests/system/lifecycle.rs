@@ -39,7 +39,7 @@ fn a_group_can_be_created_during_the_first_start() {
     let mut nodes = Nodes::plan(Plan::new(3));
     nodes.start_all();
     let words = kvctl(&nodes.endpoints(), &["group", "join", "3", "1", "2", "3", "--wait"]);
-    assert!(words.contains("join of group 3"), "{words}");
+    assert!(words.contains("adding group 3"), "{words}");
 }
 
 #[test]
@@ -65,7 +65,7 @@ fn a_transfer_waits_for_the_election_of_a_leader() {
     let refused = kvctl_alone(&[&["--timeout", "1s", "-e", &first][..], &transfer].concat());
     let words = String::from_utf8(refused.stderr).unwrap();
     assert_eq!(refused.status.code(), Some(5), "{words}");
-    assert!(words.contains("error[NO_LEADER]: group 1 has no leader (1 of 3 nodes answer)"), "{words}");
+    assert!(words.contains("error[NO_LEADER]: group 1 has no leader (1 of 3 nodes reachable)"), "{words}");
 
     let waiting = std::thread::spawn(move || kvctl(&endpoints, &transfer));
     std::thread::sleep(Duration::from_millis(1_500));
@@ -122,7 +122,7 @@ fn a_drained_node_leads_nothing_that_others_can() {
     );
     assert!(nodes.led_by(1).unwrap().contains(&1));
     let words = kvctl(&endpoints, &["node", "drain", "1", "--wait"]);
-    assert!(words.ends_with("n1 leads no group, and can be stopped\n"), "{words}");
+    assert!(words.ends_with("n1 leads no group and can be stopped\n"), "{words}");
     assert_eq!(nodes.led_by(1), Some(Vec::new()));
     let (code, words) = fails(&["member", "transfer-leader", "--group", "1", "--to", "1"]);
     assert!(code == 4 && words.contains("n1 is drained"), "{code} {words}");
@@ -143,7 +143,7 @@ fn a_drained_node_leads_nothing_that_others_can() {
     nodes.await_serving(SOON);
     until("a drained node that leads nothing", SOON, || nodes.led_by(1)?.is_empty().then_some(()));
     let status = kvctl(&endpoints, &["status"]);
-    assert!(status.contains("n1 is drained (`kvctl node resume 1` ends that)"), "{status}");
+    assert!(status.contains("n1 is drained (undo with `kvctl node resume n1`)"), "{status}");
 
     kvctl(&endpoints, &["node", "resume", "1", "--wait"]);
     assert!(!nodes.led_by(1).unwrap().is_empty());

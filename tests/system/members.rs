@@ -68,7 +68,7 @@ fn one_command_replaces_a_node_that_lost_its_disk() {
     let now = [&others[..], &[spare]].concat();
     assert_members(&nodes, &now);
     let again = kvctl(&nodes.endpoints(), &[&replace[..], &["--wait"]].concat());
-    assert!(again.ends_with("it was so already\n"), "{again}");
+    assert!(again.ends_with("the change was already made\n"), "{again}");
 
     // The new node never heard the one that is gone, and needn't know what it can read.
     assert_watch_begins(&nodes, spare);
@@ -143,9 +143,9 @@ fn a_new_node_takes_keys_that_expire_although_it_never_heard_a_node_that_is_down
     until("status says what will happen", SOON, || run(&nodes, "status").contains(silent).then_some(()));
     let removed = run(&nodes, "node remove 3 --wait");
     assert!(
-        removed.contains("group 1: n1 n2 n3 become n1 n2 n4") && removed.ends_with("done\n"),
+        removed.contains("group 1: members n1 n2 n3 -> n1 n2 n4") && removed.ends_with("done\n"),
         "{removed}"
     );
-    assert!(run(&nodes, "node remove 3").ends_with("it was so already\n"));
+    assert!(run(&nodes, "node remove 3").ends_with("the change was already made\n"));
     assert!(refused(&nodes, 4, &["node", "remove", "2"]).contains("no node can take the place of n2"));
 }

@@ -1,5 +1,7 @@
-//! Defines the command line. Commands are listed in the order in which users need them. The arguments of a
-//! command are defined in its own file.
+//! Defines the command line. The arguments of a command are defined in its own file, and its place in the help
+//! in `headings`.
+
+mod headings;
 
 use clap::{Parser, Subcommand};
 
@@ -10,10 +12,10 @@ use crate::console::ConsoleArgs;
 use crate::demo::DemoArgs;
 use crate::expiry::{ExpireArgs, KeyArgs};
 use crate::export::ExportArgs;
-use crate::fault::FaultCommand;
+use crate::fault::FaultArgs;
 use crate::import::ImportArgs;
 use crate::inspect::{ExplainArgs, LogCommand};
-use crate::keys::{CasArgs, DelArgs, GetArgs, IncrArgs, LocateArgs, PutArgs, WriteArgs};
+use crate::keys::{AppendArgs, CasArgs, DelArgs, GetArgs, IncrArgs, LocateArgs, PutArgs};
 use crate::lock::{ElectArgs, LockArgs};
 use crate::member::MemberCommand;
 use crate::multi::{MgetArgs, MputArgs, SwapArgs};
@@ -26,37 +28,37 @@ use crate::reshard::shard::ShardCommand;
 use crate::scan::ScanArgs;
 use crate::settings::Flags;
 use crate::status::StatusArgs;
+use crate::status::health::HealthArgs;
 use crate::trace::TraceArgs;
 use crate::txn::TxnArgs;
 use crate::watch::WatchArgs;
+pub(crate) use headings::Headings;
 
-const EXAMPLES: &str = "\
+const AFTER_HELP: &str = "\
 Examples:
-  kvctl demo                                 a cluster of three nodes on this machine, with a shell
-  kvctl put greeting hello                   writes a key
-  kvctl get greeting                         reads it
-  kvctl -o json status                       the nodes and groups, for a script
-  kvctl export users/ > users.jsonl          every key that begins so
+  kvctl demo                                 start three nodes on this machine, with a shell
+  kvctl put greeting hello                   write a key
+  kvctl get greeting                         read it
+  kvctl -o json status                       show the nodes and groups, for a script
+  kvctl export users/ > users.jsonl          export every key with this prefix
+
+Settings:
+  A flag overrides its KVCTL_* variable, which overrides ~/.config/synod/kvctl.toml (or the file in KVCTL_CONFIG).
+  KVCTL_DEMO=DIR selects the demo cluster in DIR. Times have units: 500ms, 1.5s, 1h30m, 7d.
+
+Consistency:
+  A linearizable read sees every write that was acknowledged before it began. A lease read does so too, without a
+  round of messages, but relies on the clock rates of the nodes. A stale read returns whatever a node has applied.
 
 Exit codes:
-  0 done   1 failed   2 usage or configuration   3 not found   4 a precondition didn't hold
-  5 unavailable, not executed   6 outcome unknown   7 not allowed   8 limit
-  9 a check failed   10 a check did not decide   130 interrupted";
+  0 done   1 failed   2 usage or configuration   3 not found   4 precondition failed
+  5 unavailable, not executed   6 outcome unknown   7 not allowed   8 limit exceeded
+  9 check failed   10 check inconclusive   130 interrupted
+  Data goes to stdout and messages to stderr. An error says whether the operation was executed, if that is known.";
 
-/// Command line client for Synod, a sharded key-value store.
-///
-/// Data goes to stdout, messages go to stderr. An error reports the outcome of the operation as far as it is
-/// known: executed, not executed or unknown.
-///
-/// Each setting comes from its flag, its KVCTL_* environment variable, the configuration file or its default,
-/// in this order. The configuration file is ~/.config/synod/kvctl.toml, or the file in KVCTL_CONFIG.
-/// KVCTL_DEMO=DIR selects the demo cluster in DIR.
-///
-/// A linearizable read sees every write that was acknowledged before the read began. `lease` gives the same
-/// guarantee without a round of messages, but relies on the clock rates of the nodes. `stale` returns
-/// whatever a node has applied.
+/// Command line client for Synod, a sharded key-value store
 #[derive(Debug, Parser)]
-#[command(name = "kvctl", version, after_help = EXAMPLES)]
+#[command(name = "kvctl", version, after_help = AFTER_HELP, with_headings())]
 pub(crate) struct Cli {
     #[command(flatten)]
     pub(crate) flags: Flags,
@@ -69,7 +71,7 @@ pub(crate) struct Cli {
 pub(crate) enum Command {
     /// Read a key
     #[command(
-        after_help = "Examples:\n  kvctl get greeting\n  kvctl get --prefix users/\n  kvctl -o raw get image > image.png"
+        after_help = "Examples:\n  kvctl get greeting\n  kvctl get --prefix users/ --keys-only\n  kvctl -o raw get image > image.png"
     )]
     Get(GetArgs),
     /// Write a key
@@ -81,44 +83,47 @@ pub(crate) enum Command {
     Put(PutArgs),
     /// Append to a value; an absent key counts as empty
     #[command(after_help = "Example:\n  kvctl append log 'one more line'")]
-    Append(WriteArgs),
+    Append(AppendArgs),
     /// Delete keys; absent keys are not an error
     #[command(
         visible_aliases = ["rm", "delete"],
-        after_help = "Examples:\n  kvctl del greeting image\n  kvctl del --prefix users/\n  kvctl del --escaped 'a\\x00b'"
+        after_help = "Examples:\n  kvctl del greeting image\n  kvctl del --prefix users/\n  kvctl del --all\n  kvctl del --escaped 'a\\x00b'"
     )]
     Del(DelArgs),
     /// Write a key only if its value is as expected; exit code 4 if it isn't
     #[command(
-        override_usage = "kvctl cas KEY OLD NEW\n       kvctl cas --absent KEY NEW",
-        after_help = "Examples:\n  kvctl cas lock free taken\n  kvctl cas --absent lock taken"
+        override_usage = "kvctl cas [OPTIONS] KEY OLD NEW\n       kvctl cas [OPTIONS] --absent KEY NEW",
+        after_help = "Examples:\n  kvctl cas lock free taken\n  kvctl cas --absent lock taken --ttl 30s"
     )]
     Cas(CasArgs),
     /// Add to a number; an absent key counts as 0
-    #[command(after_help = "Examples:\n  kvctl incr visits\n  kvctl incr stock -5")]
+    #[command(after_help = "Examples:\n  kvctl incr visits\n  kvctl incr stock -5\n  \
+        kvctl incr requests/ann --ttl 1m      counts the requests in a window of one minute")]
     Incr(IncrArgs),
-    /// Let a key expire after a while; its value and version stay the same
+    /// Set the time to live of a key; its value and version stay the same
     #[command(after_help = "Example:\n  kvctl expire session/42 10m")]
     Expire(ExpireArgs),
-    /// Make a key permanent that would expire
+    /// Remove the time to live of a key, so that it never expires
     #[command(after_help = "Example:\n  kvctl persist session/42")]
     Persist(KeyArgs),
     /// Show when a key expires
     #[command(after_help = "Example:\n  kvctl ttl session/42")]
     Ttl(KeyArgs),
-    /// Run a command while holding a lock, so that it runs only once at a time
+    /// Run a command while holding a lock, so that only one instance runs at a time
     #[command(after_help = crate::lock::LOCK_HELP)]
     Lock(LockArgs),
-    /// Run a command on one of several machines: on the one that is elected
+    /// Run a command on whichever machine wins an election
     #[command(after_help = crate::lock::ELECT_HELP)]
     Elect(ElectArgs),
     /// Read several keys atomically, across all shards; always linearizable
-    #[command(after_help = "Example:\n  kvctl mget stock sold\n\nAs text, a line is KEY TAB VALUE, with \
-        \\t \\n \\r \\\\ for those bytes. Exit code 3 if a key is absent; the others are shown.")]
+    #[command(
+        after_help = "Example:\n  kvctl mget stock sold\n\nEach line is KEY TAB VALUE, with the escapes \
+        \\t \\n \\r and \\\\. If a key is absent, the others are shown and the exit code is 3."
+    )]
     Mget(MgetArgs),
     /// Write several keys atomically, across all shards
     #[command(
-        after_help = "Example:\n  kvctl mput user/1/name=Ann user/1/photo=@ann.png\n\nA key with = in it is for \
+        after_help = "Example:\n  kvctl mput user/1/name=Ann user/1/photo=@ann.png\n\nFor a key that contains =, use \
         `kvctl txn`."
     )]
     Mput(MputArgs),
@@ -133,8 +138,8 @@ pub(crate) enum Command {
     Txn(TxnArgs),
     /// List keys and values in key order, across all shards
     #[command(
-        after_help = "Example:\n  kvctl scan users/ --limit 10\n\nAs text, a line is KEY TAB VALUE, with \
-        \\t \\n \\r \\\\ for those bytes."
+        after_help = "Example:\n  kvctl scan users/ --limit 10\n\nEach line is KEY TAB VALUE, with the escapes \
+        \\t \\n \\r and \\\\."
     )]
     Scan(ScanArgs),
     /// Follow the changes of a key, or of all keys with a prefix, until Ctrl-C
@@ -160,22 +165,25 @@ pub(crate) enum Command {
     /// Show nodes and groups; needs no quorum and works while nodes are down
     #[command(after_help = "Example:\n  kvctl status --watch")]
     Status(StatusArgs),
-    /// Check whether every group accepts writes; exit code 5 if one doesn't
-    #[command(after_help = "Example:\n  until kvctl health; do sleep 1; done")]
-    Health,
+    /// Check whether every group has a leader; exit code 5 if one doesn't
+    #[command(
+        after_help = "Examples:\n  kvctl health\n  kvctl health --wait 30s\n\nThe cluster is degraded if \
+        one more failure would stop a group. The exit code is still 0 then."
+    )]
+    Health(HealthArgs),
     /// Show the replicated log
     #[command(subcommand)]
     Log(LogCommand),
-    /// Show the state of a key's last write, or of any slot, on each node: ballot, commands and events
+    /// Show a key's last write, or any slot, on each node: ballot, commands and events
     #[command(
         override_usage = "kvctl explain KEY\n       kvctl explain --group G --slot N",
-        after_help = "Examples:\n  kvctl explain greeting\n  kvctl explain --group 1 --slot 42"
+        after_help = "Examples:\n  kvctl explain greeting\n  kvctl explain --group g1 --slot 42"
     )]
     Explain(ExplainArgs),
     /// Follow the events of the replicas on all nodes, until Ctrl-C
-    #[command(after_help = "Example:\n  kvctl trace --group 1")]
+    #[command(after_help = "Example:\n  kvctl trace --group g1")]
     Trace(TraceArgs),
-    /// List and change the members of groups, and transfer leaderships
+    /// List and change the members of groups, and transfer leadership
     #[command(subcommand)]
     Member(MemberCommand),
     /// List the nodes, drain them for maintenance, and replace them
@@ -187,7 +195,7 @@ pub(crate) enum Command {
     /// Move and list shards
     #[command(subcommand)]
     Shard(ShardCommand),
-    /// Show the numbered ShardMaps, which assign shards to groups
+    /// Show the numbered shard maps, which assign shards to groups
     #[command(subcommand)]
     Config(ConfigCommand),
     /// Show the shards that are moving between groups
@@ -207,7 +215,7 @@ pub(crate) enum Command {
     /// Start a demo cluster on this machine, for experiments and fault injection
     #[command(
         after_help = "Examples:\n  kvctl demo\n  kvctl demo --nodes 5 --data-dir ./demo --no-shell\n  \
-        kvctl demo --exec 'put a 1; fault kill --node 1; get a'"
+        kvctl demo --exec 'put a 1; fault kill leader; get a'"
     )]
     Demo(DemoArgs),
     /// Show the cluster in a browser: logs, messages, elections and moves as they happen
@@ -217,8 +225,8 @@ pub(crate) enum Command {
     #[command(after_help = "Examples:\n  kvctl shell\n  printf 'put a 1\\nget a\\n' | kvctl shell")]
     Shell,
     /// Inject faults into the processes and links of a demo cluster
-    #[command(subcommand, after_help = crate::fault::HELP)]
-    Fault(FaultCommand),
+    #[command(after_help = crate::fault::HELP)]
+    Fault(FaultArgs),
     /// Print the completion script for a shell
     #[command(after_help = "Example:\n  source <(kvctl completion bash)")]
     Completion {

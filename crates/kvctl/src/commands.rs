@@ -58,7 +58,8 @@ async fn run_or_say_why(command: &Command, context: &Context) -> Result<(), Fail
 
 fn reads_snapshot(command: &Command) -> bool {
     match command {
-        Command::Scan(args) => args.source.snapshot,
+        Command::Get(args) => args.scan.source.snapshot,
+        Command::Scan(args) => args.flags.source.snapshot,
         Command::Export(args) => args.source.snapshot,
         _ => false,
     }
@@ -117,7 +118,7 @@ async fn run(command: &Command, context: &Context) -> Result<(), Failure> {
         Command::Backup(command) => backup::run(command, context).await,
         Command::Locate(args) => keys::locate(args, context).await,
         Command::Status(args) => status::run(args, context).await,
-        Command::Health => status::health(context).await,
+        Command::Health(args) => status::health::run(args, context).await,
         Command::Log(command) => inspect::log(command, context).await,
         Command::Explain(args) => inspect::explain(args, context).await,
         Command::Trace(args) => trace::run(args, context).await,
@@ -130,7 +131,7 @@ async fn run(command: &Command, context: &Context) -> Result<(), Failure> {
         Command::Rebalance(command) => rebalance::run(command, context).await,
         Command::Bench(args) => bench::run(args, context).await,
         Command::Check(command) => check::run(command, context).await,
-        Command::Fault(command) => fault::run(command, context).await,
+        Command::Fault(args) => fault::run(args, context).await,
         Command::Console(args) => console::run(args, context).await,
         Command::Completion { shell } => completion(*shell),
         Command::Version => version(context),

@@ -61,7 +61,7 @@ impl AccessFiles {
             (Some(ca), identity) => Some(Tls { ca: pem(ca, "CERTIFICATE")?, identity }),
             (None, None) => None,
             (None, Some(_)) => {
-                return Err(Failure::usage("--cert needs --cacert: whose certificates to trust"));
+                return Err(Failure::usage("--cert needs --cacert, to verify the certificates of the nodes"));
             }
         };
         let token = self.token_file.as_deref().map(token).transpose()?;
@@ -79,7 +79,7 @@ fn pem(path: &Path, what: &str) -> Result<Vec<u8>, Failure> {
 fn token(path: &Path) -> Result<Token, Failure> {
     let text = textfile::read_lossy(path).map_err(|why| files::refusal(&why, path))?;
     let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
-    let first = lines.next().ok_or_else(|| Failure::usage("holds no token").at(files::shown(path)))?;
+    let first = lines.next().ok_or_else(|| Failure::usage("contains no token").at(files::shown(path)))?;
     Token::new(first).map_err(|error| Failure::usage(error.message).at(files::shown(path)))
 }
 

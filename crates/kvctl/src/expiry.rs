@@ -1,8 +1,8 @@
-//! Commands on the time until a key expires: `expire`, `persist` and `ttl`. `put --ttl` is in `keys`.
+//! Commands on the time until a key expires: `expire`, `persist`, `ttl`, and the transactions behind `--ttl`.
 
 use std::time::Duration;
 
-use client::Ttl;
+use client::{Client, Consistency, ErrorKind, KeyExpiry, Outcome, Transaction, Ttl, TxnOp, TxnResult};
 use kvstore::limits::TTL_MS_MAX;
 use serde_json::json;
 
@@ -15,10 +15,10 @@ use crate::values::Key;
 /// Arguments of `expire`.
 #[derive(clap::Args, Debug)]
 pub(crate) struct ExpireArgs {
-    /// Key that is to expire
+    /// Key to expire
     #[arg(allow_negative_numbers = true)]
     key: Key,
-    /// Time until then, such as 500ms, 30s, 5m or 24h
+    /// Time to live, such as 30s, 1h30m or 7d
     #[arg(value_name = "TIME", value_parser = ttl)]
     ttl: Duration,
 }
@@ -26,7 +26,7 @@ pub(crate) struct ExpireArgs {
 /// Arguments of `persist` and `ttl`.
 #[derive(clap::Args, Debug)]
 pub(crate) struct KeyArgs {
-    /// Key
+    /// Name of the key
     #[arg(allow_negative_numbers = true)]
     key: Key,
 }
@@ -35,8 +35,8 @@ pub(crate) struct KeyArgs {
 pub(crate) fn ttl(text: &str) -> Result<Duration, String> {
     let ttl = settings::duration(text)?;
     match ttl.as_millis() {
-        0 => Err("a key lives for a millisecond at least".to_owned()),
-        ms if ms > u128::from(TTL_MS_MAX) => Err("a key that expires does so within 10 years".to_owned()),
+        0 => Err("the time to live must be at least 1ms".to_owned()),
+        ms if ms > u128::from(TTL_MS_MAX) => Err("the time to live must be at most 10 years".to_owned()),
         _ => Ok(ttl),
     }
 }
@@ -58,6 +58,49 @@ pub(crate) async fn show(args: &KeyArgs, context: &Context) -> Result<(), Failur
         Ttl::Never => told(key, true, None, context),
         Ttl::In(ttl) => told(key, true, Some(ttl), context),
     }
+}
+
+/// Writes a key that expires after `ttl` if its value is as expected, atomically.
+pub(crate) async fn cas(
+    client: &Client,
+    key: &[u8],
+    expected: Option<&[u8]>,
+    value: &[u8],
+    ttl: Duration,
+) -> Result<(), Failure> {
+    let compare = match expected {
+        Some(expected) => Transaction::new().when_value(key, expected),
+        None => Transaction::new().when_absent(key),
+    };
+    let txn = compare.put(key, value).otherwise().get(key);
+    let reply = client.transact_with([], [KeyExpiry::new(key, Some(ttl))], txn).await?;
+    let (version, message) = match reply.results.first() {
+        _ if reply.held => return Ok(()),
+        Some(TxnResult::Value(Some((_, version)))) => {
+            (*version, format!("the value differs (version {version})"))
+        }
+        _ => (0, "the key is absent".to_owned()),
+    };
+    Err(client::Error { kind: ErrorKind::Mismatch { version }, outcome: Outcome::Executed, message }.into())
+}
+
+/// Runs an increment or an append. Its key then expires after `ttl`, unless it already had a time to live: a counter
+/// whose time began anew with each increment would never be reset under steady traffic.
+pub(crate) async fn update(client: &Client, op: TxnOp, ttl: Duration) -> Result<TxnResult, Failure> {
+    let key = op.key().to_vec();
+    // A transaction can test whether a key exists, but not whether it expires. If the key expires between this read
+    // and the transaction, the transaction creates it with a new time.
+    let txn = match client.ttl(&key, Consistency::Linearizable).await? {
+        Ttl::Never => Transaction::new().run(op),
+        Ttl::Absent | Ttl::In(_) => Transaction::new().when_absent(&key).run(op.clone()).otherwise().run(op),
+    };
+    let mut reply = client.transact_with([], [KeyExpiry::new(&key, Some(ttl))], txn).await?;
+    reply.results.pop().ok_or_else(unexpected_result)
+}
+
+/// Returns the failure for a reply that doesn't fit its transaction.
+pub(crate) fn unexpected_result() -> Failure {
+    Failure::new(Exit::Failed, "PROTOCOL", "the node sent an unexpected result").executed()
 }
 
 /// Prints when a key expires, or reports that it is absent.

@@ -7,6 +7,7 @@ use wire::v1::{ExplainRequest, ExplainResponse, LastWriteRequest, LogRequest, Lo
 
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
+use crate::names::{self, NodeName};
 use crate::nodes::{self, Node, call_node, leader_of};
 use crate::output::{self, human_bytes};
 use crate::trace::time_of_day;
@@ -22,7 +23,7 @@ const SLOTS_MAX: u64 = 10_000;
 pub(crate) enum LogCommand {
     /// Show slots with their states: EMPTY, ACCEPTED, CHOSEN, APPLIED or COMPACTED
     #[command(
-        after_help = "Examples:\n  kvctl log show --group 1\n  kvctl log show --group 1 --slot 40..45 --node 2"
+        after_help = "Examples:\n  kvctl log show --group g1\n  kvctl log show --group g1 --slot 40..45 --node n2"
     )]
     Show(LogArgs),
 }
@@ -31,14 +32,14 @@ pub(crate) enum LogCommand {
 #[derive(clap::Args, Debug)]
 pub(crate) struct LogArgs {
     /// Group whose log is shown
-    #[arg(long, value_name = "G")]
+    #[arg(long, value_name = "G", value_parser = names::group)]
     group: u32,
     /// Slots from A up to but not including B, or a single slot [default: the last 20]
     #[arg(long, value_name = "A..B", value_parser = slots)]
     slot: Option<Range<u64>>,
     /// Node whose log is shown [default: the leader, or any node that answers]
-    #[arg(long, value_name = "N")]
-    node: Option<u32>,
+    #[arg(long, value_name = "N", value_parser = names::node)]
+    node: Option<NodeName>,
 }
 
 /// Arguments of `explain`.
@@ -48,10 +49,10 @@ pub(crate) struct ExplainArgs {
     #[arg(required_unless_present_all = ["group", "slot"], conflicts_with_all = ["group", "slot"])]
     key: Option<Key>,
     /// Group of the slot
-    #[arg(long, value_name = "G", requires = "slot")]
+    #[arg(long, value_name = "G", requires = "slot", value_parser = names::group)]
     group: Option<u32>,
     /// Slot to explain
-    #[arg(long, value_name = "N", requires = "group")]
+    #[arg(long, value_name = "N", requires = "group", value_parser = names::slot)]
     slot: Option<u64>,
 }
 
@@ -64,25 +65,18 @@ struct LogPosition {
 
 /// Parses a half-open range `A..B`, or a single slot.
 fn slots(text: &str) -> Result<Range<u64>, String> {
-    let number = |text: &str| text.parse().map_err(|_| format!("\"{text}\" isn't a slot number"));
-    let range = match text.split_once("..") {
-        Some((from, to)) => number(from)?..number(to)?,
-        None => {
-            let one: u64 = number(text)?;
-            one..one.saturating_add(1)
-        }
-    };
-    match range.end.checked_sub(range.start) {
-        None | Some(0) => Err("is empty: A..B goes from A to before B".to_owned()),
-        Some(count) if count > SLOTS_MAX => Err(format!("more than {SLOTS_MAX} slots")),
-        Some(_) => Ok(range),
+    let range = names::range(text, names::slot)?;
+    if range.end - range.start > SLOTS_MAX {
+        return Err(format!("the range has more than {SLOTS_MAX} slots"));
     }
+    Ok(range)
 }
 
 pub(crate) async fn log(command: &LogCommand, context: &Context) -> Result<(), Failure> {
     let LogCommand::Show(args) = command;
     let reach = nodes::reach(context);
-    let node = replica_to_ask(args.group, args.node, context).await?;
+    let wanted = names::resolve(args.node.as_slice(), Some(args.group), context).await?.pop();
+    let node = replica_to_ask(args.group, wanted, context).await?;
     let ask = |range: Range<u64>| {
         let limit = u32::try_from(range.end - range.start).unwrap_or(u32::MAX);
         let (from, to) = (range.start, range.end);
@@ -125,7 +119,7 @@ async fn replica_to_ask(group: u32, node: Option<u32>, context: &Context) -> Res
         None => {
             let message = match wanted {
                 Some(node) => format!("n{node} doesn't answer, or isn't a node of this cluster"),
-                None => format!("no node that answers has a replica of group {group}"),
+                None => format!("no reachable node has a replica of group {group}"),
             };
             Err(Failure::new(Exit::NotFound, "NOT_FOUND", message)
                 .hint("`kvctl status` shows nodes and groups"))
@@ -159,7 +153,8 @@ fn show_log(group: u32, node: &Node, log: &LogResponse, context: &Context) -> Re
         ]);
     }
     output::line(format!(
-        "group {group} on {}: chosen_end {}, applied_end {}, compacted_end {}\n\n{table}",
+        "{} on {}: chosen_end {}, applied_end {}, compacted_end {}\n\n{table}",
+        crate::status::name(group),
         node.name(),
         log.chosen_end,
         log.applied_end,
@@ -172,7 +167,7 @@ pub(crate) async fn explain(args: &ExplainArgs, context: &Context) -> Result<(),
     let place = match (args.group, args.slot, &args.key) {
         (Some(group), Some(slot), _) => LogPosition { group, slot },
         (.., Some(key)) => last_write(&key.0, context).await?,
-        _ => return Err(Failure::usage("a key, or --group and --slot")),
+        _ => return Err(Failure::usage("name a key, or give --group and --slot")),
     };
     let request = ExplainRequest { group: place.group, slot: place.slot };
     let ask = move |mut admin: wire::v1::admin_client::AdminClient<client::Authorized>| async move {
@@ -207,7 +202,8 @@ async fn last_write(key: &[u8], context: &Context) -> Result<LogPosition, Failur
             "no write of this key in the log of group {group}, which begins at slot {}",
             answer.compacted_end
         );
-        Failure::new(Exit::NotFound, "NOT_FOUND", message).hint("the state holds what earlier commands wrote")
+        Failure::new(Exit::NotFound, "NOT_FOUND", message)
+            .hint("the key was never written, or its last write was compacted away")
     })
 }
 
@@ -225,7 +221,7 @@ fn explain_text(place: LogPosition, all: &[Node], answers: &[Result<ExplainRespo
         };
         table.add_row(row);
     }
-    let mut text = format!("group {}, slot {}\n\n{table}\n", place.group, place.slot);
+    let mut text = format!("{}, slot {}\n\n{table}\n", crate::status::name(place.group), place.slot);
     // Replicas that agree on the entry have the same commands, so one answer is enough.
     if let Some(answer) = answers.iter().flatten().find(|answer| !answer.commands.is_empty()) {
         text += "\ncommands:\n";
@@ -235,7 +231,7 @@ fn explain_text(place: LogPosition, all: &[Node], answers: &[Result<ExplainRespo
         if let Ok(answer) = answer
             && !answer.events.is_empty()
         {
-            text += &format!("\n{} remembers:\n", node.name());
+            text += &format!("\nevents on {}:\n", node.name());
             text.extend(answer.events.iter().map(|event| format!("  {}\n", with_time_of_day(event))));
         }
     }
@@ -285,7 +281,7 @@ mod tests {
         assert!(slots("7..3").is_err());
         assert!(slots("3..3").is_err());
         assert!(slots("..3").is_err());
-        assert!(slots("a..3").unwrap_err().contains("\"a\""));
+        assert!(slots("a..3").unwrap_err().contains("expected a slot"));
         assert!(slots("0..10001").is_err());
         assert!(slots(&u64::MAX.to_string()).is_err());
     }

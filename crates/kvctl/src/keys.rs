@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
-use client::Written;
+use client::{TxnOp, TxnResult, Written};
 use serde_json::{Value as Json, json};
 
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output::{self, Format, json_bytes, plural, quoted};
+use crate::scan::{self, ScanFlags};
 use crate::values::{Key, KeyForm, Value};
-use crate::{prefix, scan};
+use crate::{expiry, prefix};
 
 /// Arguments of `get`.
 #[derive(clap::Args, Debug)]
@@ -22,9 +23,11 @@ pub(crate) struct GetArgs {
     prefix: bool,
     #[command(flatten)]
     form: KeyForm,
+    #[command(flatten, next_help_heading = "With --prefix")]
+    pub(crate) scan: ScanFlags,
 }
 
-/// Arguments of `put` and `append`.
+/// The key and the value of `put` and `append`.
 #[derive(clap::Args, Debug)]
 pub(crate) struct WriteArgs {
     /// Key to write
@@ -40,8 +43,18 @@ pub(crate) struct WriteArgs {
 pub(crate) struct PutArgs {
     #[command(flatten)]
     pub(crate) write: WriteArgs,
-    /// Time after which the key is removed, such as 500ms, 30s, 5m or 24h [default: it stays]
-    #[arg(long, value_name = "TIME", value_parser = crate::expiry::ttl)]
+    /// Time until the key expires, such as 30s, 1h30m or 7d [default: never]
+    #[arg(long, value_name = "TIME", value_parser = expiry::ttl)]
+    ttl: Option<Duration>,
+}
+
+/// Arguments of `append`.
+#[derive(clap::Args, Debug)]
+pub(crate) struct AppendArgs {
+    #[command(flatten)]
+    write: WriteArgs,
+    /// Time until the key expires, such as 1h; a key that already expires keeps its time
+    #[arg(long, value_name = "TIME", value_parser = expiry::ttl)]
     ttl: Option<Duration>,
 }
 
@@ -49,11 +62,14 @@ pub(crate) struct PutArgs {
 #[derive(clap::Args, Debug)]
 pub(crate) struct DelArgs {
     /// Keys to delete
-    #[arg(required = true, value_name = "KEY", allow_negative_numbers = true)]
+    #[arg(required_unless_present = "all", value_name = "KEY", allow_negative_numbers = true)]
     keys: Vec<Key>,
     /// Delete all keys that begin with KEY
     #[arg(long)]
     prefix: bool,
+    /// Delete every key in the cluster, including those of held locks
+    #[arg(long, conflicts_with_all = ["keys", "prefix"])]
+    all: bool,
     #[command(flatten)]
     form: KeyForm,
 }
@@ -78,6 +94,9 @@ pub(crate) struct CasArgs {
         conflicts_with = "absent"
     )]
     second: Option<Value>,
+    /// Time until the key expires if it is written, such as 30s [default: never]
+    #[arg(long, value_name = "TIME", value_parser = expiry::ttl)]
+    ttl: Option<Duration>,
 }
 
 /// Arguments of `incr`.
@@ -89,6 +108,9 @@ pub(crate) struct IncrArgs {
     /// Number to add; may be negative
     #[arg(value_name = "N", default_value_t = 1, allow_negative_numbers = true)]
     by: i64,
+    /// Time until the key expires, such as 1m; a key that already expires keeps its time
+    #[arg(long, value_name = "TIME", value_parser = expiry::ttl)]
+    ttl: Option<Duration>,
 }
 
 /// Arguments of `locate`.
@@ -117,6 +139,17 @@ impl WriteArgs {
     }
 }
 
+impl AppendArgs {
+    pub(crate) fn key(&self) -> &[u8] {
+        self.write.key()
+    }
+
+    /// Whether the command reads neither a file nor stdin.
+    pub(crate) fn is_inline(&self) -> bool {
+        self.write.is_inline()
+    }
+}
+
 impl CasArgs {
     pub(crate) fn key(&self) -> &[u8] {
         &self.key.0
@@ -137,7 +170,10 @@ impl IncrArgs {
 pub(crate) async fn get(args: &GetArgs, context: &Context) -> Result<(), Failure> {
     let key = &args.form.read(&args.key)?;
     if args.prefix {
-        return scan::all(key, context).await;
+        return scan::with_prefix(key, &args.scan, context).await;
+    }
+    if args.scan.is_any_set() {
+        return Err(Failure::usage("--limit, --keys-only and --snapshot need --prefix"));
     }
     let found = context.client().await?.get(key, context.consistency()).await?;
     let Some(found) = found else {
@@ -166,7 +202,7 @@ pub(crate) async fn put(args: &PutArgs, context: &Context) -> Result<(), Failure
     let PutArgs { write: WriteArgs { key: Key(key), value }, ttl } = args;
     let value = value.read(context).await?;
     if key.is_empty() {
-        output::message("the key is empty: is a variable unset?");
+        output::message("warning: the key is empty; is a shell variable unset?");
     }
     let client = context.client().await?;
     let put = match ttl {
@@ -176,9 +212,14 @@ pub(crate) async fn put(args: &PutArgs, context: &Context) -> Result<(), Failure
     written(put, context)
 }
 
-pub(crate) async fn append(args: &WriteArgs, context: &Context) -> Result<(), Failure> {
-    let value = args.value.read(context).await?;
-    written(context.client().await?.append(&args.key.0, &value).await?, context)
+pub(crate) async fn append(args: &AppendArgs, context: &Context) -> Result<(), Failure> {
+    let value = args.write.value.read(context).await?;
+    let client = context.client().await?;
+    let Some(ttl) = args.ttl else { return written(client.append(args.key(), &value).await?, context) };
+    match expiry::update(&client, TxnOp::Append { key: args.key().to_vec(), value }, ttl).await? {
+        TxnResult::Written { length } => written_in_transaction(length, context),
+        _ => Err(expiry::unexpected_result()),
+    }
 }
 
 pub(crate) async fn cas(args: &CasArgs, context: &Context) -> Result<(), Failure> {
@@ -187,7 +228,20 @@ pub(crate) async fn cas(args: &CasArgs, context: &Context) -> Result<(), Failure
         Some(second) => (Some(first), second.read(context).await?),
         None => (None, first),
     };
-    written(context.client().await?.cas(&args.key.0, expected.as_deref(), &value).await?, context)
+    let client = context.client().await?;
+    let Some(ttl) = args.ttl else {
+        return written(client.cas(args.key(), expected.as_deref(), &value).await?, context);
+    };
+    expiry::cas(&client, args.key(), expected.as_deref(), &value, ttl).await?;
+    written_in_transaction(value.len() as u64, context)
+}
+
+/// Prints the result of a write without its version, which a transaction doesn't report.
+fn written_in_transaction(length: u64, context: &Context) -> Result<(), Failure> {
+    match context.settings.output {
+        Format::Json => output::object(json!({ "length": length, "version": null })),
+        Format::Text | Format::Raw => output::line(plural(length, "byte")),
+    }
 }
 
 fn written(written: Written, context: &Context) -> Result<(), Failure> {
@@ -199,11 +253,14 @@ fn written(written: Written, context: &Context) -> Result<(), Failure> {
 }
 
 pub(crate) async fn del(args: &DelArgs, context: &Context) -> Result<(), Failure> {
+    if args.all {
+        return prefix::remove(b"", context).await;
+    }
     let keys = args.keys.iter().map(|key| args.form.read(key)).collect::<Result<Vec<_>, _>>()?;
     if args.prefix {
         if keys.iter().any(Vec::is_empty) {
             return Err(Failure::usage("an empty prefix means all keys")
-                .hint("name the first bytes of what is to go"));
+                .hint("to delete every key on purpose, run `kvctl del --all`"));
         }
         for prefix in &keys {
             prefix::remove(prefix, context).await?;
@@ -226,10 +283,20 @@ pub(crate) async fn del(args: &DelArgs, context: &Context) -> Result<(), Failure
 }
 
 pub(crate) async fn incr(args: &IncrArgs, context: &Context) -> Result<(), Failure> {
-    let number = context.client().await?.incr(&args.key.0, args.by).await?;
+    let client = context.client().await?;
+    let (value, version) = match args.ttl {
+        None => client.incr(args.key(), args.by).await.map(|number| (number.value, Some(number.version)))?,
+        Some(ttl) => {
+            let incr = TxnOp::Incr { key: args.key().to_vec(), by: args.by };
+            let TxnResult::Number { value } = expiry::update(&client, incr, ttl).await? else {
+                return Err(expiry::unexpected_result());
+            };
+            (value, None)
+        }
+    };
     match context.settings.output {
-        Format::Json => output::object(json!({ "value": number.value, "version": number.version })),
-        Format::Text | Format::Raw => output::line(number.value.to_string()),
+        Format::Json => output::object(json!({ "value": value, "version": version })),
+        Format::Text | Format::Raw => output::line(value.to_string()),
     }
 }
 

@@ -12,12 +12,19 @@ use crate::{files, output, watch};
 /// Flags for reading a snapshot.
 #[derive(clap::Args, Debug, Default)]
 pub(crate) struct SnapshotFlags {
-    /// Read all keys as they were at one moment, while writes go on
+    /// Read all keys from one consistent snapshot, without blocking writes
     #[arg(long)]
     pub(crate) snapshot: bool,
     /// Write the position of the snapshot to FILE; `watch --from @FILE` then reports all later changes
     #[arg(long, value_name = "FILE", requires = "snapshot")]
     cursor: Option<PathBuf>,
+}
+
+impl SnapshotFlags {
+    /// Whether the command writes a cursor file.
+    pub(crate) fn writes_file(&self) -> bool {
+        self.cursor.is_some()
+    }
 }
 
 /// The keys to read.

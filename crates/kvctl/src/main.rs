@@ -12,6 +12,7 @@ mod commands;
 mod console;
 mod context;
 mod credentials;
+mod deadline;
 mod demo;
 mod durable;
 mod expiry;
@@ -27,6 +28,7 @@ mod lock;
 mod member;
 mod members;
 mod multi;
+mod names;
 mod node;
 mod nodes;
 mod output;
@@ -70,7 +72,10 @@ fn main() -> ExitCode {
     }
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
-        Err(error) => return ExitCode::from(usage::tell(&error)),
+        Err(error) => {
+            let words = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned());
+            return ExitCode::from(usage::tell(error, &words.collect::<Vec<_>>()));
+        }
     };
     // One thread is enough: the client library isn't limited by its caller, and on a small machine the
     // servers need the other processors.

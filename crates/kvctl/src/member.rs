@@ -10,8 +10,9 @@ use wire::v1::{StatusResponse, TransferLeaderRequest};
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::members::{self, Change, MembersArgs};
+use crate::names::{self, NodeList, NodeName};
 use crate::nodes::{self, Node, call_node, leader_of, statuses};
-use crate::output;
+use crate::{output, status};
 
 /// Interval between checks whether the transfer is done.
 const POLL: Duration = Duration::from_millis(20);
@@ -22,82 +23,82 @@ const ORDER_AGAIN: Duration = Duration::from_millis(600);
 /// The commands of `member`.
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum MemberCommand {
-    /// List the members of all groups, and what their changes wait for
+    /// List the members of all groups, and the progress of changes
     #[command(
         after_help = "Example:\n  kvctl member list\n\nA standby copies the data and gets all writes, but \
         doesn't vote yet."
     )]
     List,
     /// Add members to a group
-    #[command(after_help = "Examples:\n  kvctl member add --group 1 4 5 --wait\n  \
-        kvctl member add --group 0 4 --dry-run\n\nGroup 0 is the shardmaster's own. The cluster makes the change \
+    #[command(after_help = "Examples:\n  kvctl member add --group g1 n4 n5 --wait\n  \
+        kvctl member add --group shardmaster n4 --dry-run\n\nThe cluster makes the change \
         by itself: Ctrl-C ends only the wait, and you can repeat the command at any time.")]
     Add {
-        /// Group that gets members
-        #[arg(long, value_name = "G")]
+        /// Group to add members to
+        #[arg(long, value_name = "G", value_parser = names::group)]
         group: u32,
-        /// Nodes that become members
-        #[arg(required = true, value_name = "NODE", value_parser = clap::value_parser!(u32).range(1..))]
-        nodes: Vec<u32>,
+        /// Nodes to add
+        #[arg(required = true, value_name = "NODE", value_parser = names::node_id_list)]
+        nodes: Vec<NodeList<u32>>,
         #[command(flatten)]
         args: MembersArgs,
     },
     /// Remove members from a group
-    #[command(after_help = "Example:\n  kvctl member remove --group 1 5 --wait")]
+    #[command(after_help = "Example:\n  kvctl member remove --group g1 n5 --wait")]
     Remove {
-        /// Group that loses members
-        #[arg(long, value_name = "G")]
+        /// Group to remove members from
+        #[arg(long, value_name = "G", value_parser = names::group)]
         group: u32,
-        /// Nodes that aren't members any more
-        #[arg(required = true, value_name = "NODE", value_parser = clap::value_parser!(u32).range(1..))]
-        nodes: Vec<u32>,
+        /// Nodes to remove
+        #[arg(required = true, value_name = "NODE", value_parser = names::node_id_list)]
+        nodes: Vec<NodeList<u32>>,
         #[command(flatten)]
         args: MembersArgs,
     },
-    /// Replace a member of a group by another node
-    #[command(after_help = "Example:\n  kvctl member replace --group 1 3 --with 4 --wait\n\n\
+    /// Replace a member of a group with another node
+    #[command(after_help = "Example:\n  kvctl member replace --group g1 n3 --with n4 --wait\n\n\
         `kvctl node replace` does this for all groups.")]
     Replace {
         /// Group whose member is replaced
-        #[arg(long, value_name = "G")]
+        #[arg(long, value_name = "G", value_parser = names::group)]
         group: u32,
         /// Member that leaves the group
-        #[arg(value_name = "OLD", value_parser = clap::value_parser!(u32).range(1..))]
+        #[arg(value_name = "OLD", value_parser = names::node_id)]
         old: u32,
         /// Node that takes its place
-        #[arg(long = "with", value_name = "NEW", value_parser = clap::value_parser!(u32).range(1..))]
+        #[arg(long = "with", value_name = "NEW", value_parser = names::node_id)]
         new: u32,
         #[command(flatten)]
         args: MembersArgs,
     },
-    /// Keep the members of a group when the cluster spreads replicas
+    /// Exclude a group from automatic replica placement
     #[command(
-        after_help = "Example:\n  kvctl member pin --group 1\n\n`group join` and `member add`, `remove` and \
+        after_help = "Example:\n  kvctl member pin --group g1\n\n`group join` and `member add`, `remove` and \
         `replace` pin a group, too. A member that is lost is still replaced."
     )]
     Pin {
         /// Group that keeps its members
-        #[arg(long, value_name = "G")]
+        #[arg(long, value_name = "G", value_parser = names::group)]
         group: u32,
     },
     /// Let the cluster choose the members of a group
-    #[command(after_help = "Example:\n  kvctl member unpin --group 1")]
+    #[command(after_help = "Example:\n  kvctl member unpin --group g1")]
     Unpin {
         /// Group whose replicas may move
-        #[arg(long, value_name = "G")]
+        #[arg(long, value_name = "G", value_parser = names::group)]
         group: u32,
     },
     /// Transfer the leadership of a group to another node, without interrupting the service
-    #[command(after_help = "Examples:\n  kvctl member transfer-leader --group 1\n  \
-        kvctl member transfer-leader --group 1 --to 2\n\nThe new leader stays for an hour, unless its node \
+    #[command(after_help = "Examples:\n  kvctl member transfer-leader --group g1\n  \
+        kvctl member transfer-leader --group g1 --to n2\n\nThe new leader stays for an hour, unless its node \
         stops or is drained. After that, the cluster may transfer the leadership again, to spread its leaders.")]
     TransferLeader {
         /// Group that gets a new leader
-        #[arg(long, value_name = "G")]
+        #[arg(long, value_name = "G", value_parser = names::group)]
         group: u32,
         /// Node that becomes the leader [default: the follower with the most complete log]
-        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
-        to: Option<u32>,
+        #[arg(long, value_name = "N", value_parser = names::node)]
+        to: Option<NodeName>,
     },
 }
 
@@ -106,12 +107,15 @@ pub(crate) async fn run(command: &MemberCommand, context: &Context) -> Result<()
         MemberCommand::List => return members::list(context).await,
         MemberCommand::Pin { group } => return members::pin(*group, true, context).await,
         MemberCommand::Unpin { group } => return members::pin(*group, false, context).await,
-        MemberCommand::TransferLeader { group, to } => return transfer_leader(*group, *to, context).await,
+        MemberCommand::TransferLeader { group, to } => {
+            let to = names::resolve(to.as_slice(), Some(*group), context).await?.pop();
+            return transfer_leader(*group, to, context).await;
+        }
         MemberCommand::Add { group, nodes, args } => {
-            (Change::Group { group: *group, add: nodes.clone(), remove: Vec::new() }, args)
+            (Change::Group { group: *group, add: names::joined(nodes), remove: Vec::new() }, args)
         }
         MemberCommand::Remove { group, nodes, args } => {
-            (Change::Group { group: *group, add: Vec::new(), remove: nodes.clone() }, args)
+            (Change::Group { group: *group, add: Vec::new(), remove: names::joined(nodes) }, args)
         }
         MemberCommand::Replace { group, old, new, args } => {
             (Change::Group { group: *group, add: vec![*new], remove: vec![*old] }, args)
@@ -129,7 +133,7 @@ async fn transfer_leader(group: u32, to: Option<u32>, context: &Context) -> Resu
         if registered.iter().any(|node| node.node == to && node.drained) {
             let message = format!("n{to} is drained, and would hand over the leadership again");
             return Err(Failure::new(Exit::Precondition, "PRECONDITION", message)
-                .hint(format!("`kvctl node resume {to}` lets it lead groups")));
+                .hint(format!("`kvctl node resume n{to}` lets it lead groups")));
         }
     }
     let mut first = None;
@@ -204,7 +208,7 @@ fn check_group(group: u32, all: &[Node], answers: &[Result<StatusResponse, Failu
 
 fn no_leader(group: u32, answers: &[Result<StatusResponse, Failure>]) -> Failure {
     let reached = answers.iter().flatten().count();
-    let message = format!("group {group} has no leader ({reached} of {} nodes answer)", answers.len());
+    let message = format!("group {group} has no leader ({reached} of {} nodes reachable)", answers.len());
     Failure::new(Exit::Unavailable, "NO_LEADER", message)
 }
 
@@ -215,7 +219,7 @@ fn obstacle(
     leader: Option<u32>,
     answers: &[Result<StatusResponse, Failure>],
 ) -> String {
-    let Some(to) = to else { return "no other node took over; `kvctl status` shows how they are".to_owned() };
+    let Some(to) = to else { return "no other node took over; `kvctl status` shows their state".to_owned() };
     let find = |node: u32| answers.iter().flatten().find(|status| status.node == node);
     let chosen_end = |node: u32| {
         let replica = find(node)?.replicas.iter().find(|replica| replica.group == group)?;
@@ -223,13 +227,17 @@ fn obstacle(
     };
     match (find(to), chosen_end(to), leader.and_then(chosen_end)) {
         (None, _, _) => format!("n{to} doesn't answer"),
-        (Some(status), _, _) if status.condition != "ok" => format!("n{to} says: {}", status.condition),
-        (Some(_), None, _) => format!("n{to} has no replica of it"),
+        (Some(status), _, _) if status.condition != "ok" => {
+            format!("n{to} is unhealthy: {}", status.condition)
+        }
+        (Some(_), None, _) => format!("n{to} has no replica of this group"),
         (Some(_), Some(has), Some(all)) if has < all => {
             format!("n{to} is still catching up, at slot {has} of {all}")
         }
         (Some(_), Some(_), _) => {
-            format!("n{to} didn't take over; a node that was just started can't lead for a moment, try again")
+            format!(
+                "n{to} didn't take over; a node that was just started can't lead for a moment, so try again"
+            )
         }
     }
 }
@@ -239,9 +247,9 @@ fn done(context: &Context, group: u32, from: u32, leader: u32) -> Result<(), Fai
         return output::object(json!({ "group": group, "from": from, "leader": leader }));
     }
     if from == leader {
-        return output::line(format!("group {group}: n{leader} leads already"));
+        return output::line(format!("{}: n{leader} is already the leader", status::name(group)));
     }
-    output::line(format!("group {group}: n{leader} leads, n{from} did"))
+    output::line(format!("{}: the leader changed from n{from} to n{leader}", status::name(group)))
 }
 
 #[cfg(test)]
@@ -260,9 +268,9 @@ mod tests {
         let answers = [says(1, "ok", 9), says(2, "ok", 5), says(3, "the disk is full", 9)];
         let why = |group, to| obstacle(group, to, Some(1), &answers);
         assert_eq!(why(1, Some(2)), "n2 is still catching up, at slot 5 of 9");
-        assert_eq!(why(1, Some(3)), "n3 says: the disk is full");
+        assert_eq!(why(1, Some(3)), "n3 is unhealthy: the disk is full");
         assert_eq!(why(1, Some(4)), "n4 doesn't answer");
-        assert_eq!(why(2, Some(2)), "n2 has no replica of it");
+        assert_eq!(why(2, Some(2)), "n2 has no replica of this group");
         assert!(obstacle(1, Some(2), None, &answers).contains("try again"));
         assert!(why(1, None).contains("kvctl status"));
     }

@@ -1,13 +1,14 @@
 //! Changes the members of groups, and waits until the groups have them. The cluster carries out a change by itself,
 //! so a command can be interrupted and repeated at any time.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use client::Shardmaster;
 use serde_json::{Value as Json, json};
 use wire::v1::{GroupMembers, MembersResponse};
 
 use crate::context::Context;
+use crate::deadline::Deadline;
 use crate::failure::{Exit, Failure};
 use crate::settings::duration;
 use crate::{output, status};
@@ -57,23 +58,26 @@ impl Change {
 
 /// Announces a change, makes it unless this is a dry run, and waits for it if requested.
 pub(crate) async fn change(change: &Change, args: &MembersArgs, context: &Context) -> Result<(), Failure> {
-    let client = context.client().await?;
-    let shardmaster = client.shardmaster();
+    let deadline = Deadline::after(args.wait.then_some(args.wait_timeout));
+    let shardmaster = deadline.retry(async || context.client().await).await?.shardmaster();
+    let request =
+        async |dry_run| deadline.retry(async || Ok(change.request(&shardmaster, dry_run).await?)).await;
     // This fails if the change is impossible, before anything is announced.
-    let mut planned = change.request(&shardmaster, true).await?.groups;
+    let mut planned = request(true).await?.groups;
     let mut already = planned.iter().all(|group| group.settled);
     if already && let Change::Node { old: node, .. } | Change::Removal { node } = change {
         // A node without replicas still has to be removed.
-        already = shardmaster.nodes().await?.nodes.iter().all(|registered| registered.node != *node);
+        let nodes = deadline.retry(async || Ok(shardmaster.nodes().await?)).await?.nodes;
+        already = nodes.iter().all(|registered| registered.node != *node);
     }
     if !context.is_json() {
         output::data(announcement(&planned).as_bytes())?;
     }
     if !args.dry_run {
-        planned = change.request(&shardmaster, false).await?.groups;
+        planned = request(false).await?.groups;
     }
     if args.wait {
-        wait(&planned, args.wait_timeout, &shardmaster).await?;
+        wait(&planned, &deadline, &shardmaster).await?;
     }
     if context.is_json() {
         return output::object(json!({
@@ -89,11 +93,9 @@ pub(crate) async fn change(change: &Change, args: &MembersArgs, context: &Contex
     }
     output::line(match (args.dry_run, already, args.wait || planned.is_empty()) {
         (true, _, _) => "nothing was changed",
-        (false, true, _) => "it was so already",
+        (false, true, _) => "nothing to do: the change was already made",
         (false, false, true) => "done",
-        (false, false, false) => {
-            "the cluster makes these changes now (`kvctl member list` shows how far it is)"
-        }
+        (false, false, false) => "the change has started (`kvctl member list` shows its progress)",
     })
 }
 
@@ -105,12 +107,12 @@ fn announcement(groups: &[GroupMembers]) -> String {
             group.desired.iter().copied().filter(|node| !group.voters.contains(node)).collect();
         let copy = match new.as_slice() {
             [] => String::new(),
-            new => format!("; {} copies the data first", names(new)),
+            new => format!("; the data is first copied to {}", names(new)),
         };
-        format!("{}: {before} become {after}{copy}\n", status::name(group.group))
+        format!("{}: members {before} -> {after}{copy}\n", status::name(group.group))
     });
     let text: String = lines.collect();
-    if text.is_empty() { "no group changes\n".to_owned() } else { text }
+    if text.is_empty() { "no group will change\n".to_owned() } else { text }
 }
 
 fn names(nodes: &[u32]) -> String {
@@ -118,9 +120,11 @@ fn names(nodes: &[u32]) -> String {
 }
 
 /// Waits until these groups have the members that they should have. A later change may have replaced this one.
-async fn wait(changed: &[GroupMembers], within: Duration, shardmaster: &Shardmaster) -> Result<(), Failure> {
-    use client::ErrorKind::{Busy, NoLeader, Timeout, Unavailable};
-    let end = Instant::now() + within;
+async fn wait(
+    changed: &[GroupMembers],
+    deadline: &Deadline,
+    shardmaster: &Shardmaster,
+) -> Result<(), Failure> {
     let bar = output::spinner();
     loop {
         let left = match shardmaster.members().await {
@@ -130,19 +134,19 @@ async fn wait(changed: &[GroupMembers], within: Duration, shardmaster: &Shardmas
                 left.map(|group| format!("{} {}", status::name(group.group), group.progress)).collect()
             }
             // Leaders may change in the meantime, so only the timeout ends the wait.
-            Err(error) if matches!(error.kind, Busy | NoLeader | Timeout | Unavailable) => {
+            Err(error) if error.is_temporary() => {
                 vec![error.message]
             }
-            Err(error) => return Err(error.into()),
+            Err(error) => return Err(Failure::from(error).executed()),
         };
         let Some(first) = left.first() else {
             bar.finish_and_clear();
             return Ok(());
         };
         bar.set_message(first.clone());
-        if Instant::now() >= end {
+        if deadline.has_passed() {
             bar.finish_and_clear();
-            let message = format!("the change goes on, but isn't complete yet: {}", left.join("; "));
+            let message = format!("the change is still in progress: {}", left.join("; "));
             return Err(Failure::new(Exit::Failed, "TIMEOUT", message)
                 .hint("repeat the command to wait longer")
                 .executed());
@@ -226,8 +230,8 @@ mod tests {
         let changes = [group(0, &[1, 2, 4], false), group(1, &[1, 2], false), group(2, &[1, 2, 3], true)];
         assert_eq!(
             announcement(&changes),
-            "shardmaster: n1 n2 n3 become n1 n2 n4; n4 copies the data first\ngroup 1: n1 n2 n3 become n1 n2\n"
+            "shardmaster: members n1 n2 n3 -> n1 n2 n4; the data is first copied to n4\ngroup 1: members n1 n2 n3 -> n1 n2\n"
         );
-        assert_eq!(announcement(&changes[2..]), "no group changes\n");
+        assert_eq!(announcement(&changes[2..]), "no group will change\n");
     }
 }

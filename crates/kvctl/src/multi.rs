@@ -2,7 +2,9 @@
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
+use std::time::Duration;
 
+use client::{KeyExpiry, Transaction};
 use serde_json::json;
 
 use crate::context::Context;
@@ -25,6 +27,9 @@ pub(crate) struct MputArgs {
     /// Keys and values, each pair split at its first =; values may be - or @FILE as in `put`
     #[arg(required = true, value_name = "KEY=VALUE", allow_negative_numbers = true)]
     pairs: Vec<OsString>,
+    /// Time until the keys expire, such as 30s, 1h30m or 7d [default: never]
+    #[arg(long, value_name = "TIME", value_parser = crate::expiry::ttl)]
+    ttl: Option<Duration>,
 }
 
 /// Arguments of `swap`.
@@ -85,13 +90,15 @@ pub(crate) async fn mget(args: &MgetArgs, context: &Context) -> Result<(), Failu
 pub(crate) async fn mput(args: &MputArgs, context: &Context) -> Result<(), Failure> {
     let parsed = args.pairs.iter().map(|pair| split(pair.clone())).collect::<Result<Vec<_>, _>>()?;
     if parsed.iter().filter(|(_, value)| *value == Value::Stdin).count() > 1 {
-        return Err(Failure::usage("stdin can be the value of one key only"));
+        return Err(Failure::usage("only one value can come from stdin"));
     }
     let mut pairs = Vec::with_capacity(parsed.len());
     for (key, value) in parsed {
         pairs.push((key, value.read(context).await?));
     }
-    context.client().await?.multi_put(&pairs).await?;
+    let txn = pairs.iter().fold(Transaction::new(), |txn, (key, value)| txn.put(key, value));
+    let expiries = pairs.iter().filter_map(|(key, _)| Some(KeyExpiry::new(key, Some(args.ttl?))));
+    context.client().await?.transact_with([], expiries, txn).await?;
     if context.is_json() {
         let told = pairs.iter().map(|(key, value)| json!({ "key": json_bytes(key), "length": value.len() }));
         return output::object(json!({ "keys": told.collect::<Vec<_>>() }));
@@ -107,7 +114,7 @@ fn split(pair: OsString) -> Result<(Vec<u8>, Value), Failure> {
     let mut key = pair.into_vec();
     let Some(at) = key.iter().position(|byte| *byte == b'=') else {
         let message = format!("{} has no =", quoted(&key));
-        return Err(Failure::usage(message).hint("a pair is written KEY=VALUE, such as mput a=1 b=2"));
+        return Err(Failure::usage(message).hint("write each pair as KEY=VALUE: `kvctl mput a=1 b=2`"));
     };
     let value = key.split_off(at + 1);
     key.truncate(at);
@@ -127,8 +134,8 @@ pub(crate) async fn swap(args: &SwapArgs, context: &Context) -> Result<(), Failu
             return Err(Failure::new(Exit::NotFound, "NOT_FOUND", format!("{a} and {b} are absent")));
         }
         (true, true) => format!("{a} and {b} swapped"),
-        (true, false) => format!("{b} has the value of {a}, which is absent now"),
-        (false, true) => format!("{a} has the value of {b}, which is absent now"),
+        (true, false) => format!("{b} was absent, so {a} was moved to it"),
+        (false, true) => format!("{a} was absent, so {b} was moved to it"),
     };
     if context.is_json() { Ok(()) } else { output::line(text) }
 }

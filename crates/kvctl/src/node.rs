@@ -1,7 +1,7 @@
 //! `node`: lists the nodes, drains them for maintenance, and replaces or removes them.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use paxos::ids::{GroupId, NodeId};
 use serde_json::{Value as Json, json};
@@ -9,8 +9,10 @@ use shardmaster::leaders::{GroupLeadership, LeaderTransfer, plan_all};
 use wire::v1::{ReplicaStatus, StatusResponse};
 
 use crate::context::Context;
+use crate::deadline::Deadline;
 use crate::failure::{Exit, Failure};
 use crate::members::{self, Change, MembersArgs};
+use crate::names::{self, NodeName};
 use crate::nodes::{self, Node, leader_of};
 use crate::settings::duration;
 use crate::{output, status};
@@ -22,62 +24,62 @@ const LAG_SLOTS: u64 = 2_000;
 /// The commands of `node`.
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum NodeCommand {
-    /// List the nodes with their state, replicas and leaderships
+    /// List the nodes with their state, their replicas and the groups that they lead
     #[command(after_help = "Example:\n  kvctl node list")]
     List,
-    /// Hand over all leaderships of a node before maintenance, and give it no others
-    #[command(after_help = "Examples:\n  kvctl node drain 3 --wait\n  kvctl node drain 3 --dry-run\n\n\
-        The node keeps its replicas, and votes. It stays drained after a restart, until `kvctl node resume`. \
+    /// Move all leaders off a node before maintenance, and keep them off
+    #[command(after_help = "Examples:\n  kvctl node drain n3 --wait\n  kvctl node drain n3 --dry-run\n\n\
+        The node keeps its replicas and still votes. It stays drained after a restart, until `kvctl node resume`. \
         Ctrl-C ends only the wait. You can repeat the command at any time.")]
     Drain {
-        /// Node to drain
-        #[arg(value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
-        node: u32,
+        /// Node to drain, such as n3; `leader` is the leader of the first group with shards
+        #[arg(value_name = "N", value_parser = names::node)]
+        node: NodeName,
         /// Wait until the node leads no group and every group keeps a majority without it
         #[arg(long, conflicts_with = "dry_run")]
         wait: bool,
         #[command(flatten)]
         args: DrainArgs,
     },
-    /// Replace a node by another one in all groups, for instance because its disk is lost
+    /// Replace a node with another in all groups, for instance because its disk is lost
     #[command(
-        after_help = "Examples:\n  kvctl node replace 3 --with 4 --wait\n  kvctl node replace 3 --with 4 \
+        after_help = "Examples:\n  kvctl node replace n3 --with n4 --wait\n  kvctl node replace n3 --with n4 \
         --dry-run\n\nStart the new node first, with a new id and `joins = true`. The old node may be up or down. Its \
         id can't be used again. The cluster makes the change by itself: Ctrl-C ends only the wait, and you can repeat \
         the command at any time."
     )]
     Replace {
-        /// Node that is removed for good
-        #[arg(value_name = "OLD", value_parser = clap::value_parser!(u32).range(1..))]
+        /// Node to remove permanently
+        #[arg(value_name = "OLD", value_parser = names::node_id)]
         old: u32,
         /// Node that takes its place
-        #[arg(long = "with", value_name = "NEW", value_parser = clap::value_parser!(u32).range(1..))]
+        #[arg(long = "with", value_name = "NEW", value_parser = names::node_id)]
         new: u32,
         #[command(flatten)]
         args: MembersArgs,
     },
-    /// Give the replicas of a node to other nodes, and remove it for good
+    /// Move the replicas of a node to other nodes, and remove it permanently
     #[command(
-        after_help = "Examples:\n  kvctl node remove 5 --wait\n  kvctl node remove 5 --dry-run\n\nEach group \
+        after_help = "Examples:\n  kvctl node remove n5 --wait\n  kvctl node remove n5 --dry-run\n\nEach group \
         keeps its number of members. The node may be up or down. Its id can't be used again. The cluster makes the \
         change by itself: Ctrl-C ends only the wait, and you can repeat the command at any time."
     )]
     Remove {
-        /// Node that is removed for good
-        #[arg(value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+        /// Node to remove permanently
+        #[arg(value_name = "N", value_parser = names::node_id)]
         node: u32,
         #[command(flatten)]
         args: MembersArgs,
     },
     /// Let a drained node lead groups again
     #[command(
-        after_help = "Example:\n  kvctl node resume 3\n\nThe cluster spreads the leaders by itself, which \
-        begins after about ten seconds."
+        after_help = "Example:\n  kvctl node resume n3\n\nThe cluster starts to rebalance its leaders \
+        after about ten seconds."
     )]
     Resume {
         /// Node to resume
-        #[arg(value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
-        node: u32,
+        #[arg(value_name = "N", value_parser = names::node)]
+        node: NodeName,
         /// Wait until the node leads its share of the groups
         #[arg(long, conflicts_with = "dry_run")]
         wait: bool,
@@ -112,17 +114,20 @@ pub(crate) async fn run(command: &NodeCommand, context: &Context) -> Result<(), 
 }
 
 async fn change(
-    node: u32,
+    node: NodeName,
     drained: bool,
     wait: bool,
     args: &DrainArgs,
     context: &Context,
 ) -> Result<(), Failure> {
-    let client = context.client().await?;
-    let shardmaster = client.shardmaster();
+    let deadline = Deadline::after(wait.then_some(args.wait_timeout));
+    let node = deadline.retry(async || names::resolve_one(node, None, context).await).await?;
+    let shardmaster = deadline.retry(async || context.client().await).await?.shardmaster();
+    let request =
+        async |dry_run| deadline.retry(async || Ok(shardmaster.drain(node, drained, dry_run).await?)).await;
     // This fails if the node is unknown, before anything is announced.
-    shardmaster.drain(node, drained, true).await?;
-    let before = Leaders::take(context).await?;
+    request(true).await?;
+    let before = deadline.retry(async || Leaders::take(context).await).await?;
     let already = before.drained.contains(&NodeId(node)) == drained;
     let transfers = before.transfers(node, drained);
     let risks = if drained { before.risks(node) } else { Vec::new() };
@@ -130,10 +135,10 @@ async fn change(
         output::data(announcement(&transfers, &risks).as_bytes())?;
     }
     if !args.dry_run {
-        shardmaster.drain(node, drained, false).await?;
+        request(false).await?;
     }
     if wait {
-        await_change(node, drained, args.wait_timeout, context).await?;
+        await_change(node, drained, &deadline, context).await?;
     }
     if context.is_json() {
         return output::object(json!({
@@ -149,9 +154,9 @@ async fn change(
     let already = if already { " already" } else { "" };
     output::line(match (args.dry_run, drained, wait) {
         (true, _, _) => "nothing was changed".to_owned(),
-        (false, true, true) => format!("n{node} leads no group, and can be stopped"),
-        (false, true, false) => format!("n{node} is drained{already}"),
-        (false, false, _) => format!("n{node} can lead groups{already}"),
+        (false, true, true) => format!("n{node} leads no group and can be stopped"),
+        (false, true, false) => format!("n{node} is{already} drained"),
+        (false, false, _) => format!("n{node} can{already} lead groups"),
     })
 }
 
@@ -169,17 +174,15 @@ fn transfer_json(transfer: &LeaderTransfer) -> Json {
 }
 
 /// Waits until a node has given away all leaderships, or has got its share.
-async fn await_change(node: u32, drained: bool, within: Duration, context: &Context) -> Result<(), Failure> {
-    let end = Instant::now() + within;
+async fn await_change(
+    node: u32,
+    drained: bool,
+    deadline: &Deadline,
+    context: &Context,
+) -> Result<(), Failure> {
     let bar = output::spinner();
     loop {
-        let now = match Leaders::take(context).await {
-            Err(failure) if failure.exit() == Exit::Unavailable && Instant::now() < end => {
-                tokio::time::sleep(POLL).await;
-                continue;
-            }
-            now => now?,
-        };
+        let now = deadline.retry(async || Leaders::take(context).await).await.map_err(Failure::executed)?;
         let obstacles = if drained { now.before_stop(node) } else { now.before_share(node) };
         let Some(first) = obstacles.first() else {
             bar.finish_and_clear();
@@ -187,11 +190,14 @@ async fn await_change(node: u32, drained: bool, within: Duration, context: &Cont
         };
         bar.set_message(first.text.clone());
         let is_hopeless = obstacles.iter().all(|obstacle| obstacle.is_permanent);
-        if is_hopeless || Instant::now() >= end {
+        if is_hopeless || deadline.has_passed() {
             bar.finish_and_clear();
             let texts: Vec<&str> = obstacles.iter().map(|obstacle| obstacle.text.as_str()).collect();
-            let what =
-                if drained { "drained, but shouldn't be stopped" } else { "resumed, but lacks its share" };
+            let what = if drained {
+                "drained, but isn't safe to stop"
+            } else {
+                "resumed, but doesn't lead its share of the groups yet"
+            };
             let message = format!("n{node} is {what}: {}", texts.join("; "));
             return Err(match is_hopeless {
                 true => Failure::new(Exit::Precondition, "PRECONDITION", message),
@@ -319,7 +325,7 @@ impl Leaders {
         let is_permanent = others.len() < majority;
         let why = match is_permanent {
             true => format!("it has {}", output::plural(voters.len() as u64, "replica")),
-            false => format!("down or behind: {}", names(&missing)),
+            false => format!("down or behind: {}", node_names(&missing)),
         };
         let text = format!("{name} would lose its majority without n{node} ({why})");
         Some(Obstacle { group, text, is_permanent })
@@ -388,14 +394,14 @@ impl Leaders {
     }
 }
 
-/// Formats the ids of groups. Group 0 is the shardmaster.
+/// Formats the names of groups.
 fn listed(groups: &[u32]) -> String {
-    let groups: Vec<String> = groups.iter().map(u32::to_string).collect();
+    let groups: Vec<String> = groups.iter().copied().map(names::group_word).collect();
     if groups.is_empty() { "none".to_owned() } else { groups.join(" ") }
 }
 
 /// Formats the names of nodes.
-fn names(nodes: &[u32]) -> String {
+fn node_names(nodes: &[u32]) -> String {
     nodes.iter().map(|node| format!("n{node}")).collect::<Vec<_>>().join(", ")
 }
 

@@ -58,13 +58,13 @@ pub(crate) fn first_taken(addresses: &Addresses) -> Option<&str> {
 }
 
 pub(crate) fn port_taken(address: &str) -> Failure {
-    Failure::new(Exit::Failed, "PORT_TAKEN", format!("another process listens at {address}"))
+    Failure::new(Exit::Failed, "PORT_TAKEN", format!("{address} is already in use"))
 }
 
 fn from_base(nodes: u32, base: u16) -> Result<Vec<Addresses>, Failure> {
     let at = |offset: u32| match u16::try_from(u32::from(base) + offset) {
         Ok(port) => Ok(format!("127.0.0.1:{port}")),
-        Err(_) => Err(Failure::usage(format!("--base-port {base} leaves no room for {nodes} nodes"))),
+        Err(_) => Err(Failure::usage(format!("--base-port {base} is too high for the ports of all nodes"))),
     };
     (1..=nodes).map(|n| Ok(Addresses { client: at(n)?, peer: at(100 + n)?, http: at(200 + n)? })).collect()
 }

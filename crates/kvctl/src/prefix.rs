@@ -1,4 +1,4 @@
-//! `del --prefix`: deletes all keys that begin with a prefix, many in parallel.
+//! `del --prefix` and `del --all`: deletes all keys that begin with a prefix, many in parallel.
 
 use client::{Client, ScanOptions};
 use indicatif::{ProgressBar, ProgressStyle};
@@ -19,7 +19,9 @@ pub(crate) async fn remove(prefix: &[u8], context: &Context) -> Result<(), Failu
     if context.is_json() {
         return output::object(json!({ "prefix": output::json_bytes(prefix), "removed": count }));
     }
-    output::line(format!("{} that begin with {} removed", plural(count, "key"), quoted(prefix)))
+    let selection =
+        if prefix.is_empty() { String::new() } else { format!(" with prefix {}", quoted(prefix)) };
+    output::line(format!("{}{selection} removed", plural(count, "key")))
 }
 
 /// Deletes the keys page by page, so that their number doesn't matter, and returns the number.
@@ -31,7 +33,7 @@ pub(crate) async fn remove_quietly(prefix: &[u8], context: &Context) -> Result<u
     let removed = remove_pages(&client, &mut scan, &progress).await;
     progress.finish_and_clear();
     let count = progress.position();
-    removed.map_err(|failure| failure.at(format!("after {}", plural(count, "removed key"))))?;
+    removed.map_err(|failure| failure.at(format!("after removing {}", plural(count, "key"))))?;
     Ok(count)
 }
 

@@ -16,6 +16,16 @@ pub(crate) struct ScanArgs {
     /// List only keys that begin with PREFIX
     #[arg(default_value = "", hide_default_value = true)]
     prefix: Key,
+    /// Has no effect; accepted as in `get` and `del`
+    #[arg(id = "is_prefix", long = "prefix", hide = true)]
+    _is_prefix: bool,
+    #[command(flatten)]
+    pub(crate) flags: ScanFlags,
+}
+
+/// Flags of `scan` and `get --prefix`.
+#[derive(clap::Args, Debug)]
+pub(crate) struct ScanFlags {
     /// Maximum number of keys
     #[arg(long, value_name = "N")]
     limit: Option<u64>,
@@ -26,28 +36,24 @@ pub(crate) struct ScanArgs {
     pub(crate) source: SnapshotFlags,
 }
 
-/// Prints all keys that begin with `prefix`, with their values.
-pub(crate) async fn all(prefix: &[u8], context: &Context) -> Result<(), Failure> {
-    run(
-        &ScanArgs {
-            prefix: Key(prefix.to_vec()),
-            limit: None,
-            keys_only: false,
-            source: SnapshotFlags::default(),
-        },
-        context,
-    )
-    .await
+impl ScanFlags {
+    pub(crate) fn is_any_set(&self) -> bool {
+        self.limit.is_some() || self.keys_only || self.source.snapshot
+    }
 }
 
 pub(crate) async fn run(args: &ScanArgs, context: &Context) -> Result<(), Failure> {
-    let selection =
-        Selection { prefix: &args.prefix.0, limit: args.limit, keys_only: args.keys_only, ttls: false };
-    list(selection, &args.source, context, async |scan| print(scan, args, context).await).await
+    with_prefix(&args.prefix.0, &args.flags, context).await
 }
 
-async fn print(mut scan: Listing<'_>, args: &ScanArgs, context: &Context) -> Result<(), Failure> {
-    let mut writer = Writer { format: context.settings.output, keys_only: args.keys_only, count: 0 };
+/// Prints the keys that begin with `prefix`.
+pub(crate) async fn with_prefix(prefix: &[u8], flags: &ScanFlags, context: &Context) -> Result<(), Failure> {
+    let selection = Selection { prefix, limit: flags.limit, keys_only: flags.keys_only, ttls: false };
+    list(selection, &flags.source, context, async |scan| print(scan, flags, context).await).await
+}
+
+async fn print(mut scan: Listing<'_>, flags: &ScanFlags, context: &Context) -> Result<(), Failure> {
+    let mut writer = Writer { format: context.settings.output, keys_only: flags.keys_only, count: 0 };
     let mut bytes = Vec::new();
     writer.begin(&mut bytes);
     while let Some(page) = scan.next_page().await? {

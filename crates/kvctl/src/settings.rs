@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use client::Access;
 use serde::Deserialize;
+use textfile::units::{self, UnitError};
 
 use crate::credentials::AccessFiles;
 use crate::failure::Failure;
@@ -19,11 +20,14 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 /// With this timeout, `status` finds the nodes and calls all of them within 2 s, even if some don't answer.
 const DEFAULT_NODE_TIMEOUT: Duration = Duration::from_millis(900);
 
+/// Maximum timeout that gRPC can express.
+const TIMEOUT_MAX: Duration = Duration::from_secs(99_999_999 * 3600);
+
 /// Flags of all commands.
 #[derive(clap::Args, Clone, Debug, Default)]
-#[command(next_help_heading = "Everywhere")]
+#[command(next_help_heading = "Global options")]
 pub(crate) struct Flags {
-    /// Addresses of some nodes, which provide the others [env: KVCTL_ENDPOINTS] [default: 127.0.0.1:7101,…]
+    /// Addresses of one or more nodes; the rest are discovered [env: KVCTL_ENDPOINTS] [default: 127.0.0.1:7101,…]
     #[arg(long, short = 'e', global = true, value_name = "A,B", value_delimiter = ',')]
     pub(crate) endpoints: Vec<String>,
 
@@ -268,7 +272,7 @@ fn pick_timeout(
         (None, None, Some(text)) => (key, text),
         _ => return Ok(flag),
     };
-    timeout(&text).map(Some).map_err(|e| Failure::usage(e).at(source))
+    timeout(&text).map(Some).map_err(|e| Failure::usage(e).at(format!("{source} is {text:?}")))
 }
 
 fn names<T: clap::ValueEnum>() -> String {
@@ -292,27 +296,40 @@ fn read_file(env: &dyn Fn(&str) -> Option<String>) -> Result<File, Failure> {
     toml::from_str(&text).map_err(|e| Failure::usage(e.to_string().trim_end()).at(files::shown(&path)))
 }
 
-/// Parses a time with its unit, such as `500ms`, `5s` or `2m`.
+/// Parses a duration, such as `500ms`, `1.5s` or `1h30m`.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let number: f64 =
-        number.parse().map_err(|_| format!("\"{text}\" isn't a time such as 500ms, 5s or 2m"))?;
-    let seconds = match unit {
-        "ms" => number / 1e3,
-        "s" => number,
-        "m" => number * 60.0,
-        "h" => number * 3600.0,
-        "" => return Err(format!("\"{text}\" has no unit: ms, s, m or h")),
-        _ => return Err(format!("\"{unit}\" isn't a unit of time: ms, s, m or h")),
-    };
-    Duration::try_from_secs_f64(seconds).map_err(|e| e.to_string())
+    units::duration(text).map_err(|error| error.to_string())
+}
+
+/// Parses a duration for an argument in which a bare number counts `unit`s. Returns the number of `unit`s.
+pub(crate) fn duration_in(unit: Duration, text: &str) -> Result<u64, String> {
+    if let Ok(count) = text.parse() {
+        return Ok(count);
+    }
+    let (nanos, unit_nanos) = (duration(text)?.as_nanos(), unit.as_nanos());
+    if nanos % unit_nanos != 0 {
+        return Err(format!("expected a multiple of {unit:?}"));
+    }
+    u64::try_from(nanos / unit_nanos).map_err(|_| UnitError::TooLarge.to_string())
+}
+
+/// Parses the length of a run: a number of seconds or a duration, from 1 to `MAX` seconds.
+pub(crate) fn seconds<const MAX: u64>(text: &str) -> Result<u64, String> {
+    let seconds = duration_in(Duration::from_secs(1), text)?;
+    if (1..=MAX).contains(&seconds) { Ok(seconds) } else { Err(format!("expected 1 to {MAX} seconds")) }
+}
+
+/// Parses a percentage, with or without `%`.
+pub(crate) fn percent(text: &str) -> Result<u32, String> {
+    let number = text.strip_suffix('%').unwrap_or(text).trim_end();
+    number.parse().map_err(|_| "expected a whole percentage, such as 20%".to_owned())
 }
 
 /// Parses a timeout, which must not be zero.
 fn timeout(text: &str) -> Result<Duration, String> {
     match duration(text)? {
-        Duration::ZERO => Err("no answer can come in no time".to_owned()),
+        Duration::ZERO => Err("a timeout must be greater than zero".to_owned()),
+        timeout if timeout > TIMEOUT_MAX => Err(UnitError::TooLarge.to_string()),
         timeout => Ok(timeout),
     }
 }
@@ -405,7 +422,11 @@ mod tests {
         assert_eq!(duration("500ms"), Ok(Duration::from_millis(500)));
         assert_eq!(duration("1.5s"), Ok(Duration::from_millis(1500)));
         assert_eq!(duration("2m"), Ok(Duration::from_secs(120)));
-        assert!(duration("5").unwrap_err().contains("no unit"));
+        assert!(duration("5").unwrap_err().contains("a unit"));
+        assert!(timeout("100000000h").unwrap_err().contains("too large"));
+        assert_eq!([seconds::<60>("5"), seconds::<60>("1m")], [Ok(5), Ok(60)]);
+        assert!(["0", "61", "1.5s", "-1"].iter().all(|text| seconds::<60>(text).is_err()));
+        assert_eq!([percent("20%"), percent("5")], [Ok(20), Ok(5)]);
         assert!(duration("5 parsecs").is_err());
         assert!(duration("s").is_err());
     }

@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use client::Authorized;
 use serde_json::json;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
+use wire::v1::admin_client::AdminClient;
 use wire::v1::{TraceLine, TraceRequest};
 
 use crate::context::Context;
@@ -25,7 +27,7 @@ const ROUTINE: [&str; 4] = [" Heartbeat ", " HeartbeatAck ", "expired Heartbeat"
 #[derive(clap::Args, Debug)]
 pub(crate) struct TraceArgs {
     /// Show only this group [default: all]
-    #[arg(long, value_name = "G")]
+    #[arg(long, value_name = "G", value_parser = crate::names::group)]
     group: Option<u32>,
     /// Include heartbeats, which are sent even when nothing changes; implied by -o json
     #[arg(long)]
@@ -41,6 +43,25 @@ struct Line {
 
 pub(crate) async fn run(args: &TraceArgs, context: &Context) -> Result<(), Failure> {
     let all = nodes::discover(context).await?;
+    tokio::select! {
+        done = print_lines(all.clone(), args, context) => done,
+        Some(failure) = permanent_refusal(&all, args, context) => Err(failure),
+    }
+}
+
+/// Returns the failure if no node accepts the trace and one refuses it permanently, for instance because the group doesn't exist.
+async fn permanent_refusal(all: &[Node], args: &TraceArgs, context: &Context) -> Option<Failure> {
+    let request =
+        TraceRequest { group: args.group.unwrap_or(0), without_routine: true, ..TraceRequest::default() };
+    let ask = move |mut admin: AdminClient<Authorized>| async move { admin.trace(request).await };
+    let answers = nodes::on_all(all, &nodes::reach(context), ask).await;
+    if answers.iter().any(Result::is_ok) {
+        return None;
+    }
+    answers.into_iter().filter_map(Result::err).find(|failure| !failure.is_temporary())
+}
+
+async fn print_lines(all: Vec<Node>, args: &TraceArgs, context: &Context) -> Result<(), Failure> {
     let is_json = context.is_json();
     let with_routine = args.all || is_json;
     if !with_routine {
@@ -71,7 +92,10 @@ pub(crate) async fn run(args: &TraceArgs, context: &Context) -> Result<(), Failu
             }
         };
         let Some(line) = arrived else { break };
-        if with_routine || !is_routine(&line.line) {
+        // A request can't select the shardmaster, because its id means all groups.
+        let of_line = line.line.event.as_ref().map(|event| event.group);
+        let is_selected = args.group.zip(of_line).is_none_or(|(selected, group)| selected == group);
+        if is_selected && (with_routine || !is_routine(&line.line)) {
             // The clocks of machines differ. The limits ensure that no line waits longer than
             // `REORDER_WITHIN`.
             let now = unix_us();
@@ -119,7 +143,10 @@ async fn follow(node: Node, request: TraceRequest, reach: CallOptions, lines: mp
             was_there = true;
             while let Ok(Some(mut line)) = stream.message().await {
                 if line.lost_before > 0 {
-                    message(format!("{name}: {} lines lost, kvctl was too slow", line.lost_before));
+                    message(format!(
+                        "{name}: {} lost because kvctl was too slow",
+                        plural(line.lost_before, "line")
+                    ));
                 }
                 if line.unix_us == 0 {
                     line.unix_us = unix_us();

@@ -58,7 +58,9 @@ fn unescape(text: &[u8]) -> Result<Vec<u8>, String> {
             bytes.push(*byte);
             continue;
         }
-        let Some((kind, after)) = rest.split_first() else { return Err("ends with a single \\".to_owned()) };
+        let Some((kind, after)) = rest.split_first() else {
+            return Err("ends with an incomplete escape".to_owned());
+        };
         rest = after;
         let mut code = |digits: usize| {
             let (hex, after) = rest.split_at_checked(digits)?;
@@ -80,11 +82,12 @@ fn unescape(text: &[u8]) -> Result<Vec<u8>, String> {
                 bytes.push(byte.ok_or("\\x needs two hexadecimal digits")?);
             }
             b'u' => {
-                let character =
-                    code(4).and_then(char::from_u32).ok_or("\\u needs four digits of a character")?;
+                let character = code(4)
+                    .and_then(char::from_u32)
+                    .ok_or("\\u needs the four hexadecimal digits of a character")?;
                 bytes.extend(character.encode_utf8(&mut [0; 4]).bytes());
             }
-            other => return Err(format!("\\{} is no escape", other.escape_ascii())),
+            other => return Err(format!("\\{} isn't a valid escape", other.escape_ascii())),
         }
     }
     Ok(bytes)
@@ -126,7 +129,8 @@ impl Value {
         match self {
             Value::Inline(bytes) => return Ok(bytes.clone()),
             Value::Stdin if !context.stdin_is_free => {
-                return Err(Failure::usage("stdin is the shell's own here").hint("put K @file reads a file"));
+                return Err(Failure::usage("stdin isn't available in the shell")
+                    .hint("use @FILE to read the value from a file"));
             }
             Value::Stdin => {
                 let read = tokio::io::stdin().take(most).read_to_end(&mut bytes).await;

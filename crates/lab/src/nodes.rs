@@ -112,9 +112,21 @@ impl Order {
         }
         let verb = words.next()?;
         let (verb, word) = VERBS.into_iter().find(|(known, _)| *known == verb)?;
-        let arguments: Vec<&str> = words.filter(|word| !word.starts_with('-')).collect();
+        let mut arguments = Vec::new();
+        while let Some(word) = words.next() {
+            if word == "--group" {
+                words.next();
+            } else if !word.starts_with('-') {
+                arguments.push(word.trim_end_matches('%'));
+            }
+        }
         let arguments = arguments.join(" ").replace(['\'', '"'], "");
-        if ["slow", "loss"].contains(&verb) && arguments.split(' ').next_back() == Some("0") {
+        if ["leader", "follower"].iter().any(|role| arguments.to_ascii_lowercase().contains(role)) {
+            // The line doesn't say which node had this role. The reports of the nodes show the fault.
+            return None;
+        }
+        let amount = arguments.split(' ').next_back().map(|word| word.trim_end_matches(['m', 's']));
+        if ["slow", "loss"].contains(&verb) && amount == Some("0") {
             // It ends such a fault, and there may be others. The nodes report what is left.
             return None;
         }

@@ -66,11 +66,11 @@ pub(crate) struct BenchArgs {
     /// Number of connections to each node, shared by the callers
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1000))]
     conns: u32,
-    /// Duration of the measurement in seconds
-    #[arg(long, value_name = "S", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..))]
+    /// Duration of the measurement, in seconds or with a unit such as 2m
+    #[arg(long, value_name = "S", default_value_t = 10, value_parser = crate::settings::seconds::<{ u32::MAX as u64 }>)]
     seconds: u64,
-    /// Size of each value in bytes
-    #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(..=VALUE_BYTES_MAX as i64))]
+    /// Size of each value, in bytes or with a unit such as 4KiB
+    #[arg(long, value_name = "N", default_value_t = 100, value_parser = value_bytes)]
     value_bytes: u32,
     /// Number of keys; all are used equally often
     #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=KEYS_MAX))]
@@ -104,6 +104,12 @@ pub(crate) struct BenchArgs {
     watchers: u64,
 }
 
+fn value_bytes(text: &str) -> Result<u32, String> {
+    let bytes = text.parse().or_else(|_| textfile::units::size(text)).map_err(|error| error.to_string())?;
+    let fitting = u32::try_from(bytes).ok().filter(|_| bytes <= VALUE_BYTES_MAX as u64);
+    fitting.ok_or_else(|| format!("{bytes} is not in 0..={VALUE_BYTES_MAX}"))
+}
+
 fn ratio(text: &str) -> Result<f64, String> {
     match text.parse() {
         Ok(ratio) if (0.0..=1.0).contains(&ratio) => Ok(ratio),
@@ -118,7 +124,8 @@ pub(crate) async fn run(args: &BenchArgs, context: &Context) -> Result<(), Failu
         return Err(Failure::usage("--fill, --ttl and --watchers don't apply to the workload txn"));
     }
     if args.workload == Workload::Append && args.ttl.is_some() && !args.fill {
-        return Err(Failure::usage("an append sets no time to live").hint("--fill puts the keys first"));
+        return Err(Failure::usage("--ttl doesn't apply to appends")
+            .hint("with --fill, the keys are first written with this time to live"));
     }
     let mut clients = Vec::new();
     for _ in 0..args.conns {
@@ -140,7 +147,7 @@ pub(crate) async fn run(args: &BenchArgs, context: &Context) -> Result<(), Failu
         () = shutdown::interrupt() => Err(Failure::silent(Exit::Interrupted)),
     };
     let Err(failure) = removed else { return measured };
-    message(format!("keys are left; this removes them: kvctl del --prefix {prefix}"));
+    message(format!("some keys remain; to delete them, run: kvctl del --prefix {prefix}"));
     measured.and(if failure.exit() == Exit::Interrupted { Err(failure) } else { Ok(()) })
 }
 
@@ -192,7 +199,7 @@ async fn transfers(args: &BenchArgs, prefix: &str, clients: &[Client]) -> Result
     let keys = usize::try_from(args.keys).unwrap_or(usize::MAX);
     let at_once = usize::from(args.txn_keys);
     if args.workload == Workload::Txn && keys < at_once {
-        return Err(Failure::usage("--keys is less than --txn-keys"));
+        return Err(Failure::usage("--keys must be at least --txn-keys"));
     }
     Ok(match clients.first() {
         Some(client) if args.across && args.workload == Workload::Txn => {
@@ -332,7 +339,11 @@ impl Stats {
 
     fn tell(&self, seconds: f64, watch_events: Option<u64>, context: &Context) -> Result<(), Failure> {
         if let Some(error) = &self.first {
-            message(format!("{} operations failed, the first: [{}] {error}", self.errors, error.code()));
+            message(format!(
+                "{} failed; first error: [{}] {error}",
+                output::plural(self.errors, "operation"),
+                error.code()
+            ));
         }
         let ops = self.latency_us.len();
         let per_s = if seconds > 0.0 { (ops as f64 / seconds).round() } else { 0.0 };

@@ -204,8 +204,8 @@ impl<'a> FaultInjector<'a> {
             match Demo::open(self.context, true)?.heal_all().await {
                 Ok(()) => self.is_broken = false,
                 Err(failure) if Instant::now() >= end => {
-                    return Err(failure.at("not all is mended").hint(
-                        "`kvctl fault list` shows what is broken; then fault resume, fault start, fault heal",
+                    return Err(failure.at("some faults couldn't be healed").hint(
+                        "`kvctl fault list` shows them; undo them with `fault resume`, `fault start` or `fault heal`",
                     ));
                 }
                 Err(_) => tokio::time::sleep(MEND_PAUSE).await,
@@ -221,22 +221,26 @@ pub(super) fn refuse_elsewhere(context: &Context) -> Result<(), Failure> {
     if context.speaks_to_demo() {
         return Ok(());
     }
-    Err(Failure::usage("faults are only for demo clusters, and --endpoints may name another one")
-        .hint("leave --endpoints out: KVCTL_DEMO says where the demo is"))
+    Err(Failure::usage("faults work only on demo clusters, and --endpoints may name another one")
+        .hint("omit --endpoints; KVCTL_DEMO selects the demo cluster"))
 }
 
 async fn refuse_if_broken(context: &Context, kinds: &[Kind]) -> Result<(), Failure> {
     let demo = Demo::open(context, true)?;
     if demo.ids().len() < 2 && kinds.iter().any(|kind| !matches!(kind, Kind::Kill | Kind::Pause)) {
-        return Err(Failure::new(Exit::Precondition, "ONE_NODE", "there are no links to cut with one node"));
+        return Err(Failure::new(
+            Exit::Precondition,
+            "ONE_NODE",
+            "a cluster of one node has no links to cut",
+        ));
     }
     let broken = demo.broken().await?;
     if broken.is_empty() {
         return Ok(());
     }
     let what = broken.join(", ");
-    Err(Failure::new(Exit::Precondition, "BROKEN", format!("something is broken already: {what}"))
-        .hint("all must be whole at first: kvctl fault resume, fault start, fault heal"))
+    Err(Failure::new(Exit::Precondition, "BROKEN", format!("the cluster already has faults: {what}"))
+        .hint("undo them first with `kvctl fault resume`, `fault start` or `fault heal`"))
 }
 
 #[cfg(test)]

@@ -39,7 +39,8 @@ Examples:
   kvctl check linearizable --faults all --seconds 30     only against demo clusters
   kvctl -o json --consistency lease check linearizable
 
-Exit code 9 for a violation, 10 if the run proves nothing: a history that couldn't be judged, or a fault that never came.";
+The exit code is 9 for a violation, and 10 if the run is inconclusive: the checker gave up on a history, or a requested
+fault was never injected.";
 
 /// Maximum time for deleting the remaining keys at the end. After that, a message says that keys are left.
 const CLEAN_WITHIN: Duration = Duration::from_secs(10);
@@ -64,8 +65,8 @@ pub(crate) enum CheckCommand {
 /// Arguments of `check linearizable`.
 #[derive(clap::Args, Clone, Debug)]
 pub(crate) struct LinearizableArgs {
-    /// Duration in seconds; the run takes longer if a requested fault hasn't occurred yet
-    #[arg(long, value_name = "S", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    /// Duration, in seconds or with a unit such as 2m; the run takes longer if a requested fault hasn't occurred yet
+    #[arg(long, value_name = "S", default_value_t = 10, value_parser = crate::settings::seconds::<86_400>)]
     seconds: u64,
     /// Number of clients; each has its own session and one operation in flight
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=64))]
@@ -95,7 +96,7 @@ pub(crate) async fn run(command: &CheckCommand, context: &Context) -> Result<(),
     let CheckCommand::Linearizable(args) = command;
     if context.consistency() == Consistency::Stale {
         return Err(Failure::usage("stale reads aren't linearizable: there is nothing to check")
-            .hint("--consistency linearizable or lease"));
+            .hint("use --consistency linearizable or lease"));
     }
     let mut stops = ShutdownSignals::new().map_err(|e| Failure::local("cannot listen for signals", &e))?;
     let began = tokio::select! {
@@ -106,7 +107,7 @@ pub(crate) async fn run(command: &CheckCommand, context: &Context) -> Result<(),
     let ended = tokio::select! {
         ended = run.drive() => ended,
         () = stops.any() => {
-            message("stopped; what is broken is mended first");
+            message("interrupted; healing the injected faults first");
             Err(Failure::silent(Exit::Interrupted))
         }
     };
@@ -152,7 +153,7 @@ impl<'a> Run<'a> {
             None => context.speaks_to_demo() && groups.len() > 1,
         };
         if moves && groups.len() < 2 {
-            let message = "shards of one group have nowhere to move";
+            let message = "moving shards needs at least two groups";
             return Err(Failure::new(Exit::Precondition, "ONE_GROUP", message).hint("--moves no"));
         }
         // 32 bits, because many JSON readers round larger numbers.
@@ -236,7 +237,7 @@ impl<'a> Run<'a> {
         }
         let is_clean = tokio::time::timeout(CLEAN_WITHIN, self.clean()).await;
         if !matches!(is_clean, Ok(Ok(()))) {
-            message(format!("keys below {} are left", self.prefix));
+            message(format!("some keys with the prefix {} remain", self.prefix));
         }
         mended
     }

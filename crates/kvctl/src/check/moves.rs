@@ -94,7 +94,7 @@ impl Mover {
         if !self.moved.is_empty() {
             let shards: Vec<String> = self.moved.iter().map(u32::to_string).collect();
             message(format!(
-                "shards {} aren't back where they were: kvctl migration list",
+                "some shards haven't returned to their groups ({}); see `kvctl migration list`",
                 shards.join(", ")
             ));
         }

@@ -48,28 +48,27 @@ impl Report {
         let RunTotals { rounds, operations, unknown, not_executed, undecided, .. } = self.tally;
         let mut doubts = Vec::new();
         if undecided > 0 {
-            let what = "nor that there is none";
-            doubts.push(format!("for {undecided} of {rounds} rounds no order was found, {what}"));
+            doubts.push(format!("the checker gave up on {undecided} of {}", output::plural(rounds, "round")));
         }
         if self.unread > 0 {
-            doubts.push(format!("the keys of {} rounds couldn't be read once more", self.unread));
+            doubts.push(format!("the final read failed in {}", output::plural(self.unread, "round")));
         }
         if operations == unknown + not_executed {
-            doubts.push("not one operation was answered".to_owned());
+            doubts.push("no operation got a response".to_owned());
         }
         let moves = self.moves.map(|times| ("move", times));
         let never = self.faults.iter().copied().chain(moves).filter(|(_, times)| *times == 0);
-        doubts.extend(never.map(|(kind, _)| format!("a {kind} was asked for and never came")));
+        doubts.extend(never.map(|(kind, _)| format!("no {kind} occurred, although it was requested")));
         doubts
     }
 
     fn text(&self, verdict: &str) -> String {
         let tally = &self.tally;
         let mut text = format!(
-            "{verdict}: {} operations by {} clients in {:.1} s\n  \
+            "{verdict}: {} by {} in {:.1} s\n  \
              rounds of keys: {}, groups: {}, outcomes unknown: {}, not executed: {}\n",
-            tally.operations,
-            self.clients,
+            output::plural(tally.operations, "operation"),
+            output::plural(self.clients.into(), "client"),
             self.seconds,
             tally.rounds,
             self.groups,
@@ -82,9 +81,9 @@ impl Report {
             text += &format!("  faults: {}\n", faults.join(", "));
         }
         if let Some(moves) = self.moves {
-            text += &format!("  moves of shards: {moves}\n");
+            text += &format!("  shard moves: {moves}\n");
         }
-        text += &format!("  judged in {:.2} s; seed {}\n", tally.took.as_secs_f64(), self.seed);
+        text += &format!("  checked in {:.2} s; seed {}\n", tally.took.as_secs_f64(), self.seed);
         if let Some(window) = &tally.violation {
             text += &format!("\n{window}");
         }
@@ -161,7 +160,7 @@ mod tests {
         assert_eq!(exit(&told), 0);
         let expected = "linearizable: 3 operations by 2 clients in 0.0 s\n  \
             rounds of keys: 1, groups: 2, outcomes unknown: 1, not executed: 0\n  \
-            faults: 2 kill, 1 loss\n  moves of shards: 3\n  judged in 0.00 s; seed 7\n";
+            faults: 2 kill, 1 loss\n  shard moves: 3\n  checked in 0.00 s; seed 7\n";
         assert_eq!(told.0, expected);
         assert!(report.tell(true).0.starts_with("{\"v\":1,"));
     }

@@ -26,7 +26,7 @@ const COMMAND_WITHIN: Duration = Duration::from_secs(60);
 /// Maximum size of the output of a command. The rest is left out.
 const OUTPUT_BYTES_MAX: usize = 64 << 10;
 /// The commands of [`refusal`], for people.
-const COMMANDS: &str = "the page runs get, put, append, del, cas, incr, mget, mput, swap, txn, scan, locate, status, \
+const COMMANDS: &str = "the console runs get, put, append, del, cas, incr, mget, mput, swap, txn, scan, locate, status, \
     health, migration, fault, group, shard, node and member; the shell of `kvctl demo` runs all commands";
 /// Maximum number of commands that run at the same time.
 const AT_ONCE_MAX: usize = 4;
@@ -94,7 +94,7 @@ impl Commands {
         let exit = match ended.await {
             Ok(status) => code(status.map_err(failed)?),
             Err(_) => {
-                let notice = format!("\nstopped after {} s", COMMAND_WITHIN.as_secs());
+                let notice = format!("\ntimed out after {} s", COMMAND_WITHIN.as_secs());
                 text.extend(notice.bytes());
                 Exit::Interrupted as i32
             }
@@ -123,10 +123,13 @@ fn check(line: &str) -> Result<Vec<String>, Done> {
         [first, rest @ ..] if first == "kvctl" => rest,
         words => words,
     };
-    let cli = Cli::try_parse_from([&["kvctl".to_owned()], words].concat()).map_err(|error| Done {
-        // Without an error, it is the help that somebody asked for.
-        output: if error.use_stderr() { usage::text(&error) } else { error.render().to_string() },
-        exit: if error.use_stderr() { Exit::Usage as i32 } else { Exit::Done as i32 },
+    let cli = Cli::try_parse_from([&["kvctl".to_owned()], words].concat()).map_err(|error| {
+        if error.use_stderr() {
+            Done { output: usage::text(error, words), exit: Exit::Usage as i32 }
+        } else {
+            // The user asked for help.
+            Done { output: error.render().to_string(), exit: Exit::Done as i32 }
+        }
     })?;
     match refusal(&cli) {
         None => Ok(words.to_vec()),
@@ -138,7 +141,7 @@ fn check(line: &str) -> Result<Vec<String>, Done> {
 fn refusal(cli: &Cli) -> Option<Failure> {
     let Flags { endpoints, cacert, cert, key, token_file, .. } = &cli.flags;
     if !endpoints.is_empty() || [cacert, cert, key, token_file].into_iter().any(Option::is_some) {
-        return Some(not_here("the page speaks only to its own cluster"));
+        return Some(not_here("the console connects only to its own cluster"));
     }
     let is_allowed = match &cli.command {
         Command::Put(args) => args.write.is_inline(),
@@ -146,15 +149,15 @@ fn refusal(cli: &Cli) -> Option<Failure> {
         Command::Cas(args) => args.is_inline(),
         Command::Mput(args) => args.is_inline(),
         Command::Txn(args) => args.is_inline(),
-        Command::Get(_)
-        | Command::Del(_)
+        Command::Get(args) => !args.scan.source.writes_file(),
+        Command::Scan(args) => !args.flags.source.writes_file(),
+        Command::Del(_)
         | Command::Incr(_)
         | Command::Mget(_)
         | Command::Swap(_)
-        | Command::Scan(_)
         | Command::Locate(_)
         | Command::Status(_)
-        | Command::Health
+        | Command::Health(_)
         | Command::Migration(_)
         | Command::Fault(_)
         | Command::Group(_)
@@ -162,10 +165,10 @@ fn refusal(cli: &Cli) -> Option<Failure> {
         | Command::Node(_)
         | Command::Member(MemberCommand::TransferLeader { .. }) => true,
         _ => {
-            return Some(not_here("this command isn't for the page").hint(COMMANDS));
+            return Some(not_here("this command isn't available in the console").hint(COMMANDS));
         }
     };
-    (!is_allowed).then(|| not_here("a page reads no files: neither @FILE nor -"))
+    (!is_allowed).then(|| not_here("the console can't use files or stdin"))
 }
 
 fn not_here(why: &str) -> Failure {
@@ -196,6 +199,8 @@ mod tests {
             "health",
             "migration list",
             "node drain 1",
+            "fault kill leader --group g2",
+            "fault partition 'n1|n2,n3'",
             "kvctl put k7 '<b>'",
             "put stock -5",
             "mput a=1 b=2",
@@ -220,13 +225,15 @@ mod tests {
             "mput a=1 b=@secret",
             "txn",
             "txn -",
+            "scan --snapshot --cursor file",
+            "get --prefix a --snapshot --cursor file",
             "txn file.txn",
             "txn -c 'put a @secret'",
             "txn -c 'put a \"@secret\"'",
             "txn --script='then: put a 1; put b -'",
             "txn -c 'put a b # comment\nput c @secret'",
         ] {
-            refused(line, "a page reads no files");
+            refused(line, "can't use files");
         }
         for line in ["--token-file secret get a", "get a --cacert secret", "-e 10.0.0.1:7101 get a"] {
             refused(line, "only to its own cluster");
@@ -238,7 +245,7 @@ mod tests {
         for line in
             ["export", "import a.tsv", "demo", "shell", "console --record x", "bench", "check linearizable"]
         {
-            refused(line, "isn't for the page");
+            refused(line, "isn't available in the console");
         }
         refused("put a 1; put b 2", "one command at a time");
         refused("", "one command at a time");

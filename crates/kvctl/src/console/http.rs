@@ -80,7 +80,10 @@ impl Site {
     }
 
     fn demo(&self) -> Result<&(Commands, Arc<Load>), Refused> {
-        self.demo.as_ref().ok_or(Refused(StatusCode::FORBIDDEN, "only watching: this isn't a demo cluster"))
+        self.demo.as_ref().ok_or(Refused(
+            StatusCode::FORBIDDEN,
+            "the console is read-only, because this isn't a demo cluster",
+        ))
     }
 
     fn stream(&self) -> Result<OwnedSemaphorePermit, Refused> {
@@ -258,7 +261,7 @@ async fn live_events(
     let (live, place) = (Arc::clone(&site.live()?.0), site.stream()?);
     let watcher = live.watch();
     if live.events_after(after).is_none() {
-        return Err(Refused(StatusCode::GONE, "these events aren't kept any more"));
+        return Err(Refused(StatusCode::GONE, "these events are no longer available"));
     }
     Ok(stream(async move |lines| {
         let _held = (place, watcher);
@@ -365,10 +368,10 @@ async fn load(State(site): State<Arc<Site>>, Json(Rate { rate }): Json<Rate>) ->
     match site.demo()?.1.set_rate(rate) {
         Ok(()) => Ok(Json(json!({ "rate": rate })).into_response()),
         Err(NoLoad::Rate) => {
-            Err(Refused(StatusCode::BAD_REQUEST, "the rate is 0, or from 2 to 2,000 a second"))
+            Err(Refused(StatusCode::BAD_REQUEST, "the rate must be 0, or from 2 to 2,000 per second"))
         }
         Err(NoLoad::Taken) => {
-            Err(Refused(StatusCode::CONFLICT, "another console has its clients on this cluster"))
+            Err(Refused(StatusCode::CONFLICT, "another console is already generating load on this cluster"))
         }
     }
 }
@@ -385,7 +388,7 @@ async fn open(State(site): State<Arc<Site>>, body: Bytes) -> Response {
 }
 
 fn opened(site: &Site, world: &str) -> Result<Arc<Opened>, Refused> {
-    site.worlds.get(world).ok_or(Refused(StatusCode::NOT_FOUND, "this recording isn't open any more"))
+    site.worlds.get(world).ok_or(Refused(StatusCode::NOT_FOUND, "this recording is no longer open"))
 }
 
 async fn picture(

@@ -41,11 +41,11 @@ use opened::Opened;
 pub(crate) const HELP: &str = "\
 Examples:
   kvctl console                              then open the printed address in a browser
-  kvctl console --record incident.jsonl      records without a browser, until Ctrl-C
-  kvctl console incident.jsonl               shows the recording
+  kvctl console --record incident.jsonl      record without a browser, until Ctrl-C
+  kvctl console incident.jsonl               show the recording
 
-The page is for this machine only. From another one: ssh -L 7400:127.0.0.1:7400 HOST
-Only on a demo cluster can the page run commands, and has clients of its own.";
+The page is served only to this machine. To open it from another one: ssh -L 7400:127.0.0.1:7400 HOST
+The page can run commands and generate load only on a demo cluster.";
 
 /// Arguments of `console`.
 #[derive(clap::Args, Debug)]
@@ -58,7 +58,7 @@ pub(crate) struct ConsoleArgs {
     /// Record the events of the cluster in FILE, without a page, until Ctrl-C
     #[arg(long, value_name = "FILE", conflicts_with_all = ["file", "port"])]
     record: Option<PathBuf>,
-    /// Serve the files of the page from this folder, while somebody works on them
+    /// Serve the files of the page from this folder, for development
     #[arg(long, value_name = "DIR", hide = true)]
     web: Option<PathBuf>,
     /// End when stdin ends, because the process that holds its other end has ended
@@ -142,7 +142,7 @@ async fn listen(port: Option<u16>) -> Result<TcpListener, Failure> {
             Err(ports::port_taken(&format!("127.0.0.1:{wanted}")).hint("--port 0 finds a free port"))
         }
         Err(error) => {
-            let message = format!("cannot listen at 127.0.0.1:{wanted}: {error}");
+            let message = format!("cannot listen on 127.0.0.1:{wanted}: {error}");
             Err(Failure::new(Exit::Failed, "IO", message).hint("--port 0 finds a free port"))
         }
     }

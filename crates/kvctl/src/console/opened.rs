@@ -45,7 +45,7 @@ impl Opened {
         file.take(BYTES_MAX as u64 + 1).read_to_end(&mut text).map_err(local)?;
         if text.len() > BYTES_MAX {
             let message =
-                format!("has more than {}, the maximum of a recording", human_bytes(BYTES_MAX as u64));
+                format!("is larger than {}, the limit for a recording", human_bytes(BYTES_MAX as u64));
             return Err(Failure::new(Exit::Limit, "TOO_LARGE", message).at(files::shown(path)));
         }
         let opened =

@@ -155,7 +155,7 @@ impl Recorder<'_> {
     /// Writes all new events. Fails if they belong to another cluster.
     fn write(&mut self, live: &Live) -> Result<(), Failure> {
         if live.run() != self.run {
-            let message = "another cluster has taken the place of this one, so the recording has ended";
+            let message = "the recording has ended, because another cluster now answers at these addresses";
             return Err(Failure::new(Exit::Failed, "REPLACED", message));
         }
         loop {

@@ -9,30 +9,39 @@ use std::fmt;
 use serde_json::{Value as Json, json};
 use wire::v1::{Faults, SlowLink};
 
+use crate::names::{self, NodeList, NodeName};
+
 /// The parts of a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Parts(Vec<BTreeSet<u32>>);
 
-/// Parses the parts of a partition, such as `1,2|3`. There must be at least two parts, and each node may be
-/// in only one.
-pub(super) fn parts(text: &str) -> Result<Parts, String> {
-    let mut seen = BTreeSet::new();
-    let mut parts = Vec::new();
-    for part in text.split('|') {
-        let mut nodes = BTreeSet::new();
-        for node in part.split(',') {
-            let id: u32 = node.trim().parse().map_err(|_| format!("\"{}\" isn't a node", node.trim()))?;
-            if !seen.insert(id) {
-                return Err(format!("node {id} stands there twice"));
-            }
-            nodes.insert(id);
-        }
-        parts.push(nodes);
-    }
+/// The parts of a partition as they were typed. Nodes may be named by their roles.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct NamedParts(Vec<NodeList<NodeName>>);
+
+/// Parses the parts of a partition, such as `n1,n2|n3`. There must be at least two.
+pub(super) fn parts(text: &str) -> Result<NamedParts, String> {
+    let parts = text.split('|').map(names::node_list).collect::<Result<Vec<_>, _>>()?;
     if parts.len() < 2 {
-        return Err("needs at least two parts, as 1,2|3".to_owned());
+        return Err("a partition needs at least two parts, such as 'n1,n2|n3'".to_owned());
     }
-    Ok(Parts(parts))
+    Ok(NamedParts(parts))
+}
+
+impl NamedParts {
+    pub(super) fn nodes(&self) -> Vec<NodeName> {
+        names::joined(&self.0)
+    }
+
+    /// Replaces the names by `ids`, which are in the order of [`NamedParts::nodes`]. A node may be in only one part.
+    pub(super) fn with_ids(&self, ids: &[u32]) -> Result<Parts, String> {
+        let mut seen = BTreeSet::new();
+        if let Some(id) = ids.iter().find(|id| !seen.insert(**id)) {
+            return Err(format!("node {id} is listed twice"));
+        }
+        let mut ids = ids.iter().copied();
+        Ok(Parts(self.0.iter().map(|part| ids.by_ref().take(part.0.len()).collect()).collect()))
+    }
 }
 
 /// A change to the links of a cluster.
@@ -101,15 +110,15 @@ impl fmt::Display for LinkFault {
             LinkFault::Isolate(node) => write!(f, "node {node} is cut off"),
             LinkFault::Partition(Parts(parts)) => {
                 let parts = parts.iter().map(join).collect::<Vec<_>>().join(" | ");
-                write!(f, "cut: {parts}")
+                write!(f, "partitioned: {parts}")
             }
-            LinkFault::Oneway { from, to } => write!(f, "what node {from} says to node {to} is lost"),
+            LinkFault::Oneway { from, to } => write!(f, "messages from node {from} to node {to} are dropped"),
             LinkFault::Slow { a, b, delay_ms: 0 } => write!(f, "no delay between nodes {a} and {b}"),
             LinkFault::Slow { a, b, delay_ms } => {
                 write!(f, "{delay_ms} ms of delay between nodes {a} and {b}, each way")
             }
             LinkFault::Loss(percent) => write!(f, "{percent} % of all messages between nodes are lost"),
-            LinkFault::Heal => write!(f, "all links are whole"),
+            LinkFault::Heal => write!(f, "all links restored"),
         }
     }
 }
@@ -133,7 +142,7 @@ fn slow(faults: &mut Faults, node: u32, delay_ms: u32) {
 }
 
 /// Whether the links have no faults.
-pub(super) fn are_whole(faults: &Faults) -> bool {
+pub(super) fn are_intact(faults: &Faults) -> bool {
     *faults == Faults { enabled: faults.enabled, ..Faults::default() }
 }
 
@@ -141,16 +150,16 @@ pub(super) fn are_whole(faults: &Faults) -> bool {
 pub(super) fn describe(faults: &Faults) -> String {
     let mut parts = Vec::new();
     if !faults.deaf_to.is_empty() {
-        parts.push(format!("doesn't hear {}", join(&faults.deaf_to)));
+        parts.push(format!("receives nothing from {}", join(&faults.deaf_to)));
     }
     if !faults.mute_to.is_empty() {
-        parts.push(format!("isn't heard by {}", join(&faults.mute_to)));
+        parts.push(format!("can't send to {}", join(&faults.mute_to)));
     }
     parts.extend(faults.slow.iter().map(|link| format!("{} ms to {}", link.delay_ms, link.node)));
     if faults.loss_percent > 0 {
         parts.push(format!("loses {} %", faults.loss_percent));
     }
-    if parts.is_empty() { "whole".to_owned() } else { parts.join("; ") }
+    if parts.is_empty() { "ok".to_owned() } else { parts.join("; ") }
 }
 
 pub(super) fn json(faults: &Faults) -> Json {
@@ -170,6 +179,12 @@ fn join<'a>(nodes: impl IntoIterator<Item = &'a u32>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn parts(text: &str) -> Result<Parts, String> {
+        let named = super::parts(text)?;
+        let id = |name| if let NodeName::Id(id) = name { id } else { 9 };
+        named.with_ids(&named.nodes().into_iter().map(id).collect::<Vec<_>>())
+    }
 
     /// Returns the faults of nodes 1..=`count` after these changes.
     fn after(count: u32, faults: &[LinkFault]) -> Vec<Faults> {
@@ -194,9 +209,10 @@ mod tests {
             |parts: &[&[u32]]| Parts(parts.iter().map(|part| part.iter().copied().collect()).collect());
         assert_eq!(parts("1,2|3"), Ok(sets(&[&[1, 2], &[3]])));
         assert_eq!(parts("1|2 , 4|3"), Ok(sets(&[&[1], &[2, 4], &[3]])));
+        assert_eq!(parts("n1,leader|n3"), Ok(sets(&[&[1, 9], &[3]])));
         assert!(parts("1,2").unwrap_err().contains("two parts"));
         assert!(parts("1|1").unwrap_err().contains("twice"));
-        assert!(parts("1|").unwrap_err().contains("isn't a node"));
+        assert!(parts("1|").unwrap_err().contains("expected a node"));
         assert!(parts("").is_err());
     }
 
@@ -231,11 +247,11 @@ mod tests {
         let slow = |delay_ms| LinkFault::Slow { a: 1, b: 2, delay_ms };
         let broken = [LinkFault::Isolate(3), LinkFault::Isolate(3), slow(20), slow(50), LinkFault::Loss(10)];
         let faults = after(3, &broken);
-        assert_eq!(describe(&faults[0]), "doesn't hear 3; isn't heard by 3; 50 ms to 2; loses 10 %");
+        assert_eq!(describe(&faults[0]), "receives nothing from 3; can't send to 3; 50 ms to 2; loses 10 %");
         assert_eq!(json(&faults[1])["slow"], json!([{ "node": 1, "delay_ms": 50 }]));
-        assert_eq!(describe(&after(3, &[slow(50), slow(0)])[0]), "whole");
+        assert_eq!(describe(&after(3, &[slow(50), slow(0)])[0]), "ok");
 
         let healed = after(3, &[LinkFault::Isolate(3), LinkFault::Loss(10), LinkFault::Heal]);
-        assert!(healed.iter().all(are_whole) && !are_whole(&faults[1]));
+        assert!(healed.iter().all(are_intact) && !are_intact(&faults[1]));
     }
 }

@@ -14,91 +14,105 @@ use wire::v1::{Faults, FaultsRequest};
 use crate::cluster::{DemoDirectory, DemoFile, DemoNode};
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
+use crate::names::{self, NodeList, NodeName};
 use crate::nodes::{CallOptions, call};
 use crate::output::{self, message};
 use crate::process::State;
+use crate::settings;
 pub(crate) use links::LinkFault;
 
 pub(crate) const HELP: &str = "\
 Examples:
-  kvctl fault kill --node 1             then: kvctl fault start --node 1
-  kvctl fault partition '1,2|3'         then: kvctl fault heal
-  kvctl fault oneway 1 2                what node 1 says to node 2 is lost
+  kvctl fault kill n1                   then: kvctl fault start n1
+  kvctl fault kill leader --group g2    kill the node that leads group 2
+  kvctl fault partition 'n1,n2|n3'      then: kvctl fault heal
+  kvctl fault oneway n1 n2              drop the messages from n1 to n2
 
-Only for demo clusters: in the shell of `kvctl demo`, or with KVCTL_DEMO=DIR.";
+A node is named by its id (n1 or 1) or by its role (leader or follower).
+Faults work only on demo clusters: in the shell of `kvctl demo`, or with KVCTL_DEMO=DIR.";
 
 /// Timeout of a fault call to a running node over loopback.
 const CALL_WITHIN: Duration = Duration::from_secs(2);
 
+/// Arguments of `fault`.
+#[derive(clap::Args, Debug)]
+pub(crate) struct FaultArgs {
+    #[command(subcommand)]
+    command: FaultCommand,
+    /// Group that `leader` and `follower` refer to [default: the first group with shards]
+    #[arg(long, global = true, value_name = "G", value_parser = names::group)]
+    group: Option<u32>,
+}
+
 /// The fault to inject or to heal.
 #[derive(clap::Subcommand, Debug)]
-pub(crate) enum FaultCommand {
+enum FaultCommand {
     /// Kill nodes immediately (SIGKILL)
-    #[command(after_help = "Example:\n  kvctl fault kill --node 1")]
+    #[command(after_help = "Examples:\n  kvctl fault kill n1\n  kvctl fault kill leader")]
     Kill(NodeArgs),
     /// Stop nodes gracefully (SIGTERM) and wait until they exit
-    #[command(after_help = "Example:\n  kvctl fault stop --node 1")]
+    #[command(after_help = "Example:\n  kvctl fault stop n1")]
     Stop(NodeArgs),
-    /// Start nodes that are down; wait until they are ready if a majority of the cluster runs
-    #[command(after_help = "Example:\n  kvctl fault start --node 1,2")]
+    /// Start nodes that are down; if a majority is then running, wait until they are ready
+    #[command(after_help = "Example:\n  kvctl fault start n1,n2")]
     Start(NodeArgs),
     /// Pause nodes (SIGSTOP), as if the machine had stalled
-    #[command(after_help = "Example:\n  kvctl fault pause --node 1")]
+    #[command(after_help = "Example:\n  kvctl fault pause n1")]
     Pause(NodeArgs),
     /// Resume paused nodes (SIGCONT)
-    #[command(after_help = "Example:\n  kvctl fault resume --node 1")]
+    #[command(after_help = "Example:\n  kvctl fault resume n1")]
     Resume(NodeArgs),
     /// Cut a node off from all others, in both directions
-    #[command(after_help = "Example:\n  kvctl fault isolate 1")]
+    #[command(after_help = "Example:\n  kvctl fault isolate n1")]
     Isolate {
         /// Node to cut off
-        #[arg(required_unless_present = "named")]
-        node: Option<u32>,
+        #[arg(required_unless_present = "named", value_parser = names::node)]
+        node: Option<NodeName>,
         /// Same as NODE
-        #[arg(long = "node", value_name = "N", conflicts_with = "node")]
-        named: Option<u32>,
+        #[arg(long = "node", value_name = "N", conflicts_with = "node", value_parser = names::node)]
+        named: Option<NodeName>,
     },
     /// Cut the links between parts of the cluster; nodes that aren't listed keep all links
     #[command(
         after_help = "Examples:\n  kvctl fault partition '1,2|3'\n  kvctl fault partition '1,2|3,4'   \
-        (node 5 still hears both sides)"
+        (node 5 still reaches both sides)"
     )]
     Partition {
         /// Parts of the cluster, such as '1,2|3'; the quotes protect the | from the shell
         #[arg(value_parser = links::parts)]
-        parts: links::Parts,
+        parts: links::NamedParts,
     },
     /// Drop the messages from node A to node B; messages from B to A still arrive
-    #[command(after_help = "Example:\n  kvctl fault oneway 1 2")]
+    #[command(after_help = "Example:\n  kvctl fault oneway n1 n2")]
     Oneway {
         /// Node that sends the messages
-        #[arg(value_name = "A")]
-        from: u32,
+        #[arg(value_name = "A", value_parser = names::node)]
+        from: NodeName,
         /// Node that doesn't receive them
-        #[arg(value_name = "B")]
-        to: u32,
+        #[arg(value_name = "B", value_parser = names::node)]
+        to: NodeName,
     },
     /// Delay the messages between nodes A and B by MS milliseconds in each direction; 0 ends the delay
-    #[command(after_help = "Example:\n  kvctl fault slow 1 2 50")]
+    #[command(after_help = "Example:\n  kvctl fault slow n1 n2 50ms")]
     Slow {
         /// First node
-        #[arg(value_name = "A")]
-        a: u32,
+        #[arg(value_name = "A", value_parser = names::node)]
+        a: NodeName,
         /// Second node
-        #[arg(value_name = "B")]
-        b: u32,
-        /// Delay in milliseconds
-        #[arg(value_name = "MS", value_parser = clap::value_parser!(u32).range(..=60_000))]
+        #[arg(value_name = "B", value_parser = names::node)]
+        b: NodeName,
+        /// Delay, in milliseconds or with a unit such as 1.5s
+        #[arg(value_name = "MS", value_parser = delay_ms)]
         delay_ms: u32,
     },
     /// Drop PCT percent of all messages between nodes; 0 ends the loss
     #[command(after_help = "Example:\n  kvctl fault loss 20")]
     Loss {
         /// Percentage of messages to drop, from 0 to 100
-        #[arg(value_name = "PCT", value_parser = clap::value_parser!(u32).range(..=100))]
+        #[arg(value_name = "PCT", value_parser = loss_percent)]
         percent: u32,
     },
-    /// Heal all links; processes stay as they are
+    /// Restore all links; nodes that are down or paused stay so
     #[command(after_help = "Example:\n  kvctl fault heal")]
     Heal,
     /// Show the processes of the nodes and the faults of their links
@@ -108,38 +122,57 @@ pub(crate) enum FaultCommand {
 
 /// The nodes to act on.
 #[derive(clap::Args, Debug)]
-pub(crate) struct NodeArgs {
-    /// Nodes to act on, separated by commas
-    #[arg(long = "node", value_name = "N", required_unless_present = "listed", value_delimiter = ',')]
-    nodes: Vec<u32>,
-    /// Same as --node
-    #[arg(value_name = "N", conflicts_with = "nodes", value_delimiter = ',')]
-    listed: Vec<u32>,
+struct NodeArgs {
+    /// Nodes, such as n1, n1,n2 or leader
+    #[arg(value_name = "NODE", required_unless_present = "named", value_parser = names::node_list)]
+    listed: Vec<NodeList<NodeName>>,
+    /// Same as NODE
+    #[arg(long = "node", value_name = "N", conflicts_with = "listed", value_parser = names::node_list)]
+    named: Vec<NodeList<NodeName>>,
 }
 
-impl NodeArgs {
-    fn ids(&self) -> &[u32] {
-        if self.nodes.is_empty() { &self.listed } else { &self.nodes }
-    }
+fn delay_ms(text: &str) -> Result<u32, String> {
+    let delay_ms = u32::try_from(settings::duration_in(Duration::from_millis(1), text)?);
+    delay_ms.ok().filter(|ms| *ms <= 60_000).ok_or_else(|| "the delay must be at most 60s".to_owned())
 }
 
-pub(crate) async fn run(command: &FaultCommand, context: &Context) -> Result<(), Failure> {
+fn loss_percent(text: &str) -> Result<u32, String> {
+    let percent = settings::percent(text)?;
+    if percent <= 100 { Ok(percent) } else { Err("the loss must be at most 100%".to_owned()) }
+}
+
+pub(crate) async fn run(args: &FaultArgs, context: &Context) -> Result<(), Failure> {
     let demo = Demo::open(context, false)?;
-    match command {
-        FaultCommand::Kill(args) => demo.kill(args.ids()).await,
-        FaultCommand::Stop(args) => demo.stop(args.ids()).await,
-        FaultCommand::Start(args) => demo.start(args.ids()).await,
-        FaultCommand::Pause(args) => demo.pause(args.ids()),
-        FaultCommand::Resume(args) => demo.resume(args.ids()),
+    let resolve = async |nodes: &[NodeName]| names::resolve(nodes, args.group, context).await;
+    let ids = async |nodes: &NodeArgs| {
+        let mut ids = resolve(&[names::joined(&nodes.listed), names::joined(&nodes.named)].concat()).await?;
+        // A node that is named twice must not be started twice.
+        ids.sort_unstable();
+        ids.dedup();
+        Ok::<_, Failure>(ids)
+    };
+    match &args.command {
+        FaultCommand::Kill(nodes) => demo.kill(&ids(nodes).await?).await,
+        FaultCommand::Stop(nodes) => demo.stop(&ids(nodes).await?).await,
+        FaultCommand::Start(nodes) => demo.start(&ids(nodes).await?).await,
+        FaultCommand::Pause(nodes) => demo.pause(&ids(nodes).await?),
+        FaultCommand::Resume(nodes) => demo.resume(&ids(nodes).await?),
         FaultCommand::Isolate { node, named } => {
             // The parser ensures that one of them is given.
-            let node = node.or(*named).unwrap_or_default();
-            demo.cut(&LinkFault::Isolate(node)).await
+            let ids = resolve(node.or(*named).as_slice()).await?;
+            demo.cut(&LinkFault::Isolate(ids[0])).await
         }
-        FaultCommand::Partition { parts } => demo.cut(&LinkFault::Partition(parts.clone())).await,
-        FaultCommand::Oneway { from, to } => demo.cut(&LinkFault::Oneway { from: *from, to: *to }).await,
+        FaultCommand::Partition { parts } => {
+            let ids = resolve(&parts.nodes()).await?;
+            demo.cut(&LinkFault::Partition(parts.with_ids(&ids).map_err(Failure::usage)?)).await
+        }
+        FaultCommand::Oneway { from, to } => {
+            let ids = resolve(&[*from, *to]).await?;
+            demo.cut(&LinkFault::Oneway { from: ids[0], to: ids[1] }).await
+        }
         FaultCommand::Slow { a, b, delay_ms } => {
-            demo.cut(&LinkFault::Slow { a: *a, b: *b, delay_ms: *delay_ms }).await
+            let ids = resolve(&[*a, *b]).await?;
+            demo.cut(&LinkFault::Slow { a: ids[0], b: ids[1], delay_ms: *delay_ms }).await
         }
         FaultCommand::Loss { percent } => demo.cut(&LinkFault::Loss(*percent)).await,
         FaultCommand::Heal => demo.cut(&LinkFault::Heal).await,
@@ -160,8 +193,8 @@ impl<'a> Demo<'a> {
     /// Opens the selected demo cluster in its current state. Fails if no demo cluster is selected.
     pub(crate) fn open(context: &'a Context, is_aside: bool) -> Result<Demo<'a>, Failure> {
         let Some(directory) = context.demo() else {
-            return Err(Failure::new(Exit::Usage, "NOT_A_DEMO", "faults are only for demo clusters")
-                .hint("in the shell of `kvctl demo`, or with KVCTL_DEMO set to the directory it prints"));
+            return Err(Failure::new(Exit::Usage, "NOT_A_DEMO", "faults work only on demo clusters")
+                .hint("use the shell of `kvctl demo`, or set KVCTL_DEMO to the directory that it prints"));
         };
         let home = DemoDirectory::open(directory)?;
         let file = home.read()?;
@@ -204,7 +237,7 @@ impl Demo<'_> {
             self.node(id)?;
         }
         if self.cut_those_who_run(fault).await? == 0 {
-            return Err(Failure::new(Exit::Unavailable, "UNAVAILABLE", "no node runs"));
+            return Err(Failure::new(Exit::Unavailable, "UNAVAILABLE", "no node is running"));
         }
         self.told(&fault.to_string())
     }
@@ -250,7 +283,8 @@ impl Demo<'_> {
                 State::Running => {
                     let faults = self.faults(node).await?;
                     let links = links::describe(&faults);
-                    broken.extend((!links::are_whole(&faults)).then(|| format!("node {}: {links}", node.id)));
+                    broken
+                        .extend((!links::are_intact(&faults)).then(|| format!("node {}: {links}", node.id)));
                 }
             }
         }
@@ -284,7 +318,7 @@ impl Demo<'_> {
             table.add_row([
                 format!("n{}", node.id),
                 node.pid.to_string(),
-                name.to_owned(),
+                if state == State::Running { "running" } else { name }.to_owned(),
                 faults.as_ref().map_or_else(|| "?".to_owned(), links::describe),
             ]);
             told.push(json!({

@@ -27,7 +27,7 @@ impl Demo<'_> {
 
     /// Signals all nodes before it waits for any of them, so that several nodes end at the same time.
     async fn end(&self, ids: &[u32], what: Signal, within: Duration, did: &str) -> Result<(), Failure> {
-        let running = self.in_state(ids, |state| state != State::Gone, "is down already")?;
+        let running = self.in_state(ids, |state| state != State::Gone, "is already down")?;
         for node in &running {
             process::signal(node.pid, what)?;
             // A paused process handles SIGTERM only after it is resumed.
@@ -35,15 +35,16 @@ impl Demo<'_> {
         }
         for node in &running {
             if !process::wait_gone(node.pid, &self.home.config_path(node.id), within).await {
-                let message = format!("node {} still runs after {} s", node.id, within.as_secs());
-                return Err(Failure::new(Exit::Failed, "STILL_RUNS", message).hint("kvctl fault kill"));
+                let message = format!("node {} is still running after {} s", node.id, within.as_secs());
+                return Err(Failure::new(Exit::Failed, "STILL_RUNS", message)
+                    .hint(format!("`kvctl fault kill n{}` ends it", node.id)));
             }
         }
         self.told_of(&running, did)
     }
 
     pub(crate) fn pause(&self, ids: &[u32]) -> Result<(), Failure> {
-        let running = self.in_state(ids, |state| state == State::Running, "doesn't run")?;
+        let running = self.in_state(ids, |state| state == State::Running, "isn't running")?;
         running.iter().try_for_each(|node| process::signal(node.pid, Signal::STOP))?;
         self.told_of(&running, "paused")
     }
@@ -51,11 +52,11 @@ impl Demo<'_> {
     pub(crate) fn resume(&self, ids: &[u32]) -> Result<(), Failure> {
         let paused = self.in_state(ids, |state| state == State::Paused, "isn't paused")?;
         paused.iter().try_for_each(|node| process::signal(node.pid, Signal::CONT))?;
-        self.told_of(&paused, "goes on")
+        self.told_of(&paused, "resumed")
     }
 
     pub(crate) async fn start(&self, ids: &[u32]) -> Result<(), Failure> {
-        let down = self.in_state(ids, |state| state == State::Gone, "runs already")?;
+        let down = self.in_state(ids, |state| state == State::Gone, "is already running")?;
         let mut started = Vec::new();
         for node in &down {
             let mut child = self.home.spawn(node.id, self.context.leash.as_deref())?;
@@ -69,7 +70,7 @@ impl Demo<'_> {
         if !self.has_majority(&started) {
             for node in &started {
                 message(format!(
-                    "node {} (pid {}) started; it serves once a majority runs",
+                    "node {} (pid {}) started; it will be ready once a majority is running",
                     node.id, node.pid
                 ));
             }
@@ -78,9 +79,9 @@ impl Demo<'_> {
         for node in &started {
             let runs = || self.home.state(node) != State::Gone;
             if !cluster::wait_ready(&node.http, runs).await {
-                let what = if runs() { "runs but isn't ready" } else { "ended at its start" };
+                let what = if runs() { "is running but isn't ready" } else { "exited during startup" };
                 let tail = self.home.log_tail(node.id, TAIL_LINES);
-                let message = format!("node {} {what}; its last words:\n{}", node.id, tail.trim_end());
+                let message = format!("node {} {what}; its log ends with:\n{}", node.id, tail.trim_end());
                 return Err(Failure::new(Exit::Failed, "NOT_READY", message)
                     .hint("`kvctl fault list` and `kvctl status` show what else is broken"));
             }

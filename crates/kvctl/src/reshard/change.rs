@@ -1,7 +1,7 @@
-//! Prints a change of the desired assignment, and optionally waits until its shards have moved.
+//! Makes a change of the desired assignment, and optionally waits until its shards have moved.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use client::Shardmaster;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -9,6 +9,7 @@ use serde_json::json;
 use wire::v1::{ChangeResponse, Migration, MigrationsResponse, ShardChange, ShardMap};
 
 use crate::context::Context;
+use crate::deadline::Deadline;
 use crate::failure::{Exit, Failure};
 use crate::output;
 use crate::settings::duration;
@@ -51,17 +52,19 @@ impl MigrationFilter {
     }
 }
 
-/// Waits for a change if requested, and prints it.
-pub(crate) async fn done(
+/// Requests a change, waits for it with `--wait`, and prints it. Repeating the request must be harmless.
+pub(crate) async fn make(
     what: &str,
-    change: ChangeResponse,
+    request: impl AsyncFn(&Shardmaster) -> Result<ChangeResponse, client::Error>,
     of: &MigrationFilter,
     args: &ChangeArgs,
     context: &Context,
-    shardmaster: &Shardmaster,
 ) -> Result<(), Failure> {
+    let deadline = Deadline::after(args.wait.then_some(args.wait_timeout));
+    let shardmaster = deadline.retry(async || context.client().await).await?.shardmaster();
+    let change = deadline.retry(async || Ok(request(&shardmaster).await?)).await?;
     if args.wait {
-        wait(&change, of, args.wait_timeout, shardmaster).await?;
+        wait(&change, of, &deadline, &shardmaster).await?;
     }
     if context.is_json() {
         let changes: Vec<_> = change.changes.iter().map(change_json).collect();
@@ -83,8 +86,9 @@ pub(crate) fn change_json(change: &ShardChange) -> serde_json::Value {
 
 fn text(what: &str, change: &ChangeResponse, args: &ChangeArgs) -> String {
     let count = change.changes.len();
+    let shards = output::plural(count as u64, "shard");
     if args.dry_run {
-        let mut text = format!("{what} would move {count} shards; nothing was changed\n");
+        let mut text = format!("{what} would move {shards}; nothing was changed\n");
         if count > 0 {
             text += &format!("{}\n", table(&change.changes));
         }
@@ -92,12 +96,12 @@ fn text(what: &str, change: &ChangeResponse, args: &ChangeArgs) -> String {
     }
     let config = change.config;
     if change.already {
-        return format!("{what}: it was so already (config {config})\n");
+        return format!("{what}: already done (config {config})\n");
     }
     match args.wait {
-        true => format!("{what}: config {config}, {count} shards moved\n"),
-        false if count == 0 => format!("{what}: config {config}, no shard moves\n"),
-        false => format!("{what}: config {config}, {count} shards are to move (`kvctl migration watch`)\n"),
+        true => format!("{what}: config {config}, {shards} moved\n"),
+        false if count == 0 => format!("{what}: config {config}, no shards need to move\n"),
+        false => format!("{what}: config {config}, {shards} will move (`kvctl migration watch`)\n"),
     }
 }
 
@@ -113,10 +117,9 @@ pub(crate) fn table(changes: &[ShardChange]) -> comfy_table::Table {
 async fn wait(
     change: &ChangeResponse,
     of: &MigrationFilter,
-    within: Duration,
+    deadline: &Deadline,
     shardmaster: &Shardmaster,
 ) -> Result<(), Failure> {
-    let end = Instant::now() + within;
     let mut wanted: BTreeMap<u32, u32> = change.changes.iter().map(|c| (c.shard, c.to)).collect();
     let mut bar: Option<ProgressBar> = None;
     loop {
@@ -135,11 +138,13 @@ async fn wait(
                 return Ok(());
             }
         }
-        if Instant::now() >= end {
-            let message =
-                format!("the change is made (config {}), but not all its shards moved yet", change.config);
+        if deadline.has_passed() {
+            let message = format!(
+                "the change was made (config {}), but some of its shards are still moving",
+                change.config
+            );
             return Err(Failure::new(Exit::Failed, "TIMEOUT", message)
-                .hint("`kvctl migration list` says what they wait for")
+                .hint("`kvctl migration list` shows what they are waiting for")
                 .executed());
         }
         tokio::time::sleep(POLL).await;
@@ -160,11 +165,10 @@ async fn look(
 }
 
 fn later<T>(answer: Result<T, client::Error>) -> Result<Option<T>, Failure> {
-    use client::ErrorKind::{Busy, NoLeader, Timeout, Unavailable};
     match answer {
         Ok(answer) => Ok(Some(answer)),
-        Err(error) if matches!(error.kind, Busy | NoLeader | Timeout | Unavailable) => Ok(None),
-        Err(error) => Err(error.into()),
+        Err(error) if error.is_temporary() => Ok(None),
+        Err(error) => Err(Failure::from(error).executed()),
     }
 }
 

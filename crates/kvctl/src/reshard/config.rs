@@ -1,4 +1,4 @@
-//! `config`: shows the numbered ShardMaps.
+//! `config`: shows the numbered shard maps.
 
 use serde_json::json;
 use wire::v1::{HistoryLine, ShardMap};
@@ -10,14 +10,14 @@ use crate::output::{self, message, plural};
 /// The commands of `config`.
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum ConfigCommand {
-    /// Show a ShardMap, which assigns shards to groups
+    /// Show a shard map, which assigns shards to groups
     #[command(after_help = "Examples:\n  kvctl config query\n  kvctl -o json config query 3")]
     Query {
-        /// Number of the ShardMap [default: the newest]
-        #[arg(value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+        /// Number of the shard map [default: the newest]
+        #[arg(value_name = "N", value_parser = crate::names::config)]
         number: Option<u64>,
     },
-    /// List the changes that created the ShardMaps, newest last
+    /// List the changes that created the shard maps, newest last
     #[command(after_help = "Example:\n  kvctl config history --limit 5")]
     History {
         /// Maximum number of changes
@@ -46,7 +46,10 @@ pub(crate) async fn run(command: &ConfigCommand, context: &Context) -> Result<()
             }
             history(&lines, context)?;
             if first > 1 && !context.is_json() {
-                message(format!("{} before these: --limit shows more", plural(first - 1, "change")));
+                message(format!(
+                    "{} not shown; raise --limit to see more",
+                    plural(first - 1, "earlier change")
+                ));
             }
             Ok(())
         }

@@ -1,10 +1,12 @@
 //! `group`: creates, removes and lists groups.
 
+use client::Shardmaster;
 use serde_json::json;
 
 use super::change::{self, ChangeArgs, MigrationFilter};
 use crate::context::Context;
 use crate::failure::Failure;
+use crate::names::{self, NodeList};
 use crate::output;
 
 /// The commands of `group`.
@@ -12,23 +14,23 @@ use crate::output;
 pub(crate) enum GroupCommand {
     /// Create a group on the given nodes and assign its share of the shards to it
     #[command(
-        after_help = "Examples:\n  kvctl group join 3 1 2 3 --wait\n  kvctl group join 3 1 2 3 --dry-run"
+        after_help = "Examples:\n  kvctl group join g3 n1 n2 n3 --wait\n  kvctl group join g3 n1 n2 n3 --dry-run"
     )]
     Join {
-        /// Number of the new group, from 1
-        #[arg(value_name = "G", value_parser = clap::value_parser!(u32).range(1..))]
+        /// The new group, such as g3
+        #[arg(value_name = "G", value_parser = names::shard_group)]
         group: u32,
         /// Nodes that hold its replicas
-        #[arg(required = true, value_name = "NODE", value_parser = clap::value_parser!(u32).range(1..))]
-        nodes: Vec<u32>,
+        #[arg(required = true, value_name = "NODE", value_parser = names::node_id_list)]
+        nodes: Vec<NodeList<u32>>,
         #[command(flatten)]
         change: ChangeArgs,
     },
     /// Remove a group after its shards have moved to other groups
-    #[command(after_help = "Example:\n  kvctl group leave 3 --wait")]
+    #[command(after_help = "Example:\n  kvctl group leave g3 --wait")]
     Leave {
         /// Group to remove
-        #[arg(value_name = "G", value_parser = clap::value_parser!(u32).range(1..))]
+        #[arg(value_name = "G", value_parser = names::shard_group)]
         group: u32,
         #[command(flatten)]
         change: ChangeArgs,
@@ -39,18 +41,17 @@ pub(crate) enum GroupCommand {
 }
 
 pub(crate) async fn run(command: &GroupCommand, context: &Context) -> Result<(), Failure> {
-    let client = context.client().await?;
-    let shardmaster = client.shardmaster();
     match command {
         GroupCommand::Join { group, nodes, change: args } => {
-            let change = shardmaster.join(*group, nodes, args.dry_run).await?;
-            let what = format!("join of group {group}");
-            change::done(&what, change, &MigrationFilter::To(*group), args, context, &shardmaster).await
+            let nodes = names::joined(nodes);
+            let join = async |shardmaster: &Shardmaster| shardmaster.join(*group, &nodes, args.dry_run).await;
+            change::make(&format!("adding group {group}"), join, &MigrationFilter::To(*group), args, context)
+                .await
         }
         GroupCommand::Leave { group, change: args } => {
-            let change = shardmaster.leave(*group, args.dry_run).await?;
-            let what = format!("leave of group {group}");
-            change::done(&what, change, &MigrationFilter::From(*group), args, context, &shardmaster).await
+            let leave = async |shardmaster: &Shardmaster| shardmaster.leave(*group, args.dry_run).await;
+            let what = format!("removing group {group}");
+            change::make(&what, leave, &MigrationFilter::From(*group), args, context).await
         }
         GroupCommand::List => list(context).await,
     }

@@ -62,7 +62,7 @@ async fn list(migrations: &MigrationsResponse, context: &Context) -> Result<(), 
         return output::object(all_json(migrations));
     }
     if migrations.migrations.is_empty() {
-        return output::line("no shard is on its way");
+        return output::line("no shards are moving");
     }
     let mut table = output::table(["shard", "from", "to", "epoch", "state", "copied", "reason"]);
     for migration in &migrations.migrations {
@@ -102,8 +102,20 @@ async fn watch(until_done: bool, context: &Context) -> Result<(), Failure> {
     let on_bars = !context.is_json() && output::progress_is_seen();
     let mut bars = Bars::default();
     let mut before: Option<MigrationsResponse> = None;
+    let mut is_in_outage = false;
     loop {
-        let now = shardmaster.migrations().await?;
+        let now = match shardmaster.migrations().await {
+            // An outage ends the command only at its start, when the endpoints may be wrong.
+            Err(error) if error.is_temporary() && before.is_some() => {
+                if !std::mem::replace(&mut is_in_outage, true) {
+                    bars.all.suspend(|| output::message(format!("waiting: {}", error.message)));
+                }
+                tokio::time::sleep(POLL).await;
+                continue;
+            }
+            answer => answer?,
+        };
+        is_in_outage = false;
         if on_bars {
             bars.show(&now);
         } else if before.as_ref() != Some(&now) {
@@ -135,7 +147,7 @@ fn news(
         output::line(format!("shard {}, {} -> {}: done", gone.shard, gone.from, gone.to))?;
     }
     if now.migrations.is_empty() {
-        output::line("no shard is on its way")?;
+        output::line("no shards are moving")?;
     }
     Ok(())
 }

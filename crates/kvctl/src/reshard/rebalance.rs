@@ -9,7 +9,7 @@ use super::change;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output;
-use crate::settings::duration;
+use crate::settings::{duration, percent};
 
 /// The commands of `rebalance`.
 #[derive(clap::Subcommand, Debug)]
@@ -50,11 +50,6 @@ enum BalanceBy {
     None,
     Count,
     Load,
-}
-
-fn percent(text: &str) -> Result<u32, String> {
-    let number = text.strip_suffix('%').unwrap_or(text);
-    number.parse().map_err(|_| format!("\"{text}\" isn't a percentage such as 20%"))
 }
 
 pub(crate) async fn run(command: &RebalanceCommand, context: &Context) -> Result<(), Failure> {
@@ -123,14 +118,15 @@ fn show(told: &RebalanceResponse, context: &Context) -> Result<(), Failure> {
         Duration::from_micros(policy.p99_max_us),
     );
     text += &match (told.paused, policy.by.as_str()) {
-        (true, _) => "does nothing: it is paused (`kvctl rebalance resume`)\n".to_owned(),
-        (false, "none" | "") => "does nothing: the policy is to balance nothing\n".to_owned(),
+        (true, _) => "rebalancing is paused (undo with `kvctl rebalance resume`)\n".to_owned(),
+        (false, "none" | "") => "rebalancing is off\n".to_owned(),
         _ if told.planned.is_empty() => {
-            format!("does nothing: {}\n", if told.last.is_empty() { "all is balanced" } else { &told.last })
+            let why = if told.last.is_empty() { "the groups are balanced" } else { &told.last };
+            format!("no moves are planned: {why}\n")
         }
         _ => format!(
-            "moves {} shards{}\n{}\n",
-            told.planned.len(),
+            "{} will move{}\n{}\n",
+            output::plural(told.planned.len() as u64, "shard"),
             after(&told.last),
             change::table(&told.planned)
         ),
@@ -155,6 +151,5 @@ mod tests {
         let load = PolicyArgs { by: Some(BalanceBy::Load), cooldown: Some(Duration::from_secs(30)), ..none };
         let expected = RebalancePolicy { by: "load".to_owned(), cooldown_ms: 30_000, ..policy.clone() };
         assert_eq!(load.over(policy), Some(expected));
-        assert_eq!((percent("20%"), percent("5")), (Ok(20), Ok(5)));
     }
 }

@@ -3,28 +3,29 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use client::Shardmaster;
 use serde_json::json;
 use wire::v1::{Migration, ShardLoad, ShardMap};
 
 use super::change::{self, ChangeArgs, MigrationFilter};
 use crate::context::Context;
 use crate::failure::Failure;
-use crate::nodes;
 use crate::output::{self, human_bytes};
+use crate::{names, nodes};
 
 /// The commands of `shard`.
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum ShardCommand {
     /// Move shards to a group
     #[command(
-        after_help = "Examples:\n  kvctl shard move 7 --to 2 --wait\n  kvctl shard move 0..16 40 --to 2"
+        after_help = "Examples:\n  kvctl shard move 7 --to g2 --wait\n  kvctl shard move 0..16 40 --to g2"
     )]
     Move {
         /// Shards to move: a single one, or A..B for those from A up to but not including B
-        #[arg(required = true, value_name = "S", value_parser = shards)]
+        #[arg(required = true, value_name = "S", value_parser = shards, value_delimiter = ',')]
         shards: Vec<Range<u32>>,
         /// Group that gets the shards
-        #[arg(long, value_name = "G", value_parser = clap::value_parser!(u32).range(1..))]
+        #[arg(long, value_name = "G", value_parser = names::shard_group)]
         to: u32,
         #[command(flatten)]
         change: ChangeArgs,
@@ -36,32 +37,19 @@ pub(crate) enum ShardCommand {
 
 /// Parses a half-open range `A..B`, or a single shard.
 fn shards(text: &str) -> Result<Range<u32>, String> {
-    let number = |text: &str| -> Result<u32, String> {
-        let number: u16 = text.parse().map_err(|_| format!("\"{text}\" isn't a shard number"))?;
-        Ok(u32::from(number))
-    };
-    let range = match text.split_once("..") {
-        Some((from, to)) => number(from)?..number(to)?,
-        None => {
-            let one = number(text)?;
-            one..one + 1
-        }
-    };
-    if range.is_empty() {
-        return Err("is empty: A..B goes from A to before B".to_owned());
-    }
-    Ok(range)
+    let range = names::range(text, names::shard)?;
+    // Shard numbers have 16 bits.
+    Ok(range.start as u32..range.end as u32)
 }
 
 pub(crate) async fn run(command: &ShardCommand, context: &Context) -> Result<(), Failure> {
     let ShardCommand::Move { shards, to, change: args } = command else { return list(context).await };
-    let shardmaster = context.client().await?.shardmaster();
     let mut all: Vec<u32> = shards.iter().cloned().flatten().collect();
     all.sort_unstable();
     all.dedup();
-    let change = shardmaster.move_shards(&all, *to, args.dry_run).await?;
-    let what = format!("move to group {to}");
-    change::done(&what, change, &MigrationFilter::Shards(all, *to), args, context, &shardmaster).await
+    let request = async |shardmaster: &Shardmaster| shardmaster.move_shards(&all, *to, args.dry_run).await;
+    let filter = MigrationFilter::Shards(all.clone(), *to);
+    change::make(&format!("assigning shards to group {to}"), request, &filter, args, context).await
 }
 
 /// The state of all shards.

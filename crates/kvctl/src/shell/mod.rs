@@ -15,7 +15,7 @@ use rustyline::history::DefaultHistory;
 use rustyline::{Config, Editor};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
-use crate::cli::{Cli, Command};
+use crate::cli::{Cli, Command, Headings as _};
 use crate::cluster::ParentDeathPipe;
 use crate::context::{Connected, Context};
 use crate::demo::DemoConsole;
@@ -165,7 +165,7 @@ impl Shell {
                     Err(failure) => failure.tell(settings::format(&flags)),
                 }
             }
-            Err(error) => usage::tell(&error),
+            Err(error) => usage::tell(error, words),
         }
     }
 
@@ -191,7 +191,8 @@ impl Shell {
 /// Returns the command line of the shell. The commands that would start another shell are hidden.
 fn definition() -> clap::Command {
     let command = Cli::command().no_binary_name(true).disable_version_flag(true);
-    command.mut_subcommand("demo", |demo| demo.hide(true)).mut_subcommand("shell", |shell| shell.hide(true))
+    let hide = |command: clap::Command| command.hide(true);
+    command.mut_subcommand("demo", hide).mut_subcommand("shell", hide).with_headings()
 }
 
 fn ended_with(code: u8) -> Result<(), Failure> {

@@ -1,5 +1,6 @@
 //! `status`: calls all nodes in parallel and shows the answers that arrive in time. It needs no quorum.
 
+pub(crate) mod health;
 mod problems;
 mod text;
 
@@ -14,7 +15,7 @@ use wire::v1::{
 };
 
 use crate::context::Context;
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::members::members_json;
 use crate::nodes::{self, Node, leader_of};
 use crate::output::{self, hex};
@@ -49,23 +50,6 @@ pub(crate) async fn run(args: &StatusArgs, context: &Context) -> Result<(), Fail
         picture.show(context, clear)?;
         tokio::time::sleep(REDRAW_EVERY).await;
     }
-}
-
-/// Checks whether every group has a leader, for use in scripts.
-pub(crate) async fn health(context: &Context) -> Result<(), Failure> {
-    let picture = ClusterStatus::take(context).await?;
-    let problems = match picture.nobody() {
-        Some(nobody) => return Err(nobody),
-        None => picture.outages(),
-    };
-    if context.is_json() {
-        output::object(json!({ "healthy": problems.is_empty(), "problems": problems }))?;
-    }
-    if !problems.is_empty() {
-        return Err(Failure::new(Exit::Unavailable, "UNHEALTHY", problems.join("; "))
-            .hint("`kvctl status` shows nodes and groups"));
-    }
-    if context.is_json() { Ok(()) } else { output::line("healthy: every group has a leader") }
 }
 
 /// Returns one sentence for each group that can't be written to.
@@ -243,6 +227,7 @@ fn ballot_json(replica: &ReplicaStatus) -> Json {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::failure::Exit;
 
     /// Returns the state of group 1 on three nodes: a follower that is one slot behind, the leader, and a
     /// node that is down.

@@ -6,6 +6,7 @@ use wire::v1::{Faults, ReplicaStatus};
 
 use super::{ClusterStatus, name};
 use crate::nodes::leader_of;
+use crate::output::plural;
 
 /// A replica is behind if it has to apply more slots than this.
 const BEHIND_SLOTS: u64 = 1000;
@@ -23,6 +24,9 @@ impl ClusterStatus {
             let voters = replicas.values().flat_map(|replica| replica.voters.iter().copied());
             members.entry(*group).or_default().extend(replicas.keys().copied().chain(voters));
         }
+        if members.is_empty() {
+            return vec!["no node has started its replicas yet".to_owned()];
+        }
         let leaderless = members.iter().filter(|(group, _)| leader_of(**group, &self.answers).is_none());
         leaderless
             .map(|(group, members)| {
@@ -34,11 +38,42 @@ impl ClusterStatus {
             .collect()
     }
 
+    /// Returns the groups that have a leader, but would lose their majority if one more replica failed.
+    pub(super) fn risks(&self) -> Vec<String> {
+        let risk = |(group, replicas): (u32, BTreeMap<u32, &ReplicaStatus>)| {
+            let leader = leader_of(group, &self.answers)?;
+            let voters = &replicas.get(&leader)?.voters;
+            let failed: Vec<String> =
+                voters.iter().filter_map(|node| self.impairment(*node, replicas.get(node), leader)).collect();
+            let (working, majority) = (voters.len() - failed.len(), voters.len() / 2 + 1);
+            let why = if failed.is_empty() {
+                format!("it has only {}", plural(voters.len() as u64, "replica"))
+            } else {
+                format!("{working} of {} replicas available ({})", voters.len(), failed.join(", "))
+            };
+            (working <= majority).then(|| format!("{}: {why}", name(group)))
+        };
+        self.groups().into_iter().filter_map(risk).collect()
+    }
+
+    /// Says why a voter doesn't help its leader to form a majority, if it doesn't.
+    fn impairment(&self, node: u32, replica: Option<&&ReplicaStatus>, leader: u32) -> Option<String> {
+        let status = self.answers.iter().flatten().find(|status| status.node == node);
+        match (status, replica) {
+            (None, _) => Some(format!("n{node} is down")),
+            (Some(status), _) if status.condition != "ok" => Some(format!("n{node}: {}", status.condition)),
+            (Some(_), None) => Some(format!("n{node} hasn't started its replica")),
+            (Some(_), Some(replica)) if node != leader && replica.leader != leader => {
+                Some(format!("n{node} doesn't follow the leader"))
+            }
+            (Some(_), Some(_)) => None,
+        }
+    }
+
     fn awaited_backup(&self) -> Option<String> {
         let shards: u64 = self.answers.iter().flatten().map(|status| u64::from(status.awaiting_backup)).sum();
-        (shards > 0).then(|| {
-            format!("waiting for `kvctl backup restore` to load {}", crate::output::plural(shards, "shard"))
-        })
+        (shards > 0)
+            .then(|| format!("waiting for `kvctl backup restore` to load {}", plural(shards, "shard")))
     }
 
     /// Returns the nodes that answer but don't follow the leader of a group, each with these groups.
@@ -83,7 +118,7 @@ impl ClusterStatus {
         }
         for (node, faults) in self.nodes.iter().zip(&self.faults) {
             if let Some(injected) = faults.as_ref().and_then(injected) {
-                warnings.push(format!("{}: {injected} (`kvctl fault heal` ends it)", node.name()));
+                warnings.push(format!("{}: {injected} (undo with `kvctl fault heal`)", node.name()));
             }
         }
         warnings
@@ -110,10 +145,10 @@ fn injected(faults: &Faults) -> Option<String> {
         parts.push(format!("cut off from {}", list(&mut cut.into_iter())));
     }
     if !deaf.is_empty() {
-        parts.push(format!("hears nothing from {}", list(&mut deaf.into_iter())));
+        parts.push(format!("receives nothing from {}", list(&mut deaf.into_iter())));
     }
     if mute().next().is_some() {
-        parts.push(format!("isn't heard by {}", list(&mut mute())));
+        parts.push(format!("can't send to {}", list(&mut mute())));
     }
     if faults.loss_percent > 0 {
         parts.push(format!("loses {} % of messages", faults.loss_percent));
@@ -146,6 +181,34 @@ mod tests {
     }
 
     #[test]
+    fn a_group_without_a_spare_replica_is_at_risk() {
+        let mut picture = picture();
+        assert_eq!(picture.risks(), ["group 1: 2 of 3 replicas available (n3 is down)"]);
+
+        let mut third = picture.answers[0].as_ref().unwrap().clone();
+        third.node = 3;
+        picture.answers[2] = Ok(third);
+        assert!(picture.risks().is_empty());
+
+        picture.answers[2].as_mut().unwrap().replicas[0].leader = 0;
+        assert!(picture.risks()[0].contains("n3 doesn't follow the leader"));
+        picture.answers[2].as_mut().unwrap().condition = "the disk is full".to_owned();
+        assert!(picture.risks()[0].contains("n3: the disk is full"));
+
+        picture.answers[1].as_mut().unwrap().replicas[0].voters = vec![2];
+        assert_eq!(picture.risks(), ["group 1: it has only 1 replica"]);
+    }
+
+    #[test]
+    fn a_cluster_without_groups_is_not_healthy() {
+        let mut picture = picture();
+        for status in picture.answers.iter_mut().flatten() {
+            status.replicas.clear();
+        }
+        assert_eq!(picture.outages(), ["no node has started its replicas yet"]);
+    }
+
+    #[test]
     fn replicas_that_are_cut_off_or_behind_are_named() {
         let mut picture = picture();
         assert_eq!(picture.warnings(), ["n3 is down: no answer in 900 ms"]);
@@ -166,7 +229,7 @@ mod tests {
             enabled: true,
             ..Faults::default()
         };
-        let expected = "cut off from n2, hears nothing from n3, isn't heard by n4, loses 5 % of messages, 50 ms of delay to n2";
+        let expected = "cut off from n2, receives nothing from n3, can't send to n4, loses 5 % of messages, 50 ms of delay to n2";
         assert_eq!(injected(&faults).unwrap(), expected);
         assert_eq!(injected(&Faults { enabled: true, ..Faults::default() }), None);
     }

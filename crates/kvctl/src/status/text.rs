@@ -24,7 +24,7 @@ impl ClusterStatus {
             let paused = if moving.paused { ", rebalancing is paused" } else { "" };
             let _ = writeln!(
                 text,
-                "\n{} on the way{paused} (`kvctl migration list`)",
+                "\n{} moving{paused} (`kvctl migration list`)",
                 plural(moving.migrations.len() as u64, "shard")
             );
         }
@@ -39,12 +39,12 @@ impl ClusterStatus {
                 .map(name)
                 .collect();
             let under_way =
-                if led.is_empty() { String::new() } else { format!(", and hands over {}", led.join(", ")) };
-            let _ = writeln!(text, "\nn{node} is drained{under_way} (`kvctl node resume {node}` ends that)");
+                if led.is_empty() { String::new() } else { format!(", but still leads {}", led.join(", ")) };
+            let _ = writeln!(text, "\nn{node} is drained{under_way} (undo with `kvctl node resume n{node}`)");
         }
         let (outages, warnings) = (self.outages(), self.warnings());
         if outages.is_empty() && warnings.is_empty() {
-            let _ = writeln!(text, "\n{}", painted("nothing is wrong", Color::Green));
+            let _ = writeln!(text, "\n{}", painted("no problems found", Color::Green));
             return text;
         }
         text.push('\n');
@@ -70,7 +70,7 @@ impl ClusterStatus {
                     let state = if is_drained { "drained" } else { "up" };
                     row.push(Cell::new(state).fg(Color::Green));
                 }
-                Ok(_) => row.push(Cell::new("not well").fg(Color::Yellow)),
+                Ok(_) => row.push(Cell::new("unhealthy").fg(Color::Yellow)),
                 Err(_) => row.push(Cell::new("down").fg(Color::Red)),
             }
             if let Ok(status) = answer {

@@ -119,7 +119,7 @@ impl List {
             *id != shardmaster::ids::SHARDMASTER.0 && !spoke.contains(id)
         });
         let mut problems: Vec<String> = silent
-            .map(|id| format!("group {id}: no leader answers, so its transactions aren't shown"))
+            .map(|id| format!("group {id}: no leader is reachable, so its transactions aren't shown"))
             .collect();
         for (node, answer) in nodes.iter().zip(told) {
             if let Err(failure) = answer {
@@ -139,7 +139,7 @@ impl List {
         let mut text = String::new();
         if self.tries.is_empty() {
             let known = if self.problems.is_empty() { "" } else { "known to be " };
-            let _ = writeln!(text, "no transaction over several groups is {known}under way");
+            let _ = writeln!(text, "no cross-group transaction is {known}in progress");
         } else {
             let header = ["transaction", "state", "age", "coordinator", "participants", "waits for", "keys"];
             let mut table = output::table(header);
@@ -339,7 +339,7 @@ mod tests {
     #[test]
     fn what_cannot_be_seen_is_said() {
         let list = list();
-        let silent = "group 3: no leader answers, so its transactions aren't shown";
+        let silent = "group 3: no leader is reachable, so its transactions aren't shown";
         assert_eq!(list.problems, [silent, "n3 doesn't answer: no answer in 900 ms"]);
         assert!(list.text().contains(silent));
     }

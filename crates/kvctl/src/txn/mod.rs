@@ -39,7 +39,7 @@ pub(crate) struct TxnArgs {
 pub(crate) enum TxnCommand {
     /// List the transactions in progress that involve several groups, with the keys they have locked
     #[command(
-        after_help = "Example:\n  kvctl txn list\n\nNeeds no quorum: what the leaders that answer know is shown."
+        after_help = "Example:\n  kvctl txn list\n\nNeeds no quorum: it shows what the reachable leaders know."
     )]
     List,
 }
@@ -71,9 +71,7 @@ pub(crate) async fn run(args: &TxnArgs, context: &Context) -> Result<(), Failure
     let is_empty =
         script.txn.then.is_empty() && script.txn.otherwise.is_empty() && script.expiries.is_empty();
     if is_empty && !has_compares {
-        return Err(
-            Failure::usage("the transaction is empty").hint("`kvctl txn --help` shows how it is written")
-        );
+        return Err(Failure::usage("the transaction is empty").hint("`kvctl txn --help` explains the syntax"));
     }
     let client = context.client().await?;
     let Script { txn, numbers, expiries, .. } = script.clone();
@@ -81,7 +79,7 @@ pub(crate) async fn run(args: &TxnArgs, context: &Context) -> Result<(), Failure
     show::reply(&script.txn, has_compares, &reply, context)?;
     if !reply.held && !script.has_else {
         // Like a `cas` that finds another value, the transaction ran but changed nothing.
-        return Err(Failure::new(Exit::Precondition, "COMPARE_FAILED", "a compare doesn't hold").executed());
+        return Err(Failure::new(Exit::Precondition, "COMPARE_FAILED", "a comparison failed").executed());
     }
     Ok(())
 }
@@ -101,7 +99,9 @@ fn read_file(path: &std::path::Path) -> Result<String, Failure> {
 
 async fn read_stdin(context: &Context) -> Result<String, Failure> {
     if !context.stdin_is_free {
-        return Err(Failure::usage("stdin is the shell's own here").hint("txn FILE, or txn -c TEXT"));
+        return Err(
+            Failure::usage("stdin isn't available in the shell").hint("use `txn FILE` or `txn -c TEXT`")
+        );
     }
     let mut bytes = Vec::new();
     let read = tokio::io::stdin().take(TEXT_BYTES_MAX).read_to_end(&mut bytes).await;
@@ -115,7 +115,7 @@ fn whole(text: Vec<u8>) -> Result<Vec<u8>, Failure> {
         return Ok(text);
     }
     Err(Failure::new(Exit::Limit, "TOO_LARGE", "the text is too large for a transaction")
-        .hint("@FILE carries a value"))
+        .hint("use @FILE for large values"))
 }
 
 /// Prompts for the blocks. If the `else` block is empty, a compare that doesn't hold is reported as a
@@ -129,7 +129,7 @@ async fn ask(context: &Context) -> Result<Script, Failure> {
 
 async fn ask_blocks(script: &mut Script, context: &Context) -> Result<(), Failure> {
     message(
-        "An empty line ends a block, Ctrl-D the last one, Ctrl-C gives up. `kvctl txn --help` shows what can be said.",
+        "An empty line ends a block, Ctrl-D ends the input, and Ctrl-C cancels. `kvctl txn --help` explains the syntax.",
     );
     let failed = |error: &dyn std::fmt::Display| Failure::new(Exit::Failed, "TERMINAL", error.to_string());
     let mut editor = DefaultEditor::new().map_err(|e| failed(&e))?;

@@ -13,8 +13,9 @@ use crate::values::Value;
 
 /// The explanation in `kvctl txn --help`.
 pub(crate) const HELP: &str = "\
-The text has up to three blocks. All compares are judged on one state; if all hold, or there are none, `then` is run,
-else `else`, each in one step and in order. Lines before the first block go where they fit: compares, or `then`.
+A transaction has up to three blocks. If all comparisons hold, or there are none, the operations under `then` run;
+otherwise those under `else` run. They run in order, as one atomic step. Without headings, comparisons belong to
+`compare` and operations to `then`.
 
   compare:                     then: and else:
     value K = V                  get K               copy FROM TO
@@ -23,22 +24,22 @@ else `else`, each in one step and in order. Lines before the first block go wher
     absent K                     del K...            cas K OLD NEW
                                                      cas --absent K NEW
 
-  `put K V --ttl TIME`, `expire K TIME` and `persist K` change when a key expires, after all operations of their block.
+  `--ttl TIME` after put or cas, `expire K TIME` and `persist K` change when a key expires, at the end of their block.
 
-  = may be != < > too. An absent key has version 0, and no value: only != holds of it. `copy` reads the state before the
-  transaction; every other operation sees what earlier ones did. If an operation can't be done (a cas that meets another
-  value, an incr of a word), nothing is changed.
+  Instead of =, you can write !=, < or >. An absent key has version 0 and no value, so only != holds for its value.
+  `copy` reads the state before the transaction; all other operations see the effects of earlier ones. If an operation
+  fails (a cas that finds a different value, an incr of a value that isn't a number), nothing is changed.
 
   `value K > 30` compares numbers, as do < >= <= with a whole number: 100 is greater than 30. As for incr, an absent key
   counts as 0; if the value isn't a whole number, the compare doesn't hold. In quotes, `value K > \"30\"`, and with any
   other text, < and > compare byte by byte, so that \"9\" is greater than \"30\". = and != always compare bytes.
 
-Lines are split into words as in `kvctl shell`: quotes, \\ and # work, ; ends a line. So JSON stands in single quotes:
-put K '{\"a\":1}'. V may be @FILE. At a terminal the blocks are asked for one after the other; an empty line ends one.
+Lines are split into words as in `kvctl shell`: quotes, \\ and # work, ; ends a line. Put JSON in single quotes:
+put K '{\"a\":1}'. V may be @FILE. On a terminal, kvctl prompts for each block; an empty line ends it.
 
-If a compare doesn't hold, that is exit code 4 without an `else` block, and 0 with one.
+If a comparison fails, the exit code is 4, or 0 if there is an `else` block.
 
-Example, in a file buy.txn and, without its else, in one line:
+Example, as a file buy.txn, and on one line without the `else` block:
   compare:
     value seat/12a = free
   then:
@@ -144,14 +145,14 @@ impl Script {
                 self.expiries.extend(expiry.map(KeyExpiry::otherwise));
             }
             (Some(_), true) => {
-                return Err(
-                    Failure::usage(format!("{} is a compare", words[0])).hint("it goes under compare:")
-                );
+                return Err(Failure::usage(format!("{} is a comparison", words[0]))
+                    .hint("move it to the `compare:` block"));
             }
             (Some(Block::Compare), false) => {
-                let message = format!("{} isn't a compare", quoted(words[0].as_bytes()));
-                return Err(Failure::usage(message)
-                    .hint("value, version, present, absent; operations go under then:"));
+                let message = format!("{} isn't a comparison", quoted(words[0].as_bytes()));
+                return Err(Failure::usage(message).hint(
+                    "comparisons are value, version, present and absent; operations go under `then:`",
+                ));
             }
         }
         Ok(())
@@ -171,14 +172,14 @@ pub(super) fn is_inline(text: &str) -> bool {
 async fn value(word: &str, context: &Context) -> Result<Vec<u8>, Failure> {
     match Value::from(std::ffi::OsString::from(word)) {
         Value::Stdin => {
-            Err(Failure::usage("a value in a transaction can't come from stdin").hint("@FILE can"))
+            Err(Failure::usage("a value in a transaction can't come from stdin").hint("use @FILE instead"))
         }
         value => value.read(context).await,
     }
 }
 
 fn number<N: std::str::FromStr>(word: &str) -> Result<N, Failure> {
-    word.parse().map_err(|_| Failure::usage(format!("{} isn't such a number", quoted(word.as_bytes()))))
+    word.parse().map_err(|_| Failure::usage(format!("{} isn't a valid number here", quoted(word.as_bytes()))))
 }
 
 fn relation(word: &str) -> Result<Relation, Failure> {
@@ -201,7 +202,7 @@ fn number_compare(words: &[&str], is_quoted: bool) -> Result<Option<NumberCompar
         return match sign.len() {
             1 => Ok(None),
             _ => Err(Failure::usage(format!("{sign} compares whole numbers only"))
-                .hint("< and > compare text, too")),
+                .hint("to compare text, use < or >")),
         };
     }
     let given: i64 = number(given)?;
@@ -211,7 +212,7 @@ fn number_compare(words: &[&str], is_quoted: bool) -> Result<Option<NumberCompar
         "<=" => (Relation::Less, given.checked_add(1)),
         _ => (Relation::Greater, given.checked_sub(1)),
     };
-    let number = number.ok_or_else(|| Failure::usage(format!("{sign} {given} holds of every number")))?;
+    let number = number.ok_or_else(|| Failure::usage(format!("{sign} {given} is true for every number")))?;
     Ok(Some(NumberCompare::new(key, relation, number)))
 }
 
@@ -235,6 +236,9 @@ fn split_expiry<'a, 'b>(words: &'a [&'b str]) -> Result<(&'a [&'b str], Option<K
     match words {
         [put @ .., "--ttl", time] if put.first() == Some(&"put") && put.len() == 3 => {
             Ok((put, after(put[1], time)?))
+        }
+        [cas @ .., "--ttl", time] if cas.first() == Some(&"cas") && cas.len() == 4 => {
+            Ok((cas, after(if cas[1] == "--absent" { cas[2] } else { cas[1] }, time)?))
         }
         ["expire", key, time] => Ok((&[], after(key, time)?)),
         ["persist", key] => Ok((&[], Some(KeyExpiry::new(key, None)))),
@@ -281,12 +285,12 @@ fn misused(word: &str) -> Failure {
         "copy" => "copy FROM TO",
         "swap" => "swap A B",
         _ => {
-            let message = format!("{} is no operation of a transaction", quoted(word.as_bytes()));
+            let message = format!("{} isn't an operation of a transaction", quoted(word.as_bytes()));
             return Failure::usage(message)
                 .hint("get, put, append, del, incr, cas, copy, swap, expire, persist");
         }
     };
-    Failure::usage(format!("{word} is used otherwise")).hint(usage)
+    Failure::usage(format!("wrong arguments for {word}")).hint(usage)
 }
 
 #[cfg(test)]

@@ -213,7 +213,7 @@ fn a_cluster_that_is_no_demo_is_only_watched() {
     for (path, body) in [("/v1/live/command", r#"{"line":"put a b"}"#), ("/v1/live/load", r#"{"rate":20}"#)] {
         let refused = console.post(path, body);
         assert_eq!(refused.status, 403, "{path}");
-        assert_eq!(refused.json()["error"], "only watching: this isn't a demo cluster");
+        assert_eq!(refused.json()["error"], "the console is read-only, because this isn't a demo cluster");
     }
     assert_eq!(console.post("/v1/live/command", &"x".repeat(70_000)).status, 413);
     assert!(cluster.writes().is_empty());

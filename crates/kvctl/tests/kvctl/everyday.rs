@@ -29,17 +29,78 @@ fn keys_are_read_and_removed_by_prefix() {
     }
     run(&cluster, &["put", "other", "stays"]);
     assert_eq!(run(&cluster, &["get", "--prefix", "user/00"]).1.lines().count(), 10);
-    assert_eq!(
-        run(&cluster, &["del", "--prefix", "user/00"]).1,
-        "10 keys that begin with \"user/00\" removed\n"
-    );
+    assert_eq!(run(&cluster, &["del", "--prefix", "user/00"]).1, "10 keys with prefix \"user/00\" removed\n");
     assert_eq!(
         run(&cluster, &["rm", "user/", "--prefix", "-o", "json"]).1,
         "{\"v\":1,\"prefix\":\"user/\",\"removed\":290}\n"
     );
     assert_eq!(run(&cluster, &["scan"]).1, "other\tstays\n");
     let (code, _, stderr) = run(&cluster, &["del", "--prefix", ""]);
-    assert!(code == 2 && stderr.contains("an empty prefix means all keys"), "{code}: {stderr}");
+    assert!(code == 2 && stderr.contains("`kvctl del --all`"), "{code}: {stderr}");
+    assert_eq!(run(&cluster, &["del", "--all", "other"]).0, 2);
+    run(&cluster, &["put", "", "the empty key"]);
+    assert_eq!(run(&cluster, &["del", "--all"]).1, "2 keys removed\n");
+    assert_eq!(run(&cluster, &["scan"]).1, "");
+}
+
+#[test]
+fn get_with_a_prefix_takes_the_flags_of_scan() {
+    let cluster = Fake::start(2);
+    run(&cluster, &["mput", "user/a=1", "user/b=2", "zone=3"]);
+    assert_eq!(run(&cluster, &["get", "user", "--prefix", "--keys-only"]).1, "user/a\nuser/b\n");
+    assert_eq!(run(&cluster, &["get", "", "--prefix", "--limit", "1"]).1, "user/a\t1\n");
+    assert_eq!(run(&cluster, &["scan", "--prefix", "z"]).1, "zone\t3\n");
+    let (code, _, stderr) = run(&cluster, &["get", "zone", "--keys-only"]);
+    assert!(code == 2 && stderr.contains("need --prefix"), "{code}: {stderr}");
+}
+
+/// Returns the time to live of a key in hours, rounded up.
+fn hours_left(cluster: &Fake, key: &str) -> Option<u64> {
+    let json: serde_json::Value = serde_json::from_str(&run(cluster, &["-o", "json", "ttl", key]).1).unwrap();
+    json["ttl_ms"].as_u64().map(|ms| ms.div_ceil(3_600_000))
+}
+
+#[test]
+fn cas_and_mput_set_a_time_to_live_only_when_they_write() {
+    let cluster = Fake::start(2);
+    assert_eq!(run(&cluster, &["cas", "--absent", "k", "me", "--ttl", "23h30m"]).1, "2 bytes\n");
+    assert_eq!(hours_left(&cluster, "k"), Some(24));
+    for line in ["cas --absent k you", "cas k you me", "cas absent you me"] {
+        let words: Vec<&str> = line.split(' ').collect();
+        let refused = run(&cluster, &[&words[..], &["--ttl", "1h"]].concat());
+        assert_eq!((refused.0, &refused), (4, &run(&cluster, &words)), "{line}");
+    }
+    assert_eq!(hours_left(&cluster, "k"), Some(24));
+    assert_eq!(run(&cluster, &["cas", "k", "me", "you", "--ttl", "1.5h"]).0, 0);
+    assert_eq!((run(&cluster, &["get", "k"]).1.as_str(), hours_left(&cluster, "k")), ("you\n", Some(2)));
+
+    assert_eq!(run(&cluster, &["mput", "a=1", "k=2", "--ttl", "2.5h"]).0, 0);
+    assert_eq!(run(&cluster, &["txn", "-c", "cas --absent b 1 --ttl 2.5h"]).0, 0);
+    assert_eq!(["a", "k", "b"].map(|key| hours_left(&cluster, key)), [Some(3); 3]);
+}
+
+#[test]
+fn a_counter_gets_a_time_to_live_once() {
+    let cluster = Fake::start(1);
+    assert_eq!(run(&cluster, &["incr", "new", "--ttl", "1.5h"]).1, "1\n");
+    assert_eq!(run(&cluster, &["incr", "new", "5", "--ttl", "1d"]).1, "6\n");
+    assert_eq!(run(&cluster, &["append", "new", "x", "--ttl", "1d"]).1, "2 bytes\n");
+    assert_eq!(hours_left(&cluster, "new"), Some(2), "the window doesn't move");
+
+    run(&cluster, &["mput", "permanent=7", "word=x"]);
+    assert_eq!(run(&cluster, &["incr", "permanent", "--ttl", "1.5h"]).1, "8\n");
+    assert_eq!(run(&cluster, &["incr", "word", "--ttl", "1.5h"]).0, 4);
+    assert_eq!([hours_left(&cluster, "permanent"), hours_left(&cluster, "word")], [Some(2), None]);
+}
+
+#[test]
+fn the_hinted_rename_moves_a_value_and_spares_the_target_of_an_absent_key() {
+    let cluster = Fake::start(2);
+    let hint = run(&cluster, &["rename", "a", "b"]).2;
+    let rename = ["txn", "-c", hint.split('\'').nth(1).unwrap()];
+    run(&cluster, &["put", "OLD", "1"]);
+    assert_eq!([run(&cluster, &rename).0, run(&cluster, &rename).0], [0, 4]);
+    assert_eq!(run(&cluster, &["scan"]).1, "NEW\t1\n");
 }
 
 /// Commands of etcdctl and redis-cli.

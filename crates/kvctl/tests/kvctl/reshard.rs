@@ -32,7 +32,7 @@ fn groups_come_and_go() {
     );
     assert_eq!(cluster.world.owners.lock().iter().filter(|group| **group == 3).count(), 3);
     let again = run(&cluster, &["group", "join", "3", "1", "2", "3", "--wait"]);
-    assert_eq!(again, (0, "join of group 3: it was so already (config 2)\n".into(), String::new()));
+    assert_eq!(again, (0, "adding group 3: already done (config 2)\n".into(), String::new()));
 
     let groups = json_of(&cluster, &["group", "list"]);
     assert_eq!(
@@ -107,7 +107,7 @@ fn shards_move_and_are_listed() {
         stdout.contains("shard 0, 1 -> 2: copying 3/10\n") && stdout.contains("shard 0, 1 -> 2: done\n"),
         "{stdout}"
     );
-    assert_eq!(run(&cluster, &["migration", "list"]).1, "no shard is on its way\n");
+    assert_eq!(run(&cluster, &["migration", "list"]).1, "no shards are moving\n");
 }
 
 #[test]
@@ -158,7 +158,7 @@ fn the_balance_is_told_and_set() {
         json!({ "by": "load", "tolerance_percent": 20, "cooldown_ms": 30_000, "p99_max_us": 50_000 });
     assert_eq!(json_of(&cluster, &args)["policy"], policy);
     assert_eq!(json_of(&cluster, &["rebalance", "pause"])["paused"], true);
-    assert!(run(&cluster, &["rebalance", "status"]).1.contains("does nothing: it is paused"));
+    assert!(run(&cluster, &["rebalance", "status"]).1.contains("rebalancing is paused"));
     assert_eq!(json_of(&cluster, &["rebalance", "resume"])["paused"], false);
     assert_eq!(json_of(&cluster, &["rebalance", "run"])["planned"], json!([]));
     assert_eq!(json_of(&cluster, &["rebalance", "status"])["policy"], policy);
@@ -200,17 +200,19 @@ fn nodes_are_drained_and_resumed() {
         nodes.iter().map(|node| (node["drained"].clone(), node["leads"].clone())).collect::<Vec<_>>()
     };
     assert_eq!(leads(&cluster)[0], (json!(false), json!([1, 2])), "nothing was changed");
+    let list = run(&cluster, &["node", "list"]).1;
+    assert!(list.lines().any(|line| line.contains(" n1 ") && line.trim_end().ends_with("g1 g2")), "{list}");
 
-    let (code, stdout, stderr) = run(&cluster, &["node", "drain", "1", "--wait"]);
+    let (code, stdout, stderr) = run(&cluster, &["node", "drain", "leader", "--wait"]);
     assert_eq!((code, stderr.as_str()), (0, ""));
     assert_eq!(
         stdout,
-        "group 1: n2 will lead instead of n1\ngroup 2: n3 will lead instead of n1\nn1 leads no group, and can be stopped\n"
+        "group 1: n2 will lead instead of n1\ngroup 2: n3 will lead instead of n1\nn1 leads no group and can be stopped\n"
     );
     assert_eq!(leads(&cluster)[0], (json!(true), json!([])));
-    assert!(run(&cluster, &["status"]).1.contains("\nn1 is drained (`kvctl node resume 1` ends that)\n"));
+    assert!(run(&cluster, &["status"]).1.contains("\nn1 is drained (undo with `kvctl node resume n1`)\n"));
     let again = run(&cluster, &["node", "drain", "1"]);
-    assert_eq!(again, (0, "no leader will change\nn1 is drained already\n".into(), String::new()));
+    assert_eq!(again, (0, "no leader will change\nn1 is already drained\n".into(), String::new()));
     let (code, _, stderr) = run(&cluster, &["member", "transfer-leader", "--group", "1", "--to", "1"]);
     assert!(code == 4 && stderr.contains("n1 is drained"), "{stderr}");
 
@@ -230,9 +232,12 @@ fn nodes_and_members_are_replaced() {
 
     let change = ["member", "replace", "--group", "1", "3", "--with", "4", "--wait"];
     let done = run(&cluster, &change);
-    let said = "group 1: n1 n2 n3 become n1 n2 n4; n4 copies the data first\ndone\n";
+    let said = "group 1: members n1 n2 n3 -> n1 n2 n4; the data is first copied to n4\ndone\n";
     assert_eq!(done, (0, said.into(), String::new()));
     let groups = &json_of(&cluster, &["member", "list"])["groups"];
     assert_eq!((&groups[0]["voters"], &groups[1]["voters"]), (&json!([1, 2, 3]), &json!([1, 2, 4])));
-    assert_eq!(run(&cluster, &change), (0, "no group changes\nit was so already\n".into(), String::new()));
+    assert_eq!(
+        run(&cluster, &change),
+        (0, "no group will change\nnothing to do: the change was already made\n".into(), String::new())
+    );
 }

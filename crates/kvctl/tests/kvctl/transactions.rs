@@ -34,7 +34,7 @@ fn many_keys_at_once() {
     );
 
     assert_eq!(run(&cluster, &["swap", "a", "d"]).1, "\"a\" and \"d\" swapped\n");
-    assert_eq!(run(&cluster, &["swap", "a", "e"]).1, "\"e\" has the value of \"a\", which is absent now\n");
+    assert_eq!(run(&cluster, &["swap", "a", "e"]).1, "\"e\" was absent, so \"a\" was moved to it\n");
     assert_eq!(run(&cluster, &["mget", "d", "e"]).1, "d\t1\ne\tin\n");
     assert_eq!(run(&cluster, &["swap", "x", "y"]).0, 3);
 
@@ -88,7 +88,7 @@ fn exit_codes_of_transactions() {
     run(&cluster, &["put", "word", "text"]);
     let (code, stdout, stderr) = run(&cluster, &["txn", "-c", "value word = other; put word x"]);
     assert_eq!((code, stdout.as_str()), (4, ""));
-    assert_eq!(stderr, "error[COMPARE_FAILED]: a compare doesn't hold\noutcome: nothing was written\n");
+    assert_eq!(stderr, "error[COMPARE_FAILED]: a comparison failed\noutcome: nothing was written\n");
     assert_eq!(run(&cluster, &["txn", "-c", "value word = other; put word x; else:"]).0, 0);
     let (code, stdout, _) = run(&cluster, &["-o", "json", "txn", "-c", "version word > 9; get word"]);
     assert_eq!((code, &json_of(&stdout)["held"]), (4, &json!(false)));

@@ -107,7 +107,7 @@ impl RunningLoad {
         self.over.send_replace(true);
         if timeout(STOP_WITHIN, &mut self.task).await.is_err() {
             self.task.abort();
-            output::message("the cluster doesn't answer, so keys that begin with demo/ are left in it");
+            output::message("the cluster is unreachable, so the keys with the prefix demo/ weren't deleted");
         }
     }
 }

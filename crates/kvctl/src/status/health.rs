@@ -1,0 +1,65 @@
+//! `health`: checks whether every group has a leader, and whether it would survive another failure.
+
+use std::time::Duration;
+
+use serde_json::json;
+
+use super::ClusterStatus;
+use crate::context::Context;
+use crate::deadline::Deadline;
+use crate::failure::{Exit, Failure};
+use crate::output;
+use crate::settings::duration;
+
+/// Arguments of `health`.
+#[derive(clap::Args, Debug)]
+pub(crate) struct HealthArgs {
+    /// Wait up to TIME for the cluster to become healthy [default without TIME: 5m]
+    #[arg(long, value_name = "TIME", num_args = 0..=1, default_missing_value = "5m", value_parser = duration)]
+    wait: Option<Duration>,
+}
+
+pub(crate) async fn run(args: &HealthArgs, context: &Context) -> Result<(), Failure> {
+    let deadline = Deadline::after(args.wait);
+    // A demo cluster that is still starting hasn't published its addresses yet.
+    while let Err(failure) = context.endpoints() {
+        if !deadline.pause(failure.message()).await {
+            return Err(failure);
+        }
+    }
+    loop {
+        let status = deadline.retry(async || reachable_status(context).await).await?;
+        let problems = status.outages();
+        if problems.is_empty() || !deadline.pause(&problems.join("; ")).await {
+            return report(&problems, &status.risks(), context);
+        }
+    }
+}
+
+async fn reachable_status(context: &Context) -> Result<ClusterStatus, Failure> {
+    let status = ClusterStatus::take(context).await?;
+    status.nobody().map_or(Ok(status), Err)
+}
+
+fn report(problems: &[String], risks: &[String], context: &Context) -> Result<(), Failure> {
+    if context.is_json() {
+        output::object(json!({
+            "healthy": problems.is_empty(),
+            "problems": problems,
+            "degraded": !risks.is_empty(),
+            "risks": risks,
+        }))?;
+    }
+    if !problems.is_empty() {
+        return Err(Failure::new(Exit::Unavailable, "UNHEALTHY", problems.join("; "))
+            .hint("`kvctl status` shows nodes and groups"));
+    }
+    if context.is_json() {
+        return Ok(());
+    }
+    if risks.is_empty() {
+        return output::line("healthy: every group has a leader");
+    }
+    output::line("healthy, but degraded: every group has a leader, but one more failure would stop")?;
+    risks.iter().try_for_each(|risk| output::line(format!("  {risk}")))
+}
