@@ -16,7 +16,7 @@ use paxos::ids::{Generation, GroupId, MonotonicTime};
 use paxos::rsm::state_machine::StateMachine;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use rustix::time::{ClockId, clock_gettime};
+use rustix::time::clock_gettime;
 use tokio::task::JoinSet;
 use tonic::codegen::StdError;
 use tonic::service::Routes;
@@ -27,6 +27,7 @@ use wire::channel::{Channel, Dial, Timeouts};
 use crate::checkpoint::{self, CheckpointError, GroupState, SledStore};
 use crate::fs::{Fs, RealFs};
 use crate::observe::Observer;
+use crate::system;
 
 /// A task of a node.
 pub type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -122,9 +123,7 @@ impl Env {
     pub fn now(&self) -> MonotonicTime {
         match &self.platform {
             None => {
-                // This clock continues while the machine is suspended, so a lease expires during a suspend,
-                // too.
-                let time = clock_gettime(ClockId::Boottime);
+                let time = clock_gettime(system::CLOCK);
                 let seconds = u64::try_from(time.tv_sec).unwrap_or(0);
                 let micros = u64::try_from(time.tv_nsec).unwrap_or(0) / 1000;
                 MonotonicTime(seconds * 1_000_000 + micros)
@@ -190,8 +189,7 @@ impl Env {
             return self.spawn_thread(name, work);
         }
         self.spawn_thread(name, move || {
-            // If the system has no thread priorities, the work still runs, but disturbs requests more.
-            let _may_not = rustix::process::setpriority_process(Some(rustix::thread::gettid()), BACKGROUND);
+            system::set_thread_priority(BACKGROUND);
             work();
         })
     }

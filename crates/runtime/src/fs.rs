@@ -10,12 +10,13 @@
 use std::cell::RefCell;
 use std::fs::{OpenOptions, TryLockError};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use rustix::fs::OFlags;
 use rustix::io::Errno;
+
+use crate::system;
 
 pub mod read_only;
 pub mod sim;
@@ -254,9 +255,7 @@ fn read_some(file: &std::fs::File, bytes: &mut [u8], offset: u64) -> io::Result<
 impl RealFile {
     fn open(options: &OpenOptions, path: &Path) -> io::Result<Box<dyn FsFile>> {
         let file = options.open(path)?;
-        let flags = OFlags::DIRECT.bits().cast_signed();
-        let direct = OpenOptions::new().read(true).write(true).custom_flags(flags).open(path);
-        Ok(Box::new(RealFile { file, direct: direct.ok(), refused: AtomicBool::new(false) }))
+        Ok(Box::new(RealFile { file, direct: system::open_direct(path), refused: AtomicBool::new(false) }))
     }
 
     /// Runs `work` with direct I/O. Returns `None` if that isn't possible for this file.
@@ -432,6 +431,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg(target_os = "linux")]
     fn what_refuses_to_go_past_the_cache_goes_through_it() {
         let dir = tempfile::tempdir().unwrap();
         let file =

@@ -22,5 +22,6 @@ pub mod options;
 mod peers;
 mod record;
 pub mod salvage;
+mod system;
 
 pub use node::api;

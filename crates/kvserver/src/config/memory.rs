@@ -3,6 +3,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use paxos::limits::Limits;
 use runtime::options::Bounds;
@@ -66,7 +67,7 @@ fn shrink(bounds: &mut Bounds, limits: &mut Limits, most: u64) {
 /// machine if that is lower.
 fn available() -> Option<u64> {
     let read = |path: &Path| fs::read_to_string(path).ok();
-    let machine = read(Path::new("/proc/meminfo")).and_then(|text| total_of(&text));
+    let machine = read(Path::new("/proc/meminfo")).and_then(|text| total_of(&text)).or_else(total_by_sysctl);
     cgroup_limit(&read).into_iter().chain(machine).min()
 }
 
@@ -74,6 +75,12 @@ fn available() -> Option<u64> {
 fn total_of(meminfo: &str) -> Option<u64> {
     let total = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
     total.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()?.checked_mul(1024)
+}
+
+/// Returns the total memory on macOS, which has no `/proc`.
+fn total_by_sysctl() -> Option<u64> {
+    let output = Command::new("/usr/sbin/sysctl").args(["-n", "hw.memsize"]).output().ok()?;
+    String::from_utf8_lossy(&output.stdout).trim().parse().ok()
 }
 
 /// Returns the lowest memory limit of this process's cgroup and its ancestors, for cgroups of version 1 or 2.

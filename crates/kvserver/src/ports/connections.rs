@@ -23,6 +23,8 @@ const TURNED_AWAY_MAX: usize = 16;
 /// Number of file descriptors that are reserved for the log, checkpoints and other nodes. If there are few,
 /// half of all are reserved.
 const KEPT_DESCRIPTORS: u64 = 256;
+/// Maximum soft limit of open files that every version of macOS accepts. Its hard limit is usually unlimited.
+const MACOS_DESCRIPTORS_MAX: u64 = 10_240;
 
 /// A connection.
 #[derive(Debug)]
@@ -228,10 +230,13 @@ impl Open {
 /// the usual soft limit of 1024 is too low for a node.
 pub(crate) fn raise_descriptors() {
     let limit = getrlimit(Resource::Nofile);
-    let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
-    if limit.current != limit.maximum
-        && let Err(error) = setrlimit(Resource::Nofile, raised)
-    {
+    let set = |current| setrlimit(Resource::Nofile, Rlimit { current, maximum: limit.maximum });
+    if limit.current == limit.maximum {
+        return;
+    }
+    let Err(error) = set(limit.maximum) else { return };
+    let is_enough = limit.current.is_none_or(|current| current >= MACOS_DESCRIPTORS_MAX);
+    if !is_enough && set(Some(MACOS_DESCRIPTORS_MAX)).is_err() {
         tracing::warn!(%error, "the limit of open files can't be raised");
     }
 }

@@ -17,7 +17,6 @@
 use std::any::Any;
 use std::fs::File;
 use std::io;
-use std::num::NonZeroU64;
 use std::os::unix::fs::FileExt as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
@@ -26,10 +25,10 @@ use std::time::Duration;
 use paxos::codec;
 use paxos::ids::GroupId;
 use paxos::rsm::state_machine::Page;
-use rustix::fs::{Advice, fadvise};
 
 use super::{CheckpointError, FileSum};
 use crate::fs::{Fs, FsFile, RealFs};
+use crate::system;
 
 /// Name of the file in the checkpoint's directory.
 pub(super) const RECORDS: &str = "records";
@@ -342,9 +341,8 @@ impl<P: Pages> ChunkReader<P> {
             return Err(malformed());
         }
         let mut bytes = vec![0; usize::try_from(length).map_err(|_| malformed())?];
-        // Chunks are read in order, so the next ones are needed soon. This is only a hint, so errors are
-        // ignored.
-        let _hint = fadvise(&self.file, offset + length, NonZeroU64::new(AHEAD_BYTES), Advice::WillNeed);
+        // Chunks are read in order, so the next ones are needed soon.
+        system::read_ahead(&self.file, offset + length, AHEAD_BYTES);
         self.file.read_exact_at(&mut bytes, offset).map_err(StoreError::new)?;
         codec::decode(&bytes).map_err(|_| malformed())
     }
