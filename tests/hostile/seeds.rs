@@ -301,7 +301,7 @@ pub(crate) fn pages() -> [&'static str; 4] {
     [
         "GET /api/v1/state HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n",
         "GET /metrics HTTP/1.1\r\nHost: x\r\nAccept-Encoding: gzip\r\n\r\nGET /readyz HTTP/1.1\r\nHost: x\r\n\r\n",
-        "GET /api/v1/events HTTP/1.1\r\nHost: x\r\nLast-Event-ID: 7\r\n\r\n",
+        "GET /api/v1/events HTTP/1.1\r\nHost: localhost\r\nLast-Event-ID: 7\r\n\r\n",
         "POST /livez HTTP/1.1\r\nHost: x\r\nContent-Length: 18446744073709551615\r\nTransfer-Encoding: chunked\r\n\r\nffff\r\n",
     ]
 }

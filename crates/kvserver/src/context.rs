@@ -27,6 +27,7 @@ use crate::node::Node;
 use crate::ops::counters::{Loads, Outcomes, Traffic};
 use crate::ops::failpoints::Crash;
 use crate::ops::latency::Latencies;
+use crate::ports::certificate::Validity;
 use crate::ports::connections::{Connections, room_for};
 
 /// How long to wait for the status of the node.
@@ -54,6 +55,8 @@ pub(crate) struct Context {
     pub(crate) faults_enabled: bool,
     /// Whether this is one of the cluster's first nodes.
     pub(crate) founds: bool,
+    /// The validity of the certificate of the client port, if it has one.
+    pub(crate) certificate: Option<Validity>,
     pub(crate) crash: Crash,
     pub(crate) traffic: Traffic,
     pub(crate) outcomes: Outcomes,
@@ -89,6 +92,7 @@ impl Context {
             serving: config.serving.clone(),
             faults_enabled: config.faults,
             founds: !config.joins,
+            certificate: None,
             traffic: Traffic::default(),
             outcomes: Outcomes::default(),
             dates: Dates::default(),

@@ -159,6 +159,9 @@ pub async fn serve_in(env: Env, config: Config) -> Result<Running, ServeError> {
     let wrong = |(key, reason)| ServeError::Config { key, reason };
     config.validate().map_err(wrong)?;
     let security = Security::load(&config).map_err(wrong)?;
+    for warning in security.warnings(&config, env.unix_ms() / 1000) {
+        tracing::warn!("{warning}");
+    }
     let bound = match env.platform() {
         Some(_) => None,
         None => Some(Bound::new(&config).await?),
@@ -186,7 +189,9 @@ pub async fn serve_in(env: Env, config: Config) -> Result<Running, ServeError> {
     let startup = startup.map_err(|error| listen_error("listen.http", &config.listen.http, error))?;
     let handle = runtime::node::start_with(options, machine, on_peer_port).await?;
     drop(startup);
-    let context = Arc::new(Context::new(env.clone(), Arc::new(handle.clone()), &config));
+    let mut context = Context::new(env.clone(), Arc::new(handle.clone()), &config);
+    context.certificate = security.validity();
+    let context = Arc::new(context);
     let groups = GroupClient::new(context.clone());
     let balancer = Balancer::new(groups.clone());
     between.begin(groups.clone());

@@ -7,6 +7,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use runtime::env::Env;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 use tracing::level_filters::LevelFilter;
@@ -129,15 +130,25 @@ fn check(file: PathBuf) -> ExitCode {
     let mut layers = Layers::default();
     let checked = layers.file(&file).and_then(|()| read(layers, &origin)).and_then(|config| {
         let wrong = |(key, reason)| ConfigError { origin, key, reason };
-        config.check_reachable().map_err(wrong).map(|()| config)
+        warnings_of(&config).map_err(wrong)
     });
     match checked {
-        Ok(config) => {
-            config.warnings().iter().for_each(|warning| eprintln!("warning: {warning}"));
+        Ok(warnings) => {
+            warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
             print(&format!("{}: ok\n", file.display()))
         }
         Err(error) => refuse(&error),
     }
+}
+
+/// Returns the warnings about a configuration, or a problem that doesn't keep the node from starting, but keeps
+/// others from using it.
+fn warnings_of(config: &Config) -> Result<Vec<String>, (String, String)> {
+    let now_s = Env::default().unix_ms() / 1000;
+    let security = Security::load(config)?;
+    config.check_reachable()?;
+    security.check_dates(config, now_s)?;
+    Ok([config.warnings(), security.warnings(config, now_s)].concat())
 }
 
 /// Reads a configuration and the files that it names.

@@ -416,9 +416,16 @@ fn unreachable(address: &str) -> Option<String> {
 
 /// Whether other machines may reach a listen address.
 fn is_open(address: &str) -> bool {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    let host = host.trim_start_matches('[').trim_end_matches(']');
+    let host = host_of(address);
     host != "localhost" && !host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+}
+
+/// Returns the host of `host:port`, `host` or `[IPv6 address]:port`, without brackets.
+pub(crate) fn host_of(address: &str) -> &str {
+    match address.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
+        Some((host, _)) => host,
+        None => address.rsplit_once(':').map_or(address, |(host, _)| host),
+    }
 }
 
 fn is_readable_by_all(file: &Path) -> bool {

@@ -175,13 +175,7 @@ impl NodeCollector {
 
 /// Memory of this process, in bytes; 0 if it is unknown.
 pub(crate) fn memory_bytes() -> u64 {
-    resident(&std::fs::read_to_string("/proc/self/status").unwrap_or_default()).unwrap_or(0)
-}
-
-/// Unlike `/proc/self/statm`, this doesn't depend on the size of a page.
-fn resident(status: &str) -> Option<u64> {
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
-    Some(line.split_whitespace().next()?.parse::<u64>().ok()? * 1024)
+    memory_stats::memory_stats().map_or(0, |stats| stats.physical_mem as u64)
 }
 
 /// Converts metrics from OpenMetrics, which the library writes, to the text format of Prometheus (version
@@ -223,9 +217,9 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_read_whatever_the_size_of_a_page() {
-        assert_eq!(resident("Name:\tkvserver\nVmRSS:\t   27648 kB\nThreads:\t4\n"), Some(27_648 * 1024));
-        assert_eq!(resident(""), None);
+    fn memory_is_reported_in_bytes() {
+        let touched = std::hint::black_box(vec![1_u8; 16 << 20]);
+        assert!((touched.len() as u64..64 << 30).contains(&memory_bytes()));
     }
 
     #[test]

@@ -39,6 +39,7 @@ impl Readiness {
         if status.is_some_and(|it| it.condition == FIRST_START)
             && context.founds
             && context.phase() == Phase::Serving
+            && certificate_problem(context).is_none()
         {
             return Readiness::FirstStart;
         }
@@ -68,7 +69,7 @@ fn reasons(context: &Context, status: Option<&NodeStatus>) -> Vec<String> {
         return vec!["the process is stopping".to_string()];
     }
     let Some(status) = status else { return vec!["the node doesn't answer".to_string()] };
-    let mut reasons = Vec::new();
+    let mut reasons = Vec::from_iter(certificate_problem(context));
     // A node without memory for more data still answers reads, and executes deletes.
     if !status.serves {
         reasons.push(status.condition.clone());
@@ -78,6 +79,11 @@ fn reasons(context: &Context, status: Option<&NodeStatus>) -> Vec<String> {
     }
     let table = context.directory.table();
     let here = |group: &GroupEntry| group.members.iter().any(|(node, _)| *node == context.directory.node);
+    if context.directory.members().replaced.contains(&context.directory.node)
+        && !table.groups.values().any(here)
+    {
+        reasons.push("this node was removed from the cluster".to_string());
+    }
     for (group, _) in table.groups.iter().filter(|(_, group)| here(group)) {
         match status.replicas.iter().find(|replica| replica.group == *group) {
             None => reasons.push(format!("group {} has no replica here yet", group.0)),
@@ -93,6 +99,11 @@ fn reasons(context: &Context, status: Option<&NodeStatus>) -> Vec<String> {
         }
     }
     reasons
+}
+
+fn certificate_problem(context: &Context) -> Option<String> {
+    let problem = context.certificate?.problem(context.env.unix_ms() / 1000)?;
+    Some(format!("tls.cert: the certificate {problem}"))
 }
 
 /// Sets the health of all services. It is called before the first connection is accepted.

@@ -23,6 +23,7 @@ use crate::context::Context;
 use crate::ops::metrics::{Metrics, as_text_format, memory_bytes};
 use crate::ops::readiness::Readiness;
 use crate::ops::trace::{Traced, Tracing, Wanted};
+use crate::ports::hosts::{AllowedHosts, admit_host};
 use crate::ports::listener::PortListener;
 use crate::ports::security::{Tokens, admit_reader};
 
@@ -53,13 +54,15 @@ struct Pages {
 }
 
 /// Creates the routes of the port.
-fn router(context: Arc<Context>, tokens: Tokens) -> Router {
+fn router(context: Arc<Context>, tokens: Tokens, hosts: AllowedHosts) -> Router {
     let metrics = Metrics::new(context.clone());
     let pages = Pages { context, metrics, event_readers: Arc::new(Semaphore::new(EVENT_READERS_MAX)) };
     Router::new()
+        .route("/api/v1/events", get(events))
+        .route_layer(middleware::from_fn_with_state(hosts, admit_host))
+        // These pages show no keys, and monitoring may ask for them under any name.
         .route("/metrics", get(metrics_page))
         .route("/api/v1/state", get(state))
-        .route("/api/v1/events", get(events))
         .route_layer(middleware::from_fn_with_state(tokens, admit_reader))
         // These pages need no token, since process managers have none.
         .route("/", get(async || INDEX))
@@ -69,8 +72,8 @@ fn router(context: Arc<Context>, tokens: Tokens) -> Router {
 }
 
 /// Serves the port. Dropping the future closes all connections.
-pub(crate) async fn serve(door: PortListener, context: Arc<Context>, tokens: Tokens) {
-    let router = router(context, tokens);
+pub(crate) async fn serve(door: PortListener, context: Arc<Context>, tokens: Tokens, hosts: AllowedHosts) {
+    let router = router(context, tokens, hosts);
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
@@ -205,6 +208,7 @@ mod tests {
     use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
+    use crate::config::Config;
     use crate::fake::{FakeNode, run};
     use crate::ops::trace::tests::line;
     use crate::ports::listener::Speaks;
@@ -218,6 +222,7 @@ mod tests {
                 PortListener::new(listener, Speaks::Http, context.clone()),
                 context,
                 Tokens::default(),
+                AllowedHosts::of(&Config::example(), address.ip()),
             ));
             let result = test(address).await;
             server.abort();
@@ -249,6 +254,14 @@ mod tests {
     }
 
     #[test]
+    fn events_are_refused_under_a_foreign_name() {
+        with_port(Arc::new(FakeNode::default()), async |address| {
+            let refusal = fetch(address, "/api/v1/events").await;
+            assert!(refusal.starts_with("HTTP/1.1 403") && refusal.contains("Host must be"), "{refusal}");
+        });
+    }
+
+    #[test]
     fn a_node_that_isnt_ready_says_why_and_lives() {
         let node = Arc::new(FakeNode::default());
         *node.leader.lock() = None;
@@ -274,7 +287,7 @@ mod tests {
         let node = Arc::new(FakeNode::default());
         with_port(node.clone(), async |address| {
             let mut stream = TcpStream::connect(address).await.unwrap();
-            stream.write_all(b"GET /api/v1/events HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
+            stream.write_all(b"GET /api/v1/events HTTP/1.1\r\nHost: localhost\r\n\r\n").await.unwrap();
             let mut text = String::new();
             while !text.contains("data: g1 n1 hello") {
                 node.trace.send(true, || line(1, "hello"));

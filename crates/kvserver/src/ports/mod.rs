@@ -1,8 +1,10 @@
 //! Serves the client port and the HTTP port, over TCP or on a simulated machine.
 
 pub(crate) mod authority;
+pub(crate) mod certificate;
 pub(crate) mod client_port;
 pub(crate) mod connections;
+pub(crate) mod hosts;
 pub(crate) mod http;
 pub(crate) mod listener;
 pub(crate) mod security;
@@ -27,6 +29,7 @@ use crate::clients::unary::Unary;
 use crate::config::Config;
 use crate::context::{Context, Phase};
 use crate::ports::client_port::ClientPortService;
+use crate::ports::hosts::AllowedHosts;
 use crate::ports::listener::{PortListener, Speaks};
 use crate::ports::security::Security;
 use crate::{ServeError, listen_error};
@@ -54,6 +57,7 @@ pub(crate) struct Bound {
     /// This listener isn't part of the node's runtime yet, since another thread serves it while the node
     /// reads its state.
     pub(crate) http: (std::net::TcpListener, SocketAddr),
+    hosts: AllowedHosts,
 }
 
 /// Ports that are served.
@@ -75,7 +79,7 @@ impl Bound {
         let (http, address) = bind("listen.http", &config.listen.http).await?;
         let http =
             http.into_std().map_err(|error| listen_error("listen.http", &config.listen.http, error))?;
-        Ok(Bound { client, http: (http, address) })
+        Ok(Bound { client, http: (http, address), hosts: AllowedHosts::of(config, address.ip()) })
     }
 
     /// Serves the services of the client port, and the pages of the HTTP port.
@@ -86,7 +90,7 @@ impl Bound {
         services: Routes,
         security: Security,
     ) -> Result<Ports, ServeError> {
-        let Security { tls, tokens } = security;
+        let Security { tls, tokens, .. } = security;
         let (connections, incoming) = tokio::sync::mpsc::channel(1);
         let client = PortListener::new(self.client.0, Speaks::Grpc, context.clone());
         let encrypted = tls.is_some();
@@ -113,7 +117,7 @@ impl Bound {
         let failed = |error| listen_error("listen.http", &self.http.1.to_string(), error);
         let listener = TcpListener::from_std(self.http.0).map_err(failed)?;
         let http = PortListener::new(listener, Speaks::Http, context.clone());
-        let http = tokio::spawn(http::serve(http, context.clone(), tokens));
+        let http = tokio::spawn(http::serve(http, context.clone(), tokens, self.hosts));
         Ok(Ports::Tcp { doorkeeper: doorkeeper.abort_handle(), grpc, http: http.abort_handle() })
     }
 }

@@ -15,7 +15,8 @@ use tonic::Status;
 use tonic::transport::{Certificate, Identity, Server, ServerTlsConfig};
 
 use crate::clients::refusal::status_not_authenticated;
-use crate::config::Config;
+use crate::config::{Config, host_of};
+use crate::ports::certificate::{Certificates, Validity};
 
 /// Minimum length of a token, so that it can't be guessed.
 const TOKEN_BYTES_MIN: usize = 16;
@@ -30,6 +31,10 @@ pub(crate) struct Security {
     pub(crate) tls: Option<ServerTlsConfig>,
     /// Tokens of the client port and the HTTP port.
     pub(crate) tokens: Tokens,
+    /// The node's certificate, and those that lead to its authority.
+    chain: Certificates,
+    /// The authorities of clients.
+    client_ca: Certificates,
 }
 
 impl Security {
@@ -38,14 +43,45 @@ impl Security {
     /// # Errors
     /// The key and what is wrong with it or with its file.
     pub(crate) fn load(config: &Config) -> Result<Security, Wrong> {
-        let tls = tls(config)?;
+        let security = load_tls(config)?;
         let file = &config.auth.token_file;
         let tokens = match is_set(file) {
             true => Tokens::parse(&textfile::read_lossy(file).map_err(in_file("auth.token_file", file))?)
                 .map_err(|reason| wrong("auth.token_file", format!("{}{reason}", file.display())))?,
             false => Tokens::default(),
         };
-        Ok(Security { tls, tokens })
+        Ok(Security { tokens, ..security })
+    }
+
+    /// The validity of the node's certificate, if it has one.
+    pub(crate) fn validity(&self) -> Option<Validity> {
+        self.chain.validity()
+    }
+
+    /// Checks that clients can accept the dates of the node's certificate at this time.
+    ///
+    /// # Errors
+    /// The key and what is wrong with its file.
+    pub(crate) fn check_dates(&self, config: &Config, now_s: u64) -> Result<(), Wrong> {
+        let Some(problem) = self.validity().and_then(|validity| validity.problem(now_s)) else {
+            return Ok(());
+        };
+        Err(wrong("tls.cert", format!("{}: the certificate {problem}", config.tls.cert.display())))
+    }
+
+    /// Returns warnings about certificates that aren't valid, expire soon, or lack the node's name.
+    pub(crate) fn warnings(&self, config: &Config, now_s: u64) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for (key, certificates) in [("tls.cert", &self.chain), ("tls.client_ca", &self.client_ca)] {
+            warnings.extend(certificates.warnings(now_s).iter().map(|warning| format!("{key}: {warning}")));
+        }
+        let own = config.nodes.iter().find(|node| node.id == config.node).map(|node| host_of(&node.client));
+        if let Some(host) = own.filter(|host| self.chain.lacks_name(host)) {
+            warnings.push(format!(
+                "tls.cert: the subjectAltName of the certificate lacks {host}, so clients refuse this node at that address"
+            ));
+        }
+        warnings
     }
 }
 
@@ -65,7 +101,7 @@ fn read_pem(key: &str, path: &Path, what: &str) -> Result<Vec<u8>, Wrong> {
     textfile::read_pem(path, what).map_err(in_file(key, path))
 }
 
-fn tls(config: &Config) -> Result<Option<ServerTlsConfig>, Wrong> {
+fn load_tls(config: &Config) -> Result<Security, Wrong> {
     let files = &config.tls;
     match (is_set(&files.cert), is_set(&files.key)) {
         (true, true) => {}
@@ -79,19 +115,21 @@ fn tls(config: &Config) -> Result<Option<ServerTlsConfig>, Wrong> {
                 "is missing: tls.client_ca needs tls.cert and tls.key".to_string(),
             ));
         }
-        (false, false) => return Ok(None),
+        (false, false) => return Ok(Security::default()),
     }
     let cert = read_pem("tls.cert", &files.cert, "CERTIFICATE")?;
     let key = read_pem("tls.key", &files.key, "PRIVATE KEY")?;
+    let mut security = Security { chain: Certificates::parse(&cert), ..Security::default() };
     let mut tls = ServerTlsConfig::new().identity(Identity::from_pem(cert, key));
     usable(&tls).map_err(|reason| wrong("tls.cert", format!("{}: {reason}", files.cert.display())))?;
     if is_set(&files.client_ca) {
         let ca = read_pem("tls.client_ca", &files.client_ca, "CERTIFICATE")?;
+        security.client_ca = Certificates::parse(&ca);
         tls = tls.client_ca_root(Certificate::from_pem(ca));
         usable(&tls)
             .map_err(|reason| wrong("tls.client_ca", format!("{}: {reason}", files.client_ca.display())))?;
     }
-    Ok(Some(tls))
+    Ok(Security { tls: Some(tls), ..security })
 }
 
 /// Checks that a server can use the certificates.

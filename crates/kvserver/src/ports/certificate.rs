@@ -1,0 +1,139 @@
+//! Checks the dates and names of the node's own certificates. The TLS library checks only those of the other side, so
+//! a node would otherwise report that it is ready while every client refuses it.
+
+use std::time::Duration;
+
+use rustls_pki_types::pem::PemObject as _;
+use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use webpki::{EndEntityCert, KeyUsage};
+
+const DAY_S: u64 = 24 * 60 * 60;
+/// Number of days before a certificate expires from which the node warns.
+const WARNING_DAYS: u64 = 14;
+
+/// The period in which a certificate is valid, in seconds since 1970. Both ends belong to it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Validity {
+    pub(crate) not_before_s: u64,
+    pub(crate) not_after_s: u64,
+}
+
+impl Validity {
+    /// Returns `None` if the certificate can't be parsed.
+    fn of(certificate: &CertificateDer<'_>) -> Option<Validity> {
+        let parsed = EndEntityCert::try_from(certificate).ok()?;
+        // The library has no getter for the dates, but names them when it refuses a time.
+        let refusal_at = |seconds| {
+            let time = UnixTime::since_unix_epoch(Duration::from_secs(seconds));
+            parsed.verify_for_usage(&[], &[], &[], time, KeyUsage::server_auth(), None, None).err()
+        };
+        let Some(webpki::Error::CertExpired { not_after, .. }) = refusal_at(u64::MAX) else { return None };
+        let not_before_s = match refusal_at(0) {
+            Some(webpki::Error::CertNotValidYet { not_before, .. }) => not_before.as_secs(),
+            _ => 0,
+        };
+        Some(Validity { not_before_s, not_after_s: not_after.as_secs() })
+    }
+
+    /// Returns why clients refuse the certificate at this time, if they do.
+    pub(crate) fn problem(self, now_s: u64) -> Option<String> {
+        if now_s > self.not_after_s {
+            Some(format!("expired on {}", date(self.not_after_s)))
+        } else if now_s < self.not_before_s {
+            Some(format!("isn't valid before {}", date(self.not_before_s)))
+        } else {
+            None
+        }
+    }
+
+    /// Like [`Validity::problem`], but also if the certificate expires soon.
+    fn warning(self, now_s: u64) -> Option<String> {
+        let is_soon = self.not_after_s.saturating_sub(now_s) < WARNING_DAYS * DAY_S;
+        self.problem(now_s).or_else(|| is_soon.then(|| format!("expires on {}", date(self.not_after_s))))
+    }
+}
+
+fn date(unix_s: u64) -> String {
+    httpdate::fmt_http_date(std::time::UNIX_EPOCH + Duration::from_secs(unix_s))
+}
+
+/// The certificates of a PEM file, in its order.
+#[derive(Default)]
+pub(crate) struct Certificates(Vec<CertificateDer<'static>>);
+
+impl Certificates {
+    pub(crate) fn parse(pem: &[u8]) -> Certificates {
+        Certificates(CertificateDer::pem_slice_iter(pem).flatten().collect())
+    }
+
+    /// The validity of the first certificate. In a chain, this is the node's own.
+    pub(crate) fn validity(&self) -> Option<Validity> {
+        Validity::of(self.0.first()?)
+    }
+
+    /// Returns a sentence for each certificate that isn't valid at this time, or expires soon.
+    pub(crate) fn warnings(&self, now_s: u64) -> Vec<String> {
+        let warning = |(number, certificate): (usize, &CertificateDer<'_>)| {
+            let warning = Validity::of(certificate)?.warning(now_s)?;
+            if self.0.len() == 1 {
+                Some(format!("the certificate {warning}"))
+            } else {
+                Some(format!("certificate {number} of the file {warning}"))
+            }
+        };
+        (1..).zip(&self.0).filter_map(warning).collect()
+    }
+
+    /// Whether clients that connect to this host refuse the first certificate because it has other names.
+    pub(crate) fn lacks_name(&self, host: &str) -> bool {
+        let first = self.0.first().and_then(|first| EndEntityCert::try_from(first).ok());
+        let (Some(first), Ok(name)) = (first, ServerName::try_from(host)) else { return false };
+        first.verify_is_valid_for_subject_name(&name).is_err()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{CertificateParams, KeyPair, date_time_ymd};
+
+    use super::*;
+
+    /// The first seconds of 2020 and of 2021.
+    const YEAR_2020: u64 = 1_577_836_800;
+    const YEAR_2021: u64 = 1_609_459_200;
+
+    fn pem(until_year: i32) -> String {
+        let mut params = CertificateParams::new(["db1.example".to_string(), "::1".to_string()]).unwrap();
+        params.not_before = date_time_ymd(2020, 1, 1);
+        params.not_after = date_time_ymd(until_year, 1, 1);
+        params.self_signed(&KeyPair::generate().unwrap()).unwrap().pem()
+    }
+
+    #[test]
+    fn a_certificate_is_valid_between_its_dates() {
+        let validity = Certificates::parse(pem(2021).as_bytes()).validity().unwrap();
+        assert_eq!(validity, Validity { not_before_s: YEAR_2020, not_after_s: YEAR_2021 });
+        assert_eq!((validity.problem(YEAR_2020), validity.problem(YEAR_2021)), (None, None));
+        assert_eq!(validity.problem(YEAR_2021 + 1).unwrap(), "expired on Fri, 01 Jan 2021 00:00:00 GMT");
+        assert_eq!(
+            validity.problem(YEAR_2020 - 1).unwrap(),
+            "isn't valid before Wed, 01 Jan 2020 00:00:00 GMT"
+        );
+    }
+
+    #[test]
+    fn every_certificate_of_a_chain_gets_a_warning_two_weeks_before_its_end() {
+        let chain = Certificates::parse((pem(9999) + &pem(2021)).as_bytes());
+        assert_eq!(chain.warnings(YEAR_2021 - 14 * DAY_S), [""; 0]);
+        let warning = "certificate 2 of the file expires on Fri, 01 Jan 2021 00:00:00 GMT";
+        assert_eq!(chain.warnings(YEAR_2021 - 13 * DAY_S), [warning]);
+    }
+
+    #[test]
+    fn names_and_addresses_are_compared() {
+        let certificates = Certificates::parse(pem(2021).as_bytes());
+        let lacks =
+            ["db1.example", "::1", "db2.example", "127.0.0.1"].map(|host| certificates.lacks_name(host));
+        assert_eq!(lacks, [false, false, true, true]);
+    }
+}

@@ -1,0 +1,90 @@
+//! Protects the HTTP routes that show keys against DNS rebinding: a web page points its own name to a loopback address,
+//! and the browser then lets it read from there. Such a request has the page's name in `Host`.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use axum::extract::{Request, State};
+use axum::http::{StatusCode, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+
+use crate::config::{Config, host_of};
+
+const REFUSAL: &str = "this page shows keys, so Host must be an IP address, localhost, or the node's name in its \
+                       configuration; with auth.token_file, any Host is accepted\n";
+
+/// The values of `Host` that a port accepts.
+#[derive(Clone, Default)]
+pub(crate) enum AllowedHosts {
+    #[default]
+    Any,
+    /// IP addresses, `localhost`, and these names.
+    Own(Arc<[String]>),
+}
+
+impl AllowedHosts {
+    /// A port that other machines can reach has names that the node can't know, and a web page has no token. So
+    /// only a port on a loopback address, without tokens, is restricted.
+    pub(crate) fn of(config: &Config, bound: IpAddr) -> AllowedHosts {
+        if !bound.to_canonical().is_loopback() || !config.auth.token_file.as_os_str().is_empty() {
+            return AllowedHosts::Any;
+        }
+        let advertised = config.nodes.iter().filter(|node| node.id == config.node).map(|node| &node.http);
+        let addresses = advertised.chain([&config.listen.http]);
+        AllowedHosts::Own(addresses.map(|address| host_of(address).to_ascii_lowercase()).collect())
+    }
+
+    /// The port doesn't matter, because it may be forwarded.
+    fn allow(&self, authority: &str) -> bool {
+        let AllowedHosts::Own(names) = self else { return true };
+        let host = host_of(authority).trim_end_matches('.').to_ascii_lowercase();
+        host == "localhost" || host.parse::<IpAddr>().is_ok() || names.contains(&host)
+    }
+}
+
+/// Checks the `Host` of a request. Browsers always send it, so a request without one is accepted.
+pub(crate) async fn admit_host(State(hosts): State<AllowedHosts>, request: Request, next: Next) -> Response {
+    let mut given = request.headers().get_all(header::HOST).iter();
+    if given.all(|host| hosts.allow(&String::from_utf8_lossy(host.as_bytes()))) {
+        next.run(request).await
+    } else {
+        (StatusCode::FORBIDDEN, REFUSAL).into_response()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LOOPBACK: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
+
+    #[test]
+    fn a_loopback_port_accepts_only_names_that_a_web_page_cant_have() {
+        let mut config = Config::example();
+        config.listen.http = "Db1.internal:7301".to_string();
+        let hosts = AllowedHosts::of(&config, LOOPBACK);
+        for own in [
+            "127.0.0.1:7301",
+            "127.0.0.1",
+            "[::1]:9",
+            "[::1]",
+            "LOCALHOST:80",
+            "localhost.",
+            "db1.internal:1",
+        ] {
+            assert!(hosts.allow(own), "{own}");
+        }
+        for foreign in ["rebound.example:7301", "localhost.example", "127.0.0.1.example:7301", ""] {
+            assert!(!hosts.allow(foreign), "{foreign}");
+        }
+    }
+
+    #[test]
+    fn an_open_port_and_a_port_with_tokens_accept_any_name() {
+        let mut config = Config::example();
+        assert!(AllowedHosts::of(&config, [0, 0, 0, 0].into()).allow("db1.example"));
+        config.auth.token_file = "tokens".into();
+        assert!(AllowedHosts::of(&config, LOOPBACK).allow("db1.example"));
+    }
+}
