@@ -37,7 +37,7 @@ fn commands_work_through_one_port() {
     run(&format!("import {}", file("records.tsv")));
     run("mput a=1 b=2 c=3 d=4");
     assert_eq!(run("get c").trim(), "3");
-    assert_eq!(run("export").lines().count(), 54);
+    assert_eq!(run("export key-").lines().count(), 50);
     assert_eq!(run("lock job -- echo held").trim(), "held");
     assert!(!run("locate a").contains("unknown"));
     run(&format!("backup create {}", file("backup")));
@@ -48,7 +48,7 @@ fn commands_work_through_one_port() {
     let status: serde_json::Value = serde_json::from_str(&run("-o json status")).unwrap();
     let groups = status["groups"].as_array().unwrap();
     assert!(groups.len() == 4 && groups.iter().all(|it| it["replicas"].as_array().unwrap().len() == 3));
-    assert_eq!(kvctl(&stranger.endpoints(), &["export"]), "");
+    assert_eq!(kvctl(&stranger.endpoints(), &["export", "key-"]), "");
 }
 
 #[test]

@@ -5,10 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::{Access, Client, ClientOptions, Consistency, Dialer, ErrorKind, Outcome, Transaction};
+use kvstore::command::ShardId;
+use kvstore::query::Query;
 use parking_lot::Mutex;
 use testcluster::{Mode, TestCluster};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
+use tokio_stream::StreamExt as _;
 use tonic::codegen::{BoxFuture, StdError};
 use wire::channel::{Channel, Dial, Timeouts};
 use wire::v1;
@@ -228,6 +231,34 @@ async fn idle_clients_outlive_the_replacement_of_all_nodes() {
         write_and_read(client, b"later").await;
         client.shardmaster().members().await.unwrap();
     }
+}
+
+#[tokio::test]
+async fn relayed_clients_that_read_nothing_do_not_block_large_reads() {
+    let builder = TestCluster::builder().mode(Mode::Sim).seed(11).groups(1).shards(1);
+    let cluster = builder.configure(|config| config.serving.answer_bytes = 1 << 20).start().await.unwrap();
+    let (client, value) = (cluster.client().await.unwrap(), vec![7; 900 << 10]);
+    client.put(b"large", &value).await.unwrap();
+    let leader = cluster.wait().leader(1).await.unwrap();
+    let network = Network::forwarding(&cluster, leader % 3 + 1);
+
+    let query = paxos::codec::encode(&Query::Get { shard: ShardId(0), key: b"large".to_vec() });
+    let get = |id| v1::Call {
+        id,
+        group: 1,
+        kind: Some(v1::call::Kind::Read(query.clone().into())),
+        consistency: 0,
+    };
+    let mut unread = Vec::new();
+    for _ in 0..2 {
+        let channel = wire::relay::through(network.dial(PORT, Timeouts::default()).await.unwrap(), leader);
+        let frames = tokio_stream::once(v1::ClientFrame { calls: (0..100).map(get).collect() });
+        unread.push(ClientClient::new(channel).connect(frames.chain(tokio_stream::pending())).await.unwrap());
+    }
+    sleep(Duration::from_secs(10)).await;
+
+    // The two streams have reserved all memory for large answers, so the leader has to end one of them.
+    assert_eq!(client.get(b"large", Consistency::Linearizable).await.unwrap().unwrap().value, value);
 }
 
 #[tokio::test]

@@ -186,14 +186,15 @@ impl Call {
         }
     }
 
-    /// Whether a node of the first release can't decode the request.
+    /// Whether a node of the first release can't decode the request, and no other request can replace it. A
+    /// scan falls back to the older query.
     fn is_new_kind(&self) -> bool {
         match self.kind {
             Kind::Write => {
                 Request::read(&self.body).is_ok_and(|request| request.op.formats() > Formats::BASE)
             }
             Kind::Read(_) => {
-                matches!(codec::decode(&self.body), Ok(Query::Ttl { .. } | Query::ScanTtls { .. }))
+                matches!(codec::decode(&self.body), Ok(Query::Ttl { .. }))
             }
         }
     }

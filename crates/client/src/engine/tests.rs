@@ -4,6 +4,7 @@ use std::task::{Context, Waker};
 
 use bytes::Bytes;
 use kvstore::command::{Op, Request, ShardId};
+use kvstore::query::Query;
 use paxos::ids::{ClientId, LogTime, NodeId, Sequence};
 use proptest::prelude::*;
 use tokio::time::Instant;
@@ -14,7 +15,7 @@ use super::{
 };
 use super::{Event, Refused, Response};
 use crate::error::{Error, ErrorKind};
-use crate::options::ClientOptions;
+use crate::options::{ClientOptions, Consistency};
 use crate::routing::Routing;
 
 fn table(version: u64, addresses: [&str; 3]) -> v1::Routing {
@@ -141,12 +142,7 @@ proptest! {
     }
 }
 
-/// Sends a write to node 1, which gives this answer. Returns the error of the write at its deadline.
 fn error_of_put_with_ttl(engine: &mut Engine, answer: impl FnOnce(u64) -> Vec<(u64, Response)>) -> Error {
-    let now = Instant::now();
-    let mut led = table(2, ["n1:1", "n2:1", "n3:1"]);
-    led.groups[0].leader = 1;
-    engine.learn(&Routing::from_wire(led).unwrap(), now);
     let request: Request = Request {
         client: ClientId(7),
         sequence: Sequence(1),
@@ -155,8 +151,22 @@ fn error_of_put_with_ttl(engine: &mut Engine, answer: impl FnOnce(u64) -> Vec<(u
         shard: ShardId(0),
         op: Op::PutFor { key: b"k".to_vec(), value: Vec::new(), ttl_ms: 1000 },
     };
-    let key = engine.begin(Target::Shard(ShardId(0)), Kind::Write, 1, now).unwrap();
-    engine.submit(key, paxos::codec::encode(&request).into(), now);
+    error_of(engine, Kind::Write, paxos::codec::encode(&request), answer)
+}
+
+/// Sends a call to node 1, which gives this answer. Returns the error of the call at its deadline.
+fn error_of(
+    engine: &mut Engine,
+    kind: Kind,
+    body: Vec<u8>,
+    answer: impl FnOnce(u64) -> Vec<(u64, Response)>,
+) -> Error {
+    let now = Instant::now();
+    let mut led = table(2, ["n1:1", "n2:1", "n3:1"]);
+    led.groups[0].leader = 1;
+    engine.learn(&Routing::from_wire(led).unwrap(), now);
+    let key = engine.begin(Target::Shard(ShardId(0)), kind, 1, now).unwrap();
+    engine.submit(key, body.into(), now);
     let mut context = Context::from_waker(Waker::noop());
     let NextFrame::Frame(frame) = engine.take(LinkId(0), 1, now, &mut context) else { panic!("no frame") };
     engine.heard(LinkId(0), answer(frame.calls[0].id), LogTime(1), now);
@@ -186,4 +196,13 @@ fn a_leader_that_cannot_be_reached_is_not_reported_as_missing() {
     let redirect = |id| vec![(id, refusal(v1::Code::NotLeader, Some((NodeId(2), "n2:1".to_string()))))];
     let error = error_of_put_with_ttl(&mut engine, redirect);
     assert_eq!(error.message, "n2 leads group 1, but can't be reached at n2:1");
+}
+
+#[test]
+fn a_scan_that_an_old_node_cannot_decode_stays_invalid_so_that_it_falls_back() {
+    let query = Query::ScanTtls { shards: Vec::new(), prefix: Vec::new(), limit: 1 };
+    let invalid = |id| vec![(id, refusal(v1::Code::Invalid, None))];
+    let read = Kind::Read(Consistency::Linearizable);
+    let error = error_of(&mut engine_on(Path::DirectToOld), read, paxos::codec::encode(&query), invalid);
+    assert_eq!(error.kind, ErrorKind::Invalid);
 }
