@@ -77,7 +77,9 @@ impl Error {
     /// repeated, check its [`outcome`](Error::outcome).
     pub fn is_temporary(&self) -> bool {
         match self.kind {
-            ErrorKind::Unavailable => !self.is_another_cluster() && !self.is_snapshot_gone(),
+            ErrorKind::Unavailable => {
+                !(self.is_another_cluster() || self.is_snapshot_gone() || self.is_old_release())
+            }
             ErrorKind::Timeout
             | ErrorKind::NoLeader
             | ErrorKind::Busy
