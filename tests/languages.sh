@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Runs the examples in docs/clients.md, exactly as on the page, against a demo cluster. Needs Python 3 with
-# venv, and the Debian packages golang-go golang-google-grpc-dev golang-google-protobuf-dev protoc-gen-go
-# protoc-gen-go-grpc protobuf-compiler.
+# Runs the examples in docs/clients.md, exactly as on the page, against a demo cluster, and the test of a Python cache
+# under faults. Needs Python 3.10 with venv, and the Debian packages golang-go golang-google-grpc-dev
+# golang-google-protobuf-dev protoc-gen-go protoc-gen-go-grpc protobuf-compiler.
 #
 # BIN is the directory of kvctl and kvserver [default: target/debug].
 set -euo pipefail
@@ -39,6 +39,7 @@ python3 -m venv venv
 block Python sh | PIP_DISABLE_PIP_VERSION_CHECK=1 bash -e
 block Python python >store.py
 expect Python "$(python3 store.py "$addresses")" $'hello\n1'
+PYTHONPATH=$PWD python3 -B "$root/tests/python/watch_test.py"
 
 # Debian installs Go libraries in a GOPATH, not as modules.
 cd "$work/src/shop"

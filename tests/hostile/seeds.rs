@@ -84,7 +84,15 @@ fn txn() -> Vec<u8> {
     let then: Vec<v1::TxnOp> = ops.into_iter().map(|op| v1::TxnOp { op: Some(op) }).collect();
     let compares = vec![v1::TxnCompare { key: key(), condition: Some(Condition::Version(condition)) }];
     let expiries = vec![v1::TxnExpiry { key: key(), ttl_ms: Some(9_000), otherwise: false }];
-    v1::TxnRequest { compares, otherwise: then.clone(), then, session: session(), expiries }.encode_to_vec()
+    v1::TxnRequest {
+        compares,
+        otherwise: then.clone(),
+        then,
+        session: session(),
+        expiries,
+        max_response_bytes: 1,
+    }
+    .encode_to_vec()
 }
 
 /// Requests between groups about moves that the shardmaster never ordered.
@@ -129,9 +137,22 @@ fn kv() -> Vec<Call> {
         v1::CasRequest { key: key(), expected, value: value(), session: session(), ttl_ms }.encode_to_vec()
     };
     let keys = Some(v1::watch_request::Keys::Prefix(key()));
-    let watch = v1::WatchRequest { keys, cursor: Bytes::new(), with_state: true, previous: true };
+    let watch = v1::WatchRequest {
+        keys,
+        cursor: Bytes::new(),
+        with_state: true,
+        previous: true,
+        max_response_bytes: 1,
+    };
     let lent = v1::ReturnSessionRequest { client: vec![9; 16].into(), sequence: 1 };
-    let scan = v1::ScanRequest { prefix: key(), after: key(), limit: 10, keys_only: true, consistency: 2 };
+    let scan = v1::ScanRequest {
+        prefix: key(),
+        after: key(),
+        limit: 10,
+        keys_only: true,
+        consistency: 2,
+        max_response_bytes: 1,
+    };
     vec![
         call("/synod.v1.Kv/Get", vec![v1::GetRequest { key: key(), consistency: 1 }.encode_to_vec()]),
         call("/synod.v1.Kv/GetChunks", vec![v1::GetRequest { key: key(), consistency: 1 }.encode_to_vec()]),

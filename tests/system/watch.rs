@@ -2,6 +2,8 @@
 //! received are compared with those that follow from the logs. With real processes, `kvctl watch` is used as scripts
 //! use it.
 
+mod faults;
+
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader};
 use std::process::{Child, ChildStdout, Command, Stdio};

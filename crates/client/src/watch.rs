@@ -32,7 +32,7 @@ const SILENCE: Duration = Duration::from_secs(10);
 const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Pause after all nodes were tried.
 const PAUSE: Duration = Duration::from_millis(100);
-/// Maximum number of watches on a connection. Nodes accept 256 calls.
+/// Maximum number of watches on a connection. Nodes of release 0.2.0 accept 256 calls.
 const CHANNEL_WATCHES: usize = 200;
 /// Metadata key with the reason of a refusal.
 const CODE_KEY: &str = "synod-code";
@@ -54,7 +54,8 @@ pub enum WatchFrom {
     Now,
     /// With everything that exists.
     Start,
-    /// Where an earlier watch of the same keys stood, see [`Watch::cursor`].
+    /// Where an earlier watch of the same keys stood, see [`Watch::cursor`]. The cursor of other keys is refused with
+    /// [`ErrorKind::Invalid`].
     Cursor(WatchCursor),
 }
 
@@ -63,9 +64,15 @@ pub enum WatchFrom {
 pub struct WatchCursor(pub(crate) Cursor);
 
 impl WatchCursor {
-    /// The position as bytes.
+    /// A cursor from which a watch begins with everything that exists, as with [`WatchFrom::Start`]. Store it in place
+    /// of the last cursor while [`Watch::cursor`] is `None`, so that an interrupted resync is repeated.
+    pub fn start() -> WatchCursor {
+        WatchCursor(Cursor::resync())
+    }
+
+    /// The position as bytes, with a checksum.
     pub fn to_bytes(&self) -> Vec<u8> {
-        self.0.encode()
+        self.0.encode_checked()
     }
 
     /// Reads a position. Returns `None` for other bytes than those of [`WatchCursor::to_bytes`].
@@ -100,7 +107,8 @@ pub enum WatchKind {
     /// The key expired.
     Expired,
     /// Forget all keys that you know: those that exist now follow, as [`WatchKind::Exists`]. This happens at the
-    /// beginning with [`WatchFrom::Start`], and if the watch was away for so long that changes are missing.
+    /// beginning with [`WatchFrom::Start`], if the watch was away for so long that changes are missing, and when a
+    /// group is back that was down when the watch began.
     Resync,
     /// After a resync: the key exists.
     Exists,
@@ -127,12 +135,16 @@ pub struct Watch {
     events: VecDeque<WatchEvent>,
     /// Where the watch stands after all of them.
     cursor_after: Option<Cursor>,
-    /// Number of nodes tried so far. Clients begin with different nodes.
-    turn: usize,
+    /// Chooses the first node. Clients begin with different ones.
+    first_node: usize,
+    /// The addresses that have had their turn in this round.
+    tried: Vec<String>,
     /// The attempt to open the watch at a node. It goes on if the caller drops the future that waits for it.
     opening: JoinSet<Result<Opened, Error>>,
-    /// Since when no node has accepted the watch, and how many were tried since.
-    closed: Option<(Instant, usize)>,
+    /// Since when no node has accepted the watch.
+    closed: Option<Instant>,
+    /// When nodes began to end the watch for lack of a leader, and when one last did.
+    leaderless: Option<(Instant, Instant)>,
     /// When the node last sent something.
     heard: Instant,
 }
@@ -183,9 +195,15 @@ impl Watch {
         let (cursor, needs_state) = match options.from {
             WatchFrom::Now => (None, false),
             WatchFrom::Start => (None, true),
+            WatchFrom::Cursor(WatchCursor(cursor)) if cursor.is_resync() => (None, true),
             WatchFrom::Cursor(WatchCursor(cursor)) => (Some(cursor), false),
         };
-        let turn = connection.shared.with(|engine| engine.session.position().0.0) as usize;
+        // Nodes of release 0.2.0 don't check this.
+        if cursor.as_ref().is_some_and(|cursor| cursor.is_for(&keys) == Some(false)) {
+            let message = "the cursor belongs to a watch of another key or prefix";
+            return Err(Error::not_executed(ErrorKind::Invalid, message));
+        }
+        let first_node = connection.shared.with(|engine| engine.session.position().0.0) as usize;
         let mut watch = Watch {
             connection,
             keys,
@@ -196,9 +214,11 @@ impl Watch {
             channel: None,
             events: VecDeque::new(),
             cursor_after: None,
-            turn,
+            first_node,
+            tried: Vec::new(),
             opening: JoinSet::new(),
             closed: None,
+            leaderless: None,
             heard: Instant::now(),
         };
         watch.open().await?;
@@ -208,9 +228,9 @@ impl Watch {
     /// Waits for the next event. If this future is dropped, no event is lost.
     ///
     /// # Errors
-    /// [`ErrorKind::Unavailable`] if no node answers within [`crate::ClientOptions::timeout`]. Call it again to go
-    /// on waiting; the watch then continues where it stands. [`ErrorKind::Busy`] if the keys change faster than this
-    /// client reads them.
+    /// [`ErrorKind::Unavailable`] if no node answers, or a group of the keys has no leader, for
+    /// [`crate::ClientOptions::timeout`]. Call it again to go on waiting; the watch then continues where it stands.
+    /// [`ErrorKind::Busy`] if the keys change faster than this client reads them.
     pub async fn next(&mut self) -> Result<WatchEvent, Error> {
         loop {
             if let Some(event) = self.events.pop_front() {
@@ -228,6 +248,10 @@ impl Watch {
                     self.responses = None;
                     return Err(error);
                 }
+                Ok(Err(status)) if has_code(&status, v1::Code::NoLeader.as_str_name()) => {
+                    (self.responses, self.channel) = (None, None);
+                    self.on_leaderless(&status)?;
+                }
                 Ok(Ok(None) | Err(_)) | Err(_) => {
                     self.responses = None;
                     if let Some(channel) = self.channel.take() {
@@ -236,6 +260,19 @@ impl Watch {
                 }
             }
         }
+    }
+
+    /// Fails if nodes have been ending the watch for lack of a leader for too long. Each of them accepts it for a
+    /// few seconds, to send the changes of other groups.
+    fn on_leaderless(&mut self, status: &Status) -> Result<(), Error> {
+        let now = Instant::now();
+        let ongoing = self.leaderless.filter(|(_, last)| now - *last < SILENCE);
+        let since = ongoing.map_or(now, |(since, _)| since);
+        self.leaderless = Some((since, now));
+        if now - since < self.connection.shared.with(|engine| engine.options.timeout) {
+            return Ok(());
+        }
+        Err(Error::not_executed(ErrorKind::Unavailable, status.message()))
     }
 
     /// Where the watch stands: after the last event that [`Watch::next`] has returned. `None` between
@@ -247,7 +284,9 @@ impl Watch {
     fn receive(&mut self, response: v1::WatchResponse) {
         self.heard = Instant::now();
         self.events.extend(response.events.into_iter().filter_map(event_of));
-        self.cursor_after = Cursor::decode(&response.cursor);
+        // Nodes of release 0.2.0 don't name the keys in a cursor.
+        let cursor = Cursor::decode(&response.cursor).filter(|cursor| !cursor.is_resync());
+        self.cursor_after = cursor.map(|cursor| cursor.for_keys(&self.keys));
         if self.events.is_empty() {
             self.cursor = self.cursor_after.take().or(self.cursor.take());
         }
@@ -285,7 +324,7 @@ impl Watch {
                 Some(Ok(Err(error))) => error,
                 Some(Err(_)) | None => Error::not_executed(ErrorKind::Cancelled, "the client was closed"),
             };
-            let is_over = self.closed.is_none_or(|(since, _)| since.elapsed() >= patience);
+            let is_over = self.closed.is_none_or(|since| since.elapsed() >= patience);
             if is_over || error.kind != ErrorKind::Unavailable {
                 self.closed = None;
                 return Err(error);
@@ -295,12 +334,8 @@ impl Watch {
 
     /// Begins to open the watch at the next node.
     fn try_next(&mut self) {
-        let nodes = self.connection.shared.with(|engine| engine.cluster.reachable());
-        let address = nodes.get(self.turn % nodes.len().max(1)).cloned();
-        self.turn = self.turn.wrapping_add(1);
-        let (_, tried) = self.closed.get_or_insert_with(|| (Instant::now(), 0));
-        let pause = if *tried < nodes.len() { Duration::ZERO } else { PAUSE };
-        *tried += 1;
+        self.closed.get_or_insert_with(Instant::now);
+        let (address, pause) = self.next_address();
         let (connection, request) = (self.connection.clone(), self.request());
         self.opening.spawn(async move {
             sleep(pause).await;
@@ -315,6 +350,21 @@ impl Watch {
         });
     }
 
+    /// Chooses among the present nodes and the endpoints, working ones first. Also returns the pause before the call.
+    fn next_address(&mut self) -> (Option<String>, Duration) {
+        let nodes = self.connection.shared.with(|engine| engine.cluster.reachable());
+        let mut untried: Vec<&String> = nodes.iter().filter(|node| !self.tried.contains(node)).collect();
+        let mut pause = Duration::ZERO;
+        if untried.is_empty() {
+            (untried, pause) = (nodes.iter().collect(), PAUSE);
+            self.tried.clear();
+        }
+        let choice = std::mem::take(&mut self.first_node) % untried.len().max(1);
+        let address = untried.get(choice).map(|address| (*address).clone());
+        self.tried.extend(address.clone());
+        (address, pause)
+    }
+
     fn request(&self) -> v1::WatchRequest {
         let keys = match self.keys.clone() {
             WatchedKeys::Key(key) => v1::watch_request::Keys::Key(key.into()),
@@ -326,6 +376,7 @@ impl Watch {
             cursor: cursor.unwrap_or_default().into(),
             with_state: self.needs_state,
             previous: self.previous,
+            max_response_bytes: u32::try_from(wire::MESSAGE_BYTES_MAX).unwrap_or(u32::MAX),
         }
     }
 }
@@ -367,13 +418,16 @@ async fn connect(access: &Access, address: &str) -> Result<Channel, Error> {
 
 /// Returns the error if another node would refuse the watch, too.
 fn final_error(status: &Status) -> Option<Error> {
-    let is_too_slow = status.metadata().get(CODE_KEY).is_some_and(|code| code == "TOO_SLOW");
     let kind = match status.code() {
         Code::InvalidArgument => ErrorKind::Invalid,
-        Code::ResourceExhausted if is_too_slow => ErrorKind::Busy,
+        Code::ResourceExhausted if has_code(status, "TOO_SLOW") => ErrorKind::Busy,
         _ => return None,
     };
     Some(Error::not_executed(kind, status.message()))
+}
+
+fn has_code(status: &Status, code: &str) -> bool {
+    status.metadata().get(CODE_KEY).is_some_and(|sent| sent == code)
 }
 
 /// Converts an event. Returns `None` for a kind that this release doesn't know.
@@ -385,6 +439,8 @@ fn event_of(event: v1::WatchEvent) -> Option<WatchEvent> {
         v1::WatchKind::Resync => WatchKind::Resync,
         v1::WatchKind::Exists => WatchKind::Exists,
         v1::WatchKind::Synced => WatchKind::Synced,
+        // Every event fits into the responses that this client asks for.
+        v1::WatchKind::Large => return None,
     };
     let previous =
         event.previous.map(|previous| Versioned { value: previous.value.into(), version: previous.version });

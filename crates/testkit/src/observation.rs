@@ -188,6 +188,8 @@ pub enum Observation<'a> {
 pub enum Watched<'a> {
     /// A node has accepted a new watch.
     Began(&'a Watching),
+    /// The watch has begun while a group was down, and has no position in some shards.
+    Incomplete,
     /// The watch returned an event, and then had this cursor.
     Got(&'a WatchEvent, Option<&'a Cursor>),
     /// The watch was killed.

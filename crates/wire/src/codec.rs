@@ -1,6 +1,8 @@
 //! Protobuf codecs for gRPC with small buffers. They reject messages with far more fields than their type
 //! allows before decoding them.
 
+pub mod size;
+
 use std::marker::PhantomData;
 
 use bytes::Buf;

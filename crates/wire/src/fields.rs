@@ -101,8 +101,13 @@ mod tests {
         let condition = Some(v1::txn_compare::Condition::Value(value));
         let compares = vec![v1::TxnCompare { key: "k".into(), condition }; 256];
         let session = Some(v1::Session { client: "c".into(), sequence: 1, ack_through: 1, sent_at: 1 });
-        let largest =
-            v1::TxnRequest { compares, then: ops.clone(), otherwise: ops, session, expiries: Vec::new() };
+        let largest = v1::TxnRequest {
+            compares,
+            then: ops.clone(),
+            otherwise: ops,
+            session,
+            ..v1::TxnRequest::default()
+        };
         assert!(!has_too_many::<v1::TxnRequest>(&largest.encode_to_vec()));
         let many = v1::TxnRequest { otherwise: gets(20_000), ..v1::TxnRequest::default() };
         assert!(has_too_many::<v1::TxnRequest>(&many.encode_to_vec()));

@@ -9,7 +9,7 @@
 //! Groups that have no replica here are asked through their leaders, a few times a second.
 
 use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,11 +27,12 @@ use tonic::{Code, Status};
 use wire::v1;
 
 use crate::clients::refusal::{old_release, refusal, status_of};
+use crate::cluster::directory::NodeEntry;
 use crate::context::Context;
 use crate::groups::client::GroupClient;
 
 /// Maximum number of watchers on a node.
-const WATCHERS_MAX: usize = 16_384;
+pub(crate) const WATCHERS_MAX: usize = 16_384;
 /// Minimum time between two reads of the changed keys. More changes are then read at once.
 const PAUSE: Duration = Duration::from_millis(1);
 /// Each change of a watched shard makes the next pause longer, up to a maximum. A read visits every watched shard, which
@@ -48,14 +49,14 @@ const RENEW: Duration = Duration::from_secs(300);
 /// Minimum time between two commands to watch the same shard.
 const RECORD_AGAIN: Duration = Duration::from_secs(1);
 /// How long a group may have no leader before its watchers are sent to another node. This node may be cut off.
-const LEADERLESS: Duration = Duration::from_secs(2);
+pub(crate) const LEADERLESS: Duration = Duration::from_secs(2);
 /// How long a watcher waits for a shard that can't be read before it is sent to another node.
-const STUCK: Duration = Duration::from_secs(5);
+pub(crate) const STUCK: Duration = Duration::from_secs(5);
 /// How long a watcher waits if a node seems to run a release without histories.
-const OLD_RELEASE: Duration = Duration::from_secs(1);
+pub(crate) const OLD_RELEASE: Duration = Duration::from_secs(1);
 /// First and longest pause before such a shard is read again. The pause doubles each time.
-const RETRY_MIN: Duration = Duration::from_millis(5);
-const RETRY_MAX: Duration = Duration::from_millis(200);
+pub(crate) const RETRY_MIN: Duration = Duration::from_millis(5);
+pub(crate) const RETRY_MAX: Duration = Duration::from_millis(200);
 /// How long to wait for the answer of another node.
 const REMOTE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Number of changes that are read without a detour through another thread.
@@ -88,6 +89,13 @@ struct State {
     silent: BTreeMap<GroupId, Instant>,
     /// When the watchers were last woken because of such groups.
     woken: Option<Instant>,
+    /// Groups whose replica on this node lacks changes that their leader had a while ago.
+    lagging: BTreeSet<GroupId>,
+    /// The version of the routing table for which `nodes` was checked, and how often `nodes` has changed.
+    table_version: Option<u64>,
+    node_changes: u64,
+    /// The client addresses of all nodes.
+    nodes: Arc<[String]>,
 }
 
 /// A shard with watchers.
@@ -181,6 +189,10 @@ impl Watchers {
         self.all().for_each(|marks| marks.mark(shard, after));
     }
 
+    fn wake_all(&self) {
+        self.all().for_each(|marks| marks.woken.notify_one());
+    }
+
     fn all(&self) -> impl Iterator<Item = &Arc<Marks>> {
         let prefixes = self.by_prefix.values().flat_map(BTreeMap::values);
         self.by_key.values().chain(prefixes).flatten()
@@ -230,6 +242,14 @@ impl Feeds {
 
     /// Marks shards for their watchers, and keeps the shards watched, as long as the node runs.
     pub(crate) async fn run(self: Arc<Feeds>) {
+        tokio::select! {
+            biased;
+            () = self.follow_changes() => {}
+            () = self.find_lagging() => {}
+        }
+    }
+
+    async fn follow_changes(&self) {
         let mut news = self.context.node.news();
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -247,6 +267,7 @@ impl Feeds {
             };
             if is_tick {
                 self.check_leaders();
+                self.nodes();
                 self.renew().await;
             }
             while !self.look(is_tick).await {
@@ -256,6 +277,63 @@ impl Feeds {
             let changes = u32::try_from(changes).unwrap_or(u32::MAX);
             sleep((PAUSE_PER_CHANGE * changes).clamp(PAUSE, PAUSE_MAX)).await;
         }
+    }
+
+    /// Compares the replicas on this node with their leaders. A replica that knows its leader may still apply nothing.
+    async fn find_lagging(&self) {
+        let mut targets: Vec<(GroupId, ShardId, u64)> = Vec::new();
+        loop {
+            sleep(STUCK).await;
+            let shards: Vec<(ShardId, Option<u64>)> = {
+                let State { shards, lagging, watchers, .. } = &mut *self.state.lock();
+                let seen = |shard: &ShardId| shards.get(shard).and_then(|feed| feed.seen).unwrap_or(u64::MAX);
+                let behind = targets.drain(..).filter(|(_, shard, target)| seen(shard) < *target);
+                *lagging = behind.map(|(group, ..)| group).collect();
+                if !lagging.is_empty() {
+                    watchers.wake_all();
+                }
+                shards.keys().map(|shard| (*shard, None)).collect()
+            };
+            for (owner, shards) in self.by_owner(shards, |(shard, _)| *shard) {
+                if !self.is_here(owner) {
+                    continue;
+                }
+                let keys = WatchedKeys::Prefix(Vec::new());
+                let query = Query::Changes { shards, keys, previous: false, keys_only: None };
+                let Some(Answer::Changes(news)) = self.read_at_leader(owner, query).await else { continue };
+                for (shard, news) in news {
+                    if let News::Changes { through, .. } = news {
+                        targets.push((owner.group, shard, through));
+                    }
+                }
+            }
+        }
+    }
+
+    /// Returns the client addresses of all nodes. If they have changed, all watchers are woken to send them.
+    pub(crate) fn nodes(&self) -> Arc<[String]> {
+        let (table, state) = (self.context.directory.table(), &mut *self.state.lock());
+        if state.table_version < Some(table.version) {
+            state.table_version = Some(table.version);
+            let addresses = table.nodes.values().map(|node| node.client.clone());
+            let nodes: Arc<[String]> = addresses.filter(|address| !address.is_empty()).collect();
+            if nodes != state.nodes {
+                state.nodes = nodes;
+                state.node_changes += 1;
+                state.watchers.wake_all();
+            }
+        }
+        state.nodes.clone()
+    }
+
+    /// Fails if this node was removed from the cluster.
+    pub(crate) fn check_membership(&self) -> Result<(), Status> {
+        let node = self.context.directory.node;
+        if self.context.directory.table().nodes.get(&node).is_some_and(NodeEntry::is_gone) {
+            let message = format!("{node} was removed from the cluster: use another node");
+            return Err(status_of(&refusal(v1::Code::Stopping, &message, v1::Outcome::NotExecuted)));
+        }
+        Ok(())
     }
 
     /// Reads the keys that have changed since the last call, and marks their shards. Returns whether these were
@@ -336,7 +414,7 @@ impl Feeds {
         let is_due = woken.is_none_or(|woken| now - woken >= LEADERLESS / 2);
         if is_due && leaderless.values().chain(silent.values()).any(|since| now - *since >= LEADERLESS) {
             *woken = Some(now);
-            watchers.all().for_each(|marks| marks.woken.notify_one());
+            watchers.wake_all();
         }
     }
 
@@ -351,8 +429,16 @@ impl Feeds {
             state.shards.iter().filter(|(_, feed)| is_due(feed)).map(|(shard, _)| *shard).collect()
         };
         for (owner, shards) in self.by_owner(due, |shard| *shard) {
-            self.record(owner, shards).await;
+            // Waiting for such a group would delay the changes of all others.
+            if !self.is_down(owner.group) {
+                self.record(owner, shards).await;
+            }
         }
+    }
+
+    fn is_down(&self, group: GroupId) -> bool {
+        let state = self.state.lock();
+        state.leaderless.contains_key(&group) || state.silent.contains_key(&group)
     }
 
     /// Logs a command to watch these shards.
@@ -375,7 +461,7 @@ impl Feeds {
 
     /// Makes the group record the changes of a shard, and of all others with watchers. Returns the reason if it
     /// can't.
-    async fn begin_recording(&self, shard: ShardId) -> Option<Status> {
+    pub(crate) async fn begin_recording(&self, shard: ShardId) -> Option<Status> {
         let _turn = self.recording.lock().await;
         let is_recent = |feed: &Feed| feed.recorded.is_some_and(|recorded| recorded.elapsed() < RECORD_AGAIN);
         let shards: Vec<ShardId> = {
@@ -397,7 +483,11 @@ impl Feeds {
     }
 
     /// Groups items by the present owner of their shard.
-    fn by_owner<T>(&self, items: Vec<T>, shard_of: impl Fn(&T) -> ShardId) -> BTreeMap<GroupRef, Vec<T>> {
+    pub(crate) fn by_owner<T>(
+        &self,
+        items: Vec<T>,
+        shard_of: impl Fn(&T) -> ShardId,
+    ) -> BTreeMap<GroupRef, Vec<T>> {
         let (table, state) = (self.context.directory.table(), self.state.lock());
         let mut by_owner: BTreeMap<GroupRef, Vec<T>> = BTreeMap::new();
         for item in items {
@@ -410,6 +500,11 @@ impl Feeds {
         by_owner
     }
 
+    /// Records the owner that a group has named for a shard.
+    pub(crate) fn note_owner(&self, shard: ShardId, owner: Option<Owner>) {
+        self.state.lock().note_owner(shard, owner);
+    }
+
     fn is_here(&self, group: GroupRef) -> bool {
         self.context.node.generation(group.group) == Some(group.generation)
     }
@@ -417,7 +512,7 @@ impl Feeds {
     /// Reads from the replica on this node, or else from the group's leader.
     async fn read(&self, from: GroupRef, query: Query, is_long: bool) -> Option<Answer> {
         if !self.is_here(from) {
-            return timeout(REMOTE_TIMEOUT, self.groups.query_store(from, query)).await.ok()?.ok();
+            return self.read_at_leader(from, query).await;
         }
         let query = if is_long { machine::Query::Large(query) } else { machine::Query::Store(query) };
         match self.context.read(from.group, query).await? {
@@ -426,8 +521,13 @@ impl Feeds {
         }
     }
 
-    /// Adds a watcher, which begins at these versions, or now where there is none. Returns `None` if there are
-    /// too many.
+    /// Reads from the group's leader, linearizably.
+    pub(crate) async fn read_at_leader(&self, from: GroupRef, query: Query) -> Option<Answer> {
+        timeout(REMOTE_TIMEOUT, self.groups.query_store(from, query)).await.ok()?.ok()
+    }
+
+    /// Adds a watcher, which begins at these versions. It doesn't read the other shards until it has a position in
+    /// them. Returns `None` if there are too many watchers.
     pub(crate) fn subscribe(
         self: &Arc<Feeds>,
         keys: WatchedKeys,
@@ -435,6 +535,8 @@ impl Feeds {
         from: &BTreeMap<ShardId, u64>,
     ) -> Option<Subscription> {
         let shards = keys.shards(self.context.directory.shards());
+        // The watcher's first response has the present nodes, so only later changes concern it.
+        self.nodes();
         let state = &mut *self.state.lock();
         if state.watchers.count >= WATCHERS_MAX {
             return None;
@@ -452,15 +554,25 @@ impl Feeds {
             places.insert(shard, place);
         }
         self.begun.notify_one();
-        let began = Instant::now();
-        Some(Subscription { feeds: self.clone(), keys, previous, marks, places, turn: 0, began })
+        let (feeds, began, node_changes) = (self.clone(), Instant::now(), state.node_changes);
+        Some(Subscription {
+            feeds,
+            keys,
+            previous,
+            marks,
+            places,
+            turn: 0,
+            began,
+            stuck_since: None,
+            node_changes,
+        })
     }
 }
 
 /// How far a watcher has seen a shard.
 #[derive(Clone, Copy, Debug)]
 struct Place {
-    /// It has seen all changes through this version. `None` if it begins with the next change.
+    /// It has seen all changes through this version. `None` if it has no position in the shard.
     seen: Option<u64>,
     /// Marks are complete after this version, so the watcher itself must read until there. `None` until anybody has
     /// read the shard.
@@ -469,16 +581,26 @@ struct Place {
     is_behind: bool,
 }
 
+impl Place {
+    fn is_due(&self) -> bool {
+        self.is_behind && self.seen.is_some()
+    }
+}
+
 /// A watcher's access to the changes. Dropping it ends the watch.
 pub(crate) struct Subscription {
     pub(crate) feeds: Arc<Feeds>,
     pub(crate) keys: WatchedKeys,
-    previous: bool,
+    pub(crate) previous: bool,
     marks: Arc<Marks>,
     places: BTreeMap<ShardId, Place>,
     /// Number of reads so far. Each one begins with another shard, so that a busy one doesn't fill all answers.
     turn: usize,
     began: Instant,
+    /// Since when each read has left out a shard that can't be read.
+    stuck_since: Option<Instant>,
+    /// The last change of the nodes for which a wait was ended.
+    node_changes: u64,
 }
 
 /// What a watcher finds in a shard.
@@ -504,15 +626,16 @@ impl Subscription {
     /// # Errors
     /// A status that sends the client to another node.
     pub(crate) async fn next(&mut self, wait: Duration) -> Result<Vec<(ShardId, Found)>, Status> {
-        let (mut until, mut pause, mut stuck_since) = (None, RETRY_MIN, None);
+        let (mut until, mut pause) = (None, RETRY_MIN);
         loop {
             self.take_marks();
-            if !self.places.values().any(|place| place.is_behind) {
+            if !self.places.values().any(Place::is_due) {
+                self.stuck_since = None;
                 let now = Instant::now();
                 let left = until
                     .get_or_insert_with(|| self.feeds.deadline(now, wait))
                     .saturating_duration_since(now);
-                if left.is_zero() {
+                if left.is_zero() || self.has_new_nodes() {
                     return Ok(Vec::new());
                 }
                 // Every stream gets some time, so that changes of the other groups arrive if no node knows a leader.
@@ -520,27 +643,44 @@ impl Subscription {
                     self.check_leaders()?;
                 }
                 let _in_time = timeout(left, self.marks.woken.notified()).await;
-                (pause, stuck_since) = (RETRY_MIN, None);
+                pause = RETRY_MIN;
                 continue;
             }
             let (found, stuck) = self.read().await;
+            let is_stuck = stuck.is_some();
+            self.check_stuck(stuck)?;
             if !found.is_empty() {
                 return Ok(found);
             }
-            let Some(why) = stuck else { continue };
-            // Nodes that have just started may not have heard each other yet.
-            let patience = if why.code() == Code::FailedPrecondition { OLD_RELEASE } else { STUCK };
-            if stuck_since.get_or_insert_with(Instant::now).elapsed() >= patience {
-                return Err(why);
+            if is_stuck {
+                sleep(pause).await;
+                pause = (pause * 2).min(RETRY_MAX);
             }
-            sleep(pause).await;
-            pause = (pause * 2).min(RETRY_MAX);
         }
     }
 
-    /// The versions through which the watcher has seen all changes; `None` if it doesn't know some of them yet.
-    pub(crate) fn seen(&self) -> Option<BTreeMap<ShardId, u64>> {
-        self.places.iter().map(|(shard, place)| Some((*shard, place.seen?))).collect()
+    /// Fails if a shard couldn't be read for a while, even if changes of other shards have arrived meanwhile.
+    fn check_stuck(&mut self, stuck: Option<Status>) -> Result<(), Status> {
+        let Some(why) = stuck else {
+            self.stuck_since = None;
+            return Ok(());
+        };
+        // Nodes that have just started may not have heard each other yet.
+        let patience = if why.code() == Code::FailedPrecondition { OLD_RELEASE } else { STUCK };
+        if self.stuck_since.get_or_insert_with(Instant::now).elapsed() >= patience {
+            return Err(why);
+        }
+        Ok(())
+    }
+
+    fn has_new_nodes(&mut self) -> bool {
+        let changes = self.feeds.state.lock().node_changes;
+        std::mem::replace(&mut self.node_changes, changes) != changes
+    }
+
+    /// The versions through which the watcher has seen all changes, of the shards in which it has a position.
+    pub(crate) fn seen(&self) -> BTreeMap<ShardId, u64> {
+        self.places.iter().filter_map(|(shard, place)| Some((*shard, place.seen?))).collect()
     }
 
     /// The version through which the watcher has seen a shard.
@@ -548,11 +688,12 @@ impl Subscription {
         self.places.get(&shard)?.seen
     }
 
-    /// Goes on with the changes of a shard after this version, or with the next one.
-    pub(crate) fn begin_at(&mut self, shard: ShardId, version: Option<u64>) {
+    /// Goes on with the changes of a shard after this version.
+    pub(crate) fn begin_at(&mut self, shard: ShardId, version: u64) {
         if let Some(place) = self.places.get_mut(&shard) {
-            (place.seen, place.is_behind) = (version, true);
+            (place.seen, place.is_behind) = (Some(version), true);
         }
+        self.stuck_since = None;
     }
 
     pub(crate) fn shards(&self) -> impl Iterator<Item = ShardId> + '_ {
@@ -565,28 +706,28 @@ impl Subscription {
         let answer =
             self.feeds.read(owner, Query::State { shard, keys: self.keys.clone(), after }, true).await;
         if let Some(Answer::WrongGroup { owner, .. }) = &answer {
-            self.feeds.state.lock().note_owner(shard, *owner);
+            self.feeds.note_owner(shard, *owner);
         }
         answer
     }
 
-    /// Fails if one of the groups has had no leader for a while, or hasn't answered.
+    /// Fails if one of the groups has had no leader for a while, hasn't answered, or lags on this node.
     fn check_leaders(&self) -> Result<(), Status> {
-        let leaderless: Vec<GroupId> = {
+        let troubles: BTreeMap<GroupId, &str> = {
             let state = self.feeds.state.lock();
             let groups = state.leaderless.iter().chain(&state.silent);
             let long = groups.filter(|(_, since)| since.elapsed() >= LEADERLESS);
-            long.map(|(group, _)| *group).collect()
+            let leaderless = long.map(|(group, _)| (*group, "has no leader, as far as this node knows"));
+            let lagging = state.lagging.iter().map(|group| (*group, "lags behind its leader on this node"));
+            lagging.chain(leaderless).collect()
         };
-        if leaderless.is_empty() {
+        if troubles.is_empty() {
             return Ok(());
         }
         let owners = self.feeds.by_owner(self.places.keys().copied().collect(), |shard| *shard);
-        match owners.keys().find(|owner| leaderless.contains(&owner.group)) {
+        match owners.keys().find_map(|owner| troubles.get_key_value(&owner.group)) {
             None => Ok(()),
-            Some(owner) => {
-                Err(no_leader(&format!("{} has no leader, as far as this node knows", owner.group)))
-            }
+            Some((group, trouble)) => Err(no_leader(&format!("{group} {trouble}"))),
         }
     }
 
@@ -612,7 +753,7 @@ impl Subscription {
 
     /// Reads the shards in which the watcher is behind. Also returns the reason if one of them can't be read now.
     async fn read(&mut self) -> (Vec<(ShardId, Found)>, Option<Status>) {
-        let behind = self.places.iter().filter(|(_, place)| place.is_behind);
+        let behind = self.places.iter().filter(|(_, place)| place.is_due());
         let mut shards: Vec<_> = behind.map(|(shard, place)| (*shard, place.seen)).collect();
         self.turn = self.turn.wrapping_add(1);
         let first = self.turn % shards.len().max(1);
@@ -711,7 +852,7 @@ impl Drop for Subscription {
 }
 
 /// The status for a client that should try another node.
-fn no_leader(why: &str) -> Status {
+pub(crate) fn no_leader(why: &str) -> Status {
     status_of(&refusal(v1::Code::NoLeader, why, v1::Outcome::NotExecuted))
 }
 

@@ -1,6 +1,13 @@
-//! Merges the pages of several groups into one page in key order, from which a scan can continue.
+//! Merges the pages of several groups into one page in key order, from which a scan can continue, and fits it into a
+//! response.
 
+use bytes::Bytes;
 use kvstore::query::{Pair, ShardPage};
+use wire::codec::size::{RESPONSE_BYTES, message_bytes, requested_limit};
+use wire::v1;
+
+/// Maximum size of the tags, lengths and numbers of a pair, or of the other fields of a response, in bytes.
+const OVERHEAD: usize = 32;
 
 /// A page that is being merged.
 #[derive(Default)]
@@ -40,6 +47,38 @@ impl Merge {
     }
 }
 
+/// Ends a page before it exceeds the client's limit, but keeps its first pair. Returns whether all pairs were kept.
+pub(crate) fn fit_page(pairs: &mut Vec<Pair>, max_response_bytes: u32) -> bool {
+    let (limit, mut bytes) = (requested_limit(max_response_bytes).unwrap_or(RESPONSE_BYTES), OVERHEAD);
+    let fits = |pair: &&Pair| {
+        bytes += pair.key.len() + pair.value.len() + OVERHEAD;
+        bytes <= limit
+    };
+    let (count, all) = (pairs.iter().take_while(fits).count().max(1), pairs.len());
+    pairs.truncate(count);
+    count >= all
+}
+
+/// Encodes a page. Values are left out only if the client has set a limit, since others wouldn't notice.
+pub(crate) fn scan_response(pairs: Vec<Pair>, done: bool, max_response_bytes: u32) -> v1::ScanResponse {
+    let pair = |Pair { key, value, version }| v1::Pair {
+        key: key.into(),
+        value: value.into(),
+        version,
+        omitted: false,
+    };
+    let mut response =
+        v1::ScanResponse { pairs: pairs.into_iter().map(pair).collect(), done, max_response_bytes };
+    let limit = requested_limit(max_response_bytes).unwrap_or(usize::MAX);
+    while message_bytes(&response) > limit
+        && let Some(largest) = response.pairs.iter_mut().max_by_key(|pair| pair.value.len())
+        && !largest.value.is_empty()
+    {
+        (largest.value, largest.omitted) = (Bytes::new(), true);
+    }
+    response
+}
+
 #[cfg(test)]
 mod tests {
     use kvstore::command::ShardId;
@@ -77,6 +116,30 @@ mod tests {
         let groups = || vec![vec![shard(&["a", "c"], true)], vec![shard(&["b"], true)]];
         assert_eq!(page(groups(), 2), (vec!["a".into(), "b".into()], false));
         assert!(page(groups(), 3).1);
+    }
+
+    fn sized(mebibytes: &[usize]) -> Vec<Pair> {
+        mebibytes.iter().map(|size| Pair { key: vec![1], value: vec![7; size << 20], version: 1 }).collect()
+    }
+
+    #[test]
+    fn the_pages_of_many_groups_end_before_the_limit_of_the_client() {
+        let kept = |mebibytes: &[usize], max_response_bytes| {
+            let mut pairs = sized(mebibytes);
+            (fit_page(&mut pairs, max_response_bytes), pairs.len())
+        };
+        assert_eq!([kept(&[1; 6], 0), kept(&[1; 6], 8 << 20)], [(false, 3), (true, 6)]);
+        assert_eq!([kept(&[8, 1], 0), kept(&[1, 8], 0), kept(&[], 0)], [(false, 1), (false, 1), (true, 0)]);
+    }
+
+    #[test]
+    fn a_large_value_is_left_out_only_for_clients_that_set_a_limit() {
+        let first = |max_response_bytes| {
+            let response = scan_response(sized(&[8]), true, max_response_bytes);
+            assert_eq!(response.max_response_bytes, max_response_bytes);
+            (response.pairs[0].value.len(), response.pairs[0].omitted)
+        };
+        assert_eq!([0, 4 << 20, 9 << 20].map(first), [(8 << 20, false), (0, true), (8 << 20, false)]);
     }
 
     #[test]

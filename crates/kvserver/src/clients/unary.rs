@@ -28,14 +28,14 @@ use crate::clients::backlog::{BacklogPermit, Large};
 use crate::clients::feeds::Feeds;
 use crate::clients::forward::{Destination, Effort, Forwarder, GroupAnswer};
 use crate::clients::large::{bytes_of, connection_of, fetch, room, with_room};
-use crate::clients::page::Merge;
+use crate::clients::page::{Merge, fit_page, scan_response};
 use crate::clients::refusal::{
     Rejected, refusal_of, status, status_invalid, status_of, status_of_reply, status_of_session,
 };
 use crate::clients::sessions::{
     LENT_FOR, Lender, Lent, PendingRequest, Sessions, other_stamps, random_client, stamp,
 };
-use crate::clients::unary_txn::{response_of, txn_of};
+use crate::clients::unary_txn::{TxnOptions, response_of, txn_of};
 use crate::clients::watch::{self, Responses};
 use crate::context::{Context, Phase};
 use crate::groups::client::GroupClient;
@@ -277,10 +277,17 @@ impl Unary {
         op: Op,
         session: Option<v1::Session>,
     ) -> Result<Response<v1::WriteResponse>, Status> {
+        let ttl_ms = match op {
+            Op::PutFor { ttl_ms, .. } | Op::Claim { ttl_ms, .. } => Some(ttl_ms),
+            _ => None,
+        };
         match self.write(headers, op, session).await? {
-            Reply::Written { length, version } => {
-                Ok(Response::new(v1::WriteResponse { length, version, log_time: self.context.log_time() }))
-            }
+            Reply::Written { length, version } => Ok(Response::new(v1::WriteResponse {
+                length,
+                version,
+                log_time: self.context.log_time(),
+                ttl_ms,
+            })),
             _ => Err(mismatched()),
         }
     }
@@ -346,7 +353,7 @@ impl Unary {
 type Chunks = tokio_stream::Iter<std::vec::IntoIter<Result<v1::GetChunk, Status>>>;
 
 fn chunks(response: v1::GetResponse) -> Chunks {
-    let v1::GetResponse { found, value, version } = response;
+    let v1::GetResponse { found, value, version, omitted: _ } = response;
     let length = value.len();
     let starts = (0..length.max(1)).step_by(CHUNK_BYTES);
     let chunk = |start: usize| {
@@ -411,9 +418,10 @@ impl Kv for Unary {
         let (answer, held) =
             self.read(Destination::Shard(shard), query, consistency, connection, &mut effort).await?;
         match answer {
-            Answer::Value(Some((value, version))) => {
-                Ok(with_room(v1::GetResponse { found: true, value: value.into(), version }, held))
-            }
+            Answer::Value(Some((value, version))) => Ok(with_room(
+                v1::GetResponse { found: true, value: value.into(), version, omitted: false },
+                held,
+            )),
             Answer::Value(None) => Ok(Response::new(v1::GetResponse::default())),
             Answer::WrongGroup { .. } => Err(status_of_session(&Refusal::WrongGroup { owner: None }, true)),
             Answer::Awaiting { .. } => Err(status_of_session(&Refusal::Awaiting, true)),
@@ -517,18 +525,20 @@ impl Kv for Unary {
         let connection = connection_of(&request);
         let (headers, _, mut request) = request.into_parts();
         let session = request.session.take();
+        let options = TxnOptions::of(&request);
+        let respond = |reply| response_of(reply, options, self.context.log_time());
         let txn = txn_of(request)?;
         // A read-only transaction can be repeated when there is memory for its result.
         let again = txn.is_read_only().then(|| txn.clone());
         let mut reply = self.run(&headers, txn, session.clone()).await?;
         let bytes = bytes_of(&reply);
         if bytes <= LARGE_BYTES {
-            return Ok(Response::new(response_of(reply, self.context.log_time())));
+            return Ok(Response::new(respond(reply)));
         }
         let wait = self.context.delay_of(Large::Txn, bytes);
         if let Some(held) = self.context.backlog.try_hold(bytes, connection.clone()) {
             sleep(wait).await;
-            return Ok(with_room(response_of(reply, self.context.log_time()), Some(held)));
+            return Ok(with_room(respond(reply), Some(held)));
         }
         let held = match again {
             // The transaction was executed, and its caller must get the reply even if there is no memory for
@@ -541,7 +551,7 @@ impl Kv for Unary {
                 Some(held)
             }
         };
-        Ok(with_room(response_of(reply, self.context.log_time()), held))
+        Ok(with_room(respond(reply), held))
     }
 
     /// Returns a page in key order over all groups. Only the last page may end with the empty key, which
@@ -553,15 +563,13 @@ impl Kv for Unary {
         let limit = if scan.limit == 0 { SCAN_PAIRS_MAX } else { scan.limit.min(SCAN_PAIRS_MAX) };
         let after = (!scan.after.is_empty()).then_some(scan.after.as_ref());
         let (mut pairs, mut done) = self.page(&scan, after, limit, &mut effort).await?;
+        done &= fit_page(&mut pairs, scan.max_response_bytes);
         if !done && pairs.last().is_some_and(|last| last.key.is_empty()) {
             let (next, is_last) = self.page(&scan, Some(b""), 1, &mut effort).await?;
             pairs.extend(next);
             done = is_last;
         }
-        let pair =
-            |pair: Pair| v1::Pair { key: pair.key.into(), value: pair.value.into(), version: pair.version };
-        let response = v1::ScanResponse { pairs: pairs.into_iter().map(pair).collect(), done };
-        Ok(with_room(response, Some(held)))
+        Ok(with_room(scan_response(pairs, done, scan.max_response_bytes), Some(held)))
     }
 
     type WatchStream = Responses;
@@ -571,8 +579,7 @@ impl Kv for Unary {
         if self.context.phase() > Phase::Serving {
             return Err(self.rejected(&Rejected::Stopping));
         }
-        let connection = connection_of(&request);
-        watch::begin(&self.feeds, request.into_inner(), connection).map(Response::new)
+        watch::begin(&self.feeds, request).map(Response::new)
     }
 
     async fn borrow_session(

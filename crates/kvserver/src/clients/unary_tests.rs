@@ -59,6 +59,16 @@ async fn a_put_without_a_session_gets_one_of_the_node() {
 }
 
 #[tokio::test]
+async fn a_response_confirms_the_time_to_live() {
+    let kv = service(|_| replied(Reply::Written { length: 1, version: 2 }));
+    for ttl_ms in [None, Some(9_000)] {
+        let put = kv.put(Request::new(v1::PutRequest { ttl_ms, ..v1::PutRequest::default() })).await;
+        let cas = kv.cas(Request::new(v1::CasRequest { ttl_ms, ..v1::CasRequest::default() })).await;
+        assert_eq!([put, cas].map(|response| response.unwrap().into_inner().ttl_ms), [ttl_ms; 2]);
+    }
+}
+
+#[tokio::test]
 async fn a_callers_session_goes_through_as_it_is() {
     let kv = service(|call| {
         let request = sent(call);
@@ -158,7 +168,7 @@ async fn a_session_without_stamps_is_never_too_old_and_its_repetitions_are_recog
     let unstamped = || put(Some(v1::Session { sent_at: 0, ..session(&[1; 16]) }));
     kv.context.hear_log_time(125 * MINUTE);
     let first = kv.put(unstamped()).await.unwrap().into_inner();
-    assert_eq!(first, v1::WriteResponse { length: 1, version: 5, log_time: 125 * MINUTE });
+    assert_eq!(first, v1::WriteResponse { length: 1, version: 5, log_time: 125 * MINUTE, ttl_ms: None });
     assert_eq!(known.lock().as_ref().unwrap().sent_at, LogTime(120 * MINUTE));
     kv.context.hear_log_time(150 * MINUTE);
     assert_eq!(kv.put(unstamped()).await.unwrap().into_inner().version, 5);

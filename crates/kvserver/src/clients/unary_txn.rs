@@ -1,7 +1,9 @@
 //! Converts transactions from and to the messages of the unary service.
 
+use bytes::Bytes;
 use kvstore::txn::{Compare, Condition, Relation, Txn, TxnOp, TxnReply, TxnResult};
 use tonic::Status;
+use wire::codec::size::{message_bytes, requested_limit};
 use wire::v1;
 use wire::v1::txn_compare::Condition as WireCondition;
 use wire::v1::txn_op::Op as WireOp;
@@ -9,9 +11,23 @@ use wire::v1::txn_result::Result as WireResult;
 
 use crate::clients::refusal::status_invalid;
 
+/// The options of a request that its response confirms.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct TxnOptions {
+    expiries: u32,
+    max_response_bytes: u32,
+}
+
+impl TxnOptions {
+    pub(crate) fn of(request: &v1::TxnRequest) -> TxnOptions {
+        let expiries = u32::try_from(request.expiries.len()).unwrap_or(u32::MAX);
+        TxnOptions { expiries, max_response_bytes: request.max_response_bytes }
+    }
+}
+
 /// Decodes a transaction. Its bounds are checked later.
 pub(crate) fn txn_of(request: v1::TxnRequest) -> Result<Txn, Status> {
-    let v1::TxnRequest { compares, then, otherwise, session: _, expiries } = request;
+    let v1::TxnRequest { compares, then, otherwise, session: _, expiries, max_response_bytes: _ } = request;
     let ops = |ops: Vec<v1::TxnOp>| ops.into_iter().map(op_of).collect::<Result<Vec<_>, Status>>();
     let mut compares = compares.into_iter().map(compare_of).collect::<Result<Vec<_>, Status>>()?;
     compares.extend(expiries.into_iter().map(|v1::TxnExpiry { key, ttl_ms, otherwise }| Compare {
@@ -62,12 +78,15 @@ fn op_of(op: v1::TxnOp) -> Result<TxnOp, Status> {
 }
 
 /// Encodes the result of a transaction.
-pub(crate) fn response_of(reply: TxnReply, log_time: u64) -> v1::TxnResponse {
+pub(crate) fn response_of(reply: TxnReply, options: TxnOptions, log_time: u64) -> v1::TxnResponse {
     let result = |result| {
         let result = match result {
-            TxnResult::Value(Some((value, version))) => {
-                WireResult::Value(v1::GetResponse { found: true, value: value.into(), version })
-            }
+            TxnResult::Value(Some((value, version))) => WireResult::Value(v1::GetResponse {
+                found: true,
+                value: value.into(),
+                version,
+                omitted: false,
+            }),
             TxnResult::Value(None) => WireResult::Value(v1::GetResponse::default()),
             TxnResult::Written { length } => WireResult::Length(length),
             TxnResult::Deleted { existed } | TxnResult::Copied { existed } => WireResult::Existed(existed),
@@ -75,7 +94,24 @@ pub(crate) fn response_of(reply: TxnReply, log_time: u64) -> v1::TxnResponse {
         };
         v1::TxnResult { result: Some(result) }
     };
-    v1::TxnResponse { held: reply.held, results: reply.results.into_iter().map(result).collect(), log_time }
+    let TxnOptions { expiries, max_response_bytes } = options;
+    let results = reply.results.into_iter().map(result).collect();
+    let mut response = v1::TxnResponse { held: reply.held, results, log_time, expiries, max_response_bytes };
+    if let Some(limit) = requested_limit(max_response_bytes) {
+        while message_bytes(&response) > limit && omit_largest(&mut response.results) {}
+    }
+    response
+}
+
+/// Leaves out the largest value. Returns whether there was one.
+fn omit_largest(results: &mut [v1::TxnResult]) -> bool {
+    let values = results.iter_mut().filter_map(|result| match &mut result.result {
+        Some(WireResult::Value(found)) if !found.value.is_empty() => Some(found),
+        _ => None,
+    });
+    let Some(largest) = values.max_by_key(|found| found.value.len()) else { return false };
+    (largest.value, largest.omitted) = (Bytes::new(), true);
+    true
 }
 
 #[cfg(test)]
@@ -114,6 +150,7 @@ mod tests {
                 })),
             ],
             session: None,
+            max_response_bytes: 0,
             expiries: vec![
                 v1::TxnExpiry { key: "c".into(), ttl_ms: Some(5), otherwise: false },
                 v1::TxnExpiry { key: "c".into(), ttl_ms: None, otherwise: true },
@@ -156,6 +193,24 @@ mod tests {
     }
 
     #[test]
+    fn options_are_confirmed_and_values_are_left_out_only_within_a_requested_limit() {
+        let omitted = |max_response_bytes| {
+            let expiries = vec![v1::TxnExpiry::default(); 2];
+            let options =
+                TxnOptions::of(&v1::TxnRequest { expiries, max_response_bytes, ..Default::default() });
+            let results = [2, 3, 1].map(|size| TxnResult::Value(Some((vec![7; size << 20], 1)))).into();
+            let response = response_of(TxnReply { held: true, results }, options, 7);
+            assert_eq!((response.expiries, response.max_response_bytes), (2, max_response_bytes));
+            let is_omitted = |result: &v1::TxnResult| match &result.result {
+                Some(WireResult::Value(found)) if found.omitted == found.value.is_empty() => found.omitted,
+                _ => panic!("a value is empty exactly if it is left out"),
+            };
+            response.results.iter().map(is_omitted).collect::<Vec<_>>()
+        };
+        assert_eq!([0, 4 << 20].map(omitted), [[false, false, false], [false, true, false]]);
+    }
+
+    #[test]
     fn every_result_is_told() {
         let results = vec![
             TxnResult::Value(Some((b"v".to_vec(), 3))),
@@ -165,8 +220,8 @@ mod tests {
             TxnResult::Number { value: -1 },
             TxnResult::Copied { existed: false },
         ];
-        let response = response_of(TxnReply { held: true, results }, 7);
-        let found = v1::GetResponse { found: true, value: "v".into(), version: 3 };
+        let response = response_of(TxnReply { held: true, results }, TxnOptions::default(), 7);
+        let found = v1::GetResponse { found: true, value: "v".into(), version: 3, omitted: false };
         let expected = [
             WireResult::Value(found),
             WireResult::Value(v1::GetResponse::default()),

@@ -7,8 +7,16 @@
 //! the pairs of each shard, page by page. A page is older than the next one. So the changes of the shard follow from
 //! the *oldest* page on, except for those that the page of their key already contained. When all shards have caught
 //! up with their newest page, the client is told.
+//!
+//! A watch can begin while one of its groups is down. It has no position in that group's shards, so it resyncs when
+//! the group is back.
+
+mod outbox;
+mod positions;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::future::pending;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,14 +29,18 @@ use kvstore::resync::Pages;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Code, Status};
+use tonic::{Code, Request, Status};
+use wire::codec::size::message_bytes;
 use wire::v1;
 
 use crate::clients::backlog::BacklogPermit;
-use crate::clients::feeds::{Feeds, Found, Subscription};
+use crate::clients::feeds::{Feeds, Found, STUCK, Subscription, WATCHERS_MAX};
+use crate::clients::large::connection_of;
 use crate::clients::refusal::{Rejected, refusal, refusal_of, status, status_invalid, status_of};
-use crate::context::{Context, Phase};
+use crate::context::{Context, Phase, cluster_bytes};
 use crate::ports::connections::Connection;
+use outbox::{Outbox, limit_of};
+use positions::{Locator, Positions};
 
 /// Maximum time between two responses.
 const PROGRESS: Duration = Duration::from_secs(5);
@@ -37,17 +49,70 @@ const GAPS_MAX: u32 = 8;
 /// Pause before a page is read again, and how long that is tried.
 const RETRY: Duration = Duration::from_millis(20);
 const PAGE_PATIENCE: Duration = Duration::from_secs(5);
+/// Pause before the position of a client is compared with that of the leaders.
+const CHECK_AFTER: Duration = Duration::from_millis(500);
 
 /// The responses to a watch.
 pub(crate) type Responses = ReceiverStream<Result<v1::WatchResponse, Status>>;
 
+/// The events of the next responses.
+type Events = Result<Vec<v1::WatchEvent>, Status>;
+
+/// Where a watch begins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Start {
+    Now,
+    State,
+    Cursor,
+}
+
 /// Begins a watch.
-pub(crate) fn begin(
-    feeds: &Arc<Feeds>,
-    request: v1::WatchRequest,
-    connection: Option<Arc<Connection>>,
-) -> Result<Responses, Status> {
-    let v1::WatchRequest { keys, cursor, with_state, previous } = request;
+pub(crate) fn begin(feeds: &Arc<Feeds>, request: Request<v1::WatchRequest>) -> Result<Responses, Status> {
+    let (connection, limit) = (connection_of(&request), limit_of(request.get_ref(), request.metadata()));
+    let v1::WatchRequest { keys, cursor, with_state, previous, max_response_bytes } = request.into_inner();
+    let keys = keys_of(keys)?;
+    let from = cursor_of(&cursor, &keys)?;
+    let context = feeds.context.clone();
+    let (shards, cluster) = (context.directory.shards(), context.node.cluster());
+    let Some(cluster) = cluster.filter(|_| shards > 0) else {
+        let message = "this node doesn't know its cluster yet";
+        return Err(status_of(&refusal(v1::Code::NoLeader, message, v1::Outcome::NotExecuted)));
+    };
+    feeds.check_membership()?;
+    // A cursor that doesn't name its keys may come from other ones.
+    let has_shards =
+        |from: &Cursor| keys.shards(shards).iter().all(|shard| from.versions.contains_key(shard));
+    let (start, versions) = match from {
+        Some(from) if from.cluster == cluster && (from.is_for(&keys).is_some() || has_shards(&from)) => {
+            (Start::Cursor, from.versions)
+        }
+        None if !with_state => (Start::Now, BTreeMap::new()),
+        Some(_) | None => (Start::State, BTreeMap::new()),
+    };
+    let subscription = feeds.subscribe(keys, previous, &versions).ok_or_else(|| {
+        let message =
+            format!("this node already has {WATCHERS_MAX} watches, its limit: end some, or use another node");
+        status_of(&refusal(v1::Code::Busy, &message, v1::Outcome::NotExecuted))
+    })?;
+    let watcher = Watcher {
+        context: context.clone(),
+        connection,
+        subscription,
+        cluster,
+        position_check: Box::pin(pending()),
+        resync: None,
+        gaps: 0,
+    };
+    let first =
+        v1::WatchResponse { cluster: cluster_bytes(Some(cluster)), max_response_bytes, ..Default::default() };
+    let position = if start == Start::Cursor { watcher.cursor() } else { Cursor::resync() };
+    let outbox = Outbox::new(first, position, shards, limit);
+    let (responses, receiver) = mpsc::channel(1);
+    context.env.spawn(run(watcher, start, outbox, responses));
+    Ok(ReceiverStream::new(receiver))
+}
+
+fn keys_of(keys: Option<v1::watch_request::Keys>) -> Result<WatchedKeys, Status> {
     let keys = match keys {
         Some(v1::watch_request::Keys::Key(key)) => WatchedKeys::Key(key.into()),
         Some(v1::watch_request::Keys::Prefix(prefix)) => WatchedKeys::Prefix(prefix.into()),
@@ -56,43 +121,26 @@ pub(crate) fn begin(
     if keys.bytes().len() > KEY_BYTES_MAX {
         return Err(status_of(&refusal_of(&Rejected::TooLarge("the key exceeds 16 KiB"))));
     }
-    let context = feeds.context.clone();
-    let (shards, cluster) = (context.directory.shards(), context.node.cluster());
-    let Some(cluster) = cluster.filter(|_| shards > 0) else {
-        let message = "this node doesn't know its cluster yet";
-        return Err(status_of(&refusal(v1::Code::NoLeader, message, v1::Outcome::NotExecuted)));
-    };
-    let from = match cursor.is_empty() {
-        true => None,
-        false => {
-            Some(Cursor::decode(&cursor).ok_or_else(|| status_invalid("the cursor isn't one of a watch"))?)
-        }
-    };
-    let is_known = |from: &Cursor| {
-        from.cluster == cluster && keys.shards(shards).iter().all(|shard| from.versions.contains_key(shard))
-    };
-    let needs_state = from.as_ref().map_or(with_state, |from| !is_known(from));
-    let versions = from.filter(|_| !needs_state).map(|from| from.versions).unwrap_or_default();
-    let subscription = feeds.subscribe(keys, previous, &versions);
-    let subscription = subscription.ok_or_else(|| status_of(&refusal_of(&Rejected::Busy)))?;
-    let (responses, receiver) = mpsc::channel(1);
-    let watcher = Watcher {
-        context: context.clone(),
-        connection,
-        subscription,
-        cluster,
-        is_first: true,
-        resync: None,
-        gaps: 0,
-    };
-    context.env.spawn(run(watcher, needs_state, responses));
-    Ok(ReceiverStream::new(receiver))
+    Ok(keys)
+}
+
+/// Decodes the cursor of a request, if it has one.
+fn cursor_of(bytes: &[u8], keys: &WatchedKeys) -> Result<Option<Cursor>, Status> {
+    if bytes.is_empty() {
+        return Ok(None);
+    }
+    let cursor = Cursor::decode(bytes).ok_or_else(|| status_invalid("the cursor isn't one of a watch"))?;
+    if cursor.is_for(keys) == Some(false) {
+        return Err(status_invalid("the cursor belongs to a watch of another key or prefix"));
+    }
+    Ok(Some(cursor))
 }
 
 /// Sends responses until the client or the node ends the watch.
 async fn run(
     mut watcher: Watcher,
-    needs_state: bool,
+    start: Start,
+    outbox: Outbox,
     responses: mpsc::Sender<Result<v1::WatchResponse, Status>>,
 ) {
     let context = watcher.context.clone();
@@ -100,10 +148,37 @@ async fn run(
         biased;
         () = context.reached(Phase::Draining) => status_of(&refusal_of(&Rejected::Stopping)),
         () = responses.closed() => return,
-        end = watcher.follow(needs_state, &responses) => end,
+        end = watcher.follow(start, outbox, &responses) => end,
     };
     // The client may be gone.
     let _gone = responses.send(Err(end)).await;
+}
+
+/// Returns when a client that stands at `seen` needs a resync: a group in which it has no position is back, or it
+/// claims to have seen changes that were never made.
+///
+/// # Errors
+/// If such a group stays down.
+async fn resync_is_due(
+    locator: Locator,
+    shards: Vec<ShardId>,
+    seen: BTreeMap<ShardId, u64>,
+) -> Result<(), Status> {
+    let began = Instant::now();
+    loop {
+        sleep(CHECK_AFTER).await;
+        let positions = locator.clone().locate(shards.clone()).await;
+        let is_ahead = |(shard, version): (&ShardId, &u64)| seen.get(shard) > Some(version);
+        match positions {
+            Ok(positions) if positions.versions.iter().any(is_ahead) => return Ok(()),
+            _ if seen.len() == shards.len() => return pending().await,
+            positions => match positions.and_then(Positions::complete) {
+                Ok(_) => return Ok(()),
+                Err(status) if began.elapsed() >= STUCK => return Err(status),
+                Err(_) => {}
+            },
+        }
+    }
 }
 
 /// The watch of a client.
@@ -112,7 +187,8 @@ struct Watcher {
     connection: Option<Arc<Connection>>,
     subscription: Subscription,
     cluster: u128,
-    is_first: bool,
+    /// See [`resync_is_due`].
+    position_check: Pin<Box<dyn Future<Output = Result<(), Status>> + Send>>,
     /// Set while the client receives everything that exists.
     resync: Option<Resync>,
     /// How often changes were missing since the client last knew everything.
@@ -135,34 +211,74 @@ impl Watcher {
     /// Sends responses until one fails. Returns why.
     async fn follow(
         &mut self,
-        needs_state: bool,
+        start: Start,
+        mut outbox: Outbox,
         responses: &mpsc::Sender<Result<v1::WatchResponse, Status>>,
     ) -> Status {
-        let (mut needs_state, mut held): (bool, Option<BacklogPermit>) = (needs_state, None);
+        let (mut start, mut held): (_, Option<BacklogPermit>) = (Some(start), None);
         loop {
             // There is room when the client has taken the last response.
             let Ok(room) = responses.reserve().await else { return Status::cancelled("the client is gone") };
-            drop(held.take());
-            let response = match std::mem::take(&mut needs_state) {
-                true => self.begin_resync().await,
-                false => self.next().await,
-            };
-            let response = match response {
-                Ok(response) => response,
-                Err(status) => return status,
-            };
-            let bytes: usize = response.events.iter().map(|event| event.key.len() + event.value.len()).sum();
-            if bytes > LARGE_BYTES {
-                held = Some(self.context.backlog.hold(bytes, self.connection.clone()).await);
+            if outbox.is_empty() {
+                drop(held.take());
+                let events = match self.events(start.take()).await {
+                    Ok(events) => events,
+                    Err(status) => return status,
+                };
+                let bytes: usize = events.iter().map(message_bytes).sum();
+                if bytes > LARGE_BYTES {
+                    held = Some(self.context.backlog.hold(bytes, self.connection.clone()).await);
+                }
+                outbox.push(events, self.cursor(), self.subscription.feeds.nodes());
             }
             if let Some(connection) = &self.connection {
                 connection.used();
             }
-            room.send(Ok(response));
+            if let Some(response) = outbox.pop() {
+                room.send(Ok(response));
+            }
         }
     }
 
-    async fn next(&mut self) -> Result<v1::WatchResponse, Status> {
+    /// Returns the next events. `start` is set for the first ones.
+    async fn events(&mut self, start: Option<Start>) -> Events {
+        self.subscription.feeds.check_membership()?;
+        match start {
+            Some(Start::Now) => self.begin_now().await,
+            Some(Start::State) => self.begin_resync().await,
+            Some(Start::Cursor) => {
+                self.check_position();
+                self.changes(Duration::ZERO).await
+            }
+            None => self.next().await,
+        }
+    }
+
+    /// Begins after the last change of each group that answers.
+    async fn begin_now(&mut self) -> Events {
+        let positions = self.locator().locate(self.subscription.shards().collect()).await?;
+        for (shard, version) in &positions.versions {
+            self.subscription.begin_at(*shard, *version);
+        }
+        match positions.outage {
+            Some(outage) if positions.versions.is_empty() => return Err(outage),
+            Some(_) => self.check_position(),
+            None => {}
+        }
+        Ok(Vec::new())
+    }
+
+    fn check_position(&mut self) {
+        let (shards, seen) = (self.subscription.shards().collect(), self.subscription.seen());
+        self.position_check = Box::pin(resync_is_due(self.locator(), shards, seen));
+    }
+
+    fn locator(&self) -> Locator {
+        let Subscription { feeds, keys, previous, .. } = &self.subscription;
+        Locator { feeds: feeds.clone(), keys: keys.clone(), previous: *previous }
+    }
+
+    async fn next(&mut self) -> Events {
         let wait = match &mut self.resync {
             Some(resync) if !resync.unread.is_empty() => {
                 let is_between_shards = resync.after.is_none();
@@ -173,16 +289,21 @@ impl Watcher {
             }
             // The last changes that belong to the pages come at once.
             Some(_) => RETRY,
-            None if std::mem::take(&mut self.is_first) => {
-                // The watch begins when the client has a position in every shard. Earlier changes don't belong to it.
-                while self.subscription.seen().is_none() {
-                    self.subscription.next(Duration::ZERO).await?;
-                }
-                Duration::ZERO
-            }
             None => PROGRESS,
         };
-        let found = self.subscription.next(wait).await?;
+        self.changes(wait).await
+    }
+
+    /// Waits for changes, at most for `wait` if there are none.
+    async fn changes(&mut self, wait: Duration) -> Events {
+        let found = tokio::select! {
+            biased;
+            due = &mut self.position_check => {
+                due?;
+                return self.begin_resync().await;
+            }
+            found = self.subscription.next(wait) => found?,
+        };
         if found.iter().any(|(_, found)| *found == Found::Gap) {
             return self.begin_resync().await;
         }
@@ -198,31 +319,32 @@ impl Watcher {
             events.extend(changes.into_iter().filter(is_news).map(event_of));
         }
         self.end_resync(&mut events);
-        Ok(self.response(events))
+        Ok(events)
     }
 
     /// Tells the client to forget everything, and begins to send what exists.
-    async fn begin_resync(&mut self) -> Result<v1::WatchResponse, Status> {
+    async fn begin_resync(&mut self) -> Events {
+        self.position_check = Box::pin(pending());
         self.gaps += 1;
         if self.gaps > GAPS_MAX {
             let message = "the keys change faster than this client reads them";
             return Err(status(Code::ResourceExhausted, message, "TOO_SLOW", v1::Outcome::NotExecuted));
         }
         let shards: VecDeque<ShardId> = self.subscription.shards().collect();
-        shards.iter().for_each(|shard| self.subscription.begin_at(*shard, None));
         // All shards must record their changes before the first page is read. Earlier changes are in the pages.
-        while self.subscription.seen().is_none() {
-            self.subscription.next(Duration::ZERO).await?;
+        let positions = self.locator().locate(shards.iter().copied().collect()).await?;
+        for (shard, version) in positions.complete()? {
+            self.subscription.begin_at(shard, version);
         }
         let (after, pages, has_looked) = (None, BTreeMap::new(), true);
         self.resync = Some(Resync { unread: shards, after, pages, has_looked });
-        Ok(self.response(vec![marker(v1::WatchKind::Resync)]))
+        Ok(vec![marker(v1::WatchKind::Resync)])
     }
 
     /// Reads the next page of the first unread shard.
-    async fn read_page(&mut self) -> Result<v1::WatchResponse, Status> {
-        let Some(resync) = &mut self.resync else { return Ok(self.response(Vec::new())) };
-        let Some(shard) = resync.unread.front().copied() else { return Ok(self.response(Vec::new())) };
+    async fn read_page(&mut self) -> Events {
+        let Some(resync) = &mut self.resync else { return Ok(Vec::new()) };
+        let Some(shard) = resync.unread.front().copied() else { return Ok(Vec::new()) };
         let began = Instant::now();
         let (revision, pairs, end) = loop {
             // A replica that lags, or has just joined without a state, may have a page from before the watch began.
@@ -243,13 +365,13 @@ impl Watcher {
         let pages = resync.pages.entry(shard).or_default();
         pages.add(last_key.clone(), revision);
         if end {
-            self.subscription.begin_at(shard, Some(pages.changes_after()));
+            self.subscription.begin_at(shard, pages.changes_after());
             resync.unread.pop_front();
             (resync.after, resync.has_looked) = (None, false);
         } else {
             resync.after = Some(last_key);
         }
-        Ok(self.response(pairs.into_iter().map(event_of_pair).collect()))
+        Ok(pairs.into_iter().map(event_of_pair).collect())
     }
 
     /// Ends the resync when all shards have caught up with their pages.
@@ -266,10 +388,12 @@ impl Watcher {
         }
     }
 
-    fn response(&self, events: Vec<v1::WatchEvent>) -> v1::WatchResponse {
-        let seen = self.subscription.seen().filter(|_| self.resync.is_none());
-        let cursor = seen.map_or(Bytes::new(), |seen| Cursor::new(self.cluster, seen).encode().into());
-        v1::WatchResponse { events, cursor }
+    /// The position after all events that were returned.
+    fn cursor(&self) -> Cursor {
+        if self.resync.is_some() {
+            return Cursor::resync();
+        }
+        Cursor::new(self.cluster, self.subscription.seen()).for_keys(&self.subscription.keys)
     }
 }
 

@@ -9,14 +9,15 @@ use kvstore::query::Query;
 use kvstore::store::Store;
 use parking_lot::Mutex;
 use paxos::codec;
-use paxos::ids::{ClientId, GroupId, LogTime, Sequence, Slot};
+use paxos::ids::{ClientId, GroupId, Incarnation, LogTime, Sequence, Slot};
 use paxos::rsm::batch::BatchBuilder;
 use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::StateMachine;
-use runtime::api::{Call, CallResult};
+use runtime::api::{Call, CallResult, ReadConsistency};
 use tokio_stream::StreamExt;
 
 use super::*;
+use crate::cluster::directory::{NodeEntry, Table};
 use crate::fake::{CLUSTER, FakeNode};
 use crate::groups::client::GroupClient;
 
@@ -60,6 +61,7 @@ impl World {
         }));
         // The third node runs an older release.
         let context = FakeNode::context(&node, |config| config.nodes.truncate(2));
+        *node.leader.lock() = Some(context.directory.node);
         let feeds = Feeds::new(GroupClient::new(context));
         tokio::spawn(feeds.clone().run());
         World { node, stores, feeds, sequence: 0 }
@@ -80,7 +82,7 @@ impl World {
     }
 
     async fn watch(&self, request: v1::WatchRequest) -> Responses {
-        begin(&self.feeds, request, None).unwrap()
+        begin(&self.feeds, tonic::Request::new(request)).unwrap()
     }
 }
 
@@ -119,12 +121,16 @@ impl Known {
                 v1::WatchKind::Put | v1::WatchKind::Exists => {
                     self.keys.insert(key.clone(), (event.version, event.value.to_vec()));
                 }
+                v1::WatchKind::Large => panic!("these values are small"),
                 v1::WatchKind::Deleted | v1::WatchKind::Expired => drop(self.keys.remove(&key)),
             }
             let before = self.versions.insert(key, event.version);
             assert!(before < Some(event.version), "P11: {before:?} before {}", event.version);
         }
-        assert_eq!(response.cursor.is_empty(), self.resyncs > 0 && !self.is_synced);
+        assert_eq!(
+            Cursor::decode(&response.cursor).unwrap().is_resync(),
+            self.resyncs > 0 && !self.is_synced
+        );
     }
 }
 
@@ -175,7 +181,7 @@ async fn a_watch_goes_on_from_its_cursor() {
         assert_eq!(next(&mut responses).await.events[0].kind(), v1::WatchKind::Resync);
     }
     let wrong = v1::WatchRequest { cursor: "w1".into(), ..prefix("") };
-    assert_eq!(begin(&world.feeds, wrong, None).err().unwrap().code(), Code::InvalidArgument);
+    assert_eq!(begin(&world.feeds, tonic::Request::new(wrong)).err().unwrap().code(), Code::InvalidArgument);
 }
 
 /// The keys change between all pages.
@@ -260,4 +266,111 @@ async fn a_resync_takes_no_page_from_before_the_watch_began() {
         known.take(next(&mut responses).await);
     }
     assert_eq!((known.resyncs, known.keys), (1, BTreeMap::from([(b"a".to_vec(), (1, b"old".to_vec()))])));
+}
+
+#[tokio::test]
+async fn the_cursor_of_other_keys_is_refused() {
+    let world = World::new();
+    let cursor = next(&mut world.watch(prefix("orders/")).await).await.cursor;
+    let other = tonic::Request::new(v1::WatchRequest { cursor, ..prefix("mails/") });
+    assert_eq!(begin(&world.feeds, other).err().unwrap().code(), Code::InvalidArgument);
+}
+
+#[tokio::test]
+async fn a_resync_that_breaks_begins_again_from_the_last_cursor() {
+    let mut world = World::new();
+    (0..20).for_each(|n| world.put(&format!("k{n}"), "v"));
+    let (mut known, mut cursor) = (Known::default(), Bytes::new());
+    let mut responses = world.watch(v1::WatchRequest { with_state: true, ..prefix("") }).await;
+    while known.keys.is_empty() {
+        let response = next(&mut responses).await;
+        cursor = response.cursor.clone();
+        known.take(response);
+    }
+    let mut responses = world.watch(v1::WatchRequest { cursor, ..prefix("") }).await;
+    while !known.is_synced {
+        known.take(next(&mut responses).await);
+    }
+    assert_eq!((known.resyncs, known.keys.len()), (2, 20));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cursor_beyond_the_last_change_leads_to_a_resync() {
+    let mut world = World::new();
+    world.put("k", "v");
+    let cursor = Cursor::new(CLUSTER, [(shard_of(b"k", SHARDS), 1_000)].into()).encode().into();
+    let keys = Some(v1::watch_request::Keys::Key("k".into()));
+    let mut responses = world.watch(v1::WatchRequest { keys, cursor, ..prefix("") }).await;
+    assert_eq!(next(&mut responses).await.events[0].kind(), v1::WatchKind::Resync);
+}
+
+#[tokio::test]
+async fn the_first_response_names_the_nodes_and_confirms_the_options() {
+    let world = World::new();
+    let first =
+        next(&mut world.watch(v1::WatchRequest { max_response_bytes: 5 << 20, ..prefix("") }).await).await;
+    assert_eq!(first.nodes, ["127.0.0.1:7101", "127.0.0.1:7102"]);
+    assert_eq!((first.cluster, first.max_response_bytes), (cluster_bytes(Some(CLUSTER)), 5 << 20));
+}
+
+#[tokio::test]
+async fn one_watch_too_many_is_refused_with_the_limit() {
+    let world = World::new();
+    let subscribe =
+        |n: usize| world.feeds.subscribe(WatchedKeys::Key(n.to_string().into()), false, &BTreeMap::new());
+    let _all: Vec<Subscription> = (0..WATCHERS_MAX).map(|n| subscribe(n).unwrap()).collect();
+    let refused = begin(&world.feeds, tonic::Request::new(prefix(""))).err().unwrap();
+    assert!(refused.code() == Code::Unavailable && refused.message().contains("16384 watches"), "{refused}");
+}
+
+/// Lets the replicas on the node answer from a state that stays behind, as those of followers may.
+fn lag(world: &World) {
+    let (respond, old) = (world.node.respond.lock().take().unwrap(), world.stores.lock().clone());
+    *world.node.respond.lock() = Some(Box::new(move |numbered| match &numbered.1 {
+        Call::Read {
+            query: machine::Query::Store(query) | machine::Query::Large(query),
+            consistency: ReadConsistency::Stale,
+        } => CallResult::Found(machine::Answer::Store(old[&numbered.0].query(query))),
+        _ => respond(numbered),
+    }));
+}
+
+/// Returns the events of a watch until it ends, and its status.
+async fn until_end(mut responses: Responses) -> (Vec<v1::WatchKind>, Status) {
+    let (began, mut kinds) = (Instant::now(), Vec::new());
+    loop {
+        assert!(began.elapsed() < Duration::from_secs(20), "the watch goes on after {kinds:?}");
+        match responses.next().await.unwrap() {
+            Ok(response) => kinds.extend(response.events.iter().map(v1::WatchEvent::kind)),
+            Err(status) => return (kinds, status),
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_applies_nothing_ends_its_watches_and_syncs_none() {
+    let mut world = World::new();
+    let mut running = world.watch(prefix("")).await;
+    next(&mut running).await;
+    lag(&world);
+    world.put("k", "v");
+    let (kinds, status) = until_end(running).await;
+    assert_eq!((kinds, status.code()), (Vec::new(), Code::Unavailable));
+    let (kinds, status) =
+        until_end(world.watch(v1::WatchRequest { with_state: true, ..prefix("") }).await).await;
+    assert_eq!((kinds, status.code()), (vec![v1::WatchKind::Resync], Code::Unavailable));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_removed_node_names_the_other_nodes_and_ends_its_watches() {
+    let world = World::new();
+    let mut responses = world.watch(prefix("")).await;
+    next(&mut responses).await;
+    let directory = &world.feeds.context.directory;
+    let mut table = Table { version: 9, ..(*directory.table()).clone() };
+    table.nodes.insert(directory.node, NodeEntry { incarnation: Incarnation(3), ..NodeEntry::default() });
+    directory.replace(table);
+    assert_eq!(next(&mut responses).await.nodes, ["127.0.0.1:7102"]);
+    assert_eq!(responses.next().await.unwrap().unwrap_err().code(), Code::Unavailable);
+    assert_eq!(begin(&world.feeds, tonic::Request::new(prefix(""))).err().unwrap().code(), Code::Unavailable);
 }

@@ -15,6 +15,7 @@ use shardmaster::refusal::Refusal;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Request, Response, Status};
+use wire::codec::size::{RESPONSE_BYTES, fitting};
 use wire::v1;
 use wire::v1::shardmaster_server::Shardmaster;
 
@@ -381,7 +382,9 @@ impl Shardmaster for ShardmasterService {
         let from = from.max(first);
         match self.query(Query::History { from: ConfigNum(from), limit }).await? {
             Answer::History(lines) => {
-                Ok(Response::new(v1::HistoryResponse { lines: lines.iter().map(line_of).collect() }))
+                let mut lines: Vec<v1::HistoryLine> = lines.iter().map(line_of).collect();
+                lines.truncate(fitting(&lines, RESPONSE_BYTES));
+                Ok(Response::new(v1::HistoryResponse { lines }))
             }
             _ => Err(mismatched()),
         }

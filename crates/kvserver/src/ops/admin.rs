@@ -15,6 +15,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
+use wire::codec::size::{RESPONSE_BYTES, fitting};
 use wire::v1;
 use wire::v1::admin_server::Admin;
 use xxhash_rust::xxh3::xxh3_128;
@@ -30,6 +31,8 @@ use crate::ops::trace::{Tracing, Wanted};
 
 /// Maximum number of slots in an answer.
 const LOG_SLOTS_MAX: u64 = 1000;
+/// Maximum size of the list in an answer, in bytes. The rest is for the other fields.
+const LIST_BYTES_MAX: usize = RESPONSE_BYTES - (256 << 10);
 /// Maximum number of trace lines that are queued for a reader.
 const TRACE_LINES: usize = 256;
 /// How long the lines of a sampled trace are collected. It is well below the time for which the console holds events
@@ -158,6 +161,15 @@ fn entry_hash(view: &SlotView) -> String {
     if view.entry.is_empty() { String::new() } else { format!("{:032x}", xxh3_128(encoded)) }
 }
 
+/// Keeps the lines that fit into an answer, and says how many are left out.
+fn first_lines(mut lines: Vec<String>) -> Vec<String> {
+    let left_out = lines.split_off(fitting(&lines, LIST_BYTES_MAX)).len();
+    if left_out > 0 {
+        lines.push(format!("and {left_out} more"));
+    }
+    lines
+}
+
 fn transaction(group: GroupId, txn: TxnStatus) -> v1::Transaction {
     let TxnStatus { attempt, shard, state, since_ms, waits_for, keys } = txn;
     v1::Transaction {
@@ -257,7 +269,11 @@ impl Admin for Administration {
         let found = found.ok_or_else(|| Status::not_found(format!("there is no slot {slot} in {group}")))?;
         Ok(Response::new(v1::ExplainResponse {
             view: Some(slot_view(group, &found)),
-            commands: found.batch.as_ref().map(|batch| explain::lines(group, batch)).unwrap_or_default(),
+            commands: found
+                .batch
+                .as_ref()
+                .map(|batch| first_lines(explain::lines(group, batch)))
+                .unwrap_or_default(),
             events: view.events,
         }))
     }
@@ -362,6 +378,7 @@ impl Admin for Administration {
             let age = |txn: TxnStatus| TxnStatus { since_ms: txn.since_ms + replica.idle_ms, ..txn };
             told.transactions.extend(txns.into_iter().map(|txn| transaction(group, age(txn))));
         }
+        told.transactions.truncate(fitting(&told.transactions, LIST_BYTES_MAX));
         Ok(Response::new(told))
     }
 

@@ -26,6 +26,10 @@ const HEALTH: &str = "grpc.health.v1.Health";
 /// The only call of the unary service with an endless stream of answers.
 const WATCH: &str = "/synod.v1.Kv/Watch";
 
+/// Maximum number of characters in the message of an error. Each may take 12 bytes in a header, and gRPC libraries
+/// accept 8 KiB of headers.
+const MESSAGE_CHARS_MAX: usize = 600;
+
 /// All services of the client port.
 #[derive(Clone)]
 pub(crate) struct ClientPortService {
@@ -49,8 +53,19 @@ impl Future for Answering {
     type Output = Result<Response<Body>, Infallible>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let response = ready!(self.answer.as_mut().poll(cx))?;
+        let mut response = ready!(self.answer.as_mut().poll(cx))?;
+        shorten_error(&mut response);
         Poll::Ready(Ok(keep_room(response, self.connection.take(), self.is_stream)))
+    }
+}
+
+/// Cuts off the message of an error if it is too long. It may quote a part of the request.
+fn shorten_error(response: &mut Response<Body>) {
+    let headers = response.headers();
+    let is_long = headers.get(Status::GRPC_MESSAGE).is_some_and(|message| message.len() > MESSAGE_CHARS_MAX);
+    if is_long && let Some(status) = Status::from_header_map(headers) {
+        let message: String = status.message().chars().take(MESSAGE_CHARS_MAX).collect();
+        *response = Status::with_metadata(status.code(), message, status.metadata().clone()).into_http();
     }
 }
 
@@ -104,5 +119,21 @@ impl ClientPortService {
             kv_server::SERVICE_NAME => self.kv.call(request),
             _ => Box::pin(self.others.call(request)),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_that_quotes_a_long_request_fits_into_the_headers() {
+        let long = status(Code::InvalidArgument, &"🦀".repeat(50_000), "INVALID", v1::Outcome::NotExecuted);
+        let mut response = long.into_http();
+        shorten_error(&mut response);
+        assert!(response.headers().values().map(|value| value.len()).sum::<usize>() < 7_500);
+        let short = Status::from_header_map(response.headers()).unwrap();
+        assert_eq!(short.code(), Code::InvalidArgument);
+        assert!(short.message().starts_with('🦀') && short.metadata().contains_key("synod-code"));
     }
 }

@@ -25,6 +25,7 @@ use tonic::transport::{Server, ServerTlsConfig};
 use wire::v1;
 use wire::v1::kv_server::KvServer;
 
+use crate::clients::feeds::WATCHERS_MAX;
 use crate::clients::unary::Unary;
 use crate::config::Config;
 use crate::context::{Context, Phase};
@@ -38,8 +39,9 @@ use crate::{ServeError, listen_error};
 const STREAM_WINDOW: u32 = 4 << 20;
 /// Flow control window of a connection, in bytes.
 const CONNECTION_WINDOW: u32 = 8 << 20;
-/// Maximum number of streams on a connection, including unary calls.
-const CONNECTION_STREAMS: u32 = 256;
+/// Maximum number of streams on a connection, including unary calls. gRPC libraries hold back further calls without
+/// an error, so there is room for all watches of a node and for other calls beside them.
+const CONNECTION_STREAMS: u32 = WATCHERS_MAX as u32 + 1_024;
 /// Maximum number of calls on a connection that were cancelled before this node has processed them. One more
 /// ends the connection, and with it the calls of all its users. So the limit is higher than the number of
 /// calls that clients with short deadlines cancel while a node is busy.

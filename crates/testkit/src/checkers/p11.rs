@@ -2,7 +2,7 @@
 //!
 //! The changes of a shard come from its history after each chosen entry. They must lead from the pairs before the entry
 //! to those after it. No run is long enough to fill a history or to outlast it, so a gap is a violation, and so is a
-//! resync of a watcher that has a position.
+//! resync of a watcher that has a position in all its shards.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -43,9 +43,11 @@ struct Watcher {
     keys: WatchedKeys,
     previous: bool,
     is_open: bool,
+    /// Whether it began without a position in some shards, and hasn't resynced since.
+    is_incomplete: bool,
     /// The pairs that it has received, until it is synced.
     resync: Option<Pairs>,
-    /// The revisions at its start. It may begin earlier, at a replica that lags, but not later.
+    /// The revisions at its start. It may begin earlier, while its call was under way, but not later.
     began: BTreeMap<ShardId, u64>,
     /// The last version that it has received of each shard.
     seen: BTreeMap<ShardId, u64>,
@@ -73,7 +75,7 @@ impl P11 {
     /// Describes something that an open watch hasn't reported yet.
     pub(super) fn lacks(&self) -> Option<String> {
         self.watchers.iter().filter(|(_, watcher)| watcher.is_open).find_map(|(client, watcher)| {
-            if watcher.resync.is_some() {
+            if watcher.resync.is_some() || watcher.is_incomplete {
                 return Some(format!("client {client} isn't synced"));
             }
             let next = self.shards.iter().find_map(|(shard, log)| watcher.next(*shard, log, u64::MAX))?;
@@ -128,16 +130,21 @@ impl P11 {
                     keys: watching.keys.clone(),
                     previous: watching.previous,
                     is_open: true,
+                    is_incomplete: false,
                     resync: watching.from_start.then(Pairs::new),
                     began: self.shards.iter().map(|(shard, log)| (*shard, log.revision)).collect(),
                     seen: BTreeMap::new(),
                 };
                 self.watchers.insert(client, watcher);
             }
+            (Watched::Incomplete, Some(watcher)) => watcher.is_incomplete = true,
             (Watched::Resumed, Some(watcher)) => watcher.is_open = true,
             (Watched::Stopped, Some(watcher)) => watcher.is_open = false,
             (Watched::Got(event, cursor), Some(watcher)) => match (event.kind, &mut watcher.resync) {
                 (WatchKind::Resync, Some(pairs)) => pairs.clear(),
+                (WatchKind::Resync, None) if watcher.is_incomplete => {
+                    (watcher.resync, watcher.is_incomplete) = (Some(Pairs::new()), false);
+                }
                 (WatchKind::Resync, None) => return Err("has to resync, but no change was dropped".into()),
                 (WatchKind::Synced, Some(_)) => watcher.on_synced(cursor, &self.shards)?,
                 (_, Some(pairs)) => {

@@ -66,6 +66,11 @@ impl Watchers {
         let mut watch = when_available(|| client.watch(watching.keys.clone(), options.clone())).await?;
         if !resumes {
             report(Watched::Began(watching));
+            let cursor = watch.cursor().and_then(|cursor| Cursor::decode(&cursor.to_bytes()));
+            let shards = watching.keys.shards(client.routing().await.shards);
+            if cursor.is_some_and(|cursor| cursor.versions.len() < shards.len()) {
+                report(Watched::Incomplete);
+            }
         }
         cluster.watch.say(|| format!("client {number} watches {watching}"));
         cluster.watch.count(|figures| {

@@ -214,6 +214,10 @@ pub struct GetResponse {
     pub value: ::prost::bytes::Bytes,
     #[prost(uint64, tag = "3")]
     pub version: u64,
+    /// Only in a Txn with `max_response_bytes`: the value didn't fit and is left out. Read it with GetChunks, and
+    /// compare the versions.
+    #[prost(bool, tag = "4")]
+    pub omitted: bool,
 }
 /// Concatenate all pieces in order to get the value. There is at least one, and all have the same `found`,
 /// `version` and `length`.
@@ -238,7 +242,7 @@ pub struct PutRequest {
     #[prost(message, optional, tag = "3")]
     pub session: ::core::option::Option<Session>,
     /// If set, the cluster removes the key after this time, in ms, at most 10 years. Otherwise the key is
-    /// permanent, also if it wasn't before.
+    /// permanent, also if it wasn't before. WriteResponse confirms it.
     #[prost(uint64, optional, tag = "4")]
     pub ttl_ms: ::core::option::Option<u64>,
 }
@@ -292,6 +296,10 @@ pub struct WriteResponse {
     pub version: u64,
     #[prost(uint64, tag = "3")]
     pub log_time: u64,
+    /// Confirms `ttl_ms` of a Put or Cas. Release 0.1.0 ignores that option and stores a permanent key. Release
+    /// 0.2.0 applies it without a confirmation; Ttl tells the two apart.
+    #[prost(uint64, optional, tag = "4")]
+    pub ttl_ms: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteRequest {
@@ -319,7 +327,7 @@ pub struct CasRequest {
     #[prost(message, optional, tag = "4")]
     pub session: ::core::option::Option<Session>,
     /// Takes a lock: the cluster removes the key after this time, in ms, at most 10 years. Only without
-    /// `expected`. The version in the response is the lock's token.
+    /// `expected`. The version in the response is the lock's token. WriteResponse confirms it.
     #[prost(uint64, optional, tag = "5")]
     pub ttl_ms: ::core::option::Option<u64>,
 }
@@ -356,6 +364,9 @@ pub struct ScanRequest {
     pub keys_only: bool,
     #[prost(enumeration = "Consistency", tag = "5")]
     pub consistency: i32,
+    /// Maximum size of the response. A value that doesn't fit is left out, see `Pair.omitted`.
+    #[prost(uint32, tag = "6")]
+    pub max_response_bytes: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ScanResponse {
@@ -363,19 +374,25 @@ pub struct ScanResponse {
     pub pairs: ::prost::alloc::vec::Vec<Pair>,
     #[prost(bool, tag = "2")]
     pub done: bool,
+    /// confirms the option
+    #[prost(uint32, tag = "3")]
+    pub max_response_bytes: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WatchRequest {
-    /// `cursor` of the last response that you have processed. By default, the first change after the call begins
-    /// is the first one that you get.
+    /// `cursor` of the last response that you have processed. Without one, a new watch begins. The cursor of
+    /// another key or prefix is refused with INVALID_ARGUMENT.
     #[prost(bytes = "bytes", tag = "3")]
     pub cursor: ::prost::bytes::Bytes,
-    /// Without a cursor, first send all keys that exist, as after RESYNC.
+    /// Without a cursor, begin with RESYNC and all keys that exist. Ignored if there is a cursor.
     #[prost(bool, tag = "4")]
     pub with_state: bool,
     /// Add the previous value to each change.
     #[prost(bool, tag = "5")]
     pub previous: bool,
+    /// Maximum size of a response, by default 4 MiB. A larger event comes in pieces, see LARGE.
+    #[prost(uint32, tag = "6")]
+    pub max_response_bytes: u32,
     /// By default all keys.
     #[prost(oneof = "watch_request::Keys", tags = "1, 2")]
     pub keys: ::core::option::Option<watch_request::Keys>,
@@ -393,12 +410,26 @@ pub mod watch_request {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WatchResponse {
-    /// There may be none: the first response comes at once, and at least one every 5 s.
+    /// There may be none: a response comes about every 5 s even if nothing changes.
     #[prost(message, repeated, tag = "1")]
     pub events: ::prost::alloc::vec::Vec<WatchEvent>,
-    /// Position after these events, for a later call with the same key or prefix. Empty between RESYNC and SYNCED.
+    /// Position after these events, for a later call with the same key or prefix. Between RESYNC and SYNCED, it is
+    /// a cursor that begins the resync again. Release 0.2.0 sends an empty one instead: then set `with_state`.
     #[prost(bytes = "bytes", tag = "2")]
     pub cursor: ::prost::bytes::Bytes,
+    /// The next part of an event that is too large for one response, see LARGE.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub piece: ::prost::bytes::Bytes,
+    /// host:port of all nodes of the cluster. Only in the first response of a call, and when the nodes change.
+    #[prost(string, repeated, tag = "4")]
+    pub nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The cluster's id in 16 bytes. Only in the first response of a call. Behind a forwarded port, an address from
+    /// `nodes` may lead to another cluster: skip that address.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub cluster: ::prost::bytes::Bytes,
+    /// confirms the option, in the first response of a call
+    #[prost(uint32, tag = "6")]
+    pub max_response_bytes: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WatchEvent {
@@ -441,6 +472,9 @@ pub struct TxnRequest {
     /// changes when keys expire, after the operations
     #[prost(message, repeated, tag = "5")]
     pub expiries: ::prost::alloc::vec::Vec<TxnExpiry>,
+    /// Maximum size of the response. Values that don't fit are left out, see `GetResponse.omitted`.
+    #[prost(uint32, tag = "6")]
+    pub max_response_bytes: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TxnExpiry {
@@ -569,6 +603,12 @@ pub struct TxnResponse {
     pub results: ::prost::alloc::vec::Vec<TxnResult>,
     #[prost(uint64, tag = "3")]
     pub log_time: u64,
+    /// Confirms the request's `expiries`: their number, for both branches. See also `WriteResponse.ttl_ms`.
+    #[prost(uint32, tag = "4")]
+    pub expiries: u32,
+    /// confirms the option
+    #[prost(uint32, tag = "5")]
+    pub max_response_bytes: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TxnResult {
@@ -599,6 +639,9 @@ pub struct Pair {
     pub value: ::prost::bytes::Bytes,
     #[prost(uint64, tag = "3")]
     pub version: u64,
+    /// Only with `max_response_bytes`: the value didn't fit and is left out. Read it with GetChunks.
+    #[prost(bool, tag = "4")]
+    pub omitted: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StatusRequest {}
@@ -752,6 +795,7 @@ pub struct ExplainRequest {
 pub struct ExplainResponse {
     #[prost(message, optional, tag = "1")]
     pub view: ::core::option::Option<SlotView>,
+    /// if they would exceed 4 MiB, the last line says how many are left out
     #[prost(string, repeated, tag = "2")]
     pub commands: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "3")]
@@ -871,6 +915,7 @@ pub struct TransferLeaderResponse {
 pub struct TransactionsRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TransactionsResponse {
+    /// at most 1,000 per group, and as many as fit into 4 MiB
     #[prost(message, repeated, tag = "1")]
     pub transactions: ::prost::alloc::vec::Vec<Transaction>,
     #[prost(uint32, repeated, tag = "2")]
@@ -1851,8 +1896,12 @@ pub enum WatchKind {
     Resync = 3,
     /// after RESYNC: a key that exists
     Exists = 4,
-    /// all keys that exist have been sent
+    /// all keys that exist have been sent; changes may also come before it
     Synced = 5,
+    /// Stands for an event that is too large for one response, and has only its `key` and `version`. Concatenate
+    /// the `piece` of all responses since the last LARGE, including this response, and parse the bytes as a
+    /// WatchEvent. Apply that event instead.
+    Large = 6,
 }
 impl WatchKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1867,6 +1916,7 @@ impl WatchKind {
             Self::Resync => "RESYNC",
             Self::Exists => "EXISTS",
             Self::Synced => "SYNCED",
+            Self::Large => "LARGE",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1878,6 +1928,7 @@ impl WatchKind {
             "RESYNC" => Some(Self::Resync),
             "EXISTS" => Some(Self::Exists),
             "SYNCED" => Some(Self::Synced),
+            "LARGE" => Some(Self::Large),
             _ => None,
         }
     }
@@ -1926,6 +1977,7 @@ pub mod client_client {
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
     /// The fast path: one long-lived stream per client and node. Calls and answers are sent in frames of many.
+    /// It uses the encodings of the Rust client library, and returns values whole: accept messages of 64 MiB.
     #[derive(Debug, Clone)]
     pub struct ClientClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -2043,6 +2095,7 @@ pub mod client_server {
         ) -> std::result::Result<tonic::Response<Self::ConnectStream>, tonic::Status>;
     }
     /// The fast path: one long-lived stream per client and node. Calls and answers are sent in frames of many.
+    /// It uses the encodings of the Rust client library, and returns values whole: accept messages of 64 MiB.
     #[derive(Debug)]
     pub struct ClientServer<T> {
         inner: Arc<T>,
@@ -2240,9 +2293,17 @@ pub mod kv_client {
     ///   UNKNOWN              The call may have been executed. Any code; ALREADY_ACKNOWLEDGED.
     ///   UNAUTHENTICATED      The token is missing or wrong. NOT_AUTHENTICATED.
     ///
-    /// By default, gRPC libraries refuse answers of more than 4 MiB, but values can have 8 MiB. Read such values
-    /// with GetChunks, or raise the limit (`grpc.max_receive_message_length`, `MaxCallRecvMsgSize`,
-    /// `maxInboundMessageSize`). A page of Scan has at most 1 MiB, or a single larger pair.
+    /// By default, gRPC libraries refuse messages of more than 4 MiB, but values can have 8 MiB. To stay within the
+    /// limit, read large values with GetChunks, and set `max_response_bytes` to 4,194,304 in Scan, Txn and Watch. No
+    /// response is then larger. If you have raised your library's limit (`grpc.max_receive_message_length`,
+    /// `MaxCallRecvMsgSize`, `maxInboundMessageSize`), set the field to that limit. Less than 1 MiB counts as 1 MiB.
+    ///
+    /// Without that field, a value is never left out or cut off, because the client might take the rest for the value:
+    ///   Get, Txn  ask for whole values. The response is as large as these values are.
+    ///   Scan      ends a page before it exceeds 4 MiB. A larger pair comes whole, as a page of its own.
+    ///   Watch     sends no response above 4 MiB, since the client could never get past it. A larger event comes in
+    ///             pieces, see LARGE. Only clients whose user agent is tonic get it whole, because the Rust client of
+    ///             release 0.2.0 needs that.
     ///
     /// A node answers UNAVAILABLE only if it didn't execute the call. But gRPC libraries also report UNAVAILABLE
     /// when a connection breaks. A retry policy for UNAVAILABLE then repeats the call, although it may have been
@@ -2502,12 +2563,31 @@ pub mod kv_client {
             req.extensions_mut().insert(GrpcMethod::new("synod.v1.Kv", "Scan"));
             self.inner.unary(req, path, codec).await
         }
-        /// Sends the changes of a key, or of all keys with a prefix, as they happen. The call doesn't end by itself.
-        /// When it fails, call any node again with the last `cursor` that you have processed: you get every later
-        /// change once. Changes of one key come in order, and so do those of keys with the same {tag}.
+        /// Sends the changes of a key, or of all keys with a prefix, as they happen, each one once. Changes of one key
+        /// come in order, and so do those of keys with the same {tag}.
         ///
-        /// If a client was away for so long that the changes since its cursor are no longer kept, or if the cursor
-        /// comes from another cluster, the response begins with RESYNC, followed by all keys that exist.
+        /// The first response marks the beginning of a new watch. You get every change that is made after this
+        /// response, and none that was acknowledged before the call. If the call fails before its first response, the
+        /// watch hasn't begun.
+        ///
+        /// To follow the keys, for instance in a cache:
+        ///   1. Call Watch. For a cache, set `with_state`.
+        ///   2. For each response, collect its `piece`, apply its `events` in order, and then keep its `cursor`. If it
+        ///      has `nodes`, keep them as well.
+        ///   3. The call doesn't end by itself. If it fails, or if no response comes for 15 s, drop the collected
+        ///      pieces, pause briefly, and send the same request with the last cursor to the next node. Try the last
+        ///      `nodes` and the addresses that you were configured with in turn. Only INVALID_ARGUMENT and
+        ///      UNAUTHENTICATED are final.
+        ///
+        /// RESYNC can come at any time, and replaces changes that the node can't send: they are no longer kept, or the
+        /// cursor comes from another cluster or from an unfinished resync. At SYNCED, you have every write that was
+        /// acknowledged before the call.
+        ///
+        /// The call ends with UNAVAILABLE if the node stops, lags behind, was removed from the cluster, or already has
+        /// 16,384 watches. While a group of the keys is down, each call ends with UNAVAILABLE after a few seconds, but
+        /// sends the changes of the other groups until then. A resync waits for all groups. If a group was down when
+        /// the watch began, RESYNC follows when the group is back. RESOURCE_EXHAUSTED (TOO_SLOW) means that the keys
+        /// change faster than you read them.
         pub async fn watch(
             &mut self,
             request: impl tonic::IntoRequest<super::WatchRequest>,
@@ -2670,12 +2750,31 @@ pub mod kv_server {
             >
             + std::marker::Send
             + 'static;
-        /// Sends the changes of a key, or of all keys with a prefix, as they happen. The call doesn't end by itself.
-        /// When it fails, call any node again with the last `cursor` that you have processed: you get every later
-        /// change once. Changes of one key come in order, and so do those of keys with the same {tag}.
+        /// Sends the changes of a key, or of all keys with a prefix, as they happen, each one once. Changes of one key
+        /// come in order, and so do those of keys with the same {tag}.
         ///
-        /// If a client was away for so long that the changes since its cursor are no longer kept, or if the cursor
-        /// comes from another cluster, the response begins with RESYNC, followed by all keys that exist.
+        /// The first response marks the beginning of a new watch. You get every change that is made after this
+        /// response, and none that was acknowledged before the call. If the call fails before its first response, the
+        /// watch hasn't begun.
+        ///
+        /// To follow the keys, for instance in a cache:
+        ///   1. Call Watch. For a cache, set `with_state`.
+        ///   2. For each response, collect its `piece`, apply its `events` in order, and then keep its `cursor`. If it
+        ///      has `nodes`, keep them as well.
+        ///   3. The call doesn't end by itself. If it fails, or if no response comes for 15 s, drop the collected
+        ///      pieces, pause briefly, and send the same request with the last cursor to the next node. Try the last
+        ///      `nodes` and the addresses that you were configured with in turn. Only INVALID_ARGUMENT and
+        ///      UNAUTHENTICATED are final.
+        ///
+        /// RESYNC can come at any time, and replaces changes that the node can't send: they are no longer kept, or the
+        /// cursor comes from another cluster or from an unfinished resync. At SYNCED, you have every write that was
+        /// acknowledged before the call.
+        ///
+        /// The call ends with UNAVAILABLE if the node stops, lags behind, was removed from the cluster, or already has
+        /// 16,384 watches. While a group of the keys is down, each call ends with UNAVAILABLE after a few seconds, but
+        /// sends the changes of the other groups until then. A resync waits for all groups. If a group was down when
+        /// the watch began, RESYNC follows when the group is back. RESOURCE_EXHAUSTED (TOO_SLOW) means that the keys
+        /// change faster than you read them.
         async fn watch(
             &self,
             request: tonic::Request<super::WatchRequest>,
@@ -2732,9 +2831,17 @@ pub mod kv_server {
     ///   UNKNOWN              The call may have been executed. Any code; ALREADY_ACKNOWLEDGED.
     ///   UNAUTHENTICATED      The token is missing or wrong. NOT_AUTHENTICATED.
     ///
-    /// By default, gRPC libraries refuse answers of more than 4 MiB, but values can have 8 MiB. Read such values
-    /// with GetChunks, or raise the limit (`grpc.max_receive_message_length`, `MaxCallRecvMsgSize`,
-    /// `maxInboundMessageSize`). A page of Scan has at most 1 MiB, or a single larger pair.
+    /// By default, gRPC libraries refuse messages of more than 4 MiB, but values can have 8 MiB. To stay within the
+    /// limit, read large values with GetChunks, and set `max_response_bytes` to 4,194,304 in Scan, Txn and Watch. No
+    /// response is then larger. If you have raised your library's limit (`grpc.max_receive_message_length`,
+    /// `MaxCallRecvMsgSize`, `maxInboundMessageSize`), set the field to that limit. Less than 1 MiB counts as 1 MiB.
+    ///
+    /// Without that field, a value is never left out or cut off, because the client might take the rest for the value:
+    ///   Get, Txn  ask for whole values. The response is as large as these values are.
+    ///   Scan      ends a page before it exceeds 4 MiB. A larger pair comes whole, as a page of its own.
+    ///   Watch     sends no response above 4 MiB, since the client could never get past it. A larger event comes in
+    ///             pieces, see LARGE. Only clients whose user agent is tonic get it whole, because the Rust client of
+    ///             release 0.2.0 needs that.
     ///
     /// A node answers UNAVAILABLE only if it didn't execute the call. But gRPC libraries also report UNAVAILABLE
     /// when a connection breaks. A retry policy for UNAVAILABLE then repeats the call, although it may have been
@@ -4622,7 +4729,7 @@ pub mod shardmaster_client {
                 .insert(GrpcMethod::new("synod.v1.Shardmaster", "Query"));
             self.inner.unary(req, path, codec).await
         }
-        /// Lists the changes from a number on, at most 1,000 lines.
+        /// Lists the changes from a number on: at most 1,000 lines, and as many as fit into 4 MiB.
         pub async fn history(
             &mut self,
             request: impl tonic::IntoRequest<super::HistoryRequest>,
@@ -4897,7 +5004,7 @@ pub mod shardmaster_server {
             &self,
             request: tonic::Request<super::QueryRequest>,
         ) -> std::result::Result<tonic::Response<super::ShardMap>, tonic::Status>;
-        /// Lists the changes from a number on, at most 1,000 lines.
+        /// Lists the changes from a number on: at most 1,000 lines, and as many as fit into 4 MiB.
         async fn history(
             &self,
             request: tonic::Request<super::HistoryRequest>,
@@ -5703,7 +5810,7 @@ pub mod snapshots_client {
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
     /// Snapshots of the whole cluster, and restores of backups. Like `Client`, this service uses the encodings of the
-    /// Rust client library. Any node accepts the calls.
+    /// Rust client library, and returns values whole: accept messages of 64 MiB. Any node accepts the calls.
     #[derive(Debug, Clone)]
     pub struct SnapshotsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -5852,7 +5959,7 @@ pub mod snapshots_server {
         >;
     }
     /// Snapshots of the whole cluster, and restores of backups. Like `Client`, this service uses the encodings of the
-    /// Rust client library. Any node accepts the calls.
+    /// Rust client library, and returns values whole: accept messages of 64 MiB. Any node accepts the calls.
     #[derive(Debug)]
     pub struct SnapshotsServer<T> {
         inner: Arc<T>,

@@ -1,0 +1,168 @@
+//! Packs the events of a watch into responses that the client accepts. The cursor of each response is the position
+//! after its last event, so the client can go on from any of them (P11).
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kvstore::cursor::Cursor;
+use kvstore::key::shard_of;
+use tonic::metadata::MetadataMap;
+use wire::codec::size::{self, RESPONSE_BYTES, field_bytes, message_bytes};
+use wire::{MESSAGE_BYTES_MAX, v1};
+
+/// Maximum size of a piece of a large event, in bytes. With a key and a cursor, it fits into the lowest limit.
+const PIECE_BYTES: usize = 512 << 10;
+/// Maximum size of the tag and the length of the field `cursor`, in bytes.
+const CURSOR_OVERHEAD: usize = 4;
+
+/// The maximum size of the responses to a request, in bytes.
+pub(crate) fn limit_of(request: &v1::WatchRequest, headers: &MetadataMap) -> usize {
+    // The Rust client of release 0.2.0 accepts large messages without saying so, and skips unknown events.
+    let agent = headers.get("user-agent").and_then(|agent| agent.to_str().ok());
+    let is_tonic = agent.is_some_and(|agent| agent.contains("tonic/"));
+    let default = if is_tonic { MESSAGE_BYTES_MAX } else { RESPONSE_BYTES };
+    size::requested_limit(request.max_response_bytes).unwrap_or(default)
+}
+
+/// The responses of a watch that haven't been sent yet.
+pub(crate) struct Outbox {
+    responses: VecDeque<v1::WatchResponse>,
+    /// The response that is being filled.
+    open: v1::WatchResponse,
+    /// The position after the last event that was added.
+    cursor: Cursor,
+    /// The addresses that the client has received.
+    nodes: Arc<[String]>,
+    shards: u16,
+    limit: usize,
+}
+
+impl Outbox {
+    /// Creates the outbox of a client that stands at `cursor`. The first response gets the fields of `first`.
+    pub(crate) fn new(first: v1::WatchResponse, cursor: Cursor, shards: u16, limit: usize) -> Outbox {
+        Outbox { responses: VecDeque::new(), open: first, cursor, nodes: Arc::default(), shards, limit }
+    }
+
+    /// Adds at least one response, with these events. `after` is the position after all of them.
+    pub(crate) fn push(&mut self, events: Vec<v1::WatchEvent>, after: Cursor, nodes: Arc<[String]>) {
+        if nodes != self.nodes {
+            self.open.nodes = nodes.to_vec();
+            self.nodes = nodes;
+        }
+        // Versions only grow, so no cursor before the last one is longer.
+        let cursor = Bytes::from(after.encode());
+        let room = self.limit - cursor.len() - CURSOR_OVERHEAD;
+        let mut bytes = message_bytes(&self.open);
+        for mut event in events {
+            if bytes > 0 && bytes + field_bytes(&event) > room {
+                self.seal();
+                bytes = 0;
+            }
+            if field_bytes(&event) > room {
+                event = self.push_pieces(&event);
+            }
+            bytes += field_bytes(&event);
+            self.advance(&event);
+            self.open.events.push(event);
+        }
+        self.cursor = after;
+        self.responses.push_back(v1::WatchResponse { cursor, ..std::mem::take(&mut self.open) });
+    }
+
+    /// Takes the next response.
+    pub(crate) fn pop(&mut self) -> Option<v1::WatchResponse> {
+        self.responses.pop_front()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.responses.is_empty()
+    }
+
+    /// Adds a response for each piece of an event. Returns the event that stands for them.
+    fn push_pieces(&mut self, event: &v1::WatchEvent) -> v1::WatchEvent {
+        let mut rest = size::encode(event);
+        while !rest.is_empty() {
+            self.open.piece = rest.split_to(rest.len().min(PIECE_BYTES));
+            self.seal();
+        }
+        let (kind, key, version) = (v1::WatchKind::Large.into(), event.key.clone(), event.version);
+        v1::WatchEvent { kind, key, version, ..v1::WatchEvent::default() }
+    }
+
+    fn seal(&mut self) {
+        let cursor = self.cursor.encode().into();
+        self.responses.push_back(v1::WatchResponse { cursor, ..std::mem::take(&mut self.open) });
+    }
+
+    /// Moves the cursor past an event. The changes of a shard come in order.
+    fn advance(&mut self, event: &v1::WatchEvent) {
+        if event.kind() == v1::WatchKind::Resync {
+            self.cursor = Cursor::resync();
+        } else if !self.cursor.is_resync() {
+            self.cursor.versions.insert(shard_of(&event.key, self.shards), event.version);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kvstore::command::ShardId;
+
+    use super::*;
+
+    fn put(version: u64, bytes: usize) -> v1::WatchEvent {
+        v1::WatchEvent { key: "k".into(), value: vec![7; bytes].into(), version, ..v1::WatchEvent::default() }
+    }
+
+    fn at(version: u64) -> Cursor {
+        Cursor::new(1, [(ShardId(0), version)].into())
+    }
+
+    fn responses(events: Vec<v1::WatchEvent>, limit: usize) -> Vec<v1::WatchResponse> {
+        let mut outbox = Outbox::new(v1::WatchResponse::default(), at(0), 1, limit);
+        outbox.push(events, at(99), ["node:1".to_string()].into());
+        std::iter::from_fn(|| outbox.pop()).collect()
+    }
+
+    #[test]
+    fn large_events_come_in_pieces_and_each_cursor_follows_the_last_whole_event() {
+        let previous = Some(v1::WatchPrevious { value: vec![8; 8 << 20].into(), version: 2 });
+        let large = v1::WatchEvent { previous, ..put(3, 8 << 20) };
+        let events = vec![put(1, 3 << 20), put(2, 3 << 20), large.clone(), put(4, 3 << 20), put(5, 3 << 20)];
+        let mut responses = responses(events, RESPONSE_BYTES);
+        assert!(responses.iter().all(|response| message_bytes(response) <= RESPONSE_BYTES));
+        assert_eq!(Cursor::decode(&responses.pop().unwrap().cursor), Some(at(99)));
+        let (mut pieces, mut version) = (Vec::new(), 0);
+        for response in responses {
+            pieces.extend_from_slice(&response.piece);
+            for event in response.events {
+                version += 1;
+                assert_eq!((event.version, event.kind() == v1::WatchKind::Large), (version, version == 3));
+                assert!(version != 3 || pieces == size::encode(&large));
+            }
+            assert_eq!(Cursor::decode(&response.cursor), Some(at(version)));
+        }
+        assert_eq!(version, 4);
+    }
+
+    #[test]
+    fn no_response_exceeds_the_limit_by_a_byte() {
+        let limit = 1 << 20;
+        for bytes in limit - 60..limit {
+            let responses = responses(vec![put(1, bytes), put(2, 1)], limit);
+            assert!(responses.iter().all(|response| message_bytes(response) <= limit), "{bytes}");
+        }
+    }
+
+    #[test]
+    fn only_clients_that_accept_large_responses_get_them() {
+        let limit = |agent: &str, max_response_bytes| {
+            let mut headers = MetadataMap::new();
+            headers.insert("user-agent", agent.parse().unwrap());
+            limit_of(&v1::WatchRequest { max_response_bytes, ..v1::WatchRequest::default() }, &headers)
+        };
+        assert_eq!([0, 1, 20 << 20].map(|max| limit("grpc-python/1.60", max)), [4 << 20, 1 << 20, 20 << 20]);
+        assert_eq!([0, 4 << 20].map(|max| limit("tonic/0.14.2", max)), [64 << 20, 4 << 20]);
+    }
+}
