@@ -29,7 +29,7 @@ pub enum BackupFileError {
     #[error(transparent)]
     Io(#[from] io::Error),
     /// The file is of another kind.
-    #[error("isn't a backup of Synod")]
+    #[error("isn't a Synod backup")]
     NotABackup,
     /// The file has an unknown version.
     #[error("has format version {0}, and this release reads version {VERSION}")]
@@ -104,6 +104,11 @@ impl<W: Write> BackupWriter<W> {
     /// Size of the file so far.
     pub fn bytes(&self) -> u64 {
         self.progress.bytes
+    }
+
+    /// The destination. The caller may take out what was written so far, but must add nothing.
+    pub fn get_mut(&mut self) -> &mut W {
+        &mut self.to
     }
 
     /// Returns the destination, without flushing it.

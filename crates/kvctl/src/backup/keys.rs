@@ -10,10 +10,9 @@ use tokio::task::JoinSet;
 
 use crate::backup::pace::{Pace, Rate};
 use crate::backup::source::Source;
-use crate::backup::{check, date, report};
+use crate::backup::{check, date, name, report};
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
-use crate::files::shown;
 use crate::output::{plural, quoted};
 use crate::values::Key;
 
@@ -30,7 +29,7 @@ pub(super) struct Selection {
     /// Write only this key, into a running cluster; may be repeated
     #[arg(long, value_name = "KEY")]
     exact: Vec<Key>,
-    /// Count the keys of --prefix and --exact, and write nothing
+    /// Count the selected keys, and write nothing
     #[arg(long, requires = "some")]
     dry_run: bool,
 }
@@ -59,12 +58,12 @@ pub(super) async fn restore(
     });
     let contents = counted.await?;
     if count == 0 || !missing.is_empty() {
-        let what = missing.first().map_or("with such a prefix".to_string(), |key| quoted(key));
-        let text = format!("{} has no key {what}; nothing was written", shown(path));
+        let what = missing.first().map_or("with this prefix".to_string(), |key| quoted(key));
+        let text = format!("{} has no key {what}; nothing was written", name(path));
         return Err(Failure::new(Exit::NotFound, "NOT_FOUND", text));
     }
     if !selection.dry_run {
-        let mut source = Source::reopen(path, &contents)?;
+        let mut source = Source::reopen(path, &contents).await?;
         let (client, mut pace) = (context.client().await?, Pace::new(rate));
         while let Some((mut part, _)) = source.next_part().await? {
             part.entries.retain(|entry| is_selected(&entry.key));

@@ -3,10 +3,12 @@
 mod create;
 mod keys;
 mod pace;
+mod partial;
 mod restore;
 mod source;
+mod stream;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use client::BackupHeader;
@@ -23,13 +25,13 @@ pub(crate) use source::{Contents, check};
 /// Subcommands of `backup`.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum BackupCommand {
-    /// Write all keys, as they are at one moment, to a file while writes go on
+    /// Write a consistent snapshot of all keys to a file, without stopping writes
     #[command(after_help = create::HELP)]
     Create(create::CreateArgs),
-    /// Check that a backup is complete and undamaged; needs no cluster; exit code 9 if it isn't
+    /// Check that a backup is intact (exit code 9 if it isn't); needs no cluster
     #[command(after_help = "Example:\n  kvctl backup verify monday.backup")]
     Verify {
-        /// The backup
+        /// The backup, or - for stdin
         file: PathBuf,
     },
     /// Load a backup into a new cluster, or some of its keys into a running one
@@ -39,27 +41,37 @@ pub(crate) enum BackupCommand {
 
 pub(crate) async fn run(command: &BackupCommand, context: &Context) -> Result<(), Failure> {
     match command {
+        BackupCommand::Verify { file } | BackupCommand::Restore(restore::RestoreArgs { file, .. })
+            if source::is_stdin(file) && !context.stdin_is_free =>
+        {
+            Err(Failure::usage("the shell is reading stdin").hint("name a file"))
+        }
         BackupCommand::Create(args) => create::run(args, context).await,
         BackupCommand::Restore(args) => restore::run(args, context).await,
         BackupCommand::Verify { file } => {
-            let contents = check(file, |_| ()).await?;
-            let text = format!("{} is intact: {}", shown(file), described(&contents));
+            let contents = source::verify(file).await?;
+            let text = format!("{} is intact: {}", name(file), described(&contents));
             report(&contents, json!({}), &text, context)
         }
     }
 }
 
-/// Prints the result of a command: a text, or the facts about the backup with `more` as JSON.
+/// Prints the [`result`] of a command.
 fn report(
     contents: &Contents,
-    mut more: serde_json::Value,
+    more: serde_json::Value,
     text: &str,
     context: &Context,
 ) -> Result<(), Failure> {
+    output::line(result(contents, more, text, context))
+}
+
+/// Formats the result of a command: a text, or the facts about the backup with `more` as JSON.
+fn result(contents: &Contents, mut more: serde_json::Value, text: &str, context: &Context) -> String {
     if !context.is_json() {
-        return output::line(text);
+        return text.to_owned();
     }
-    let Contents { header, keys, bytes } = contents;
+    let Contents { header, keys, bytes, .. } = contents;
     more["backup"] = json!({
         "id": format!("{:032x}", header.id.0),
         "cluster": format!("{:032x}", header.cluster),
@@ -68,10 +80,21 @@ fn report(
         "keys": keys,
         "bytes": bytes,
     });
-    output::object(more)
+    output::versioned(more)
 }
 
-fn described(Contents { header, keys, bytes }: &Contents) -> String {
+/// Names a backup that is read, for a message.
+fn name(path: &Path) -> String {
+    if source::is_stdin(path) { "the input".to_owned() } else { shown(path) }
+}
+
+/// Runs I/O that may block on a pipe. Meanwhile, signals are handled and the snapshot is kept alive.
+async fn in_background<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+}
+
+fn described(Contents { header, keys, bytes, .. }: &Contents) -> String {
     let shards = plural(header.shards().into(), "shard");
     format!("{} in {shards}, {}, taken {}", plural(*keys, "key"), human_bytes(*bytes), date(header))
 }

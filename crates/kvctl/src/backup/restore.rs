@@ -11,10 +11,9 @@ use shardmaster::group::GroupState;
 use crate::backup::keys::{self, Selection};
 use crate::backup::pace::{Pace, Rate};
 use crate::backup::source::Source;
-use crate::backup::{Contents, check, described, now_s, report};
+use crate::backup::{Contents, check, described, name, now_s, report};
 use crate::context::Context;
 use crate::failure::Failure;
-use crate::files::shown;
 use crate::output::{human_duration, plural};
 
 pub(super) const HELP: &str = "\
@@ -22,6 +21,10 @@ Examples:
   kvctl backup restore monday.backup                    everything, into a new cluster
   kvctl backup restore monday.backup --prefix users/    some keys, into a running cluster
   kvctl demo --restore monday.backup                    a demo cluster with this data
+  gzip -dc monday.backup.gz | kvctl backup restore -    from a pipe, through a copy in TMPDIR
+
+First stop all programs that hold locks or lead elections in the old cluster. Otherwise they may
+run at the same time as the holders in the new one.
 
 A new cluster must be started with awaits_backup = true and the same number of shards. It may have
 any number of nodes and groups. If the command is interrupted, repeat it to continue.
@@ -31,11 +34,11 @@ any number of nodes and groups. If the command is interrupted, repeat it to cont
 /// Arguments of `backup restore`.
 #[derive(clap::Args, Debug)]
 pub(crate) struct RestoreArgs {
-    /// The backup
-    file: PathBuf,
+    /// The backup, or - for stdin
+    pub(super) file: PathBuf,
     #[command(flatten)]
     selection: Selection,
-    /// Afterwards, move each shard to the group that it had, if the cluster has a group of that number
+    /// Afterwards, move each shard to its former group, if the cluster has a group with that number
     #[arg(long, conflicts_with = "some")]
     map: bool,
     /// Maximum amount of data per second
@@ -53,9 +56,9 @@ pub(super) async fn run(args: &RestoreArgs, context: &Context) -> Result<(), Fai
     let already = !restore_all(&args.file, &contents, Some(args.rate), &client).await?;
     let took = began.elapsed();
     let mut text = match already {
-        true => format!("the cluster was already restored from {}; nothing was changed", shown(&args.file)),
+        true => format!("the cluster was already restored from {}; nothing was changed", name(&args.file)),
         false => {
-            format!("restored {} in {}: {}", shown(&args.file), human_duration(took), described(&contents))
+            format!("restored {} in {}: {}", name(&args.file), human_duration(took), described(&contents))
         }
     };
     let moves = if args.map { assign_shards(&contents.header, &client).await } else { Ok(0) };
@@ -78,7 +81,7 @@ pub(crate) async fn restore_all(
     rate: Option<Rate>,
     client: &Client,
 ) -> Result<bool, Failure> {
-    let mut source = Source::reopen(path, checked)?;
+    let mut source = Source::reopen(path, checked).await?;
     let mut restore = client.restore(&checked.header, now_s()).await.map_err(|error| match error.kind {
         ErrorKind::Precondition => Failure::from(error).hint(format!(
             "start a new cluster with awaits_backup = true and shards = {}, or copy keys into this one with --prefix",
