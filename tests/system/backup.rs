@@ -1,5 +1,7 @@
 //! Snapshots and backups on real processes (P14), used through `kvctl` as an operator would.
 
+mod pipes;
+
 use std::fmt::Write as _;
 use std::fs;
 use std::io::{BufRead as _, BufReader};

@@ -12,8 +12,8 @@ use crate::failure::{Exit, Failure};
 use crate::listing::{Listing, Selection, SnapshotFlags, list};
 use crate::output::{self, message, plural};
 use crate::records::{LineFormat, Record};
-use crate::spreadsheet;
 use crate::values::Key;
+use crate::{durable, spreadsheet};
 
 /// Arguments of `export`.
 #[derive(clap::Args, Debug)]
@@ -35,7 +35,7 @@ enum Format {
     Jsonl,
     /// KEY TAB VALUE, with the escapes \t \n \r \\
     Tsv,
-    /// For spreadsheets, which keep values such as =1+1 and 007 as text; UTF-8 only
+    /// For spreadsheets; values such as =1+1 and 007 stay text; UTF-8 only
     Csv,
 }
 
@@ -60,7 +60,11 @@ impl Format {
                             .hint("--format jsonl keeps any bytes")
                     })
                 };
-                spreadsheet::write_field(text(&record.key)?, to);
+                match text(&record.key)? {
+                    // An empty field would look like a forgotten key.
+                    "" => to.extend(br#""=""""""#),
+                    key => spreadsheet::write_field(key, to),
+                }
                 to.push(b',');
                 spreadsheet::write_field(text(&record.value)?, to);
                 to.extend(b"\r\n");
@@ -91,20 +95,36 @@ async fn print(mut scan: Listing<'_>, args: &ExportArgs) -> Result<(), Failure> 
             // Readers skip a blank line, and don't take the bytes after it for a byte order mark.
             lines.insert(0, b'\n');
         }
-        scan.write(&mut lines, output::data).await?;
+        scan.write(&mut lines, write).await?;
     }
     // Without records, this writes the header.
-    output::data(&lines)?;
+    write(&lines)?;
+    durable::sync_stdout()?;
     progress.finish_and_clear();
     let (records, seconds) = (progress.position(), began.elapsed().as_secs_f64());
     let rate = if seconds > 0.0 { records as f64 / seconds } else { 0.0 };
     let records = plural(records, "record");
     if lost > 0 {
         let keys = plural(lost, "key");
-        message(format!("{keys} of them expire, and only `--format jsonl` keeps when"));
+        message(format!("warning: the time to live of {keys} is left out; only --format jsonl keeps it"));
     }
     message(format!("exported {records} in {seconds:.3} s, {rate:.0} records/s"));
     Ok(())
+}
+
+/// Writes lines to stdout. On a terminal, control characters are escaped.
+fn write(lines: &[u8]) -> Result<(), Failure> {
+    if !std::io::stdout().is_terminal() {
+        return output::data(lines);
+    }
+    let mut text = Vec::new();
+    for line in lines.split_inclusive(|byte| *byte == b'\n') {
+        match line.strip_suffix(b"\r\n") {
+            Some(row) => text.extend(row.iter().chain(b"\n")),
+            None => text.extend(line),
+        }
+    }
+    output::text(&text)
 }
 
 /// Whether a reader takes the first bytes for plain UTF-8, not for a byte order mark or another encoding.

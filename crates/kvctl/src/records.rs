@@ -7,10 +7,14 @@
 //! Tab-separated: KEY TAB VALUE as raw bytes, with four escapes: `\t` `\n` `\r` `\\` stand for tab, newline,
 //! carriage return and backslash. A raw carriage return at the end is part of a Windows line end.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use kvstore::limits::{KEY_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX};
 use serde::Serialize;
 use serde::de::IgnoredAny;
 pub(crate) use textfile::Record;
+
+use crate::failure::{Exit, Failure};
 
 /// Maximum length of a line with a valid record. JSON may need six bytes (`\u0000`) for one.
 pub(crate) const LINE_BYTES_MAX: u64 = 6 * (KEY_BYTES_MAX + VALUE_BYTES_MAX) as u64 + 64;
@@ -55,27 +59,37 @@ impl LineFormat {
 pub(crate) const NOT_UTF8: &str =
     "isn't UTF-8 (from Windows-1252, `iconv -f WINDOWS-1252 -t UTF-8` converts it)";
 
+/// Creates the failure for a text that isn't valid. `why` may quote the text, so control characters are escaped.
+pub(crate) fn malformed(why: impl AsRef<str>) -> Failure {
+    let escape = |c: char| if c.is_control() { c.escape_default().to_string() } else { c.to_string() };
+    Failure::new(Exit::Usage, "MALFORMED", why.as_ref().chars().map(escape).collect::<String>())
+}
+
+pub(crate) fn decode_base64(text: &str) -> Result<Vec<u8>, String> {
+    STANDARD.decode(text).map_err(|error| format!("invalid base64: {error}"))
+}
+
 fn read_json(line: &[u8]) -> Result<Record, String> {
     // Otherwise an array of two strings would be accepted as the fields in their order.
     if line.trim_ascii_start().first() != Some(&b'{') {
-        return Err("no record, which is written {\"key\":…,\"value\":…}".to_owned());
+        return Err("not a record such as {\"key\":…,\"value\":…}".to_owned());
     }
     let record: Record = serde_json::from_slice(line).or_else(|error| {
         if std::str::from_utf8(line).is_err() {
-            return Err(format!("{NOT_UTF8}, and JSON must be"));
+            return Err(NOT_UTF8.to_owned());
         }
         let is_json = serde_json::from_slice::<IgnoredAny>(line).is_ok();
         let quoted = is_json.then(|| serde_json::from_slice(&quote_words(line)));
         quoted.and_then(Result::ok).ok_or_else(|| reason(&error))
     })?;
     if record.ttl_ms.is_some_and(|ttl_ms| !(1..=TTL_MS_MAX).contains(&ttl_ms)) {
-        return Err("ttl_ms isn't a time of 1 ms to 10 years".to_owned());
+        return Err("ttl_ms must be between 1 ms and 10 years".to_owned());
     }
     Ok(record)
 }
 
 /// Returns the error without its position in the record, because the record may be anywhere in a file.
-fn reason(error: &serde_json::Error) -> String {
+pub(crate) fn reason(error: &serde_json::Error) -> String {
     let text = error.to_string();
     text.rfind(" at line ").map_or(text.clone(), |end| text[..end].to_owned())
 }
@@ -168,17 +182,19 @@ fn unescape(text: &[u8]) -> Result<Vec<u8>, String> {
                 Some(other) => {
                     return Err(format!("\\{} isn't one of \\t \\n \\r \\\\", other.escape_ascii()));
                 }
-                None => return Err("a \\ at the end; \\\\ stands for one".to_owned()),
+                None => return Err("a backslash at the end; write it as \\\\".to_owned()),
             },
             b'\t' if text.contains(&b'\r') => {
                 return Err(
                     "a second TAB; are the line ends \\r alone? `tr '\\r' '\\n'` changes them".to_owned()
                 );
             }
-            b'\t' => return Err(
-                "a second TAB: `--format csv` reads tables with more columns; \\t stands for one in a value"
-                    .to_owned(),
-            ),
+            b'\t' => {
+                return Err(
+                    "a second TAB: write a tab in a value as \\t, or use --format csv for more columns"
+                        .to_owned(),
+                );
+            }
             byte => *byte,
         });
     }
@@ -257,7 +273,7 @@ mod tests {
         let why = |format, line| read(format, line).unwrap_err();
         assert!(why(LineFormat::Jsonl, r#"{"key":"a"}"#).contains("missing field `value`"));
         assert!(why(LineFormat::Jsonl, r#"{"key":null,"value":"b"}"#).contains("a string or {\"b64\""));
-        assert!(why(LineFormat::Jsonl, r#"["a","b"]"#).contains("no record"));
+        assert!(why(LineFormat::Jsonl, r#"["a","b"]"#).contains("not a record"));
         let latin1 = b"{\"key\":\"a\",\"value\":\"Z\xfcrich\"}";
         assert!(LineFormat::Jsonl.read(latin1).unwrap_err().starts_with("isn't UTF-8"));
         assert!(why(LineFormat::Jsonl, r#"{"key":"a","value":{"b65":""}}"#).contains("b65"));

@@ -23,8 +23,16 @@ const SIGNATURES: &[(&[u8], &str, Option<&str>)] = &[
     (b"7z\xbc\xaf\x27\x1c", "is a 7-Zip archive", Some("7z x -so")),
     (b"\xff\xfe\x00\x00", "is UTF-32", Some("iconv -f UTF-32 -t UTF-8")),
     (b"\x00\x00\xfe\xff", "is UTF-32", Some("iconv -f UTF-32 -t UTF-8")),
-    (b"SQLite format 3\x00", "is an SQLite database", None),
-    (b"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1", "is a document of an old Microsoft Office; save it as text", None),
+    (
+        b"SQLite format 3\x00",
+        "is an SQLite database; `sqlite3 -csv -header FILE QUERY` prints a table as text",
+        None,
+    ),
+    (
+        b"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1",
+        "is an old Microsoft Office document; save it as CSV or text",
+        None,
+    ),
     (b"%PDF-1.", "is a PDF document", None),
 ];
 
@@ -43,7 +51,7 @@ pub fn recognise(head: &[u8]) -> Result<(Encoding, usize), NotText> {
     if head.starts_with(b"PK\x03\x04") {
         let is_workbook = find(head, b"[Content_Types].xml") || find(head, b"mimetypeapplication/vnd.oasis");
         return Err(match is_workbook {
-            true => NotText::new("is a spreadsheet or another Office document; save it as text", None),
+            true => NotText::new("is a spreadsheet or another Office document; save it as CSV or text", None),
             false => NotText::new("is a ZIP archive", Some("unzip -p")),
         });
     }
@@ -53,7 +61,7 @@ pub fn recognise(head: &[u8]) -> Result<(Encoding, usize), NotText> {
         && head.get(9).is_none_or(|opcode| *opcode >= 0xf0)
     {
         return Err(NotText::new(
-            "is a database of Redis (RDB); Redis can export its keys and values as text",
+            "is a Redis database (RDB); `kvctl import --help` shows how to print its keys as text",
             None,
         ));
     }
@@ -95,7 +103,7 @@ mod tests {
         assert_eq!(reason(b"BZh91AY&SY rest"), "is compressed with bzip2");
         assert_eq!(reason(b"PK\x03\x04a.txt"), "is a ZIP archive");
         assert!(reason(b"PK\x03\x04....[Content_Types].xml").contains("spreadsheet"));
-        assert_eq!(reason(b"REDIS0010\xfa\x09redis-ver")[..29], *"is a database of Redis (RDB);");
+        assert_eq!(reason(b"REDIS0010\xfa\x09redis-ver")[..26], *"is a Redis database (RDB);");
         assert_eq!(reason(b"\xff\xfe\x00\x00a\x00\x00\x00"), "is UTF-32");
     }
 

@@ -17,6 +17,7 @@ const CHUNK_BYTES: usize = 64 << 10;
 pub struct TextReader<R> {
     source: R,
     encoding: Encoding,
+    is_marked: bool,
     /// Decoded bytes, unread from `at` on. The bytes of the source follow them.
     ready: Vec<u8>,
     at: usize,
@@ -46,12 +47,17 @@ impl<R: BufRead> TextReader<R> {
             Encoding::Utf8 => (head, Vec::new()),
             Encoding::Utf16Le | Encoding::Utf16Be => (Vec::new(), head),
         };
-        Ok(TextReader { source, encoding, ready, at: 0, rest })
+        Ok(TextReader { source, encoding, is_marked: mark > 0, ready, at: 0, rest })
     }
 
     /// The detected encoding.
     pub fn encoding(&self) -> Encoding {
         self.encoding
+    }
+
+    /// Whether the source begins with a byte order mark.
+    pub fn is_marked(&self) -> bool {
+        self.is_marked
     }
 
     /// Decodes the next piece of UTF-16 into `ready`. Adds nothing at the end of the source.

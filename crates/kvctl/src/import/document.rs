@@ -6,10 +6,9 @@ enum Around {
     #[default]
     Nothing,
     Array,
-    /// The pairs in a response of etcd: `{"header":{…},"kvs":[…],"count":2}`.
+    /// The pairs in a response of etcd: `{"header":{…},"kvs":[…],"count":2}`. The response itself
+    /// follows them as a value, with an empty array.
     EtcdPairs,
-    /// The rest of that response, after the pairs.
-    EtcdEnd,
 }
 
 /// Splits a document, given in pieces of any size, into values.
@@ -17,6 +16,8 @@ enum Around {
 pub(super) struct Document {
     around: Around,
     value: Value,
+    /// The response of etcd before its pairs.
+    response: Vec<u8>,
 }
 
 /// The result of reading a piece.
@@ -60,7 +61,14 @@ impl Document {
             if *byte == b'[' && self.begins_etcd_pairs(value) {
                 self.around = Around::EtcdPairs;
                 self.value = Value::default();
-                value.clear();
+                self.response = std::mem::take(value);
+                continue;
+            }
+            if *byte == b']' && value.is_empty() && self.around == Around::EtcdPairs {
+                self.around = Around::Nothing;
+                self.value.depth = 1;
+                *value = std::mem::take(&mut self.response);
+                value.extend(b"[]");
                 continue;
             }
             if value.is_empty() {
@@ -81,11 +89,9 @@ impl Document {
     /// Whether a byte belongs to no value.
     fn is_between(&mut self, byte: u8) -> bool {
         match (self.around, byte) {
-            (Around::EtcdEnd, b'}') => self.around = Around::Nothing,
             (Around::Nothing, b'[') => self.around = Around::Array,
             (Around::Array, b']') => self.around = Around::Nothing,
-            (Around::EtcdPairs, b']') => self.around = Around::EtcdEnd,
-            (Around::EtcdEnd, _) | (Around::Array | Around::EtcdPairs, b',') => {}
+            (Around::Array | Around::EtcdPairs, b',') => {}
             (_, byte) => return byte.is_ascii_whitespace(),
         }
         true
@@ -159,13 +165,17 @@ mod tests {
     }
 
     #[test]
-    fn values_stand_side_by_side_in_arrays_and_in_answers_of_etcd() {
+    fn values_stand_side_by_side_in_arrays_and_in_responses_of_etcd() {
         check(" {\"a\":[\"}\"]}\n{}", &["{\"a\":[\"}\"]}", "{}"]);
         check("[ {\"a\":\"\\\"]\"},\n{\"b\":{}} , 7 ]\n", &["{\"a\":\"\\\"]\"}", "{\"b\":{}}", "7"]);
         check(
             "{\"header\":{\"kvs\":[1]},\n \"kvs\" : [{\"key\":\"YQ==\"},{}],\"more\":true,\"count\":2}\n",
-            &["{\"key\":\"YQ==\"}", "{}"],
+            &[
+                "{\"key\":\"YQ==\"}",
+                "{}",
+                "{\"header\":{\"kvs\":[1]},\n \"kvs\" : [],\"more\":true,\"count\":2}",
+            ],
         );
-        check("{\"header\":{},\"kvs\":[],\"count\":0}{\"header\":{}}", &["{\"header\":{}}"]);
+        check("{\"kvs\":[]}{\"header\":{}}", &["{\"kvs\":[]}", "{\"header\":{}}"]);
     }
 }

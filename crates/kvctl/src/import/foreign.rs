@@ -2,11 +2,20 @@
 
 use serde_json::Value;
 
+use super::consul;
+
 /// Suggests how to import a text that has no record where one was expected. Returns `None` if the text isn't
 /// recognized. `file` is the name of the file, quoted for a shell. `in_array` says whether the text is in a
 /// JSON array.
 pub(super) fn hint(piece: &[u8], file: &str, in_array: bool) -> Option<String> {
     let piece = piece.trim_ascii();
+    let is_own =
+        |pair: &consul::Pair| pair.flags.is_none() && !piece.windows(5).any(|name| name == b"\"Key\"");
+    if consul::read(piece).is_ok_and(|pair| !is_own(&pair) || pair.record.value.is_empty()) {
+        return Some(format!(
+            "for a file of Consul, with values in base64: kvctl import --format consul {file}"
+        ));
+    }
     if piece.starts_with(b"{") || piece.starts_with(b"[") {
         let filter = jq_filter(piece)?;
         let each = if in_array { ".[]|" } else { "" };
@@ -29,8 +38,9 @@ fn jq_filter(piece: &[u8]) -> Option<&'static str> {
         (true, true) if matches!(fields["value"], Value::Object(_) | Value::Array(_)) => {
             ".value|=tojson|{key,value}"
         }
-        (true, true) if fields.len() > 2 => "{key,value}",
+        (true, true) if fields.len() > 2 && !has("ttl_ms") => "{key,value}",
         (true, _) | (_, true) => return None,
+        (false, false) if has("Key") && has("Value") => "{key:.Key,value:.Value}",
         // Each field is a key with its value.
         (false, false) if !fields.is_empty() => "to_entries[]",
         (false, false) => return None,
@@ -41,7 +51,12 @@ fn jq_filter(piece: &[u8]) -> Option<&'static str> {
 fn table(text: &str, file: &str) -> Option<String> {
     let line = text.lines().next()?;
     if line.contains('\t') {
-        return Some("KEY TAB VALUE is --format tsv".to_owned());
+        return Some("--format tsv reads KEY TAB VALUE".to_owned());
+    }
+    if line.starts_with('"') && line.contains("\",") {
+        return Some(
+            "--format redis reads the output of redis-cli, --format csv reads other tables".to_owned(),
+        );
     }
     line.contains([',', ';'])
         .then(|| format!("for a table with commas or semicolons: kvctl import --format csv {file}"))

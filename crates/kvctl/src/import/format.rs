@@ -5,7 +5,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 
-use super::dumps;
+use super::redis;
 
 /// Format of a file to import.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, Serialize, Deserialize)]
@@ -19,9 +19,9 @@ pub(super) enum Format {
     Csv,
     /// Output of `etcdctl get "" --prefix -w json`
     Etcd,
-    /// Output of `consul kv export`
+    /// Output of `consul kv export`, or a file for `consul kv import`
     Consul,
-    /// Output of `redis-cli --csv` with a key and a value on each line, or SET commands
+    /// "KEY","VALUE" as `redis-cli --csv` quotes them (see the example), or SET commands
     Redis,
 }
 
@@ -58,7 +58,8 @@ pub(super) fn recognize(
     }
     if begins_json(line) {
         let value = serde_json::from_slice::<Json>(line);
-        if value.as_ref().is_ok_and(|value| value.get("header").is_some() && value.get("key").is_none()) {
+        let has = |name| value.as_ref().is_ok_and(|value| value.get(name).is_some());
+        if (has("header") || has("kvs")) && !has("key") {
             // `etcdctl` prints all pairs as one object on one line.
             return Some((Format::Etcd, Layout::Document));
         }
@@ -73,7 +74,7 @@ pub(super) fn recognize(
         (None, Some("tsv" | "tab")) => Some((Format::Tsv, Layout::Lines)),
         (None, _) if first.contains(&b'\t') => Some((Format::Tsv, Layout::Lines)),
         (None, _) if line.is_empty() => Some((Format::Jsonl, Layout::Lines)),
-        (None, _) if dumps::is_redis_set(line) => Some((Format::Redis, Layout::Lines)),
+        (None, _) if redis::is_set(line) => Some((Format::Redis, Layout::Lines)),
         (None, _) if names_columns(line) => Some((Format::Csv, Layout::Table)),
         (None, _) => None,
     }

@@ -1,21 +1,36 @@
 //! `import`: writes the records of a file, each exactly once. Many records are in flight at once, but records
 //! with the same key are written in file order.
 //!
-//! Records are written in a session, with sequences in file order. `note` stores the session and the sequence
-//! reached. After a run was killed, the next run continues with the same sequences, and the shards recognize
-//! the records that they already have. A run that ends normally, or by a failure or Ctrl-C, waits for the
-//! records in flight and notes exactly which records are done. The next run then begins a new session.
+//! Records are written in a session, with sequences in file order. `progress` stores the session and the
+//! sequence reached. After a run was killed, the next run continues with the same sequences, and the shards
+//! recognize the records that they already have. A run that ends normally, or by a failure or Ctrl-C, waits for
+//! the records in flight and saves exactly which records are done. The next run then begins a new session.
+//!
+//! The input passes through `source` (bytes), `detect` (its format), `pieces` (lines, JSON values or rows),
+//! `parser` (records) and `reader` (their positions).
 
+mod consul;
+mod csv;
+mod detect;
 mod document;
-mod dumps;
+mod etcd;
 mod foreign;
 mod format;
-mod note;
+mod header;
+mod notes;
+mod options;
+mod parser;
+mod pieces;
+mod progress;
 mod reader;
+mod redis;
 mod source;
 mod speed;
 mod table;
+#[cfg(test)]
+mod tests;
 mod tracker;
+mod wrong_file;
 
 use std::collections::HashSet;
 use std::future::poll_fn;
@@ -34,30 +49,32 @@ use crate::failure::{Exit, Failure};
 use crate::files;
 use crate::output::{self, message, plural};
 use crate::shutdown::ShutdownSignals;
-use format::Format;
-use note::{Job, Note};
+use options::ReadOptions;
+use progress::{Job, Progress};
 use reader::{Entry, Reader, Records};
 use source::Input;
 use speed::ImportSpeed;
 use tracker::Tracker;
 
-pub(crate) const HELP: &str = "\
-Examples:
+pub(crate) const HELP: &str = r#"Examples:
   kvctl import users.jsonl
   kvctl import sheet.csv
   kvctl export | kvctl -e other:7101 import -
   etcdctl get '' --prefix -w json | kvctl import -
   consul kv export | kvctl import -
+  redis-cli --scan | while IFS= read -r k; do
+    redis-cli --csv eval 'return {KEYS[1], redis.call("get",KEYS[1])}' 1 "$k"
+  done | kvctl import --format redis -
 
-Of two records with one key the later one wins. A CSV file has two columns, or a first line that names the columns
-`key` and `value`. Leases of etcd, and flags of Consul, are left out.
+If two records have the same key, the later one wins. A CSV file needs two columns, or a header that
+names the columns `key` and `value`. The Redis example copies strings, without their times to live.
 
-Run again after an interruption, or after a line was fixed, it goes on where it was and applies each record once:
-FILE.kvctl-import notes what this cluster has, and is removed at the end. (After a kill -9, run it again within the
-hour that the cluster remembers a session.) For another cluster it begins anew.";
+After an interruption or a malformed line, run the same command again. It continues where it stopped
+and applies each record once. The progress is in FILE.kvctl-import, which is removed at the end.
+After kill -9, continue within an hour, before the cluster forgets the session."#;
 
-/// Interval between updates of the note.
-const NOTE_EVERY: Duration = Duration::from_millis(200);
+/// Interval between updates of the progress file.
+const SAVE_EVERY: Duration = Duration::from_millis(200);
 /// Maximum number of bytes of the records in flight. A single record is always allowed.
 const IN_FLIGHT_BYTES_MAX: usize = 32 << 20;
 /// Maximum number of records from the first that isn't done to the last in flight. A shard remembers more
@@ -73,9 +90,8 @@ const SETTLE_AFTER: Duration = Duration::from_millis(300);
 pub(crate) struct ImportArgs {
     /// File to import, or - for stdin
     file: PathBuf,
-    /// Format of the file [default: recognized by name and content]
-    #[arg(long, value_enum)]
-    format: Option<Format>,
+    #[command(flatten)]
+    reading: ReadOptions,
     /// Maximum number of records in flight
     #[arg(long, value_name = "N", default_value_t = 256, value_parser = clap::value_parser!(u16).range(1..=1000))]
     in_flight: u16,
@@ -85,13 +101,15 @@ pub(crate) struct ImportArgs {
 }
 
 impl ImportArgs {
-    fn note_path(&self, input: &Input) -> Option<PathBuf> {
-        let beside = || {
-            let mut path = input.path()?.as_os_str().to_owned();
-            path.push(".kvctl-import");
-            Some(PathBuf::from(path))
-        };
-        self.progress.clone().or_else(beside)
+    fn progress_path(&self, input: &Input) -> Result<Option<PathBuf>, Failure> {
+        let (None, Some(file)) = (&self.progress, input.path()) else { return Ok(self.progress.clone()) };
+        let path = file.with_added_extension("kvctl-import");
+        // The user didn't choose this name, so somebody else may have put the link there.
+        if path.is_symlink() {
+            let failure = Failure::usage("is a symbolic link").at(files::shown(&path));
+            return Err(failure.hint("remove it, or name the progress file with --progress"));
+        }
+        Ok(Some(path))
     }
 }
 
@@ -100,20 +118,20 @@ pub(crate) async fn run(args: &ImportArgs, context: &Context) -> Result<(), Fail
         ShutdownSignals::interrupts().map_err(|e| Failure::local("cannot listen for signals", &e))?;
     let input = Input::open(&args.file)?;
     if matches!(input, Input::Stdin) && !context.stdin_is_free {
-        return Err(Failure::usage("stdin is the shell's own here").hint("import FILE reads a file"));
+        return Err(Failure::usage("the shell is reading stdin").hint("name a file"));
     }
-    let (note, records) = tokio::select! {
+    let (progress, records) = tokio::select! {
         prepared = prepare(args, &input, context) => prepared?,
         () = interrupts.any() => return Err(Failure::silent(Exit::Interrupted)),
     };
-    if note.place.records > 0 {
-        message(format!("goes on after {}", plural(note.place.records, "record")));
+    if progress.place.records > 0 {
+        message(format!("continuing after {}", plural(progress.place.records, "record")));
     }
     let mut import = Import {
         context,
         session: None,
-        tracker: Tracker::new(note.place, note.also_done.clone()),
-        note,
+        tracker: Tracker::new(progress.place, progress.also_done.clone()),
+        progress,
         in_flight_max: usize::from(args.in_flight),
         in_flight: JoinSet::new(),
         bytes: 0,
@@ -129,27 +147,32 @@ pub(crate) async fn run(args: &ImportArgs, context: &Context) -> Result<(), Fail
     ended
 }
 
-/// Returns the note of earlier runs against this cluster, and the records after its position.
-async fn prepare(args: &ImportArgs, input: &Input, context: &Context) -> Result<(Note, Records), Failure> {
-    let begin = || Records::begin(input.text(), args.format, &args.file);
+/// Returns the progress of earlier runs against this cluster, and the records after its position.
+async fn prepare(
+    args: &ImportArgs,
+    input: &Input,
+    context: &Context,
+) -> Result<(Progress, Records), Failure> {
+    let begin = || Records::begin(input.text(), args.reading, &args.file);
     let mut records = begin().await?;
     let cluster = context.cluster().await?;
-    let job = Job { cluster, mark: input.mark(), format: records.format() };
-    let (mut note, mut why_anew) = Note::open(args.note_path(input), job)?;
-    if !records.skip_to(note.place).await {
+    let (format, selection) = (records.parser.format(), args.reading.selection());
+    let job = Job { cluster, mark: input.mark(), format, selection };
+    let (mut progress, mut mismatch) = Progress::open(args.progress_path(input)?, job)?;
+    if !records.skip_to(progress.place).await {
         if input.path().is_none() {
-            let noted = note.place.records;
-            let why = format!("the first {noted} records aren't those that the note in --progress is about");
-            return Err(Failure::usage(why).hint("without the note, all records are imported"));
+            let done = plural(progress.place.records, "record");
+            let why = format!("the input doesn't begin with the {done} of the progress file");
+            return Err(Failure::usage(why).hint("remove the progress file to import all records"));
         }
-        note.begin_anew();
+        progress.start_over();
         records = begin().await?;
-        why_anew = Some("its note is of other records");
+        mismatch = Some("its progress file belongs to other records");
     }
-    if let Some(why) = why_anew {
-        message(format!("{}: {why}; all records are imported", files::shown(&args.file)));
+    if let Some(why) = mismatch {
+        message(format!("{}: {why}; importing all records", files::shown(&args.file)));
     }
-    Ok((note, records))
+    Ok((progress, records))
 }
 
 /// An import in progress.
@@ -157,7 +180,7 @@ struct Import<'a> {
     context: &'a Context,
     /// `None` before the first record, and after an idle period.
     session: Option<Session>,
-    note: Note,
+    progress: Progress,
     tracker: Tracker,
     in_flight_max: usize,
     in_flight: JoinSet<Sent>,
@@ -217,7 +240,7 @@ impl Import<'_> {
                 }
                 () = interrupts.any() => {
                     if self.failure.as_ref().is_some_and(|failure| failure.exit() == Exit::Interrupted) {
-                        // The second Ctrl-C doesn't wait. The note still contains the session.
+                        // The second Ctrl-C doesn't wait. The progress file still contains the session.
                         return Err(Failure::silent(Exit::Interrupted));
                     }
                     self.failure = Some(Failure::silent(Exit::Interrupted));
@@ -274,16 +297,16 @@ impl Import<'_> {
         }
     }
 
-    /// Continues the session of a run that was killed, or begins a new one. The session is noted before
+    /// Continues the session of a run that was killed, or begins a new one. The session is saved before
     /// anything is sent in it.
     async fn begin_session(&mut self) -> Result<(), Failure> {
-        let noted = self.note.session;
-        let (id, sequence) = noted.unwrap_or_else(|| (ClientId(rand::random()), Sequence(1)));
+        let saved = self.progress.session;
+        let (id, sequence) = saved.unwrap_or_else(|| (ClientId(rand::random()), Sequence(1)));
         let options = ClientOptions { session: Some((id, sequence)), ..self.context.client_options()? };
         let client = Client::connect(options).await?;
         self.tracker.begin_session(sequence);
-        self.session = Some(Session { id, client, was_begun_before: noted.is_some() });
-        self.write_note()
+        self.session = Some(Session { id, client, was_begun_before: saved.is_some() });
+        self.save()
     }
 
     fn on_sent(&mut self, sent: Sent) -> Result<(), Failure> {
@@ -303,7 +326,7 @@ impl Import<'_> {
         self.pace.count();
         self.tracker.finish(sent.number);
         self.bar.set_position(self.tracker.place().offset);
-        if self.note.is_older_than(NOTE_EVERY) { self.write_note() } else { Ok(()) }
+        if self.progress.is_due(SAVE_EVERY) { self.begin_save() } else { Ok(()) }
     }
 
     fn fail(&mut self, failure: Failure) {
@@ -311,13 +334,13 @@ impl Import<'_> {
         self.failure.get_or_insert(failure);
     }
 
-    /// Ends the session while nothing is in flight. At this point the note is exact, so the next run doesn't
+    /// Ends the session while nothing is in flight. At this point the progress is exact, so the next run doesn't
     /// depend on what the shards remember. It must not continue the session: an idle client acknowledges
     /// sequences that no record has had yet, and a client that gave up a record acknowledges its sequence,
     /// too.
     async fn settle(&mut self) -> Result<(), Failure> {
         let ended = self.session.take();
-        self.write_note()?;
+        self.save()?;
         if let Some(session) = ended {
             session.client.close().await;
         }
@@ -328,28 +351,34 @@ impl Import<'_> {
     async fn end(&mut self) -> Result<(), Failure> {
         self.settle().await?;
         let Some(failure) = self.failure.take() else {
-            self.note.remove();
+            self.progress.remove();
             return Ok(());
         };
-        if self.note.place.records == 0 && self.note.also_done.is_empty() {
-            self.note.remove();
+        if self.progress.place.records == 0 && self.progress.also_done.is_empty() {
+            self.progress.remove();
         }
-        if self.note.is_kept() {
+        if self.progress.is_kept() {
             let fixed = self.broken_line.map(|line| format!(", once line {line} is fixed"));
-            message(format!("the same command goes on from there{}", fixed.unwrap_or_default()));
+            message(format!("the same command continues from here{}", fixed.unwrap_or_default()));
         }
         Err(failure)
     }
 
-    fn write_note(&mut self) -> Result<(), Failure> {
-        self.note.place = self.tracker.place();
-        self.note.session = self.session.as_ref().map(|session| (session.id, self.tracker.sequence()));
-        self.note.also_done = match self.session {
+    /// Saves the progress durably.
+    fn save(&mut self) -> Result<(), Failure> {
+        self.begin_save()?;
+        self.progress.await_write()
+    }
+
+    fn begin_save(&mut self) -> Result<(), Failure> {
+        self.progress.place = self.tracker.place();
+        self.progress.session = self.session.as_ref().map(|session| (session.id, self.tracker.sequence()));
+        self.progress.also_done = match self.session {
             // The shards remember what this session has written.
             Some(_) => self.tracker.done_before(),
             None => self.tracker.also_done(),
         };
-        self.note.write()
+        self.progress.begin_write()
     }
 }
 

@@ -1,16 +1,19 @@
 //! The input of an import: a file, a pipe or stdin. It is read as text, a few buffers ahead of the parser.
 
-use std::fs::{File, TryLockError};
+use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Read};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use textfile::{NotText, TextReader};
 use tokio::sync::mpsc;
 
-use super::note::Mark;
+use super::progress::Mark;
+use crate::durable::{self, FileLock};
 use crate::failure::Failure;
+use crate::files::shown;
 
 const BUFFER_BYTES: usize = 256 << 10;
 /// Maximum number of buffers that wait to be parsed.
@@ -22,7 +25,7 @@ pub(super) enum Input {
     /// A pipe or a device, which can be read only once.
     Stream(Arc<File>),
     /// A regular file. It stays locked as long as this value exists, because two imports of one file would
-    /// share its note.
+    /// share its progress file.
     File {
         file: Arc<File>,
         mark: Mark,
@@ -35,19 +38,19 @@ impl Input {
         if path.as_os_str() == "-" {
             return Ok(Input::Stdin);
         }
-        let wrong = |error: io::Error| Failure::usage(error.to_string()).at(path.display());
+        let wrong = |error: io::Error| Failure::usage(error.to_string()).at(shown(path));
         let file = File::open(path).map_err(wrong)?;
         let facts = file.metadata().map_err(wrong)?;
         if facts.is_dir() {
-            return Err(Failure::usage("is a directory").at(path.display()));
+            return Err(Failure::usage("is a directory").at(shown(path)));
         }
         // These paths may lead to a regular file, but to a different one each time.
         let is_alias = ["/dev/stdin", "/dev/fd", "/proc"].iter().any(|alias| path.starts_with(alias));
         if !facts.is_file() || is_alias {
             return Ok(Input::Stream(Arc::new(file)));
         }
-        if let Err(TryLockError::WouldBlock) = file.try_lock() {
-            return Err(Failure::usage("another import of this file is running").at(path.display()));
+        if durable::try_lock(&file).is_ok_and(|lock| lock == FileLock::Busy) {
+            return Err(Failure::usage("another import of this file is running").at(shown(path)));
         }
         let mark = Mark {
             bytes: facts.len(),
@@ -113,18 +116,21 @@ pub(super) struct Text {
     buffer: Vec<u8>,
     /// Offset of the first byte in `buffer` that isn't consumed.
     at: usize,
+    is_marked: Arc<AtomicBool>,
 }
 
 impl Text {
     pub(super) fn read(from: impl Read + Send + 'static) -> Text {
         let (send, buffers) = mpsc::channel(READ_AHEAD);
+        let is_marked = Arc::new(AtomicBool::new(false));
+        let marked = is_marked.clone();
         tokio::task::spawn_blocking(move || {
-            if let Err(error) = read_all(from, &send) {
+            if let Err(error) = read_all(from, &send, &marked) {
                 // The receiver is gone if the import failed.
                 let _ = send.blocking_send(Err(error));
             }
         });
-        Text { buffers, buffer: Vec::new(), at: 0 }
+        Text { buffers, buffer: Vec::new(), at: 0, is_marked }
     }
 
     /// Returns the next bytes, or none at the end.
@@ -149,9 +155,26 @@ impl Text {
         &self.buffer[self.at..]
     }
 
+    /// Whether the text had a byte order mark. It is known once any bytes were read.
+    pub(super) fn is_marked(&self) -> bool {
+        self.is_marked.load(Ordering::Acquire)
+    }
+
+    /// Returns the next `most` bytes, or fewer at the end, without consuming them.
+    pub(super) async fn head(&mut self, most: usize) -> Result<&[u8], NotText> {
+        while self.read_ahead().len() < most
+            && let Some(more) = self.buffers.recv().await
+        {
+            self.buffer.extend(more?);
+        }
+        let head = self.read_ahead();
+        Ok(&head[..head.len().min(most)])
+    }
+
     /// Returns the text up to the end of the first line that isn't blank, without consuming it. The text is
     /// cut off at `most` bytes or a little more.
     pub(super) async fn first_line(&mut self, most: usize) -> Result<&[u8], NotText> {
+        self.buffer.drain(..std::mem::take(&mut self.at));
         let end = loop {
             let begun = self.buffer.iter().position(|byte| !byte.is_ascii_whitespace());
             let line =
@@ -170,9 +193,14 @@ impl Text {
     }
 }
 
-fn read_all(from: impl Read, send: &mpsc::Sender<io::Result<Vec<u8>>>) -> io::Result<()> {
+fn read_all(
+    from: impl Read,
+    send: &mpsc::Sender<io::Result<Vec<u8>>>,
+    is_marked: &AtomicBool,
+) -> io::Result<()> {
     let not_text = |error| io::Error::new(io::ErrorKind::InvalidData, error);
     let mut text = TextReader::new(BufReader::with_capacity(BUFFER_BYTES, from)).map_err(not_text)?;
+    is_marked.store(text.is_marked(), Ordering::Release);
     loop {
         let buffer = text.fill_buf()?.to_vec();
         let length = buffer.len();

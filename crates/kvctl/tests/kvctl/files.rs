@@ -116,7 +116,7 @@ fn what_is_no_record_is_named_before_anything_is_written() {
         ("open-quote.csv", b"a,\"b\nc,d\n", "line 1: a quote is opened and never closed"),
         ("redis.csv", br#""a","b\nc""#, "--format redis reads escapes"),
         ("cut.json", b"[{\"key\":\"a\",\n", "line 2: the JSON document ends too early"),
-        ("strings.jsonl", br#"["a","b"]"#, "line 1: no record"),
+        ("strings.jsonl", br#"["a","b"]"#, "line 1: not a record"),
         ("pairs.json", br#"[["a","b"]]"#, "hint: jq -c '.[]|{key:.[0],value:.[1]}' "),
     ] {
         let (code, stderr) = import(&cluster, directory.path(), name, saved);

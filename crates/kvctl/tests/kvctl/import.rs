@@ -108,7 +108,7 @@ fn killed_again_and_again_it_applies_each_record_once() {
     if let Some(output) = ended {
         let (code, _, stderr) = told(&output);
         assert_eq!(code, 0, "{stderr}");
-        assert!(stderr.contains("goes on after "), "{stderr}");
+        assert!(stderr.contains("continuing after "), "{stderr}");
     }
     assert_noted(&job.note(), false);
     assert_each_once(&cluster, RECORDS);
@@ -125,7 +125,7 @@ fn an_interrupt_waits_for_what_is_in_flight() {
     let (code, _, stderr) = told(&child.wait_with_output().unwrap());
     assert_eq!(code, 130, "{stderr}");
     assert!(
-        stderr.contains("imported ") && stderr.contains("the same command goes on from there"),
+        stderr.contains("imported ") && stderr.contains("the same command continues from here"),
         "{stderr}"
     );
 
@@ -186,10 +186,10 @@ fn after_a_line_is_fixed_it_goes_on() {
     let job = Job::new(0);
     fs::write(job.file(), "a\t1\nb 2\nc\t3\n").unwrap();
     let (code, _, stderr) = told(&job.command(&cluster).output().unwrap());
-    assert!(code == 2 && stderr.contains("goes on from there, once line 2 is fixed"), "{stderr}");
+    assert!(code == 2 && stderr.contains("continues from here, once line 2 is fixed"), "{stderr}");
     fs::write(job.file(), "a\t1\nb\t2\nc\t3\n").unwrap();
     let (code, _, stderr) = told(&job.command(&cluster).output().unwrap());
-    assert!(code == 0 && stderr.contains("goes on after 1 record"), "{stderr}");
+    assert!(code == 0 && stderr.contains("continuing after 1 record"), "{stderr}");
     assert!(stderr.contains("imported 2 records"), "{stderr}");
     assert_each_once(&cluster, 3);
     assert_noted(&job.note(), false);
@@ -225,17 +225,18 @@ fn a_note_of_something_else_leaves_nothing_out() {
     // Another file took its place.
     fs::write(job.file(), "a\t1\nd\t4\ne\t5\n").unwrap();
     let (code, _, stderr) = told(&job.command(&cluster).output().unwrap());
-    assert!(code == 0 && stderr.contains("its note is of other records"), "{stderr}");
+    assert!(code == 0 && stderr.contains("belongs to other records"), "{stderr}");
     assert_eq!(run(&cluster, &["scan"]).1, "a\t1\nb\t2\nd\t4\ne\t5\n");
 
     // The note was made in another cluster, or by a version that didn't note which.
     fs::write(job.file(), "a\t1\nb\t2\nc\t3\n").unwrap();
     let mut of_another: Value = serde_json::from_str(&of_cluster).unwrap();
-    of_another["cluster"] = "1".into();
+    // Version 2 has no checksum.
+    (of_another["v"], of_another["checksum"], of_another["cluster"]) = (2.into(), 0.into(), "1".into());
     let old = r#"{"v":1,"input":{"bytes":12,"modified_ms":0},"format":"tsv",
         "done":{"records":2,"lines":2,"offset":8},"also_done":[],"session":null}"#;
     for (note, why) in
-        [(of_another.to_string(), "of another cluster"), (old.to_owned(), "of an earlier version")]
+        [(of_another.to_string(), "belongs to another cluster"), (old.to_owned(), "from an earlier release")]
     {
         assert_eq!(run(&cluster, &["del", "a", "b", "c"]).0, 0);
         fs::write(job.note(), note).unwrap();

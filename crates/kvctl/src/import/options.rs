@@ -1,0 +1,39 @@
+//! The flags of `import` that decide which records a text contains.
+
+use super::format::Format;
+
+/// How to read the input.
+#[derive(clap::Args, Clone, Copy, Debug, Default)]
+pub(super) struct ReadOptions {
+    /// Format of the file [default: detected from its name and content]
+    #[arg(long, value_enum)]
+    pub(super) format: Option<Format>,
+    /// Skip the first N lines, such as titles or a header
+    #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
+    pub(super) skip: u64,
+    /// Import the first row of a table even if it looks like a header
+    #[arg(long)]
+    pub(super) no_header: bool,
+    /// What to do with keys that have an etcd lease or a Consul session [default: stop]
+    #[arg(long, value_enum, value_name = "ACTION")]
+    pub(super) leased: Option<Leased>,
+    /// Import an etcd dump even if it lacks keys or has no values
+    #[arg(long)]
+    pub(super) allow_incomplete: bool,
+}
+
+/// What to do with a key that would have expired in another store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(super) enum Leased {
+    /// Leave them out
+    Skip,
+    /// Import them as permanent keys
+    Keep,
+}
+
+impl ReadOptions {
+    /// Describes the flags that change the numbers of the records.
+    pub(super) fn selection(&self) -> (u64, bool, bool) {
+        (self.skip, self.no_header, self.leased == Some(Leased::Skip))
+    }
+}

@@ -1,0 +1,362 @@
+//! The progress file of an import, by default next to its input.
+//!
+//! It is valid for one cluster and for the records before its position. If the input contains other records,
+//! all of them must be imported. The file is replaced atomically and durably, and has a checksum: a damaged
+//! file must not cause records to be skipped.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{self, Read as _};
+use std::os::unix::fs::FileTypeExt as _;
+use std::path::{Path, PathBuf};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use paxos::ids::{ClientId, Sequence};
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::format::Format;
+use super::tracker::FilePosition;
+use crate::failure::Failure;
+use crate::{durable, files};
+
+/// Version of the file format. Version 1 didn't contain the cluster, and version 2 had no checksum.
+const VERSION: u32 = 3;
+/// Maximum size of the file, in bytes.
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// Attributes of a file that show whether it was changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Mark {
+    pub(super) bytes: u64,
+    /// Time of the last change to the contents, in seconds and nanoseconds.
+    pub(super) modified: (i64, i64),
+    /// Time of the last change to the contents or the attributes. It shows if somebody set `modified`.
+    pub(super) changed: (i64, i64),
+}
+
+/// The cluster, the input and the format of an import.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Job {
+    pub(super) cluster: u128,
+    pub(super) mark: Option<Mark>,
+    pub(super) format: Format,
+    /// The flags that change the numbers of the records.
+    pub(super) selection: (u64, bool, bool),
+}
+
+/// The records that are done, and the current session.
+#[derive(Debug)]
+pub(super) struct Progress {
+    path: Option<PathBuf>,
+    written: Option<Instant>,
+    /// The write that runs in the background.
+    writing: Option<JoinHandle<io::Result<()>>>,
+    job: Job,
+    /// All records before this position are done.
+    pub(super) place: FilePosition,
+    /// Numbers of later records that earlier sessions have written.
+    pub(super) also_done: BTreeSet<u64>,
+    /// The current session and the sequence of the record at `place`; `None` between sessions.
+    pub(super) session: Option<(ClientId, Sequence)>,
+}
+
+/// The contents of the file.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Written {
+    v: u32,
+    /// The id of the cluster in hexadecimal.
+    cluster: String,
+    input: Option<Mark>,
+    format: Format,
+    done: FilePosition,
+    also_done: BTreeSet<u64>,
+    session: Option<WrittenSession>,
+    #[serde(default)]
+    selection: Option<(u64, bool, bool)>,
+    /// The hash of the file with a checksum of 0.
+    #[serde(default)]
+    checksum: u64,
+}
+
+impl Written {
+    fn text(&self) -> Vec<u8> {
+        serde_json::to_vec(self).expect("the fields are numbers and strings")
+    }
+
+    fn with_checksum(self) -> Written {
+        let unsealed = Written { checksum: 0, ..self };
+        Written { checksum: xxh3_64(&unsealed.text()), ..unsealed }
+    }
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct WrittenSession {
+    /// The id of the client in hexadecimal.
+    client: String,
+    sequence: u64,
+}
+
+impl Progress {
+    /// Starts without progress. Without a path, nothing is saved.
+    fn new(path: Option<PathBuf>, job: Job) -> Progress {
+        let (place, also_done) = (FilePosition::default(), BTreeSet::new());
+        Progress { path, written: None, writing: None, job, place, also_done, session: None }
+    }
+
+    /// Reads the file at `path`. If it belongs to another job, starts over and returns the reason.
+    pub(super) fn open(path: Option<PathBuf>, job: Job) -> Result<(Progress, Option<&'static str>), Failure> {
+        // `--progress /dev/null` saves nothing.
+        let is_device =
+            |path: &Path| fs::metadata(path).is_ok_and(|found| found.file_type().is_char_device());
+        let Some(path) = path.filter(|path| !is_device(path)) else {
+            return Ok((Progress::new(None, job), None));
+        };
+        let failed = |error| Failure::local(files::shown(&path), &error);
+        let mut progress = Progress::new(Some(durable::follow_links(&path).map_err(failed)?), job);
+        let Some(text) = read(&path).map_err(failed)? else { return Ok((progress, None)) };
+        if text.iter().all(|byte| *byte == 0) {
+            return Ok((progress, Some("its progress file is empty")));
+        }
+        let unusable = |why: &str| {
+            let hint = format!("to import all records again: rm {}", files::shell_word(&path));
+            Failure::usage(why).at(files::shown(&path)).hint(hint)
+        };
+        let found: serde_json::Value = serde_json::from_slice(&text).unwrap_or_default();
+        let damaged = || unusable("the progress file is damaged");
+        match (found["v"].as_u64(), found.get("done")) {
+            (Some(1), Some(_)) => {
+                return Ok((progress, Some("its progress file is from an earlier release")));
+            }
+            (Some(2 | 3), Some(_)) => {}
+            (Some(_), Some(_)) => return Err(unusable("the progress file is from a later release")),
+            _ if text.get(6..).is_some_and(|rest| rest.starts_with(b",\"cluster\"")) => return Err(damaged()),
+            // This may be a file that the user needs.
+            _ => {
+                let failure = Failure::usage("isn't the progress file of an import").at(files::shown(&path));
+                return Err(failure.hint("remove it, or name another file with --progress"));
+            }
+        }
+        let written: Written = serde_json::from_value(found).map_err(|_| damaged())?;
+        let (checksum, written) = (written.checksum, written.with_checksum());
+        if checksum != written.checksum && (written.v, checksum) != (2, 0) {
+            return Err(damaged());
+        }
+        let number = |text: &str| u128::from_str_radix(text, 16).map_err(|_| damaged());
+        if number(&written.cluster)? != job.cluster {
+            return Ok((progress, Some("its progress file belongs to another cluster")));
+        }
+        progress.place = written.done;
+        // Records after the position are known only by their numbers. If the input or the flags have changed,
+        // these numbers may belong to other records, so the records are written again. Version 2 has no flags,
+        // but the hash of the records before the position shows whether the same lines are skipped.
+        let has_same_numbers = match written.selection {
+            Some(selection) => selection == job.selection,
+            None => written.done.records > 0 && !job.selection.2,
+        };
+        if job.mark.is_some() && written.input == job.mark && written.format == job.format && has_same_numbers
+        {
+            progress.also_done = written.also_done;
+            if let Some(session) = written.session {
+                progress.session = Some((ClientId(number(&session.client)?), Sequence(session.sequence)));
+            }
+        }
+        Ok((progress, None))
+    }
+
+    /// Forgets the progress, so that all records are imported.
+    pub(super) fn start_over(&mut self) {
+        *self = Progress::new(self.path.take(), self.job);
+    }
+
+    /// Whether the progress is currently stored in a file.
+    pub(super) fn is_kept(&self) -> bool {
+        self.path.is_some() && self.written.is_some()
+    }
+
+    /// Whether the last write began more than `interval` ago, and has ended.
+    pub(super) fn is_due(&self, interval: Duration) -> bool {
+        self.written.is_none_or(|written| written.elapsed() >= interval)
+            && self.writing.as_ref().is_none_or(JoinHandle::is_finished)
+    }
+
+    /// Begins to write the file in the background, so that a slow disk doesn't hold up the records.
+    pub(super) fn begin_write(&mut self) -> Result<(), Failure> {
+        self.await_write()?;
+        self.written = Some(Instant::now());
+        let Some(path) = self.path.clone() else { return Ok(()) };
+        let session = |(client, sequence): (ClientId, Sequence)| WrittenSession {
+            client: format!("{:032x}", client.0),
+            sequence: sequence.0,
+        };
+        let written = Written {
+            v: VERSION,
+            cluster: format!("{:032x}", self.job.cluster),
+            input: self.job.mark,
+            format: self.job.format,
+            done: self.place,
+            also_done: self.also_done.clone(),
+            session: self.session.map(session),
+            selection: Some(self.job.selection),
+            checksum: 0,
+        };
+        let text = written.with_checksum().text();
+        self.writing = Some(std::thread::spawn(move || durable::replace(&path, &text)));
+        Ok(())
+    }
+
+    /// Waits until the last write is durable.
+    pub(super) fn await_write(&mut self) -> Result<(), Failure> {
+        let (Some(writing), Some(path)) = (self.writing.take(), &self.path) else { return Ok(()) };
+        let written = writing.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+        written.map_err(|error| {
+            Failure::local(files::shown(path), &error).hint("--progress PATH saves the progress elsewhere")
+        })
+    }
+
+    /// Removes the file, because either all records are done or none.
+    pub(super) fn remove(&mut self) {
+        if let Some(path) = self.path.as_ref().filter(|_| self.written.is_some()) {
+            // If the file remains or comes back after a crash, the next run skips the records that it lists.
+            if let Err(error) = fs::remove_file(path).and_then(|()| durable::sync_name(path)) {
+                crate::output::message(format!("warning: cannot remove {}: {error}", files::shown(path)));
+            }
+            self.written = None;
+        }
+    }
+}
+
+/// Returns the beginning of a regular file, or `None` if there is no file.
+fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
+    match fs::metadata(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Ok(found) if !found.is_file() => return Err(io::Error::other("isn't a regular file")),
+        _ => {}
+    }
+    let mut bytes = Vec::new();
+    File::open(path)?.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
+    Ok(Some(bytes))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::failure::Exit;
+
+    fn job() -> Job {
+        let mark = Mark { bytes: 100, modified: (5, 0), changed: (5, 1) };
+        Job { cluster: 7, mark: Some(mark), format: Format::Jsonl, selection: (0, false, false) }
+    }
+
+    /// Writes a file with records that are done, in flight, and done out of order.
+    fn saved(directory: &tempfile::TempDir) -> Option<PathBuf> {
+        let path = Some(directory.path().join("a.kvctl-import"));
+        let (mut progress, why) = Progress::open(path.clone(), job()).unwrap();
+        assert_eq!((progress.place, progress.session, why), (FilePosition::default(), None, None));
+        progress.place = FilePosition { records: 3, lines: 4, offset: 50, hash: u64::MAX };
+        progress.also_done = [5].into();
+        progress.session = Some((ClientId(u128::MAX - 1), Sequence(4)));
+        progress.begin_write().and_then(|()| progress.await_write()).unwrap();
+        path
+    }
+
+    #[test]
+    fn the_progress_comes_back_for_the_same_job() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = saved(&directory);
+        let (mut again, why) = Progress::open(path.clone(), job()).unwrap();
+        assert_eq!(why, None);
+        assert_eq!((again.place.records, again.place.hash), (3, u64::MAX));
+        assert_eq!(again.also_done, [5].into());
+        assert_eq!(again.session, Some((ClientId(u128::MAX - 1), Sequence(4))));
+        again.begin_write().and_then(|()| again.await_write()).unwrap();
+        again.remove();
+        assert!(!path.unwrap().exists());
+    }
+
+    #[test]
+    fn another_cluster_starts_over() {
+        let directory = tempfile::tempdir().unwrap();
+        let (progress, why) = Progress::open(saved(&directory), Job { cluster: 8, ..job() }).unwrap();
+        assert_eq!((progress.place, progress.session), (FilePosition::default(), None));
+        assert!(why.unwrap().contains("another cluster"));
+    }
+
+    /// The position is verified by the records before it. Records after it can't be verified.
+    #[test]
+    fn of_a_changed_file_only_the_place_is_taken() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = saved(&directory);
+        let longer = job().mark.map(|mark| Mark { bytes: 101, ..mark });
+        for changed in [
+            Job { mark: longer, ..job() },
+            Job { mark: None, ..job() },
+            Job { format: Format::Tsv, ..job() },
+            Job { selection: (1, false, false), ..job() },
+        ] {
+            let (progress, why) = Progress::open(path.clone(), changed).unwrap();
+            assert_eq!((progress.place.records, why), (3, None));
+            assert_eq!((progress.also_done, progress.session), ([].into(), None));
+        }
+    }
+
+    #[test]
+    fn a_file_of_version_1_starts_over_and_other_files_are_left_alone() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("a.kvctl-import");
+        let open = |text: &str| {
+            std::fs::write(&path, text).unwrap();
+            Progress::open(Some(path.clone()), job())
+                .map(|(progress, why)| (progress.place.records, why.is_some()))
+        };
+        let old = r#"{"v":1,"input":{"bytes":9,"modified_ms":5},"format":"tsv",
+            "done":{"records":3,"lines":3,"offset":9},"also_done":[],"session":null}"#;
+        assert_eq!(open(old).unwrap(), (0, true));
+        assert_eq!(open("").unwrap(), (0, true));
+        for other in [&old.replace("\"v\":1", "\"v\":9"), "a\t1\n", "{\"key\":\"a\",\"value\":\"b\"}"] {
+            assert_eq!(open(other).unwrap_err().exit(), Exit::Usage, "{other}");
+        }
+    }
+
+    #[test]
+    fn no_damage_makes_it_skip_other_records() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = saved(&directory).unwrap();
+        let intact = fs::read(&path).unwrap();
+        for at in 0..intact.len() {
+            let mut flipped = intact.clone();
+            flipped[at] ^= 1;
+            for damaged in [&flipped[..], &intact[..at]] {
+                fs::write(&path, damaged).unwrap();
+                let opened = Progress::open(Some(path.clone()), job());
+                assert!(opened.is_err() || opened.is_ok_and(|(_, why)| why.is_some()), "byte {at}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_file_of_version_2_is_continued() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("a.kvctl-import");
+        let old = r#"{"v":2,"cluster":"07","input":{"bytes":100,"modified":[5,0],"changed":[5,1]},"format":"jsonl",
+            "done":{"records":3,"lines":3,"offset":9,"hash":1},"also_done":[5],"session":{"client":"0a","sequence":4}}"#;
+        fs::write(&path, old).unwrap();
+        let (progress, why) = Progress::open(Some(path), job()).unwrap();
+        assert_eq!(
+            (progress.place.records, progress.session, why),
+            (3, Some((ClientId(10), Sequence(4))), None)
+        );
+    }
+
+    #[test]
+    fn without_a_path_nothing_is_kept() {
+        let (mut progress, _) = Progress::open(None, job()).unwrap();
+        progress.begin_write().and_then(|()| progress.await_write()).unwrap();
+        progress.remove();
+        assert!(!progress.is_kept());
+    }
+}
