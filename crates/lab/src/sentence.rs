@@ -121,7 +121,7 @@ fn silent(facts: &Facts<'_>) -> Option<Sentence> {
         _ if silent.iter().all(|node| words(*node).is_some()) => format!("{all} are down."),
         _ => format!("{all} don't answer."),
     };
-    let elects = |group| format!("{} elects a leader.", capital(&words::group(group)));
+    let elects = |group| format!("{} is electing a leader.", capital(&words::group(group)));
     let text = facts.leaderless.map(elects).or_else(|| led_since(facts)).unwrap_or_else(|| {
         let is_hit = |group: &&Group| group.members.iter().any(|member| silent.contains(&member.node));
         let hit: Vec<&Group> = facts.groups.iter().filter(is_hit).collect();
@@ -169,7 +169,7 @@ fn led_since(facts: &Facts<'_>) -> Option<String> {
             HandedOver::Drained => format!("{handed_over} because it is drained."),
             HandedOver::Stopped => format!("{handed_over} before it stopped."),
             HandedOver::Asked => format!("{handed_over} on request."),
-            HandedOver::Uneven(more) => format!("{handed_over} because it led {more} groups more."),
+            HandedOver::Uneven(more) => format!("{handed_over} because it led {more} more groups."),
         }
     });
     Some(leads + &why + &cost(facts))
@@ -208,16 +208,16 @@ fn moving(facts: &Facts<'_>) -> Option<Sentence> {
     let first = moving.first()?;
     let lead = match moving_count {
         1 => "One shard is moving.".to_owned(),
-        _ => format!("{} are still to move.", capital(&plural(*moving_count as u64, "shard"))),
+        _ => format!("{} still have to move.", capital(&plural(*moving_count as u64, "shard"))),
     };
     let text = match first.state.as_str() {
-        "waiting" => format!("Shard {} waits for its turn.", first.shard),
+        "waiting" => format!("Shard {} is waiting for its turn.", first.shard),
         _ => format!(
-            "Group {} copies shard {} from group {}: {} %.",
+            "Group {} is copying shard {} from group {}: {} %.",
             first.to, first.shard, first.from, first.percent
         ),
     };
-    let reason = if change.is_empty() { String::new() } else { format!(" The reason: {change}.") };
+    let reason = if change.is_empty() { String::new() } else { format!(" Reason: {change}.") };
     let next = next("Show the moves", "migration list");
     Some(Sentence { tone: "calm", lead, text: text + &reason, next })
 }
@@ -227,7 +227,7 @@ fn behind(facts: &Facts<'_>) -> Option<Sentence> {
     let member = group.members.iter().find(|member| member.mark == "behind")?;
     let lead = format!("n{} is behind.", member.node);
     let text = format!(
-        "It lacks {} of {}, and gets them from the others.",
+        "It is missing {} of {} and is fetching them from the others.",
         plural(group.behind, "slot"),
         words::group(group.id)
     );
@@ -253,7 +253,7 @@ fn all_is_well(facts: &Facts<'_>) -> Sentence {
         return calm(format!("Waiting for {nodes}."), "The others have answered.".into(), None);
     }
     if let Some(group) = facts.leaderless {
-        let lead = format!("{} elects a leader.", capital(&words::group(group)));
+        let lead = format!("{} is electing a leader.", capital(&words::group(group)));
         return calm(lead, "Until then, its writes wait.".into(), None);
     }
     let nodes = plural(facts.nodes.len() as u64, "node");
@@ -283,7 +283,7 @@ fn all_is_well(facts: &Facts<'_>) -> Sentence {
         return calm("All is well.".into(), text, None);
     }
     if facts.keys == 0 {
-        let text = format!("{} agree on every write. There is no key yet.", capital(&nodes));
+        let text = format!("{} agree on every write. There are no keys yet.", capital(&nodes));
         return calm("All is well.".into(), text, next("Write a key", "put greeting hello"));
     }
     calm("All is well.".into(), format!("{nodes}, {}.", plural(facts.keys, "key")), None)

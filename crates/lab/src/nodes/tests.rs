@@ -56,6 +56,15 @@ fn a_killed_node_is_down_at_once_and_until_it_answers() {
 }
 
 #[test]
+fn only_ids_in_a_command_are_taken_for_nodes() {
+    let faults = |line| nodes(&[(100, "cluster", ran(line))]).1;
+    assert_eq!(faults("fault kill n1 --group g2"), ["kill n1 at 100"]);
+    assert_eq!(faults("fault loss 20%"), ["20 % lost at 100"]);
+    assert!(faults("fault kill leader --group g2").is_empty());
+    assert!(faults("fault slow n1 n2 0ms").is_empty());
+}
+
+#[test]
 fn the_reason_of_an_outage_is_known_if_the_console_sees_the_process() {
     let silent = |text: &str| What::Node { up: false, text: text.into() };
     let ended = (90, "n1", silent("its process has ended"));

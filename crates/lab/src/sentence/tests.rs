@@ -91,13 +91,14 @@ fn each_sentence_is_followed_by_the_next_step() {
 
     cluster.groups[2].behind = 4120;
     cluster.groups[2].members[2].mark = "behind";
-    let behind = "warning: n3 is behind. It lacks 4,120 slots of group 2, and gets them from the others.";
+    let behind =
+        "warning: n3 is behind. It is missing 4,120 slots of group 2 and is fetching them from the others.";
     assert_eq!(cluster.says(), [behind, "Show the nodes: status"]);
 
     let moving = Move { shard: 82, from: 1, to: 3, state: "copying".into(), percent: 62 };
     cluster.ring = Ring { moving: vec![moving], moving_count: 3, change: "join 3".into(), ..Ring::default() };
     let moves =
-        "calm: 3 shards are still to move. Group 3 copies shard 82 from group 1: 62 %. The reason: join 3.";
+        "calm: 3 shards still have to move. Group 3 is copying shard 82 from group 1: 62 %. Reason: join 3.";
     assert_eq!(cluster.says(), [moves, "Show the moves: migration list"]);
 
     cluster.change = Some(LeaderChange { t: 96 * S, group: 1, node: 3, before: 1, surplus: None });
@@ -147,7 +148,7 @@ fn the_reason_of_a_handover_is_named() {
         (HandedOver::Drained, "because it is drained"),
         (HandedOver::Stopped, "before it stopped"),
         (HandedOver::Asked, "on request"),
-        (HandedOver::Uneven(3), "because it led 3 groups more"),
+        (HandedOver::Uneven(3), "because it led 3 more groups"),
     ] {
         cluster.handed_over = Some(why);
         let text = format!("n3 has led group 2 for 4 s. n1 handed it over {words}.");
@@ -175,7 +176,7 @@ fn groups_that_can_spare_no_replica_are_named() {
     cluster.stopped = vec![(3, "paused")];
     assert_eq!(cluster.says()[1], "Resume n3: fault resume --node 3");
     cluster.leaderless = Some(1);
-    assert_eq!(cluster.says()[0], "warning: n3 is paused. Group 1 elects a leader.");
+    assert_eq!(cluster.says()[0], "warning: n3 is paused. Group 1 is electing a leader.");
 }
 
 #[test]
@@ -184,10 +185,10 @@ fn a_cluster_that_just_started_says_what_it_waits_for() {
     cluster.minute = Minute::default();
     assert_eq!(cluster.says()[0], "calm: All is well. 3 nodes, 9 keys.");
     cluster.keys = 0;
-    let text = "calm: All is well. 3 nodes agree on every write. There is no key yet.";
+    let text = "calm: All is well. 3 nodes agree on every write. There are no keys yet.";
     assert_eq!(cluster.says(), [text, "Write a key: put greeting hello"]);
     cluster.leaderless = Some(1);
-    assert_eq!(cluster.says()[0], "calm: Group 1 elects a leader. Until then, its writes wait.");
+    assert_eq!(cluster.says()[0], "calm: Group 1 is electing a leader. Until then, its writes wait.");
     cluster.unheard = vec![2, 3];
     assert_eq!(cluster.says()[0], "calm: Waiting for n2 and n3. The others have answered.");
     cluster.nodes.clear();
