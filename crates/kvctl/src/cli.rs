@@ -168,7 +168,7 @@ pub(crate) enum Command {
     /// Check whether every group has a leader; exit code 5 if one doesn't
     #[command(
         after_help = "Examples:\n  kvctl health\n  kvctl health --wait 30s\n\nThe cluster is degraded if \
-        one more failure would stop a group. The exit code is still 0 then."
+        one more failure would stop a group, or if a node reports a problem such as a full disk. The exit code is still 0 then."
     )]
     Health(HealthArgs),
     /// Show the replicated log

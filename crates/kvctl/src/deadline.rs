@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use crate::failure::{Exit, Failure};
-use crate::output;
+use crate::output::{self, Format};
 
 /// Interval between attempts.
 const RETRY_EVERY: Duration = Duration::from_millis(200);
@@ -14,14 +14,17 @@ const RETRY_EVERY: Duration = Duration::from_millis(200);
 /// The time at which a command stops waiting.
 pub(crate) struct Deadline {
     end: Instant,
-    /// Whether the user has been told why the command waits.
-    is_explained: Cell<bool>,
+    /// Whether the reason for waiting is still to be printed. With JSON output, stderr contains only the error.
+    must_explain: Cell<bool>,
 }
 
 impl Deadline {
     /// Without a limit, the command doesn't wait, and makes each request once.
-    pub(crate) fn after(limit: Option<Duration>) -> Deadline {
-        Deadline { end: Instant::now() + limit.unwrap_or_default(), is_explained: Cell::new(false) }
+    pub(crate) fn after(limit: Option<Duration>, format: Format) -> Deadline {
+        Deadline {
+            end: Instant::now() + limit.unwrap_or_default(),
+            must_explain: Cell::new(format != Format::Json),
+        }
     }
 
     pub(crate) fn has_passed(&self) -> bool {
@@ -52,7 +55,7 @@ impl Deadline {
         if left.is_zero() {
             return false;
         }
-        if !self.is_explained.replace(true) {
+        if self.must_explain.take() {
             output::message(format!("waiting: {reason}"));
         }
         sleep(left.min(RETRY_EVERY)).await;
@@ -74,7 +77,7 @@ mod tests {
             Some((kind, outcome)) => Err(client::Error { kind, outcome, message: String::new() }.into()),
             None => Ok(()),
         };
-        let result = Deadline::after(limit).retry(request).await;
+        let result = Deadline::after(limit, Format::Text).retry(request).await;
         (result.map_or_else(|failure| failure.exit(), |()| Exit::Done), began.elapsed())
     }
 

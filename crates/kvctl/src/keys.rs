@@ -106,7 +106,7 @@ pub(crate) struct IncrArgs {
     #[arg(allow_negative_numbers = true)]
     key: Key,
     /// Number to add; may be negative
-    #[arg(value_name = "N", default_value_t = 1, allow_negative_numbers = true)]
+    #[arg(value_name = "N", default_value_t = 1, allow_negative_numbers = true, value_parser = integer)]
     by: i64,
     /// Time until the key expires, such as 1m; a key that already expires keeps its time
     #[arg(long, value_name = "TIME", value_parser = expiry::ttl)]
@@ -119,6 +119,10 @@ pub(crate) struct LocateArgs {
     /// Keys to locate
     #[arg(required = true, value_name = "KEY", allow_negative_numbers = true)]
     keys: Vec<Key>,
+}
+
+fn integer(text: &str) -> Result<i64, &'static str> {
+    text.parse().map_err(|_| "not a 64-bit integer")
 }
 
 impl GetArgs {

@@ -58,7 +58,7 @@ impl Change {
 
 /// Announces a change, makes it unless this is a dry run, and waits for it if requested.
 pub(crate) async fn change(change: &Change, args: &MembersArgs, context: &Context) -> Result<(), Failure> {
-    let deadline = Deadline::after(args.wait.then_some(args.wait_timeout));
+    let deadline = Deadline::after(args.wait.then_some(args.wait_timeout), context.settings.output);
     let shardmaster = deadline.retry(async || context.client().await).await?.shardmaster();
     let request =
         async |dry_run| deadline.retry(async || Ok(change.request(&shardmaster, dry_run).await?)).await;

@@ -120,7 +120,7 @@ async fn change(
     args: &DrainArgs,
     context: &Context,
 ) -> Result<(), Failure> {
-    let deadline = Deadline::after(wait.then_some(args.wait_timeout));
+    let deadline = Deadline::after(wait.then_some(args.wait_timeout), context.settings.output);
     let node = deadline.retry(async || names::resolve_one(node, None, context).await).await?;
     let shardmaster = deadline.retry(async || context.client().await).await?.shardmaster();
     let request =

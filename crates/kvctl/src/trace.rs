@@ -158,7 +158,7 @@ async fn follow(node: Node, request: TraceRequest, reach: CallOptions, lines: mp
             }
         }
         if was_there {
-            message(format!("{name} doesn't answer; waiting for it"));
+            message(format!("no trace from {name}; retrying"));
         }
         was_there = false;
         tokio::time::sleep(RECONNECT_EVERY).await;

@@ -172,7 +172,8 @@ mod tests {
         let unread = Report { unread: 2, ..right() };
         let undecided = Report { tally: RunTotals { undecided: 1, ..right().tally }, ..right() };
         let idle = Report { tally: RunTotals { unknown: 1, not_executed: 2, ..right().tally }, ..right() };
-        let words = ["a pause was", "a move was", "2 rounds couldn't", "1 of 1 rounds no order", "answered"];
+        let words =
+            ["no pause", "no move", "failed in 2 rounds", "gave up on 1 of 1 round", "got a response"];
         for (report, words) in [never, still, unread, undecided, idle].into_iter().zip(words) {
             let told = report.tell(false);
             assert_eq!(exit(&told), 10, "{words}");

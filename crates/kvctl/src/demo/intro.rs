@@ -51,7 +51,9 @@ impl Intro<'_> {
         let join = |pick: fn(&DemoNode) -> &str| nodes.iter().map(pick).collect::<Vec<_>>().join(",");
         let path = self.demo.home.path().display();
         let kept = match self.place {
-            ClusterDirectory::Kept(_) => format!("{path} (kept: the same --data-dir comes back with it)"),
+            ClusterDirectory::Kept(_) => {
+                format!("{path} (kept; restart with the same --data-dir to use it again)")
+            }
             ClusterDirectory::Temporary(_) => format!("{path} (removed at the end; --data-dir DIR keeps it)"),
         };
         let moved = if self.moved {
@@ -68,7 +70,7 @@ impl Intro<'_> {
         };
         let (prefix, stop) = match then {
             AfterStart::Shell => (String::new(), "exit, or Ctrl-D"),
-            AfterStart::Exec(_) => ("kvctl ".to_owned(), "by itself, after the commands"),
+            AfterStart::Exec(_) => ("kvctl ".to_owned(), "automatically, after the commands"),
             AfterStart::Wait => (format!("KVCTL_DEMO={path} kvctl "), "Ctrl-C, or SIGTERM"),
         };
         format!(

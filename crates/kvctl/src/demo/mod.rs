@@ -66,7 +66,7 @@ pub(crate) struct DemoArgs {
     /// Run COMMANDS, separated by `;`, then stop and return the first nonzero exit code
     #[arg(long, value_name = "COMMANDS", conflicts_with = "no_shell")]
     exec: Option<String>,
-    /// Start the console with the nodes, even if the output isn't read at a terminal
+    /// Start the console with the nodes, even if stdout isn't a terminal
     #[arg(long)]
     console: bool,
     /// Don't start the console with the nodes
@@ -179,7 +179,7 @@ fn lock(home: &DemoDirectory) -> Result<File, Failure> {
     match durable::try_lock(&file).map_err(failed)? {
         FileLock::Acquired => Ok(file),
         FileLock::Busy => {
-            Err(Failure::new(Exit::Usage, "IN_USE", format!("a demo runs in {directory} already")))
+            Err(Failure::new(Exit::Usage, "IN_USE", format!("a demo is already running in {directory}")))
         }
         FileLock::Unsupported => Err(Failure::usage(format!(
             "{directory} is on a file system without locks, which the nodes need"
@@ -243,11 +243,14 @@ impl Demo {
         let what = if runs {
             format!("wasn't ready after {} s", cluster::READY_WITHIN.as_secs())
         } else {
-            "ended at its start".to_owned()
+            "exited during startup".to_owned()
         };
         let tail = self.home.log_tail(node.id, TAIL_LINES);
-        let said =
-            if tail.is_empty() { "it said nothing".to_owned() } else { format!("its last words:\n{tail}") };
+        let said = if tail.is_empty() {
+            "its log is empty".to_owned()
+        } else {
+            format!("its log ends with:\n{tail}")
+        };
         Failure::new(Exit::Failed, "NOT_READY", format!("node {} {what}; {}", node.id, said.trim_end()))
     }
 

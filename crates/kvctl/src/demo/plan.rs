@@ -75,7 +75,7 @@ fn check_known(
         .hint("move it back, or correct data_dir there"));
     }
     if args.restore.is_some() && !config.awaits_backup {
-        let message = format!("{} holds a cluster already", home.path().display());
+        let message = format!("{} already contains a cluster", home.path().display());
         return Err(Failure::usage(message).hint("--restore needs a new --data-dir"));
     }
     let count = u32::try_from(count).unwrap_or(u32::MAX);
@@ -86,8 +86,8 @@ fn check_known(
     ];
     match told.into_iter().find(|(_, told, is)| told.is_some_and(|told| told != *is)) {
         Some((name, _, is)) => {
-            Err(Failure::usage(format!("{} holds a cluster of {is} {name}", home.path().display()))
-                .hint(format!("leave --{name} out, or take another --data-dir")))
+            Err(Failure::usage(format!("{} contains a cluster of {is} {name}", home.path().display()))
+                .hint(format!("omit --{name}, or choose another --data-dir")))
         }
         None => Ok(()),
     }

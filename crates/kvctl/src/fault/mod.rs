@@ -123,7 +123,7 @@ enum FaultCommand {
 /// The nodes to act on.
 #[derive(clap::Args, Debug)]
 struct NodeArgs {
-    /// Nodes, such as n1, n1,n2 or leader
+    /// One or more nodes, such as n1 or leader
     #[arg(value_name = "NODE", required_unless_present = "named", value_parser = names::node_list)]
     listed: Vec<NodeList<NodeName>>,
     /// Same as NODE

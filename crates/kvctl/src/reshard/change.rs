@@ -60,7 +60,7 @@ pub(crate) async fn make(
     args: &ChangeArgs,
     context: &Context,
 ) -> Result<(), Failure> {
-    let deadline = Deadline::after(args.wait.then_some(args.wait_timeout));
+    let deadline = Deadline::after(args.wait.then_some(args.wait_timeout), context.settings.output);
     let shardmaster = deadline.retry(async || context.client().await).await?.shardmaster();
     let change = deadline.retry(async || Ok(request(&shardmaster).await?)).await?;
     if args.wait {

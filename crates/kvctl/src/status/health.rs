@@ -20,7 +20,7 @@ pub(crate) struct HealthArgs {
 }
 
 pub(crate) async fn run(args: &HealthArgs, context: &Context) -> Result<(), Failure> {
-    let deadline = Deadline::after(args.wait);
+    let deadline = Deadline::after(args.wait, context.settings.output);
     // A demo cluster that is still starting hasn't published its addresses yet.
     while let Err(failure) = context.endpoints() {
         if !deadline.pause(failure.message()).await {
@@ -60,6 +60,6 @@ fn report(problems: &[String], risks: &[String], context: &Context) -> Result<()
     if risks.is_empty() {
         return output::line("healthy: every group has a leader");
     }
-    output::line("healthy, but degraded: every group has a leader, but one more failure would stop")?;
+    output::line("healthy, but degraded: every group has a leader")?;
     risks.iter().try_for_each(|risk| output::line(format!("  {risk}")))
 }

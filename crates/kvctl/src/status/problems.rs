@@ -38,7 +38,8 @@ impl ClusterStatus {
             .collect()
     }
 
-    /// Returns the groups that have a leader, but would lose their majority if one more replica failed.
+    /// Returns the reasons why the cluster is degraded: groups that would lose their majority if one more replica
+    /// failed, and nodes that report a problem, such as a full disk.
     pub(super) fn risks(&self) -> Vec<String> {
         let risk = |(group, replicas): (u32, BTreeMap<u32, &ReplicaStatus>)| {
             let leader = leader_of(group, &self.answers)?;
@@ -49,24 +50,23 @@ impl ClusterStatus {
             let why = if failed.is_empty() {
                 format!("it has only {}", plural(voters.len() as u64, "replica"))
             } else {
-                format!("{working} of {} replicas available ({})", voters.len(), failed.join(", "))
+                failed.join(", ")
             };
-            (working <= majority).then(|| format!("{}: {why}", name(group)))
+            (working <= majority).then(|| format!("one more failure would stop {} ({why})", name(group)))
         };
-        self.groups().into_iter().filter_map(risk).collect()
+        let unhealthy = self.answers.iter().flatten().filter(|status| status.condition != "ok");
+        let conditions = unhealthy.map(|status| format!("n{}: {}", status.node, status.condition));
+        self.groups().into_iter().filter_map(risk).chain(conditions).collect()
     }
 
     /// Says why a voter doesn't help its leader to form a majority, if it doesn't.
     fn impairment(&self, node: u32, replica: Option<&&ReplicaStatus>, leader: u32) -> Option<String> {
-        let status = self.answers.iter().flatten().find(|status| status.node == node);
-        match (status, replica) {
-            (None, _) => Some(format!("n{node} is down")),
-            (Some(status), _) if status.condition != "ok" => Some(format!("n{node}: {}", status.condition)),
-            (Some(_), None) => Some(format!("n{node} hasn't started its replica")),
-            (Some(_), Some(replica)) if node != leader && replica.leader != leader => {
-                Some(format!("n{node} doesn't follow the leader"))
-            }
-            (Some(_), Some(_)) => None,
+        let is_up = self.answers.iter().flatten().any(|status| status.node == node);
+        match replica {
+            Some(replica) if node == leader || replica.leader == leader => None,
+            Some(_) => Some(format!("n{node} doesn't follow the leader")),
+            None if is_up => Some(format!("n{node} isn't running its replica")),
+            None => Some(format!("n{node} is down")),
         }
     }
 
@@ -183,7 +183,7 @@ mod tests {
     #[test]
     fn a_group_without_a_spare_replica_is_at_risk() {
         let mut picture = picture();
-        assert_eq!(picture.risks(), ["group 1: 2 of 3 replicas available (n3 is down)"]);
+        assert_eq!(picture.risks(), ["one more failure would stop group 1 (n3 is down)"]);
 
         let mut third = picture.answers[0].as_ref().unwrap().clone();
         third.node = 3;
@@ -193,10 +193,10 @@ mod tests {
         picture.answers[2].as_mut().unwrap().replicas[0].leader = 0;
         assert!(picture.risks()[0].contains("n3 doesn't follow the leader"));
         picture.answers[2].as_mut().unwrap().condition = "the disk is full".to_owned();
-        assert!(picture.risks()[0].contains("n3: the disk is full"));
+        assert!(picture.risks()[1].contains("n3: the disk is full"));
 
         picture.answers[1].as_mut().unwrap().replicas[0].voters = vec![2];
-        assert_eq!(picture.risks(), ["group 1: it has only 1 replica"]);
+        assert_eq!(picture.risks()[0], "one more failure would stop group 1 (it has only 1 replica)");
     }
 
     #[test]

@@ -375,18 +375,18 @@ mod tests {
     #[tokio::test]
     async fn what_is_wrong_is_told_with_its_line() {
         for (line, part) in [
-            ("nonsense a", "no operation"),
+            ("nonsense a", "isn't an operation"),
             ("put a", "hint: put K V"),
-            ("put a b --ttl 5", "has no unit"),
+            ("put a b --ttl 5", "a number and a unit"),
             ("expire a", "hint: expire K TIME"),
             ("del", "hint: del K..."),
             ("put a -", "stdin"),
             ("put a @/nonexistent", "/nonexistent"),
-            ("incr a x", "such a number"),
-            ("version a = -1", "such a number"),
+            ("incr a x", "a valid number"),
+            ("version a = -1", "a valid number"),
             ("value a == b", "= != < or >"),
-            ("compare: get a", "isn't a compare"),
-            ("then: present a", "under compare:"),
+            ("compare: get a", "isn't a comparison"),
+            ("then: present a", "the `compare:` block"),
             ("get 'a", "isn't closed"),
         ] {
             let failure = parse(&format!("get first\n{line}")).await.unwrap_err();

@@ -145,7 +145,7 @@ const HINTS: &[Hint] = &[
         "-w --write-out --json --format -format",
         "`kvctl -o json status` prints JSON, as other commands do",
     ),
-    ("*", "-p --host --port -http-addr", "`kvctl -e HOST:PORT status` selects a cluster"),
+    ("*", "-p --host --port", "`kvctl -e HOST:PORT status` selects a cluster"),
     ("*", "--user --password --token -token", "`kvctl --token-file FILE status` authenticates with a token"),
     ("*", "--command-timeout --dial-timeout", "`kvctl --timeout 10s status` sets the timeout"),
     ("*", "-stale", "`kvctl --consistency stale get KEY` reads from any replica"),
