@@ -1978,6 +1978,10 @@ pub mod client_client {
     use tonic::codegen::http::Uri;
     /// The fast path: one long-lived stream per client and node. Calls and answers are sent in frames of many.
     /// It uses the encodings of the Rust client library, and returns values whole: accept messages of 64 MiB.
+    ///
+    /// A call of this service or of Admin may name a node in the metadata `synod-node`. The node that receives the call
+    /// then relays it to that node. A response names the node that answered in `synod-node`, and its cluster in
+    /// `synod-cluster`. Releases before 0.3.0 ignore this metadata and send none.
     #[derive(Debug, Clone)]
     pub struct ClientClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -2096,6 +2100,10 @@ pub mod client_server {
     }
     /// The fast path: one long-lived stream per client and node. Calls and answers are sent in frames of many.
     /// It uses the encodings of the Rust client library, and returns values whole: accept messages of 64 MiB.
+    ///
+    /// A call of this service or of Admin may name a node in the metadata `synod-node`. The node that receives the call
+    /// then relays it to that node. A response names the node that answered in `synod-node`, and its cluster in
+    /// `synod-cluster`. Releases before 0.3.0 ignore this metadata and send none.
     #[derive(Debug)]
     pub struct ClientServer<T> {
         inner: Arc<T>,
