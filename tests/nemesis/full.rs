@@ -178,8 +178,8 @@ fn a_checkpoint_without_room_is_given_up_and_made_once_there_is() {
         let _may_fail = put(written % KEYS);
         written += 1;
         let words = nodes.node(3).words();
-        let is_noticed =
-            words.contains("a checkpoint was given up") || words.contains("full but for the next checkpoint");
+        let is_noticed = words.contains("abandoned a checkpoint")
+            || words.contains("full, apart from the space for the next checkpoint");
         is_noticed.then_some(())
     });
     assert!(!nodes.node(3).data().join("CURRENT").exists());
@@ -213,7 +213,7 @@ fn a_snapshot_without_room_is_fetched_again_once_there_is() {
     nodes.start_node(3);
     let words = |nodes: &Nodes| nodes.node(3).words();
     until("the snapshot has no room", SOON, || {
-        words(&nodes).contains("a checkpoint was given up").then_some(())
+        words(&nodes).contains("abandoned a checkpoint").then_some(())
     });
     assert!(words(&nodes).contains("fetching a snapshot"), "{}", words(&nodes));
     assert!(nodes.status(3).is_some(), "it lives");

@@ -45,7 +45,7 @@ fn assert_is_full(nodes: &mut Nodes, id: u32, error: &Error) {
     assert_eq!((error.kind, error.outcome), (ErrorKind::TooLarge, Outcome::NotExecuted));
     assert!(error.message.contains("limits.state"), "{error}");
     nodes.await_condition(id, "memory is full");
-    assert!(nodes.node(id).words().contains("comes near limits.state"), "a warning comes first");
+    assert!(nodes.node(id).words().contains("is close to limits.state"), "a warning comes first");
 }
 
 #[test]

@@ -26,7 +26,7 @@ fn a_failed_sync_ends_the_process() {
         let before = nodes.node(hurt).words().len();
         nodes.start_node(hurt);
         let mut number = 0_u32;
-        let status = until("the node ends", SOON, || {
+        let status = until("the node exits", SOON, || {
             number += 1;
             runtime.block_on(client.put(b"synced", format!("{nth}:{number}").as_bytes())).unwrap();
             nodes.ended(hurt)

@@ -327,8 +327,9 @@ impl StateMachine for Store {
     }
 
     fn trouble(&self) -> Option<String> {
-        (self.unreadable > 0)
-            .then(|| format!("{} batches of the log are of a version this code can't read", self.unreadable))
+        (self.unreadable > 0).then(|| {
+            format!("{} batches of the log have a version that this release can't read", self.unreadable)
+        })
     }
 
     fn counts(&self) -> Counts {

@@ -303,7 +303,7 @@ pub enum RestoreRefusal {
     #[error("the cluster has already received another backup")]
     AnotherBackup,
     /// The part is invalid, or earlier parts are missing.
-    #[error("the backup doesn't fit this cluster")]
+    #[error("the backup is invalid, or exceeds this cluster's limits")]
     Invalid,
 }
 

@@ -37,7 +37,7 @@ pub enum GenesisError {
     #[error("genesis: {0}")]
     Codec(#[from] CodecError),
     /// The genesis was made by another version of the code.
-    #[error("genesis has version {0}, this code knows {GENESIS_VERSION} and {AWAITS_BACKUP_VERSION}")]
+    #[error("genesis has version {0}, this release reads {GENESIS_VERSION} and {AWAITS_BACKUP_VERSION}")]
     Version(u16),
     /// A limit or the number of shards or groups is invalid.
     #[error("genesis: {0}")]

@@ -350,11 +350,11 @@ pub(crate) fn restore(empty: Store, pages: &mut dyn Iterator<Item = Page>) -> Re
 fn read_header(empty: &Store, body: &[u8]) -> Result<Header, RestoreError> {
     let version = codec::decode_prefix::<u16>(body).map_err(malformed(PageKey::Header))?;
     if !(FIRST_VERSION..=SNAPSHOT_VERSION).contains(&version) {
-        return Err(refused(format!("version {version}, this code knows {SNAPSHOT_VERSION}")));
+        return Err(refused(format!("version {version}, this release reads {SNAPSHOT_VERSION}")));
     }
     let header: Header = codec::decode(body).map_err(malformed(PageKey::Header))?;
     if header.limits != *empty.limits() || header.shards != empty.shard_count() {
-        return Err(refused("made under other replicated limits"));
+        return Err(refused("written with different replicated limits"));
     }
     Ok(header)
 }

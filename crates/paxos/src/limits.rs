@@ -99,7 +99,10 @@ impl Limits {
             (self.check_quorum_us <= self.lease_us, "check_quorum must not be longer than lease"),
             (self.lease_us <= self.election_min_us, "lease must not be longer than election_min"),
             (self.election_min_us < self.election_max_us, "election_min must be shorter than election_max"),
-            (self.pre_vote || !self.leases, "leases need pre_vote: without it nobody is sticky to a leader"),
+            (
+                self.pre_vote || !self.leases,
+                "leases need pre_vote: without it, followers don't stay with their leader",
+            ),
             (self.drift_ppm < 500_000, "drift must be below 50 %"),
             (self.window_slots >= 1 && self.chunk_slots >= 1, "window and chunk need room for one slot"),
             (self.accept_ahead_slots >= self.window_slots, "accept_ahead must cover the window"),

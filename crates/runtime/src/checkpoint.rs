@@ -53,7 +53,7 @@ pub(crate) struct GroupState<S> {
 #[derive(Debug, thiserror::Error)]
 pub enum CheckpointError {
     /// The disk is full. The new checkpoint was abandoned, and the previous one is still valid.
-    #[error("checkpoint given up: the disk is full")]
+    #[error("checkpoint abandoned: the disk is full")]
     DiskFull,
     /// `CURRENT` can't be read or replaced, or is corrupt.
     #[error("checkpoint: {0}")]
@@ -264,7 +264,7 @@ fn load_group<P: Pages, S: StateMachine>(
     }
     let state = restored.map_err(|RestoreError(reason)| CheckpointError::pages(meta.group, reason))?;
     if count != meta.pages || state.state_hash() != meta.state_hash {
-        return Err(CheckpointError::pages(meta.group, "the state isn't the one that was written"));
+        return Err(CheckpointError::pages(meta.group, "the state differs from the one that was written"));
     }
     let GroupMeta { group, generation, applied_end, .. } = *meta;
     Ok(GroupState { group, generation, applied_end, state })

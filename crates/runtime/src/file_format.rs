@@ -28,7 +28,7 @@ pub enum SealError {
     #[error("{0} is corrupt")]
     Corrupt(PathBuf),
     /// The file was written by another version of the program.
-    #[error("{path} has version {found}, this code knows {known}")]
+    #[error("{path} has version {found}, this release reads {known}")]
     Version {
         /// The file.
         path: PathBuf,

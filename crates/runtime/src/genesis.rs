@@ -49,7 +49,7 @@ impl Genesis {
     pub fn decode(bytes: &[u8]) -> Result<Genesis, String> {
         let genesis: Genesis = codec::decode(bytes).map_err(|e| format!("Genesis is {e}"))?;
         if genesis.version != VERSION {
-            return Err(format!("Genesis has version {}, this code knows {VERSION}", genesis.version));
+            return Err(format!("Genesis has version {}, this release reads {VERSION}", genesis.version));
         }
         Ok(genesis)
     }

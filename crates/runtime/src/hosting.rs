@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use paxos::ids::{Ballot, Generation, GroupId, Incarnation, NodeId, Slot};
 use paxos::io::MembersProgress;
-use paxos::quorum::Membership;
+use paxos::quorum::{Membership, NodeSet};
 
 /// Input for the initial state of a replica. It is the same on all replicas of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,7 +95,7 @@ pub enum HostError {
     NoGenesis,
     /// The membership names another data directory of this node.
     #[error(
-        "incarnation {named} was made a member, and this data directory is {own}: a wiped node has to join anew"
+        "incarnation {named} was made a member, and this data directory is {own}: a wiped node must join again under a new id"
     )]
     WrongIncarnation {
         /// The incarnation in the membership.
@@ -120,7 +120,7 @@ pub enum HostError {
         hosted: Generation,
     },
     /// The node has a replica of this generation, with other voters.
-    #[error("{group} is here, with voters {hosted:?}")]
+    #[error("{group} is here, with voters {}", hosted.iter().copied().collect::<NodeSet>())]
     OtherVoters {
         /// The group.
         group: GroupId,

@@ -171,8 +171,9 @@ impl StateMachine for Master {
     }
 
     fn trouble(&self) -> Option<String> {
-        (self.unreadable > 0)
-            .then(|| format!("{} batches of the log are of a version this code can't read", self.unreadable))
+        (self.unreadable > 0).then(|| {
+            format!("{} batches of the log have a version that this release can't read", self.unreadable)
+        })
     }
 
     /// `keys` is the number of ShardMaps, and `sessions` the number of stored requests.

@@ -3,6 +3,8 @@
 //! Both may be late, duplicated or lost. Each therefore names its epoch, and the shardmaster repeats an order
 //! until it has the report.
 
+use std::fmt;
+
 use bincode::{Decode, Encode};
 
 use crate::ids::{Epoch, GroupRef, ShardId};
@@ -54,6 +56,20 @@ pub enum Order {
     },
     /// To a leaving group without shards: accept no more shards. Reported as `Retired`.
     Retire,
+}
+
+impl fmt::Display for Order {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Order::Greet => write!(f, "greet"),
+            Order::Stage { shard, epoch, from } => write!(f, "stage {shard} {epoch} from {from}"),
+            Order::Release { shard, epoch } => write!(f, "release {shard} {epoch}"),
+            Order::Cancel { shard, epoch } => write!(f, "cancel {shard} {epoch}"),
+            Order::Abandon { shard, epoch } => write!(f, "abandon {shard} {epoch}"),
+            Order::Thaw { shard, epoch } => write!(f, "thaw {shard} {epoch}"),
+            Order::Retire => write!(f, "retire"),
+        }
+    }
 }
 
 /// A group's answer to an order, based on its applied state.

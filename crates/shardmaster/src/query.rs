@@ -227,13 +227,13 @@ impl Master {
                 remnant.at.group,
                 owner,
                 MigrationState::Releasing,
-                format!("group {group} is to drop the copy that moved away"),
+                format!("group {group} still has to drop its old copy"),
             ),
             RemnantKind::Staged => (
                 owner,
                 remnant.at.group,
                 MigrationState::Dropping,
-                format!("group {group} is to drop what it copied: the move was cancelled"),
+                format!("group {group} still has to drop its partial copy: the move was cancelled"),
             ),
         };
         Migration { shard: remnant.shard, from, to, epoch: remnant.epoch, state, reason }
@@ -249,16 +249,17 @@ impl Move {
             }
             Phase::Cancelling => (
                 MigrationState::Cancelling,
-                format!("no longer wanted at group {}: waits for group {}", to.0, from.0),
+                format!("no longer assigned to group {}: waiting for group {}", to.0, from.0),
             ),
-            Phase::Recalling => {
-                (MigrationState::Cancelling, format!("group {} gave up: waits for group {}", to.0, from.0))
-            }
+            Phase::Recalling => (
+                MigrationState::Cancelling,
+                format!("group {} abandoned the move: waiting for group {}", to.0, from.0),
+            ),
             Phase::Abandoning => (
                 MigrationState::Abandoning,
-                format!("frozen at group {}: only group {} can end it", from.0, to.0),
+                format!("frozen at group {}: only group {} can finish the move", from.0, to.0),
             ),
-            Phase::Thawing => (MigrationState::Thawing, format!("group {} is to serve it again", from.0)),
+            Phase::Thawing => (MigrationState::Thawing, format!("group {} will serve it again", from.0)),
         };
         Migration { shard: self.shard, from, to, epoch: self.epoch, state, reason }
     }

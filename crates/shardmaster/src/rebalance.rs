@@ -141,19 +141,19 @@ impl fmt::Display for NoMoveReason {
             NoMoveReason::Paused => write!(f, "moves are paused"),
             NoMoveReason::FewGroups => write!(f, "fewer than two groups are active"),
             NoMoveReason::GroupChanging(group) => write!(f, "group {} is joining or leaving", group.0),
-            NoMoveReason::Moving(shards) => write!(f, "{shards} shards are on their way"),
+            NoMoveReason::Moving(shards) => write!(f, "{shards} shards are moving"),
             NoMoveReason::Leaderless(group) => write!(f, "group {} has no leader", group.0),
             NoMoveReason::Lagging(replicas) => write!(f, "{replicas} replicas lag"),
             NoMoveReason::Slow { p99_us, max_us } => write!(f, "p99 is {p99_us} us, above {max_us} us"),
             NoMoveReason::Cooldown { left_ms } => {
-                write!(f, "the last change was just now: {left_ms} ms left")
+                write!(f, "the cooldown after the last change ends in {left_ms} ms")
             }
-            NoMoveReason::CountsEven => write!(f, "counts are within one"),
+            NoMoveReason::CountsEven => write!(f, "the groups' shard counts differ by at most one"),
             NoMoveReason::LoadEven { above_percent } => {
                 write!(f, "the busiest group is {above_percent}% above the mean, within tolerance")
             }
             NoMoveReason::NoBetter { busiest } => {
-                write!(f, "group {} is the busiest, and no exchange makes it noticeably better", busiest.0)
+                write!(f, "group {} is the busiest, and no swap would improve that noticeably", busiest.0)
             }
         }
     }

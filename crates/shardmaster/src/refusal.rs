@@ -14,7 +14,7 @@ pub fn group_name(group: GroupId) -> String {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode, thiserror::Error)]
 pub enum Refusal {
     /// The bytes aren't a valid request.
-    #[error("not a request that this version knows")]
+    #[error("this release can't read the request")]
     Invalid,
     /// The request id was already used for another request.
     #[error("this request id was used for another request")]
@@ -26,7 +26,7 @@ pub enum Refusal {
     #[error("there is no group {}", .0.0)]
     UnknownGroup(GroupId),
     /// The shard doesn't exist.
-    #[error("there is no shard {}: the cluster has {shards}, from 0", .shard.0)]
+    #[error("there is no shard {}: the cluster has {shards} shards, numbered from 0", .shard.0)]
     UnknownShard {
         /// The shard in the command.
         shard: ShardId,
@@ -36,14 +36,14 @@ pub enum Refusal {
     /// The node has never registered.
     #[error("node {} hasn't registered: start it, or check its id", .0.0)]
     UnknownNode(NodeId),
-    /// Join: the group already exists with other members.
-    #[error("group {} exists with other members", .0.0)]
+    /// Join: the group already already exists with different members.
+    #[error("group {} already exists with different members", .0.0)]
     GroupExists(GroupId),
     /// Join: the group is leaving, and has the order to accept no more shards.
-    #[error("group {} is about to be gone: join it again then", .0.0)]
+    #[error("group {} is being removed: wait until it is gone, then join it again", .0.0)]
     GroupRetiring(GroupId),
     /// Move or Swap: the group is still joining. Shards can be moved only to active groups.
-    #[error("group {} isn't active yet: it has no leader so far", .0.0)]
+    #[error("group {} isn't active yet: it hasn't elected a leader", .0.0)]
     GroupJoining(GroupId),
     /// Move or Swap: the group is leaving. Shards can be moved only to active groups.
     #[error("group {} is leaving", .0.0)]
@@ -92,13 +92,13 @@ pub enum Refusal {
         max: u64,
     },
     /// The tolerance in the policy is outside the limits.
-    #[error("tolerance is 1 to 1000 percent")]
+    #[error("the tolerance must be between 1 and 1000 percent")]
     Tolerance,
     /// The node was replaced by another one, or was a member of a group with another data directory.
     #[error("node {} was removed: start it with an empty data directory and a new id", .0.0)]
     Former(NodeId),
     /// The node that should replace another one is a member of one of its groups.
-    #[error("node {} is a member of {} already", .node.0, group_name(*group))]
+    #[error("node {} is already a member of {}", .node.0, group_name(*group))]
     MemberAlready {
         /// The node.
         node: NodeId,

@@ -206,11 +206,11 @@ fn read_header(fresh: &Master, page: &Page) -> Result<Header, RestoreError> {
     let malformed = |error: codec::CodecError| refused(format!("header: {error}"));
     let version = codec::decode_prefix::<u16>(&page.body).map_err(malformed)?;
     if !(VERSION..=VERSION_WITH_PINS).contains(&version) {
-        return Err(refused(format!("version {version}, this code knows up to {VERSION_WITH_PINS}")));
+        return Err(refused(format!("version {version}, this release reads up to {VERSION_WITH_PINS}")));
     }
     let header: Header = codec::decode(&page.body).map_err(malformed)?;
     if header.limits != fresh.limits || header.scalars.shards != fresh.shard_count() {
-        return Err(refused("made under other replicated limits"));
+        return Err(refused("written with different replicated limits"));
     }
     Ok(header)
 }

@@ -106,7 +106,7 @@ impl Backlog {
                 held = &mut of_node => break held,
                 () = tokio::time::sleep(LOOK) => {
                     if self.connections.close_stalled() {
-                        tracing::info!("closed the connection of a client that didn't take its answers: others wait");
+                        tracing::info!("closed the connection of a client that didn't read its replies, because other clients need the memory");
                     }
                 }
             }

@@ -139,7 +139,7 @@ impl Balancer {
             Ok(Reply::Done) => (words, Vec::new()),
             Err(error) => (format!("{words}: {error}"), Vec::new()),
         };
-        tracing::info!(what = last, "rebalance");
+        tracing::info!(what = %last, "rebalance");
         let mut state = self.state.lock();
         state.last = last;
         state.planned = planned;

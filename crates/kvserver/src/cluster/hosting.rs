@@ -207,7 +207,7 @@ impl GroupHosting {
                     Ok(()) => tracing::info!(%group, generation = generation.0, "the group is gone"),
                     Err(error) => {
                         all = false;
-                        tracing::warn!(%group, %error, "a replica couldn't be ended");
+                        tracing::warn!(%group, %error, "failed to remove a replica");
                     }
                 }
             }
@@ -224,10 +224,10 @@ impl GroupHosting {
             let spec =
                 HostSpec { group: *group, generation: entry.generation, voters, incarnation: *incarnation };
             match self.handle.host(spec).await {
-                Ok(()) => tracing::info!(%group, generation = entry.generation.0, "a replica begins here"),
+                Ok(()) => tracing::info!(%group, generation = entry.generation.0, "created a replica"),
                 Err(error) => {
                     all = false;
-                    tracing::debug!(%group, %error, "no replica begins here");
+                    tracing::debug!(%group, %error, "failed to create a replica");
                 }
             }
         }
@@ -249,7 +249,7 @@ impl GroupHosting {
         self.registered = Some(Instant::now());
         match self.groups.submit(Command::Register(self.own.clone()), Duration::ZERO).await {
             Ok(shardmaster::command::Reply::Refused(refusal)) => {
-                tracing::warn!(%refusal, "the shardmaster doesn't take this node");
+                tracing::warn!(%refusal, "the shardmaster refused to register this node");
             }
             Ok(_) => {}
             Err(error) => tracing::debug!(%error, "the shardmaster doesn't answer"),

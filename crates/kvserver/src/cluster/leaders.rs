@@ -95,7 +95,7 @@ impl LeaderBalancer {
                 true
             }
             Err(error) => {
-                tracing::warn!(%group, %from, %to, error, "leadership couldn't be transferred");
+                tracing::warn!(%group, %from, %to, %error, "leadership couldn't be transferred");
                 history.failed(transfer, now);
                 false
             }

@@ -74,7 +74,7 @@ impl MemberChanges {
         let at = known.at;
         let LeaderReport { report, .. } = match self.groups.step_members(at, Some(&known)).await {
             Ok(answer) => answer,
-            Err(error) => return tracing::debug!(%at, %error, "the members don't change now"),
+            Err(error) => return tracing::debug!(%at, %error, "the members can't change yet"),
         };
         let present = (*report.membership).clone();
         let is_new = present.since > known.present.since;
@@ -85,8 +85,8 @@ impl MemberChanges {
         }
         let members = present.members.to_string();
         match self.groups.submit(Command::ReportMembers { at, present, saved }, Duration::ZERO).await {
-            Ok(_) => tracing::info!(%at, members, saved, "members reported"),
-            Err(error) => tracing::debug!(%at, %error, "the shardmaster doesn't take the report"),
+            Ok(_) => tracing::info!(%at, %members, saved, "members reported"),
+            Err(error) => tracing::debug!(%at, %error, "failed to report the members to the shardmaster"),
         }
     }
 

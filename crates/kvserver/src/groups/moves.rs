@@ -55,7 +55,7 @@ impl Moves {
                 },
             },
             Err(error) => {
-                tracing::debug!(%to, ?order, %error, "an order wasn't answered");
+                tracing::debug!(%to, %order, %error, "an order wasn't answered");
                 RETRY
             }
         }
@@ -64,7 +64,7 @@ impl Moves {
     /// Copies the next chunk to a group that this node leads. Returns the delay until the next chunk.
     pub(crate) async fn pull(&self, own: GroupRef, duty: Duty) -> Duration {
         self.try_pull(own, &duty).await.unwrap_or_else(|error| {
-            tracing::debug!(%own, ?duty, %error, "a pull wasn't answered");
+            tracing::debug!(%own, shard = duty.shard.0, from = %duty.from, %error, "a pull wasn't answered");
             RETRY
         })
     }
@@ -84,7 +84,7 @@ impl Moves {
         if let Some(report) = reply.report {
             // The shardmaster would query the group later. Reporting now avoids the delay.
             if let Err(error) = self.report(own, report).await {
-                tracing::debug!(%own, ?report, %error, "a report wasn't taken");
+                tracing::debug!(%own, shard = duty.shard.0, %error, "failed to report to the shardmaster");
             }
         }
         Ok(if reply.applied { Duration::ZERO } else { RETRY })

@@ -52,7 +52,7 @@ pub enum CutFailure {
     Busy(GroupRef),
     /// The group keeps the maximum number of cuts.
     #[error(
-        "group {} keeps two snapshots already; each ends when it has been read, or a minute after its reader has gone",
+        "group {} already keeps two snapshots; each is released when it has been read, or a minute after its reader has disappeared",
         .0.group.0
     )]
     Full(GroupRef),
@@ -60,7 +60,7 @@ pub enum CutFailure {
     #[error("group {} stopped waiting for the other groups", .0.group.0)]
     TooSlow(GroupRef),
     /// The group became active during the attempt.
-    #[error("group {} joined meanwhile", .0.group.0)]
+    #[error("group {} joined in the meantime", .0.group.0)]
     Joined(GroupRef),
 }
 

@@ -154,10 +154,10 @@ fn pages_are_small_ascending_and_large_values_stand_alone() {
 fn snapshots_of_other_limits_or_versions_are_refused_by_name() {
     let store = store(small_limits());
     let refused = restore(Limits::default(), pages(&store)).unwrap_err();
-    assert_eq!(refused.0, "made under other replicated limits");
+    assert_eq!(refused.0, "written with different replicated limits");
     let mut pages = pages(&store);
     pages[0].body[0] = 9;
-    assert_eq!(restore(small_limits(), pages).unwrap_err().0, "version 9, this code knows 6");
+    assert_eq!(restore(small_limits(), pages).unwrap_err().0, "version 9, this release reads 6");
     assert_eq!(restore(small_limits(), vec![]).unwrap_err().0, "no header");
 }
 

@@ -112,8 +112,9 @@ fn each_sentence_is_followed_by_the_next_step() {
     assert_eq!(cluster.says(), [lost.as_str(), "Heal all links: fault heal"]);
 
     cluster.failing.insert(2);
-    cluster.nodes[1].problem = "n2 votes with another data directory; this one is a stranger".into();
-    let failing = "warning: n2 doesn't vote: n2 votes with another data directory; this one is a stranger.";
+    cluster.nodes[1].problem =
+        "n2 is a voter with a different data directory; the cluster doesn't know this one".into();
+    let failing = "warning: n2 doesn't vote: n2 is a voter with a different data directory; the cluster doesn't know this one.";
     assert_eq!(cluster.says(), [failing, "Show the nodes: status"]);
 
     cluster.down(1);

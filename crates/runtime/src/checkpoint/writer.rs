@@ -113,14 +113,16 @@ fn settle<P: PageStore>(dir: &Path, sum: u64, records: &FileSum) -> Result<Vec<F
         let found = sum_of(&store);
         store.close()?;
         if found? != sum {
-            return Err(StoreError::new(io::Error::other("it doesn't give back what was put")).into());
+            return Err(
+                StoreError::new(io::Error::other("it returns different data than was written")).into()
+            );
         }
         let before = mem::replace(&mut sums, file_sums(dir, slice::from_ref(records))?);
         if sums == before {
             return Ok(sums);
         }
     }
-    Err(StoreError::new(io::Error::other("opening it changes its files without end")).into())
+    Err(StoreError::new(io::Error::other("its files change each time it is opened")).into())
 }
 
 /// The checksum of all records of a store.

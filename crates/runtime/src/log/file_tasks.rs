@@ -76,7 +76,7 @@ impl Shared {
         loop {
             match call() {
                 Err(error) if is_scarce(&error) && !self.queue.lock().stop_file_tasks => {
-                    tracing::warn!(%error, "work on the files of the log is put off");
+                    tracing::warn!(%error, "postponed the maintenance of the log's files");
                     std::thread::sleep(self.options.retry);
                 }
                 done => return done,

@@ -572,8 +572,8 @@ impl LogOptions {
         let rules = [
             (self.segment_bytes >= 4096, "a segment needs 4 KiB"),
             (self.segment_bytes.is_multiple_of(4096), "segments are multiples of 4 KiB"),
-            (self.spares >= 1, "one spare segment is needed to go on at all"),
-            (self.spares_max >= self.spares, "no fewer spares are kept than are made"),
+            (self.spares >= 1, "at least one spare segment is needed"),
+            (self.spares_max >= self.spares, "at least as many spares must be kept as are created"),
             (self.spares_max <= SPARES_MAX, "at most 64 spares are kept"),
             (self.frame_bytes_max <= PAYLOAD_BYTES_MAX, "frames are at most 1 GiB"),
             (!self.idle.is_zero() && !self.retry.is_zero(), "times must not be zero"),
@@ -602,9 +602,9 @@ pub fn abort(error: FatalError) {
         std::thread::sleep(Duration::from_secs(1));
         std::process::abort();
     });
-    tracing::error!(%error, "the disk can't be trusted any more; the node ends");
+    tracing::error!(%error, "the disk can't be trusted any more; the node exits");
     // The tracing subscriber may be buffered or missing.
-    eprintln!("fatal: {error}; the disk can't be trusted any more, the node ends");
+    eprintln!("fatal: {error}; the disk can't be trusted any more, so the node exits");
     std::process::abort();
 }
 
@@ -702,7 +702,7 @@ pub enum Reason {
     #[error("format version {0}")]
     Version(u32),
     /// The file name and the header name different segments.
-    #[error("the file has another segment's name")]
+    #[error("the file name belongs to another segment")]
     Number,
     /// The log belongs to another owner.
     #[error("another owner")]

@@ -99,7 +99,7 @@ impl<S: StateMachine> Node<S> {
         if let Some(to) = to
             && (to == self.options.node || !replica.voters().contains(to))
         {
-            return Err(format!("{to} is no other voter of {group}"));
+            return Err(format!("{to} isn't another voter of {group}"));
         }
         self.hand_over(index, to);
         Ok(())

@@ -259,16 +259,16 @@ impl<S: StateMachine> Node<S> {
             return;
         }
         match level {
-            Level::Ample => tracing::info!(state_bytes, limit, "the state is well below limits.state again"),
+            Level::Ample => tracing::info!(state_bytes, limit, "the data is well below limits.state again"),
             Level::Low => tracing::warn!(
                 state_bytes,
                 limit,
-                "the state comes near limits.state, from which on writes that add data are refused"
+                "the data is close to limits.state; at the limit, writes that add data are refused"
             ),
             Level::Full => tracing::error!(
                 state_bytes,
                 limit,
-                "memory is full: writes for which limits.state has no room are refused, deletes are not"
+                "memory is full: writes that would exceed limits.state are refused; deletes still work"
             ),
         }
     }
@@ -460,7 +460,7 @@ impl<S: StateMachine> Node<S> {
             (Level::Full, false) => tracing::error!(
                 free_mib,
                 needed_mib,
-                "the disk is full but for the next checkpoint: writes that add data are refused, deletes are not"
+                "the disk is full, apart from the space for the next checkpoint: writes that add data are refused; deletes still work"
             ),
             (Level::Ample, true) => tracing::info!(free_mib, needed_mib, "the disk has room again"),
             _ => return,

@@ -107,7 +107,7 @@ impl<S: StateMachine> Node<S> {
             inbox.run(move |node| node.on_checkpointed(&ends, segment, outcome));
         };
         if let Err(error) = self.env().spawn_background_thread("checkpoint", work) {
-            tracing::error!(%error, "no thread for a checkpoint");
+            tracing::error!(%error, "failed to start a thread for a checkpoint");
             self.checkpoints.is_writing = false;
             self.end_checkpoint(None);
         }
@@ -127,7 +127,7 @@ impl<S: StateMachine> Node<S> {
             self.begin_checkpoint();
         }
         if let Err(reason) = outcome {
-            return tracing::error!(%reason, "a checkpoint was given up");
+            return tracing::error!(%reason, "abandoned a checkpoint");
         }
         Counters::add(&self.shared.counters.checkpoints, 1);
         for (instance, end) in ends {
@@ -254,11 +254,11 @@ impl<S: StateMachine> Node<S> {
         hosted.fetching = false;
         let (end, machine) = match outcome {
             Ok(fetched) => fetched,
-            Err(reason) => return tracing::warn!(%group, %reason, "no snapshot"),
+            Err(reason) => return tracing::warn!(%group, %reason, "failed to fetch a snapshot"),
         };
         let needed = hosted.replica.applied_end().max(hosted.replica.log().compacted_end());
         if end < needed {
-            return tracing::info!(%group, %end, %needed, "a snapshot came too late");
+            return tracing::info!(%group, %end, %needed, "discarded an outdated snapshot");
         }
         let membership = machine.membership().cloned();
         let old = hosted.install(machine, now);

@@ -375,7 +375,7 @@ impl<S: StateMachine> Node<S> {
         }
         match self.network.incarnation_of(node) {
             Some(known) if known != incarnation => {
-                tracing::error!(%node, "another data directory than the one known under this id: not taken for a peer");
+                tracing::error!(%node, "ignoring a peer: its data directory differs from the one known for this node id");
                 return false;
             }
             Some(_) => {}

@@ -324,7 +324,8 @@ impl<S: StateMachine> Node<S> {
             // The node proposes only if the replica can propose.
             Reply::NotProposed { .. } => unreachable!("proposed although it can't"),
             Reply::TransferRefused { leader } => {
-                tracing::info!(?leader, "transfer of leadership refused");
+                let (group, leader) = (self.hosted[index].instance.0, leader.map(tracing::field::display));
+                tracing::info!(%group, leader, "refused a leadership transfer");
             }
             Reply::FetchSnapshot { from, at_least } => self.fetch_snapshot(index, from, at_least),
             Reply::Members { progress, .. } => self.hosted[index].members_progress = Some(progress),
@@ -339,9 +340,11 @@ impl<S: StateMachine> Node<S> {
         if leading == hosted.was_leading && (leading.is_some() || !hosted.has_callers()) {
             return;
         }
-        if leading.is_some() && hosted.was_leading != leading {
+        if let Some(ballot) = leading
+            && hosted.was_leading != leading
+        {
             Counters::add(&self.shared.counters.elected, 1);
-            tracing::info!(group = %hosted.instance.0, ballot = ?leading, "leading");
+            tracing::info!(group = %hosted.instance.0, %ballot, "leading");
         }
         hosted.was_leading = leading;
         if leading.is_none() && hosted.replica.role_name() != "candidate" {

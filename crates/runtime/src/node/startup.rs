@@ -239,7 +239,12 @@ fn open_log(
         return Err(StartError::Record(error.to_string()));
     }
     if let Some(tail) = recovery.torn_tail {
-        tracing::info!(?tail, "the log ended in a frame that was never durable; it was cut off");
+        tracing::info!(
+            segment = tail.segment.0,
+            offset = tail.offset,
+            frame = tail.frame.0,
+            "truncated an incomplete frame at the end of the log"
+        );
     }
     Ok((log, replayed))
 }
@@ -266,7 +271,9 @@ impl<S: StateMachine> Node<S> {
         let me = self.options.node;
         let founder = genesis.incarnation_of(me);
         if !genesis.admits(me, self.identity.incarnation()) {
-            self.condition = Some(format!("{me} votes with another data directory; this one is a stranger"));
+            self.condition = Some(format!(
+                "{me} is a voter with a different data directory; the cluster doesn't know this one"
+            ));
         }
         if founder.is_some() {
             self.check_options(&genesis)?;
@@ -359,7 +366,7 @@ impl<S: StateMachine> Node<S> {
         if let Err(reason) = self.identity.set_cluster(genesis.cluster) {
             return self.stop_voting(format!("the identity couldn't be written: {reason}"));
         }
-        tracing::info!(cluster = format!("{:032x}", genesis.cluster), "Genesis");
+        tracing::info!(cluster = %format_args!("{:032x}", genesis.cluster), "joined the cluster");
         if let Err(reason) = self.found(genesis, Replayed::default(), false) {
             self.stop_voting(reason.to_string());
         }
@@ -398,7 +405,7 @@ fn adopt(bytes: &[u8], me: (NodeId, Incarnation)) -> Result<Genesis, String> {
     match genesis.admits(me.0, me.1) {
         true => Ok(genesis),
         false => Err(format!(
-            "{} voted with another data directory, which is gone; a wiped node comes back only under a new node id",
+            "{} voted with another data directory, which is gone; a wiped node can only rejoin under a new node id",
             me.0
         )),
     }

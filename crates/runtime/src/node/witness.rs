@@ -176,7 +176,7 @@ impl<S: StateMachine> Node<S> {
             network.write_memory(&dir);
         };
         if let Err(error) = self.env().spawn_background_thread("peers", work) {
-            tracing::warn!(%error, "no thread to write what is remembered of peers");
+            tracing::warn!(%error, "failed to start a thread that saves the peer records");
         }
     }
 
@@ -226,7 +226,9 @@ impl<S: StateMachine> Node<S> {
         }
         let own = hosted.digests.iter().find(|(end, _)| *end == applied_end);
         if own.is_some_and(|(_, own)| *own != hash) {
-            self.stop_voting(format!("P5: the state of {group} at s{applied_end} isn't that of {from}"));
+            self.stop_voting(format!(
+                "P5: the state of {group} at s{applied_end} differs from that of {from}"
+            ));
         }
     }
 }

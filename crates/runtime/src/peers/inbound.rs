@@ -120,7 +120,7 @@ impl Peer for PeerService {
             Err(refused @ Refused::Copy { node, .. }) => {
                 let start = Start { boot: hello.boot, number: hello.start };
                 if self.network.memory.lock().refuse(*node, start) {
-                    tracing::warn!(%refused, "this node takes nothing from it");
+                    tracing::warn!(%refused, "refused a peer");
                 }
                 *node
             }
@@ -197,7 +197,7 @@ async fn read_frames(network: &Arc<Network>, peer: NodeId, mut frames: Streaming
             }
             Ok(None) => return,
             Err(status) => {
-                tracing::debug!(%peer, reason = status.message(), "link ended");
+                tracing::debug!(%peer, reason = %status.message(), "link ended");
                 return;
             }
         }

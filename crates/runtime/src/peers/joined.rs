@@ -24,7 +24,7 @@ struct Record(Vec<Entry>);
 /// Reads the file. Returns no nodes if there is none, or if it is damaged.
 pub(crate) fn load(fs: &dyn Fs, dir: &Path) -> Vec<Peer> {
     let record = SEAL.load::<Record>(fs, dir).unwrap_or_else(|error| {
-        tracing::warn!(%error, "the nodes that joined later have to be found again");
+        tracing::warn!(%error, "failed to read the list of nodes that joined later; they will be discovered again");
         None
     });
     let entries = record.map_or_else(Vec::new, |Record(entries)| entries).into_iter();
@@ -36,7 +36,7 @@ pub(crate) fn write(fs: &dyn Fs, dir: &Path, peers: &[Peer]) {
     let entry = |peer: &Peer| (peer.node, peer.incarnation, peer.address.clone());
     let record = Record(peers.iter().map(entry).collect());
     if let Err(error) = SEAL.replace(fs, dir, &codec::encode(&record)) {
-        tracing::warn!(%error, "the nodes that joined later can't be written");
+        tracing::warn!(%error, "failed to save the list of nodes that joined later");
     }
 }
 

@@ -80,7 +80,7 @@ impl Memory {
     /// Loads the file at startup. `lease_us` is the duration of the leases that this process grants.
     pub(crate) fn open(fs: &dyn Fs, dir: &Path, lease_us: u64) -> Memory {
         let record = SEAL.load::<Record>(fs, dir).unwrap_or_else(|error| {
-            tracing::warn!(%error, "what this node remembered of its peers is lost, and it begins anew");
+            tracing::warn!(%error, "failed to read the peer records; starting without them");
             None
         });
         let mut record = record.unwrap_or_default();
@@ -243,7 +243,7 @@ pub(crate) fn write(fs: &dyn Fs, dir: &Path, news: &[u8]) -> bool {
     let done = SEAL.replace(fs, dir, news);
     if let Err(error) = &done {
         // The old file still exists, and the next write may succeed.
-        tracing::warn!(%error, "what this node remembers of its peers can't be written");
+        tracing::warn!(%error, "failed to save the peer records");
     }
     done.is_ok()
 }

@@ -16,7 +16,6 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use paxos::ids::{Ballot, Generation, GroupId, Incarnation, NodeId, Slot};
@@ -174,7 +173,7 @@ impl Network {
     pub(crate) fn heard_formats(&self, node: NodeId, formats: u32) {
         let formats = Formats(u8::try_from(formats).unwrap_or(u8::MAX));
         if self.memory.lock().set_formats(node, formats) {
-            tracing::info!(%node, %formats, "the peer says what it reads");
+            tracing::info!(%node, formats = formats.0, "the peer reported the log formats that it can read");
         }
     }
 
@@ -277,7 +276,9 @@ impl Network {
     fn check_directory(&self, node: NodeId, hello: &v1::PeerHello) -> Result<(), String> {
         let is_other = self.incarnation_of(node).is_some_and(|known| known.0 != hello.incarnation);
         match is_other && !mutants::is_on(Mutant::WipedNodeVotes) {
-            true => Err(format!("{node} has another data directory than the one that votes under this id")),
+            true => {
+                Err(format!("{node} has a different data directory from the one that votes under this id"))
+            }
             false => Ok(()),
         }
     }
@@ -292,8 +293,8 @@ impl Network {
         self.greetings.send_replace(());
         let lease_us = granted_us(&self.limits);
         if let Some(theirs) = hello.lease_us.filter(|theirs| *theirs != lease_us) {
-            let (theirs, ours) = (Duration::from_micros(theirs), Duration::from_micros(lease_us));
-            tracing::warn!(%peer, ?theirs, ?ours, "timing.lease differs between nodes: the shorter one counts");
+            let (theirs_ms, ours_ms) = (theirs / 1000, lease_us / 1000);
+            tracing::warn!(%peer, theirs_ms, ours_ms, "timing.lease differs between nodes: the shorter one applies");
         }
         if hello.to == self.myself.node.0 {
             self.hear_of_myself(hello);

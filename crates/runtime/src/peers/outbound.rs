@@ -246,7 +246,7 @@ pub(crate) async fn find(network: &Network, peer: NodeId, within: Duration) -> R
             Err(reason) => met.push(format!("{address}: {reason}")),
         }
     }
-    Err(if met.is_empty() { "no address of it is known".to_string() } else { met.join("; ") })
+    Err(if met.is_empty() { "its address is unknown".to_string() } else { met.join("; ") })
 }
 
 /// Asks the other nodes in turn which formats `peer` can read, as long as neither it nor one of them has said so.
@@ -279,7 +279,7 @@ async fn keep_sending(network: Arc<Network>, peer: NodeId, outbox: Arc<Outbox>, 
             Ok(found) => {
                 within = IDENTIFY_FIRST;
                 if std::mem::take(&mut warned) {
-                    tracing::info!(%peer, "the peer is reached again");
+                    tracing::info!(%peer, "the peer is reachable again");
                 }
                 if let Err(reason) = send(&network, peer, found, &outbox).await {
                     tracing::debug!(%peer, %reason, "link ended");
@@ -289,7 +289,7 @@ async fn keep_sending(network: Arc<Network>, peer: NodeId, outbox: Arc<Outbox>, 
             Err(reason) if warns && !warned && silent.elapsed() > WARN_AFTER => {
                 warned = true;
                 within = IDENTIFY_LAST;
-                tracing::warn!(%peer, %reason, "the peer isn't reached; its addresses stand in [[nodes]]");
+                tracing::warn!(%peer, %reason, "the peer is unreachable; check its address in [[nodes]]");
             }
             Err(reason) => {
                 within = (within * 2).min(IDENTIFY_LAST);
@@ -317,7 +317,7 @@ async fn send(network: &Network, peer: NodeId, found: Found, outbox: &Arc<Outbox
         let answer = tokio::select! {
             biased;
             answer = answers.message() => answer,
-            () = starts_again(network, peer, boot) => return Err("the peer was started again".to_string()),
+            () = starts_again(network, peer, boot) => return Err("the peer has restarted".to_string()),
         };
         let Some(hello) = answer.map_err(|e| e.message().to_string())? else { return Ok(()) };
         network.is_peer(peer, &hello)?;

@@ -52,7 +52,7 @@ pub(crate) fn send_state<S: StateMachine>(
     // If the receiver is gone, no more chunks are needed.
     let work = move || make_chunks(&state, applied_end, |chunk| send.blocking_send(Ok(chunk)).is_ok());
     if let Err(error) = env.spawn_thread("snapshot", work) {
-        tracing::error!(%error, "no thread for a snapshot");
+        tracing::error!(%error, "failed to start a thread for a snapshot");
     }
     chunks
 }
@@ -105,7 +105,7 @@ pub(crate) async fn fetch<S: StateMachine>(
     let restored = network.env.run_blocking(move || fresh.restore(&mut pages.into_iter())).await?;
     let restored = restored.map_err(|e| e.to_string())?;
     if restored.state_hash() != hash {
-        return Err("the snapshot's hash isn't that of its state".to_string());
+        return Err("the snapshot's hash doesn't match its state".to_string());
     }
     Ok((applied_end, restored))
 }

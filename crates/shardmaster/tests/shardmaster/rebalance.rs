@@ -39,7 +39,7 @@ fn it_says_why_it_does_nothing() {
     assert_eq!(because(&changing, &well, &count), "group 3 is joining or leaving");
     let alone = View { active: vec![GroupId(1)], ..even.clone() };
     assert_eq!(because(&alone, &well, &count), "fewer than two groups are active");
-    assert_eq!(because(&View { moving: 4, ..even.clone() }, &well, &count), "4 shards are on their way");
+    assert_eq!(because(&View { moving: 4, ..even.clone() }, &well, &count), "4 shards are moving");
     let leaderless = Health { leaderless: vec![GroupId(2)], ..well.clone() };
     assert_eq!(because(&even, &leaderless, &count), "group 2 has no leader");
     let lagging = Health { lagging_replicas: 2, ..well.clone() };
@@ -47,12 +47,12 @@ fn it_says_why_it_does_nothing() {
     let slow = Health { p99_us: 5_001, ..well.clone() };
     assert_eq!(because(&even, &slow, &count), "p99 is 5001 us, above 5000 us");
     let recent = Health { now_ms: 10_400, last_change_ms: Some(10_000), ..well.clone() };
-    assert_eq!(because(&even, &recent, &count), "the last change was just now: 600 ms left");
-    assert_eq!(because(&even, &well, &count), "counts are within one");
+    assert_eq!(because(&even, &recent, &count), "the cooldown after the last change ends in 600 ms");
+    assert_eq!(because(&even, &well, &count), "the groups' shard counts differ by at most one");
     let load = policy(Measure::Load);
     let within = "the busiest group is 9% above the mean, within tolerance";
     assert_eq!(idle(&even, &[109, 91], &well, &load), within);
-    let stuck = "group 1 is the busiest, and no exchange makes it noticeably better";
+    let stuck = "group 1 is the busiest, and no swap would improve that noticeably";
     assert_eq!(idle(&even, &[300, 0], &well, &load), stuck);
 }
 

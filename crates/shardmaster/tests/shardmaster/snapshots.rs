@@ -86,7 +86,7 @@ fn a_snapshot_under_other_bounds_is_refused() {
         [Master::with_limits(limits, 4, &[GroupId(1)], &[member(1)], vec![GroupId(1); 4]), master(5, 1)];
     for other in others {
         let error = other.restore(&mut pages.clone().into_iter()).unwrap_err();
-        assert_eq!(error.to_string(), "snapshot refused: made under other replicated limits");
+        assert_eq!(error.to_string(), "snapshot refused: written with different replicated limits");
     }
 }
 
