@@ -218,7 +218,7 @@ impl Env {
         if self.platform.is_none()
             && let Err(error) = self.spawn_background_thread("reaper", move || drop(value))
         {
-            tracing::warn!(%error, "no thread to drop on");
+            tracing::warn!(%error, "failed to start a thread that frees memory");
         }
     }
 

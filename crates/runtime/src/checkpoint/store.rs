@@ -333,7 +333,7 @@ impl<P: Pages> ChunkReader<P> {
     }
 
     fn read(&self, place: &[u8]) -> Result<Vec<Record>, StoreError> {
-        let malformed = || StoreError::new(io::Error::other("a chunk isn't where it is said to be"));
+        let malformed = || StoreError::new(io::Error::other("a chunk is missing at its recorded position"));
         let place = u128::from_be_bytes(place.try_into().map_err(|_| malformed())?);
         // The casts keep the lower 64 bits.
         let (offset, length) = ((place >> 64) as u64, place as u64);
