@@ -1,4 +1,6 @@
 //! Examines the beginning of a text: whether it has records at all, in which format, and where they begin.
+//!
+//! More than the first line is read only if that line leaves a doubt, because a pipe may deliver its records slowly.
 
 use std::path::Path;
 
@@ -9,13 +11,10 @@ use super::format::{self, Format, Layout};
 use super::notes::{Notes, Topic};
 use super::options::ReadOptions;
 use super::pieces::Pieces;
+use super::source::HEAD_BYTES;
 use super::{foreign, header, wrong_file};
 use crate::failure::Failure;
 use crate::records::malformed;
-
-/// Maximum number of bytes that are examined. More than the first line is read only if that line leaves a
-/// doubt, because a pipe may deliver its records slowly.
-const HEAD_BYTES: usize = 1 << 20;
 
 /// Returns the format and the layout, and skips what precedes the records. `name` is quoted for a shell.
 pub(super) async fn detect(

@@ -13,6 +13,7 @@ pub(super) enum Topic {
     LateHeader,
     Encoding,
     EmptyKey,
+    BlankRow,
     Escapes,
     Flags,
     Lease,

@@ -179,7 +179,7 @@ impl Parser {
     }
 
     fn parse_redis(&mut self, line: &[u8]) -> Result<Record, Failure> {
-        let record = redis::read(line).map_err(|why| malformed(why).hint(redis::hint()))?;
+        let record = redis::read(line).map_err(|why| malformed(why).hint(redis::hint_for(line)))?;
         if self.records == 0 && !redis::is_set(line.trim_ascii()) {
             self.if_alone = Some(format!(
                 "the only record is {}; if it came from MGET, which prints no keys, it is wrong",
@@ -193,6 +193,11 @@ impl Parser {
         let Some(record) = LineFormat::Tsv.read(line).map_err(|why| self.with_skip_hint(why))? else {
             return Ok(None);
         };
+        // Spreadsheets write blank rows like this. In an export, the empty key comes first.
+        if record.key.is_empty() && record.value.is_empty() && (self.records > 0 || self.has_header()) {
+            self.notes.print(Topic::BlankRow, format!("line {}: skipped a blank row", self.pieces.line()));
+            return Ok(None);
+        }
         if self.options.format.is_some() {
             return Ok(Some(record));
         }
@@ -281,9 +286,9 @@ impl Parser {
             return;
         }
         let names_columns = header::names_columns(&record.key, &record.value);
-        let is_unnamed = self.format == Format::Csv || header::is_doubtful(&record.key, &record.value);
+        let is_unnamed = || self.format == Format::Csv || header::is_doubtful(&record.key, &record.value);
         let is_at_top = self.records == 0 && self.options.skip == 0 && !self.has_header();
-        if is_at_top && is_unnamed || self.records == 0 && names_columns && !self.has_header() {
+        if is_at_top && is_unnamed() || self.records == 0 && names_columns && !self.has_header() {
             let record = described(record);
             let text = format!("the first record is {record}; if it is a header or title, use --skip {line}");
             self.notes.print(Topic::FirstRecord, text);

@@ -8,6 +8,14 @@ pub(super) fn hint() -> String {
     "`kvctl import --help` shows how to print each key of Redis with its value".to_owned()
 }
 
+/// Returns the hint for a line that isn't a record.
+pub(super) fn hint_for(line: &[u8]) -> String {
+    if line.starts_with(b"ERROR,") || line.trim_ascii_end().ends_with(b",NULL") {
+        return "only existing strings can be imported; grep -Ev '^ERROR,|,NULL$' drops the rest".to_owned();
+    }
+    hint()
+}
+
 /// Whether a line is the command that sets a key.
 pub(super) fn is_set(line: &[u8]) -> bool {
     line.get(..4).is_some_and(|begin| begin.eq_ignore_ascii_case(b"SET "))

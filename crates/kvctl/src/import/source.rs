@@ -15,6 +15,8 @@ use crate::durable::{self, FileLock};
 use crate::failure::Failure;
 use crate::files::shown;
 
+/// Maximum number of bytes that are examined to recognize a text.
+pub(super) const HEAD_BYTES: usize = 1 << 20;
 const BUFFER_BYTES: usize = 256 << 10;
 /// Maximum number of buffers that wait to be parsed.
 const READ_AHEAD: usize = 2;

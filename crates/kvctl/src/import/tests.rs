@@ -132,6 +132,7 @@ fn a_certain_header_is_skipped_and_a_possible_one_is_named() {
     accepts("-", "Users in May\t\na\t1\n", &[("Users in May", ""), ("a", "1")], "--skip 1");
     accepts("f.csv", "a,1\nkey,value\n", &[("a", "1"), ("key", "value")], "line 2 looks like a header");
     accepts("-", "user/1\tann\n", &[("user/1", "ann")], "");
+    accepts("-", "a\t1\n\t\nb\t2\n", &[("a", "1"), ("b", "2")], "line 2: skipped a blank row");
     refuses("- --skip 3", "a\t1\n", 0, "fewer than the 3 lines");
 }
 
@@ -263,7 +264,9 @@ fn other_files_are_named_with_their_command() {
             refuses(arguments, &bytes, 0, hint);
         }
     }
-    for bytes in [&b"\x7fELF\x02\t\x01\n\0\0\x03\n"[..], b"\x89PNG\r\n\x1a\n\0\0\0\rIHDR"] {
+    for bytes in
+        [&b"\x01\t\xfe\n\x02"[..], &b"\x7fELF\x02\t\x01\n\0\0\x03\n"[..], b"\x89PNG\r\n\x1a\n\0\0\0\rIHDR"]
+    {
         refuses("f", bytes, 0, "is a binary file");
     }
 }

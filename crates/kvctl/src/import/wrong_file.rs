@@ -6,6 +6,7 @@ use serde_json::Value as Json;
 
 use super::header::complete_lines;
 use super::redis;
+use super::source::HEAD_BYTES;
 use crate::failure::Failure;
 use crate::records::LineFormat;
 
@@ -23,7 +24,9 @@ fn has_control_bytes(bytes: &[u8]) -> bool {
 pub(super) fn check_binary(head: &[u8], is_requested: bool, file: &str) -> Result<(), Failure> {
     let mut records = complete_lines(head).map(|line| LineFormat::Tsv.read(line));
     let is_tsv = records.clone().any(|read| matches!(read, Ok(Some(_)))) && records.all(|read| read.is_ok());
-    if is_tsv || !has_control_bytes(head) {
+    // `export` ends every line, so a short file that doesn't is something else.
+    let is_unended = head.len() < HEAD_BYTES && !head.ends_with(b"\n");
+    if is_tsv && !is_unended || !has_control_bytes(head) {
         return Ok(());
     }
     let has = |offset: usize, magic: &[u8]| head.get(offset..).is_some_and(|rest| rest.starts_with(magic));
@@ -40,7 +43,7 @@ pub(super) fn check_binary(head: &[u8], is_requested: bool, file: &str) -> Resul
         ("a tar archive", format!("tar -xOf {file} NAME | kvctl import -"))
     } else if has(0, b"VALKEY") {
         ("a Valkey database (RDB)", redis::hint())
-    } else if is_requested || is_one_long_record(head) {
+    } else if is_requested || !is_unended && is_one_long_record(head) {
         return Ok(());
     } else {
         ("a binary file", "`kvctl import --help` lists the formats; --format tsv reads any bytes".to_owned())
