@@ -20,6 +20,7 @@ const WORDS: &[&str] = &[
 /// command line, reports for people.
 const MAY: &[&str] = &[
     "crates/client/src/attempt.rs",
+    "crates/client/src/boot_time.rs",
     "crates/runtime/src/env.rs",
     "crates/runtime/src/checkpoint/",
     "crates/runtime/src/log/",

@@ -61,7 +61,22 @@ fn boot_clock_lead() -> Duration {
     }
 }
 
-#[cfg(not(target_os = "linux"))]
+/// The same, apart from a constant. Here `CLOCK_MONOTONIC` counts a suspend, and the clock of `Instant` doesn't.
+#[cfg(target_os = "macos")]
+fn boot_clock_lead() -> Duration {
+    use rustix::time::{ClockId, clock_gettime};
+    static ORIGIN: std::sync::LazyLock<std::time::Instant> =
+        std::sync::LazyLock::new(std::time::Instant::now);
+    loop {
+        let before = ORIGIN.elapsed();
+        let boot = Duration::try_from(clock_gettime(ClockId::Monotonic)).unwrap_or_default();
+        if ORIGIN.elapsed() - before <= PRECISION {
+            return boot.saturating_sub(before);
+        }
+    }
+}
+
+#[cfg(not(any(target_os = "linux", target_os = "macos")))]
 fn boot_clock_lead() -> Duration {
     Duration::ZERO
 }

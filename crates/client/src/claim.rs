@@ -3,6 +3,7 @@
 //!
 //! A holder counts on its boot clock, from the time at which it first sent the last renewal that was answered. The
 //! cluster executed that renewal later than that. So the holder stops before the key expires, unless it is paused.
+//! It also watches the key, because another client may delete or overwrite it.
 
 use std::fmt;
 use std::time::Duration;
@@ -26,6 +27,8 @@ use crate::watch::WatchOptions;
 const TTL_MIN: Duration = Duration::from_secs(9);
 /// Pause after a renewal that failed.
 const RETRY: Duration = Duration::from_millis(100);
+/// How long a claim is held before its key is watched. Most brief locks then need no watch.
+const WATCH_AFTER: Duration = Duration::from_millis(50);
 
 /// Options of [`Client::lock`] and [`Client::campaign`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,6 +53,8 @@ impl Default for ClaimOptions {
 /// what the lock protects should check the [`token`](Claim::token). For keys of the same cluster, [`Claim::guard`]
 /// does that.
 ///
+/// If another client deletes or overwrites the key, both return as soon as the holder sees the change.
+///
 /// A dropped claim is no longer renewed, and ends when its time to live is over. [`Claim::release`] ends it at once.
 pub struct Claim {
     client: Client,
@@ -57,15 +62,16 @@ pub struct Claim {
     token: u64,
     ttl: Duration,
     /// The time at which the last answered renewal was first sent. `None` if the claim is lost.
-    renewed: watch::Receiver<Option<BootTime>>,
+    renewed: watch::Sender<Option<BootTime>>,
     renewing: JoinSet<()>,
 }
 
 impl Claim {
     fn new(client: Client, name: Vec<u8>, token: u64, ttl: Duration, since: BootTime) -> Claim {
-        let (sender, renewed) = watch::channel(Some(since));
+        let renewed = watch::Sender::new(Some(since));
         let mut renewing = JoinSet::new();
-        renewing.spawn(renew(client.clone(), name.clone(), token, ttl, sender));
+        renewing.spawn(renew(client.clone(), name.clone(), token, ttl, renewed.clone()));
+        renewing.spawn(notice_removal(client.clone(), name.clone(), token, renewed.clone()));
         Claim { client, name, token, ttl, renewed, renewing }
     }
 
@@ -81,7 +87,26 @@ impl Claim {
 
     /// Whether no other client can be the holder yet. Once this is `false`, it stays `false`.
     pub fn is_held(&self) -> bool {
-        self.renewed.borrow().is_some_and(|since| since.elapsed() < lost_after(self.ttl))
+        !self.time_left().is_zero()
+    }
+
+    /// The time until the claim is [lost](Claim::lost), unless it is renewed before.
+    pub fn time_left(&self) -> Duration {
+        self.renewed
+            .borrow()
+            .map_or(Duration::ZERO, |since| lost_after(self.ttl).saturating_sub(since.elapsed()))
+    }
+
+    /// Asks the cluster whether this program still is the holder. After a pause, [`Claim::is_held`] doesn't know yet
+    /// whether another client has removed the key meanwhile.
+    ///
+    /// # Errors
+    /// The same as [`Client::get`].
+    pub async fn confirm(&self) -> Result<bool, Error> {
+        if !is_current(&self.client, &self.name, self.token).await? {
+            self.renewed.send_replace(None);
+        }
+        Ok(self.is_held())
     }
 
     /// Waits until half of the time to live has passed without a renewal, or until the claim is lost. The holder should
@@ -125,13 +150,12 @@ impl Claim {
 
     /// Waits until the last renewal is older than `age`, or until the claim is lost.
     async fn unrenewed_for(&self, age: Duration) {
-        let mut renewed = self.renewed.clone();
+        let mut renewed = self.renewed.subscribe();
         loop {
             let Some(since) = *renewed.borrow_and_update() else { return };
             tokio::select! {
                 biased;
-                // An error says that the task that renews has ended: the claim is lost.
-                changed = renewed.changed() => if changed.is_err() { return },
+                _ = renewed.changed() => {}
                 () = since.reaches_age(age) => return,
             }
         }
@@ -163,16 +187,18 @@ pub(crate) async fn obtain(
             Err(error) => error,
         };
         let left = wait.saturating_sub(began.elapsed());
-        let next_chance = async move {
-            match error.kind {
-                ErrorKind::Mismatch { .. } => watch_until_free(client, name).await,
-                // A claim that is sent during an outage may succeed unnoticed, and block the lock.
-                _ => poll_until(client, name, |_| true).await,
-            }
-        };
-        if !passes(error.kind) || left.is_zero() || timeout(left, next_chance).await.is_err() {
+        let is_taken = matches!(error.kind, ErrorKind::Mismatch { .. });
+        if !(is_taken || error.is_temporary()) || left.is_zero() {
             return Err(error);
         }
+        let next_chance = async move {
+            if is_taken {
+                return watch_until_free(client, name).await;
+            }
+            // A claim that is sent during an outage may succeed unnoticed, and block the lock.
+            poll_until(client, name, |_| true).await
+        };
+        timeout(left, next_chance).await.unwrap_or(Err(error))?;
     }
 }
 
@@ -214,30 +240,90 @@ async fn take(client: Client, name: Vec<u8>, value: &[u8], ttl: Duration) -> Res
 }
 
 /// Waits until the key seems to be free. It is polled only as long as no node accepts a watch.
-async fn watch_until_free(client: &Client, name: &[u8]) {
+async fn watch_until_free(client: &Client, name: &[u8]) -> Result<(), Error> {
     let mut watch = tokio::select! {
         biased;
         Ok(watch) = client.watch(WatchedKeys::Key(name.to_vec()), WatchOptions::default()) => watch,
-        () = poll_until(client, name, |ttl| ttl == Ttl::Absent) => return,
+        polled = poll_until(client, name, |ttl| ttl == Ttl::Absent) => return polled,
     };
     loop {
         // The key may have gone before the watch began, and another waiter may have taken it since the last event.
         let pause = match client.ttl(name, Consistency::Lease).await {
-            Ok(Ttl::Absent) => return,
+            Ok(Ttl::Absent) => return Ok(()),
             Ok(Ttl::Never | Ttl::In(_)) => watch.next().await.map_or(backoff::CLAIM, |_| backoff::RELEASED),
-            Err(_) => backoff::CLAIM,
+            Err(error) if error.is_temporary() => backoff::CLAIM,
+            Err(error) => return Err(error),
         };
         sleep(client.pause(pause)).await;
     }
 }
 
 /// Reads the key's time to live about once a second, until the cluster gives an answer that `is_awaited`.
-async fn poll_until(client: &Client, name: &[u8], is_awaited: fn(Ttl) -> bool) {
+async fn poll_until(client: &Client, name: &[u8], is_awaited: fn(Ttl) -> bool) -> Result<(), Error> {
     loop {
         sleep(client.pause(backoff::CLAIM)).await;
-        if client.ttl(name, Consistency::Lease).await.is_ok_and(is_awaited) {
-            return;
+        match client.ttl(name, Consistency::Lease).await {
+            Ok(ttl) if is_awaited(ttl) => return Ok(()),
+            Err(error) if !error.is_temporary() => return Err(error),
+            Ok(_) | Err(_) => {}
         }
+    }
+}
+
+/// Marks a claim as lost when its key is deleted or overwritten.
+async fn notice_removal(client: Client, name: Vec<u8>, token: u64, renewed: watch::Sender<Option<BootTime>>) {
+    let mut seen = renewed.subscribe();
+    tokio::select! {
+        biased;
+        _ = seen.wait_for(Option::is_none) => return,
+        () = watch_until_removed(&client, &name, token) => {}
+    }
+    renewed.send_replace(None);
+}
+
+/// Waits until the key has another version than `token`. It is polled only as long as no node accepts a watch.
+async fn watch_until_removed(client: &Client, name: &[u8], token: u64) {
+    sleep(WATCH_AFTER).await;
+    let opened = async {
+        loop {
+            match client.watch(WatchedKeys::Key(name.to_vec()), WatchOptions::default()).await {
+                Ok(watch) => return watch,
+                Err(_) => sleep(client.pause(backoff::CLAIM)).await,
+            }
+        }
+    };
+    let polled = async {
+        loop {
+            sleep(client.pause(backoff::CLAIM)).await;
+            if is_current(client, name, token).await == Ok(false) {
+                return;
+            }
+        }
+    };
+    let mut watch = tokio::select! {
+        biased;
+        watch = opened => watch,
+        () = polled => return,
+    };
+    // The first read covers the time before the watch began.
+    loop {
+        let has_event = match is_current(client, name, token).await {
+            Ok(false) => return,
+            Ok(true) => watch.next().await.is_ok(),
+            Err(_) => false,
+        };
+        if !has_event {
+            sleep(client.pause(backoff::CLAIM)).await;
+        }
+    }
+}
+
+/// Whether the key still has the version `token`. A cluster that has replaced this client's doesn't know the claim.
+async fn is_current(client: &Client, name: &[u8], token: u64) -> Result<bool, Error> {
+    match client.get(name, Consistency::Linearizable).await {
+        Ok(found) => Ok(found.is_some_and(|found| found.version == token)),
+        Err(error) if error.is_another_cluster() => Ok(false),
+        Err(error) => Err(error),
     }
 }
 
@@ -257,8 +343,9 @@ async fn renew(
         // After that time, the holder has been told that the claim is lost.
         let is_late = since.elapsed() >= lost_after(ttl);
         match answer {
-            Ok(true) if !is_late => drop(renewed.send_replace(Some(sent))),
-            Err(_) if !is_late => sleep(RETRY).await,
+            // A claim that was lost meanwhile stays lost.
+            Ok(true) if !is_late => renewed.send_modify(|renewed| *renewed = renewed.and(Some(sent))),
+            Err(error) if !is_late && !error.is_another_cluster() => sleep(RETRY).await,
             Ok(_) | Err(_) => drop(renewed.send_replace(None)),
         }
     }
@@ -273,29 +360,4 @@ async fn extend(client: &Client, name: &[u8], token: u64, ttl: Duration) -> Resu
 /// The age of the last renewal at which the holder must have stopped.
 fn lost_after(ttl: Duration) -> Duration {
     ttl / 4 * 3
-}
-
-/// Whether a claim that failed like this may succeed later.
-fn passes(kind: ErrorKind) -> bool {
-    match kind {
-        ErrorKind::Mismatch { .. }
-        | ErrorKind::Unavailable
-        | ErrorKind::Timeout
-        | ErrorKind::NoLeader
-        | ErrorKind::Busy
-        | ErrorKind::DiskFull
-        | ErrorKind::Conflict
-        | ErrorKind::SessionExpired => true,
-        ErrorKind::NotAuthenticated
-        | ErrorKind::TooLarge
-        | ErrorKind::Invalid
-        | ErrorKind::NotANumber
-        | ErrorKind::TxnFailed { .. }
-        | ErrorKind::SequenceReused
-        | ErrorKind::AlreadyAcknowledged
-        | ErrorKind::Precondition
-        | ErrorKind::NotAllowed
-        | ErrorKind::Cancelled
-        | ErrorKind::Protocol => false,
-    }
 }

@@ -243,7 +243,8 @@ impl DemoDirectory {
         if let Some(leash) = leash {
             command.arg("--exit-with-stdin").stdin(leash.for_stdin()?);
         }
-        command.spawn().map_err(|e| Failure::local(format!("cannot start {}", server.display()), &e))
+        process::spawn_server(&mut command, &self.config_path(id))
+            .map_err(|e| Failure::local(format!("cannot start {}", server.display()), &e))
     }
 
     /// Returns the last lines of a node's log, for an error message.

@@ -44,6 +44,7 @@ mod shell;
 mod shutdown;
 mod spreadsheet;
 mod status;
+mod supervisor;
 mod terminal;
 mod trace;
 mod txn;
@@ -67,7 +68,7 @@ use shell::Shell;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    if let Some(code) = lock::run_if_launcher() {
+    if let Some(code) = supervisor::run_if_guard() {
         return code;
     }
     let cli = match Cli::try_parse() {

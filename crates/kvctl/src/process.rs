@@ -1,6 +1,10 @@
 //! Processes on this machine: their states and exit codes, signals to them, and HTTP readiness checks.
+//!
+//! Where `/proc` lists processes, it gives the state of a server. Elsewhere, two files next to the server's
+//! configuration do: one that the server keeps locked, and one that exists while `kvctl` has paused it.
 
-use std::fs;
+use std::fs::{self, File, TryLockError};
+use std::io;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
 use std::process::ExitStatus;
@@ -9,11 +13,19 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
+use tokio::process::{Child, Command};
 
 use crate::failure::{Exit, Failure};
 
 /// Interval between checks whether a process has ended.
 const GONE_POLL: Duration = Duration::from_millis(5);
+
+/// Number of attempts to lock [`PID_FILE`]. Each check of the state locks it for a moment.
+const LOCK_ATTEMPTS: u32 = 400;
+/// The file with the pid of a server. It is locked until the server's process ends.
+const PID_FILE: &str = "kvserver.pid";
+/// The file that marks a server as paused.
+const PAUSED_FILE: &str = "kvserver.paused";
 
 /// Number of fields in `/proc/<pid>/stat` between the state and the number of threads.
 const THREADS_AT: usize = 16;
@@ -29,9 +41,56 @@ pub(crate) enum State {
     Gone,
 }
 
+/// Starts a server with this configuration file. The server inherits the lock of its pid file.
+pub(crate) fn spawn_server(command: &mut Command, config: &Path) -> io::Result<Child> {
+    let path = config.with_file_name(PID_FILE);
+    let file = File::options().create(true).write(true).truncate(false).open(&path)?;
+    for _ in 0..LOCK_ATTEMPTS {
+        if file.try_lock().is_ok() {
+            break;
+        }
+        std::thread::sleep(GONE_POLL);
+    }
+    file.try_lock().map_err(|error| io::Error::other(format!("cannot lock {}: {error}", path.display())))?;
+    let _absent = fs::remove_file(config.with_file_name(PAUSED_FILE));
+    // Unlike the original, this duplicate stays open in the child.
+    let _inherited = rustix::io::dup(&file)?;
+    let mut child = command.spawn()?;
+    fs::write(&path, format!("{}\n", child.id().unwrap_or(0))).inspect_err(|_| drop(child.start_kill()))?;
+    Ok(child)
+}
+
+/// Pauses a server, or lets it continue.
+pub(crate) fn set_paused(pid: u32, config: &Path, is_paused: bool) -> Result<(), Failure> {
+    let path = config.with_file_name(PAUSED_FILE);
+    if is_paused {
+        fs::write(&path, "").map_err(|error| Failure::local(path.display(), &error))?;
+        return signal(pid, Signal::STOP);
+    }
+    let _absent = fs::remove_file(path);
+    signal(pid, Signal::CONT)
+}
+
 /// Returns the state of process `pid`. Only a `kvserver` that was started with this configuration file
 /// counts.
 pub(crate) fn state(pid: u32, config: &Path) -> State {
+    if Path::new("/proc/self/cmdline").exists() {
+        state_in_proc(pid, config)
+    } else {
+        state_in_files(pid, config)
+    }
+}
+
+fn state_in_files(pid: u32, config: &Path) -> State {
+    let Ok(file) = File::open(config.with_file_name(PID_FILE)) else { return State::Gone };
+    let is_locked = matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
+    if !is_locked || !io::read_to_string(file).is_ok_and(|text| text.trim().parse() == Ok(pid)) {
+        return State::Gone;
+    }
+    if config.with_file_name(PAUSED_FILE).exists() { State::Paused } else { State::Running }
+}
+
+fn state_in_proc(pid: u32, config: &Path) -> State {
     let arguments = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     // Just after its start, a process has a name but no arguments yet.
@@ -123,6 +182,27 @@ mod tests {
         assert!(!is_server_of(b"/bin/vi\0/d/n1/node.toml\0", config));
         assert!(!is_server_of(b"", config));
         assert_eq!(state(std::process::id(), config), State::Gone);
+    }
+
+    #[tokio::test]
+    async fn files_tell_the_state_without_a_process_table() {
+        let directory = tempfile::tempdir().unwrap();
+        let config = directory.path().join("node.toml");
+        assert_eq!(state_in_files(1, &config), State::Gone);
+        // The second server follows one that was killed while it was paused.
+        for _ in 0..2 {
+            let mut child =
+                spawn_server(Command::new("sleep").arg("60").kill_on_drop(true), &config).unwrap();
+            let pid = child.id().unwrap();
+            assert_eq!([pid, pid + 1].map(|pid| state_in_files(pid, &config)), [State::Running, State::Gone]);
+            for (is_paused, state) in [(true, State::Paused), (false, State::Running), (true, State::Paused)]
+            {
+                set_paused(pid, &config, is_paused).unwrap();
+                assert_eq!(state_in_files(pid, &config), state);
+            }
+            child.kill().await.unwrap();
+            assert_eq!(state_in_files(pid, &config), State::Gone);
+        }
     }
 
     #[test]

@@ -34,6 +34,12 @@ impl ShutdownSignals {
         ShutdownSignals::of(&[Signal::INT])
     }
 
+    /// Receives SIGCHLD, even if it was ignored.
+    pub(crate) fn children() -> io::Result<ShutdownSignals> {
+        LazyLock::force(&IGNORED);
+        Ok(ShutdownSignals(vec![(Signal::CHILD, unix::signal(SignalKind::child())?)]))
+    }
+
     /// Receives those of these signals that aren't ignored.
     pub(crate) fn of(signals: &[Signal]) -> io::Result<ShutdownSignals> {
         let listen = |signal: &Signal| Ok((*signal, unix::signal(SignalKind::from_raw(signal.as_raw()))?));

@@ -16,6 +16,11 @@ impl SavedTerminal {
     pub(crate) fn save() -> SavedTerminal {
         SavedTerminal(tcgetattr(io::stdin()).ok())
     }
+
+    /// Leaves the settings as they are now.
+    pub(crate) fn discard(mut self) {
+        self.0 = None;
+    }
 }
 
 impl Drop for SavedTerminal {
@@ -35,8 +40,12 @@ fn controlling() -> io::Result<File> {
 
 /// Whether the keys of the terminal reach this process. This is false for a background job.
 pub(crate) fn is_ours() -> bool {
-    let foreground = controlling().and_then(|terminal| Ok(tcgetpgrp(terminal)?));
-    foreground.is_ok_and(|group| group == getpgrp())
+    foreground() == Some(getpgrp())
+}
+
+/// Returns the process group that has the terminal.
+pub(crate) fn foreground() -> Option<Pid> {
+    tcgetpgrp(controlling().ok()?).ok()
 }
 
 /// Lets a process group read from the terminal. Ctrl-C and Ctrl-Z then reach this group.

@@ -1,33 +1,40 @@
 //! `watch`: prints the changes of keys as they happen, or runs a command for each of them.
 
 use std::ffi::{OsStr, OsString};
-use std::io::Write as _;
+use std::fs::{self, File};
+use std::io::ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
+use std::io::{self, Write as _};
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use client::{ErrorKind, Watch, WatchCursor, WatchEvent, WatchFrom, WatchKind, WatchOptions, WatchedKeys};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde_json::json;
 use tokio::io::AsyncWriteExt as _;
-use tokio::process::Command;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::net::unix::pipe;
+use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::files;
 use crate::output::{self, Format, json_bytes, message, quoted};
-use crate::process::exit_code;
 use crate::records::escape;
 use crate::shutdown::ShutdownSignals;
+use crate::supervisor::{self, Ended, Job};
 use crate::values::Key;
 
 /// Begins the text of a cursor.
 const CURSOR_MARK: &str = "w1.";
 /// How often the position is printed or saved, if it has changed.
 const CURSOR_EVERY: Duration = Duration::from_secs(1);
+/// How often the watch checks whether its output still has a reader.
+const READER_EVERY: Duration = Duration::from_millis(200);
+/// Pause after a temporary error.
+const RETRY: Duration = Duration::from_millis(200);
 /// Size from which collected lines are written, in bytes.
 const WRITE_BYTES: usize = 64 << 10;
 /// Maximum size of a previous value in the environment of a command, in bytes.
@@ -35,9 +42,10 @@ const ENVIRONMENT_BYTES_MAX: usize = 64 << 10;
 
 pub(crate) const HELP: &str = "\
 Examples:
-  kvctl watch users/                         prints each change of a key that begins so
+  kvctl watch users/                         prints each change of a key with this prefix
   kvctl watch --exact config -- ./reload.sh  runs a command for each change, with the value on stdin
   kvctl watch jobs/ --from @jobs.cursor -- ./handle.sh
+  kvctl watch --exact ready --count 1        waits for one change
 
 As text, a line is KIND TAB KEY TAB VALUE, with \\t \\n \\r \\\\ for those bytes. KIND is put, deleted or expired. If changes
 are missing because the watch was away for too long, or with `--from start`, the lines from resync to synced list all
@@ -52,6 +60,12 @@ pub(crate) struct WatchArgs {
     /// Watch the keys that begin with PREFIX [default: all keys]
     #[arg(default_value = "", hide_default_value = true, allow_negative_numbers = true)]
     prefix: Key,
+    /// The same as PREFIX
+    #[arg(long = "prefix", value_name = "PREFIX", num_args = 0..=1, conflicts_with = "exact")]
+    prefix_flag: Option<Option<Key>>,
+    /// End after N changes
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    count: Option<u64>,
     /// Watch only the key PREFIX, not those that begin with it
     #[arg(long, requires = "prefix")]
     exact: bool,
@@ -70,15 +84,24 @@ pub(crate) struct WatchArgs {
 pub(crate) async fn run(args: &WatchArgs, context: &Context) -> Result<(), Failure> {
     let mut signals =
         ShutdownSignals::new().map_err(|error| Failure::local("cannot listen for signals", &error))?;
-    let Key(prefix) = args.prefix.clone();
+    let Key(prefix) = match &args.prefix_flag {
+        Some(Some(_)) if !args.prefix.0.is_empty() => {
+            return Err(Failure::usage("a watch has only one prefix"));
+        }
+        Some(Some(prefix)) => prefix.clone(),
+        // As in etcdctl, the flag may follow the prefix.
+        Some(None) | None => args.prefix.clone(),
+    };
+    if let Some(program) = args.command.first() {
+        supervisor::check(program)?;
+    }
     let keys = if args.exact { WatchedKeys::Key(prefix) } else { WatchedKeys::Prefix(prefix) };
     let (from, file) = begin(&args.from)?;
     let options = WatchOptions { from, previous: args.previous };
-    let watch = async { Ok::<_, Failure>(context.client().await?.watch(keys, options).await?) };
     let mut watch = tokio::select! {
         biased;
         () = signals.any() => return Err(Failure::silent(Exit::Interrupted)),
-        watch = watch => watch?,
+        watch = open(&keys, &options, context) => watch?,
     };
     if !context.is_json() && output::progress_is_seen() {
         message("watching, until Ctrl-C");
@@ -90,6 +113,43 @@ pub(crate) async fn run(args: &WatchArgs, context: &Context) -> Result<(), Failu
         place.tell(&watch)?;
     }
     done
+}
+
+/// Begins the watch. Waits while the cluster is unavailable, but not if no node can be reached at all.
+async fn open(keys: &WatchedKeys, options: &WatchOptions, context: &Context) -> Result<Watch, Failure> {
+    let client = context.client().await?;
+    let mut outage = Outage::default();
+    loop {
+        match client.watch(keys.clone(), options.clone()).await {
+            Ok(watch) => return Ok(watch),
+            Err(error) => outage.wait_out(error).await?,
+        }
+    }
+}
+
+/// A series of temporary errors. Only the first one is printed.
+#[derive(Default)]
+struct Outage {
+    is_told: bool,
+}
+
+impl Outage {
+    /// Pauses after a temporary error, and returns any other.
+    async fn wait_out(&mut self, error: client::Error) -> Result<(), Failure> {
+        if !is_temporary(&error) {
+            return Err(error.into());
+        }
+        if !std::mem::replace(&mut self.is_told, true) {
+            message(format!("{error}; waiting for the cluster"));
+        }
+        sleep(RETRY).await;
+        Ok(())
+    }
+}
+
+/// Whether waiting helps. It doesn't for a watch that is too slow for its keys, or that exceeds the limit of watches.
+fn is_temporary(error: &client::Error) -> bool {
+    error.is_temporary() && error.kind != ErrorKind::Busy
 }
 
 /// Reads where to begin, and the file that keeps the position.
@@ -108,20 +168,25 @@ fn begin(from: &OsStr) -> Result<(WatchFrom, Option<PathBuf>), Failure> {
         b"start" => Ok((WatchFrom::Start, None)),
         [b'@', path @ ..] => {
             let path = PathBuf::from(OsString::from_vec(path.to_vec()));
-            let from = match path.exists() {
-                false => WatchFrom::Now,
-                true => match files::text(&path)?.trim() {
-                    "" => WatchFrom::Now,
-                    text => cursor(text, files::shown(&path))?,
-                },
+            if path.as_os_str().is_empty() {
+                return Err(Failure::usage("the file name after @ is missing: is a variable unset?"));
+            }
+            if !path.try_exists().map_err(|error| Failure::local(files::shown(&path), &error))? {
+                return Ok((WatchFrom::Now, Some(path)));
+            }
+            let hint =
+                "remove the file to begin with the next change; changes since its last use are then skipped";
+            let from = match files::text(&path).map_err(|failure| failure.hint(hint))?.trim() {
+                "" => Err(Failure::usage("is empty, so the position is unknown").at(files::shown(&path))),
+                text => cursor(text, files::shown(&path)),
             };
-            Ok((from, Some(path)))
+            Ok((from.map_err(|failure| failure.hint(hint))?, Some(path)))
         }
         text => Ok((cursor(&String::from_utf8_lossy(text), quoted(text))?, None)),
     }
 }
 
-/// Handles events until a signal arrives, a command fails, or stdout is closed.
+/// Handles events until a signal arrives, a command fails, stdout is closed, or the count is reached.
 async fn follow(
     args: &WatchArgs,
     context: &Context,
@@ -131,8 +196,11 @@ async fn follow(
 ) -> Result<(), Failure> {
     let mut tick = interval(CURSOR_EVERY);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut is_silent = false;
-    loop {
+    let mut reader_tick = interval(READER_EVERY);
+    reader_tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let is_piped = supervisor::is_pipe(io::stdout().as_fd());
+    let (mut outage, mut left) = (Outage::default(), args.count.unwrap_or(u64::MAX));
+    while left > 0 {
         let event = tokio::select! {
             biased;
             () = signals.any() => return Err(Failure::silent(Exit::Interrupted)),
@@ -140,28 +208,36 @@ async fn follow(
                 place.tell(watch)?;
                 continue;
             }
+            _ = reader_tick.tick(), if is_piped => {
+                if is_reader_gone() {
+                    return Ok(());
+                }
+                continue;
+            }
             event = watch.next() => event,
         };
         let event = match event {
             Ok(event) => event,
-            Err(error) if error.kind == ErrorKind::Unavailable => {
-                if !std::mem::replace(&mut is_silent, true) {
-                    message(format!("{error}; waiting for the cluster"));
-                }
+            Err(error) => {
+                outage.wait_out(error).await?;
                 continue;
             }
-            Err(error) => return Err(error.into()),
         };
-        (is_silent, place.is_handling) = (false, true);
+        (outage, place.is_handling) = (Outage::default(), true);
+        left -= counted(&event);
         if !args.command.is_empty() {
-            Failure::of_command(run_command(&args.command, event).await?)?;
+            let ended = run_command(&args.command, event, signals).await?;
+            ended.interrupt_caller();
+            Failure::of_command(ended.code)?;
             place.is_handling = false;
             place.tell(watch)?;
+            if ended.is_interrupted {
+                return Err(Failure::silent(Exit::Interrupted));
+            }
             continue;
         }
-        let (shown, failed) =
-            with_ready_events(&event, watch, |event| shown(event, context.settings.output, args.previous))
-                .await;
+        let line = |event: &WatchEvent| shown(event, context.settings.output, args.previous);
+        let (shown, failed) = with_ready_events(&event, watch, &mut left, line).await;
         let is_json = context.is_json();
         let written =
             output::beside(move || if is_json { output::data(&shown) } else { output::text(&shown) });
@@ -171,10 +247,24 @@ async fn follow(
             written = written => written?,
         }
         place.is_handling = false;
-        if let Some(error) = failed.filter(|error| error.kind != ErrorKind::Unavailable) {
+        if let Some(error) = failed.filter(|error| !is_temporary(error)) {
             return Err(error.into());
         }
     }
+    Ok(())
+}
+
+/// How much an event adds to `--count`. The marks around a resync aren't changes.
+fn counted(event: &WatchEvent) -> u64 {
+    u64::from(!matches!(event.kind, WatchKind::Resync | WatchKind::Synced))
+}
+
+/// Whether the other end of stdout is closed. A write would tell, but the next change may never come.
+fn is_reader_gone() -> bool {
+    let stdout = io::stdout();
+    let mut polled = [PollFd::new(&stdout, PollFlags::OUT)];
+    poll(&mut polled, Some(&Timespec::default())).is_ok()
+        && polled[0].revents().intersects(PollFlags::ERR | PollFlags::HUP)
 }
 
 /// Returns the lines of an event and of those that have arrived with it, and the error that followed them, if any. Each
@@ -182,14 +272,18 @@ async fn follow(
 async fn with_ready_events(
     first: &WatchEvent,
     watch: &mut Watch,
+    left: &mut u64,
     line: impl Fn(&WatchEvent) -> Vec<u8>,
 ) -> (Vec<u8>, Option<client::Error>) {
     let mut lines = line(first);
-    while lines.len() < WRITE_BYTES {
+    while lines.len() < WRITE_BYTES && *left > 0 {
         tokio::select! {
             biased;
             event = watch.next() => match event {
-                Ok(event) => lines.extend(line(&event)),
+                Ok(event) => {
+                    *left -= counted(&event);
+                    lines.extend(line(&event));
+                }
                 Err(error) => return (lines, Some(error)),
             },
             () = std::future::ready(()) => break,
@@ -230,13 +324,27 @@ pub(crate) fn cursor_text(cursor: &WatchCursor) -> String {
     format!("{CURSOR_MARK}{}", URL_SAFE_NO_PAD.encode(cursor.to_bytes()))
 }
 
-/// Replaces a file, so that it always has a whole cursor.
-pub(crate) fn replace(path: &Path, text: &str) -> std::io::Result<()> {
+/// Replaces a file, so that it has a whole cursor even after a power cut. A symbolic link and the mode are kept.
+pub(crate) fn replace(path: &Path, text: &str) -> io::Result<()> {
+    let old = fs::metadata(path).ok();
+    if old.as_ref().is_some_and(|old| !old.is_file()) {
+        return Err(io::Error::other("a cursor needs a regular file"));
+    }
+    let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let mut file = tempfile::NamedTempFile::new_in(directory)?;
-    writeln!(file, "{text}")?;
-    file.persist(path)?;
-    Ok(())
+    if let Some(old) = old {
+        // Some file systems have no modes.
+        let _unsupported = file.as_file().set_permissions(old.permissions());
+    }
+    file.write_all(format!("{text}\n").as_bytes())?;
+    file.as_file().sync_all()?;
+    file.persist(&path)?;
+    match File::open(directory).and_then(|directory| directory.sync_all()) {
+        // Some file systems can't sync a directory, and a directory needn't be readable.
+        Err(error) if matches!(error.kind(), InvalidInput | Unsupported | PermissionDenied) => Ok(()),
+        synced => synced,
+    }
 }
 
 fn word(kind: WatchKind) -> &'static str {
@@ -286,30 +394,38 @@ fn shown(event: &WatchEvent, format: Format, with_previous: bool) -> Vec<u8> {
     line
 }
 
-/// Runs the command for an event, and returns its exit code.
-async fn run_command(command: &[OsString], event: WatchEvent) -> Result<u8, Failure> {
-    let failed = |error: &std::io::Error| Failure::local("cannot run the command", error);
-    let [program, arguments @ ..] = command else { return Ok(0) };
+/// Runs the command for an event.
+async fn run_command(
+    command: &[OsString],
+    event: WatchEvent,
+    signals: &mut ShutdownSignals,
+) -> Result<Ended, Failure> {
     let WatchEvent { kind, key, value, version, previous } = event;
-    let mut command = Command::new(program);
-    command.args(arguments).env("SYNOD_KIND", word(kind)).env("SYNOD_VERSION", version.to_string());
-    command.env("SYNOD_KEY_B64", STANDARD.encode(&key));
     // The environment can't contain zero bytes.
-    let mut set = |name: &str, bytes: Vec<u8>| match bytes.contains(&0) || bytes.len() > ENVIRONMENT_BYTES_MAX
-    {
-        true => drop(command.env_remove(name)),
-        false => drop(command.env(name, OsString::from_vec(bytes))),
+    let if_fits = |bytes: Vec<u8>| {
+        (!bytes.contains(&0) && bytes.len() <= ENVIRONMENT_BYTES_MAX).then(|| OsString::from_vec(bytes))
     };
-    set("SYNOD_KEY", key);
-    if let Some(previous) = previous {
-        set("SYNOD_PREVIOUS", previous.value);
-    }
-    let mut child = command.stdin(Stdio::piped()).spawn().map_err(|error| failed(&error))?;
-    if let Some(mut stdin) = child.stdin.take() {
+    let environment = [
+        ("SYNOD_KIND", Some(word(kind).into())),
+        ("SYNOD_VERSION", Some(version.to_string().into())),
+        ("SYNOD_KEY_B64", Some(STANDARD.encode(&key).into())),
+        ("SYNOD_KEY", if_fits(key)),
+        ("SYNOD_PREVIOUS", previous.and_then(|previous| if_fits(previous.value))),
+    ];
+    let stdin = pipe_with(value).map_err(|error| Failure::local("cannot create a pipe", &error))?;
+    let job = Job { command, environment: &environment, stdin: stdin.as_fd(), claim: None, is_quiet: true };
+    supervisor::run(&job, signals).await
+}
+
+/// Returns a pipe from which these bytes can be read.
+fn pipe_with(bytes: Vec<u8>) -> io::Result<OwnedFd> {
+    let (reader, writer) = io::pipe()?;
+    let mut writer = pipe::Sender::from_owned_fd(writer.into())?;
+    tokio::spawn(async move {
         // The command needn't read the value.
-        let _unread = stdin.write_all(&value).await;
-    }
-    child.wait().await.map(exit_code).map_err(|error| failed(&error))
+        let _unread = writer.write_all(&bytes).await;
+    });
+    Ok(reader.into())
 }
 
 #[cfg(test)]
@@ -348,5 +464,22 @@ mod tests {
         assert_eq!(from(&argument), Ok((WatchFrom::Now, Some(path.clone()))));
         replace(&path, "yesterday").unwrap();
         assert!(from(&argument).unwrap_err().contains("cursor: isn't the cursor of a watch"));
+        fs::write(&path, "\r\n").unwrap();
+        assert!(from(&argument).unwrap_err().contains("cursor: is empty"));
+        assert!(from("@").unwrap_err().contains("is a variable unset?"));
+    }
+
+    #[test]
+    fn a_cursor_file_keeps_its_link_and_its_mode() {
+        use std::os::unix::fs::{PermissionsExt as _, symlink};
+        let directory = tempfile::tempdir().unwrap();
+        let (path, link) = (directory.path().join("cursor"), directory.path().join("link"));
+        replace(&path, "one").unwrap();
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).unwrap();
+        symlink(&path, &link).unwrap();
+        replace(&link, "two").unwrap();
+        assert_eq!(fs::read_to_string(&path).unwrap(), "two\n");
+        assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o640);
+        assert!(replace(directory.path(), "three").is_err());
     }
 }

@@ -1,33 +1,31 @@
 //! `lock` and `elect`: run a command while this process is the only holder of a claim.
 
-mod guard;
-mod job;
+mod list;
 
-use std::ffi::{OsStr, OsString};
-use std::fs;
+use std::ffi::OsString;
+use std::io;
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
 use std::time::Duration;
 
 use client::{Claim, ClaimOptions, Client, Consistency, ErrorKind};
-use rustix::process::Signal;
-use tokio::time::{sleep, timeout};
+use serde_json::json;
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::context::Context;
 use crate::expiry;
 use crate::failure::{Exit, Failure};
-use crate::output::{message, progress_is_seen, quoted};
-use crate::process::exit_code;
-use crate::shutdown::ShutdownSignals;
+use crate::output::{self, json_bytes, message, progress_is_seen, quoted};
+use crate::shutdown::{self, ShutdownSignals};
+use crate::supervisor::{self, Ended, Job};
 use crate::values::Key;
-pub(crate) use guard::run_if_launcher;
-use job::Job;
 
 /// Minimum time to live of a lock in the client library.
 const TTL_MIN: Duration = Duration::from_secs(9);
-/// How long a command has to end by itself after a signal.
-const GRACE: Duration = Duration::from_secs(10);
+/// How long `kvctl` tries to release a claim that it holds.
+const RELEASE_WITHIN: Duration = Duration::from_secs(10);
+/// Pause between two attempts to connect.
+const CONNECT_RETRY: Duration = Duration::from_millis(500);
 /// How long `kvctl` waits for the cluster when it has been interrupted or has lost its claim.
 const SETTLE: Duration = Duration::from_secs(1);
 
@@ -35,13 +33,16 @@ pub(crate) const LOCK_HELP: &str = "\
 Examples:
   kvctl lock nightly -- ./backup.sh
   kvctl lock deploy --wait=10m -- sh -c 'make && make deploy'
+  kvctl lock maintenance                     holds the lock until Ctrl-C
+  kvctl lock list                            shows the locks that are held
 
 COMMAND gets SIGTERM when the lock can't be renewed for half of its time to live, and is killed before another
 client can get the lock. SYNOD_TOKEN is a number that grows with each holder. A write that checks it has no effect
 if the lock is lost:
   kvctl txn -c \"version nightly = $SYNOD_TOKEN; put report done\"
 
-The exit code is that of COMMAND, 4 if another client has the lock, or 1 if the lock was lost.";
+The exit code is that of COMMAND, 4 if another client has the lock, 1 if the lock was lost, or 126 if COMMAND can't
+be executed.";
 
 pub(crate) const ELECT_HELP: &str = "\
 Examples:
@@ -54,10 +55,10 @@ the next victory. SYNOD_TOKEN is a number that grows with each leader. The exit 
 /// Arguments of `lock`.
 #[derive(clap::Args, Debug)]
 pub(crate) struct LockArgs {
-    /// Name of the lock, which is a key
+    /// Name of the lock, which is a key; `list` without a command shows the locks that are held
     #[arg(allow_negative_numbers = true)]
     name: Key,
-    /// Wait until the lock is free, but not longer than TIME, such as 30s or 10m
+    /// Wait until the lock is free and the cluster available, but not longer than TIME, such as 30s or 10m
     #[arg(
         long,
         value_name = "TIME",
@@ -66,6 +67,9 @@ pub(crate) struct LockArgs {
         value_parser = crate::settings::duration
     )]
     wait: Option<Option<Duration>>,
+    /// For `lock list`: show only the locks whose names begin with PREFIX
+    #[arg(long, value_name = "PREFIX", conflicts_with_all = ["wait", "command"])]
+    prefix: Option<Key>,
     #[command(flatten)]
     work: WorkArgs,
 }
@@ -90,7 +94,7 @@ struct WorkArgs {
     #[arg(long, value_name = "TIME", default_value = "12s", value_parser = ttl)]
     ttl: Duration,
     /// Program to run, and its arguments
-    #[arg(last = true, required = true, value_name = "COMMAND")]
+    #[arg(last = true, value_name = "COMMAND")]
     command: Vec<OsString>,
 }
 
@@ -102,47 +106,48 @@ fn ttl(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// The result of a command.
-enum Ended {
-    /// It ended by itself, or because a signal ended `kvctl`.
-    WithCode(u8),
-    /// It was ended because the claim was lost.
-    Lost,
-}
-
 pub(crate) async fn lock(args: &LockArgs, context: &Context) -> Result<(), Failure> {
-    let mut holder = Holder::new(&args.name, own_name(), &args.work, context).await?;
-    let claim = holder.claim_first(args.wait.map(|wait| wait.unwrap_or(Duration::MAX))).await?;
-    match holder.work(claim).await? {
-        Ended::WithCode(code) => Failure::of_command(code),
-        Ended::Lost => {
-            let what = format!("the lock {} was lost before the command had ended", quoted(holder.name));
-            Err(Failure::new(Exit::Failed, "LOCK_LOST", what))
-        }
+    let has_command = !args.work.command.is_empty();
+    if !has_command && std::env::args_os().next_back().is_some_and(|last| last == "--") {
+        return Err(Failure::usage("the command after -- is missing: is a variable unset?"));
     }
+    if !has_command && args.name.0 == b"list" {
+        return tokio::select! {
+            listed = list::run(args.prefix.as_ref().map_or(&[], |prefix| &prefix.0), context) => listed,
+            () = shutdown::interrupt() => Err(Failure::silent(Exit::Interrupted)),
+        };
+    }
+    if args.prefix.is_some() {
+        return Err(Failure::usage("--prefix belongs to `kvctl lock list`"));
+    }
+    let mut holder = Holder::new(&args.name, list::own_name(), &args.work, context)?;
+    let claim = holder.claim(args.wait.map(|wait| wait.unwrap_or(Duration::MAX))).await?;
+    if !has_command {
+        return holder.hold(claim).await;
+    }
+    let ended = holder.work(claim).await?;
+    if ended.is_lost {
+        let what = format!("the lock {} was lost before the command had ended", quoted(holder.name));
+        return Err(Failure::new(Exit::Failed, "LOCK_LOST", what));
+    }
+    Failure::of_command(ended.code)
 }
 
 pub(crate) async fn elect(args: &ElectArgs, context: &Context) -> Result<(), Failure> {
-    let mut holder = Holder::new(&args.name, args.value.as_bytes().to_vec(), &args.work, context).await?;
-    let mut claim = holder.claim_first(Some(Duration::MAX)).await?;
+    if args.work.command.is_empty() {
+        return Err(Failure::usage("the command that the leader runs is missing")
+            .hint("kvctl elect NAME VALUE -- COMMAND; `kvctl get NAME` shows who leads"));
+    }
+    let mut holder = Holder::new(&args.name, args.value.as_bytes().to_vec(), &args.work, context)?;
     loop {
+        let claim = holder.claim(Some(Duration::MAX)).await?;
         holder.tell(format!("elected as {}, token {}", quoted(holder.name), claim.token()));
-        if let Ended::WithCode(code) = holder.work(claim).await? {
-            return Failure::of_command(code);
+        let ended = holder.work(claim).await?;
+        if !ended.is_lost || ended.is_interrupted {
+            return Failure::of_command(ended.code);
         }
         holder.tell(format!("no longer {}; standing for election again", quoted(holder.name)));
-        claim = loop {
-            if let Some(claim) = holder.claim(Duration::MAX).await? {
-                break claim;
-            }
-        };
     }
-}
-
-/// Describes this process, for those who wait for its lock.
-fn own_name() -> Vec<u8> {
-    let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    format!("process {} on {}", std::process::id(), host.trim()).into_bytes()
 }
 
 /// Gets a claim, and runs a command while it holds.
@@ -151,13 +156,12 @@ struct Holder<'a> {
     value: Vec<u8>,
     work: &'a WorkArgs,
     context: &'a Context,
-    client: Client,
     stops: ShutdownSignals,
 }
 
 impl<'a> Holder<'a> {
-    /// Checks the arguments, and connects.
-    async fn new(
+    /// Checks the arguments.
+    fn new(
         Key(name): &'a Key,
         value: Vec<u8>,
         work: &'a WorkArgs,
@@ -166,61 +170,36 @@ impl<'a> Holder<'a> {
         if name.is_empty() {
             return Err(Failure::usage("the name is empty: is a variable unset?"));
         }
-        if let Some(program) = work.command.first().filter(|program| !is_program(program)) {
-            return Err(Failure::usage(format!("there is no program {}", quoted(program.as_bytes())))
-                .hint("a command for a shell is run by one: kvctl lock NAME -- sh -c 'cd /srv && make'"));
+        if let Some(program) = work.command.first() {
+            supervisor::check(program)?;
         }
         let stops = ShutdownSignals::new().map_err(|e| Failure::local("cannot listen for signals", &e))?;
-        Ok(Holder { name, value, work, context, client: context.client().await?, stops })
+        Ok(Holder { name, value, work, context, stops })
     }
 
-    /// Tries to get the claim. If another client has it, says who, and waits for as long as `wait`.
-    async fn claim_first(&mut self, wait: Option<Duration>) -> Result<Claim, Failure> {
-        if let Some(claim) = self.claim(Duration::ZERO).await? {
-            return Ok(claim);
+    /// Gets the claim. Waits for as long as `wait` while another client has it, or while the cluster is unavailable.
+    async fn claim(&mut self, wait: Option<Duration>) -> Result<Claim, Failure> {
+        let Holder { name, value, work, context, stops } = self;
+        let mut candidate =
+            Candidate { name, context, began: Instant::now(), wait, has_told_of_outage: false };
+        let client = tokio::select! {
+            biased;
+            () = stops.any() => return Err(Failure::silent(Exit::Interrupted)),
+            client = candidate.connect() => client?,
+        };
+        tokio::select! {
+            biased;
+            () = stops.any() => {}
+            claimed = candidate.campaign(&client, value, work.ttl) => return claimed,
         }
-        if let Some(wait) = wait {
-            if progress_is_seen() {
-                self.tell(format!("{}; waiting", self.held_by().await));
-            }
-            if let Some(claim) = self.claim(wait).await? {
-                return Ok(claim);
-            }
-        }
-        let held = Failure::new(Exit::Precondition, "LOCK_HELD", self.held_by().await);
-        Err(if wait.is_none() { held.hint("--wait waits until it is free") } else { held })
-    }
-
-    /// Returns `None` if another client has the claim for as long as `wait`.
-    async fn claim(&mut self, wait: Duration) -> Result<Option<Claim>, Failure> {
-        let options = ClaimOptions { ttl: self.work.ttl, wait };
-        let claimed = tokio::select! {
-            claimed = self.client.campaign(self.name, &self.value, options) => claimed,
-            _ = self.stops.next() => {
-                // The client library releases a claim that still succeeds.
-                let settled = async {
-                    while self.client.in_flight() > 0 {
-                        sleep(Duration::from_millis(5)).await;
-                    }
-                };
-                let _late = timeout(SETTLE, settled).await;
-                return Err(Failure::silent(Exit::Interrupted));
+        // The client library releases a claim that still succeeds.
+        let settled = async {
+            while client.in_flight() > 0 {
+                sleep(Duration::from_millis(5)).await;
             }
         };
-        match claimed {
-            Ok(claim) => Ok(Some(claim)),
-            Err(error) if matches!(error.kind, ErrorKind::Mismatch { .. }) => Ok(None),
-            Err(error) => Err(error.into()),
-        }
-    }
-
-    /// Says who has the claim.
-    async fn held_by(&self) -> String {
-        let name = quoted(self.name);
-        match self.client.get(self.name, Consistency::Linearizable).await {
-            Ok(Some(found)) => format!("{name} is held by {}", quoted(&found.value)),
-            Ok(None) | Err(_) => format!("{name} was held by another client"),
-        }
+        let _late = timeout(SETTLE, settled).await;
+        Err(Failure::silent(Exit::Interrupted))
     }
 
     fn tell(&self, text: String) {
@@ -232,52 +211,127 @@ impl<'a> Holder<'a> {
     /// Runs the command until it ends, until `kvctl` is told to end, or until the claim is at risk. Then releases the
     /// claim.
     async fn work(&mut self, claim: Claim) -> Result<Ended, Failure> {
-        let started = Job::start(&self.work.command, claim.token(), self.context);
-        let mut job = match started {
-            Ok(job) => job,
-            Err(error) => {
-                let _ends_itself = claim.release().await;
-                return Err(Failure::local("cannot run the command", &error));
-            }
-        };
-        let (status, was_at_risk) = tokio::select! {
-            status = job.ended(&claim) => (status, false),
-            () = claim.at_risk() => {
-                self.tell(format!("{} can't be renewed; ending the command", quoted(self.name)));
-                (job.end(Signal::TERM, self.patience(&claim)).await, true)
-            }
-            signal = self.stops.next() => (job.end(signal, self.patience(&claim)).await, false),
-        };
-        let was_held = claim.is_held() && !was_at_risk;
-        job.finish().await;
-        let status = status.map_err(|e| Failure::local("cannot wait for the command", &e))?;
-        // If the cluster doesn't answer, the claim ends by itself.
-        let released = timeout(if was_held { GRACE } else { SETTLE }, claim.release()).await;
-        let was_gone = matches!(released, Ok(Ok(false)));
-        Ok(if was_held && !was_gone { Ended::WithCode(exit_code(status)) } else { Ended::Lost })
+        let ended = self.run_job(&claim).await;
+        let was_held = claim.is_held() && !ended.as_ref().is_ok_and(|ended| ended.is_lost);
+        let was_gone = release(claim, was_held).await;
+        let mut ended = ended?;
+        ended.is_lost = !was_held || was_gone;
+        ended.interrupt_caller();
+        Ok(ended)
     }
 
-    /// Waits until a command that was told to end must be killed: after a while, before another client can get the
-    /// claim, or after a second signal.
-    async fn patience(&mut self, claim: &Claim) {
-        tokio::select! {
-            () = sleep(GRACE) => {}
-            () = claim.lost() => {}
-            _ = self.stops.next() => {}
+    async fn run_job(&mut self, claim: &Claim) -> Result<Ended, Failure> {
+        let stdin = self.stdin().map_err(|error| Failure::local("cannot pass stdin on", &error))?;
+        let job = Job {
+            command: &self.work.command,
+            environment: &[("SYNOD_TOKEN", Some(claim.token().to_string().into()))],
+            stdin: stdin.as_fd(),
+            claim: Some(claim),
+            is_quiet: self.context.is_json(),
+        };
+        supervisor::run(&job, &mut self.stops).await
+    }
+
+    /// Returns the stdin of the command. It must not consume the input of a shell that reads its commands from a file.
+    fn stdin(&self) -> io::Result<OwnedFd> {
+        if self.context.stdin_is_free || io::IsTerminal::is_terminal(&io::stdin()) {
+            return io::stdin().as_fd().try_clone_to_owned();
         }
+        std::fs::File::open("/dev/null").map(OwnedFd::from)
+    }
+
+    /// Prints the token, and holds the claim until a signal arrives.
+    async fn hold(&mut self, claim: Claim) -> Result<(), Failure> {
+        let (name, token) = (quoted(self.name), claim.token());
+        let printed = if self.context.is_json() {
+            output::object(json!({ "name": json_bytes(self.name), "token": token }))
+        } else {
+            output::line(format!("holding {name} until Ctrl-C, token {token}"))
+        };
+        let failure = match printed {
+            Err(failure) => failure,
+            Ok(()) => tokio::select! {
+                biased;
+                () = claim.lost() => Failure::new(Exit::Failed, "LOCK_LOST", format!("the lock {name} was lost")),
+                () = self.stops.any() => Failure::silent(Exit::Interrupted),
+            },
+        };
+        let is_held = claim.is_held();
+        release(claim, is_held).await;
+        Err(failure)
     }
 }
 
-/// Whether there is such a program, in PATH if the name has no slash.
-fn is_program(name: &OsStr) -> bool {
-    let is_executable = |path: &Path| {
-        path.metadata().is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
-    };
-    if name.as_bytes().contains(&b'/') {
-        return is_executable(Path::new(name));
+/// Releases a claim, and returns whether it was already gone. If the cluster doesn't answer, the claim ends by itself.
+async fn release(claim: Claim, is_held: bool) -> bool {
+    matches!(timeout(if is_held { RELEASE_WITHIN } else { SETTLE }, claim.release()).await, Ok(Ok(false)))
+}
+
+/// The wait for a claim.
+struct Candidate<'a> {
+    name: &'a [u8],
+    context: &'a Context,
+    began: Instant,
+    wait: Option<Duration>,
+    has_told_of_outage: bool,
+}
+
+impl Candidate<'_> {
+    async fn connect(&mut self) -> Result<Client, Failure> {
+        loop {
+            match self.context.client().await {
+                Ok(client) => return Ok(client),
+                Err(failure) => self.wait_out(failure)?,
+            }
+            sleep(CONNECT_RETRY.min(self.time_left())).await;
+        }
     }
-    let path = std::env::var_os("PATH");
-    path.is_none_or(|path| std::env::split_paths(&path).any(|directory| is_executable(&directory.join(name))))
+
+    /// Tries once, so that it can say why it waits, and then for the rest of the time.
+    async fn campaign(&mut self, client: &Client, value: &[u8], ttl: Duration) -> Result<Claim, Failure> {
+        let is_taken = |error: &client::Error| matches!(error.kind, ErrorKind::Mismatch { .. });
+        match client.campaign(self.name, value, ClaimOptions { ttl, wait: Duration::ZERO }).await {
+            Ok(claim) => return Ok(claim),
+            Err(error) if !is_taken(&error) => self.wait_out(error.into())?,
+            Err(_) if self.wait.is_none() => {
+                return Err(self.held(client).await.hint("--wait waits until it is free"));
+            }
+            Err(_) if progress_is_seen() && !self.context.is_json() => {
+                message(format!("{}; waiting", self.held(client).await.message()));
+            }
+            Err(_) => {}
+        }
+        match client.campaign(self.name, value, ClaimOptions { ttl, wait: self.time_left() }).await {
+            Ok(claim) => Ok(claim),
+            Err(error) if is_taken(&error) => Err(self.held(client).await),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Returns the failure, unless it is temporary and there is time to wait.
+    fn wait_out(&mut self, failure: Failure) -> Result<(), Failure> {
+        if !failure.is_temporary() || self.time_left().is_zero() {
+            return Err(failure);
+        }
+        if !std::mem::replace(&mut self.has_told_of_outage, true) && !self.context.is_json() {
+            message(format!("{}; waiting for the cluster", failure.message()));
+        }
+        Ok(())
+    }
+
+    fn time_left(&self) -> Duration {
+        self.wait.unwrap_or_default().saturating_sub(self.began.elapsed())
+    }
+
+    /// Says who has the claim.
+    async fn held(&self, client: &Client) -> Failure {
+        let name = quoted(self.name);
+        let what = match client.get(self.name, Consistency::Linearizable).await {
+            Ok(Some(found)) => format!("{name} is held by {}", quoted(&found.value)),
+            Ok(None) | Err(_) => format!("{name} was held by another client"),
+        };
+        Failure::new(Exit::Precondition, "LOCK_HELD", what)
+    }
 }
 
 #[cfg(test)]
@@ -288,19 +342,5 @@ mod tests {
     fn a_lock_outlives_errors_of_clocks() {
         assert_eq!(ttl("9s"), Ok(TTL_MIN));
         assert!(ttl("8.9s").is_err() && ttl("12").is_err());
-    }
-
-    #[test]
-    fn programs_are_found_as_the_shell_finds_them() {
-        for (name, is_one) in [
-            ("sh", true),
-            ("/bin/sh", true),
-            ("no-such-program", false),
-            ("/bin", false),
-            ("/dev/null", false),
-        ] {
-            assert_eq!(is_program(OsStr::new(name)), is_one, "{name}");
-        }
-        assert!(!is_program(OsStr::new("")));
     }
 }

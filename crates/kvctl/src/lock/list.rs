@@ -1,0 +1,60 @@
+//! `lock list`: shows the locks that are held.
+//!
+//! A lock is an ordinary key that expires. Its value tells it from other keys: `kvctl lock` stores a description of its
+//! process, and `Client::lock` stores nothing.
+
+use client::{Pair, ScanOptions};
+use serde_json::json;
+
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::output::{self, json_bytes, message};
+use crate::records::escape;
+
+/// Describes this process, as the value of its lock.
+pub(super) fn own_name() -> Vec<u8> {
+    let system = rustix::system::uname();
+    format!("process {} on {}", std::process::id(), system.nodename().to_string_lossy()).into_bytes()
+}
+
+/// Prints a line for each lock: NAME TAB TOKEN TAB HOLDER.
+pub(super) async fn run(prefix: &[u8], context: &Context) -> Result<(), Failure> {
+    let options = ScanOptions { consistency: context.consistency(), ..ScanOptions::default() };
+    let mut scan = context.client().await?.scan(prefix, options).with_ttls();
+    let (mut objects, mut lines) = (Vec::new(), Vec::new());
+    while let Some(page) = scan.next_page().await? {
+        for Pair { key, value, version } in page {
+            let Some(ttl) = scan.take_ttl(&key).filter(|_| is_holder(&value)) else { continue };
+            let (name, holder, ttl_ms) = (json_bytes(&key), json_bytes(&value), ttl.as_millis());
+            objects.push(json!({ "name": name, "token": version, "holder": holder, "ttl_ms": ttl_ms }));
+            escape(&key, &mut lines);
+            lines.extend(format!("\t{version}\t").bytes());
+            escape(&value, &mut lines);
+            lines.push(b'\n');
+        }
+    }
+    if context.is_json() {
+        return output::object(json!({ "locks": objects }));
+    }
+    if lines.is_empty() {
+        message("no lock is held");
+    }
+    output::text(&lines)
+}
+
+/// Whether this is the value of a lock.
+fn is_holder(value: &[u8]) -> bool {
+    let pid = str::from_utf8(value).ok().and_then(|text| text.strip_prefix("process ")?.split_once(" on "));
+    value.is_empty() || pid.is_some_and(|(pid, _)| pid.parse::<u32>().is_ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lock_is_recognized_by_its_value() {
+        assert!(is_holder(&own_name()) && is_holder(b""));
+        assert!(!is_holder(b"ann") && !is_holder(b"process orders on Monday"));
+    }
+}
