@@ -11,6 +11,7 @@ mod kills;
 mod laggard;
 mod links;
 mod memory;
+mod no_proc;
 mod packets;
 mod pauses;
 mod repeats;

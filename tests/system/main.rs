@@ -11,6 +11,7 @@ mod compatibility;
 mod crowd;
 mod embedded;
 mod forwarded_port;
+mod holders;
 mod lifecycle;
 mod limits;
 mod members;

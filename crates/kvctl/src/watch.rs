@@ -1,9 +1,7 @@
 //! `watch`: prints the changes of keys as they happen, or runs a command for each of them.
 
 use std::ffi::{OsStr, OsString};
-use std::fs::{self, File};
-use std::io::ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
-use std::io::{self, Write as _};
+use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::{Path, PathBuf};
@@ -20,12 +18,12 @@ use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
-use crate::files;
 use crate::output::{self, Format, json_bytes, message, quoted};
 use crate::records::escape;
 use crate::shutdown::ShutdownSignals;
 use crate::supervisor::{self, Ended, Job};
 use crate::values::Key;
+use crate::{durable, files};
 
 /// Begins the text of a cursor.
 const CURSOR_MARK: &str = "w1.";
@@ -93,7 +91,7 @@ pub(crate) async fn run(args: &WatchArgs, context: &Context) -> Result<(), Failu
         Some(None) | None => args.prefix.clone(),
     };
     if let Some(program) = args.command.first() {
-        supervisor::check(program)?;
+        supervisor::check(program, context.settings.output)?;
     }
     let keys = if args.exact { WatchedKeys::Key(prefix) } else { WatchedKeys::Prefix(prefix) };
     let (from, file) = begin(&args.from)?;
@@ -101,7 +99,11 @@ pub(crate) async fn run(args: &WatchArgs, context: &Context) -> Result<(), Failu
     let mut watch = tokio::select! {
         biased;
         () = signals.any() => return Err(Failure::silent(Exit::Interrupted)),
-        watch = open(&keys, &options, context) => watch?,
+        watch = open(&keys, &options, context) => watch.map_err(|failure| match &file {
+            // The cursor belongs to other keys.
+            Some(path) if failure.exit() == Exit::Usage && options.from != WatchFrom::Now => failure.at(files::shown(path)),
+            _ => failure,
+        })?,
     };
     if !context.is_json() && output::progress_is_seen() {
         message("watching, until Ctrl-C");
@@ -226,7 +228,7 @@ async fn follow(
         (outage, place.is_handling) = (Outage::default(), true);
         left -= counted(&event);
         if !args.command.is_empty() {
-            let ended = run_command(&args.command, event, signals).await?;
+            let ended = run_command(&args.command, event, context.settings.output, signals).await?;
             ended.interrupt_caller();
             Failure::of_command(ended.code)?;
             place.is_handling = false;
@@ -309,6 +311,8 @@ impl Place {
         };
         let text = cursor_text(&cursor);
         if let Some(path) = &self.file {
+            // The position must not get ahead of the changes that were printed to a file.
+            durable::sync_stdout()?;
             replace(path, &text).map_err(|error| Failure::local(files::shown(path), &error))?;
         }
         if self.is_json {
@@ -324,27 +328,9 @@ pub(crate) fn cursor_text(cursor: &WatchCursor) -> String {
     format!("{CURSOR_MARK}{}", URL_SAFE_NO_PAD.encode(cursor.to_bytes()))
 }
 
-/// Replaces a file, so that it has a whole cursor even after a power cut. A symbolic link and the mode are kept.
+/// Replaces a file, so that it has a whole cursor even after a power cut.
 pub(crate) fn replace(path: &Path, text: &str) -> io::Result<()> {
-    let old = fs::metadata(path).ok();
-    if old.as_ref().is_some_and(|old| !old.is_file()) {
-        return Err(io::Error::other("a cursor needs a regular file"));
-    }
-    let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
-    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let mut file = tempfile::NamedTempFile::new_in(directory)?;
-    if let Some(old) = old {
-        // Some file systems have no modes.
-        let _unsupported = file.as_file().set_permissions(old.permissions());
-    }
-    file.write_all(format!("{text}\n").as_bytes())?;
-    file.as_file().sync_all()?;
-    file.persist(&path)?;
-    match File::open(directory).and_then(|directory| directory.sync_all()) {
-        // Some file systems can't sync a directory, and a directory needn't be readable.
-        Err(error) if matches!(error.kind(), InvalidInput | Unsupported | PermissionDenied) => Ok(()),
-        synced => synced,
-    }
+    durable::replace(path, format!("{text}\n").as_bytes())
 }
 
 fn word(kind: WatchKind) -> &'static str {
@@ -398,6 +384,7 @@ fn shown(event: &WatchEvent, format: Format, with_previous: bool) -> Vec<u8> {
 async fn run_command(
     command: &[OsString],
     event: WatchEvent,
+    format: Format,
     signals: &mut ShutdownSignals,
 ) -> Result<Ended, Failure> {
     let WatchEvent { kind, key, value, version, previous } = event;
@@ -413,7 +400,7 @@ async fn run_command(
         ("SYNOD_PREVIOUS", previous.and_then(|previous| if_fits(previous.value))),
     ];
     let stdin = pipe_with(value).map_err(|error| Failure::local("cannot create a pipe", &error))?;
-    let job = Job { command, environment: &environment, stdin: stdin.as_fd(), claim: None, is_quiet: true };
+    let job = Job { command, environment: &environment, stdin: stdin.as_fd(), claim: None, format };
     supervisor::run(&job, signals).await
 }
 
@@ -464,22 +451,8 @@ mod tests {
         assert_eq!(from(&argument), Ok((WatchFrom::Now, Some(path.clone()))));
         replace(&path, "yesterday").unwrap();
         assert!(from(&argument).unwrap_err().contains("cursor: isn't the cursor of a watch"));
-        fs::write(&path, "\r\n").unwrap();
+        std::fs::write(&path, "\r\n").unwrap();
         assert!(from(&argument).unwrap_err().contains("cursor: is empty"));
         assert!(from("@").unwrap_err().contains("is a variable unset?"));
-    }
-
-    #[test]
-    fn a_cursor_file_keeps_its_link_and_its_mode() {
-        use std::os::unix::fs::{PermissionsExt as _, symlink};
-        let directory = tempfile::tempdir().unwrap();
-        let (path, link) = (directory.path().join("cursor"), directory.path().join("link"));
-        replace(&path, "one").unwrap();
-        fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).unwrap();
-        symlink(&path, &link).unwrap();
-        replace(&link, "two").unwrap();
-        assert_eq!(fs::read_to_string(&path).unwrap(), "two\n");
-        assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o640);
-        assert!(replace(directory.path(), "three").is_err());
     }
 }

@@ -171,7 +171,7 @@ impl<'a> Holder<'a> {
             return Err(Failure::usage("the name is empty: is a variable unset?"));
         }
         if let Some(program) = work.command.first() {
-            supervisor::check(program)?;
+            supervisor::check(program, context.settings.output)?;
         }
         let stops = ShutdownSignals::new().map_err(|e| Failure::local("cannot listen for signals", &e))?;
         Ok(Holder { name, value, work, context, stops })
@@ -227,7 +227,7 @@ impl<'a> Holder<'a> {
             environment: &[("SYNOD_TOKEN", Some(claim.token().to_string().into()))],
             stdin: stdin.as_fd(),
             claim: Some(claim),
-            is_quiet: self.context.is_json(),
+            format: self.context.settings.output,
         };
         supervisor::run(&job, &mut self.stops).await
     }

@@ -31,7 +31,7 @@ use rustix::process::{
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
 
 use crate::failure::{Exit, Failure};
-use crate::output::{message_beside, progress_is_seen, quoted};
+use crate::output::{Format, message_beside, progress_is_seen, quoted};
 use crate::process::exit_code;
 use crate::shutdown::{self, ShutdownSignals};
 use crate::terminal;
@@ -62,8 +62,8 @@ pub(crate) struct Job<'a> {
     /// The claim that the job needs. With a claim, the job lasts until all its processes have ended, and SIGHUP is only
     /// passed on. Without one, it lasts as long as the command, and SIGHUP ends it.
     pub(crate) claim: Option<&'a Claim>,
-    /// Whether to print no notices.
-    pub(crate) is_quiet: bool,
+    /// The format of errors. With JSON, there are no notices.
+    pub(crate) format: Format,
 }
 
 /// How a job has ended.
@@ -187,7 +187,7 @@ impl Supervisor<'_> {
         }
         drop(terminal);
         let code = match status {
-            Some(Err(error)) => return Err(program::cannot_run(&job.command[0], &error)),
+            Some(Err(error)) => program::report_failed_start(&job.command[0], &error, job.format),
             Some(Ok(status)) if has_guard => exit_code(status),
             None if has_guard => Exit::Failed as u8,
             Some(Ok(_)) | None => {
@@ -404,7 +404,7 @@ impl Supervisor<'_> {
 
     /// Prints a notice about the claim. A reader of stderr that blocks doesn't block the supervisor.
     async fn tell(&self, what: &str) {
-        if let Some(claim) = self.job.claim.filter(|_| !self.job.is_quiet) {
+        if let Some(claim) = self.job.claim.filter(|_| self.job.format != Format::Json) {
             message_beside(format!("{} {what}", quoted(claim.name()))).await;
         }
     }

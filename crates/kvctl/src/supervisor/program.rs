@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 
 use crate::failure::Failure;
-use crate::output::quoted;
+use crate::output::{Format, quoted};
 
 /// Exit code for a program that exists, but can't be executed.
 const NOT_EXECUTABLE: u8 = 126;
@@ -15,7 +15,7 @@ const NOT_EXECUTABLE: u8 = 126;
 const NOT_FOUND: u8 = 127;
 
 /// Fails if there is no such program, or if it isn't executable.
-pub(crate) fn check(program: &OsStr) -> Result<(), Failure> {
+pub(crate) fn check(program: &OsStr, format: Format) -> Result<(), Failure> {
     let Some(files) = files_of(program) else { return Ok(()) };
     if files.is_empty() {
         return Err(Failure::usage(format!("there is no program {}", quoted(program.as_bytes())))
@@ -27,21 +27,22 @@ pub(crate) fn check(program: &OsStr) -> Result<(), Failure> {
     if files.iter().any(is_executable) {
         return Ok(());
     }
-    Err(cannot_run(program, &rustix::io::Errno::ACCESS.into()))
+    Failure::of_command(report_failed_start(program, &rustix::io::Errno::ACCESS.into(), format))
 }
 
-/// Explains why a program didn't start.
-pub(super) fn cannot_run(program: &OsStr, error: &io::Error) -> Failure {
+/// Prints why a program didn't start, and returns the exit code for that.
+pub(super) fn report_failed_start(program: &OsStr, error: &io::Error, format: Format) -> u8 {
     let failure = Failure::local(format!("cannot run {}", quoted(program.as_bytes())), error);
-    if error.kind() != io::ErrorKind::NotFound {
-        return failure.with_exit_code(NOT_EXECUTABLE);
-    }
-    if files_of(program).is_none_or(|files| files.is_empty()) {
-        return failure.with_exit_code(NOT_FOUND);
-    }
-    failure
-        .hint("its interpreter is missing: check the #! line, and that the lines don't end with CR LF")
-        .with_exit_code(NOT_EXECUTABLE)
+    let (failure, code) = if error.kind() != io::ErrorKind::NotFound {
+        (failure, NOT_EXECUTABLE)
+    } else if files_of(program).is_none_or(|files| files.is_empty()) {
+        (failure, NOT_FOUND)
+    } else {
+        let hint = "its interpreter is missing: check the #! line, and that the lines don't end with CR LF";
+        (failure.hint(hint), NOT_EXECUTABLE)
+    };
+    failure.tell(format);
+    code
 }
 
 /// Returns the files with this name, in PATH if the name has no slash. Returns `None` if PATH is needed but not set.
@@ -64,14 +65,12 @@ mod tests {
 
     #[test]
     fn programs_are_found_as_the_shell_finds_them() {
+        let format = Format::Text;
         for (name, code) in
             [("sh", 0), ("/bin/sh", 0), ("no-such-program", 2), ("", 2), ("/bin", 126), ("/dev/null", 126)]
         {
-            assert_eq!(
-                check(OsStr::new(name)).map_or_else(|failure| failure.exit_code(), |()| 0),
-                code,
-                "{name}"
-            );
+            let checked = check(OsStr::new(name), format);
+            assert_eq!(checked.map_or_else(|failure| failure.tell(format), |()| 0), code, "{name}");
         }
     }
 }

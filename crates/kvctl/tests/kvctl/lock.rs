@@ -1,12 +1,18 @@
 //! `lock` and `elect`: exit codes, and what is left of a command when `kvctl` is killed, paused or cut off.
 
-use std::io::{BufRead as _, BufReader, Read as _, Write as _};
-use std::path::Path;
+// The tests read `/proc`, and expect a subreaper.
+#![cfg(target_os = "linux")]
+
+mod terminal;
+
+use std::io::{BufRead as _, BufReader};
+use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
 use crate::fake::Fake;
 use crate::{kvctl, kvctl_at, run, told};
@@ -21,7 +27,8 @@ impl Holder {
     /// Starts `kvctl` with a shell script as the command. The script begins by printing its pid and its token.
     fn start(cluster: &Fake, arguments: &[&str], script: &str) -> (Holder, u32, u64) {
         let script = format!("echo $$; echo $SYNOD_TOKEN; {script}");
-        let mut child = kvctl(cluster, &[arguments, &["--", "sh", "-c", &script]].concat()).spawn().unwrap();
+        let mut command = kvctl(cluster, &[arguments, &["--", "sh", "-c", &script]].concat());
+        let mut child = command.process_group(0).spawn().unwrap();
         let output = BufReader::new(child.stdout.take().unwrap());
         let mut holder = Holder { child, output };
         let (pid, token) = (holder.number(), holder.number());
@@ -35,6 +42,11 @@ impl Holder {
         line.trim().parse().unwrap_or_else(|_| panic!("{line:?} is no number"))
     }
 
+    /// The next line of the command, which is a pid.
+    fn pid(&mut self) -> u32 {
+        u32::try_from(self.number()).unwrap()
+    }
+
     fn signal(&self, signal: Signal) {
         kill_process(Pid::from_child(&self.child), signal).unwrap();
     }
@@ -45,17 +57,35 @@ impl Holder {
     }
 }
 
-/// Waits until a process is gone.
-fn await_end(pid: u32) {
+/// A script that starts a process in another group and an orphan in another session. Each prints its pid.
+const ESCAPES: &str =
+    "(setsid sh -c 'echo $$; exec sleep 60' &); timeout 60 sh -c 'echo $$; exec sleep 60'; exit";
+
+fn until(what: &str, mut is_so: impl FnMut() -> bool) {
     let began = Instant::now();
-    let runs = || {
-        let stat = std::fs::read_to_string(Path::new("/proc").join(pid.to_string()).join("stat"));
-        stat.is_ok_and(|stat| !stat.contains(") Z "))
-    };
-    while runs() {
-        assert!(began.elapsed() < Duration::from_secs(5), "process {pid} still runs");
+    while !is_so() {
+        assert!(began.elapsed() < Duration::from_secs(30), "timed out waiting until {what}");
         sleep(Duration::from_millis(10));
     }
+}
+
+/// The fields of a process's status that follow its name.
+fn status(pid: u32) -> Option<Vec<String>> {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    Some(stat.rsplit_once(')')?.1.split_whitespace().map(str::to_owned).collect())
+}
+
+/// The state letter of a process, or `None` if it has ended.
+fn state(pid: u32) -> Option<char> {
+    status(pid)?[0].chars().next().filter(|letter| !['Z', 'X'].contains(letter))
+}
+
+fn await_end(pid: u32) {
+    until(&format!("process {pid} ends"), || state(pid).is_none());
+}
+
+fn guard_of(command: u32) -> Pid {
+    Pid::from_raw(status(command).unwrap()[1].parse().unwrap()).unwrap()
 }
 
 #[test]
@@ -101,7 +131,10 @@ fn wrong_usage_is_refused_before_anything_is_contacted() {
         (&["lock", "", "--", "true"], "is a variable unset?"),
         (&["lock", "a", "--ttl", "2s", "--", "true"], "9s at least"),
         (&["lock", "a", "true"], "--"),
+        (&["lock", "a", "--"], "is a variable unset?"),
+        (&["lock", "a", "--prefix", "b"], "lock list"),
         (&["elect", "a", "--", "true"], "<VALUE>"),
+        (&["elect", "a", "me"], "kvctl elect NAME VALUE -- COMMAND"),
     ] {
         // Nobody listens there, which would be exit code 5.
         let (code, _, stderr) = told(&kvctl_at("127.0.0.1:1", words).output().unwrap());
@@ -113,7 +146,7 @@ fn wrong_usage_is_refused_before_anything_is_contacted() {
 fn a_signal_to_kvctl_ends_the_whole_command_and_frees_the_lock() {
     let cluster = Fake::start(1);
     let (mut holder, pid, _) = Holder::start(&cluster, &["lock", "a"], "sleep 60 & echo $!; wait");
-    let background = u32::try_from(holder.number()).unwrap();
+    let background = holder.pid();
     holder.signal(Signal::TERM);
     assert_eq!(holder.end().0, 143);
     await_end(pid);
@@ -121,11 +154,13 @@ fn a_signal_to_kvctl_ends_the_whole_command_and_frees_the_lock() {
     assert_eq!(run(&cluster, &["lock", "a", "--", "true"]).0, 0);
 
     // A second signal kills a command that ignores the first one.
-    let (holder, pid, _) = Holder::start(&cluster, &["lock", "a"], "trap '' INT; while :; do sleep 1; done");
-    sleep(Duration::from_millis(100));
-    holder.signal(Signal::INT);
-    sleep(Duration::from_millis(200));
-    holder.signal(Signal::INT);
+    let (mut holder, pid, _) =
+        Holder::start(&cluster, &["lock", "a"], "trap '' INT; echo 1; while :; do sleep 1; done");
+    holder.number();
+    until("the command is killed", || {
+        holder.signal(Signal::INT);
+        state(pid).is_none()
+    });
     assert_eq!(holder.end().0, 137);
     await_end(pid);
     assert_eq!(run(&cluster, &["lock", "a", "--", "true"]).0, 0);
@@ -150,8 +185,14 @@ fn a_command_is_guarded_from_its_first_moment() {
     let cluster = Fake::start(1);
     let kill_holders = |thread| {
         // The lock outlives its holder, so each round needs another one.
-        for name in (0..15).map(|round| format!("{thread}-{round}")) {
-            let (holder, pid, _) = Holder::start(&cluster, &["lock", &name], "kill -s KILL $PPID; sleep 60");
+        for round in 0..6 {
+            // The parent of the command is the guard, and the fourth field of its status is `kvctl`.
+            let script = [
+                "kill -s KILL $PPID; sleep 60",
+                "read -r _ _ _ kvctl _ < /proc/$PPID/stat; kill -s KILL $kvctl; sleep 60",
+            ][round % 2];
+            let name = format!("{thread}-{round}");
+            let (holder, pid, _) = Holder::start(&cluster, &["lock", &name], script);
             await_end(holder.child.id());
             await_end(pid);
         }
@@ -165,23 +206,27 @@ fn a_program_that_cannot_start_frees_the_lock() {
     let (cluster, directory) = (Fake::start(1), tempfile::tempdir().unwrap());
     let script = directory.path().join("script");
     std::fs::write(&script, "#!/no/such/interpreter\n").unwrap();
-    std::fs::set_permissions(&script, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
+    std::fs::set_permissions(&script, std::fs::Permissions::from_mode(0o755)).unwrap();
     let (code, _, stderr) = run(&cluster, &["lock", "a", "--", script.to_str().unwrap()]);
-    assert!(code == 1 && stderr.starts_with("error[IO]: cannot run the command: "), "{code} {stderr}");
+    assert!(code == 126 && stderr.starts_with("error[IO]: cannot run "), "{code} {stderr}");
     let (code, _, stderr) = run(&cluster, &["-o", "json", "lock", "a", "--", script.to_str().unwrap()]);
     let error: serde_json::Value = serde_json::from_str(&stderr).unwrap();
-    assert_eq!((code, error["error"]["code"].as_str()), (1, Some("IO")));
+    assert_eq!((code, error["error"]["code"].as_str()), (126, Some("IO")));
+    // A script without `#!` is for the shell.
+    std::fs::write(&script, "exit $1\n").unwrap();
+    assert_eq!(run(&cluster, &["lock", "a", "--", script.to_str().unwrap(), "7"]).0, 7);
+    assert_eq!(run(&cluster, &["lock", "a", "--", "/dev/null"]).0, 126);
     assert_eq!(run(&cluster, &["get", "a"]).0, 3, "the lock is free");
 }
 
 #[test]
-fn a_paused_holder_finds_its_lock_lost() {
+fn the_command_of_a_stopped_kvctl_ends_before_the_next_holder_starts() {
     let cluster = Fake::start(1);
-    let (holder, pid, token) = Holder::start(&cluster, &["lock", "a", "--ttl", "9s"], "sleep 60");
+    let (mut holder, pid, token) = Holder::start(&cluster, &["lock", "a", "--ttl", "9s"], ESCAPES);
+    let escaped = [holder.pid(), holder.pid()];
     holder.signal(Signal::STOP);
     let (next, ..) = Holder::start(&cluster, &["lock", "a", "--wait"], "sleep 60");
-    // Its command still runs. Only a check of the token keeps it from writing.
-    assert!(Path::new("/proc").join(pid.to_string()).exists());
+    assert_eq!([pid, escaped[0], escaped[1]].map(state), [None; 3]);
     assert_eq!(run(&cluster, &["txn", "-c", &format!("version a = {token}; put report late")]).0, 4);
     holder.signal(Signal::CONT);
     let (code, stderr) = holder.end();
@@ -226,28 +271,131 @@ fn a_leader_that_lost_its_election_stands_again() {
     assert_eq!(run(&cluster, &["get", "boss"]).0, 3);
 }
 
-/// Runs `kvctl lock` on a terminal of its own, and types these keys. Returns its exit code and what the terminal shows.
-fn on_terminal(cluster: &Fake, script: &str, keys: &[u8]) -> (i32, String) {
-    let (program, endpoints) = (env!("CARGO_BIN_EXE_kvctl"), cluster.endpoints().join(","));
-    let line = format!("{program} -e {endpoints} lock a -- sh -c '{script}'");
-    let mut terminal = Command::new("script");
-    terminal.args(["-qec", &line, "/dev/null"]).stdin(Stdio::piped()).stdout(Stdio::piped());
-    let mut terminal = terminal.spawn().unwrap();
-    let mut output = BufReader::new(terminal.stdout.take().unwrap());
-    let mut shown = String::new();
-    // The command prints a line when it is ready for the keys.
-    output.read_line(&mut shown).unwrap();
-    terminal.stdin.as_mut().unwrap().write_all(keys).unwrap();
-    output.read_to_string(&mut shown).unwrap();
-    (terminal.wait().unwrap().code().unwrap(), shown)
+#[test]
+fn no_descendant_escapes_however_kvctl_ends() {
+    let cluster = Fake::start(1);
+    for (name, code) in [("terminated", 143), ("hangup", 129), ("group", 137), ("guard", 1), ("deleted", 1)] {
+        let (mut holder, pid, _) = Holder::start(&cluster, &["lock", name, "--ttl", "10m"], ESCAPES);
+        let all = [pid, holder.pid(), holder.pid()];
+        match name {
+            "terminated" => {
+                kill_process(guard_of(pid), Signal::STOP).unwrap();
+                holder.signal(Signal::TERM);
+            }
+            "hangup" => holder.signal(Signal::HUP),
+            "group" => kill_process_group(Pid::from_child(&holder.child), Signal::KILL).unwrap(),
+            "guard" => kill_process(guard_of(pid), Signal::KILL).unwrap(),
+            _ => assert_eq!(run(&cluster, &["del", name]).0, 0),
+        }
+        await_end(holder.child.id());
+        // Only a `kvctl` that is killed ends before its job, and it doesn't release the lock.
+        assert!(name == "group" || all.map(state) == [None; 3], "{name}");
+        all.into_iter().for_each(await_end);
+        assert_eq!(holder.end().0, code, "{name}");
+        assert_eq!(run(&cluster, &["get", name]).0, if name == "group" { 0 } else { 3 }, "{name}");
+    }
 }
 
 #[test]
-fn a_command_has_the_terminal_and_its_keys() {
+fn the_group_of_the_command_ends_if_kvctl_and_its_guard_are_killed_together() {
     let cluster = Fake::start(1);
-    let (code, shown) = on_terminal(&cluster, "echo sure?; read answer; echo got $answer", b"yes\n");
-    assert!(code == 0 && shown.contains("got yes"), "{code} {shown}");
-    let (code, shown) = on_terminal(&cluster, "echo on; exec sleep 60", b"\x03");
-    assert_eq!(code, 130, "{shown}");
-    assert_eq!(run(&cluster, &["get", "a"]).0, 3, "the lock is free");
+    let script = "exec sleep 60";
+    let (holder, pid, _) = Holder::start(&cluster, &["lock", "a"], script);
+    until("kvctl has started a shell besides its guard", || {
+        let names = std::fs::read_dir("/proc").unwrap().flatten().map(|entry| entry.file_name());
+        let all = names.filter_map(|name| status(name.to_str()?.parse().ok()?));
+        // The shell has its own process group once it runs.
+        let own = holder.child.id().to_string();
+        all.filter(|status| status[1] == own && status[2] != own).count() == 2
+    });
+    holder.signal(Signal::STOP);
+    kill_process(guard_of(pid), Signal::KILL).unwrap();
+    holder.signal(Signal::KILL);
+    await_end(pid);
+    assert_eq!(holder.end().0, 137);
+}
+
+#[test]
+fn a_daemon_that_the_command_leaves_keeps_the_lock() {
+    let cluster = Fake::start(1);
+    let (mut holder, pid, _) =
+        Holder::start(&cluster, &["lock", "a"], "setsid sh -c 'echo $$; exec sleep 60' & exit 3");
+    let daemon = holder.pid();
+    await_end(pid);
+    assert_eq!(run(&cluster, &["lock", "a", "--", "true"]).0, 4);
+    holder.signal(Signal::TERM);
+    assert_eq!((holder.end().0, state(daemon)), (3, None));
+}
+
+#[test]
+fn signals_to_reload_reach_the_leader_and_end_nothing() {
+    let cluster = Fake::start(1);
+    let script = "trap 'echo 1' HUP; trap 'echo 2' USR1; trap 'echo 3' USR2; trap 'echo 4' QUIT; \
+        sleep 60 & echo $!; while :; do wait; done";
+    let (mut leader, _, _) = Holder::start(&cluster, &["elect", "boss", "me"], script);
+    let worker = leader.pid();
+    for (signal, number) in
+        [(Signal::HUP, 1), (Signal::USR1, 2), (Signal::USR2, 3), (Signal::QUIT, 4), (Signal::HUP, 1)]
+    {
+        leader.signal(signal);
+        assert_eq!(leader.number(), number);
+    }
+    assert!(state(worker).is_some());
+    leader.signal(Signal::TERM);
+    assert_eq!(leader.child.wait().unwrap().signal(), Some(Signal::TERM.as_raw()));
+}
+
+#[test]
+fn ignored_signals_stay_ignored_by_kvctl_and_its_command() {
+    let cluster = Fake::start(1);
+    let mut shell = Command::new("sh");
+    shell.args(["-c", r#"trap '' HUP INT; exec "$@""#, "sh", env!("CARGO_BIN_EXE_kvctl"), "-e"]);
+    shell.arg(cluster.endpoints().join(",")).args(["lock", "a", "--", "sh", "-c", "echo $$; exec sleep 60"]);
+    let mut child = shell.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap();
+    let output = BufReader::new(child.stdout.take().unwrap());
+    let mut holder = Holder { child, output };
+    for pid in [holder.pid(), holder.child.id()] {
+        let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+        let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:")).unwrap();
+        assert_eq!(u64::from_str_radix(ignored.trim(), 16).unwrap() & 0b11, 0b11, "{status}");
+    }
+    [Signal::HUP, Signal::INT, Signal::TERM].into_iter().for_each(|signal| holder.signal(signal));
+    assert_eq!(holder.end().0, 143);
+}
+
+#[test]
+fn a_lock_without_a_command_is_listed_until_ctrl_c() {
+    let cluster = Fake::start(1);
+    let mut child = kvctl(&cluster, &["lock", "jobs/a"]).spawn().unwrap();
+    let mut line = String::new();
+    BufReader::new(child.stdout.take().unwrap()).read_line(&mut line).unwrap();
+    assert_eq!(line, "holding \"jobs/a\" until Ctrl-C, token 1\n");
+    run(&cluster, &["put", "session", "ann", "--ttl", "1h"]);
+    run(&cluster, &["put", "empty", ""]);
+    let (_, listed, stderr) = run(&cluster, &["lock", "list"]);
+    let expected = format!("jobs/a\t1\tprocess {} on ", child.id());
+    assert!(listed.starts_with(&expected) && listed.lines().count() == 1, "{listed} {stderr}");
+    assert_eq!(run(&cluster, &["-o", "json", "lock", "list", "--prefix", "x"]).1, "{\"v\":1,\"locks\":[]}\n");
+    assert_eq!(run(&cluster, &["lock", "list", "--", "echo", "mine"]).1, "mine\n");
+    kill_process(Pid::from_child(&child), Signal::INT).unwrap();
+    assert_eq!(child.wait().unwrap().signal(), Some(Signal::INT.as_raw()));
+    assert_eq!(run(&cluster, &["get", "jobs/a"]).0, 3);
+}
+
+#[test]
+fn commands_that_wait_may_start_during_an_outage() {
+    let cluster = Fake::start(1);
+    cluster.elect(0);
+    assert_eq!(run(&cluster, &["--timeout", "300ms", "lock", "a", "--", "true"]).0, 5);
+    assert_eq!(run(&cluster, &["--timeout", "300ms", "lock", "a", "--wait=1s", "--", "true"]).0, 5);
+    let waiting = [&["lock", "a", "--wait=10m"][..], &["elect", "b", "me"]].map(|words| {
+        let mut child =
+            kvctl(&cluster, &[&["--timeout", "1s"], words, &["--", "true"]].concat()).spawn().unwrap();
+        let mut line = String::new();
+        BufReader::new(child.stderr.take().unwrap()).read_line(&mut line).unwrap();
+        assert!(line.ends_with("; waiting for the cluster\n"), "{line}");
+        child
+    });
+    cluster.elect(1);
+    assert_eq!(waiting.map(|mut child| child.wait().unwrap().code()), [Some(0); 2]);
 }

@@ -1,0 +1,141 @@
+//! `lock` at an interactive shell: the terminal, its keys, and job control.
+
+use std::fs::{self, File};
+use std::io::Write as _;
+use std::process::{Child, Command, Stdio};
+
+use tempfile::TempDir;
+
+use super::{await_end, state, until};
+use crate::fake::Fake;
+use crate::run;
+
+/// A job that writes its pid to the file `pid`, and sleeps.
+const SLEEPS: &str = "echo $$ > pid; exec sleep 60";
+
+/// An interactive bash on a terminal of its own. `$LOCK` runs the script in the file `job` under the lock `a`.
+struct Terminal {
+    script: Child,
+    directory: TempDir,
+}
+
+impl Terminal {
+    fn open(cluster: &Fake, job: &str) -> Terminal {
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join("job"), job).unwrap();
+        let (program, endpoints) = (env!("CARGO_BIN_EXE_kvctl"), cluster.endpoints().join(","));
+        let mut script = Command::new("script");
+        script.args(["-qec", "exec bash --norc --noediting -i", "/dev/null"]).current_dir(directory.path());
+        script.env("LOCK", format!("{program} -e {endpoints} lock a --ttl 10m -- sh job"));
+        script.envs([("SHELL", "/bin/sh"), ("HISTFILE", "/dev/null"), ("LC_ALL", "C")]);
+        script.stdin(Stdio::piped()).stdout(File::create(directory.path().join("screen")).unwrap());
+        Terminal { script: script.spawn().unwrap(), directory }
+    }
+
+    fn press(&mut self, keys: &str) {
+        self.script.stdin.as_mut().unwrap().write_all(keys.as_bytes()).unwrap();
+    }
+
+    fn file(&self, name: &str) -> String {
+        fs::read_to_string(self.directory.path().join(name)).unwrap_or_default()
+    }
+
+    /// Waits until a file has a line, and returns it.
+    fn line(&self, name: &str) -> String {
+        until(&format!("the file {name} has a line"), || self.file(name).ends_with('\n'));
+        self.file(name).trim().to_owned()
+    }
+
+    fn job(&self) -> u32 {
+        self.line("pid").parse().unwrap()
+    }
+
+    /// Whether the process group of this process has the terminal.
+    fn is_foreground(pid: u32) -> bool {
+        super::status(pid).is_some_and(|status| status[2] == status[5])
+    }
+
+    /// Presses Ctrl-Z, and waits until the job is stopped and the shell has said so for this number of times.
+    fn suspend(&mut self, job: u32, count: usize) {
+        self.press("\x1a");
+        until("the job stops", || {
+            state(job) == Some('T') && self.file("screen").matches("Stopped").count() == count
+        });
+    }
+}
+
+impl Drop for Terminal {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("{}", self.file("screen"));
+        }
+        // The hangup ends the shell and its jobs.
+        let _ended = self.script.kill();
+        let _reaped = self.script.wait();
+    }
+}
+
+#[test]
+fn a_command_has_the_terminal_and_its_keys() {
+    let cluster = Fake::start(1);
+    let mut terminal = Terminal::open(&cluster, "echo $$ > pid; read a; echo $a > answer; exec sleep 60");
+    terminal.press("$LOCK\n");
+    let job = terminal.job();
+    terminal.press("yes\n");
+    assert_eq!(terminal.line("answer"), "yes");
+    terminal.press("\x03");
+    await_end(job);
+    terminal.press("echo $? > code\n");
+    assert_eq!(terminal.line("code"), "130");
+    assert_eq!(run(&cluster, &["get", "a"]).0, 3, "the lock is free");
+}
+
+#[test]
+fn ctrl_c_ends_the_calling_script_whether_or_not_the_command_has_used_the_terminal() {
+    for (job, keys) in [(SLEEPS.to_owned(), ""), (format!("read answer; {SLEEPS}"), "yes\n")] {
+        let cluster = Fake::start(1);
+        let mut terminal = Terminal::open(&cluster, &job);
+        terminal.press(&format!("bash -c '$LOCK; echo > next-step'\n{keys}"));
+        let job = terminal.job();
+        terminal.press("\x03");
+        await_end(job);
+        terminal.press("echo $? > code\n");
+        assert_eq!((terminal.line("code").as_str(), terminal.file("next-step").as_str()), ("130", ""));
+        assert_eq!(run(&cluster, &["get", "a"]).0, 3, "the lock is free");
+    }
+}
+
+#[test]
+fn a_pager_can_use_the_terminal_even_after_the_command_has() {
+    for (job, keys) in [("", ""), ("read password", "secret\n")] {
+        let cluster = Fake::start(1);
+        let mut terminal = Terminal::open(&cluster, &format!("{job}\necho page; {SLEEPS}"));
+        terminal.press(&format!("$LOCK | sh -c 'read page; read key < /dev/tty; echo $key > key'\n{keys}"));
+        let job = terminal.job();
+        terminal.press("q\n");
+        assert_eq!(terminal.line("key"), "q");
+        assert!(state(job).is_some() && !terminal.file("screen").contains("Stopped"));
+        terminal.press("\x03");
+        await_end(job);
+    }
+}
+
+#[test]
+fn ctrl_z_stops_the_job_and_it_resumes_only_while_the_lock_is_held() {
+    let cluster = Fake::start(1);
+    let job = "trap 'echo >> resumed' CONT; sleep 60 & echo $$ > pid; while :; do wait; done";
+    let mut terminal = Terminal::open(&cluster, job);
+    terminal.press("$LOCK & echo $! > kvctl; read go; fg\n");
+    let (job, kvctl) = (terminal.job(), terminal.line("kvctl").parse().unwrap());
+    terminal.press("go\n");
+    until("kvctl has the terminal", || Terminal::is_foreground(kvctl));
+    terminal.suspend(job, 1);
+    terminal.press("fg\n");
+    terminal.line("resumed");
+    assert!(Terminal::is_foreground(job));
+    terminal.suspend(job, 2);
+    run(&cluster, &["del", "a"]);
+    terminal.press("fg; echo $? > code\n");
+    assert_eq!((terminal.line("code").as_str(), state(job)), ("1", None));
+    assert_eq!(terminal.file("resumed"), "\n");
+}
