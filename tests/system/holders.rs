@@ -55,20 +55,18 @@ fn the_leader_and_the_candidates_of_an_election_end_when_another_cluster_answers
         nodes
     };
     let old = start();
-    let elect = |value: &str| {
+    let elect = |name: &str| {
         let mut command = Command::new(binaries().join("kvctl"));
-        command.args(["-e", &old.endpoints().join(","), "--timeout", "2s", "elect", "chief", value]);
+        command.args(["-e", &old.endpoints().join(","), "--timeout", "2s", "elect", name, "me"]);
         command.args(["--ttl", "10m", "--", "sh", "-c", "echo leading; exec sleep 100"]);
         spawn(command)
     };
-    let mut leader = elect("one");
-    assert_eq!(first_line(&mut leader), "leading");
-    let candidate = elect("two");
-    // The session of the candidate appears with its first attempt.
-    until("the candidate has tried", SOON, || {
-        let status = old.replica(1, 1)?;
-        (status.sessions >= 2).then_some(())
-    });
+    let (mut leader, mut candidate) = (elect("one"), elect("two"));
+    assert_eq!([&mut leader, &mut candidate].map(first_line), ["leading"; 2]);
+    // The second one loses its key to a rival, and waits.
+    kvctl(&old.endpoints(), &["put", "two", "rival"]);
+    let mut said = BufReader::new(candidate.stderr.as_mut().unwrap()).lines();
+    assert!(said.any(|line| line.unwrap().contains("standing for election again")));
     drop(old);
     let new = start();
     kvctl(&new.endpoints(), &["put", "restored", "yes"]);

@@ -306,16 +306,20 @@ struct Place {
 impl Place {
     /// Writes the position, if it has changed.
     fn tell(&mut self, watch: &Watch) -> Result<(), Failure> {
-        let Some(cursor) = watch.cursor().filter(|cursor| self.told.as_ref() != Some(cursor)) else {
+        // A resync has no positions. If it is interrupted, the next watch must repeat it.
+        let current = watch.cursor();
+        let is_printed = self.is_json && current.is_some();
+        let cursor = current.unwrap_or_else(WatchCursor::start);
+        if self.told.as_ref() == Some(&cursor) {
             return Ok(());
-        };
+        }
         let text = cursor_text(&cursor);
         if let Some(path) = &self.file {
             // The position must not get ahead of the changes that were printed to a file.
             durable::sync_stdout()?;
             replace(path, &text).map_err(|error| Failure::local(files::shown(path), &error))?;
         }
-        if self.is_json {
+        if is_printed {
             output::object(json!({ "kind": "cursor", "cursor": text }))?;
         }
         self.told = Some(cursor);

@@ -45,13 +45,17 @@ impl Demo<'_> {
 
     pub(crate) fn pause(&self, ids: &[u32]) -> Result<(), Failure> {
         let running = self.in_state(ids, |state| state == State::Running, "isn't running")?;
-        running.iter().try_for_each(|node| process::signal(node.pid, Signal::STOP))?;
+        running
+            .iter()
+            .try_for_each(|node| process::set_paused(node.pid, &self.home.config_path(node.id), true))?;
         self.told_of(&running, "paused")
     }
 
     pub(crate) fn resume(&self, ids: &[u32]) -> Result<(), Failure> {
         let paused = self.in_state(ids, |state| state == State::Paused, "isn't paused")?;
-        paused.iter().try_for_each(|node| process::signal(node.pid, Signal::CONT))?;
+        paused
+            .iter()
+            .try_for_each(|node| process::set_paused(node.pid, &self.home.config_path(node.id), false))?;
         self.told_of(&paused, "resumed")
     }
 
