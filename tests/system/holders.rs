@@ -71,7 +71,8 @@ fn the_leader_and_the_candidates_of_an_election_end_when_another_cluster_answers
     let new = start();
     kvctl(&new.endpoints(), &["put", "restored", "yes"]);
     for mut child in [leader, candidate] {
-        assert_eq!(await_exit(&mut child), Some(5));
+        // An attempt that was sent while the nodes changed has an unknown outcome.
+        assert!(matches!(await_exit(&mut child), Some(5 | 6)));
         let stderr = String::from_utf8(child.wait_with_output().unwrap().stderr).unwrap();
         assert!(stderr.contains("error[ANOTHER_CLUSTER]"), "{stderr}");
     }
