@@ -165,5 +165,5 @@ fn transactions_under_way_are_listed_also_when_a_node_is_down() {
     assert_eq!(first["participants"][0]["keys"], json!(["k"]));
     assert_eq!(told["problems"].as_array().unwrap().len(), 2, "{told}");
     let (_, stdout, _) = run(&cluster, &["txn", "list"]);
-    assert!(stdout.contains("prepared") && stdout.contains("group 1: no leader answers"), "{stdout}");
+    assert!(stdout.contains("prepared") && stdout.contains("group 1: no leader is reachable"), "{stdout}");
 }
