@@ -3,6 +3,8 @@
 //!
 //! `SYNCS` sets the number of different calls that fail.
 
+mod kvctl;
+
 use tests::nodes::{Nodes, Plan, SOON, until};
 use tests::root::run;
 use tests::work::dose;

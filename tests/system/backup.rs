@@ -5,6 +5,7 @@ mod pipes;
 use std::fmt::Write as _;
 use std::fs;
 use std::io::{BufRead as _, BufReader};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::Arc;
@@ -234,7 +235,8 @@ fn an_interrupted_backup_continues_with_its_snapshot_and_keys_come_back_one_by_o
     assert!(demo.ok(&["scan"]) == expected);
 
     fs::write(&partial, &torn).unwrap();
-    assert_ends(&run(&["create", &file, "--overwrite"]), 0, "beginning again");
+    fs::set_permissions(&partial, fs::Permissions::from_mode(0o600)).unwrap();
+    assert_ends(&run(&["create", &file, "--overwrite"]), 0, "is gone; beginning again");
     assert!(listing(&file) == expected);
 
     let (intact, mut random) = (fs::read(&file).unwrap(), SmallRng::seed_from_u64(1));

@@ -43,6 +43,12 @@ impl Partial {
             return Err(in_the_way(&path));
         } else if !partial.is_private() {
             // Changing the mode wouldn't stop those who have the file open, or have another link to it.
+            if partial.bytes() > 0 {
+                message(format!(
+                    "others may have access to {}; beginning again with a new file",
+                    shown(&path)
+                ));
+            }
             fs::remove_file(&path).map_err(|e| Failure::local(shown(&path), &e))?;
             drop(partial);
             partial = Partial::lock(&path, true)?.0;
