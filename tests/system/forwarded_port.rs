@@ -1,10 +1,24 @@
 //! Tests `kvctl` with processes of which it can reach only one.
 
 use std::fs;
+use std::io::{BufRead as _, BufReader};
 use std::net::TcpListener;
+use std::process::{Command, Stdio};
 
 use tests::nodes::{Nodes, Plan, SOON, until};
 use tests::{kvctl, kvctl_alone};
+
+/// Checks that a watch through this endpoint reports a key that exists.
+fn assert_watches(endpoint: &str, key: &str) {
+    let mut command = Command::new(tests::binaries().join("kvctl"));
+    command.args(["-e", endpoint, "--timeout", "30s", "watch", key, "--from", "start"]);
+    let mut watch = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    let is_reported =
+        BufReader::new(watch.stdout.take().unwrap()).lines().any(|line| line.unwrap().contains(key));
+    watch.kill().unwrap();
+    watch.wait().unwrap();
+    assert!(is_reported);
+}
 
 #[test]
 fn commands_work_through_one_port() {
@@ -25,10 +39,13 @@ fn commands_work_through_one_port() {
     }
     nodes.start_all();
     nodes.await_serving(SOON);
-    let port = [nodes.endpoint(2)];
+    // The node behind the port has no replica.
+    let spare = nodes.add_node();
+    let port = [nodes.endpoint(spare)];
     let run = |line: &str| kvctl(&port, &line.split(' ').collect::<Vec<_>>());
     let file = |name: &str| nodes.dir().join(name).display().to_string();
 
+    run("put first write");
     for node in 1..=3 {
         run(&format!("member transfer-leader --group {node} --to {node}"));
     }
@@ -39,6 +56,7 @@ fn commands_work_through_one_port() {
     assert_eq!(run("get c").trim(), "3");
     assert_eq!(run("export key-").lines().count(), 50);
     assert_eq!(run("lock job -- echo held").trim(), "held");
+    assert_watches(&port[0], "key-7");
     assert!(!run("locate a").contains("unknown"));
     run(&format!("backup create {}", file("backup")));
     run("shard move 0 --to 3 --wait");

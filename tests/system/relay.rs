@@ -130,6 +130,8 @@ async fn a_node_without_replicas_is_enough_wherever_the_other_addresses_lead() {
         client.put(b"first", b"write").await.unwrap();
         assert!(began.elapsed() < Duration::from_millis(200), "case {seed}: {:?}", began.elapsed());
         write_and_read(&client, &seed.to_be_bytes()).await;
+        let groups = client.shardmaster().members().await.unwrap().groups;
+        assert!(groups.iter().all(|group| group.leader != 0), "{groups:?}");
         client.shardmaster().move_shards(&[0], 1 + seed as u32 % 2, false).await.unwrap();
     }
     let stranger = stranger.client().await.unwrap();
@@ -259,6 +261,12 @@ async fn relayed_clients_that_read_nothing_do_not_block_large_reads() {
 
     // The two streams have reserved all memory for large answers, so the leader has to end one of them.
     assert_eq!(client.get(b"large", Consistency::Linearizable).await.unwrap().unwrap().value, value);
+    let mut ended = 0;
+    for mut frames in unread.into_iter().map(tonic::Response::into_inner) {
+        let read_all = async { while let Ok(Some(_)) = frames.message().await {} };
+        ended += usize::from(tokio::time::timeout(Duration::from_secs(2), read_all).await.is_ok());
+    }
+    assert!(ended > 0);
 }
 
 #[tokio::test]

@@ -304,8 +304,23 @@ pub(crate) async fn incr(args: &IncrArgs, context: &Context) -> Result<(), Failu
     }
 }
 
+/// Returns the routing table, if possible with the leaders of these keys.
+async fn routing_with_leaders(keys: &[Key], context: &Context) -> Result<client::Routing, Failure> {
+    let client = context.client().await?;
+    let find = async {
+        for Key(key) in keys {
+            // A node knows only the leaders of its own groups. A read finds any leader.
+            if client.routing().await.locate(key).is_some_and(|place| place.leader.is_none()) {
+                let _value = client.get(key, client::Consistency::Linearizable).await;
+            }
+        }
+    };
+    let _found = tokio::time::timeout(context.settings.node_timeout, find).await;
+    Ok(client.routing().await)
+}
+
 pub(crate) async fn locate(args: &LocateArgs, context: &Context) -> Result<(), Failure> {
-    let routing = context.client().await?.routing().await;
+    let routing = routing_with_leaders(&args.keys, context).await?;
     let mut table = output::table(["key", "shard", "group", "leader", "address", "epoch", "config"]);
     let mut told: Vec<Json> = Vec::new();
     for Key(key) in &args.keys {

@@ -193,6 +193,10 @@ impl ShardmasterService {
                         timeout(PROGRESS_TIMEOUT, groups.step_members(members.at, Some(&members))).await;
                     listed.leader = answer.iter().flatten().next().map_or(0, |answer| answer.leader.0);
                     listed.progress = answer.as_ref().map_or("looks for a leader".to_string(), progress);
+                } else if groups.context.node.generation(members.at.group).is_none() {
+                    // Without a replica, this node knows no leader.
+                    let answer = timeout(PROGRESS_TIMEOUT, groups.step_members(members.at, None)).await;
+                    listed.leader = answer.iter().flatten().next().map_or(0, |answer| answer.leader.0);
                 }
                 listed
             });
