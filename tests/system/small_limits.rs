@@ -15,7 +15,7 @@ use wire::v1::kv_client::KvClient;
 use wire::v1::txn_op::Op;
 
 const KIB: usize = 1 << 10;
-/// The `limits.state` of the smallest node. Simulations are slow with much data, so all sizes are an eighth of those in
+/// The `limits.state` of the smallest node. Simulations are slow with much data, so this is an eighth of the limit in
 /// `tests/endurance/memory.rs`.
 const LIMIT: u64 = 4 << 20;
 const LARGE: usize = 128 * KIB;
@@ -172,9 +172,10 @@ async fn a_backup_that_exceeds_the_limit_is_refused_by_name() {
 }
 
 #[tokio::test]
-async fn large_replies_to_unary_transactions_arent_stored() {
+async fn large_replies_to_transactions_arent_stored() {
     let cluster = simulated(small).replicas(1).start().await.unwrap();
-    cluster.client().await.unwrap().put(b"large", &[7; 4 * LARGE]).await.unwrap();
+    let client = cluster.client().await.unwrap();
+    client.put(b"large", &[7; 4 * LARGE]).await.unwrap();
     let access =
         Access { dialer: Some(Dialer(Arc::new(cluster.world().unwrap().outside()))), ..Access::default() };
     let mut kv =
@@ -184,6 +185,7 @@ async fn large_replies_to_unary_transactions_arent_stored() {
         let put = Op::Put(v1::TxnPut { key: key(number).into(), ..Default::default() });
         let get = Op::Get("large".into());
         let then = [put, get].map(|op| v1::TxnOp { op: Some(op) }).to_vec();
+        client.transact(Transaction::new().put(key(number), "").get("large")).await.unwrap();
         kv.txn(v1::TxnRequest { then, ..Default::default() }).await.unwrap();
     }
     assert!(state_bytes(&cluster).await < LIMIT / 2);

@@ -15,7 +15,7 @@ use lzma_rust2::XzReader;
 use paxos::codec;
 use paxos::ids::{Generation, GroupId, Incarnation, NodeId, Slot};
 use paxos::rsm::state_machine::StateMachine as _;
-use tests::nodes::{Nodes, Plan, SOON, bound};
+use tests::nodes::{Nodes, Plan, SOON, bound, until};
 use tests::released::{self, Profile};
 use tests::work::{Load, connect, runtime};
 use tests::{kvctl, kvctl_alone};
@@ -193,4 +193,33 @@ fn a_node_of_the_release_hands_over_leaderships_and_gets_some() {
     assert_eq!(nodes.led_by(1), Some(Vec::new()));
     kvctl(&nodes.endpoints(), &["node", "resume", "1"]);
     nodes.await_even_leaders(bound(30));
+}
+
+#[test]
+fn histories_that_fill_a_released_cluster_are_trimmed_once_the_last_node_is_upgraded() {
+    let mut nodes = Nodes::plan(Plan::new(2).with("--limits.state=4MiB"));
+    nodes.node_mut(1).program = Some(released::binaries(Profile::Dev).join("kvserver"));
+    nodes.start_all();
+    nodes.await_serving(SOON);
+    let runtime = runtime();
+    let client = runtime.block_on(connect(nodes.endpoints()));
+    let _watch =
+        runtime.block_on(client.watch(WatchedKeys::Key(b"k".to_vec()), WatchOptions::default())).unwrap();
+    let overwrite = || runtime.block_on(client.put(b"k", &vec![7; 256 << 10]));
+
+    let error =
+        (0..100).find_map(|_| overwrite().err()).expect("nothing is trimmed while a node can't do it");
+    assert_eq!(error.kind, ErrorKind::TooLarge, "{error}");
+    nodes.await_agreement(&nodes.ids());
+
+    nodes.stop(1);
+    nodes.node_mut(1).program = None;
+    nodes.start_node(1);
+    until("room for a write", SOON, || overwrite().ok());
+    assert_eq!((0..20).find_map(|_| overwrite().err()), None);
+    until("trimmed histories", SOON, || {
+        (nodes.status(1)?.replicas.iter().map(|replica| replica.state_bytes).sum::<u64>() < 3 << 20)
+            .then_some(())
+    });
+    nodes.await_agreement(&nodes.ids());
 }

@@ -24,7 +24,7 @@ use crate::options::Consistency;
 const OVERHEAD_BYTES: usize = 96;
 /// Maximum size of a condition or an operation of a transaction without its keys and values, in bytes.
 const PART_BYTES: usize = 32;
-/// How long acknowledging may delay the closing of a client.
+/// How long acknowledging may delay the closing of a client, or a transaction with a large reply.
 const ACKNOWLEDGE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The engine with its lock. All clones of a client and its tasks share it.
@@ -221,12 +221,14 @@ pub(crate) fn unexpected() -> Error {
 /// Acknowledges all received replies to the shards that still keep them. Best effort, with a short timeout.
 pub(crate) async fn acknowledge(shared: &Shared) {
     let homes: Vec<ShardId> = shared.with(|engine| engine.session.idle_homes().collect());
-    let acks = homes.into_iter().map(|home| async move {
-        if write(shared, home, &Op::Ack).await.is_ok() {
-            shared.with(|engine| engine.session.acknowledged(home));
-        }
-    });
-    let _in_time = tokio::time::timeout(ACKNOWLEDGE_TIMEOUT, all(acks)).await;
+    all(homes.into_iter().map(|home| acknowledge_to(shared, home))).await;
+}
+
+/// Like [`acknowledge`], for one shard.
+pub(crate) async fn acknowledge_to(shared: &Shared, home: ShardId) {
+    if let Ok(Ok(_)) = tokio::time::timeout(ACKNOWLEDGE_TIMEOUT, write(shared, home, &Op::Ack)).await {
+        shared.with(|engine| engine.session.acknowledged(home));
+    }
 }
 
 /// Runs futures concurrently and returns their results in order.

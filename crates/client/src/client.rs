@@ -533,6 +533,10 @@ impl Client {
         let op = Op::Txn(Box::new(txn));
         let reply = call::write(self.shared(), home, &op).await;
         let Op::Txn(txn) = &op else { return Err(call::unexpected()) };
+        // A client that is never idle would leave one such reply in every shard.
+        if reply.as_ref().is_ok_and(Reply::is_large) && !txn.is_read_only() {
+            call::acknowledge_to(self.shared(), home).await;
+        }
         match reply {
             Ok(Reply::Txn(reply)) => Ok(*reply),
             Ok(Reply::TxnFailed { op, error }) => Err(transaction::failed(txn, op, error)),

@@ -31,7 +31,7 @@ pub struct ClientOptions {
     /// wait, when the wait ends.
     ///
     /// Acknowledgements take sequence numbers too. [`crate::Client::close`] sends them, and so does a client
-    /// that has been idle for two seconds.
+    /// that has been idle for two seconds, or whose writing transaction has read more than 12 KiB.
     ///
     /// A write that reuses an old sequence number is never executed a second time. Shards compare all bytes
     /// of a request, including the acknowledged sequence number and the log time that the client knew, so

@@ -319,6 +319,11 @@ fn refused(address: &str, status: &Status) -> Refused {
         Code::ResourceExhausted if status.metadata().get(CODE_KEY).is_some_and(|code| code == "LIMIT") => {
             (ErrorKind::TooLarge, Next::Nothing)
         }
+        Code::ResourceExhausted
+            if status.metadata().get(CODE_KEY).is_some_and(|code| code == "DISK_FULL") =>
+        {
+            (ErrorKind::DiskFull, Next::Again)
+        }
         Code::ResourceExhausted => (ErrorKind::Busy, Next::Again),
         Code::DeadlineExceeded | Code::Cancelled => (ErrorKind::Timeout, Next::Again),
         // A node of an older release. Others may have been upgraded already.

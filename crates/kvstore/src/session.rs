@@ -31,6 +31,8 @@ const _: () = assert!(size_of::<Outcome>() == OUTCOME_BYTES, "the limit on outco
 /// Number of rows that the sweep checks per request. A request adds at most one row, so two are enough for
 /// any load.
 pub(crate) const SWEEP_STEPS: usize = 2;
+/// Maximum memory of a reply that isn't worth an acknowledgement of its own, in bytes. All replies without values fit.
+const SMALL_REPLY_BYTES_MAX: usize = 12 << 10;
 const ROW_BYTES: usize = (size_of::<ClientId>() + size_of::<Arc<Row>>()) * 4 / 3 + size_of::<Row>() + 48;
 
 /// A session row, as it is sent to other groups and stored in snapshots.
@@ -144,7 +146,7 @@ impl Outcome {
     }
 
     fn bytes(&self) -> usize {
-        self.reply.stored_bytes()
+        OUTCOME_BYTES + reply_bytes(&self.reply)
     }
 }
 
@@ -171,9 +173,10 @@ fn reply_numbers(reply: &Reply) -> [u64; 3] {
 }
 
 impl Reply {
-    /// Memory that the reply takes while a session table stores it, in bytes.
-    pub fn stored_bytes(&self) -> usize {
-        OUTCOME_BYTES + reply_bytes(self)
+    /// Whether a client should acknowledge this reply to a write at once. Otherwise the shard stores it until the
+    /// client's next write there, and it counts towards the memory limit.
+    pub fn is_large(&self) -> bool {
+        reply_bytes(self) > SMALL_REPLY_BYTES_MAX
     }
 }
 

@@ -47,10 +47,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// Maximum size of a chunk when a value is read in chunks. Every gRPC library accepts it.
 const CHUNK_BYTES: usize = 1 << 20;
-/// Maximum size of a reply that a shard stores until this node's next write to it, in bytes. Larger ones are
-/// acknowledged at once, because they count towards `limits.state`.
-const STORED_REPLY_BYTES_MAX: usize = 8 << 10;
-/// How long that acknowledgement may delay the response.
+/// How long the acknowledgement of a large reply may delay the response.
 const ACK_TIMEOUT: Duration = Duration::from_millis(100);
 /// Maximum number of unary calls in progress. Further calls are refused as busy.
 const CALLS_MAX: usize = 4096;
@@ -166,7 +163,7 @@ impl Unary {
                 let request = ticket.request(shard, self.context.log_time(), op);
                 let (reply, _) = self.execute_in_time(request, |log_time| log_time, &mut effort).await?;
                 drop(ticket);
-                if is_stored && reply.stored_bytes() > STORED_REPLY_BYTES_MAX {
+                if is_stored && reply.is_large() {
                     self.acknowledge(shard, Effort::new(headers)).await;
                 }
                 reply
