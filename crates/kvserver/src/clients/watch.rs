@@ -216,11 +216,15 @@ impl Watcher {
         responses: &mpsc::Sender<Result<v1::WatchResponse, Status>>,
     ) -> Status {
         let (mut start, mut held): (_, Option<BacklogPermit>) = (Some(start), None);
+        let mut membership = Ok(());
         loop {
             // There is room when the client has taken the last response.
             let Ok(room) = responses.reserve().await else { return Status::cancelled("the client is gone") };
             if outbox.is_empty() {
                 drop(held.take());
+                if let Err(removed) = membership {
+                    return removed;
+                }
                 let events = match self.events(start.take()).await {
                     Ok(events) => events,
                     Err(status) => return status,
@@ -229,6 +233,8 @@ impl Watcher {
                 if bytes > LARGE_BYTES {
                     held = Some(self.context.backlog.hold(bytes, self.connection.clone()).await);
                 }
+                // A removed node ends the watch only after a response that names the remaining nodes.
+                membership = self.subscription.feeds.check_membership();
                 outbox.push(events, self.cursor(), self.subscription.feeds.nodes());
             }
             if let Some(connection) = &self.connection {
@@ -242,7 +248,6 @@ impl Watcher {
 
     /// Returns the next events. `start` is set for the first ones.
     async fn events(&mut self, start: Option<Start>) -> Events {
-        self.subscription.feeds.check_membership()?;
         match start {
             Some(Start::Now) => self.begin_now().await,
             Some(Start::State) => self.begin_resync().await,
