@@ -15,6 +15,7 @@ pub mod nodes;
 pub mod proxy;
 pub mod released;
 pub mod root;
+mod signals;
 pub mod work;
 
 /// Returns a command that runs cargo without the variables that cargo sets for this test. With them, build
@@ -35,6 +36,7 @@ pub fn cargo() -> Command {
 /// If the build fails.
 pub fn binaries() -> &'static Path {
     static DIR: OnceLock<PathBuf> = OnceLock::new();
+    signals::restore_for_children();
     DIR.get_or_init(|| {
         if let Some(dir) = std::env::var_os("SYNOD_PROGRAMS") {
             return dir.into();

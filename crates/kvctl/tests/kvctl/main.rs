@@ -12,6 +12,8 @@ mod files;
 mod import;
 mod lock;
 mod reshard;
+#[path = "../../../../tests/signals.rs"]
+mod signals;
 mod transactions;
 
 use std::ffi::OsStr;
@@ -27,6 +29,7 @@ fn kvctl<S: AsRef<OsStr>>(cluster: &Fake, args: &[S]) -> Command {
 
 /// The same for nodes at these addresses.
 fn kvctl_at<S: AsRef<OsStr>>(endpoints: &str, args: &[S]) -> Command {
+    signals::restore_for_children();
     let mut command = Command::new(env!("CARGO_BIN_EXE_kvctl"));
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("KVCTL_")) {
         command.env_remove(name);
