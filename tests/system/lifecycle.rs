@@ -50,7 +50,10 @@ fn leadership_goes_to_a_node_that_was_just_restarted() {
         nodes.await_leader(1);
         nodes.start_node(1);
         let words = kvctl(&nodes.endpoints(), &["member", "transfer-leader", "--group", "1", "--to", "1"]);
-        assert!(words.contains("n1 leads"), "{words}");
+        assert!(
+            words.trim_end().ends_with(" to n1") || words.contains("n1 is already the leader"),
+            "{words}"
+        );
     }
 }
 
@@ -72,7 +75,7 @@ fn a_transfer_waits_for_the_election_of_a_leader() {
     assert!(!waiting.is_finished(), "the command gave up");
     nodes.start_node(2);
     let words = waiting.join().unwrap();
-    assert!(words.contains("n1 leads"), "{words}");
+    assert!(words.trim_end().ends_with(" to n1") || words.contains("n1 is already the leader"), "{words}");
 }
 
 /// The ballots of the leaders of all groups, by node. They change with each new leader.
