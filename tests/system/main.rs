@@ -16,6 +16,7 @@ mod lifecycle;
 mod limits;
 mod members;
 mod moves;
+mod ports;
 mod relay;
 mod replacements;
 mod salvage;

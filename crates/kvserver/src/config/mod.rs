@@ -244,7 +244,7 @@ impl Config {
                 return fail(format!("nodes.{index}.id"), "is missing, or zero".to_string());
             }
             if !ids.insert(entry.id) {
-                return fail(format!("nodes.{index}.id"), format!("{} stands there twice", entry.id));
+                return fail(format!("nodes.{index}.id"), format!("{} is listed twice", entry.id));
             }
             for (name, address) in [("client", &entry.client), ("peer", &entry.peer), ("http", &entry.http)] {
                 let key = format!("nodes.{index}.{name}");

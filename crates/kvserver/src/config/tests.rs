@@ -158,7 +158,7 @@ fn what_doesnt_fit_together_is_refused() {
     let stranger = MINIMAL.replace("node = 1", "node = 2");
     assert_eq!(refusal(&stranger), "node.toml: node: 2 isn't one of [[nodes]]");
     let twice = section("[[nodes]]\nid = 1\nclient = \"a:1\"\npeer = \"a:2\"\nhttp = \"a:3\"");
-    assert_eq!(refusal(&twice), "node.toml: nodes.1.id: 1 stands there twice");
+    assert_eq!(refusal(&twice), "node.toml: nodes.1.id: 1 is listed twice");
     let shared = section("[[nodes]]\nid = 2\nclient = \"a:1\"\npeer = \"127.0.0.1:7201\"\nhttp = \"a:3\"");
     assert_eq!(refusal(&shared), "node.toml: nodes.1.peer: 127.0.0.1:7201 is used twice");
 }
