@@ -36,15 +36,20 @@ impl ShutdownSignals {
 
     /// Receives SIGCHLD, even if it was ignored.
     pub(crate) fn children() -> io::Result<ShutdownSignals> {
+        ShutdownSignals::even_if_ignored(&[Signal::CHILD])
+    }
+
+    /// Receives all these signals. Programs that are started afterwards no longer ignore them.
+    pub(crate) fn even_if_ignored(signals: &[Signal]) -> io::Result<ShutdownSignals> {
         LazyLock::force(&IGNORED);
-        Ok(ShutdownSignals(vec![(Signal::CHILD, unix::signal(SignalKind::child())?)]))
+        let listen = |signal: &Signal| Ok((*signal, unix::signal(SignalKind::from_raw(signal.as_raw()))?));
+        signals.iter().map(listen).collect::<io::Result<_>>().map(ShutdownSignals)
     }
 
     /// Receives those of these signals that aren't ignored.
     pub(crate) fn of(signals: &[Signal]) -> io::Result<ShutdownSignals> {
-        let listen = |signal: &Signal| Ok((*signal, unix::signal(SignalKind::from_raw(signal.as_raw()))?));
-        let wanted = signals.iter().filter(|signal| !is_ignored(**signal));
-        wanted.map(listen).collect::<io::Result<_>>().map(ShutdownSignals)
+        let wanted: Vec<_> = signals.iter().copied().filter(|signal| !is_ignored(*signal)).collect();
+        ShutdownSignals::even_if_ignored(&wanted)
     }
 
     pub(crate) async fn any(&mut self) {

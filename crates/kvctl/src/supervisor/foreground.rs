@@ -59,7 +59,14 @@ pub(super) fn is_alone() -> bool {
 
 /// Whether a shell could continue `kvctl` after a stop. There is none under `ssh -t` or `docker run -t`, for example.
 pub(super) fn has_job_control() -> bool {
-    getsid(None).is_ok_and(|session| session != getpgrp())
+    getsid(None).is_ok_and(|session| session != getpgrp()) && !descendants::is_orphaned(getpgrp())
+}
+
+/// Whether `kvctl` is in the background for good, because its shell has forgotten it, as after `(kvctl ... &)`.
+pub(super) fn is_abandoned() -> bool {
+    terminal::foreground().is_some_and(|group| group != getpgrp())
+        && getsid(None).is_ok_and(|session| session != getpgrp())
+        && descendants::is_orphaned(getpgrp())
 }
 
 /// Whether a descriptor leads to another process. Some shells build pipelines from sockets.

@@ -2,6 +2,9 @@
 //!
 //! It kills the command and all its descendants if `kvctl` ends, or if `kvctl` doesn't move the deadline in time. It has
 //! a process group of its own, so whatever stops or kills the group of `kvctl` doesn't reach it.
+//!
+//! A job may contain another `kvctl` with a guard. That guard is never stopped, since it has a deadline of its own. It
+//! gets SIGTSTP and stops its own job, which only its own `kvctl` continues.
 
 use std::env;
 use std::ffi::OsString;
@@ -13,7 +16,7 @@ use std::time::Duration;
 
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, wait};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::descendants;
 use super::protocol::{Link, Order, Report, now};
@@ -26,8 +29,10 @@ use crate::shutdown::ShutdownSignals;
 pub(super) const ARGUMENT: &str = "--guard-of";
 /// Maximum time between two readings of the clock. Timers stand still while the machine sleeps.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
-/// Pause between two rounds of killing.
-const KILL_EVERY: Duration = Duration::from_millis(10);
+/// Pause after the first round of killing. It doubles with each round, since some processes can't be killed.
+const KILL_PAUSE_MIN: Duration = Duration::from_millis(10);
+/// Maximum pause between two rounds of killing.
+const KILL_PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// The state of a guard whose command has started.
 struct Guard {
@@ -60,8 +65,12 @@ async fn run(program: &OsString, arguments: &[OsString]) -> io::Result<()> {
     let _survived =
         ShutdownSignals::of(&[&[Signal::INT, Signal::TERM, Signal::HUP][..], &PASSED, &STOPS].concat())?;
     let changes = ShutdownSignals::children()?;
+    let suspends = ShutdownSignals::of(&[Signal::TSTP])?;
     let (mut link, stdin) = Link::to_kvctl(io::stdin().as_fd().try_clone_to_owned()?.into())?;
-    let Some(Order::Start { deadline }) = link.receive().await else { return Ok(()) };
+    let Some(Order::Start { deadline, can_lend_terminal }) = link.receive().await else { return Ok(()) };
+    // The command asks for the terminal by stopping. An interactive shell ignores these signals within `$(...)`.
+    let reset: &[Signal] = if can_lend_terminal { &[Signal::TTIN, Signal::TTOU] } else { &[] };
+    let _reset = ShutdownSignals::even_if_ignored(reset)?;
     let is_subreaper = descendants::adopt_orphans(true);
     let mut guard = Guard { link, command: None, group: None, deadline, is_subreaper, is_suspended: false };
     let report = if guard.is_expired() {
@@ -76,7 +85,7 @@ async fn run(program: &OsString, arguments: &[OsString]) -> io::Result<()> {
         }
     };
     guard.link.send(report).await;
-    guard.serve(changes).await;
+    guard.serve(changes, suspends).await;
     Ok(())
 }
 
@@ -97,12 +106,17 @@ fn spawn(program: &OsString, arguments: &[OsString], stdin: OwnedFd) -> io::Resu
 
 impl Guard {
     /// Follows orders until all processes have ended, or until `kvctl` dismisses the guard.
-    async fn serve(&mut self, mut changes: ShutdownSignals) {
+    async fn serve(&mut self, mut changes: ShutdownSignals, mut suspends: ShutdownSignals) {
         while self.enforce_deadline().await {
             let left = self.deadline.map_or(CHECK_EVERY, |deadline| deadline.saturating_sub(now()));
             let order = tokio::select! {
                 biased;
                 order = self.link.receive() => order.unwrap_or(Order::Kill),
+                () = suspends.any() => {
+                    self.suspend();
+                    self.link.send(Report::Suspended).await;
+                    continue;
+                }
                 () = changes.any() => continue,
                 () = sleep(left.min(CHECK_EVERY)) => continue,
             };
@@ -112,18 +126,15 @@ impl Guard {
                 Order::Signal(number) => self.signal_all(number),
                 Order::SignalOthers(number) => {
                     if let Some(signal) = Signal::from_named_raw(number) {
-                        descendants::signal(self.group, None, signal);
+                        descendants::signal(self.group, None, signal, &[]);
                     }
                 }
-                Order::Suspend => {
-                    self.is_suspended = true;
-                    // An orphaned process group would discard SIGTSTP.
-                    descendants::signal(self.group, Some(Signal::TSTP), Signal::STOP);
-                }
+                Order::Suspend => self.suspend(),
                 Order::Resume if self.is_expired() => {}
                 Order::Resume => {
                     self.is_suspended = false;
-                    self.signal_all(Signal::CONT.as_raw());
+                    let guards = descendants::topmost_with(ARGUMENT);
+                    descendants::signal(self.group, Some(Signal::CONT), Signal::CONT, &guards);
                 }
                 Order::Kill => self.kill_all().await,
                 Order::Dismiss => return,
@@ -167,6 +178,16 @@ impl Guard {
         descendants::has_children() || !self.is_subreaper && self.group.is_some()
     }
 
+    fn suspend(&mut self) {
+        self.is_suspended = true;
+        let guards = descendants::topmost_with(ARGUMENT);
+        // An orphaned process group would discard SIGTSTP.
+        descendants::signal(self.group, Some(Signal::TSTP), Signal::STOP, &guards);
+        for guard in guards {
+            let _gone = kill_process(guard, Signal::TSTP);
+        }
+    }
+
     fn pass(&self, number: i32) {
         match (self.command, Signal::from_named_raw(number)) {
             (Some(command), Some(signal)) => {
@@ -178,19 +199,24 @@ impl Guard {
 
     fn signal_all(&self, number: i32) {
         if let Some(signal) = Signal::from_named_raw(number) {
-            descendants::signal(self.group, Some(signal), signal);
+            descendants::signal(self.group, Some(signal), signal, &[]);
         }
     }
 
     /// Kills in rounds, because a process may start another one just before it is killed.
     async fn kill_all(&mut self) {
         let must_search = self.is_subreaper && descendants::list(&[]).is_none();
+        let mut pause = KILL_PAUSE_MIN;
         loop {
             self.signal_all(Signal::KILL.as_raw());
             if must_search && let Some(child) = descendants::find_child() {
                 let _gone = kill_process(child, Signal::KILL);
             }
-            sleep(KILL_EVERY).await;
+            let _elapsed = timeout(pause, self.link.drain()).await;
+            // Without a process table, each round finds only one child.
+            if !must_search {
+                pause = (pause * 2).min(KILL_PAUSE_MAX);
+            }
             if !self.collect().await {
                 return;
             }

@@ -28,7 +28,7 @@ use client::Claim;
 use rustix::process::{
     Pid, Signal, getpgrp, getpid, kill_current_process_group, kill_process, kill_process_group,
 };
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
+use tokio::time::{Instant, MissedTickBehavior, interval, interval_at, sleep, sleep_until};
 
 use crate::failure::{Exit, Failure};
 use crate::output::{Format, message_beside, progress_is_seen, quoted};
@@ -49,6 +49,8 @@ const GRACE: Duration = Duration::from_secs(10);
 const DUPLICATE_WITHIN: Duration = Duration::from_millis(100);
 /// Interval between two deadlines that the guard receives.
 const DEADLINE_EVERY: Duration = Duration::from_millis(250);
+/// Interval between two searches for a process that waits for the terminal.
+const SEARCH_EVERY: Duration = Duration::from_millis(500);
 /// Pause after a confirmation of the claim has failed.
 const CONFIRM_RETRY: Duration = Duration::from_millis(100);
 
@@ -122,7 +124,9 @@ pub(crate) async fn run(job: &Job<'_>, stops: &mut ShutdownSignals) -> Result<En
     let failed = |error| Failure::local("cannot start the guard of the command", &error);
     let mut signals = JobSignals::new().map_err(failed)?;
     let mut guard = GuardProcess::start(job.command, job.environment, job.stdin).map_err(failed)?;
-    guard.send(Order::Start { deadline: job.claim.map(deadline) }).await;
+    guard
+        .send(Order::Start { deadline: job.claim.map(deadline), can_lend_terminal: terminal::is_ours() })
+        .await;
     let mut supervisor = Supervisor {
         job,
         guard,
@@ -148,6 +152,8 @@ impl Supervisor<'_> {
         let claim = self.job.claim;
         let mut ticks = interval(DEADLINE_EVERY);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut searches = interval_at(Instant::now() + SEARCH_EVERY, SEARCH_EVERY);
+        searches.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let (is_killed, kill_at) = match self.phase {
                 Phase::Running => (false, None),
@@ -168,6 +174,7 @@ impl Supervisor<'_> {
                 signal = signals.next() => self.on_signal(signal).await,
                 () = maybe(self.confirmation.as_mut()) => self.resume().await,
                 _ = ticks.tick(), if claim.is_some() => self.move_deadline().await,
+                _ = searches.tick(), if self.confirmation.is_none() => self.lend_if_awaited(),
             }
             if claim.is_none() && self.status.is_some() && self.phase == Phase::Running {
                 return true;
@@ -208,7 +215,8 @@ impl Supervisor<'_> {
                 self.offer_terminal();
             }
             Report::Failed(error) => self.status = Some(Err(io::Error::from_raw_os_error(error))),
-            Report::Stopped(signal) => self.on_stopped(Signal::from_named_raw(signal)),
+            Report::Stopped(signal) => self.on_stopped(Signal::from_named_raw(signal)).await,
+            Report::Suspended => self.confirm_anew(),
             Report::Exited(status) => self.on_exited(ExitStatus::from_raw(status)).await,
             Report::Expired => (self.is_lost, self.phase) = (true, Phase::Killed),
             Report::Gone => {}
@@ -237,7 +245,7 @@ impl Supervisor<'_> {
     }
 
     /// Handles a stop of the command that `kvctl` hasn't ordered.
-    fn on_stopped(&mut self, signal: Option<Signal>) {
+    async fn on_stopped(&mut self, signal: Option<Signal>) {
         let has_terminal = self.terminal.as_ref().is_some_and(Loan::is_current);
         match signal {
             Some(signal @ (Signal::TTIN | Signal::TTOU)) => {
@@ -248,6 +256,14 @@ impl Supervisor<'_> {
                     self.confirm();
                 } else if foreground::has_job_control() {
                     let _alone = kill_current_process_group(signal);
+                } else if self.phase == Phase::Running && foreground::is_abandoned() {
+                    self.end(Order::Signal(Signal::TERM.as_raw())).await;
+                    if self.job.format != Format::Json {
+                        message_beside(
+                            "the command needs the terminal, but can't get it; ending it".to_owned(),
+                        )
+                        .await;
+                    }
                 }
             }
             // Ctrl-Z has reached only the job. The user's shell waits until the group of `kvctl` stops, too.
@@ -356,7 +372,11 @@ impl Supervisor<'_> {
             self.guard.send(Order::Suspend).await;
             let _stopped = kill_process(getpid(), Signal::STOP);
         }
-        // An answer from before the stop would be out of date.
+        self.confirm_anew();
+    }
+
+    /// Asks the cluster after a stop. An answer from before it would be out of date.
+    fn confirm_anew(&mut self) {
         self.confirmation = None;
         self.confirm();
     }
@@ -386,6 +406,14 @@ impl Supervisor<'_> {
         if self.job.claim.is_some() && self.status.is_none() && terminal::is_ours() && foreground::is_alone()
         {
             self.lend_terminal();
+        }
+    }
+
+    /// Lends the terminal to a process whose stop the guard can't see, such as the child of timeout(1).
+    fn lend_if_awaited(&mut self) {
+        if terminal::is_ours() && self.group.is_some_and(descendants::awaits_terminal) {
+            self.lend_terminal();
+            self.confirm();
         }
     }
 

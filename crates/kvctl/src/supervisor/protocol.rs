@@ -21,7 +21,7 @@ use tokio::net::UnixStream;
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(super) enum Order {
     /// Start the command. A job with a deadline lasts until all its processes have ended.
-    Start { deadline: Option<Duration> },
+    Start { deadline: Option<Duration>, can_lend_terminal: bool },
     /// Kill all processes when [`now`] reaches this time.
     Deadline(Duration),
     /// Pass a signal to the command. If it has ended, the processes that it left get the signal.
@@ -49,6 +49,8 @@ pub(super) enum Report {
     Failed(i32),
     /// This signal has stopped the command.
     Stopped(i32),
+    /// The guard of an enclosing job has had all processes stopped. They wait for [`Order::Resume`].
+    Suspended,
     /// The command has ended with this wait status. Processes that it started may remain.
     Exited(i32),
     /// The deadline has passed, so the guard kills all processes.
@@ -99,6 +101,12 @@ impl Link {
     pub(super) async fn receive<T: DeserializeOwned>(&mut self) -> Option<T> {
         serde_json::from_str(&self.0.next_line().await.ok()??).ok()
     }
+
+    /// Discards messages forever, so that the other process never blocks.
+    pub(super) async fn drain(&mut self) {
+        while let Ok(Some(_)) = self.0.next_line().await {}
+        std::future::pending().await
+    }
 }
 
 /// Reads a clock that all processes share, and that counts on while the machine sleeps.
@@ -108,4 +116,24 @@ pub(super) fn now() -> Duration {
     #[cfg(not(target_os = "linux"))]
     const CLOCK: ClockId = ClockId::Monotonic;
     Duration::try_from(clock_gettime(CLOCK)).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_drained_link_takes_more_than_its_buffer() {
+        let (one, other) = net::UnixStream::pair().unwrap();
+        let (mut sender, mut receiver) = (Link::new(one).unwrap(), Link::new(other).unwrap());
+        let sent = async {
+            for _ in 0..1000 {
+                sender.send("x".repeat(1000)).await;
+            }
+        };
+        tokio::select! {
+            () = receiver.drain() => panic!("draining has ended"),
+            sent = tokio::time::timeout(Duration::from_secs(30), sent) => sent.unwrap(),
+        }
+    }
 }

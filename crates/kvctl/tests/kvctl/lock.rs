@@ -116,11 +116,12 @@ fn a_command_runs_while_nobody_else_has_the_lock() {
 #[test]
 fn a_lock_is_held_until_the_whole_process_group_has_ended() {
     let cluster = Fake::start(1);
-    let began = Instant::now();
-    let (holder, ..) = Holder::start(&cluster, &["lock", "a"], "sleep 1 & exit 3");
+    let (mut holder, command, _) = Holder::start(&cluster, &["lock", "a"], "sleep 60 & echo $!; exit 3");
+    let background = holder.pid();
+    await_end(command);
     assert_eq!(run(&cluster, &["lock", "a", "--", "true"]).0, 4);
+    kill_process(Pid::from_raw(i32::try_from(background).unwrap()).unwrap(), Signal::TERM).unwrap();
     assert_eq!(holder.end().0, 3);
-    assert!(began.elapsed() >= Duration::from_secs(1));
 }
 
 #[test]

@@ -14,6 +14,7 @@ use crate::run;
 const SLEEPS: &str = "echo $$ > pid; exec sleep 60";
 
 /// An interactive bash on a terminal of its own. `$LOCK` runs the script in the file `job` under the lock `a`.
+/// `$KVCTL` is `kvctl` with its endpoints.
 struct Terminal {
     script: Child,
     directory: TempDir,
@@ -28,6 +29,7 @@ impl Terminal {
         let mut script = Command::new("script");
         script.args(["-qec", "exec bash --norc --noediting -i", "/dev/null"]).current_dir(directory.path());
         script.env("LOCK", format!("{program} -e {endpoints} lock a --ttl 10m -- sh job"));
+        script.env("KVCTL", format!("{program} -e {endpoints}"));
         script.envs([("SHELL", "/bin/sh"), ("HISTFILE", "/dev/null"), ("LC_ALL", "C")]);
         script.stdin(Stdio::piped()).stdout(File::create(directory.path().join("screen")).unwrap());
         Terminal { script: script.spawn().unwrap(), directory }
@@ -139,4 +141,48 @@ fn ctrl_z_stops_the_job_and_it_resumes_only_while_the_lock_is_held() {
     terminal.press("fg; echo $? > code\n");
     assert_eq!((terminal.line("code").as_str(), state(job)), ("1", None));
     assert_eq!(terminal.file("resumed"), "\n");
+}
+
+#[test]
+fn a_nested_job_resumes_only_while_its_own_lock_is_held() {
+    // Under `timeout`, the inner `kvctl` is in another process group, and is stopped without notice.
+    for inner in ["$LOCK", "sh -c 'timeout 60 $LOCK; exit $?'"] {
+        let cluster = Fake::start(1);
+        let job = "trap 'echo >> resumed' CONT; sleep 60 & echo $$ > pid; while :; do wait; done";
+        let mut terminal = Terminal::open(&cluster, job);
+        terminal.press(&format!("$KVCTL lock outer --ttl 10m -- {inner}\n"));
+        let job = terminal.job();
+        terminal.suspend(job, 1);
+        terminal.press("fg\n");
+        terminal.line("resumed");
+        terminal.suspend(job, 2);
+        let resumed = terminal.file("resumed");
+        run(&cluster, &["del", "a"]);
+        terminal.press("fg; echo $? > code\n");
+        assert_eq!((terminal.line("code").as_str(), state(job)), ("1", None), "{inner}");
+        assert_eq!(terminal.file("resumed"), resumed, "{inner}");
+    }
+}
+
+#[test]
+fn a_command_reads_the_terminal_in_a_substitution_and_under_timeout() {
+    for line in ["x=$($LOCK); echo $x > answer", "$KVCTL lock a -- timeout 60 sh job | cat > answer"] {
+        let cluster = Fake::start(1);
+        let mut terminal = Terminal::open(&cluster, "echo $$ > pid; exec head -n1");
+        terminal.press(&format!("{line}\n"));
+        terminal.job();
+        terminal.press("yes\n");
+        assert_eq!(terminal.line("answer"), "yes", "{line}");
+    }
+}
+
+#[test]
+fn a_command_that_can_never_get_the_terminal_is_ended() {
+    let cluster = Fake::start(1);
+    let job = "echo $$ > pid; until [ -e go ]; do sleep 0.05; done; exec head -n1 < /dev/tty";
+    let mut terminal = Terminal::open(&cluster, job);
+    terminal.press("($LOCK &); echo > go\n");
+    await_end(terminal.job());
+    until("the lock is free", || run(&cluster, &["get", "a"]).0 == 3);
+    assert!(terminal.file("screen").contains("needs the terminal"));
 }
