@@ -459,3 +459,35 @@ fn a_command_handles_each_change_and_a_file_keeps_the_place() {
     };
     assert!(wrong == Some(2) && stderr.contains("isn't the cursor of a watch"), "{stderr}");
 }
+
+#[test]
+fn a_command_runs_without_a_reader_from_an_empty_file_and_from_a_resync() {
+    let demo = Demo::start(&["--groups", "1", "--nodes", "1"]);
+    let (place, log) = (demo.dir().join("place"), demo.dir().join("handled"));
+    let from = format!("@{}", place.display());
+    let script = format!("echo $SYNOD_KIND >> '{}'", log.display());
+    let watch = |prefix| {
+        let mut command =
+            demo.command(&["watch", prefix, "--count", "1", "--from", &from, "--", "sh", "-c", &script]);
+        command.stdout(std::io::pipe().unwrap().1).stderr(Stdio::piped()).spawn().unwrap()
+    };
+    let end = |watch: Child| {
+        let output = watch.wait_with_output().unwrap();
+        (output.status.code(), String::from_utf8(output.stderr).unwrap())
+    };
+    std::fs::write(&place, "").unwrap();
+    let first = watch("a");
+    let began = std::time::Instant::now();
+    while std::fs::read(&place).unwrap().is_empty() {
+        assert!(began.elapsed() < Duration::from_secs(30));
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    demo.ok(&["put", "ab", "1"]);
+    let (code, stderr) = end(first);
+    assert!(code == Some(0) && stderr.contains("has no position yet"), "{stderr}");
+    let (code, stderr) = end(watch("ab"));
+    assert!(code == Some(2) && stderr.contains("write the word start"), "{stderr}");
+    std::fs::write(&place, "start\n").unwrap();
+    assert_eq!(end(watch("ab")).0, Some(0));
+    assert_eq!(std::fs::read_to_string(&log).unwrap(), "put\nresync\nexists\n");
+}

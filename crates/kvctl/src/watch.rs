@@ -35,6 +35,8 @@ const READER_EVERY: Duration = Duration::from_millis(200);
 const RETRY: Duration = Duration::from_millis(200);
 /// Size from which collected lines are written, in bytes.
 const WRITE_BYTES: usize = 64 << 10;
+/// What to do about a file whose cursor can't be used.
+const FILE_HINT: &str = "write the word start into the file to begin with all keys that exist, or remove the file to skip the changes since its last use";
 /// Maximum size of a previous value in the environment of a command, in bytes.
 const ENVIRONMENT_BYTES_MAX: usize = 64 << 10;
 
@@ -101,7 +103,9 @@ pub(crate) async fn run(args: &WatchArgs, context: &Context) -> Result<(), Failu
         () = signals.any() => return Err(Failure::silent(Exit::Interrupted)),
         watch = open(&keys, &options, context) => watch.map_err(|failure| match &file {
             // The cursor belongs to other keys.
-            Some(path) if failure.exit() == Exit::Usage && options.from != WatchFrom::Now => failure.at(files::shown(path)),
+            Some(path) if failure.exit() == Exit::Usage && matches!(options.from, WatchFrom::Cursor(_)) => {
+                failure.at(files::shown(path)).hint(FILE_HINT)
+            }
             _ => failure,
         })?,
     };
@@ -176,13 +180,18 @@ fn begin(from: &OsStr) -> Result<(WatchFrom, Option<PathBuf>), Failure> {
             if !path.try_exists().map_err(|error| Failure::local(files::shown(&path), &error))? {
                 return Ok((WatchFrom::Now, Some(path)));
             }
-            let hint =
-                "remove the file to begin with the next change; changes since its last use are then skipped";
-            let from = match files::text(&path).map_err(|failure| failure.hint(hint))?.trim() {
-                "" => Err(Failure::usage("is empty, so the position is unknown").at(files::shown(&path))),
-                text => cursor(text, files::shown(&path)),
+            let from = match files::text(&path).map_err(|failure| failure.hint(FILE_HINT))?.trim() {
+                "" => {
+                    message(format!(
+                        "{} has no position yet; beginning with the next change",
+                        files::shown(&path)
+                    ));
+                    WatchFrom::Now
+                }
+                "start" => WatchFrom::Start,
+                text => cursor(text, files::shown(&path)).map_err(|failure| failure.hint(FILE_HINT))?,
             };
-            Ok((from.map_err(|failure| failure.hint(hint))?, Some(path)))
+            Ok((from, Some(path)))
         }
         text => Ok((cursor(&String::from_utf8_lossy(text), quoted(text))?, None)),
     }
@@ -200,7 +209,8 @@ async fn follow(
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut reader_tick = interval(READER_EVERY);
     reader_tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let is_piped = supervisor::is_pipe(io::stdout().as_fd());
+    // A command may have other effects than its output.
+    let needs_reader = args.command.is_empty() && supervisor::is_pipe(io::stdout().as_fd());
     let (mut outage, mut left) = (Outage::default(), args.count.unwrap_or(u64::MAX));
     while left > 0 {
         let event = tokio::select! {
@@ -210,7 +220,7 @@ async fn follow(
                 place.tell(watch)?;
                 continue;
             }
-            _ = reader_tick.tick(), if is_piped => {
+            _ = reader_tick.tick(), if needs_reader => {
                 if is_reader_gone() {
                     return Ok(());
                 }
@@ -456,7 +466,9 @@ mod tests {
         replace(&path, "yesterday").unwrap();
         assert!(from(&argument).unwrap_err().contains("cursor: isn't the cursor of a watch"));
         std::fs::write(&path, "\r\n").unwrap();
-        assert!(from(&argument).unwrap_err().contains("cursor: is empty"));
+        assert_eq!(from(&argument), Ok((WatchFrom::Now, Some(path.clone()))));
+        replace(&path, "start").unwrap();
+        assert_eq!(from(&argument), Ok((WatchFrom::Start, Some(path.clone()))));
         assert!(from("@").unwrap_err().contains("is a variable unset?"));
     }
 }
