@@ -17,6 +17,7 @@ use wire::v1::{client_server, kv_server};
 use crate::clients::backlog::keep_room;
 use crate::clients::refusal::status;
 use crate::clients::unary::Unary;
+use crate::ports::call_queue::Turn;
 use crate::ports::connections::{Connection, UnderWay};
 use crate::ports::security::Tokens;
 
@@ -40,11 +41,14 @@ pub(crate) struct ClientPortService {
     pub(crate) others: Routes,
 }
 
+type Answer = BoxFuture<Response<Body>, Infallible>;
+
 /// A pending response. Its connection is in use until the response is complete.
 pub(crate) struct Answering {
-    answer: BoxFuture<Response<Body>, Infallible>,
+    answer: Answer,
     connection: Option<Arc<Connection>>,
     _under_way: Option<UnderWay>,
+    _turn: Option<Turn>,
     /// Whether the response is a stream of answers, each of which may be large.
     is_stream: bool,
 }
@@ -91,14 +95,15 @@ impl Service<Request<Body>> for ClientPortService {
         let connection = request.extensions().get::<Arc<Connection>>().cloned();
         let over = connection.as_ref().and_then(|connection| connection.over());
         let is_stream = service_of(&request) == client_server::SERVICE_NAME || request.uri().path() == WATCH;
-        let answer = match over {
+        let (answer, turn) = match over {
             Some(max) => {
                 connection.iter().for_each(|connection| connection.close_soon());
-                Box::pin(std::future::ready(Ok(status_over(max).into_http())))
+                (refuse(status_over(max)), None)
             }
-            None => self.answer(request),
+            None => self.answer(request, connection.as_ref().filter(|_| !is_stream)),
         };
-        Answering { answer, _under_way: connection.clone().map(UnderWay::new), connection, is_stream }
+        let under_way = connection.clone().map(UnderWay::new);
+        Answering { answer, _under_way: under_way, _turn: turn, connection, is_stream }
     }
 }
 
@@ -107,17 +112,43 @@ fn service_of(request: &Request<Body>) -> &str {
     request.uri().path().split('/').nth(1).unwrap_or_default()
 }
 
+fn refuse(status: Status) -> Answer {
+    Box::pin(std::future::ready(Ok(status.into_http())))
+}
+
+/// Executes a unary call when it has its turn on the connection.
+async fn answer_in_turn(
+    mut kv: KvServer<Unary>,
+    request: Request<Body>,
+    connection: Arc<Connection>,
+) -> Result<Response<Body>, Infallible> {
+    let (head, body) = request.into_parts();
+    match connection.queue.wait(body).await {
+        Ok((body, _turn)) => kv.call(Request::from_parts(head, body)).await,
+        Err(status) => Ok(status.into_http()),
+    }
+}
+
 impl ClientPortService {
-    fn answer(&mut self, request: Request<Body>) -> BoxFuture<Response<Body>, Infallible> {
+    /// Passes a call to its service. Calls of the unary service take turns on the connection `queued_on`.
+    fn answer(
+        &mut self,
+        request: Request<Body>,
+        queued_on: Option<&Arc<Connection>>,
+    ) -> (Answer, Option<Turn>) {
         let service = service_of(&request);
         if service != HEALTH
             && let Err(refused) = self.tokens.admit_call(request.headers())
         {
-            return Box::pin(std::future::ready(Ok(refused.into_http())));
+            return (refuse(refused), None);
         }
-        match service {
-            kv_server::SERVICE_NAME => self.kv.call(request),
-            _ => Box::pin(self.others.call(request)),
+        if service != kv_server::SERVICE_NAME {
+            return (Box::pin(self.others.call(request)), None);
+        }
+        let Some(connection) = queued_on else { return (self.kv.call(request), None) };
+        match connection.queue.try_turn() {
+            Some(turn) => (self.kv.call(request), Some(turn)),
+            None => (Box::pin(answer_in_turn(self.kv.clone(), request, connection.clone())), None),
         }
     }
 }

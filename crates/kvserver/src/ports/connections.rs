@@ -11,6 +11,8 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
+use crate::ports::call_queue::CallQueue;
+
 /// A connection that had a call within this time isn't closed for a new connection.
 const IN_USE: Duration = Duration::from_secs(1);
 /// A connection whose client hasn't read any part of a waiting answer for this time is closed if others need
@@ -41,6 +43,7 @@ pub(crate) struct Connection {
     waiting: AtomicUsize,
     /// Free memory for large answers, in KiB.
     pub(crate) room: Arc<Semaphore>,
+    pub(crate) queue: CallQueue,
     /// The limit, if this connection exceeds it. Its calls are refused then.
     over: Option<usize>,
     closed: Notify,
@@ -181,6 +184,7 @@ impl Connections {
             taken_ms: AtomicU64::new(OPENED_MS),
             waiting: AtomicUsize::new(0),
             room: Arc::new(Semaphore::new(self.room)),
+            queue: CallQueue::new(),
             over,
             closed: Notify::new(),
         });

@@ -1,6 +1,7 @@
 //! Serves the client port and the HTTP port, over TCP or on a simulated machine.
 
 pub(crate) mod authority;
+pub(crate) mod call_queue;
 pub(crate) mod certificate;
 pub(crate) mod client_port;
 pub(crate) mod connections;
@@ -40,7 +41,8 @@ const STREAM_WINDOW: u32 = 4 << 20;
 /// Flow control window of a connection, in bytes.
 const CONNECTION_WINDOW: u32 = 8 << 20;
 /// Maximum number of streams on a connection, including unary calls. gRPC libraries hold back further calls without
-/// an error, so there is room for all watches of a node and for other calls beside them.
+/// an error, so there is room for all watches of a node and for other calls beside them. Unary calls wait in
+/// a [`call_queue::CallQueue`].
 const CONNECTION_STREAMS: u32 = WATCHERS_MAX as u32 + 1_024;
 /// Maximum number of calls on a connection that were cancelled before this node has processed them. One more
 /// ends the connection, and with it the calls of all its users. So the limit is higher than the number of
