@@ -43,7 +43,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(50);
 /// and those on one connection share a system call.
 const WAKE_GRID: Duration = Duration::from_millis(500);
 /// How often groups without a replica on this node are asked, and how often leaders are checked.
-const TICK: Duration = Duration::from_millis(200);
+pub(crate) const TICK: Duration = Duration::from_millis(200);
 /// Time after which the command to watch a shard is repeated while it has watchers. Its effect lasts twice as long.
 const RENEW: Duration = Duration::from_secs(300);
 /// Minimum time between two commands to watch the same shard.

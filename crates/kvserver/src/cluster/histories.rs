@@ -17,6 +17,7 @@ use runtime::api::NodeStatus;
 use shardmaster::ids::{GroupRef, ShardId};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::clients::feeds;
 use crate::context::Phase;
 use crate::groups::client::GroupClient;
 
@@ -30,9 +31,9 @@ const MARK_PART: u64 = 8;
 /// Maximum number of marks. Without the oldest one, the next trim drops more at once.
 const MARKS_MAX: usize = 64;
 /// Minimum age of the changes that are dropped, so that watchers that keep up miss none. The second one applies when
-/// the histories exceed their budget by half.
-const AGE_MIN: Duration = Duration::from_millis(500);
-const URGENT_AGE_MIN: Duration = Duration::from_millis(100);
+/// the histories exceed their budget by half. A node without a replica polls for changes, and needs time to fetch them.
+const AGE_MIN: Duration = feeds::TICK.saturating_mul(5);
+const URGENT_AGE_MIN: Duration = feeds::TICK.saturating_mul(3);
 /// Time after which a trim without effect is sent again.
 const RESEND: Duration = Duration::from_secs(1);
 /// Time between two checks while the states change: with histories, and without.
@@ -218,6 +219,14 @@ mod tests {
         for end in 1..200 {
             floor = check(&mut marks, floor..end, began + Duration::from_secs(end)).unwrap_or(floor);
             assert!((end.min(7)..=8).contains(&(end - floor)), "{floor}..{end}");
+        }
+    }
+
+    #[test]
+    fn a_change_outlasts_two_polls_of_a_node_without_a_replica() {
+        let (mut marks, began) = (Marks::default(), Instant::now());
+        for polls in 0..=2 {
+            assert_eq!(check(&mut marks, 0..64, began + feeds::TICK * polls), None);
         }
     }
 
