@@ -38,6 +38,9 @@ pub(crate) const CONNECT: Backoff =
 /// For taking a lock that was just released, so that its waiters don't all try at once. Doesn't grow.
 pub(crate) const RELEASED: Backoff =
     Backoff { first: Duration::from_millis(100), most: Duration::from_millis(100) };
+/// For checking that the key of a held lock still exists. Doesn't grow.
+pub(crate) const HELD: Backoff =
+    Backoff { first: Duration::from_millis(400), most: Duration::from_millis(400) };
 /// For polling a lock that can't be watched, about once a second. Doesn't grow.
 pub(crate) const CLAIM: Backoff =
     Backoff { first: Duration::from_millis(1500), most: Duration::from_millis(1500) };

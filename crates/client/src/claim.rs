@@ -3,7 +3,7 @@
 //!
 //! A holder counts on its boot clock, from the time at which it first sent the last renewal that was answered. The
 //! cluster executed that renewal later than that. So the holder stops before the key expires, unless it is paused.
-//! It also watches the key, because another client may delete or overwrite it.
+//! It also polls the key, because another client may delete or overwrite it.
 
 use std::fmt;
 use std::time::Duration;
@@ -27,8 +27,6 @@ use crate::watch::WatchOptions;
 const TTL_MIN: Duration = Duration::from_secs(9);
 /// Pause after a renewal that failed.
 const RETRY: Duration = Duration::from_millis(100);
-/// How long a claim is held before its key is watched. Most brief locks then need no watch.
-const WATCH_AFTER: Duration = Duration::from_millis(50);
 
 /// Options of [`Client::lock`] and [`Client::campaign`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,7 +51,8 @@ impl Default for ClaimOptions {
 /// what the lock protects should check the [`token`](Claim::token). For keys of the same cluster, [`Claim::guard`]
 /// does that.
 ///
-/// If another client deletes or overwrites the key, both return as soon as the holder sees the change.
+/// If another client deletes or overwrites the key, both return as soon as the holder sees the change. It reads the key
+/// at least every 400 ms.
 ///
 /// A dropped claim is no longer renewed, and ends when its time to live is over. [`Claim::release`] ends it at once.
 pub struct Claim {
@@ -276,44 +275,18 @@ async fn notice_removal(client: Client, name: Vec<u8>, token: u64, renewed: watc
     tokio::select! {
         biased;
         _ = seen.wait_for(Option::is_none) => return,
-        () = watch_until_removed(&client, &name, token) => {}
+        () = poll_until_removed(&client, &name, token) => {}
     }
     renewed.send_replace(None);
 }
 
-/// Waits until the key has another version than `token`. It is polled only as long as no node accepts a watch.
-async fn watch_until_removed(client: &Client, name: &[u8], token: u64) {
-    sleep(WATCH_AFTER).await;
-    let opened = async {
-        loop {
-            match client.watch(WatchedKeys::Key(name.to_vec()), WatchOptions::default()).await {
-                Ok(watch) => return watch,
-                Err(_) => sleep(client.pause(backoff::CLAIM)).await,
-            }
-        }
-    };
-    let polled = async {
-        loop {
-            sleep(client.pause(backoff::CLAIM)).await;
-            if is_current(client, name, token).await == Ok(false) {
-                return;
-            }
-        }
-    };
-    let mut watch = tokio::select! {
-        biased;
-        watch = opened => watch,
-        () = polled => return,
-    };
-    // The first read covers the time before the watch began.
+/// Waits until the key has another version than `token`. A watch would make the shard keep the changes of all its keys,
+/// which slows down writes, and counts as data while a node of release 0.2.0 is in the cluster.
+async fn poll_until_removed(client: &Client, name: &[u8], token: u64) {
     loop {
-        let has_event = match is_current(client, name, token).await {
-            Ok(false) => return,
-            Ok(true) => watch.next().await.is_ok(),
-            Err(_) => false,
-        };
-        if !has_event {
-            sleep(client.pause(backoff::CLAIM)).await;
+        sleep(client.pause(backoff::HELD)).await;
+        if is_current(client, name, token).await == Ok(false) {
+            return;
         }
     }
 }

@@ -163,7 +163,6 @@ async fn waiting_goes_on_during_an_outage_and_ends_at_once_if_it_is_useless() {
     assert_eq!(one.lock(b"other", long).await.unwrap_err().kind, ErrorKind::Invalid);
 }
 
-/// These nodes have no watches, so the holder polls.
 #[tokio::test(start_paused = true)]
 async fn a_holder_notices_a_removed_key_long_before_its_next_renewal() {
     let fake = Fake::in_memory(1);
@@ -172,6 +171,6 @@ async fn a_holder_notices_a_removed_key_long_before_its_next_renewal() {
     assert_eq!(held.confirm().await, Ok(true));
     assert!(held.time_left() > seconds(449));
     other.put(NAME, b"mine").await.unwrap();
-    timeout(seconds(2), held.lost()).await.unwrap();
+    timeout(Duration::from_millis(500), held.lost()).await.unwrap();
     assert_eq!((held.confirm().await, held.time_left()), (Ok(false), Duration::ZERO));
 }
