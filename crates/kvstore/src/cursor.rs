@@ -3,6 +3,9 @@
 //!
 //! Release 0.2.0 reads only a cluster and a map of versions, and ignores versions of shards that don't exist. So
 //! everything else is stored in that map, under numbers that no shard has.
+//!
+//! Its client also advances the versions and keeps all other entries, which would outdate a checksum. So the checksum
+//! is followed by a second entry with the same number, which replaces it when that release reads the map.
 
 use std::collections::BTreeMap;
 
@@ -19,6 +22,8 @@ const FORMAT: u8 = 1;
 const KEYS: ShardId = ShardId(u16::MAX);
 /// Place of the checksum in the encoded map.
 const CHECKSUM: ShardId = ShardId(u16::MAX - 1);
+/// Value of the entry that hides the checksum from release 0.2.0.
+const NO_CHECKSUM: u64 = 0;
 /// The cluster of a cursor without a position.
 const NO_CLUSTER: u128 = 0;
 
@@ -38,7 +43,8 @@ pub struct Cursor {
 struct Encoded {
     format: u8,
     cluster: u128,
-    entries: BTreeMap<ShardId, u64>,
+    /// Has the same encoding as a map.
+    entries: Vec<(ShardId, u64)>,
 }
 
 impl Cursor {
@@ -80,10 +86,17 @@ impl Cursor {
 
     /// Decodes a position. `None` for bytes that aren't one, or whose checksum is wrong.
     pub fn decode(bytes: &[u8]) -> Option<Cursor> {
-        let Encoded { format, cluster, mut entries } = codec::decode(bytes).ok()?;
-        let (keys, checksum) = (entries.remove(&KEYS), entries.remove(&CHECKSUM));
-        let cursor = Cursor { cluster, versions: entries, keys };
-        let is_intact = checksum.is_none_or(|checksum| checksum == cursor.checksum());
+        let Encoded { format, cluster, entries } = codec::decode(bytes).ok()?;
+        let (checksums, others): (Vec<_>, Vec<_>) =
+            entries.into_iter().partition(|(place, _)| *place == CHECKSUM);
+        let mut versions = BTreeMap::from_iter(others);
+        let keys = versions.remove(&KEYS);
+        let cursor = Cursor { cluster, versions, keys };
+        let is_intact = match checksums[..] {
+            [] | [(_, NO_CHECKSUM)] => true,
+            [(_, checksum), (_, NO_CHECKSUM)] => checksum == cursor.checksum(),
+            _ => false,
+        };
         (format == FORMAT && is_intact).then_some(cursor)
     }
 
@@ -92,9 +105,11 @@ impl Cursor {
     }
 
     fn encode_with(&self, checksum: Option<u64>) -> Vec<u8> {
-        let mut entries = self.versions.clone();
+        let mut entries = Vec::from_iter(self.versions.clone());
         entries.extend(self.keys.map(|hash| (KEYS, hash)));
-        entries.extend(checksum.map(|checksum| (CHECKSUM, checksum)));
+        if let Some(checksum) = checksum {
+            entries.extend([(CHECKSUM, checksum), (CHECKSUM, NO_CHECKSUM)]);
+        }
         codec::encode(&Encoded { format: FORMAT, cluster: self.cluster, entries })
     }
 }
@@ -109,6 +124,9 @@ fn hash_of(keys: &WatchedKeys) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// A cursor as release 0.2.0 reads it.
+    type Released = (u8, u128, BTreeMap<ShardId, u64>);
 
     fn prefix(prefix: &str) -> WatchedKeys {
         WatchedKeys::Prefix(prefix.into())
@@ -138,13 +156,21 @@ mod tests {
 
     #[test]
     fn release_0_2_0_reads_these_cursors_and_its_own_stay_valid() {
-        type Released = (u8, u128, BTreeMap<ShardId, u64>);
         let (format, cluster, versions): Released = codec::decode(&cursor().encode_checked()).unwrap();
         assert_eq!((format, cluster), (1, u128::MAX));
         assert!(cursor().versions.iter().all(|(shard, version)| versions[shard] == *version));
 
         let old = Cursor::decode(&codec::encode::<Released>(&(1, 7, cursor().versions))).unwrap();
         assert_eq!((old.is_for(&prefix("b/")), old), (None, Cursor::new(7, cursor().versions)));
+    }
+
+    #[test]
+    fn a_stored_cursor_stays_valid_when_release_0_2_0_advances_it() {
+        let mut released: Released = codec::decode(&cursor().encode_checked()).unwrap();
+        let mut advanced = cursor();
+        released.2.insert(ShardId(0), 5);
+        advanced.versions.insert(ShardId(0), 5);
+        assert_eq!(Cursor::decode(&codec::encode(&released)), Some(advanced));
     }
 
     #[test]
