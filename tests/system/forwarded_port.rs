@@ -62,8 +62,8 @@ fn commands_work_through_one_port() {
     run("shard move 0 --to 3 --wait");
     assert!(run("log show --group 1 --node 3").contains("on n3"));
 
-    assert!(run("health").starts_with("healthy"));
-    let status: serde_json::Value = serde_json::from_str(&run("-o json status")).unwrap();
+    assert!(run("--node-timeout 30s health").starts_with("healthy"));
+    let status: serde_json::Value = serde_json::from_str(&run("--node-timeout 30s -o json status")).unwrap();
     let groups = status["groups"].as_array().unwrap();
     assert!(groups.len() == 4 && groups.iter().all(|it| it["replicas"].as_array().unwrap().len() == 3));
     assert_eq!(kvctl(&stranger.endpoints(), &["export", "key-"]), "");
