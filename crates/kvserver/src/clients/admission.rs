@@ -70,6 +70,7 @@ pub(crate) fn consistency(number: i32) -> Result<ReadConsistency, Rejected> {
 
 /// Validates an encoded request.
 pub(crate) fn admit_write(shards: u16, request: Bytes) -> Result<Admitted, Rejected> {
+    check_known(shards)?;
     if request.len() > REQUEST_BYTES_MAX {
         return Err(Rejected::TooLarge("the request exceeds the size limit"));
     }
@@ -92,6 +93,12 @@ pub(crate) fn admit_write(shards: u16, request: Bytes) -> Result<Admitted, Rejec
     let traits = Traits { formats: view.op.formats(), grows: may_grow(&view.op), replaces: None };
     let about = TargetShards { shard: Some(shard), others, writes };
     Ok(Admitted { call: Call::Write { id, request, sent_at, traits }, about })
+}
+
+/// A node that joined its cluster has no shards after a start, until it has read the routing table. It must not call
+/// a request invalid for that reason, since the client wouldn't retry it.
+fn check_known(shards: u16) -> Result<(), Rejected> {
+    if shards == 0 { Err(Rejected::UnknownCluster) } else { Ok(()) }
 }
 
 /// Whether the operation may increase the size of the state.
@@ -167,6 +174,7 @@ fn checked_shard(shards: u16, shard: ShardId) -> Result<ShardId, Rejected> {
 }
 
 fn admit_read(shards: u16, query: &[u8], consistency: ReadConsistency) -> Result<Admitted, Rejected> {
+    check_known(shards)?;
     if query.len() > QUERY_BYTES_MAX {
         return Err(Rejected::TooLarge("the query exceeds the size limit"));
     }
@@ -187,6 +195,7 @@ pub(crate) fn admit_query(
     query: Query,
     consistency: ReadConsistency,
 ) -> Result<Admitted, Rejected> {
+    check_known(shards)?;
     let shard = match &query {
         Query::Get { shard, key } | Query::Ttl { shard, key } => {
             check_key(key)?;
@@ -244,6 +253,17 @@ mod tests {
     fn write(request: &Request) -> Result<Admitted, Rejected> {
         let kind = Some(v1::call::Kind::Write(codec::encode(request).into()));
         admit(SHARDS, v1::Call { id: 1, group: 1, kind, consistency: 0 })
+    }
+
+    #[test]
+    fn a_node_without_a_routing_table_calls_no_request_invalid() {
+        let get = Query::Get { shard: ShardId(1), key: b"k".to_vec().into() };
+        let refusals = [
+            admit_write(0, codec::encode(&request(1, put(1, 1))).into()).err(),
+            admit_read(0, &codec::encode(&(SCANS[0], 1_u64)), ReadConsistency::Quorum).err(),
+            admit_query(0, get, ReadConsistency::Quorum).err(),
+        ];
+        assert_eq!(refusals, [const { Some(Rejected::UnknownCluster) }; 3]);
     }
 
     #[test]

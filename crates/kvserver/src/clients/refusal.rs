@@ -35,6 +35,8 @@ pub(crate) enum Rejected {
     TooLarge(&'static str),
     /// The call is invalid.
     Invalid(&'static str),
+    /// This node doesn't know the shards of its cluster yet.
+    UnknownCluster,
     /// This node doesn't know the group.
     UnknownGroup,
     /// The transaction needs the vote of this group, which doesn't answer.
@@ -119,6 +121,7 @@ pub(crate) fn refusal_of(rejected: &Rejected) -> v1::Refusal {
         Rejected::Invalid(what) => refusal(v1::Code::Invalid, what),
         Rejected::Busy => refusal(v1::Code::Busy, "too many calls in flight"),
         Rejected::Stopping => refusal(v1::Code::Stopping, "the node is stopping"),
+        Rejected::UnknownCluster => refusal(v1::Code::NoLeader, "this node doesn't know its cluster yet"),
         Rejected::UnknownGroup => refusal(v1::Code::WrongGroup, "this node doesn't know the group"),
         Rejected::Unreachable(group) => unreachable(*group),
     }

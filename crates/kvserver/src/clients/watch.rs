@@ -75,8 +75,7 @@ pub(crate) fn begin(feeds: &Arc<Feeds>, request: Request<v1::WatchRequest>) -> R
     let context = feeds.context.clone();
     let (shards, cluster) = (context.directory.shards(), context.node.cluster());
     let Some(cluster) = cluster.filter(|_| shards > 0) else {
-        let message = "this node doesn't know its cluster yet";
-        return Err(status_of(&refusal(v1::Code::NoLeader, message, v1::Outcome::NotExecuted)));
+        return Err(status_of(&refusal_of(&Rejected::UnknownCluster)));
     };
     feeds.check_membership()?;
     // A cursor that doesn't name its keys may come from other ones.
