@@ -9,6 +9,7 @@ use textfile::Encoding;
 
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
+use crate::import::header;
 use crate::listing::{Listing, Selection, SnapshotFlags, list};
 use crate::output::{self, message, plural};
 use crate::records::{LineFormat, Record};
@@ -46,6 +47,21 @@ impl Format {
             Format::Jsonl | Format::Tsv => "",
             Format::Csv => "\u{feff}key,value\r\n",
         }
+    }
+
+    /// Puts a blank line before the first lines if a reader would mistake them for a byte order mark or a header.
+    /// Returns false if more lines are needed to decide that.
+    fn mark_beginning(self, lines: &mut Vec<u8>, is_whole: bool) -> bool {
+        let has_header = match self {
+            Format::Csv => return true,
+            Format::Jsonl => Some(false),
+            Format::Tsv => header::has_header(lines, is_whole),
+        };
+        let Some(has_header) = has_header else { return false };
+        if has_header || !lines.is_empty() && !begins_plainly(lines) {
+            lines.insert(0, b'\n');
+        }
+        true
     }
 
     fn write(self, record: &Record, to: &mut Vec<u8>) -> Result<(), Failure> {
@@ -91,14 +107,15 @@ async fn print(mut scan: Listing<'_>, args: &ExportArgs) -> Result<(), Failure> 
             lost += u64::from(ttl_ms.is_some() && args.format != Format::Jsonl);
             args.format.write(&Record { ttl_ms, ..Record::new(key, value) }, &mut lines)?;
         }
-        if std::mem::take(&mut is_first) && args.format != Format::Csv && !begins_plainly(&lines) {
-            // Readers skip a blank line, and don't take the bytes after it for a byte order mark.
-            lines.insert(0, b'\n');
+        is_first = is_first && !args.format.mark_beginning(&mut lines, false);
+        if !is_first {
+            scan.write(&mut lines, write).await?;
         }
+    }
+    if is_first {
+        args.format.mark_beginning(&mut lines, true);
         scan.write(&mut lines, write).await?;
     }
-    // Without records, this writes the header.
-    write(&lines)?;
     durable::sync_stdout()?;
     progress.finish_and_clear();
     let (records, seconds) = (progress.position(), began.elapsed().as_secs_f64());

@@ -1,12 +1,14 @@
 //! Tells headers and titles from records.
 //!
-//! `export --format tsv` writes no header, so its first line can be the record with the key `key` and the
-//! value `value`. Such a line is skipped only if `export` can't have written the text.
+//! `export --format tsv` writes no header, but its first line can be the record with the key `key` and the
+//! value `value`. In this case it begins with a blank line, and the line isn't skipped.
 
 use crate::records::{LineFormat, Record};
 
 /// Maximum number of lines above a header.
 const TITLES_MAX: usize = 20;
+/// Maximum size of the titles, the header and the row after it, in bytes.
+const DECIDING_BYTES: usize = 1 << 20;
 
 /// Whether a field is the name of a column.
 pub(super) fn is_named(field: &[u8], name: &str) -> bool {
@@ -50,8 +52,17 @@ pub(super) fn find(head: &[u8], is_marked: bool) -> Option<Header> {
     let lines = head.split(|byte| *byte == b'\n').take(TITLES_MAX + 1).zip(1..);
     let mut rows = lines.filter_map(|(line, number)| Some((split(line.trim_ascii())?, number)));
     let ((key, value), line) = rows.next()?;
-    let is_certain = names_columns(key, value) && (is_marked || !could_be_export(head));
+    let is_alone = head.ends_with(b"\n") && complete_lines(head).count() == 1;
+    let is_export = !is_marked && (is_alone || head.starts_with(b"\n")) && could_be_export(head);
+    let is_certain = names_columns(key, value) && !is_export;
     is_certain.then(|| Header { line, has_key_first: is_named(key, "key") })
+}
+
+/// Whether `import` would take one of the first lines of a tab-separated text for a header. Returns `None` if this
+/// depends on the lines that follow `head`.
+pub(crate) fn has_header(head: &[u8], is_whole: bool) -> Option<bool> {
+    let is_decided = is_whole || complete_lines(head).count() > TITLES_MAX || head.len() > DECIDING_BYTES;
+    is_decided.then(|| find(head, false).is_some())
 }
 
 /// Whether the complete lines are what `export` writes: valid records in key order, with Unix line ends.

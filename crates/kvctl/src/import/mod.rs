@@ -16,7 +16,7 @@ mod document;
 mod etcd;
 mod foreign;
 mod format;
-mod header;
+pub(crate) mod header;
 mod notes;
 mod options;
 mod parser;

@@ -120,6 +120,9 @@ fn a_certain_header_is_skipped_and_a_possible_one_is_named() {
     for text in ["key\tvalue\na\t1\n", "Key\tValue\r\na\t1\r\n", "Report\t\n\t\nkey\tvalue\na\t1\n"] {
         accepts("-", text, &[("a", "1")], "skipped the header");
     }
+    for text in ["key\tvalue\nz\t1\n", "Key\tValue\nz\t1\n", "Settings\t\nkey\tvalue\nz\t1\n"] {
+        accepts("-", text, &[("z", "1")], "skipped the header");
+    }
     accepts("f.tsv", "My report\n\nkey\tvalue\nz\t1\n", &[("z", "1")], "line 3: skipped the header");
     accepts("-", "\u{feff}key\tvalue\nz\t1\n", &[("z", "1")], "skipped the header");
     accepts("- --no-header", "key\tvalue\na\t1\n", &[("key", "value"), ("a", "1")], "");
@@ -138,8 +141,7 @@ fn a_certain_header_is_skipped_and_a_possible_one_is_named() {
 
 #[test]
 fn exported_records_are_not_taken_for_headers_or_blank_rows() {
-    accepts("-", "key\tvalue\nz\t1\n", &[("key", "value"), ("z", "1")], "--skip 1");
-    accepts("-", "Title\t\nkey\tvalue\n", &[("Title", ""), ("key", "value")], "--skip 1");
+    accepts("-", "key\tvalue\n", &[("key", "value")], "--skip 1");
     accepts("-", "\u{feff}key,value\r\nkey,value\r\n", &[("key", "value")], "looks like a header");
     for (row, value) in [(",1", "1"), (",", ""), ("\"=\"\"\"\"\",", "")] {
         accepts(

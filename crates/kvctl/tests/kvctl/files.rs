@@ -179,3 +179,21 @@ fn a_key_with_any_bytes_can_be_read_and_removed() {
     assert_eq!(run(&cluster, &["del", "--escaped", r"a\x00b", r"\xff\xfeu\x00s\x00"]).0, 0);
     assert_eq!(run(&cluster, &["scan"]).1, "");
 }
+
+#[test]
+fn an_exported_record_that_looks_like_a_header_is_imported_again() {
+    let directory = tempfile::tempdir().unwrap();
+    for (records, mark) in
+        [("key\tvalue\n", ""), ("key\tvalue\nz\t1\n", "\n"), ("Title\t\nkey\tvalue\n", "\n")]
+    {
+        let export = |cluster: &Fake| run(cluster, &["export", "--format", "tsv"]).1;
+        let (first, second) = (Fake::start(1), Fake::start(1));
+        let file = directory.path().join("records.tsv");
+        fs::write(&file, records).unwrap();
+        assert_eq!(run(&first, &["import".as_ref(), "--no-header".as_ref(), file.as_os_str()]).0, 0);
+        let exported = export(&first);
+        assert_eq!(exported, format!("{mark}{records}"));
+        assert_eq!(import(&second, directory.path(), "export.tsv", exported.as_bytes()).0, 0);
+        assert_eq!(export(&second), exported);
+    }
+}
