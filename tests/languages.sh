@@ -39,6 +39,9 @@ python3 -m venv venv
 block Python sh | PIP_DISABLE_PIP_VERSION_CHECK=1 bash -e
 block Python python >store.py
 expect Python "$(python3 store.py "$addresses")" $'hello\n1'
+pip install --quiet --disable-pip-version-check ruff==0.14.0 mypy==1.18.2
+ruff check --no-cache --line-length 120 "$root/tests/python"
+mypy --disallow-untyped-defs --ignore-missing-imports --follow-imports=skip "$root/tests/python"
 PYTHONPATH=$PWD python3 -B "$root/tests/python/watch_test.py"
 
 # Debian installs Go libraries in a GOPATH, not as modules.

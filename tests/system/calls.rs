@@ -432,9 +432,11 @@ async fn a_read_of_more_than_a_transaction_may_is_refused_before_it_costs() {
     lead(&cluster, 1, 1).await;
     lead(&cluster, 2, 2).await;
     let mut kv = kv(&cluster, 1).await;
+    let client = cluster.client().await.unwrap();
     let keys = [key_of(1, 0), key_of(1, 1), key_of(2, 0)];
     for key in &keys {
-        kv.put(put(key, vec![7; 5 * MIB])).await.unwrap();
+        // On a busy machine, so large a value can cost a group its leader. The client library waits for the next one.
+        client.put(key.as_ref(), &vec![7; 5 * MIB]).await.unwrap();
     }
     cluster.wait().quiescent().await.unwrap();
     // Two keys of the same group, which its leader can read alone, and two keys of different groups.

@@ -90,7 +90,7 @@ async fn a_full_disk_is_refused_by_name_and_ends_when_there_is_room() {
         Ok::<(), client::Error>(())
     };
     let error = tokio::time::timeout(Duration::from_secs(60), fill).await.unwrap().unwrap_err();
-    assert!(error.to_string().contains("no room on its disk"), "{error}");
+    assert!(error.to_string().contains("the disk of the leader of group 1 is full"), "{error}");
     full.heal().await.unwrap();
     client.put(b"k", b"v").await.unwrap();
     cluster.check().all().await.unwrap();
