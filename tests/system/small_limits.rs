@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::{
-    Access, Client, Dialer, ErrorKind, SnapshotOptions, Transaction, WatchKind, WatchOptions, WatchedKeys,
+    Access, ClaimOptions, Client, Dialer, ErrorKind, SnapshotOptions, Transaction, WatchKind, WatchOptions,
+    WatchedKeys,
 };
 use kvserver::config::Config;
 use testcluster::{Builder, Mode, TestCluster};
@@ -189,4 +190,32 @@ async fn large_replies_to_transactions_arent_stored() {
         kv.txn(v1::TxnRequest { then, ..Default::default() }).await.unwrap();
     }
     assert!(state_bytes(&cluster).await < LIMIT / 2);
+}
+
+#[tokio::test]
+async fn a_full_store_says_that_a_lock_is_held_and_a_candidate_waits_for_room() {
+    let cluster = simulated(small).start().await.unwrap();
+    let client = cluster.client().await.unwrap();
+    let leader = client.campaign(b"chief", b"first", ClaimOptions::default()).await.unwrap();
+    for value_bytes in [LARGE, 8 * KIB] {
+        for number in 0..1_000 {
+            if client.put(&key(value_bytes + number), &vec![7; value_bytes]).await.is_err() {
+                break;
+            }
+        }
+    }
+    let value = [b'v'; 16 * KIB];
+    let try_once =
+        async || client.campaign(b"chief", &value, ClaimOptions::default()).await.unwrap_err().kind;
+    assert_eq!(try_once().await, ErrorKind::Mismatch { version: leader.token() });
+    leader.release().await.unwrap();
+    assert_eq!(try_once().await, ErrorKind::TooLarge);
+
+    let patient = ClaimOptions { wait: Duration::from_secs(60), ..ClaimOptions::default() };
+    let make_room = async {
+        sleep(Duration::from_secs(5)).await;
+        client.delete(&key(LARGE)).await.unwrap();
+    };
+    let (elected, ()) = tokio::join!(client.campaign(b"chief", &value, patient), make_room);
+    assert!(elected.unwrap().is_held());
 }

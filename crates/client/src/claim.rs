@@ -8,6 +8,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use kvstore::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use kvstore::query::WatchedKeys;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
@@ -168,7 +169,7 @@ impl fmt::Debug for Claim {
     }
 }
 
-/// Gets a claim. Waits while another client has it, and while the cluster is unavailable.
+/// Gets a claim. Waits while another client has it, and while the cluster is unavailable or full.
 pub(crate) async fn obtain(
     client: &Client,
     name: &[u8],
@@ -185,9 +186,14 @@ pub(crate) async fn obtain(
             Ok(claim) => return Ok(claim),
             Err(error) => error,
         };
+        // A request within the limits is too large only while a node has no memory left.
+        let is_full = error.kind == ErrorKind::TooLarge
+            && name.len() <= KEY_BYTES_MAX
+            && value.len() <= VALUE_BYTES_MAX;
+        let error = if is_full { mismatch_if_taken(client, name).await.unwrap_or(error) } else { error };
         let left = wait.saturating_sub(began.elapsed());
         let is_taken = matches!(error.kind, ErrorKind::Mismatch { .. });
-        if !(is_taken || error.is_temporary()) || left.is_zero() {
+        if !(is_taken || is_full || error.is_temporary()) || left.is_zero() {
             return Err(error);
         }
         let next_chance = async move {
@@ -199,6 +205,12 @@ pub(crate) async fn obtain(
         };
         timeout(left, next_chance).await.unwrap_or(Err(error))?;
     }
+}
+
+/// A full node refuses a claim without looking at the key. Returns the error that it would have given otherwise.
+async fn mismatch_if_taken(client: &Client, name: &[u8]) -> Option<Error> {
+    let version = client.get(name, Consistency::Linearizable).await.ok()??.version;
+    Some(Error::not_executed(ErrorKind::Mismatch { version }, "another client has the lock"))
 }
 
 /// Tries once. If the caller drops the future, an attempt that still succeeds is undone.

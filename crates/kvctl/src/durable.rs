@@ -31,9 +31,10 @@ fn replace_with_mode(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
         return File::options().write(true).open(path)?.write_all(bytes);
     }
     let path = follow_links(path)?;
-    // The name is fixed, so that processes that are killed leave at most one such file behind.
+    // Each process has a name of its own, so that none renames a file that another one is still writing.
     let mut name = OsString::from(".");
-    name.extend([path.file_name().unwrap_or_default(), ".kvctl-new".as_ref()]);
+    name.push(path.file_name().unwrap_or_default());
+    name.push(format!(".kvctl-{}", std::process::id()));
     let temporary = path.with_file_name(name);
     let _absent = fs::remove_file(&temporary);
     let mut file = File::options().write(true).create_new(true).mode(mode).open(&temporary)?;
@@ -143,7 +144,7 @@ mod tests {
         fs::set_permissions(&file, fs::Permissions::from_mode(0o644)).unwrap();
         // A link in the place of the temporary file must not be followed.
         fs::write(&other, "other").unwrap();
-        symlink("other", directory.path().join(".file.kvctl-new")).unwrap();
+        symlink("other", directory.path().join(format!(".file.kvctl-{}", std::process::id()))).unwrap();
         replace(&link, b"2").unwrap();
         assert!(link.is_symlink());
         assert_eq!((fs::read(&file).unwrap(), fs::read(&other).unwrap()), (b"2".into(), b"other".into()));

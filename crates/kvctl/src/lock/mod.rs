@@ -9,6 +9,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::time::Duration;
 
 use client::{Claim, ClaimOptions, Client, Consistency, ErrorKind};
+use kvstore::limits::KEY_BYTES_MAX;
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -292,6 +293,12 @@ impl Candidate<'_> {
         let is_taken = |error: &client::Error| matches!(error.kind, ErrorKind::Mismatch { .. });
         match client.campaign(self.name, value, ClaimOptions { ttl, wait: Duration::ZERO }).await {
             Ok(claim) => return Ok(claim),
+            // The second attempt waits if the cluster is full, and fails at once if the name or the value is too long.
+            Err(error) if error.kind == ErrorKind::TooLarge && self.wait.is_some() => {
+                if !self.context.is_json() && self.name.len() <= KEY_BYTES_MAX {
+                    message(format!("{error}; waiting for room"));
+                }
+            }
             Err(error) if !is_taken(&error) => self.wait_out(error.into())?,
             Err(_) if self.wait.is_none() => {
                 return Err(self.held(client).await.hint("--wait waits until it is free"));
