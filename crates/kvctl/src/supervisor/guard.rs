@@ -107,16 +107,18 @@ fn spawn(program: &OsString, arguments: &[OsString], stdin: OwnedFd) -> io::Resu
 impl Guard {
     /// Follows orders until all processes have ended, or until `kvctl` dismisses the guard.
     async fn serve(&mut self, mut changes: ShutdownSignals, mut suspends: ShutdownSignals) {
+        let mut suspensions = 0;
         while self.enforce_deadline().await {
             let left = self.deadline.map_or(CHECK_EVERY, |deadline| deadline.saturating_sub(now()));
             let order = tokio::select! {
                 biased;
-                order = self.link.receive() => order.unwrap_or(Order::Kill),
                 () = suspends.any() => {
                     self.suspend();
+                    suspensions += 1;
                     self.link.send(Report::Suspended).await;
                     continue;
                 }
+                order = self.link.receive() => order.unwrap_or(Order::Kill),
                 () = changes.any() => continue,
                 () = sleep(left.min(CHECK_EVERY)) => continue,
             };
@@ -130,8 +132,8 @@ impl Guard {
                     }
                 }
                 Order::Suspend => self.suspend(),
-                Order::Resume if self.is_expired() => {}
-                Order::Resume => {
+                Order::Resume { suspensions: seen } if seen < suspensions || self.is_expired() => {}
+                Order::Resume { .. } => {
                     self.is_suspended = false;
                     let guards = descendants::topmost_with(ARGUMENT);
                     descendants::signal(self.group, Some(Signal::CONT), Signal::CONT, &guards);

@@ -104,6 +104,8 @@ struct Supervisor<'a> {
     phase: Phase,
     /// Completes when a suspended job may continue.
     confirmation: Option<Pin<Box<dyn Future<Output = ()> + 'a>>>,
+    /// How often the guard has reported [`Report::Suspended`].
+    suspensions: u64,
     /// When a signal first asked `kvctl` to end.
     interrupted: Option<Instant>,
     has_told_of_leftovers: bool,
@@ -137,6 +139,7 @@ pub(crate) async fn run(job: &Job<'_>, stops: &mut ShutdownSignals) -> Result<En
         passed: Vec::new(),
         phase: Phase::Running,
         confirmation: None,
+        suspensions: 0,
         interrupted: None,
         is_lost: false,
         has_told_of_leftovers: false,
@@ -216,7 +219,10 @@ impl Supervisor<'_> {
             }
             Report::Failed(error) => self.status = Some(Err(io::Error::from_raw_os_error(error))),
             Report::Stopped(signal) => self.on_stopped(Signal::from_named_raw(signal)).await,
-            Report::Suspended => self.confirm_anew(),
+            Report::Suspended => {
+                self.suspensions += 1;
+                self.confirm_anew();
+            }
             Report::Exited(status) => self.on_exited(ExitStatus::from_raw(status)).await,
             Report::Expired => (self.is_lost, self.phase) = (true, Phase::Killed),
             Report::Gone => {}
@@ -398,7 +404,7 @@ impl Supervisor<'_> {
     async fn resume(&mut self) {
         self.confirmation = None;
         self.offer_terminal();
-        self.guard.send(Order::Resume).await;
+        self.guard.send(Order::Resume { suspensions: self.suspensions }).await;
     }
 
     /// Lends the terminal if nobody else needs it. A watch keeps it, because it must receive Ctrl-C.

@@ -32,8 +32,8 @@ pub(super) enum Order {
     SignalOthers(i32),
     /// Stop all processes.
     Suspend,
-    /// Continue all processes.
-    Resume,
+    /// Continue all processes, unless the guard has sent [`Report::Suspended`] more often than `kvctl` has seen.
+    Resume { suspensions: u64 },
     /// Kill all processes.
     Kill,
     /// Exit, and leave the remaining processes alone.

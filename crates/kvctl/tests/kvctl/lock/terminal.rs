@@ -131,7 +131,8 @@ fn ctrl_z_stops_the_job_and_it_resumes_only_while_the_lock_is_held() {
     terminal.press("$LOCK & echo $! > kvctl; read go; fg\n");
     let (job, kvctl) = (terminal.job(), terminal.line("kvctl").parse().unwrap());
     terminal.press("go\n");
-    until("kvctl has the terminal", || Terminal::is_foreground(kvctl));
+    // A slow kvctl is in the foreground by the time that it learns of the start, and lends the terminal.
+    until("fg has run", || Terminal::is_foreground(kvctl) || Terminal::is_foreground(job));
     terminal.suspend(job, 1);
     terminal.press("fg\n");
     terminal.line("resumed");
