@@ -97,7 +97,7 @@ const TYPED: &[(&str, i32, &str)] = &[
     ("endpoint health", 2, "kvctl health"),
     ("snapshot save backup.db", 2, "kvctl export"),
     ("subscribe visits", 2, "kvctl watch"),
-    ("lock visits", 2, "<COMMAND>"),
+    ("lock visits", 4, "is held by"),
     ("unlock visits", 2, "kvctl lock NAME -- COMMAND"),
     ("setnx visits 1", 2, "kvctl cas --absent"),
     ("ttl visits", 0, "never expires"),

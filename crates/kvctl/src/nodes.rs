@@ -234,8 +234,8 @@ where
     Answering: Future<Output = Result<Response<T>, Status>> + Send + 'static,
 {
     let mut asked = JoinSet::new();
-    for node in nodes.iter().cloned() {
-        let (reach, ask) = (reach.clone(), ask.clone());
+    for node in nodes {
+        let (node, reach, ask) = (node.clone(), reach.clone(), ask.clone());
         asked.spawn(tokio::time::timeout(reach.within, async move {
             let node = reach.shardmaster(&node).await.ok()?;
             Some(ask(node).await.ok()?.into_inner())

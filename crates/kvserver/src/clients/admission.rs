@@ -257,7 +257,7 @@ mod tests {
 
     #[test]
     fn a_node_without_a_routing_table_calls_no_request_invalid() {
-        let get = Query::Get { shard: ShardId(1), key: b"k".to_vec().into() };
+        let get = Query::Get { shard: ShardId(1), key: b"k".to_vec() };
         let refusals = [
             admit_write(0, codec::encode(&request(1, put(1, 1))).into()).err(),
             admit_read(0, &codec::encode(&(SCANS[0], 1_u64)), ReadConsistency::Quorum).err(),
