@@ -25,6 +25,8 @@ const RESERVED_TURNS: usize = 32;
 const PAUSE_BYTES: usize = 16 << 20;
 /// Size up to which a request is received without a pause, in bytes.
 const SMALL_BYTES: usize = 16 << 10;
+/// Maximum size of a request with the prefix of its gRPC message, in bytes.
+const REQUEST_BYTES_MAX: usize = crate::CALL_BYTES_MAX + 5;
 /// Maximum size of all requests in the queue, in bytes. Only a client that interleaves many large requests reaches it.
 const QUEUED_BYTES_MAX: usize = 1 << 30;
 
@@ -66,6 +68,11 @@ impl CallQueue {
             let Ok(data) = frame?.into_data() else { continue };
             if queued.grow(data.len()) > QUEUED_BYTES_MAX {
                 return Err(busy());
+            }
+            if request.len() + data.len() > REQUEST_BYTES_MAX {
+                return Err(status_of(&refusal_of(&Rejected::TooLarge(
+                    "the request exceeds the size limit",
+                ))));
             }
             request.extend_from_slice(&data);
             if request.len() > SMALL_BYTES {
@@ -143,5 +150,12 @@ mod tests {
         assert_eq!(*queue.complete_bytes.borrow(), PAUSE_BYTES);
         assert_eq!(timeout(Duration::from_secs(60), calls.join_all()).await.unwrap(), [1 << 20; 100]);
         assert_eq!((queue.queued_bytes.load(Ordering::Relaxed), *queue.complete_bytes.borrow()), (0, 0));
+    }
+
+    #[tokio::test]
+    async fn a_request_above_the_limit_isnt_queued() {
+        let request = Body::new(axum::body::Body::from(vec![7; REQUEST_BYTES_MAX + 1]));
+        let refusal = CallQueue::new().wait(request).await.unwrap_err();
+        assert_eq!(refusal.metadata().get("synod-code").unwrap(), "TOO_LARGE");
     }
 }
