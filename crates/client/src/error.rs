@@ -63,7 +63,8 @@ impl Error {
         self.kind == ErrorKind::Unavailable && self.message.starts_with(ANOTHER_CLUSTER)
     }
 
-    /// Whether the request needs a newer release than a node runs. A retry fails until that node is upgraded.
+    /// Whether a node runs a release that can't read the request, or has never connected. A retry fails until that node
+    /// is upgraded or started.
     pub fn is_old_release(&self) -> bool {
         self.kind == ErrorKind::Unavailable && self.message.starts_with(OLD_RELEASE)
     }
@@ -77,9 +78,8 @@ impl Error {
     /// repeated, check its [`outcome`](Error::outcome).
     pub fn is_temporary(&self) -> bool {
         match self.kind {
-            ErrorKind::Unavailable => {
-                !(self.is_another_cluster() || self.is_snapshot_gone() || self.is_old_release())
-            }
+            // A node also counts as an old release until it has connected for the first time.
+            ErrorKind::Unavailable => !self.is_another_cluster() && !self.is_snapshot_gone(),
             ErrorKind::Timeout
             | ErrorKind::NoLeader
             | ErrorKind::Busy

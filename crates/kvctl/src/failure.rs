@@ -226,7 +226,7 @@ impl From<client::Error> for Failure {
         let hint = if error.is_another_cluster() {
             Some("if the cluster was restored from a backup, start kvctl again")
         } else if error.is_old_release() {
-            Some("upgrade all nodes first; see docs/upgrades.md")
+            Some("upgrade and start all nodes first; see docs/upgrades.md")
         } else if error.is_snapshot_gone() {
             Some("the output is incomplete; the same command takes a new snapshot")
         } else {

@@ -187,6 +187,7 @@ fn an_old_node_that_cannot_decode_a_request_is_named() {
 
     let error = error_of_put_with_ttl(&mut engine_on(Path::DirectToOld), invalid);
     assert!(error.is_old_release() && error.message.contains("n1 runs a release"), "{error}");
+    assert!(error.is_temporary(), "a client that waits for a lock goes on waiting");
 }
 
 #[test]
