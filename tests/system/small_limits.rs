@@ -205,8 +205,8 @@ async fn a_full_store_says_that_a_lock_is_held_and_a_candidate_waits_for_room() 
         }
     }
     let value = [b'v'; 16 * KIB];
-    let try_once =
-        async || client.campaign(b"chief", &value, ClaimOptions::default()).await.unwrap_err().kind;
+    let once = ClaimOptions { wait: Duration::ZERO, ..ClaimOptions::default() };
+    let try_once = async || client.campaign(b"chief", &value, once).await.unwrap_err().kind;
     assert_eq!(try_once().await, ErrorKind::Mismatch { version: leader.token() });
     leader.release().await.unwrap();
     assert_eq!(try_once().await, ErrorKind::TooLarge);
