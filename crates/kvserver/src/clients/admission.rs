@@ -98,7 +98,7 @@ pub(crate) fn admit_write(shards: u16, request: Bytes) -> Result<Admitted, Rejec
 /// A node that joined its cluster has no shards after a start, until it has read the routing table. It must not call
 /// a request invalid for that reason, since the client wouldn't retry it.
 fn check_known(shards: u16) -> Result<(), Rejected> {
-    if shards == 0 { Err(Rejected::UnknownCluster) } else { Ok(()) }
+    if shards == 0 { Err(Rejected::UnknownGroup) } else { Ok(()) }
 }
 
 /// Whether the operation may increase the size of the state.
@@ -165,12 +165,7 @@ fn check_key(key: &[u8]) -> Result<(), Rejected> {
 }
 
 fn checked_shard(shards: u16, shard: ShardId) -> Result<ShardId, Rejected> {
-    match shards {
-        // This node joined an existing cluster, and hasn't heard of its shards since it started.
-        0 => Err(Rejected::UnknownGroup),
-        _ if shard.0 < shards => Ok(shard),
-        _ => Err(Rejected::Invalid("no such shard")),
-    }
+    if shard.0 < shards { Ok(shard) } else { Err(Rejected::Invalid("no such shard")) }
 }
 
 fn admit_read(shards: u16, query: &[u8], consistency: ReadConsistency) -> Result<Admitted, Rejected> {
@@ -263,13 +258,7 @@ mod tests {
             admit_read(0, &codec::encode(&(SCANS[0], 1_u64)), ReadConsistency::Quorum).err(),
             admit_query(0, get, ReadConsistency::Quorum).err(),
         ];
-        assert_eq!(refusals, [const { Some(Rejected::UnknownCluster) }; 3]);
-    }
-
-    #[test]
-    fn a_node_that_knows_no_shards_yet_names_none_as_wrong() {
-        let request = codec::encode(&request(1, put(1, 1)));
-        assert_eq!(error(admit_write(0, request.into())), Rejected::UnknownGroup);
+        assert_eq!(refusals, [const { Some(Rejected::UnknownGroup) }; 3]);
     }
 
     fn read(query: &Query) -> Result<Admitted, Rejected> {
