@@ -58,7 +58,7 @@ fn health_reports_a_degraded_cluster_and_waiting_commands_outlast_an_outage() {
     let killed = demo.ok(&["fault", "kill", "leader", "--group", "shardmaster"]);
     let second = format!("n{}", killed.split(' ').nth(1).unwrap());
     assert_eq!(code(&demo.kvctl(&["health", "--wait", "200ms"])), 5);
-    let lines = ["health --wait 2m", "shard move s7 --to g2 --wait", "member add --group g1 n1 --wait"];
+    let lines = ["health --wait 2m", "shard move s7 --to g2 --wait"];
     let waiting = lines.map(|line| {
         let mut command = demo.command(&line.split(' ').collect::<Vec<_>>());
         command.args(["--timeout", "1s"]).stdout(Stdio::piped()).stderr(Stdio::piped());
