@@ -1,4 +1,4 @@
-//! The models by name, with their bounds and numbers of states. `docs/models.md` explains the bounds.
+//! The models by name, with their bounds and numbers of states. `docs/contributing/models.md` explains the bounds.
 
 use kvstore::command::{Op, Request, ShardId};
 use paxos::ids::{Sequence, Slot};

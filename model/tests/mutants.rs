@@ -1,4 +1,4 @@
-//! Every seeded bug is caught, as the table in `docs/mutants.md` says. `UPDATE_MUTANTS=1` records the table
+//! Every seeded bug is caught, as the table in `model/mutants.md` says. `UPDATE_MUTANTS=1` records the table
 //! again.
 #![cfg(feature = "mutants")]
 
@@ -67,13 +67,14 @@ fn every_bug_is_caught() {
     assert!(missed.is_empty(), "false alarms, or not caught: {missed:#?}");
     assert_eq!((said["caught"].as_u64(), said["of"].as_u64(), code), (Some(60), Some(60), Some(0)));
 
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/mutants.md");
-    let recorded = std::fs::read_to_string(&path).expect("docs/mutants.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../model/mutants.md");
+    let recorded = std::fs::read_to_string(&path).expect("model/mutants.md");
     let (head, rest) = recorded.split_once(BEGIN).expect("where the table begins");
     let (old, tail) = rest.split_once(END).expect("where the table ends");
     let fresh = table(&said);
     if std::env::var_os("UPDATE_MUTANTS").is_some() {
-        std::fs::write(&path, [head, BEGIN, &fresh, END, tail].concat()).expect("docs/mutants.md is written");
+        std::fs::write(&path, [head, BEGIN, &fresh, END, tail].concat())
+            .expect("model/mutants.md is written");
     } else {
         assert_eq!(old, fresh, "UPDATE_MUTANTS=1 records it anew");
     }

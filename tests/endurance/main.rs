@@ -1,5 +1,5 @@
 //! Long tests of locks, watches, expiry and memory limits on real processes. Each takes minutes, so all are ignored by default.
-//! `docs/testing.md` lists them with the variables that set their size.
+//! `docs/contributing/testing.md` lists them with the variables that set their size.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers, too")]
 

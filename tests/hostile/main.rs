@@ -13,8 +13,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use fuzz::corpus::hex_of;
-use fuzz::dice::Dice;
 use fuzz::mutate::mutate;
+use fuzz::rng::Rng;
 use raw::Outcome;
 use seeds::{Call, Port, calls, pages};
 use testcluster::{Mode, TestCluster, View};
@@ -50,29 +50,29 @@ fn memory() -> u64 {
 }
 
 /// Returns one to three messages, most of them mutated.
-fn messages(dice: &mut Dice, call: &Call, all: &[Call]) -> Vec<Vec<u8>> {
-    let count = if call.streams { 1 + dice.below(3) } else { 1 };
+fn messages(rng: &mut Rng, call: &Call, all: &[Call]) -> Vec<Vec<u8>> {
+    let count = if call.streams { 1 + rng.below(3) } else { 1 };
     (0..count)
         .map(|_| {
-            let from = dice.pick(&call.seeds).clone();
-            let other = dice.pick(&dice.clone().pick(all).seeds).clone();
-            match dice.below(20) {
+            let from = rng.pick(&call.seeds).clone();
+            let other = rng.pick(&rng.clone().pick(all).seeds).clone();
+            match rng.below(20) {
                 0 => from,
-                1 => vec![0xff; dice.below(200)],
-                2 => vec![b'x'; 1 << (10 + dice.below(12))],
-                _ => mutate(dice, &from, &other, &[], 1 << 20),
+                1 => vec![0xff; rng.below(200)],
+                2 => vec![b'x'; 1 << (10 + rng.below(12))],
+                _ => mutate(rng, &from, &other, &[], 1 << 20),
             }
         })
         .collect()
 }
 
 /// Sends random text to one of the ports.
-async fn say(cluster: &TestCluster, node: usize, dice: &mut Dice) {
-    let (one, other) = (*dice.pick(&pages()), *dice.pick(&pages()));
-    let bytes = mutate(dice, one.as_bytes(), other.as_bytes(), &[], 1 << 16);
+async fn say(cluster: &TestCluster, node: usize, rng: &mut Rng) {
+    let (one, other) = (*rng.pick(&pages()), *rng.pick(&pages()));
+    let bytes = mutate(rng, one.as_bytes(), other.as_bytes(), &[], 1 << 16);
     let listen = &cluster.configs()[node].listen;
     let mut stream =
-        TcpStream::connect(dice.pick(&[&listen.client, &listen.peer, &listen.http])).await.unwrap();
+        TcpStream::connect(rng.pick(&[&listen.client, &listen.peer, &listen.http])).await.unwrap();
     let _reset = stream.write_all(&bytes).await;
     let _closed = stream.shutdown().await;
     let _late = tokio::time::timeout(PATIENCE / 3, stream.read_to_end(&mut Vec::new())).await;
@@ -144,14 +144,14 @@ async fn attack(cases: u64) {
     let (before, mut most) = (memory(), 0);
     let (mut answered, mut refused, mut silent) = (0, 0, 0);
     for case in 0..cases {
-        let mut dice = Dice::of_case("node_calls", fuzz::seed(), case);
-        let node = dice.below(3);
-        if dice.chance(10) {
-            say(&cluster, node, &mut dice).await;
+        let mut rng = Rng::of_case("node_calls", fuzz::seed(), case);
+        let node = rng.below(3);
+        if rng.chance(10) {
+            say(&cluster, node, &mut rng).await;
             continue;
         }
-        let call = dice.pick(&all).clone();
-        let messages = messages(&mut dice, &call, &all);
+        let call = rng.pick(&all).clone();
+        let messages = messages(&mut rng, &call, &all);
         let link = links[node][usize::from(call.port == Port::Peer)].clone();
         let sent: Vec<String> = messages.iter().map(|bytes| hex_of(bytes)).collect();
         match raw::call(link, call.path, messages, PATIENCE).await {

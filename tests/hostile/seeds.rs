@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use kvstore::backup::RestoreCommand;
+use kvstore::cluster_snapshot::{ClusterSnapshotCommand, ClusterSnapshotId, ClusterSnapshotQuery};
 use kvstore::command::{Op, Request, ShardId};
-use kvstore::cut::{CutCommand, CutId, CutQuery};
 use kvstore::entry::{GroupCommand, GroupRequest};
 use kvstore::handoff::HandoffCommand;
 use kvstore::key::shard_of;
@@ -252,9 +252,12 @@ fn snapshots() -> Vec<Call> {
     use v1::snapshot_call_request::Kind;
     let command = |command: GroupCommand| Kind::Command(codec::encode(&command).into());
     let kinds = [
-        command(GroupCommand::Cut(CutCommand::Keep(CutId(7)))),
-        command(GroupCommand::Restore(RestoreCommand::Load { backup: CutId(7), part: Box::default() })),
-        Kind::Query(codec::encode(&(CutId(7), CutQuery::Summary)).into()),
+        command(GroupCommand::Cut(ClusterSnapshotCommand::Keep(ClusterSnapshotId(7)))),
+        command(GroupCommand::Restore(RestoreCommand::Load {
+            backup: ClusterSnapshotId(7),
+            part: Box::default(),
+        })),
+        Kind::Query(codec::encode(&(ClusterSnapshotId(7), ClusterSnapshotQuery::Summary)).into()),
     ];
     let submit =
         |kind| v1::SnapshotCallRequest { cluster: Bytes::new(), group: 1, generation: 1, kind: Some(kind) };

@@ -1,4 +1,4 @@
-//! Tests of real `kvserver` processes with real faults. Each file is a kind of fault. `docs/testing.md` lists
+//! Tests of real `kvserver` processes with real faults. Each file is a kind of fault. `docs/contributing/testing.md` lists
 //! the tests and what must hold.
 //!
 //! Environment variables set the length of the tests. The defaults are short.

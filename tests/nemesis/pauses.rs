@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::{Client, Consistency, TxnOp, TxnReply, TxnResult};
-use history::{History, Operation, Outcome, alone, judge};
+use history::{History, Operation, Outcome, alone};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 use testcluster::Recorder;
@@ -145,7 +145,7 @@ fn one_pause(
     until("writes after the pause", SOON, || (round.written() > written + 3).then_some(()));
     stop.send_replace(true);
     working.into_iter().for_each(|work| runtime.block_on(work).unwrap());
-    if let Err(wrong) = judge(&round.recorder.history()).ordered() {
+    if let Err(wrong) = history::check(&round.recorder.history()).ordered() {
         panic!("P7: a stale read at node {leader} after {pause:?}, round {number}: {wrong}");
     }
     told
@@ -207,5 +207,7 @@ fn a_stale_read_would_be_noticed() {
     };
     let stale = Operation::get(1, 30, 40, b"k", Some(b"1".to_vec()));
     let operations = vec![put(0, b"1"), put(10, b"2"), stale];
-    judge(&History { operations, ..History::default() }).ordered().unwrap_or_else(|_| panic!("no order"));
+    history::check(&History { operations, ..History::default() })
+        .ordered()
+        .unwrap_or_else(|_| panic!("no order"));
 }

@@ -144,7 +144,7 @@ impl Load {
     }
 }
 
-/// `KEYS` and `BEFORE_SECONDS` make it a measurement, see `docs/benchmarks.md`.
+/// `KEYS` and `BEFORE_SECONDS` make it a measurement, see `docs/explanation/performance.md`.
 #[test]
 fn a_backup_under_load_is_one_moment_and_comes_back_in_a_larger_cluster() {
     let (dir, runtime, addresses) = (tempfile::tempdir().unwrap(), runtime(), addresses(5));

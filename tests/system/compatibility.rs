@@ -1,7 +1,7 @@
 //! Tests compatibility with earlier releases: their data can be opened without loss, scripts get the same JSON and
 //! exit codes, and their clients and nodes can communicate with those of this build.
 //!
-//! The answers of each release are recorded in `tests/released/`. Add new calls at the end of [`CALLS`], and record
+//! The answers of each release are recorded in `tests/fixtures/releases/`. Add new calls at the end of [`CALLS`], and record
 //! them with the previous release: `RECORD_RELEASE=1 cargo test --workspace --test system scripts_get`.
 
 mod data;

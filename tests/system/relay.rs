@@ -166,7 +166,7 @@ async fn clients_of_one_node_are_linearizable_under_faults() {
         let (end, mut clients) = (Instant::now() + Duration::from_secs(12), JoinSet::new());
         for number in 0..3 {
             let client = cluster.recorder().wrap(network.client(number).await);
-            let mut random = cluster.luck(&format!("client {number}"));
+            let mut random = cluster.rng(&format!("client {number}"));
             clients.spawn(async move {
                 let mut done = 0;
                 while Instant::now() < end {
@@ -183,7 +183,7 @@ async fn clients_of_one_node_are_linearizable_under_faults() {
                 done
             });
         }
-        let mut random = cluster.luck("faults");
+        let mut random = cluster.rng("faults");
         while Instant::now() < end {
             // The node behind the port is among the victims, and so are the leaders.
             let fault = match random.below(3) {

@@ -1,4 +1,4 @@
-//! Replaces nodes of real processes under load, while processes are killed. `docs/testing.md` lists the variables that
+//! Replaces nodes of real processes under load, while processes are killed. `docs/contributing/testing.md` lists the variables that
 //! set the size of these runs.
 
 use std::io::read_to_string;

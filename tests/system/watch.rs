@@ -202,12 +202,12 @@ async fn watchers_under_faults(seed: u64) {
         watchers.push((keys, seen, task));
     }
     let meanwhile = async {
-        let mut luck = cluster.luck("faults");
+        let mut rng = cluster.rng("faults");
         cluster.join(3).await?;
         for round in 0..8 {
-            let fault = cluster.any_fault(&mut luck).await?;
+            let fault = cluster.any_fault(&mut rng).await?;
             println!("{fault}");
-            tokio::time::sleep(Duration::from_millis(luck.between(200, 3_000))).await;
+            tokio::time::sleep(Duration::from_millis(rng.between(200, 3_000))).await;
             fault.heal().await?;
             if round == 4 {
                 cluster.leave(1).await?;

@@ -15,8 +15,8 @@ struct Modules {
 }
 
 impl Modules {
-    fn of(tree: &Tree, name: &str) -> Modules {
-        let source = format!("crates/{name}/src/");
+    fn of(tree: &Tree, folder: &str) -> Modules {
+        let source = format!("{folder}/src/");
         let mut modules = Modules::default();
         for (path, text) in tree.ending(".rs").filter(|(path, _)| !path.contains("tests")) {
             let Some(path) = path.strip_prefix(&source) else { continue };
@@ -162,7 +162,7 @@ fn modules_that_import_each_other_are_noticed() {
         let root = ("crates/paxos/src/lib.rs", "mod a;\nmod b;\npub use a::{\n    c::D,\n    A,\n};\n");
         let child = ("crates/paxos/src/a/c.rs", "use super::A;\npub struct D;\n");
         let files = [root, child, ("crates/paxos/src/a/mod.rs", a), ("crates/paxos/src/b.rs", b)];
-        circles(&Tree::of(&files), "paxos").len()
+        circles(&Tree::of(&files), "crates/paxos").len()
     };
     let a = "mod c;\nuse std::{fmt, io};\nuse c::D;\nuse crate::b::{self, B as E};\n";
     for one_way in [

@@ -90,7 +90,7 @@ fn a_leak_in_the_seam_is_noticed() {
 
 /// Finds shipped crates that depend on simulation code.
 fn simulating(tree: &Tree) -> Vec<String> {
-    let may = ["crates/simulated/", "crates/testcluster/", "crates/testkit/", "tests/"];
+    let may = ["testing/simulated/", "crates/testcluster/", "testing/testkit/", "tests/"];
     let manifests = tree.ending("Cargo.toml").filter(|(path, _)| !begins_with_any(path, &may));
     let named = manifests.filter(|(path, text)| *path != "Cargo.toml" && text.contains("simulated"));
     named.map(|(path, _)| format!("{path}: what ships doesn't depend on simulated")).collect()

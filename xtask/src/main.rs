@@ -67,7 +67,7 @@ const VERBS: &[Verb] = &[
 ];
 
 const REPLAY: &str = "\
-Kinds, as described in docs/testing.md:
+Kinds, as described in docs/contributing/testing.md:
   schedule SEED          a random schedule of one group, with its trace
   moves SEED             a random script of shard moves
   transactions SEED      a random script of transactions

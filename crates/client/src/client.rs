@@ -95,10 +95,10 @@ impl Client {
             return Err(Error::not_executed(ErrorKind::Invalid, "no endpoint was given"));
         }
         options.access.check()?;
-        let mut luck: StdRng = options.seed.map_or_else(rand::make_rng, StdRng::seed_from_u64);
-        let session = options.session.unwrap_or_else(|| (ClientId(luck.random()), Sequence(1)));
+        let mut rng: StdRng = options.seed.map_or_else(rand::make_rng, StdRng::seed_from_u64);
+        let session = options.session.unwrap_or_else(|| (ClientId(rng.random()), Sequence(1)));
         let (timeout, endpoints) = (options.timeout, options.endpoints.clone());
-        let engine = Engine::new(options, session, luck.random(), Instant::now());
+        let engine = Engine::new(options, session, rng.random(), Instant::now());
         let client = Client { connection: Arc::new(Connection::open(engine)) };
         match tokio::time::timeout(timeout, client.ready(endpoints.len())).await {
             Ok(Ok(())) => Ok(client),

@@ -137,7 +137,7 @@ pub use client::{Client, Number, Versioned, Written};
 pub use error::{Error, ErrorKind, Outcome};
 pub use expiry::{KeyExpiry, Ttl};
 pub use kvstore::backup::{Header as BackupHeader, Part as BackupPart, Position as BackupPosition};
-pub use kvstore::cut::Entry as SnapshotEntry;
+pub use kvstore::cluster_snapshot::Entry as SnapshotEntry;
 pub use kvstore::query::WatchedKeys;
 pub use kvstore::txn::{FirstCondition as Condition, Relation, TxnError, TxnOp, TxnReply, TxnResult};
 pub use options::{ClientOptions, Consistency, Cursors, ScanOptions};

@@ -28,7 +28,7 @@ mod spec;
 mod tests;
 mod window;
 
-/// Default step limit of [`judge`]. A search that reaches it takes some minutes, and 2 GB of memory if nearly
+/// Default step limit of [`check`]. A search that reaches it takes some minutes, and 2 GB of memory if nearly
 /// all steps fail.
 pub const STEPS: u64 = 10_000_000;
 
@@ -171,12 +171,24 @@ impl fmt::Display for Window {
 }
 
 /// Checks a history with at most [`STEPS`] steps.
+pub fn check(history: &History) -> Verdict {
+    check_within(history, STEPS)
+}
+
+/// The former name of [`check`].
+#[deprecated(since = "0.3.0", note = "use `check`")]
 pub fn judge(history: &History) -> Verdict {
-    judge_within(history, STEPS)
+    check(history)
+}
+
+/// The former name of [`check_within`].
+#[deprecated(since = "0.3.0", note = "use `check_within`")]
+pub fn judge_within(history: &History, steps: u64) -> Verdict {
+    check_within(history, steps)
 }
 
 /// Checks a history with at most `steps` steps over all parts.
-pub fn judge_within(history: &History, steps: u64) -> Verdict {
+pub fn check_within(history: &History, steps: u64) -> Verdict {
     let parts = part::split(history);
     let mut figures = Figures { parts: parts.len(), ..Figures::default() };
     for part in &parts {

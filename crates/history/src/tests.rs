@@ -3,7 +3,7 @@
 use kvstore::txn::{FirstCondition as Condition, Relation, TxnError, TxnOp, TxnReply, TxnResult};
 
 use super::drawn::{self, Kind, Shape};
-use super::{Compare, Figures, History, Operation, Outcome, Txn, Verdict, alone, judge, judge_within};
+use super::{Compare, Figures, History, Operation, Outcome, Txn, Verdict, alone, check, check_within};
 use crate::prng::Prng;
 
 /// A client and the times of its operation: `(client, called, answered)`.
@@ -78,7 +78,7 @@ fn put_all(time: Time, pairs: &[(&str, &str)]) -> Operation {
 }
 
 fn right(history: &History) {
-    if let Err(wrong) = judge(history).ordered() {
+    if let Err(wrong) = check(history).ordered() {
         panic!("{wrong}");
     }
 }
@@ -86,7 +86,7 @@ fn right(history: &History) {
 /// Asserts that there is no valid order, and that the window contains exactly the operations of these
 /// clients.
 fn wrong(history: &History, clients: &[u64]) -> String {
-    match judge(history) {
+    match check(history) {
         Verdict::Violation(window) => {
             let mut shown: Vec<u64> = window.operations.iter().map(|op| op.client).collect();
             shown.sort_unstable();
@@ -267,7 +267,7 @@ fn one_fault_in_a_long_history_gives_a_small_window() {
             let number: i64 = String::from_utf8_lossy(found).parse().expect("a number");
             *found = (number + by).to_string().into_bytes();
         }
-        match judge(&changed) {
+        match check(&changed) {
             Verdict::Violation(window) => assert!(window.operations.len() <= 30, "{window}"),
             other => panic!("{other:?}"),
         }
@@ -279,7 +279,7 @@ fn balances_are_explained_although_most_transfers_were_never_answered() {
     let shape = Shape { kind: Kind::Bank, operations: 100, clients: 5, keys: 2, values: 0, unknown: 600 };
     for seed in 0..40 {
         let drawn = drawn::history(&mut Prng::new(seed), shape);
-        let judged = judge_within(&drawn, 50_000).ordered();
+        let judged = check_within(&drawn, 50_000).ordered();
         assert!(judged.is_ok(), "seed {seed}: {judged:?}");
     }
 }
@@ -288,7 +288,7 @@ fn balances_are_explained_although_most_transfers_were_never_answered() {
 fn a_search_that_takes_too_long_is_no_success() {
     let shape = Shape { kind: Kind::Lists, operations: 100, clients: 5, keys: 1, values: 0, unknown: 0 };
     let drawn = drawn::history(&mut Prng::new(1), shape);
-    let verdict = judge_within(&drawn, 50);
+    let verdict = check_within(&drawn, 50);
     assert!(matches!(verdict, Verdict::Undecided(Figures { steps: 50, .. })), "{verdict:?}");
     assert!(verdict.ordered().is_err_and(|words| words.contains("50 steps")));
 }

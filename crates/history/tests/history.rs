@@ -3,7 +3,7 @@
 
 use history::drawn::{self, Kind, Map, Shape};
 use history::prng::Prng;
-use history::{History, Operation, Outcome, Verdict, judge};
+use history::{History, Operation, Outcome, Verdict, check};
 use kvstore::txn::{TxnReply, TxnResult};
 
 fn shape(prng: &mut Prng, kind: Kind, operations: usize) -> Shape {
@@ -18,7 +18,7 @@ fn shape(prng: &mut Prng, kind: Kind, operations: usize) -> Shape {
 }
 
 fn is_ordered(history: &History, what: &str) -> bool {
-    match judge(history) {
+    match check(history) {
         Verdict::Ordered(_) => true,
         Verdict::Violation(_) => false,
         Verdict::Undecided(figures) => panic!("{what}: undecided after {figures:?}"),
@@ -32,7 +32,7 @@ fn what_happened_one_by_one_can_be_ordered() {
         let kind = *prng.pick(&[Kind::Registers, Kind::Transactions, Kind::Bank]);
         let shape = shape(prng, kind, 120);
         let history = drawn::history(prng, shape);
-        if let Err(wrong) = judge(&history).ordered() {
+        if let Err(wrong) = check(&history).ordered() {
             panic!("seed {seed}: {wrong}");
         }
     }

@@ -226,7 +226,7 @@ impl From<client::Error> for Failure {
         let hint = if error.is_another_cluster() {
             Some("if the cluster was restored from a backup, start kvctl again")
         } else if error.is_old_release() {
-            Some("upgrade and start all nodes first; see docs/upgrades.md")
+            Some("upgrade and start all nodes first; see docs/how-to/upgrade.md")
         } else if error.is_snapshot_gone() {
             Some("the output is incomplete; the same command takes a new snapshot")
         } else {
@@ -282,7 +282,7 @@ fn hint_of(kind: ErrorKind, outcome: Outcome) -> Option<&'static str> {
             Some("is the cluster running, and are the --endpoints right? `kvctl demo` starts one")
         }
         (ErrorKind::NotAuthenticated, _) => {
-            Some("check --token-file, --cacert, --cert and --key; see docs/operations.md")
+            Some("check --token-file, --cacert, --cert and --key; see docs/how-to/install.md")
         }
         (ErrorKind::Timeout | ErrorKind::NoLeader, _) => Some("`kvctl status` shows which replicas are up"),
         (ErrorKind::Busy, _) => Some("try again later, or with a longer --timeout"),

@@ -112,7 +112,7 @@ impl Listing<'_> {
         let page = std::mem::take(page);
         match self {
             Listing::Live(_) => write(&page),
-            Listing::Snapshot { .. } => output::beside(move || write(&page)).await,
+            Listing::Snapshot { .. } => output::write_in_background(move || write(&page)).await,
         }
     }
 }

@@ -93,7 +93,7 @@ pub(crate) fn message_raw(text: &str) {
 
 /// Writes in a background thread, because the reader of the output may block while signals must still be
 /// handled. If the future is dropped, the thread continues, but it doesn't keep the process alive.
-pub(crate) async fn beside(
+pub(crate) async fn write_in_background(
     write: impl FnOnce() -> Result<(), Failure> + Send + 'static,
 ) -> Result<(), Failure> {
     let (sender, written) = tokio::sync::oneshot::channel();
@@ -105,8 +105,8 @@ pub(crate) async fn beside(
 }
 
 /// Writes a message line to stderr, but waits only briefly if its reader is slow.
-pub(crate) async fn message_beside(text: String) {
-    let written = beside(move || {
+pub(crate) async fn message_in_background(text: String) {
+    let written = write_in_background(move || {
         message(text);
         Ok(())
     });

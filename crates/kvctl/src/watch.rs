@@ -252,7 +252,9 @@ async fn follow(
         let (shown, failed) = with_ready_events(&event, watch, &mut left, line).await;
         let is_json = context.is_json();
         let written =
-            output::beside(move || if is_json { output::data(&shown) } else { output::text(&shown) });
+            output::write_in_background(
+                move || if is_json { output::data(&shown) } else { output::text(&shown) },
+            );
         tokio::select! {
             biased;
             () = signals.any() => return Err(Failure::silent(Exit::Interrupted)),

@@ -2,14 +2,14 @@
 
 import { html, nothing } from "/vendor/lit-html/lit-html.js";
 import { app } from "./control.js";
-import { holds, SLOT } from "./holds.js";
-import { said } from "./said.js";
+import { holds, SLOT } from "./replica-logs.js";
+import { said } from "./sequence-diagram.js";
 import { cut, duration, entered, focused, icon, isLarge, short, tint } from "./shapes.js";
 import { logTable } from "./tables.js";
 import { act } from "./try.js";
 
 /** @import { ClientRow, Life, ReplicaRow } from "/picture" */
-/** @import { Frame } from "./said.js" */
+/** @import { Frame } from "./sequence-diagram.js" */
 
 /** Width of the first column; app.css has the same. */
 const WHO = 212;

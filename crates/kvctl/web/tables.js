@@ -2,7 +2,7 @@
 
 import { html, nothing } from "/vendor/lit-html/lit-html.js";
 import { app } from "./control.js";
-import { STATES } from "./holds.js";
+import { STATES } from "./replica-logs.js";
 import { count, cut, duration, focused, short } from "./shapes.js";
 
 /** @import { Life, Minute } from "/picture" */

@@ -18,11 +18,11 @@ use crate::command::{BusyReason, NOBODY, Op, Refusal, Reply, Request, is_group_r
 use crate::entry::{GroupCommand, GroupRequest};
 use crate::handoff::NotServing;
 use crate::limits::HISTORY_BYTES_MAX;
-use crate::query::{Answer, LARGE_BYTES, News, Query};
+use crate::query::{Answer, LARGE_BYTES, Query, ShardChanges};
 use crate::session::{Context, Head};
 use crate::store::Store;
 use crate::txn::{Parked, Step, TxnDuty};
-use crate::{backup, cut, expiry, handoff, scan, snapshot, txn, watch};
+use crate::{backup, cluster_snapshot, expiry, handoff, scan, snapshot, txn, watch};
 
 /// How often the store checks for requests that have waited too long for a lock, in ms of log time.
 const EXPIRE_EVERY_MS: u64 = 100;
@@ -88,7 +88,7 @@ impl Store {
         if view.tick.is_some() {
             expiry::remove_expired(self);
             watch::end_histories(self, led_ms_before);
-            cut::end_overdue(self);
+            cluster_snapshot::end_overdue(self);
         }
     }
 }
@@ -128,7 +128,7 @@ fn apply_group_request(store: &mut Store, bytes: &[u8], formats: Formats, step: 
             watch::trim(store, &through);
             Reply::Acked
         }
-        GroupCommand::Cut(command) => Reply::Cut(cut::apply(store, command)),
+        GroupCommand::Cut(command) => Reply::Cut(cluster_snapshot::apply(store, command)),
         GroupCommand::Restore(command) => Reply::Restore(Box::new(backup::apply(store, command))),
     };
     step.reply(id, reply);
@@ -307,14 +307,18 @@ impl StateMachine for Store {
             Query::Txns => Answer::Txns(self.txns()),
             Query::Changes { shards, keys, previous, keys_only } => match self.visible() {
                 Some(state) => watch::changes(state, shards, keys, *previous, keys_only.as_ref()),
-                None => Answer::Changes(shards.iter().map(|(shard, _)| (*shard, News::Behind)).collect()),
+                None => {
+                    Answer::Changes(shards.iter().map(|(shard, _)| (*shard, ShardChanges::Behind)).collect())
+                }
             },
             Query::State { shard, keys, after } => match self.visible() {
                 Some(state) => scan::state(state, *shard, keys, after.as_deref()),
                 None => Answer::Awaiting { shard: *shard },
             },
             Query::CutCount => Answer::CutCount(self.cuts.count()),
-            Query::InCut(id, query) => cut::read(self, *id, query).map_or(Answer::Invalid, Answer::InCut),
+            Query::InCut(id, query) => {
+                cluster_snapshot::read(self, *id, query).map_or(Answer::Invalid, Answer::InCut)
+            }
         }
     }
 

@@ -15,7 +15,7 @@ use paxos::rsm::state_machine::RequestId;
 use shardmaster::ids::Owner;
 use shardmaster::orders::Report;
 
-use crate::cut::CutReply;
+use crate::cluster_snapshot::ClusterSnapshotReply;
 use crate::key::shard_of;
 use crate::limits::{Limits, TTL_MS_MAX};
 use crate::txn::{Conflict, Txn, TxnAnswer, TxnError, TxnReply};
@@ -277,7 +277,7 @@ pub enum Reply {
         exists: bool,
     },
     /// To a command about a cut.
-    Cut(CutReply),
+    Cut(ClusterSnapshotReply),
     /// To a command of a restore.
     Restore(Box<RestoreReply>),
 }

@@ -36,7 +36,7 @@ pub(crate) enum Table {
     /// The led time of the group, and the shard time of its copies.
     Time = 11,
     /// The histories of watched shards.
-    History = 12,
+    Changelog = 12,
     /// The cuts of the group, and the backup that it was restored from.
     Cuts = 13,
 }

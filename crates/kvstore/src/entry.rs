@@ -12,8 +12,8 @@ use paxos::rsm::state_machine::RequestId;
 use shardmaster::ids::ShardId;
 
 use crate::backup::RestoreCommand;
+use crate::cluster_snapshot::ClusterSnapshotCommand;
 use crate::command::MARK;
-use crate::cut::CutCommand;
 use crate::handoff::HandoffCommand;
 use crate::txn::TxnCommand;
 
@@ -45,7 +45,7 @@ pub enum GroupCommand {
         previous: bool,
     },
     /// From a node that takes a cut, or whose client reads one.
-    Cut(CutCommand),
+    Cut(ClusterSnapshotCommand),
     /// From a node whose client restores a backup.
     Restore(RestoreCommand),
     /// From a node that lacks memory or disk space for the histories: drops the changes of each of these shards through

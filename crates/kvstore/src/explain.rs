@@ -10,8 +10,8 @@ use shardmaster::command::Command;
 use shardmaster::ids::SHARDMASTER;
 
 use crate::backup::RestoreCommand;
+use crate::cluster_snapshot::ClusterSnapshotCommand;
 use crate::command::{NOBODY, Op, Request, is_group_request};
-use crate::cut::CutCommand;
 use crate::entry::{GroupCommand, GroupRequest};
 use crate::handoff::{HandoffCommand, Item};
 use crate::txn::{Decision, Txn, TxnCommand, TxnOp};
@@ -214,10 +214,10 @@ fn group_line(request: &[u8]) -> String {
         GroupCommand::Txn(command) => txn_line(&command),
         GroupCommand::Watch { shards, .. } => format!("watch {} shards", shards.len()),
         GroupCommand::TrimHistories(shards) => format!("trim the histories of {} shards", shards.len()),
-        GroupCommand::Cut(CutCommand::Close { id, .. }) => format!("snapshot {id}: close"),
-        GroupCommand::Cut(CutCommand::Open(id)) => format!("snapshot {id}: open"),
-        GroupCommand::Cut(CutCommand::Keep(id)) => format!("snapshot {id}: keep"),
-        GroupCommand::Cut(CutCommand::Release(id)) => format!("snapshot {id}: release"),
+        GroupCommand::Cut(ClusterSnapshotCommand::Close { id, .. }) => format!("snapshot {id}: close"),
+        GroupCommand::Cut(ClusterSnapshotCommand::Open(id)) => format!("snapshot {id}: open"),
+        GroupCommand::Cut(ClusterSnapshotCommand::Keep(id)) => format!("snapshot {id}: keep"),
+        GroupCommand::Cut(ClusterSnapshotCommand::Release(id)) => format!("snapshot {id}: release"),
         GroupCommand::Restore(RestoreCommand::Begin { backup, .. }) => format!("restore {backup}: begin"),
         GroupCommand::Restore(RestoreCommand::Load { backup, part }) => {
             let last = if part.last { ", the last" } else { "" };

@@ -34,16 +34,16 @@
 mod apply;
 pub mod backup;
 mod btree;
+mod changelog;
+pub mod cluster_snapshot;
 pub mod command;
 pub mod cursor;
-pub mod cut;
 mod digest;
 pub mod entry;
 mod expiry;
 pub mod explain;
 pub mod genesis;
 pub mod handoff;
-mod history;
 pub mod key;
 pub mod limits;
 pub mod machine;

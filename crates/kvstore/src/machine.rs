@@ -42,7 +42,7 @@ pub enum Query {
     Store(query::Query),
     /// A client's query for a store on this node. If the value is large, the answer contains only its size,
     /// so that the client's request can wait until there is room for the value.
-    Weighed(query::Query),
+    SizeLimited(query::Query),
     /// A query that takes long, which another thread answers. For a large value, this is the second query.
     Large(query::Query),
     /// A query for a store on this node, from its leader: the number of bytes in the votes that an attempt
@@ -59,7 +59,7 @@ pub enum Answer {
     Master(shardmaster::query::Answer),
     /// From a store.
     Store(query::Answer),
-    /// To [`Query::Weighed`] if the value is large. It can be read with [`Query::Large`].
+    /// To [`Query::SizeLimited`] if the value is large. It can be read with [`Query::Large`].
     Large {
         /// The query.
         query: query::Query,
@@ -92,7 +92,7 @@ impl Query {
             Query::Master(query) => codec::encode(query),
             Query::Store(query) => codec::encode(query),
             // These queries are never sent to another node.
-            Query::Weighed(_) | Query::Large(_) | Query::ReadSoFar(_) | Query::Histories => Vec::new(),
+            Query::SizeLimited(_) | Query::Large(_) | Query::ReadSoFar(_) | Query::Histories => Vec::new(),
         }
     }
 
@@ -181,7 +181,7 @@ impl StateMachine for Machine {
 
     fn is_blocked(&self, query: &Query, waits_already: bool) -> bool {
         match (self, query) {
-            (Machine::Store(store), Query::Store(query) | Query::Weighed(query)) => {
+            (Machine::Store(store), Query::Store(query) | Query::SizeLimited(query)) => {
                 store.is_blocked(query, waits_already)
             }
             _ => false,
@@ -231,7 +231,7 @@ impl StateMachine for Machine {
     fn is_long(query: &Query) -> bool {
         match query {
             Query::Master(query) => Master::is_long(query),
-            Query::Store(query) | Query::Weighed(query) => Store::is_long(query),
+            Query::Store(query) | Query::SizeLimited(query) => Store::is_long(query),
             Query::Large(_) => true,
             Query::ReadSoFar(_) | Query::Histories => false,
         }
@@ -240,7 +240,7 @@ impl StateMachine for Machine {
     fn prefetch(&self, queries: &mut dyn Iterator<Item = &Query>) {
         if let Machine::Store(store) = self {
             store.prefetch(&mut queries.filter_map(|query| match query {
-                Query::Store(query) | Query::Weighed(query) => Some(query),
+                Query::Store(query) | Query::SizeLimited(query) => Some(query),
                 Query::Master(_) | Query::Large(_) | Query::ReadSoFar(_) | Query::Histories => None,
             }));
         }
@@ -251,7 +251,7 @@ impl StateMachine for Machine {
             (Machine::Master(master), Query::Master(query)) => Answer::Master(master.query(query)),
             (Machine::Store(store), Query::Store(query)) => Answer::Store(store.query(query)),
             (Machine::Store(store), Query::Large(query)) => Answer::Store(store.query_again(query)),
-            (Machine::Store(store), Query::Weighed(query)) => match store.weigh(query) {
+            (Machine::Store(store), Query::SizeLimited(query)) => match store.weigh(query) {
                 Ok(answer) => Answer::Store(answer),
                 Err(bytes) => Answer::Large { query: query.clone(), bytes },
             },
@@ -263,7 +263,7 @@ impl StateMachine for Machine {
             (
                 Machine::Master(_),
                 Query::Store(_)
-                | Query::Weighed(_)
+                | Query::SizeLimited(_)
                 | Query::Large(_)
                 | Query::ReadSoFar(_)
                 | Query::Histories,

@@ -3,9 +3,9 @@
 use bincode::{Decode, Encode};
 use shardmaster::ids::{Epoch, GroupRef, Owner, ShardId};
 
-use crate::cut::{CutAnswer, CutId, CutQuery};
+pub use crate::changelog::{Change, ChangeKind, KeyFilter};
+use crate::cluster_snapshot::{ClusterSnapshotAnswer, ClusterSnapshotId, ClusterSnapshotQuery};
 use crate::handoff::{HandoffCommand, Position, Pulled};
-pub use crate::history::{Change, ChangeKind, KeyFilter};
 use crate::key::{has_prefix, shard_of, shard_of_prefix};
 use crate::txn::{TxnDuty, TxnStatus};
 
@@ -100,7 +100,7 @@ pub enum Query {
     /// How often the group was closed for a cut.
     CutCount,
     /// Reads the group's part of a cut.
-    InCut(CutId, Box<CutQuery>),
+    InCut(ClusterSnapshotId, Box<ClusterSnapshotQuery>),
     /// A sample of what clients have going on in this group, for display.
     Activity,
 }
@@ -203,7 +203,7 @@ pub enum Answer {
         ttls: Vec<(Vec<u8>, u64)>,
     },
     /// To `Changes`, in the order of the request. Shards for which there was no room are left out.
-    Changes(Vec<(ShardId, News)>),
+    Changes(Vec<(ShardId, ShardChanges)>),
     /// To `State`.
     State {
         /// The revision of the shard: all changes through this version are in the pairs.
@@ -216,13 +216,13 @@ pub enum Answer {
     /// To `CutCount`.
     CutCount(u64),
     /// To `InCut`.
-    InCut(CutAnswer),
+    InCut(ClusterSnapshotAnswer),
     /// To `Activity`.
     Activity {
         /// A few keys that expire, beginning with the next one.
         expiring: Vec<ExpiringKey>,
         /// The cuts that the group keeps.
-        cuts: Vec<CutId>,
+        cuts: Vec<ClusterSnapshotId>,
     },
 }
 
@@ -241,7 +241,7 @@ pub struct ExpiringKey {
 
 /// What happened in a watched shard.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum News {
+pub enum ShardChanges {
     /// All changes of the requested keys after the requested version.
     Changes {
         /// The last version that the changes cover.

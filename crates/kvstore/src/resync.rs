@@ -5,7 +5,7 @@
 
 use paxos::mutants::{self, Mutant};
 
-use crate::history::Change;
+use crate::changelog::Change;
 
 /// The revisions of a shard's pages.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]

@@ -11,10 +11,10 @@ use paxos::mutants::{self, Mutant};
 use shardmaster::ids::ShardId;
 
 use crate::btree::{Pairs, Slot, Value};
+use crate::changelog::{Change, ChangeKind, Changelog, Previous, Recorded};
 use crate::command::{Op, Reply, Request, number};
 use crate::digest::{StateDigest, Table, halves, hash_numbers, hash_pair, pair_bytes};
 use crate::handoff::Item;
-use crate::history::{Change, ChangeKind, History, Previous, Recorded};
 use crate::session::{Context, Head, Row, SWEEP_STEPS, Sessions, Sweep};
 use crate::txn::{Expiry, Txns};
 
@@ -42,7 +42,7 @@ pub(crate) struct Data {
     pub(crate) revision: u64,
     /// The recent changes, while somebody watches the shard. They aren't part of what a move compares, because
     /// each group drops the oldest ones when it needs the memory.
-    pub(crate) history: Option<Box<History>>,
+    pub(crate) history: Option<Box<Changelog>>,
 }
 
 /// The items that a request changed.
@@ -143,11 +143,11 @@ impl Shard {
                 txns.set_record(*id, number, record, digest);
             }
             Item::Change(Change { key, version, kind, previous }) => {
-                let begin = || Box::new(History::new(*id, version.saturating_sub(1)));
+                let begin = || Box::new(Changelog::new(*id, version.saturating_sub(1)));
                 data.history.get_or_insert_with(begin).push(version, &key, kind, previous);
             }
             // The copy as a whole takes them.
-            Item::ShardTime(_) | Item::History { .. } => {}
+            Item::ShardTime(_) | Item::Changelog { .. } => {}
         }
     }
 
@@ -159,7 +159,7 @@ impl Shard {
     /// Records changes until a led time, and previous values if they are wanted.
     pub(crate) fn watch(&mut self, until_ms: u64, previous: bool) {
         let revision = self.data.revision;
-        let history = self.data.history.get_or_insert_with(|| Box::new(History::new(self.id, revision)));
+        let history = self.data.history.get_or_insert_with(|| Box::new(Changelog::new(self.id, revision)));
         history.keep(until_ms, previous);
     }
 
@@ -169,17 +169,17 @@ impl Shard {
         let revision = self.data.revision;
         let staged = self.data.history.take();
         let Some((floor, previous_after)) = source else { return };
-        let mut history = staged.unwrap_or_else(|| Box::new(History::new(self.id, revision)));
+        let mut history = staged.unwrap_or_else(|| Box::new(Changelog::new(self.id, revision)));
         history.forget(floor.min(revision), 0);
         if history.end() != revision {
             // Changes are missing, so nobody can go on from an earlier version.
-            history = Box::new(History::new(self.id, revision));
+            history = Box::new(Changelog::new(self.id, revision));
         }
         history.set_scalars(until_ms, previous_after);
         self.data.history = Some(history);
     }
 
-    /// Like [`History::forget`], if there is a history.
+    /// Like [`Changelog::forget`], if there is a history.
     pub(crate) fn forget_changes(&mut self, through: u64, free_bytes: u64) {
         if let Some(history) = &mut self.data.history {
             history.forget(through, free_bytes);
@@ -187,7 +187,7 @@ impl Shard {
     }
 
     /// Ends the history. Returns it, because freeing it may take long.
-    pub(crate) fn take_history(&mut self) -> Option<Box<History>> {
+    pub(crate) fn take_history(&mut self) -> Option<Box<Changelog>> {
         self.data.history.take()
     }
 

@@ -22,9 +22,9 @@ use paxos::rsm::state_machine::{Page, RestoreError};
 use shardmaster::ids::ShardId;
 
 use crate::btree::{Pairs, are_parts};
-use crate::cut::Cuts;
+use crate::changelog::{Change, Changelog};
+use crate::cluster_snapshot::Cuts;
 use crate::handoff::{Copy, Dirty, DirtyItem, DirtyRecord, ShardSlot, SlotRecord};
-use crate::history::{Change, History};
 use crate::key::shard_of;
 use crate::limits::{KEY_BYTES_MAX, Limits, VALUE_BYTES_MAX};
 use crate::session::{Row, SessionRow, Sessions, Sweep};
@@ -74,7 +74,7 @@ enum PageKey {
     Records(ShardId, u32),
     Locks(ShardId, u32),
     Parked(ShardId, u32),
-    History(ShardId, u32),
+    Changelog(ShardId, u32),
 }
 
 /// The first page of a history. Its changes follow.
@@ -123,7 +123,7 @@ impl PageKey {
             PageKey::Records(shard, index) => (shard, 4, index),
             PageKey::Locks(shard, index) => (shard, 5, index),
             PageKey::Parked(shard, index) => (shard, 6, index),
-            PageKey::History(shard, index) => (shard, 7, index),
+            PageKey::Changelog(shard, index) => (shard, 7, index),
         };
         [&[1][..], &shard.0.to_be_bytes(), &[table], &index.to_be_bytes()].concat()
     }
@@ -144,7 +144,7 @@ impl PageKey {
                     (4, _) => Some(PageKey::Records(shard, index)),
                     (5, _) => Some(PageKey::Locks(shard, index)),
                     (6, _) => Some(PageKey::Parked(shard, index)),
-                    (7, _) => Some(PageKey::History(shard, index)),
+                    (7, _) => Some(PageKey::Changelog(shard, index)),
                     _ => None,
                 }
             }
@@ -230,13 +230,13 @@ fn copy_pages(id: ShardId, copy: &Copy) -> impl Iterator<Item = Page> + '_ {
         .chain(copy.shard.data().history.iter().flat_map(move |history| history_pages(id, history)))
 }
 
-fn history_pages(id: ShardId, history: &History) -> impl Iterator<Item = Page> + '_ {
+fn history_pages(id: ShardId, history: &Changelog) -> impl Iterator<Item = Page> + '_ {
     let (floor, until_ms, previous_after) = (history.floor(), history.until_ms(), history.previous_after());
     let scalars = HistoryScalars { floor, until_ms, previous_after };
     let changes = history.changes().map(|(version, change)| change.to_change(version));
     let changes = packed(changes, |change| change.bytes() + 16);
-    iter::once(page(PageKey::History(id, 0), &scalars))
-        .chain((1..).zip(changes).map(move |(index, changes)| page(PageKey::History(id, index), &changes)))
+    iter::once(page(PageKey::Changelog(id, 0), &scalars))
+        .chain((1..).zip(changes).map(move |(index, changes)| page(PageKey::Changelog(id, index), &changes)))
 }
 
 fn txn_pages(id: ShardId, txns: &Txns) -> impl Iterator<Item = Page> + '_ {
@@ -437,15 +437,15 @@ impl Building {
                 let parked = Parked { since, request: request.into() };
                 in_place(self.txns.restore_parked(id, number, parked), key)
             }
-            PageKey::History(id, 0) if id == self.id => {
+            PageKey::Changelog(id, 0) if id == self.id => {
                 let scalars = codec::decode(body).map_err(malformed(key))?;
                 let HistoryScalars { floor, until_ms, previous_after } = scalars;
-                let mut history = Box::new(History::new(self.id, floor));
+                let mut history = Box::new(Changelog::new(self.id, floor));
                 history.set_scalars(until_ms, previous_after);
                 self.data.history = Some(history);
                 in_place(floor <= COUNT_MAX, key)
             }
-            PageKey::History(id, _) if id == self.id => {
+            PageKey::Changelog(id, _) if id == self.id => {
                 let changes: Vec<Change> = codec::decode(body).map_err(malformed(key))?;
                 in_place(changes.into_iter().all(|change| self.take_past_change(change)), key)
             }
@@ -459,7 +459,7 @@ impl Building {
             | PageKey::Records(..)
             | PageKey::Locks(..)
             | PageKey::Parked(..)
-            | PageKey::History(..) => Err(refused(format!("{key:?} in shard {}", self.id.0))),
+            | PageKey::Changelog(..) => Err(refused(format!("{key:?} in shard {}", self.id.0))),
         }
     }
 

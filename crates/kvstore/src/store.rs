@@ -16,11 +16,11 @@ use paxos::rsm::led_time::LedTime;
 use shardmaster::ids::{Epoch, ShardId};
 
 use crate::backup::Origin;
+use crate::changelog::Changelog;
+use crate::cluster_snapshot::{ClusterSnapshotId, ClusterSnapshotTable, Cuts};
 use crate::command::{Reply, Request};
-use crate::cut::{CutId, CutTable, Cuts};
 use crate::digest::{StateDigest, Table, hash_bytes, hash_numbers};
 use crate::handoff::{Discarded, NotServing, Open, ShardSlot};
-use crate::history::History;
 use crate::limits::Limits;
 use crate::query::{CopyStatus, Duty, TXNS_MAX};
 use crate::session::{Context, Head};
@@ -93,7 +93,7 @@ impl Store {
             expires_at: Arc::default(),
             unreadable: 0,
             retired: false,
-            cuts: Cuts::new(CutTable::default()),
+            cuts: Cuts::new(ClusterSnapshotTable::default()),
             origin: None,
             slots: Arc::new(vec![ShardSlot::default(); usize::from(shards)]),
             staging: Arc::default(),
@@ -166,7 +166,7 @@ impl Store {
     }
 
     /// The history of a shard, if the shard is served and watched.
-    pub(crate) fn history(&self, shard: ShardId) -> Option<&History> {
+    pub(crate) fn history(&self, shard: ShardId) -> Option<&Changelog> {
         self.shard(shard).ok()?.data().history.as_deref()
     }
 
@@ -261,7 +261,7 @@ impl Store {
     }
 
     /// The state at a cut, if this replica has it.
-    pub fn cut_state(&self, id: CutId) -> Option<&Store> {
+    pub fn cut_state(&self, id: ClusterSnapshotId) -> Option<&Store> {
         self.cuts.state(id)
     }
 
@@ -460,7 +460,7 @@ impl Store {
 
     /// The cuts and the origin, encoded. `None` if there never were any, as in releases that don't know them.
     pub(crate) fn cuts_record(&self) -> Option<Vec<u8>> {
-        let is_used = self.origin.is_some() || *self.cuts.table() != CutTable::default();
+        let is_used = self.origin.is_some() || *self.cuts.table() != ClusterSnapshotTable::default();
         is_used.then(|| codec::encode(&(self.cuts.table(), self.origin)))
     }
 

@@ -9,10 +9,10 @@ use std::ops::Range;
 use paxos::mutants::{self, Mutant};
 use shardmaster::ids::ShardId;
 
+use crate::changelog::Changelog;
 use crate::handoff::{NotServing, ShardSlot};
-use crate::history::History;
 use crate::limits::{HISTORY_BYTES_MAX, HISTORY_KEEP_MS};
-use crate::query::{Answer, CHANGES_BYTES_MAX, Change, ChangeKind, KeyFilter, News, WatchedKeys};
+use crate::query::{Answer, CHANGES_BYTES_MAX, Change, ChangeKind, KeyFilter, ShardChanges, WatchedKeys};
 use crate::shard::Shard;
 use crate::store::Store;
 
@@ -35,7 +35,7 @@ pub(crate) fn end_histories(store: &mut Store, before_ms: u64) {
     if before_ms / CHECK_EVERY_MS == now_ms / CHECK_EVERY_MS {
         return;
     }
-    let until_ms = |shard: &ShardId| store.history(*shard).map_or(u64::MAX, History::until_ms);
+    let until_ms = |shard: &ShardId| store.history(*shard).map_or(u64::MAX, Changelog::until_ms);
     let ended: Vec<ShardId> = store.watched().filter(|shard| until_ms(shard) <= now_ms).collect();
     for shard in ended {
         let history = store.change(shard, |slot| slot.take_history()).flatten();
@@ -46,7 +46,7 @@ pub(crate) fn end_histories(store: &mut Store, before_ms: u64) {
 /// Drops the oldest changes of the longest histories, until all of them fit into the memory for histories.
 pub(crate) fn free_memory(store: &mut Store) {
     while store.history_bytes() > HISTORY_BYTES_MAX {
-        let bytes = store.slots().map(|(id, slot)| (slot.history().map_or(0, History::history_bytes), id));
+        let bytes = store.slots().map(|(id, slot)| (slot.history().map_or(0, Changelog::history_bytes), id));
         let Some((_, longest)) = bytes.max() else { return };
         let excess = store.history_bytes() - HISTORY_BYTES_MAX;
         store.forget_changes(longest, excess.saturating_add(FREED_BYTES));
@@ -85,8 +85,8 @@ pub(crate) fn changes(
     if keys_only.is_some() {
         // A filtered read visits all watched shards and finds little in each, so cache misses would dominate it.
         let histories = || shards.iter().filter_map(|(id, _)| store.history(*id));
-        histories().for_each(History::prefetch);
-        histories().for_each(History::prefetch_newest);
+        histories().for_each(Changelog::prefetch);
+        histories().for_each(Changelog::prefetch_newest);
     }
     let (mut all, mut room) = (Vec::with_capacity(shards.len()), Some(CHANGES_BYTES_MAX));
     for (id, after) in shards {
@@ -98,10 +98,10 @@ pub(crate) fn changes(
                 if mutants::is_on(Mutant::ThroughTooFar) {
                     found.through = shard.data().revision;
                 }
-                News::Changes { through: found.through, changes: found.changes, more: room.is_none() }
+                ShardChanges::Changes { through: found.through, changes: found.changes, more: room.is_none() }
             }),
-            Err(NotServing::Gone(owner)) => News::Elsewhere(owner),
-            Err(NotServing::Awaiting) => News::Elsewhere(None),
+            Err(NotServing::Gone(owner)) => ShardChanges::Elsewhere(owner),
+            Err(NotServing::Awaiting) => ShardChanges::Elsewhere(None),
         };
         all.push((*id, news));
         if room.is_none() {
@@ -112,19 +112,24 @@ pub(crate) fn changes(
 }
 
 /// Reads the changes after a version, if the history has them all.
-fn news_of(shard: &Shard, after: Option<u64>, previous: bool, read: impl FnOnce(u64) -> News) -> News {
+fn news_of(
+    shard: &Shard,
+    after: Option<u64>,
+    previous: bool,
+    read: impl FnOnce(u64) -> ShardChanges,
+) -> ShardChanges {
     let revision = shard.data().revision;
     let after = after.unwrap_or(revision);
     if after > revision {
-        return News::Behind;
+        return ShardChanges::Behind;
     }
-    let Some(history) = &shard.data().history else { return News::Unwatched };
+    let Some(history) = &shard.data().history else { return ShardChanges::Unwatched };
     let reaches_back = match (previous, history.previous_after()) {
         (false, _) => after >= history.floor(),
         (true, Some(previous_after)) => after >= history.floor().max(previous_after),
-        (true, None) => return News::Unwatched,
+        (true, None) => return ShardChanges::Unwatched,
     };
-    if reaches_back || mutants::is_on(Mutant::GapPassedOver) { read(after) } else { News::Gap }
+    if reaches_back || mutants::is_on(Mutant::GapPassedOver) { read(after) } else { ShardChanges::Gap }
 }
 
 /// The changes of a shard that were found so far.

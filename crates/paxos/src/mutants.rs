@@ -6,7 +6,7 @@
 //! because the model checker runs its search on threads of its own. Therefore at most one mutant is on at a
 //! time.
 //!
-//! `docs/mutants.md` lists the test that detects each mutant.
+//! `model/mutants.md` lists the test that detects each mutant.
 
 use std::fmt;
 
@@ -23,7 +23,7 @@ macro_rules! seeded {
             /// All mutants by number. The canary is the last.
             pub const ALL: &'static [Mutant] = &[$(Mutant::$variant),*];
 
-            /// The number in `docs/mutants.md`; 0 for the canary. Variants of a mutant share its number.
+            /// The number in `model/mutants.md`; 0 for the canary. Variants of a mutant share its number.
             pub const fn number(self) -> u8 {
                 match self { $(Mutant::$variant => $number),* }
             }
@@ -164,11 +164,11 @@ seeded! {
         "A group that is closed for a cut answers writes." against "P14: no client learns of a write after the cut until all groups are closed";
     55 DutiesWhileClosed "duties-while-closed" in "crates/kvstore/src/store.rs":
         "A group that is closed for a cut sends messages to other groups." against "P14: no group learns of a step after the cut until all groups are closed";
-    56 NoSecondLook "no-second-look" in "crates/kvstore/src/cut/coordinator.rs":
+    56 NoSecondLook "no-second-look" in "crates/kvstore/src/cluster_snapshot/coordinator.rs":
         "A cut counts although a group has joined meanwhile." against "P14: a cut includes every group that may serve a shard";
-    57 ReopenedCounts "reopened-counts" in "crates/kvstore/src/cut/apply.rs":
+    57 ReopenedCounts "reopened-counts" in "crates/kvstore/src/cluster_snapshot/apply.rs":
         "A cut counts although a group has opened by itself." against "P14: all groups were closed at one moment";
-    58 HalvesLeftOut "halves-left-out" in "crates/kvstore/src/cut/manifest.rs":
+    58 HalvesLeftOut "halves-left-out" in "crates/kvstore/src/cluster_snapshot/manifest.rs":
         "A cut lacks the writes that were decided but not installed yet." against "P14: a cut has all of a transaction or nothing";
     59 RevisionRestored "revision-restored" in "crates/kvstore/src/backup/content.rs":
         "A restored shard goes on at the revision in the backup." against "P13: versions and tokens are never used twice";

@@ -9,8 +9,8 @@ use std::panic::{self, AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use fuzz::dice::Dice;
 use fuzz::mutate::mutate;
+use fuzz::rng::Rng;
 use fuzz::sequence;
 use paxos::codec;
 use paxos::ids::{Incarnation, MonotonicTime, NodeId, Slot};
@@ -83,26 +83,26 @@ impl World {
     }
 }
 
-fn history(mut dice: Dice) -> u64 {
+fn history(mut rng: Rng) -> u64 {
     let mut world = World::new();
-    let hostile = dice.below(40);
-    let steps = 100 + dice.below(400) as u64;
+    let hostile = rng.below(40);
+    let steps = 100 + rng.below(400) as u64;
     for step in 0..steps {
-        world.now = world.now.plus(dice.below(5000) as u64);
-        let at = dice.below(3);
-        let input = match dice.below(20) {
-            0 => Input::Expired(*dice.pick(&TIMERS)),
+        world.now = world.now.plus(rng.below(5000) as u64);
+        let at = rng.below(3);
+        let input = match rng.below(20) {
+            0 => Input::Expired(*rng.pick(&TIMERS)),
             1 => Input::Propose(Payload(Bytes::from(step.to_string().into_bytes()))),
-            2 if dice.chance(10) => Input::Transfer(None),
-            2 if dice.chance(30) => Input::ChangeMembers(members(&mut dice, step)),
+            2 if rng.chance(10) => Input::Transfer(None),
+            2 if rng.chance(30) => Input::ChangeMembers(members(&mut rng, step)),
             _ if world.net.is_empty() => Input::Expired(Timer::Election),
             _ => {
-                let n = dice.below(world.net.len());
+                let n = rng.below(world.net.len());
                 let envelope = world.net[n].clone();
-                if dice.chance(80) {
+                if rng.chance(80) {
                     world.net.swap_remove(n);
                 }
-                Input::Receive(changed(&mut dice, envelope, hostile))
+                Input::Receive(changed(&mut rng, envelope, hostile))
             }
         };
         let at = match &input {
@@ -113,28 +113,28 @@ fn history(mut dice: Dice) -> u64 {
             return step;
         }
         while world.net.len() > 100 {
-            world.net.swap_remove(dice.below(world.net.len()));
+            world.net.swap_remove(rng.below(world.net.len()));
         }
     }
     steps
 }
 
 /// A request for some of the nodes.
-fn members(dice: &mut Dice, number: u64) -> DesiredMembers {
-    let first = dice.below(3) as u32 + 1;
-    let nodes = (1..=3).filter(|node| *node == first || dice.chance(50));
+fn members(rng: &mut Rng, number: u64) -> DesiredMembers {
+    let first = rng.below(3) as u32 + 1;
+    let nodes = (1..=3).filter(|node| *node == first || rng.chance(50));
     let members = nodes.map(|node| (NodeId(node), Incarnation(u64::from(node))));
     DesiredMembers::new(number + 1, members).expect("one to three members")
 }
 
 /// Mutates the message, if the changed bytes can be decoded. Messages from a node to itself aren't changed.
-fn changed(dice: &mut Dice, envelope: Envelope<Payload>, hostile: usize) -> Envelope<Payload> {
-    if !dice.chance(hostile) || envelope.from == envelope.to {
+fn changed(rng: &mut Rng, envelope: Envelope<Payload>, hostile: usize) -> Envelope<Payload> {
+    if !rng.chance(hostile) || envelope.from == envelope.to {
         return envelope;
     }
     let bytes = codec::encode(&envelope.message);
     let message =
-        (0..5).find_map(|_| codec::decode::<Message<Payload>>(&mutate(dice, &bytes, &bytes, &[], 4096)).ok());
+        (0..5).find_map(|_| codec::decode::<Message<Payload>>(&mutate(rng, &bytes, &bytes, &[], 4096)).ok());
     Envelope { message: message.unwrap_or(envelope.message), ..envelope }
 }
 

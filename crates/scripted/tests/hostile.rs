@@ -1,8 +1,8 @@
 //! Random scripts whose entries are changed before a group applies them. Whatever its log holds, a group goes
 //! on, and its state matches its hash and its snapshot (P5).
 
-use fuzz::dice::Dice;
 use fuzz::mutate::mutate;
+use fuzz::rng::Rng;
 use fuzz::sequence;
 use paxos::ids::LogTime;
 use paxos::rsm::batch::BatchBuilder;
@@ -13,30 +13,30 @@ use scripted::shard::script::Script;
 /// Maximum number of earlier entries from which new ones are spliced.
 const KNOWN_MAX: usize = 120;
 
-fn history(mut dice: Dice) -> u64 {
+fn history(mut rng: Rng) -> u64 {
     let mut script = Script::default();
-    let mut commands = transactions::script(dice.draw());
+    let mut commands = transactions::script(rng.draw());
     script.run(&commands.remove(0));
-    let (hostile, wrong_clocks) = (dice.below(60), dice.chance(20));
+    let (hostile, wrong_clocks) = (rng.below(60), rng.chance(20));
     let mut known = vec![Vec::new()];
     script.make_batches(Box::new(move |entry, time| {
-        let other = dice.pick(&known).clone();
-        let entry = match dice.chance(hostile) {
-            true => mutate(&mut dice, entry, &other, &[], 1 << 16),
+        let other = rng.pick(&known).clone();
+        let entry = match rng.chance(hostile) {
+            true => mutate(&mut rng, entry, &other, &[], 1 << 16),
             false => entry.to_vec(),
         };
-        let time = if wrong_clocks && dice.chance(1) { LogTime(dice.hostile()) } else { time };
+        let time = if wrong_clocks && rng.chance(1) { LogTime(rng.hostile()) } else { time };
         let mut batch = BatchBuilder::default();
         batch.push(&entry);
         known.push(entry);
         if known.len() > KNOWN_MAX {
-            known.swap_remove(dice.below(KNOWN_MAX));
+            known.swap_remove(rng.below(KNOWN_MAX));
         }
-        if !dice.chance(3) {
+        if !rng.chance(3) {
             return batch.finish(time);
         }
-        (0..dice.below(5)).for_each(|_| batch.push(dice.pick::<Vec<u8>>(&known)));
-        mutate(&mut dice, &batch.finish(time), &other, &[], 1 << 16)
+        (0..rng.below(5)).for_each(|_| batch.push(rng.pick::<Vec<u8>>(&known)));
+        mutate(&mut rng, &batch.finish(time), &other, &[], 1 << 16)
     }));
     // `finish` waits until all requests are answered, which may never happen here.
     commands.retain(|command| command != "finish");

@@ -127,7 +127,7 @@ impl Replay {
     }
 
     /// Returns a generator that depends only on the seed and a name.
-    pub(crate) fn luck(&self, name: &str) -> Prng {
+    pub(crate) fn rng(&self, name: &str) -> Prng {
         Prng::new(name.bytes().fold(self.seed, |seed, byte| Prng::new(seed ^ u64::from(byte)).draw()))
     }
 }
@@ -162,9 +162,9 @@ mod tests {
             replay.to_string(),
             format!("seed 9; replay with: SYNOD_SEED=9 cargo test {name} -- --exact")
         );
-        assert_eq!(replay.luck("x").draw(), Replay { seed: 9, test: None }.luck("x").draw());
-        assert_ne!(replay.luck("x").draw(), replay.luck("y").draw());
-        assert_ne!(replay.luck("x").draw(), Replay { seed: 8, test: None }.luck("x").draw());
+        assert_eq!(replay.rng("x").draw(), Replay { seed: 9, test: None }.rng("x").draw());
+        assert_ne!(replay.rng("x").draw(), replay.rng("y").draw());
+        assert_ne!(replay.rng("x").draw(), Replay { seed: 8, test: None }.rng("x").draw());
         let elsewhere = Replay { seed: 9, test: None };
         assert_eq!(elsewhere.to_string(), "seed 9; replay with: SYNOD_SEED=9 cargo test");
     }

@@ -14,7 +14,7 @@ use paxos::limits::Limits;
 use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::{RequestId, StateMachine};
 use runtime::api::{
-    Call, CallResult, Handle, NodeStatus, ReadConsistency, Refused, ReplicaStatus, Sink, Traits,
+    Call, CallResult, Handle, NodeStatus, ReadConsistency, Refused, ReplicaStatus, Sink, WriteFlags,
 };
 use runtime::env::Env;
 use runtime::node::{self, StartError};
@@ -189,8 +189,14 @@ impl<S: StateMachine> TestGroup<S> {
 
     /// Returns a random number generator that depends only on `SYNOD_SEED` and this name. Without
     /// `SYNOD_SEED` the seed is random.
+    pub fn rng(&self, name: &str) -> Prng {
+        self.replay.rng(name)
+    }
+
+    /// The former name of [`Self::rng`].
+    #[deprecated(since = "0.3.0", note = "use `rng`")]
     pub fn luck(&self, name: &str) -> Prng {
-        self.replay.luck(name)
+        self.rng(name)
     }
 
     /// The ids of all nodes.
@@ -205,7 +211,7 @@ impl<S: StateMachine> TestGroup<S> {
     /// # Errors
     /// [`GroupError::TimedOut`].
     pub async fn propose(&self, id: RequestId, request: Bytes) -> Result<S::Reply, GroupError> {
-        let call = || Call::Write { id, request: request.clone(), sent_at: 0, traits: Traits::default() };
+        let call = || Call::Write { id, request: request.clone(), sent_at: 0, flags: WriteFlags::default() };
         self.ask(call, |result| match result {
             CallResult::Reply(reply) => Ok(reply),
             CallResult::Found(_) => Err("a write was answered as a read".to_string()),

@@ -65,7 +65,7 @@
 //! # Randomness
 //!
 //! The seed decides everything that this library draws: the operations of a [`Workload`],
-//! [`TestCluster::any_fault`], and the numbers that you draw from [`TestCluster::luck`]. In mode Sim it
+//! [`TestCluster::any_fault`], and the numbers that you draw from [`TestCluster::rng`]. In mode Sim it
 //! decides the whole run, to the last byte. In the other modes threads and messages interleave differently
 //! each time. A cluster prints its seed at the start, and each failed wait or check prints it again, with the
 //! command that repeats the test.

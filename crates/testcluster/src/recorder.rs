@@ -274,7 +274,7 @@ pub fn outcome_of(error: &Error) -> Outcome {
 
 #[cfg(test)]
 mod tests {
-    use history::judge;
+    use history::check;
 
     use super::*;
 
@@ -304,7 +304,7 @@ mod tests {
         let history = recorder.history();
         assert_eq!(history.operations.len(), 2);
         assert_eq!(history.operations[0].outcome, Outcome::Unknown);
-        judge(&history).ordered().unwrap();
+        check(&history).ordered().unwrap();
     }
 
     #[test]
@@ -313,6 +313,6 @@ mod tests {
         recorder.initially(b"k", b"old");
         let found = |(): &()| reply(TxnResult::Value(Some((b"old".to_vec(), 1))));
         run(recorder.record(1, alone(TxnOp::Get { key: b"k".to_vec() }), async {}, found));
-        judge(&recorder.history()).ordered().unwrap();
+        check(&recorder.history()).ordered().unwrap();
     }
 }

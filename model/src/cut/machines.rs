@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
+use kvstore::cluster_snapshot::{ClusterSnapshotCommand, ClusterSnapshotId, ClusterSnapshotReply};
 use kvstore::command::{Reply, ShardId};
-use kvstore::cut::{CutCommand, CutId, CutReply};
 use kvstore::entry::GroupCommand;
 use kvstore::handoff::{Duty, HandoffCommand};
 use kvstore::query::{Answer, Query};
@@ -31,7 +31,7 @@ pub enum Input {
     /// The operation of a client, by its number.
     Operation(usize),
     /// A command of a coordinator, with the coordinator's number.
-    Cut(usize, CutCommand),
+    Cut(usize, ClusterSnapshotCommand),
     /// A command about a transaction.
     Txn(TxnCommand),
     /// A command about the move.
@@ -61,7 +61,7 @@ pub(super) struct Output {
     pub(super) sent: Vec<Message>,
     /// The answers to operations, by their numbers.
     pub(super) answers: Vec<(usize, Vec<u8>)>,
-    pub(super) to_coordinator: Option<CutReply>,
+    pub(super) to_coordinator: Option<ClusterSnapshotReply>,
 }
 
 /// A group after a step, and what left it.
@@ -75,8 +75,8 @@ pub(super) struct Machines {
 }
 
 /// The id that a coordinator gives to its cut.
-pub(super) fn cut_id(coordinator: usize) -> CutId {
-    CutId(coordinator as u128)
+pub(super) fn cut_id(coordinator: usize) -> ClusterSnapshotId {
+    ClusterSnapshotId(coordinator as u128)
 }
 
 impl Machines {

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
+use kvstore::cluster_snapshot::{self, ClusterSnapshotCommand, Coordinator, Entry};
 use kvstore::command::ShardId;
-use kvstore::cut::{self, Coordinator, CutCommand, Entry};
 use kvstore::handoff::HandoffCommand;
 use kvstore::query::{Answer, Query};
 use kvstore::txn::TxnCommand;
@@ -171,12 +171,12 @@ impl Cut {
     fn act(&self, state: &mut State, number: usize) -> Checked<()> {
         let attempt = &state.attempts[number];
         let commands = match attempt.coordinator.action() {
-            cut::Action::Send(commands) => commands,
-            cut::Action::Failed(_) => {
-                (0..attempt.groups).map(|at| (group(at), CutCommand::Release(cut_id(number)))).collect()
-            }
-            cut::Action::ReadGroups => return Ok(()),
-            cut::Action::Done => return self.judge(state, number),
+            cluster_snapshot::Action::Send(commands) => commands,
+            cluster_snapshot::Action::Failed(_) => (0..attempt.groups)
+                .map(|at| (group(at), ClusterSnapshotCommand::Release(cut_id(number))))
+                .collect(),
+            cluster_snapshot::Action::ReadGroups => return Ok(()),
+            cluster_snapshot::Action::Done => return self.judge(state, number),
         };
         let sent = commands
             .into_iter()
@@ -285,9 +285,9 @@ impl World for Cut {
         let mut ended = 0;
         for (number, attempt) in state.attempts.iter().enumerate() {
             match attempt.coordinator.action() {
-                cut::Action::Send(_) => {}
-                cut::Action::ReadGroups => actions.push(Action::Look(number)),
-                cut::Action::Done | cut::Action::Failed(_) => ended += 1,
+                cluster_snapshot::Action::Send(_) => {}
+                cluster_snapshot::Action::ReadGroups => actions.push(Action::Look(number)),
+                cluster_snapshot::Action::Done | cluster_snapshot::Action::Failed(_) => ended += 1,
             }
         }
         if ended == self.bounds.cuts {

@@ -1,6 +1,6 @@
 //! The properties of cuts, as predicates over one state.
 
-use kvstore::cut::{Action, CutFailure, Entry};
+use kvstore::cluster_snapshot::{Action, ClusterSnapshotFailure, Entry};
 use kvstore::query::CopyPhase;
 use stateright::Property;
 
@@ -33,12 +33,14 @@ pub(super) fn all(bounds: &Bounds) -> Vec<P> {
     ];
     if bounds.timeouts {
         all.push(P::sometimes("a cut fails, since a group opened by itself", |_, state| {
-            matches!(action(state, 0), Some(Action::Failed(CutFailure::TooSlow(_))))
+            matches!(action(state, 0), Some(Action::Failed(ClusterSnapshotFailure::TooSlow(_))))
         }));
     }
     if bounds.cuts > 1 {
         all.push(P::sometimes("two coordinators stop each other", |_, state| {
-            (0..2).all(|number| matches!(action(state, number), Some(Action::Failed(CutFailure::Busy(_)))))
+            (0..2).all(|number| {
+                matches!(action(state, number), Some(Action::Failed(ClusterSnapshotFailure::Busy(_))))
+            })
         }));
         all.push(P::sometimes("both cuts count", |_, state| {
             (0..2).all(|number| action(state, number) == Some(Action::Done))
@@ -51,7 +53,7 @@ pub(super) fn all(bounds: &Bounds) -> Vec<P> {
     }
     if bounds.joins {
         all.push(P::sometimes("a cut fails, since a group joined", |_, state| {
-            matches!(action(state, 0), Some(Action::Failed(CutFailure::Joined(_))))
+            matches!(action(state, 0), Some(Action::Failed(ClusterSnapshotFailure::Joined(_))))
         }));
     }
     if bounds.moves.is_some() {

@@ -100,7 +100,7 @@ impl Watch {
         self.groups.get_or(hash, || {
             check(self.bounds.store(at), &store)?;
             let copied = store.duties().pop().and_then(|duty| match duty.at.base {
-                CopyPosition::History(version) => Some(version),
+                CopyPosition::Changelog(version) => Some(version),
                 CopyPosition::Keys(_) | CopyPosition::Sessions(_) | CopyPosition::Done => None,
             });
             let replica = Hashed::new(Replica::of(&store, &self.bounds));

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use kvstore::query::{Answer, Change, ChangeKind, News, Query};
+use kvstore::query::{Answer, Change, ChangeKind, Query, ShardChanges};
 use kvstore::store::Store;
 use paxos::rsm::state_machine::StateMachine;
 
@@ -70,7 +70,7 @@ fn changes(store: &Store, scope: Scope, after: Option<u64>) -> Option<Changes> {
         Query::Changes { shards: vec![(SHARD, after)], keys: scope.keys(), previous: false, keys_only: None };
     let Answer::Changes(mut news) = store.query(&query) else { return None };
     match news.pop()?.1 {
-        News::Changes { through, mut changes, .. } => {
+        ShardChanges::Changes { through, mut changes, .. } => {
             for change in &mut changes {
                 if let ChangeKind::Put(value) = &mut change.kind {
                     *value = value[..1].into();
@@ -78,8 +78,8 @@ fn changes(store: &Store, scope: Scope, after: Option<u64>) -> Option<Changes> {
             }
             Some(Changes::Through(through, changes))
         }
-        News::Gap => Some(Changes::Gap),
-        News::Unwatched | News::Behind | News::Elsewhere(_) => None,
+        ShardChanges::Gap => Some(Changes::Gap),
+        ShardChanges::Unwatched | ShardChanges::Behind | ShardChanges::Elsewhere(_) => None,
     }
 }
 

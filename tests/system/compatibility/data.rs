@@ -107,7 +107,7 @@ fn a_backup_of_0_2_restores_the_same_records() {
 fn a_recording_of_0_2_opens_with_all_its_events() {
     let data = released::V0_2.data();
     let text = fs::read_to_string(data.dir.path().join("recording.jsonl")).unwrap();
-    let (_head, events) = lab::recording::read(text.as_bytes()).unwrap();
+    let (_head, events) = views::recording::read(text.as_bytes()).unwrap();
     assert_eq!(events.len(), text.lines().count() - 1);
     let mut console = kvctl(data.dir.path(), &["-o", "json", "console", "recording.jsonl", "--port", "0"]);
     first_line_with("http://", &mut console);

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvstore::cluster_snapshot::{ClusterSnapshotAnswer, ClusterSnapshotId, ClusterSnapshotQuery};
 use kvstore::command::Reply;
-use kvstore::cut::{CutAnswer, CutId, CutQuery};
 use kvstore::entry::GroupCommand;
 use kvstore::limits::CUT_HOLD_MS_MAX;
 use kvstore::query::Answer;
@@ -65,10 +65,15 @@ impl Calls {
         codec::decode(&result).map_err(|_| unexpected())
     }
 
-    pub(super) async fn read(&self, to: GroupRef, id: CutId, query: CutQuery) -> Result<CutAnswer, Error> {
+    pub(super) async fn read(
+        &self,
+        to: GroupRef,
+        id: ClusterSnapshotId,
+        query: ClusterSnapshotQuery,
+    ) -> Result<ClusterSnapshotAnswer, Error> {
         let result = self.submit(to, Kind::Query(codec::encode(&(id, query)).into())).await?;
         match codec::decode(&result) {
-            Ok(Answer::InCut(CutAnswer::Gone)) => {
+            Ok(Answer::InCut(ClusterSnapshotAnswer::Gone)) => {
                 let message = format!("{SNAPSHOT_GONE}: no replica of group {} has it", to.group.0);
                 Err(Error::not_executed(ErrorKind::Unavailable, message))
             }

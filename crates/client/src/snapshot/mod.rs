@@ -10,8 +10,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvstore::backup::{Header, Position};
+use kvstore::cluster_snapshot::{
+    ClusterSnapshotAnswer, ClusterSnapshotCommand, ClusterSnapshotId, ClusterSnapshotQuery, Entry, Manifest,
+    Reader,
+};
 use kvstore::cursor::Cursor;
-use kvstore::cut::{CutAnswer, CutCommand, CutId, CutQuery, Entry, Manifest, Reader};
 use kvstore::entry::GroupCommand;
 use kvstore::limits::{CUT_KEEP_MS, KEY_BYTES_MAX};
 use paxos::ids::{Generation, GroupId};
@@ -55,7 +58,7 @@ pub struct Snapshot {
 struct Hold {
     connection: Arc<Connection>,
     calls: Calls,
-    id: CutId,
+    id: ClusterSnapshotId,
     groups: Vec<GroupRef>,
     keepers: JoinSet<()>,
     /// Whether the cut outlives this value, so that a backup can continue.
@@ -73,7 +76,7 @@ impl Snapshot {
         let groups = taken.groups.iter();
         let groups =
             groups.map(|at| GroupRef { group: GroupId(at.group), generation: Generation(at.generation) });
-        let hold = Hold::new(connection, calls, CutId(number(&taken.id)?), groups.collect());
+        let hold = Hold::new(connection, calls, ClusterSnapshotId(number(&taken.id)?), groups.collect());
         Snapshot::open(number(&taken.cluster)?, hold).await
     }
 
@@ -139,13 +142,13 @@ impl Snapshot {
 }
 
 impl Hold {
-    fn new(connection: Arc<Connection>, calls: Calls, id: CutId, groups: Vec<GroupRef>) -> Hold {
+    fn new(connection: Arc<Connection>, calls: Calls, id: ClusterSnapshotId, groups: Vec<GroupRef>) -> Hold {
         let mut keepers = JoinSet::new();
         for (at, calls) in groups.iter().map(|at| (*at, calls.clone())) {
             keepers.spawn(async move {
                 loop {
                     // If the snapshot is lost, the next read says so.
-                    let _kept = calls.command(at, GroupCommand::Cut(CutCommand::Keep(id))).await;
+                    let _kept = calls.command(at, GroupCommand::Cut(ClusterSnapshotCommand::Keep(id))).await;
                     sleep(KEEP_EVERY).await;
                 }
             });
@@ -153,14 +156,16 @@ impl Hold {
         Hold { connection, calls, id, groups, keepers, is_detached: false }
     }
 
-    async fn read(&self, at: GroupRef, query: CutQuery) -> Result<CutAnswer, Error> {
+    async fn read(&self, at: GroupRef, query: ClusterSnapshotQuery) -> Result<ClusterSnapshotAnswer, Error> {
         self.calls.read(at, self.id, query).await
     }
 
     async fn manifest(&self) -> Result<Manifest, Error> {
         let mut summaries = Vec::new();
         for at in &self.groups {
-            let CutAnswer::Summary(summary) = self.read(*at, CutQuery::Summary).await? else {
+            let ClusterSnapshotAnswer::Summary(summary) =
+                self.read(*at, ClusterSnapshotQuery::Summary).await?
+            else {
                 return Err(unexpected());
             };
             summaries.push((*at, summary));
@@ -171,7 +176,8 @@ impl Hold {
         for at in &self.groups {
             let (mut after, mut is_done) = (None, false);
             while !is_done {
-                let CutAnswer::Commits(commits, end) = self.read(*at, CutQuery::Commits { after }).await?
+                let ClusterSnapshotAnswer::Commits(commits, end) =
+                    self.read(*at, ClusterSnapshotQuery::Commits { after }).await?
                 else {
                     return Err(unexpected());
                 };
@@ -188,7 +194,7 @@ impl Hold {
         let (calls, id, groups) = (self.calls.clone(), self.id, std::mem::take(&mut self.groups));
         let (done, released) = tokio::sync::oneshot::channel::<()>();
         self.connection.spawn(async move {
-            let release = |at| calls.command(at, GroupCommand::Cut(CutCommand::Release(id)));
+            let release = |at| calls.command(at, GroupCommand::Cut(ClusterSnapshotCommand::Release(id)));
             // A group that doesn't get the command drops the cut by itself.
             call::all(groups.into_iter().map(release)).await;
             drop(done);
@@ -221,7 +227,8 @@ impl SnapshotScan<'_> {
         let reader = self.reader.as_mut().map_err(|error| error.clone())?;
         loop {
             while let Some((at, query)) = reader.request() {
-                let CutAnswer::Entries(entries, end) = self.snapshot.hold.read(at, query).await? else {
+                let ClusterSnapshotAnswer::Entries(entries, end) = self.snapshot.hold.read(at, query).await?
+                else {
                     return Err(unexpected());
                 };
                 reader.add(at, entries, end);

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use kvstore::backup::{Header, Part, RestoreCommand, RestoreRefusal, RestoreReply};
+use kvstore::cluster_snapshot::ClusterSnapshotId;
 use kvstore::command::Reply;
-use kvstore::cut::CutId;
 use kvstore::entry::GroupCommand;
 use paxos::ids::{Generation, GroupId};
 use shardmaster::ids::{GroupRef, ShardId};
@@ -18,7 +18,7 @@ use crate::snapshot::calls::Calls;
 /// A restore in progress, see [`crate::Client::restore`].
 pub struct Restore {
     calls: Calls,
-    backup: CutId,
+    backup: ClusterSnapshotId,
     /// The shards that don't serve yet, each with its group and the number of records that it had at the beginning.
     waiting: BTreeMap<ShardId, (GroupRef, u64)>,
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use history::{History, Outcome, Verdict, Window, judge_within};
+use history::{History, Outcome, Verdict, Window, check_within};
 use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinHandle;
 
@@ -56,7 +56,7 @@ impl RunTotals {
             return;
         }
         let began = Instant::now();
-        let verdict = judge_within(history, steps);
+        let verdict = check_within(history, steps);
         self.took += began.elapsed();
         match verdict {
             Verdict::Ordered(figures) => self.steps += figures.steps,

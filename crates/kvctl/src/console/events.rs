@@ -3,15 +3,15 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use lab::event::{Event, What};
-use lab::recording::Head;
 use serde::Serialize;
+use views::event::{Event, What};
+use views::recording::Head;
 
 /// Maximum size of the kept events. It is less than the size of a recording that the console opens, so a
 /// downloaded recording can be opened again.
 pub(super) const BYTES_MAX: usize = 48 << 20;
 /// Maximum number of kept events.
-const EVENTS_MAX: usize = lab::recording::EVENTS_MAX / 2;
+const EVENTS_MAX: usize = views::recording::EVENTS_MAX / 2;
 /// Maximum number of events that are returned at once.
 const LINES_MAX: usize = 1000;
 
@@ -165,7 +165,7 @@ mod tests {
     }
 
     fn recorded(events: &Events) -> (Head, Vec<Event>) {
-        lab::recording::read(&events.recording().1.collect::<Vec<_>>().concat()).unwrap()
+        views::recording::read(&events.recording().1.collect::<Vec<_>>().concat()).unwrap()
     }
 
     #[test]

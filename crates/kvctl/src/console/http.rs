@@ -14,8 +14,6 @@ use axum::{Json, Router, middleware};
 use bytes::Bytes;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use lab::event::What;
-use lab::picture::{Choice, View};
 use serde::Deserialize;
 use serde_json::json;
 use tokio::net::TcpListener;
@@ -23,6 +21,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
+use views::event::What;
+use views::picture::{Choice, View};
 use wire::v1::ExplainRequest;
 
 use super::commands::Commands;
@@ -117,7 +117,7 @@ fn router(site: Arc<Site>, guard: Arc<Guard>) -> Router {
         .route("/v1/live/command", post(command))
         .route("/v1/live/load", post(load))
         .route("/v1/worlds", get(worlds))
-        .route("/v1/worlds", post(open).layer(DefaultBodyLimit::max(lab::recording::BYTES_MAX)))
+        .route("/v1/worlds", post(open).layer(DefaultBodyLimit::max(views::recording::BYTES_MAX)))
         .route("/v1/{world}/picture", get(picture))
         .route("/v1/{world}/events", get(events))
         .route_layer(middleware::from_fn_with_state(guard, admit_key));

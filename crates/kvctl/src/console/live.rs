@@ -6,14 +6,14 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use lab::event::What;
-use lab::merge::Merger;
-use lab::picture::{Picture, View};
-use lab::recording::Head;
-use lab::world::World;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
+use views::event::What;
+use views::merge::Merger;
+use views::picture::{Picture, View};
+use views::recording::Head;
+use views::world::World;
 use wire::v1::TraceLine;
 
 use super::events::{self, Events};

@@ -1,7 +1,7 @@
 //! `kvctl console`: a page that shows a running cluster, or a recording of one.
 //!
 //! The page is served on this machine only. The console asks the nodes as `kvctl status` and `kvctl trace`
-//! do, but only while a page is open. The crate `lab` turns the answers into the pictures that the page
+//! do, but only while a page is open. The crate `views` turns the answers into the pictures that the page
 //! draws.
 
 mod commands;

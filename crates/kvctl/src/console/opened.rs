@@ -6,13 +6,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lab::event::Event;
-use lab::picture::{Picture, View};
-use lab::recording::BYTES_MAX;
-use lab::world::World;
 use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::task::spawn_blocking;
+use views::event::Event;
+use views::picture::{Picture, View};
+use views::recording::BYTES_MAX;
+use views::world::World;
 
 use crate::failure::{Exit, Failure};
 use crate::files;
@@ -57,7 +57,7 @@ impl Opened {
     /// Reads a recording. An error says which line is wrong.
     pub(super) async fn read(text: Bytes) -> Result<Opened, String> {
         let read = spawn_blocking(move || {
-            let (head, events) = lab::recording::read(&text).map_err(|error| error.to_string())?;
+            let (head, events) = views::recording::read(&text).map_err(|error| error.to_string())?;
             Ok(Opened::new(head.began_unix_us, events))
         });
         read.await.unwrap_or_else(|error| Err(error.to_string()))
@@ -178,7 +178,7 @@ impl Worlds {
 
 #[cfg(test)]
 mod tests {
-    use lab::event::What;
+    use views::event::What;
 
     use super::*;
 

@@ -1,6 +1,6 @@
 //! Turns the members of groups and the activity of nodes into events.
 
-use lab::event::{Activity, Expiring, Members, Membership, Watched};
+use views::event::{Activity, Expiring, Members, Membership, Watched};
 use wire::v1::{ActivityResponse, MembersResponse, RegisteredNode};
 
 use crate::txn::list::shortened;

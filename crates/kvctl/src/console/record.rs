@@ -8,9 +8,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
-use lab::recording::{BYTES_MAX, EVENTS_MAX};
 use serde_json::json;
 use tokio::time::{MissedTickBehavior, interval, sleep};
+use views::recording::{BYTES_MAX, EVENTS_MAX};
 
 use super::follow;
 use super::live::Live;
@@ -210,7 +210,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
     use std::time::UNIX_EPOCH;
 
-    use lab::event::What;
+    use views::event::What;
 
     use super::*;
 
@@ -235,7 +235,7 @@ mod tests {
         recorder.finish().unwrap();
         assert!((14_000..=15_000).contains(&largest), "{largest}");
         let text = std::fs::read(&path).unwrap();
-        let (_, events) = lab::recording::read(&text).unwrap();
+        let (_, events) = views::recording::read(&text).unwrap();
         assert_eq!((events.len(), text.len()), (recorder.events, recorder.bytes));
         let texts: Vec<&What> = events.iter().map(|event| &event.what).collect();
         let expected: Vec<What> =

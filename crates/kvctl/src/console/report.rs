@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use kvstore::key::shard_of;
-use lab::event::{Activity, Detail, Entry, GroupMembers, Map, Members, Move, Replica, Request, Txn, What};
 use shardmaster::ids::SHARDMASTER;
+use views::event::{Activity, Detail, Entry, GroupMembers, Map, Members, Move, Replica, Request, Txn, What};
 use wire::v1::{
     Faults, LogResponse, Migration, MigrationsResponse, RegisteredNode, ReplicaStatus, Routing, ShardMap,
     SlotView, StatusResponse, TraceEvent, TracedRequest, TransactionsResponse,

@@ -36,7 +36,7 @@ impl Intro<'_> {
         };
         // stdout is reserved for the output of the commands.
         let to_stderr = matches!(then, AfterStart::Exec(_));
-        output::beside(move || match to_stderr {
+        output::write_in_background(move || match to_stderr {
             true => {
                 output::message_raw(&text);
                 Ok(())

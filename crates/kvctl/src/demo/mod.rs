@@ -23,7 +23,7 @@ use crate::backup::{self, Contents};
 use crate::cluster::{self, Addresses, DemoDirectory, DemoFile, DemoNode, NodeConfig, ParentDeathPipe};
 use crate::durable::{self, FileLock};
 use crate::failure::{Exit, Failure};
-use crate::output::{has_terminal, message_beside};
+use crate::output::{has_terminal, message_in_background};
 use crate::process::{self, State};
 use crate::settings::{Flags, Settings};
 use crate::shell::Shell;
@@ -259,7 +259,7 @@ impl Demo {
         match self.console.address().await {
             Ok(address) => Some(address),
             Err(failure) => {
-                message_beside(failure.report().trim_end().to_owned()).await;
+                message_in_background(failure.report().trim_end().to_owned()).await;
                 None
             }
         }
@@ -312,7 +312,7 @@ async fn stop_nodes(home: &DemoDirectory, nodes: &[DemoNode]) {
         if home.state(node) != State::Gone
             && let Err(failure) = process::signal(node.pid, what)
         {
-            message_beside(failure.report().trim_end().to_owned()).await;
+            message_in_background(failure.report().trim_end().to_owned()).await;
         }
     };
     for node in nodes {
@@ -326,7 +326,7 @@ async fn stop_nodes(home: &DemoDirectory, nodes: &[DemoNode]) {
         let config = home.config_path(node.id);
         if !process::wait_gone(node.pid, &config, left).await {
             let text = format!("node {} didn't stop in {} s: killed", node.id, STOP_WITHIN.as_secs());
-            message_beside(text).await;
+            message_in_background(text).await;
             tell(node, Signal::KILL).await;
             process::wait_gone(node.pid, &config, STOP_WITHIN).await;
         }

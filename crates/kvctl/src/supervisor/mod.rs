@@ -31,7 +31,7 @@ use rustix::process::{
 use tokio::time::{Instant, MissedTickBehavior, interval, interval_at, sleep, sleep_until};
 
 use crate::failure::{Exit, Failure};
-use crate::output::{Format, message_beside, progress_is_seen, quoted};
+use crate::output::{Format, message_in_background, progress_is_seen, quoted};
 use crate::process::exit_code;
 use crate::shutdown::{self, ShutdownSignals};
 use crate::terminal;
@@ -265,7 +265,7 @@ impl Supervisor<'_> {
                 } else if self.phase == Phase::Running && foreground::is_abandoned() {
                     self.end(Order::Signal(Signal::TERM.as_raw())).await;
                     if self.job.format != Format::Json {
-                        message_beside(
+                        message_in_background(
                             "the command needs the terminal, but can't get it; ending it".to_owned(),
                         )
                         .await;
@@ -439,7 +439,7 @@ impl Supervisor<'_> {
     /// Prints a notice about the claim. A reader of stderr that blocks doesn't block the supervisor.
     async fn tell(&self, what: &str) {
         if let Some(claim) = self.job.claim.filter(|_| self.job.format != Format::Json) {
-            message_beside(format!("{} {what}", quoted(claim.name()))).await;
+            message_in_background(format!("{} {what}", quoted(claim.name()))).await;
         }
     }
 }

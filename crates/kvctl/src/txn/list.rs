@@ -61,14 +61,14 @@ pub(crate) async fn lock_on(key: &[u8], context: &Context) -> Option<String> {
 pub(crate) fn held_locks<'a>(
     told: impl Iterator<Item = &'a TransactionsResponse>,
     routing: Option<&Routing>,
-) -> Vec<lab::event::Txn> {
+) -> Vec<views::event::Txn> {
     let told: Vec<_> = told.cloned().map(Ok).collect();
     let list = List::new(&[], &told, routing.unwrap_or(&Routing::default()));
     let tries = list
         .tries
         .iter()
         .filter(|(_, entry)| entry.participants.values().any(|said| said.state == "prepared"));
-    let mut held: Vec<lab::event::Txn> = tries.map(|(name, entry)| list.event(name, entry)).collect();
+    let mut held: Vec<views::event::Txn> = tries.map(|(name, entry)| list.event(name, entry)).collect();
     held.sort_by_key(|txn| std::cmp::Reverse(txn.since_ms));
     held.truncate(LOCKS_MAX);
     held
@@ -177,18 +177,18 @@ impl List {
         ]
     }
 
-    fn event(&self, (home, _, client, sequence): &Name, entry: &Try) -> lab::event::Txn {
+    fn event(&self, (home, _, client, sequence): &Name, entry: &Try) -> views::event::Txn {
         let shards: BTreeSet<u32> = entry.shards().into_iter().chain([*home]).collect();
         let part = |shard: u32| {
             let said = entry.participants.get(&shard);
             let coordinator = entry.coordinator.as_ref().filter(|_| shard == *home);
-            lab::event::TxnPart {
+            views::event::TxnPart {
                 shard,
                 group: self.group(entry, shard).unwrap_or_default(),
                 state: said.or(coordinator).map_or_else(|| "waiting".to_owned(), |said| said.state.clone()),
             }
         };
-        lab::event::Txn {
+        views::event::Txn {
             // Like the name of a client in the logs of the nodes.
             id: format!("c{}#{sequence}", hex(&client[..client.len().min(4)])),
             keys: entry.keys().take(KEYS_SHOWN).map(shortened).collect(),
@@ -329,10 +329,11 @@ mod tests {
         assert_eq!(held_locks([waiting].iter(), None), []);
         let transactions = vec![said(1, 5, "undecided", &[7], &[]), said(2, 7, "prepared", &[], &["k"])];
         let held = held_locks([TransactionsResponse { transactions, groups: vec![1, 2] }].iter(), None);
-        let part = |shard, group, state: &str| lab::event::TxnPart { shard, group, state: state.to_owned() };
+        let part =
+            |shard, group, state: &str| views::event::TxnPart { shard, group, state: state.to_owned() };
         let parts = vec![part(5, 1, "undecided"), part(7, 2, "prepared")];
         let id = "cabababab#9".to_owned();
-        assert_eq!(held, [lab::event::Txn { id, keys: vec!["k".to_owned()], parts, since_ms: 700 }]);
+        assert_eq!(held, [views::event::Txn { id, keys: vec!["k".to_owned()], parts, since_ms: 700 }]);
         assert_eq!(shortened(&[b'x'; 16 << 10]).len(), KEY_BYTES_MAX + "…".len());
     }
 

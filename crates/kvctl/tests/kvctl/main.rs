@@ -12,7 +12,7 @@ mod files;
 mod import;
 mod lock;
 mod reshard;
-#[path = "../../../../tests/signals.rs"]
+#[path = "../../../../tests/support/signals.rs"]
 mod signals;
 mod transactions;
 

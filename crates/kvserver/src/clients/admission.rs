@@ -10,7 +10,7 @@ use kvstore::query::Query;
 use kvstore::txn::{InvalidTxn, Txn};
 use paxos::codec;
 use paxos::ids::Sequence;
-use runtime::api::{Call, ReadConsistency, Traits};
+use runtime::api::{Call, ReadConsistency, WriteFlags};
 use wire::v1;
 
 use crate::clients::refusal::Rejected;
@@ -90,9 +90,9 @@ pub(crate) fn admit_write(shards: u16, request: Bytes) -> Result<Admitted, Rejec
         _ => (Vec::new(), true),
     };
     let (id, sent_at) = (view.id(), view.sent_at.0);
-    let traits = Traits { formats: view.op.formats(), grows: may_grow(&view.op), replaces: None };
+    let flags = WriteFlags { formats: view.op.formats(), grows: may_grow(&view.op), replaces: None };
     let about = TargetShards { shard: Some(shard), others, writes };
-    Ok(Admitted { call: Call::Write { id, request, sent_at, traits }, about })
+    Ok(Admitted { call: Call::Write { id, request, sent_at, flags }, about })
 }
 
 /// A node that joined its cluster has no shards after a start, until it has read the routing table. It must not call
@@ -211,7 +211,7 @@ pub(crate) fn admit_query(
         _ => return Err(Rejected::Invalid("clients may not send this query")),
     };
     let query = match query {
-        Query::Get { .. } => machine::Query::Weighed(query),
+        Query::Get { .. } => machine::Query::SizeLimited(query),
         _ => machine::Query::Store(query),
     };
     let call = Call::Read { query, consistency };
@@ -349,8 +349,8 @@ mod tests {
         ];
         for (op, expected) in cases {
             let request = request(shard_of(b"k", SHARDS).0, op);
-            let Call::Write { traits, .. } = write(&request).ok().unwrap().call else { panic!("a read") };
-            assert_eq!(traits.grows, expected, "{:?}", request.op);
+            let Call::Write { flags, .. } = write(&request).ok().unwrap().call else { panic!("a read") };
+            assert_eq!(flags.grows, expected, "{:?}", request.op);
         }
     }
 

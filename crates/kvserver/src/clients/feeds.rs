@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use kvstore::command::ShardId;
 use kvstore::machine;
-use kvstore::query::{Answer, CHANGES_BYTES_MAX, Change, KeyFilter, News, Query, WatchedKeys};
+use kvstore::query::{Answer, CHANGES_BYTES_MAX, Change, KeyFilter, Query, ShardChanges, WatchedKeys};
 use parking_lot::Mutex;
 use paxos::ids::GroupId;
 use paxos::rsm::formats::Formats;
@@ -302,7 +302,7 @@ impl Feeds {
                 let query = Query::Changes { shards, keys, previous: false, keys_only: None };
                 let Some(Answer::Changes(news)) = self.read_at_leader(owner, query).await else { continue };
                 for (shard, news) in news {
-                    if let News::Changes { through, .. } = news {
+                    if let ShardChanges::Changes { through, .. } = news {
                         targets.push((owner.group, shard, through));
                     }
                 }
@@ -367,14 +367,14 @@ impl Feeds {
     }
 
     /// Marks shards for the watchers of the changed keys. Returns whether there are no more of them.
-    fn mark(&self, news: Vec<(ShardId, News)>) -> bool {
+    fn mark(&self, news: Vec<(ShardId, ShardChanges)>) -> bool {
         let state = &mut *self.state.lock();
         let mut is_complete = true;
         for (shard, news) in news {
             let Some(feed) = state.shards.get_mut(&shard) else { continue };
             let Some(before) = feed.seen else { continue };
             match news {
-                News::Changes { through, changes, more } => {
+                ShardChanges::Changes { through, changes, more } => {
                     feed.seen = Some(through.max(before));
                     is_complete &= !more;
                     state.changes = state.changes.saturating_add(through.saturating_sub(before));
@@ -388,16 +388,16 @@ impl Feeds {
                         }
                     }
                 }
-                News::Gap => feed.has_gap = true,
-                News::Unwatched => {
+                ShardChanges::Gap => feed.has_gap = true,
+                ShardChanges::Unwatched => {
                     feed.has_gap = true;
                     // This replica may not have applied the last command yet.
                     if feed.recorded.is_some_and(|recorded| recorded.elapsed() >= RECORD_AGAIN) {
                         feed.recorded = None;
                     }
                 }
-                News::Behind => {}
-                News::Elsewhere(owner) => state.note_owner(shard, owner),
+                ShardChanges::Behind => {}
+                ShardChanges::Elsewhere(owner) => state.note_owner(shard, owner),
             }
         }
         is_complete
@@ -787,7 +787,7 @@ impl Subscription {
                         bytes += new.bytes();
                         found.push((shard, new));
                     }
-                    Err(News::Unwatched) => {
+                    Err(ShardChanges::Unwatched) => {
                         let why = self.feeds.begin_recording(shard).await;
                         stuck = stuck.or(why).or_else(|| Some(no_leader("a shard can't be watched yet")));
                     }
@@ -806,13 +806,13 @@ impl Subscription {
     }
 
     /// Takes the news of a shard. Returns them as an error if the shard can't be read now.
-    fn take(&mut self, shard: ShardId, news: News) -> Result<Option<Found>, News> {
+    fn take(&mut self, shard: ShardId, news: ShardChanges) -> Result<Option<Found>, ShardChanges> {
         let state = &mut *self.feeds.state.lock();
         let (Some(place), Some(feed)) = (self.places.get_mut(&shard), state.shards.get_mut(&shard)) else {
             return Ok(None);
         };
         match news {
-            News::Changes { through, mut changes, more } => {
+            ShardChanges::Changes { through, mut changes, more } => {
                 // The history has previous values if any watcher of the shard wants them.
                 if !self.previous {
                     changes.iter_mut().for_each(|change| change.previous = None);
@@ -822,16 +822,16 @@ impl Subscription {
                 place.is_behind = more || through < needs;
                 if place.is_behind && !more && changes.is_empty() {
                     // This replica lags behind one that was read before. Reading it again at once would spin.
-                    return Err(News::Behind);
+                    return Err(ShardChanges::Behind);
                 }
                 Ok((!changes.is_empty()).then_some(Found::Changes(changes)))
             }
-            News::Gap => Ok(Some(Found::Gap)),
-            News::Elsewhere(owner) => {
+            ShardChanges::Gap => Ok(Some(Found::Gap)),
+            ShardChanges::Elsewhere(owner) => {
                 state.note_owner(shard, owner);
-                Err(News::Elsewhere(owner))
+                Err(ShardChanges::Elsewhere(owner))
             }
-            News::Unwatched | News::Behind => Err(news),
+            ShardChanges::Unwatched | ShardChanges::Behind => Err(news),
         }
     }
 }
@@ -861,8 +861,8 @@ mod tests {
     use super::*;
     use crate::fake::FakeNode;
 
-    fn nothing(through: u64) -> News {
-        News::Changes { through, changes: Vec::new(), more: false }
+    fn nothing(through: u64) -> ShardChanges {
+        ShardChanges::Changes { through, changes: Vec::new(), more: false }
     }
 
     #[tokio::test]
@@ -895,7 +895,7 @@ mod tests {
         let shard = early.shards().next().unwrap();
         early.take(shard, nothing(9)).unwrap();
         let mut late = watch();
-        assert_eq!(late.take(shard, nothing(5)), Err(News::Behind));
+        assert_eq!(late.take(shard, nothing(5)), Err(ShardChanges::Behind));
         assert_eq!(late.take(shard, nothing(9)), Ok(None));
     }
 

@@ -389,7 +389,7 @@ fn is_write(call: &Call<Machine>) -> bool {
 /// Whether a node of the first release doesn't know this kind of call.
 fn is_new_kind(call: &Call<Machine>) -> bool {
     match call {
-        Call::Write { traits, .. } => traits.formats > Formats::BASE,
+        Call::Write { flags, .. } => flags.formats > Formats::BASE,
         Call::Read { query, .. } => matches!(query, machine::Query::Store(Query::Ttl { .. })),
     }
 }
@@ -402,7 +402,7 @@ fn on_the_wire(call: &Call<Machine>, group: GroupId) -> v1::Call {
         }
         Call::Read { query, consistency } => {
             let query = match query {
-                machine::Query::Weighed(query) => codec::encode(query),
+                machine::Query::SizeLimited(query) => codec::encode(query),
                 query => query.encode(),
             };
             let consistency = match consistency {

@@ -17,7 +17,7 @@ use paxos::ids::{ClientId, LogTime, Sequence};
 use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::RequestId;
 use rand::{Rng, RngExt};
-use runtime::api::{Call, Traits};
+use runtime::api::{Call, WriteFlags};
 use tokio::time::Instant;
 
 /// How long a client may use a borrowed session.
@@ -207,7 +207,7 @@ pub(crate) struct Dates {
 impl Dates {
     /// Returns the same call with its date; `None` if it needs none.
     pub(crate) fn date(&self, call: &Call<Machine>, log_time: u64) -> Option<Call<Machine>> {
-        let Call::Write { id, request, traits, .. } = call else { return None };
+        let Call::Write { id, request, flags, .. } = call else { return None };
         let Ok((_, _, _, LogTime(sent_at))) = codec::decode_prefix::<(u128, u64, u64, LogTime)>(request)
         else {
             return None;
@@ -220,9 +220,9 @@ impl Dates {
         let Op::Txn(txn) = &mut dated.op else { return None };
         let since = self.first_asked(*id, LogTime(log_time));
         dated.op = Op::TxnSince(since, std::mem::take(txn));
-        let traits = Traits { formats: traits.formats.max(Formats::DATED_TXNS), ..*traits };
+        let flags = WriteFlags { formats: flags.formats.max(Formats::DATED_TXNS), ..*flags };
         let request = codec::encode(&dated).into();
-        Some(Call::Write { id: *id, request, sent_at: since.0, traits })
+        Some(Call::Write { id: *id, request, sent_at: since.0, flags })
     }
 
     /// Drops the date of a transaction that won't be retried.

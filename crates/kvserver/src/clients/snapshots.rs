@@ -4,7 +4,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kvstore::cut::{CutCommand, CutFailure, CutId, CutQuery};
+use kvstore::cluster_snapshot::{
+    ClusterSnapshotCommand, ClusterSnapshotFailure, ClusterSnapshotId, ClusterSnapshotQuery,
+};
 use kvstore::entry::GroupCommand;
 use kvstore::limits::CUT_HOLD_MS_MAX;
 use paxos::codec;
@@ -19,7 +21,7 @@ use wire::v1::snapshots_server::Snapshots;
 
 use crate::clients::large::{COPIES, connection_of, room, with_room};
 use crate::clients::refusal::{old_release, status, status_of};
-use crate::cluster::cuts::{self, CutError};
+use crate::cluster::cuts::{self, ClusterSnapshotError};
 use crate::context::cluster_bytes;
 use crate::groups::client::{GroupClient, GroupClientError};
 
@@ -57,7 +59,9 @@ impl SnapshotService {
     async fn command(&self, to: GroupRef, bytes: &[u8]) -> Result<Vec<u8>, Status> {
         // Other commands are only sent between groups, through the peer port.
         let Ok(
-            command @ (GroupCommand::Cut(CutCommand::Keep(_) | CutCommand::Release(_))
+            command @ (GroupCommand::Cut(
+                ClusterSnapshotCommand::Keep(_) | ClusterSnapshotCommand::Release(_),
+            )
             | GroupCommand::Restore(_)),
         ) = codec::decode(bytes)
         else {
@@ -69,7 +73,8 @@ impl SnapshotService {
 
     async fn read(&self, to: GroupRef, bytes: &[u8]) -> Result<Vec<u8>, Status> {
         let decoded = (bytes.len() <= QUERY_BYTES_MAX).then(|| codec::decode(bytes).ok()).flatten();
-        let (id, query): (CutId, CutQuery) = decoded.ok_or_else(|| invalid("the query can't be read"))?;
+        let (id, query): (ClusterSnapshotId, ClusterSnapshotQuery) =
+            decoded.ok_or_else(|| invalid("the query can't be read"))?;
         let answer = self.groups.read_cut(to, id, query).await;
         Ok(codec::encode(&answer.map_err(|error| unanswered(to, &error))?))
     }
@@ -134,22 +139,27 @@ fn invalid(message: &str) -> Status {
     refused(Code::InvalidArgument, "INVALID", message)
 }
 
-fn failed(error: &CutError) -> Status {
+fn failed(error: &ClusterSnapshotError) -> Status {
     let (code, word) = match error {
-        CutError::Failed(CutFailure::TooSlow(_)) | CutError::Timeout(_) => (Code::Aborted, "TOO_SLOW"),
-        CutError::Failed(CutFailure::Busy(_) | CutFailure::Full(_) | CutFailure::Joined(_)) => {
-            (Code::ResourceExhausted, "BUSY")
-        }
-        CutError::NoShardmaster(GroupClientError::Refused(refusal))
-        | CutError::NoGroup(_, GroupClientError::Refused(refusal)) => {
+        ClusterSnapshotError::Failed(ClusterSnapshotFailure::TooSlow(_))
+        | ClusterSnapshotError::Timeout(_) => (Code::Aborted, "TOO_SLOW"),
+        ClusterSnapshotError::Failed(
+            ClusterSnapshotFailure::Busy(_)
+            | ClusterSnapshotFailure::Full(_)
+            | ClusterSnapshotFailure::Joined(_),
+        ) => (Code::ResourceExhausted, "BUSY"),
+        ClusterSnapshotError::NoShardmaster(GroupClientError::Refused(refusal))
+        | ClusterSnapshotError::NoGroup(_, GroupClientError::Refused(refusal)) => {
             // The attempt is released, so it has no effect even if a group was closed.
             return status_of(&v1::Refusal {
                 outcome: v1::Outcome::NotExecuted.into(),
                 ..(**refusal).clone()
             });
         }
-        CutError::NoShardmaster(_) | CutError::NoGroup(..) => (Code::Unavailable, "NO_LEADER"),
-        CutError::Unexpected => (Code::Internal, "PROTOCOL"),
+        ClusterSnapshotError::NoShardmaster(_) | ClusterSnapshotError::NoGroup(..) => {
+            (Code::Unavailable, "NO_LEADER")
+        }
+        ClusterSnapshotError::Unexpected => (Code::Internal, "PROTOCOL"),
     };
     refused(code, word, &error.to_string())
 }

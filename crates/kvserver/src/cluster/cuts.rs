@@ -4,8 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore::cluster_snapshot::{
+    Action, ClusterSnapshotCommand, ClusterSnapshotFailure, ClusterSnapshotId, Coordinator,
+};
 use kvstore::command::Reply;
-use kvstore::cut::{Action, Coordinator, CutCommand, CutFailure, CutId};
 use kvstore::entry::GroupCommand;
 use kvstore::query::{Answer, Query};
 use rand::RngExt as _;
@@ -17,15 +19,15 @@ use crate::groups::client::{GroupClient, GroupClientError};
 
 /// A cut that all its groups keep.
 pub(crate) struct Cut {
-    pub(crate) id: CutId,
+    pub(crate) id: ClusterSnapshotId,
     pub(crate) groups: BTreeSet<GroupRef>,
 }
 
 /// The reason why there is no cut.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum CutError {
+pub(crate) enum ClusterSnapshotError {
     #[error(transparent)]
-    Failed(#[from] CutFailure),
+    Failed(#[from] ClusterSnapshotFailure),
     #[error("not all groups answered within {0} ms")]
     Timeout(u64),
     #[error("the shardmaster doesn't answer: {0}")]
@@ -37,37 +39,45 @@ pub(crate) enum CutError {
 }
 
 /// Makes one attempt, in which each group is closed for `hold_ms` at most.
-pub(crate) async fn take(client: &Arc<GroupClient>, hold_ms: u64, watch: bool) -> Result<Cut, CutError> {
-    let cut = Cut { id: CutId(client.context.env.rng().random()), groups: participants(client).await? };
+pub(crate) async fn take(
+    client: &Arc<GroupClient>,
+    hold_ms: u64,
+    watch: bool,
+) -> Result<Cut, ClusterSnapshotError> {
+    let cut =
+        Cut { id: ClusterSnapshotId(client.context.env.rng().random()), groups: participants(client).await? };
     // These reads also find the leaders. So no group is closed in vain while another one is down.
     let mut counts = BTreeMap::new();
     for at in &cut.groups {
         let answer = client.query_store(*at, Query::CutCount).await;
-        let Answer::CutCount(count) = answer.map_err(|error| CutError::NoGroup(*at, error))? else {
-            return Err(CutError::Unexpected);
+        let Answer::CutCount(count) = answer.map_err(|error| ClusterSnapshotError::NoGroup(*at, error))?
+        else {
+            return Err(ClusterSnapshotError::Unexpected);
         };
         counts.insert(*at, count);
     }
     let coordinator = Coordinator::new(cut.id, counts, hold_ms, watch);
     // The replies to `Open` may take another while.
     let taken = timeout(Duration::from_millis(2 * hold_ms), drive(client, coordinator)).await;
-    taken.unwrap_or(Err(CutError::Timeout(hold_ms))).inspect_err(|_| release(client, &cut))?;
+    taken.unwrap_or(Err(ClusterSnapshotError::Timeout(hold_ms))).inspect_err(|_| release(client, &cut))?;
     Ok(cut)
 }
 
 /// Drops a cut in the background. A group that doesn't get the command drops it by itself later.
 pub(crate) fn release(client: &Arc<GroupClient>, cut: &Cut) {
-    send_all(client, cut.groups.iter().map(|at| (*at, CutCommand::Release(cut.id))).collect());
+    send_all(client, cut.groups.iter().map(|at| (*at, ClusterSnapshotCommand::Release(cut.id))).collect());
 }
 
-async fn drive(client: &Arc<GroupClient>, mut coordinator: Coordinator) -> Result<(), CutError> {
+async fn drive(client: &Arc<GroupClient>, mut coordinator: Coordinator) -> Result<(), ClusterSnapshotError> {
     loop {
         match coordinator.action() {
             Action::Send(commands) => {
                 let mut replies = send_all(client, commands);
                 while let Some((at, reply)) = replies.recv().await {
-                    let Reply::Cut(reply) = reply.map_err(|error| CutError::NoGroup(at, error))? else {
-                        return Err(CutError::Unexpected);
+                    let Reply::Cut(reply) =
+                        reply.map_err(|error| ClusterSnapshotError::NoGroup(at, error))?
+                    else {
+                        return Err(ClusterSnapshotError::Unexpected);
                     };
                     coordinator.on_reply(at, reply);
                 }
@@ -82,7 +92,7 @@ async fn drive(client: &Arc<GroupClient>, mut coordinator: Coordinator) -> Resul
 /// Sends commands to their groups in parallel.
 fn send_all(
     client: &Arc<GroupClient>,
-    commands: Vec<(GroupRef, CutCommand)>,
+    commands: Vec<(GroupRef, ClusterSnapshotCommand)>,
 ) -> mpsc::Receiver<(GroupRef, Result<Reply, GroupClientError>)> {
     let (sender, replies) = mpsc::channel(commands.len().max(1));
     for (at, command) in commands {
@@ -96,10 +106,10 @@ fn send_all(
     replies
 }
 
-async fn participants(client: &GroupClient) -> Result<BTreeSet<GroupRef>, CutError> {
+async fn participants(client: &GroupClient) -> Result<BTreeSet<GroupRef>, ClusterSnapshotError> {
     let answer = client.query(shardmaster::query::Query::Routing { newer_than: 0 }, Duration::ZERO).await;
-    match answer.map_err(CutError::NoShardmaster)? {
+    match answer.map_err(ClusterSnapshotError::NoShardmaster)? {
         shardmaster::query::Answer::Routing(table) => Ok(Coordinator::participants(&table.groups)),
-        _ => Err(CutError::Unexpected),
+        _ => Err(ClusterSnapshotError::Unexpected),
     }
 }

@@ -1,5 +1,5 @@
 //! Defines the configuration keys in one table: name, unit, bounds, field of [`Config`] and description. The
-//! parsers of files, flags and environment variables, `config default` and docs/configuration.md are all
+//! parsers of files, flags and environment variables, `config default` and docs/reference/configuration.md are all
 //! based on this table.
 
 use std::path::PathBuf;

@@ -241,7 +241,7 @@ fn other_arguments_and_foreign_variables_are_left_alone() {
     assert!(layered(&[("KVSERVER_SERVICE_HOST", "10.0.0.1"), ("KVSERVER_LOG", "info")], &[]).is_ok());
 }
 
-/// Returns the rows that docs/configuration.md must contain, one per key.
+/// Returns the rows that docs/reference/configuration.md must contain, one per key.
 fn documented_rows() -> Vec<String> {
     let defaults = Config::default();
     let required = ["node", "data_dir"];
@@ -267,13 +267,13 @@ fn documented_rows() -> Vec<String> {
 
 #[test]
 fn the_documentation_has_a_row_for_every_key_as_it_is() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/configuration.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/configuration.md");
     let text = fs::read_to_string(path).unwrap();
     let rows = documented_rows();
     let missing: Vec<_> = rows.iter().filter(|row| !text.contains(row.as_str())).cloned().collect();
-    assert!(missing.is_empty(), "docs/configuration.md lacks these rows:\n{}", missing.join("\n"));
+    assert!(missing.is_empty(), "docs/reference/configuration.md lacks these rows:\n{}", missing.join("\n"));
     let documented = text.lines().filter(|line| line.starts_with("| `")).count();
-    assert_eq!(documented, rows.len(), "docs/configuration.md has rows for keys that don't exist");
+    assert_eq!(documented, rows.len(), "docs/reference/configuration.md has rows for keys that don't exist");
 }
 
 #[test]

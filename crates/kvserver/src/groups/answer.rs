@@ -11,7 +11,7 @@ use kvstore::query::{Answer, Query};
 use kvstore::txn::TxnCommand;
 use paxos::ids::{Generation, GroupId, NodeId};
 use paxos::rsm::formats::Formats;
-use runtime::api::{Call, CallResult, DISK_FULL, ReadConsistency, Traits};
+use runtime::api::{Call, CallResult, DISK_FULL, ReadConsistency, WriteFlags};
 use shardmaster::ids::SHARDMASTER;
 use tokio::time::Instant;
 use wire::v1;
@@ -58,8 +58,8 @@ pub(crate) async fn answer_all(context: &Context, calls: v1::GroupCalls) -> Vec<
             }
         }
         attempts.push(prepares);
-        let traits = Traits { formats: decoded.formats(), ..Traits::default() };
-        admitted.push((group, Call::Write { id: decoded.id(), request, sent_at: 0, traits }));
+        let flags = WriteFlags { formats: decoded.formats(), ..WriteFlags::default() };
+        admitted.push((group, Call::Write { id: decoded.id(), request, sent_at: 0, flags }));
         Ok(())
     };
     let results: Vec<Result<(), Rejected>> = calls.writes.into_iter().map(&mut take).collect();
@@ -91,8 +91,8 @@ fn admit(context: &Context, call: v1::GroupCall) -> Result<(GroupId, Call<Machin
             let about = machine::about_request(group, &request);
             let (id, formats) = about.ok_or(Rejected::Invalid("not a request"))?;
             let grows = formats >= Formats::SNAPSHOTS && group != SHARDMASTER && is_restore(&request);
-            let traits = Traits { formats, grows, replaces: replaced_by(group, formats, &request) };
-            Call::Write { id, request, sent_at: 0, traits }
+            let flags = WriteFlags { formats, grows, replaces: replaced_by(group, formats, &request) };
+            Call::Write { id, request, sent_at: 0, flags }
         }
         Some(Kind::Read(query)) => {
             let query = machine::Query::decode(group, &query).ok_or(Rejected::Invalid("not a query"))?;

@@ -16,8 +16,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvstore::cluster_snapshot::{ClusterSnapshotAnswer, ClusterSnapshotId, ClusterSnapshotQuery};
 use kvstore::command::{Op, Reply, Request, ShardId};
-use kvstore::cut::{CutAnswer, CutId, CutQuery};
 use kvstore::entry::{GroupCommand, GroupRequest};
 use kvstore::handoff::{HandoffCommand, HandoffReply};
 use kvstore::key::shard_of;
@@ -29,7 +29,7 @@ use paxos::ids::{ClientId, GroupId, NodeId, Sequence};
 use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::RequestId;
 use rand::RngExt;
-use runtime::api::{Call, CallResult, Sink, Traits};
+use runtime::api::{Call, CallResult, Sink, WriteFlags};
 use shardmaster::ids::{GroupRef, SHARDMASTER};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Endpoint;
@@ -233,17 +233,17 @@ impl GroupClient {
     }
 
     /// Reads a cut from any replica that has it, if possible from the one on this node. The answer is
-    /// [`CutAnswer::Gone`] if the group was removed, or if a majority answers and no replica has the cut.
+    /// [`ClusterSnapshotAnswer::Gone`] if the group was removed, or if a majority answers and no replica has the cut.
     ///
     /// # Errors
     /// [`GroupClientError::NotExecuted`].
     pub(crate) async fn read_cut(
         &self,
         to: GroupRef,
-        id: CutId,
-        query: CutQuery,
+        id: ClusterSnapshotId,
+        query: ClusterSnapshotQuery,
     ) -> Result<Answer, GroupClientError> {
-        const GONE: Answer = Answer::InCut(CutAnswer::Gone);
+        const GONE: Answer = Answer::InCut(ClusterSnapshotAnswer::Gone);
         let query = machine::Query::Store(Query::InCut(id, Box::new(query)));
         let call = GroupCall::One(Kind::Read(query.encode().into()));
         let (mut members, leader) = (self.members(to), self.leaders.lock().get(&to.group).copied());
@@ -251,7 +251,7 @@ impl GroupClient {
         let (mut without, mut why) = (0, format!("{to} isn't known here"));
         for node in &members {
             match self.call_node(*node, to, &call).await.map(|answers| found_in(to.group, answers)) {
-                Ok(Some(machine::Answer::Store(Answer::InCut(CutAnswer::Gone)))) => without += 1,
+                Ok(Some(machine::Answer::Store(Answer::InCut(ClusterSnapshotAnswer::Gone)))) => without += 1,
                 Ok(Some(machine::Answer::Store(answer))) => return Ok(answer),
                 Ok(_) => why = unreadable(),
                 Err(failure) => why = format!("{node}: {}", failure.why),
@@ -646,8 +646,8 @@ impl GroupClient {
     /// Creates a write to a group that this node leads.
     pub(crate) fn write_call(&self, command: TxnCommand) -> Call<Machine> {
         let request = self.request(command);
-        let traits = Traits { formats: request.formats(), ..Traits::default() };
-        Call::Write { id: request.id(), request: request.encode().into(), sent_at: 0, traits }
+        let flags = WriteFlags { formats: request.formats(), ..WriteFlags::default() };
+        Call::Write { id: request.id(), request: request.encode().into(), sent_at: 0, flags }
     }
 
     // ------------------------------------------------------------------------------ groups that don't answer

@@ -52,7 +52,7 @@ pub(crate) async fn find(context: &Context, group: GroupId, key: &[u8]) -> Optio
 /// Returns the value of a key on this node; `None` if it is unknown or large.
 async fn read(context: &Context, group: GroupId, key: &[u8]) -> Option<Option<Vec<u8>>> {
     let shard = shard_of(key, context.directory.shards());
-    let query = machine::Query::Weighed(Query::Get { shard, key: key.to_vec() });
+    let query = machine::Query::SizeLimited(Query::Get { shard, key: key.to_vec() });
     match context.read(group, query).await? {
         machine::Answer::Store(Answer::Value(found)) => Some(found.map(|(value, _)| value)),
         _ => None,

@@ -4,7 +4,7 @@ use paxos::ids::LogTime;
 use shardmaster::ids::ShardId;
 
 use crate::backup::{Origin, Part, RestoreCommand, RestoreRefusal, RestoreReply};
-use crate::cut::CutId;
+use crate::cluster_snapshot::ClusterSnapshotId;
 use crate::handoff::{Item, ShardSlot};
 use crate::session::Sweep;
 use crate::shard::{COUNT_MAX, Shard};
@@ -36,7 +36,7 @@ fn begin(store: &mut Store, origin: Origin, log_time: LogTime) -> Result<Restore
     Ok(RestoreReply::Waiting(waiting))
 }
 
-fn load(store: &mut Store, backup: CutId, part: Part) -> Result<(), RestoreRefusal> {
+fn load(store: &mut Store, backup: ClusterSnapshotId, part: Part) -> Result<(), RestoreRefusal> {
     let Origin { revision, .. } = origin_of(store, backup)?;
     if !part.is_valid(&store.limits, store.shard_count(), revision) {
         return Err(RestoreRefusal::Invalid);
@@ -67,7 +67,7 @@ fn install(shard: &mut Shard, part: Part, revision: u64, led_ms: u64) {
     }
 }
 
-fn origin_of(store: &Store, backup: CutId) -> Result<Origin, RestoreRefusal> {
+fn origin_of(store: &Store, backup: ClusterSnapshotId) -> Result<Origin, RestoreRefusal> {
     match store.origin {
         Some(origin) if origin.backup == backup => Ok(origin),
         Some(_) => Err(RestoreRefusal::AnotherBackup),

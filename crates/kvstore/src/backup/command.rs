@@ -4,7 +4,7 @@ use bincode::{Decode, Encode};
 use paxos::ids::LogTime;
 
 use crate::backup::Part;
-use crate::cut::CutId;
+use crate::cluster_snapshot::ClusterSnapshotId;
 
 /// A step of a restore.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
@@ -12,7 +12,7 @@ pub enum RestoreCommand {
     /// Binds a waiting group to a backup. The reply says which shards still wait, so a restore can continue.
     Begin {
         /// The backup.
-        backup: CutId,
+        backup: ClusterSnapshotId,
         /// The revision at which the shards begin. Only that of the first `Begin` counts.
         revision: u64,
         /// The log time of the backup. The group advances its own to it. Otherwise a retry that the old cluster had
@@ -22,7 +22,7 @@ pub enum RestoreCommand {
     /// Loads the next part of a shard.
     Load {
         /// The backup.
-        backup: CutId,
+        backup: ClusterSnapshotId,
         /// The part.
         part: Box<Part>,
     },
@@ -31,6 +31,6 @@ pub enum RestoreCommand {
 /// The backup from which a group is restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Origin {
-    pub(crate) backup: CutId,
+    pub(crate) backup: ClusterSnapshotId,
     pub(crate) revision: u64,
 }

@@ -5,7 +5,7 @@ use paxos::ids::{ClientId, GroupId, LogTime};
 use paxos::mutants::{self, Mutant};
 use shardmaster::ids::{GroupRef, ShardId};
 
-use crate::cut::{CutId, Entry, Manifest};
+use crate::cluster_snapshot::{ClusterSnapshotId, Entry, Manifest};
 use crate::key::shard_of;
 use crate::limits::{Limits, TTL_MS_MAX};
 use crate::session::SessionRow;
@@ -19,7 +19,7 @@ pub struct Header {
     /// Id of the cluster that the backup comes from.
     pub cluster: u128,
     /// The cut, which also identifies the backup.
-    pub id: CutId,
+    pub id: ClusterSnapshotId,
     /// When the backup was begun, in seconds since 1970.
     pub created_s: u64,
     /// The groups that took part in the cut.
@@ -36,7 +36,7 @@ impl Header {
     /// The header for the backup of a cut.
     pub fn new(
         cluster: u128,
-        id: CutId,
+        id: ClusterSnapshotId,
         groups: Vec<GroupRef>,
         manifest: &Manifest,
         created_s: u64,

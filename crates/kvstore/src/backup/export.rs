@@ -3,7 +3,7 @@
 use shardmaster::ids::GroupRef;
 
 use crate::backup::{Part, Position};
-use crate::cut::{CutAnswer, CutQuery, Entry, Manifest, Reader};
+use crate::cluster_snapshot::{ClusterSnapshotAnswer, ClusterSnapshotQuery, Entry, Manifest, Reader};
 use crate::query::SCAN_BYTES_MAX;
 use crate::session::SessionRow;
 
@@ -25,21 +25,23 @@ impl Export {
     }
 
     /// The next page to read. `None` at the end.
-    pub fn request(&self, manifest: &Manifest) -> Option<(GroupRef, CutQuery)> {
+    pub fn request(&self, manifest: &Manifest) -> Option<(GroupRef, ClusterSnapshotQuery)> {
         let Position { shard, client, .. } = self.position;
         let (group, _) = manifest.copies().get(usize::from(shard.0))?;
-        self.keys.request().or(Some((*group, CutQuery::Sessions { shard, after: client })))
+        self.keys.request().or(Some((*group, ClusterSnapshotQuery::Sessions { shard, after: client })))
     }
 
     /// Returns the parts for the requested page. Returns `None` if the answer isn't such a page.
-    pub fn take(&mut self, manifest: &Manifest, answer: CutAnswer) -> Option<Vec<Part>> {
+    pub fn take(&mut self, manifest: &Manifest, answer: ClusterSnapshotAnswer) -> Option<Vec<Part>> {
         match (self.keys.request(), answer) {
-            (Some((group, _)), CutAnswer::Entries(entries, end)) if end || !entries.is_empty() => {
+            (Some((group, _)), ClusterSnapshotAnswer::Entries(entries, end))
+                if end || !entries.is_empty() =>
+            {
                 self.keys.add(group, entries, end);
                 let runs = split(self.keys.take(manifest)?).into_iter();
                 Some(runs.map(|entries| self.place(Part { entries, ..Part::default() })).collect())
             }
-            (None, CutAnswer::Sessions(mut sessions, last)) => {
+            (None, ClusterSnapshotAnswer::Sessions(mut sessions, last)) => {
                 sessions.iter_mut().for_each(|(_, row)| shrink(row));
                 let part = self.place(Part { sessions, last, ..Part::default() });
                 if last {

@@ -6,7 +6,7 @@ use paxos::rsm::formats::Formats;
 use shardmaster::ids::{Epoch, GroupRef, ShardId};
 use shardmaster::orders::Order;
 
-use crate::history::Change;
+use crate::changelog::Change;
 use crate::session::SessionRow;
 
 /// A handoff command. It names the epoch of its move, and has no effect unless the group holds a copy of that
@@ -69,7 +69,7 @@ pub enum CopyPosition {
     /// Both tables are staged.
     Done,
     /// Both tables are staged, and the changes of the watched shard through this version.
-    History(u64),
+    Changelog(u64),
 }
 
 impl CopyPosition {
@@ -77,7 +77,7 @@ impl CopyPosition {
     pub fn has_tables(&self) -> bool {
         match self {
             CopyPosition::Keys(_) | CopyPosition::Sessions(_) => false,
-            CopyPosition::Done | CopyPosition::History(_) => true,
+            CopyPosition::Done | CopyPosition::Changelog(_) => true,
         }
     }
 }
@@ -124,14 +124,14 @@ impl Chunk {
         let is_whole = match self.to.base {
             CopyPosition::Keys(_) | CopyPosition::Sessions(_) => false,
             CopyPosition::Done => true,
-            CopyPosition::History(version) => version >= seal.revision,
+            CopyPosition::Changelog(version) => version >= seal.revision,
         };
         is_whole && self.to.staged >= seal.changes_end
     }
 
     /// The formats that a release must support to read the chunk.
     fn formats(&self) -> Formats {
-        let of_history = |base: &CopyPosition| matches!(base, CopyPosition::History(_));
+        let of_history = |base: &CopyPosition| matches!(base, CopyPosition::Changelog(_));
         if of_history(&self.from.base) || of_history(&self.to.base) {
             return Formats::HISTORIES;
         }
@@ -143,14 +143,14 @@ impl Chunk {
         match self.items.last() {
             Some(Item::ShardTime(shard_ms)) => Some(*shard_ms),
             Some(Item::Key { .. } | Item::Row { .. } | Item::Record { .. }) | None => None,
-            Some(Item::Change(_) | Item::History { .. }) => None,
+            Some(Item::Change(_) | Item::Changelog { .. }) => None,
         }
     }
 
     /// What the source says about its history: its floor, and the version after which it has previous values.
     pub(crate) fn history(&self) -> Option<(u64, Option<u64>)> {
         self.items.iter().rev().take(2).find_map(|item| match item {
-            Item::History { floor, previous_after } => Some((*floor, *previous_after)),
+            Item::Changelog { floor, previous_after } => Some((*floor, *previous_after)),
             _ => None,
         })
     }
@@ -164,7 +164,7 @@ impl Chunk {
             Item::Row { row, .. } => 40 + row.as_ref().map_or(0, SessionRow::bytes),
             Item::Record { record, .. } => 40 + record.as_ref().map_or(0, Vec::len),
             Item::Change(change) => change.bytes() + 16,
-            Item::ShardTime(_) | Item::History { .. } => 8,
+            Item::ShardTime(_) | Item::Changelog { .. } => 8,
         };
         self.items.iter().map(item).sum::<usize>() as u64
     }
@@ -201,7 +201,7 @@ pub enum Item {
     /// A change in the history of a watched shard.
     Change(Change),
     /// The history of the source. Only in the last chunk, after all changes, and only if the shard is watched.
-    History {
+    Changelog {
         /// The version before the first change.
         floor: u64,
         /// The version after which changes have previous values, if any have.

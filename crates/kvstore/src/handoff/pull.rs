@@ -10,9 +10,9 @@ use paxos::mutants::{self, Mutant};
 use shardmaster::ids::{Epoch, ShardId};
 
 use crate::btree::Value;
+use crate::changelog::Changelog;
 use crate::handoff::slot::{Phase, ShardSlot};
 use crate::handoff::{Chunk, CopyPosition, Dirty, DirtyItem, Item, Position, Pulled};
-use crate::history::History;
 use crate::limits::Limits;
 use crate::session::Row;
 use crate::shard::Shard;
@@ -56,16 +56,16 @@ pub(crate) fn pull(
             (data.pairs.len() + copy.shard.sessions().rows.len()) as u64
         }
         // The chunk is full of history, so the copy mustn't freeze yet, however few changes are left.
-        CopyPosition::History(version) if version < data.revision => {
+        CopyPosition::Changelog(version) if version < data.revision => {
             limits.handoff_freeze_lag.saturating_add(data.revision - version)
         }
-        CopyPosition::History(_) | CopyPosition::Done => 0,
+        CopyPosition::Changelog(_) | CopyPosition::Done => 0,
     });
     let (from, items, changes_end) = (at.clone(), filling.items, dirty.changes());
     let mut chunk = Chunk { shard, epoch, from, to, items, left, changes_end, seal };
     if chunk.is_last() {
         let history = data.history.as_ref();
-        let history = history.map(|history| Item::History {
+        let history = history.map(|history| Item::Changelog {
             floor: history.floor(),
             previous_after: history.previous_after(),
         });
@@ -94,7 +94,7 @@ impl Filling {
         let rows_after = match at.base {
             CopyPosition::Keys(_) => Some(None),
             CopyPosition::Sessions(after) => Some(after),
-            CopyPosition::Done | CopyPosition::History(_) => None,
+            CopyPosition::Done | CopyPosition::Changelog(_) => None,
         };
         if let Some(after) = rows_after
             && let Some(last) = self.rows(shard, after)
@@ -103,9 +103,9 @@ impl Filling {
         }
         let mut base = CopyPosition::Done;
         if let Some(history) = &shard.data().history {
-            let after = if let CopyPosition::History(version) = at.base { version } else { 0 };
+            let after = if let CopyPosition::Changelog(version) = at.base { version } else { 0 };
             let version = self.history(history, after, dirty);
-            base = CopyPosition::History(version);
+            base = CopyPosition::Changelog(version);
             // The history comes first. So after all changed items through some number are staged, all changes of
             // keys until then are staged, too.
             if version < history.end() {
@@ -116,7 +116,7 @@ impl Filling {
     }
 
     /// Adds the changes of keys after a version. Returns the version of the last one that is covered.
-    fn history(&mut self, history: &History, after: u64, dirty: &Dirty) -> u64 {
+    fn history(&mut self, history: &Changelog, after: u64, dirty: &Dirty) -> u64 {
         // A full history drops its oldest changes all the time, and those are copied first. So being overtaken is
         // normal, unless the move has already seen as many changes as the history holds.
         let is_overtaken = (1..history.floor()).contains(&after);

@@ -16,10 +16,10 @@ use shardmaster::ids::{Epoch, GroupRef, Owner, SHARDMASTER, ShardId};
 use shardmaster::orders::Report;
 
 use crate::btree::are_parts;
+use crate::changelog::Changelog;
 use crate::command::{BusyReason, HandoffReply, Refusal, Reply, Request};
 use crate::digest::{StateDigest, Table, hash_bytes, hash_numbers};
 use crate::handoff::{Chunk, CopyPosition, Dirty, DirtyItem, Item, MISMATCHES_MAX, Position, Seal};
-use crate::history::History;
 use crate::key::{Key, shard_of};
 use crate::limits::{HISTORY_KEEP_MS, Limits};
 use crate::query::{Answer, CopyPhase, CopyStatus, Duty};
@@ -348,11 +348,11 @@ impl ShardSlot {
     }
 
     /// The history of the copy, in any phase.
-    pub(crate) fn history(&self) -> Option<&History> {
+    pub(crate) fn history(&self) -> Option<&Changelog> {
         self.copy.as_ref()?.shard.data().history.as_deref()
     }
 
-    /// Like [`History::forget`], if the copy has a history.
+    /// Like [`Changelog::forget`], if the copy has a history.
     pub(crate) fn forget_changes(&mut self, through: u64, free_bytes: u64) {
         if let Some(copy) = &mut self.copy {
             Arc::make_mut(&mut copy.shard).forget_changes(through, free_bytes);
@@ -360,7 +360,7 @@ impl ShardSlot {
     }
 
     /// Stops recording changes. Returns those that were recorded.
-    pub(crate) fn take_history(&mut self) -> Option<Box<History>> {
+    pub(crate) fn take_history(&mut self) -> Option<Box<Changelog>> {
         Arc::make_mut(&mut self.copy.as_mut()?.shard).take_history()
     }
 
@@ -838,7 +838,7 @@ impl Staging {
         let changes_end = chunk.changes_end;
         if chunk.to.base.has_tables() {
             let is_only_history =
-                matches!(chunk.to.base, CopyPosition::History(_)) && chunk.to.staged == self.at.staged;
+                matches!(chunk.to.base, CopyPosition::Changelog(_)) && chunk.to.staged == self.at.staged;
             if !self.at.base.has_tables() {
                 self.round_end = changes_end;
             } else if chunk.to.staged >= self.round_end && !is_only_history {
@@ -922,7 +922,7 @@ fn is_valid(item: &Item, shard: ShardId, limits: &Limits, shards: u16) -> bool {
                 && previous.is_none_or(|(version, _)| *version <= COUNT_MAX)
                 && shard_of(&change.key, shards) == shard
         }
-        Item::History { floor, previous_after } => (*floor).max(previous_after.unwrap_or(0)) <= COUNT_MAX,
+        Item::Changelog { floor, previous_after } => (*floor).max(previous_after.unwrap_or(0)) <= COUNT_MAX,
     }
 }
 

@@ -9,8 +9,8 @@ mod seeds;
 use bincode::{Decode, Encode};
 use common::{SHARDS, apply_bytes, batch_of, small_limits, store};
 use fuzz::run::{Target, Verdict};
+use kvstore::cluster_snapshot::ClusterSnapshotQuery;
 use kvstore::command::{Refusal, Reply, Request, ShardId, is_group_request};
-use kvstore::cut::CutQuery;
 use kvstore::entry::GroupRequest;
 use kvstore::genesis::Genesis;
 use kvstore::limits::Limits;
@@ -120,17 +120,17 @@ fn fuzz_queries() {
         },
         Query::State { shard, keys: WatchedKeys::Key(key.clone()), after: None },
     ];
-    let entries = CutQuery::Entries {
+    let entries = ClusterSnapshotQuery::Entries {
         shards: vec![shard, ShardId(1)],
         prefix: b"k".to_vec(),
         after: None,
         keys_only: false,
     };
     let in_cut = [
-        CutQuery::Summary,
-        CutQuery::Commits { after: None },
+        ClusterSnapshotQuery::Summary,
+        ClusterSnapshotQuery::Commits { after: None },
         entries,
-        CutQuery::Sessions { shard, after: None },
+        ClusterSnapshotQuery::Sessions { shard, after: None },
     ];
     queries.extend(in_cut.map(|query| Query::InCut(CUT, query.into())));
     queries.push(Query::CutCount);

@@ -2,8 +2,8 @@
 //! transaction.
 
 use kvstore::backup::{Part, RestoreCommand};
+use kvstore::cluster_snapshot::{ClusterSnapshotCommand, ClusterSnapshotId, Entry};
 use kvstore::command::{Op, Request, ShardId};
-use kvstore::cut::{CutCommand, CutId, Entry};
 use kvstore::entry::GroupCommand;
 use kvstore::handoff::{Chunk, CopyPosition, HandoffCommand, Item, Position};
 use kvstore::limits::Limits;
@@ -20,8 +20,9 @@ use shardmaster::orders::Order;
 
 use crate::common::{SHARDS, apply_bytes, batch_of, between_groups, key, request, store};
 
-pub(crate) const CUT: CutId = CutId(5);
-const CLOSE: CutCommand = CutCommand::Close { id: CUT, after: 0, hold_ms: 300, watch: false };
+pub(crate) const CUT: ClusterSnapshotId = ClusterSnapshotId(5);
+const CLOSE: ClusterSnapshotCommand =
+    ClusterSnapshotCommand::Close { id: CUT, after: 0, hold_ms: 300, watch: false };
 
 pub(crate) fn limits() -> Limits {
     Limits {
@@ -110,13 +111,18 @@ pub(crate) fn entries() -> Vec<Vec<u8>> {
             kind: ChangeKind::Put(b"v".as_slice().into()),
             previous: Some((2, b"u".as_slice().into())),
         }),
-        Item::History { floor: 1, previous_after: Some(2) },
+        Item::Changelog { floor: 1, previous_after: Some(2) },
         Item::ShardTime(500),
     ];
     let chunk = Chunk { shard, epoch, from, to, items, left: 2, changes_end: 9, seal: None };
     entries.push(between_groups(HandoffCommand::Chunk(chunk.into())));
     entries.push(between_groups(watch()));
-    let cuts = [CLOSE, CutCommand::Open(CUT), CutCommand::Keep(CUT), CutCommand::Release(CUT)];
+    let cuts = [
+        CLOSE,
+        ClusterSnapshotCommand::Open(CUT),
+        ClusterSnapshotCommand::Keep(CUT),
+        ClusterSnapshotCommand::Release(CUT),
+    ];
     entries.extend(cuts.map(|command| between_groups(GroupCommand::Cut(command))));
     let entry = Entry { key: key(0, 1), value: b"v".to_vec(), version: 3, ttl_ms: Some(300) };
     let part = Part { entries: vec![entry], last: true, ..Part::default() };
@@ -171,7 +177,7 @@ pub(crate) fn groups() -> Vec<Store> {
     let duties = stores[0].txn_duties();
     duties.into_iter().for_each(|duty| log(&mut stores[1], between_groups(duty.command)));
     let mut batch = BatchBuilder::default();
-    for command in [CLOSE, CutCommand::Open(CUT)] {
+    for command in [CLOSE, ClusterSnapshotCommand::Open(CUT)] {
         batch.push(&between_groups(GroupCommand::Cut(command)));
     }
     batch.need(Formats::NEWEST);

@@ -1,8 +1,11 @@
 //! Reads cuts page by page, and restores them in another group.
 
 use kvstore::backup::{Export, Header, Part, Position, RestoreCommand, RestoreRefusal, RestoreReply};
+use kvstore::cluster_snapshot::{
+    ClusterSnapshotAnswer, ClusterSnapshotCommand, ClusterSnapshotId, ClusterSnapshotQuery,
+    ClusterSnapshotReply, Entry, Manifest, Reader,
+};
 use kvstore::command::{Op, Refusal, Reply, ShardId};
-use kvstore::cut::{CutAnswer, CutCommand, CutId, CutQuery, CutReply, Entry, Manifest, Reader};
 use kvstore::entry::GroupCommand;
 use kvstore::limits::{Limits, VALUE_BYTES_MAX};
 use kvstore::query::{Answer, Query};
@@ -16,17 +19,17 @@ use shardmaster::ids::GroupRef;
 use crate::common::{SHARDS, between_groups, incr, key, put, request};
 use crate::expiry::Group;
 
-const ID: CutId = CutId(1);
+const ID: ClusterSnapshotId = ClusterSnapshotId(1);
 
-fn command(group: &mut Group, command: CutCommand) -> CutReply {
+fn command(group: &mut Group, command: ClusterSnapshotCommand) -> ClusterSnapshotReply {
     match group.log(0, &[between_groups(GroupCommand::Cut(command))]).pop() {
         Some(Reply::Cut(reply)) => reply,
         other => panic!("{other:?}"),
     }
 }
 
-fn close(id: u128, after: u64) -> CutCommand {
-    CutCommand::Close { id: CutId(id), after, hold_ms: 300, watch: false }
+fn close(id: u128, after: u64) -> ClusterSnapshotCommand {
+    ClusterSnapshotCommand::Close { id: ClusterSnapshotId(id), after, hold_ms: 300, watch: false }
 }
 
 /// A cut of groups, which are numbered from 0.
@@ -35,7 +38,7 @@ struct Cut {
     manifest: Manifest,
 }
 
-fn read(stores: &[Store], at: GroupRef, query: CutQuery) -> CutAnswer {
+fn read(stores: &[Store], at: GroupRef, query: ClusterSnapshotQuery) -> ClusterSnapshotAnswer {
     match stores[at.group.0 as usize].query(&Query::InCut(ID, Box::new(query))) {
         Answer::InCut(answer) => answer,
         other => panic!("{other:?}"),
@@ -44,14 +47,21 @@ fn read(stores: &[Store], at: GroupRef, query: CutQuery) -> CutAnswer {
 
 impl Cut {
     fn of(groups: &mut [Group]) -> Cut {
-        groups.iter_mut().for_each(|group| assert_eq!(command(group, close(1, 0)), CutReply::Closed));
+        groups
+            .iter_mut()
+            .for_each(|group| assert_eq!(command(group, close(1, 0)), ClusterSnapshotReply::Closed));
         let stores: Vec<Store> = groups.iter().map(|group| group.store.clone()).collect();
         let (mut summaries, mut commits) = (Vec::new(), Vec::new());
         for at in
             (0..stores.len() as u32).map(|at| GroupRef { group: GroupId(at), generation: Generation(1) })
         {
-            let CutAnswer::Summary(summary) = read(&stores, at, CutQuery::Summary) else { panic!() };
-            let CutAnswer::Commits(page, true) = read(&stores, at, CutQuery::Commits { after: None }) else {
+            let ClusterSnapshotAnswer::Summary(summary) = read(&stores, at, ClusterSnapshotQuery::Summary)
+            else {
+                panic!()
+            };
+            let ClusterSnapshotAnswer::Commits(page, true) =
+                read(&stores, at, ClusterSnapshotQuery::Commits { after: None })
+            else {
                 panic!()
             };
             summaries.push((at, summary));
@@ -66,7 +76,9 @@ impl Cut {
         let (mut reader, mut all) = (Reader::of_prefix(&self.manifest, b"", false), Vec::new());
         loop {
             while let Some((at, query)) = reader.request() {
-                let CutAnswer::Entries(entries, end) = read(&self.stores, at, query) else { panic!() };
+                let ClusterSnapshotAnswer::Entries(entries, end) = read(&self.stores, at, query) else {
+                    panic!()
+                };
                 reader.add(at, entries, end);
             }
             let Some(entries) = reader.take(&self.manifest) else { return all };
@@ -94,7 +106,7 @@ fn restore(group: &mut Group, command: RestoreCommand) -> RestoreReply {
     }
 }
 
-fn begin(backup: CutId) -> RestoreCommand {
+fn begin(backup: ClusterSnapshotId) -> RestoreCommand {
     RestoreCommand::Begin { backup, revision: 1 << 27, log_time: LogTime(500) }
 }
 
@@ -164,7 +176,10 @@ fn a_restored_shard_remembers_requests_and_ignores_late_parts() {
     new.pass(2_000);
     load(&mut new, &parts[..2]);
     new.store = waiting().store.restore(&mut new.store.clone().pages()).unwrap();
-    assert_eq!(restore(&mut new, begin(CutId(2))), RestoreReply::Refused(RestoreRefusal::AnotherBackup));
+    assert_eq!(
+        restore(&mut new, begin(ClusterSnapshotId(2))),
+        RestoreReply::Refused(RestoreRefusal::AnotherBackup)
+    );
     load(&mut new, &parts);
     assert_eq!((new.log(0, &retried), new.store.log_time()), (reply, LogTime(500)));
     let next = codec::encode(&request(9, 2, 1, 0, incr("n", 1)));
@@ -194,15 +209,18 @@ fn a_session_with_huge_replies_fits_into_a_log_entry_and_repeats_no_request() {
 fn a_group_keeps_two_cuts_for_a_while_and_an_id_never_names_a_second_state() {
     let mut group = Group::whole();
     for id in [1, 2] {
-        assert_eq!(command(&mut group, close(id.into(), id - 1)), CutReply::Closed);
-        assert_eq!(command(&mut group, CutCommand::Open(CutId(id.into()))), CutReply::Kept);
+        assert_eq!(command(&mut group, close(id.into(), id - 1)), ClusterSnapshotReply::Closed);
+        assert_eq!(
+            command(&mut group, ClusterSnapshotCommand::Open(ClusterSnapshotId(id.into()))),
+            ClusterSnapshotReply::Kept
+        );
     }
-    assert_eq!(command(&mut group, close(3, 2)), CutReply::Full);
-    command(&mut group, CutCommand::Keep(CutId(2)));
-    let kept = |group: &Group| [1, 2].map(|id| group.store.cut_state(CutId(id)).is_some());
+    assert_eq!(command(&mut group, close(3, 2)), ClusterSnapshotReply::Full);
+    command(&mut group, ClusterSnapshotCommand::Keep(ClusterSnapshotId(2)));
+    let kept = |group: &Group| [1, 2].map(|id| group.store.cut_state(ClusterSnapshotId(id)).is_some());
     (0..59).for_each(|_| group.pass(1_000));
     assert_eq!(kept(&group), [false, true]);
     group.ask(1_000, put("a", "1"));
-    assert_eq!(command(&mut group, close(2, 1)), CutReply::Busy);
+    assert_eq!(command(&mut group, close(2, 1)), ClusterSnapshotReply::Busy);
     assert_eq!((kept(&group), group.store.wakes_in_ms()), ([false, false], None));
 }

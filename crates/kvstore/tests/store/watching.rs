@@ -8,7 +8,7 @@ use kvstore::entry::GroupCommand;
 use kvstore::handoff::HandoffCommand;
 use kvstore::key::shard_of;
 use kvstore::limits::{HISTORY_BYTES_MAX, HISTORY_KEEP_MS, Limits};
-use kvstore::query::{Answer, Change, ChangeKind, KeyFilter, News, Query, WatchedKeys};
+use kvstore::query::{Answer, Change, ChangeKind, KeyFilter, Query, ShardChanges, WatchedKeys};
 use kvstore::store::Store;
 use kvstore::txn::{Txn, TxnOp};
 use paxos::ids::{Generation, GroupId};
@@ -30,7 +30,7 @@ fn everything() -> WatchedKeys {
     WatchedKeys::Prefix(Vec::new())
 }
 
-fn news(store: &Store, shard: ShardId, after: u64, keys: WatchedKeys, previous: bool) -> News {
+fn news(store: &Store, shard: ShardId, after: u64, keys: WatchedKeys, previous: bool) -> ShardChanges {
     let query = Query::Changes { shards: vec![(shard, Some(after))], keys, previous, keys_only: None };
     match store.query(&query) {
         Answer::Changes(mut news) => news.pop().unwrap().1,
@@ -40,13 +40,13 @@ fn news(store: &Store, shard: ShardId, after: u64, keys: WatchedKeys, previous: 
 
 fn changes(store: &Store, shard: ShardId, after: u64) -> Vec<Change> {
     match news(store, shard, after, everything(), false) {
-        News::Changes { changes, .. } => changes,
+        ShardChanges::Changes { changes, .. } => changes,
         other => panic!("{other:?}"),
     }
 }
 
-fn caught_up(through: u64) -> News {
-    News::Changes { through, changes: Vec::new(), more: false }
+fn caught_up(through: u64) -> ShardChanges {
+    ShardChanges::Changes { through, changes: Vec::new(), more: false }
 }
 
 /// A key of shard 0, and that shard.
@@ -80,7 +80,8 @@ fn each_change_of_a_key_is_recorded_once_with_its_version() {
     let put = |value: &str| ChangeKind::Put(value.as_bytes().into());
     let kinds =
         [put("before2"), put("3"), put("4"), ChangeKind::Deleted, put("1"), put("17"), ChangeKind::Expired];
-    let News::Changes { through, changes, .. } = news(&group.store, shard, 1, everything(), true) else {
+    let ShardChanges::Changes { through, changes, .. } = news(&group.store, shard, 1, everything(), true)
+    else {
         panic!()
     };
     assert_eq!(through, 8);
@@ -103,7 +104,7 @@ fn only_watched_keys_are_answered_and_the_answer_says_what_it_covers() {
         group.ask(0, Op::Put { key: other.clone(), value: b"1".to_vec() });
     }
     let versions = |keys| match news(&group.store, ShardId(0), 2, keys, false) {
-        News::Changes { through, changes, .. } => {
+        ShardChanges::Changes { through, changes, .. } => {
             (through, changes.iter().map(|c| c.version).collect::<Vec<_>>())
         }
         other => panic!("{other:?}"),
@@ -118,18 +119,21 @@ fn a_reader_learns_why_there_are_no_changes() {
     let (mut group, (key, shard)) = (Group::whole(), one());
     let ask = |group: &Group, after, previous| news(&group.store, shard, after, everything(), previous);
     group.ask(0, append(&key, "1"));
-    assert_eq!(ask(&group, 1, false), News::Unwatched);
+    assert_eq!(ask(&group, 1, false), ShardChanges::Unwatched);
     watch(&mut group, false);
-    assert_eq!(ask(&group, 0, false), News::Gap);
+    assert_eq!(ask(&group, 0, false), ShardChanges::Gap);
     assert_eq!(ask(&group, 1, false), caught_up(1));
-    assert_eq!([ask(&group, 2, false), ask(&group, 1, true)], [News::Behind, News::Unwatched]);
+    assert_eq!(
+        [ask(&group, 2, false), ask(&group, 1, true)],
+        [ShardChanges::Behind, ShardChanges::Unwatched]
+    );
     group.ask(0, append(&key, "2"));
     watch(&mut group, true);
-    assert_eq!(ask(&group, 1, true), News::Gap);
+    assert_eq!(ask(&group, 1, true), ShardChanges::Gap);
     assert_eq!(ask(&group, 2, true), caught_up(2));
     assert_eq!(changes(&group.store, shard, 1).len(), 1, "without previous values, all are there");
     let elsewhere = Group::of(&[1, 2, 3]);
-    assert_eq!(ask(&elsewhere, 1, false), News::Elsewhere(None));
+    assert_eq!(ask(&elsewhere, 1, false), ShardChanges::Elsewhere(None));
 }
 
 #[test]
@@ -145,7 +149,7 @@ fn a_history_ends_when_nobody_watches_any_more() {
     group.ask(0, append(&key, "1"));
     assert_eq!(changes(&group.store, shard, 0).len(), 1);
     seconds(&mut group, 2);
-    assert_eq!(news(&group.store, shard, 1, everything(), false), News::Unwatched);
+    assert_eq!(news(&group.store, shard, 1, everything(), false), ShardChanges::Unwatched);
     assert!(!group.store.counts_time());
 }
 
@@ -159,7 +163,7 @@ fn the_longest_history_gives_way_when_there_is_too_much() {
     let count = 2 * HISTORY_BYTES_MAX / (1 << 20);
     (0..count).for_each(|_| drop(group.ask(0, put(2, 1 << 20))));
     assert!(group.store.state_bytes() <= before + HISTORY_BYTES_MAX + (1 << 20), "values and histories");
-    assert_eq!(news(&group.store, ShardId(2), 0, everything(), false), News::Gap);
+    assert_eq!(news(&group.store, ShardId(2), 0, everything(), false), ShardChanges::Gap);
     assert_eq!(changes(&group.store, ShardId(2), count - 1).len(), 1);
     assert_eq!(changes(&group.store, ShardId(1), 0).len(), 10);
 }
@@ -173,7 +177,8 @@ fn an_answer_has_a_bound_and_the_next_one_goes_on() {
     }
     let (mut after, mut answers) = (0, Vec::new());
     while after < 5 {
-        let News::Changes { through, changes, .. } = news(&group.store, shard, after, everything(), false)
+        let ShardChanges::Changes { through, changes, .. } =
+            news(&group.store, shard, after, everything(), false)
         else {
             panic!("all are there")
         };
@@ -197,7 +202,7 @@ fn a_filtered_answer_covers_the_other_keys_also_if_it_is_cut_off() {
         let answer =
             group.store.query(&Query::Changes { shards, keys: everything(), previous: false, keys_only });
         let Answer::Changes(news) = answer else { panic!("{answer:?}") };
-        let [(_, News::Changes { through, changes, more })] = &news[..] else { panic!("{news:?}") };
+        let [(_, ShardChanges::Changes { through, changes, more })] = &news[..] else { panic!("{news:?}") };
         (changes.iter().map(|change| change.version).collect::<Vec<_>>(), *through, *more)
     };
     assert_eq!(read(0), ((1..130).step_by(2).collect(), 130, true));
@@ -287,7 +292,8 @@ fn a_history_moves_with_its_shard_however_long_it_is() {
     let found = changes(&moving.here().store, ShardId(0), 0);
     let versions: Vec<u64> = found.iter().map(|change| change.version).collect();
     assert!(versions.len() > 50 && versions.iter().copied().eq(1..=versions.len() as u64), "{versions:?}");
-    let News::Changes { changes, .. } = news(&moving.here().store, ShardId(0), 1, everything(), true) else {
+    let ShardChanges::Changes { changes, .. } = news(&moving.here().store, ShardId(0), 1, everything(), true)
+    else {
         panic!("previous values move, too")
     };
     assert!(
@@ -388,7 +394,7 @@ proptest! {
                 Step::Copy if is_moving => is_moving = !moving.copy(),
                 Step::Begin | Step::Copy => {}
                 Step::Read => match news(&moving.here().store, ShardId(0), after, everything(), false) {
-                    News::Changes { through, changes, .. } => {
+                    ShardChanges::Changes { through, changes, .. } => {
                         for Change { key, version, kind, .. } in changes {
                             prop_assert_eq!(version, after + 1);
                             after = version;
@@ -402,7 +408,7 @@ proptest! {
                         prop_assert_eq!(through, after);
                     }
                     // The copy is frozen, and the other one doesn't serve yet.
-                    News::Elsewhere(Some(_)) => {}
+                    ShardChanges::Elsewhere(Some(_)) => {}
                     other => prop_assert!(false, "{:?}", other),
                 },
             }
@@ -429,7 +435,8 @@ fn a_trim_drops_the_changes_through_its_version_and_no_others() {
     let mut trim = |through| {
         let command = GroupCommand::TrimHistories(vec![(shard, through), (ShardId(SHARDS), 1)]);
         assert_eq!(group.log(0, &[between_groups(command)]), [Reply::Acked]);
-        let is_gap = |after: &u64| news(&group.store, shard, *after, everything(), false) == News::Gap;
+        let is_gap =
+            |after: &u64| news(&group.store, shard, *after, everything(), false) == ShardChanges::Gap;
         (0..=5).filter(is_gap).count()
     };
     assert_eq!([3, 3, 1, u64::MAX].map(&mut trim), [3, 3, 3, 5]);

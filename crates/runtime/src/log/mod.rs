@@ -7,7 +7,7 @@
 //! stored in *segments*. Each segment starts with the State records of every replica, so old segments can be
 //! deleted once checkpoints cover their slots ([`Log::release`]).
 //!
-//! `docs/storage.md` describes the format and how recovery distinguishes a torn write from corruption. A
+//! `docs/contributing/storage.md` describes the format and how recovery distinguishes a torn write from corruption. A
 //! failed write or sync ends the process: it is never retried, and nothing is reported durable after it.
 
 mod file_tasks;

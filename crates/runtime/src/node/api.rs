@@ -37,7 +37,7 @@ pub enum Call<S: StateMachine> {
         /// limits.
         sent_at: u64,
         /// Properties of the request that the leader must know.
-        traits: Traits,
+        flags: WriteFlags,
     },
     /// Reads the state.
     Read {
@@ -50,7 +50,7 @@ pub enum Call<S: StateMachine> {
 
 /// Properties of a request that a leader must know before it proposes it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Traits {
+pub struct WriteFlags {
     /// The log entry formats that every node of the cluster must be able to read.
     pub formats: Formats,
     /// Whether the request may grow the state. Such requests are rejected when memory or disk are full.

@@ -19,7 +19,7 @@ use paxos::rsm::state_machine::StateMachine;
 use crate::fs::Space;
 use crate::log::{Room, SegmentNo};
 use crate::node::Node;
-use crate::node::api::{Counters, DISK_FULL, RefusedReason, Traits};
+use crate::node::api::{Counters, DISK_FULL, RefusedReason, WriteFlags};
 use crate::peers::UNLIMITED;
 
 /// From this percentage of the memory limit on, the node logs a warning.
@@ -277,23 +277,23 @@ impl<S: StateMachine> Node<S> {
     pub(crate) fn take_room(
         &mut self,
         index: usize,
-        traits: Traits,
+        flags: WriteFlags,
         request_bytes: usize,
     ) -> Result<(), RefusedReason> {
         let OfVoters { least, most_disks_are_full } = self.of_voters(index);
         let disk_takes = match self.log.room() {
-            Room::Plenty => !traits.grows || (!most_disks_are_full && self.volume.take(request_bytes)),
-            Room::Reserve => !traits.grows && request_bytes <= RESERVE_REQUEST_BYTES,
+            Room::Plenty => !flags.grows || (!most_disks_are_full && self.volume.take(request_bytes)),
+            Room::Reserve => !flags.grows && request_bytes <= RESERVE_REQUEST_BYTES,
             Room::None => false,
         };
         if !disk_takes {
             return Err(RefusedReason::DiskFull);
         }
-        if traits.grows && least < request_bytes as u64 {
+        if flags.grows && least < request_bytes as u64 {
             return Err(RefusedReason::StateFull);
         }
         // The requests in progress may only overwrite data, so this one may fit after them.
-        if traits.grows && least - (request_bytes as u64) < self.memory.pending_bytes {
+        if flags.grows && least - (request_bytes as u64) < self.memory.pending_bytes {
             return Err(RefusedReason::Busy);
         }
         self.memory.pending_bytes += request_bytes as u64;

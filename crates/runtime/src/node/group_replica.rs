@@ -717,7 +717,7 @@ mod tests {
 
     use super::*;
     use crate::checkpoint::tests::Machine;
-    use crate::node::api::Traits;
+    use crate::node::api::WriteFlags;
     use crate::node::queue::Queued;
 
     const ME: NodeId = NodeId(1);
@@ -768,8 +768,8 @@ mod tests {
 
     fn queue<S: StateMachine>(hosted: &mut GroupReplica<S>, lost: &Arc<Lost>, number: u64, formats: Formats) {
         let caller = Caller { sink: lost.clone(), number };
-        let traits = Traits { formats, ..Traits::default() };
-        let queued = Queued { id: id(number), request: vec![0; 8].into(), sent_at: 0, traits, caller };
+        let flags = WriteFlags { formats, ..WriteFlags::default() };
+        let queued = Queued { id: id(number), request: vec![0; 8].into(), sent_at: 0, flags, caller };
         assert!(hosted.queue.push(queued, &Bounds::default()).is_ok());
     }
 

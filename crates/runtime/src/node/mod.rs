@@ -484,12 +484,12 @@ impl<S: StateMachine> Node<S> {
             Call::Read { query, consistency: ReadConsistency::Quorum } => {
                 self.queue_read(index, PendingRead { query, caller });
             }
-            Call::Write { id, request, sent_at, traits } => match self.hosted[index].foresee(&request) {
+            Call::Write { id, request, sent_at, flags } => match self.hosted[index].foresee(&request) {
                 Some(reply) => {
                     let log_time = self.hosted[index].machine.log_time().0;
                     caller.sink.answer(number, CallResult::Reply(reply), log_time);
                 }
-                None => self.queue_write(index, Queued { id, request, sent_at, traits, caller }),
+                None => self.queue_write(index, Queued { id, request, sent_at, flags, caller }),
             },
         }
     }
@@ -504,9 +504,9 @@ impl<S: StateMachine> Node<S> {
     fn queue_write(&mut self, index: usize, queued: Queued<Caller<S>>) {
         if queued.request.len() > crate::options::REQUEST_BYTES_MAX {
             self.refuse(index, &queued.caller, RefusedReason::TooLarge);
-        } else if let Err(reason) = self.take_room(index, queued.traits, queued.request.len()) {
+        } else if let Err(reason) = self.take_room(index, queued.flags, queued.request.len()) {
             self.refuse(index, &queued.caller, reason);
-        } else if let Some(node) = self.peer_below(queued.traits.formats, queued.traits.replaces) {
+        } else if let Some(node) = self.peer_below(queued.flags.formats, queued.flags.replaces) {
             self.refuse(index, &queued.caller, RefusedReason::OldRelease(node));
         } else if let Err(queued) = self.hosted[index].queue.push(queued, &self.options.bounds) {
             self.refuse(index, &queued.caller, RefusedReason::Busy);

@@ -12,7 +12,7 @@ use paxos::rsm::batch::BatchBuilder;
 use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::RequestId;
 
-use crate::node::api::Traits;
+use crate::node::api::WriteFlags;
 use crate::options::Bounds;
 
 /// Number of batches in the recent window. While the window contains a short request, more short ones are
@@ -54,7 +54,7 @@ pub(crate) struct Queued<C> {
     pub(crate) id: RequestId,
     pub(crate) request: Bytes,
     pub(crate) sent_at: u64,
-    pub(crate) traits: Traits,
+    pub(crate) flags: WriteFlags,
     pub(crate) caller: C,
 }
 
@@ -105,7 +105,7 @@ impl<C> Queue<C> {
         if requests >= bounds.queue_requests || is_full {
             return Err(queued);
         }
-        self.formats = self.formats().max(queued.traits.formats);
+        self.formats = self.formats().max(queued.flags.formats);
         self.bytes += bytes;
         let is_long = end_of_piece(bytes, 0, bounds.piece_bytes) < bytes;
         if is_long { &mut self.long } else { &mut self.short }.push_back(queued);
@@ -146,14 +146,14 @@ impl<C> Queue<C> {
             (at, first, sent) if at == ballot && sent > 0 => (first, sent),
             _ => (slot, 0),
         };
-        if let Some(Queued { request, sent_at, traits, .. }) = self.long.front() {
+        if let Some(Queued { request, sent_at, flags, .. }) = self.long.front() {
             let to = end_of_piece(request.len(), from, piece_bytes);
             cut.sent_at = *sent_at;
             match to - from == request.len() {
                 true => cut.batch.push(request),
                 false => cut.batch = BatchBuilder::with_piece(ballot, first, request, from..to),
             }
-            cut.batch.need(traits.formats);
+            cut.batch.need(flags.formats);
             self.sent = (ballot, first, to);
             if to == request.len() {
                 self.sent.2 = 0;
@@ -175,7 +175,7 @@ impl<C> Queue<C> {
             self.bytes -= next.request.len();
             cut.sent_at = cut.sent_at.max(next.sent_at);
             cut.batch.push(&next.request);
-            cut.batch.need(next.traits.formats);
+            cut.batch.need(next.flags.formats);
             wait(next.id, next.caller);
         }
         Some(cut)
@@ -184,12 +184,12 @@ impl<C> Queue<C> {
     /// Removes the writes that may grow the state and returns their callers. None of these writes was
     /// proposed completely, so none will be executed.
     pub(crate) fn take_growing(&mut self) -> Vec<C> {
-        if self.long.front().is_some_and(|first| first.traits.grows) {
+        if self.long.front().is_some_and(|first| first.flags.grows) {
             self.sent.2 = 0;
         }
         let mut taken = VecDeque::new();
         for queue in [&mut self.short, &mut self.long] {
-            let (grows, kept) = std::mem::take(queue).into_iter().partition(|queued| queued.traits.grows);
+            let (grows, kept) = std::mem::take(queue).into_iter().partition(|queued| queued.flags.grows);
             *queue = kept;
             taken.extend::<VecDeque<Queued<C>>>(grows);
         }
@@ -231,7 +231,7 @@ mod tests {
     fn queued(number: u8, bytes: usize) -> Queued<u8> {
         let id = RequestId { client: ClientId(1), sequence: Sequence(u64::from(number)) };
         let (request, sent_at) = (vec![number; bytes].into(), u64::from(number));
-        Queued { id, request, sent_at, traits: Traits::default(), caller: number }
+        Queued { id, request, sent_at, flags: WriteFlags::default(), caller: number }
     }
 
     fn queue(requests: &[(u8, usize)]) -> Queue<u8> {
@@ -376,7 +376,8 @@ mod tests {
         for (number, bytes, grows) in
             [(1, 5, true), (2, 33, true), (3, 5, false), (4, 33, false), (5, 5, false)]
         {
-            let queued = Queued { traits: Traits { grows, ..Traits::default() }, ..queued(number, bytes) };
+            let queued =
+                Queued { flags: WriteFlags { grows, ..WriteFlags::default() }, ..queued(number, bytes) };
             assert!(queue.push(queued, &bounds()).is_ok());
         }
         assert_eq!(cut(&mut queue, BALLOT), Some((Some(0..10), vec![1, 3, 5], vec![1, 3, 5])));

@@ -10,7 +10,7 @@ use paxos::limits::Limits;
 use paxos::rsm::batch::BatchView;
 use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::{Page, RequestId, RequestSummary, RestoreError, StateMachine};
-use runtime::api::{Call, CallResult, Handle, NodeStatus, ReadConsistency, ReplicaStatus, Sink, Traits};
+use runtime::api::{Call, CallResult, Handle, NodeStatus, ReadConsistency, ReplicaStatus, Sink, WriteFlags};
 use runtime::env::Env;
 use runtime::hosting::GroupInit;
 use runtime::options::{Bounds, NodeAddress, NodeOptions};
@@ -41,7 +41,7 @@ pub(crate) const RELEASE: u8 = 2;
 /// A request to store a number. `rest` may begin with a mark.
 pub(crate) fn write(number: u64, rest: &[u8]) -> Call<Journal> {
     let request = [&number.to_le_bytes(), rest].concat().into();
-    Call::Write { id: id_of(number), request, sent_at: 0, traits: Traits::default() }
+    Call::Write { id: id_of(number), request, sent_at: 0, flags: WriteFlags::default() }
 }
 
 pub(crate) fn read(consistency: ReadConsistency) -> Call<Journal> {

@@ -3,7 +3,7 @@
 
 use paxos::ids::{NodeId, Slot};
 use paxos::rsm::formats::Formats;
-use runtime::api::{Call, CallResult, RefusedReason, Traits};
+use runtime::api::{Call, CallResult, RefusedReason, WriteFlags};
 use runtime::options::Bounds;
 
 use crate::cluster::{Cluster, GROUP, ask, id_of};
@@ -12,8 +12,8 @@ use crate::cluster::{Cluster, GROUP, ask, id_of};
 async fn write_new(cluster: &Cluster, number: u64) -> Result<(), RefusedReason> {
     let leader = cluster.leader().await;
     let (id, request) = (id_of(number), number.to_le_bytes().to_vec().into());
-    let traits = Traits { formats: Formats::NUMBERS, ..Traits::default() };
-    match ask(cluster.handle(leader), GROUP, Call::Write { id, request, sent_at: 0, traits }).await {
+    let flags = WriteFlags { formats: Formats::NUMBERS, ..WriteFlags::default() };
+    match ask(cluster.handle(leader), GROUP, Call::Write { id, request, sent_at: 0, flags }).await {
         CallResult::Reply(_) => Ok(()),
         CallResult::Refused(refused) => Err(refused.reason),
         CallResult::Found(_) => panic!("a write was answered like a read"),

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use kvstore::backup::{Export, Header, Position, RestoreCommand};
-use kvstore::cut::{CutAnswer, CutId, CutQuery, Entry, Manifest, Reader};
+use kvstore::cluster_snapshot::{
+    ClusterSnapshotAnswer, ClusterSnapshotId, ClusterSnapshotQuery, Entry, Manifest, Reader,
+};
 use kvstore::query::{Answer, Query};
 use kvstore::store::Store;
 use paxos::rsm::state_machine::StateMachine;
@@ -12,7 +14,7 @@ use shardmaster::ids::GroupRef;
 /// A cut that its coordinator has completed.
 pub struct KeptCut<'a> {
     /// The id of the cut.
-    pub id: CutId,
+    pub id: ClusterSnapshotId,
     /// Number of shards in the cluster.
     pub shards: u16,
     /// A replica of each group that took part.
@@ -29,7 +31,7 @@ impl KeptCut<'_> {
         let (mut reader, mut all) = (Reader::of_prefix(&manifest, &[], false), Vec::new());
         loop {
             while let Some((at, query)) = reader.request() {
-                let CutAnswer::Entries(entries, end) = self.ask(at, query) else {
+                let ClusterSnapshotAnswer::Entries(entries, end) = self.ask(at, query) else {
                     return Err(unreadable(at));
                 };
                 reader.add(at, entries, end);
@@ -58,8 +60,13 @@ impl KeptCut<'_> {
         let (mut summaries, mut commits) = (Vec::new(), Vec::new());
         for at in self.stores.keys().copied() {
             // Scripts and models have too few transactions for a second page.
-            let answers = (self.ask(at, CutQuery::Summary), self.ask(at, CutQuery::Commits { after: None }));
-            let (CutAnswer::Summary(summary), CutAnswer::Commits(page, true)) = answers else {
+            let answers = (
+                self.ask(at, ClusterSnapshotQuery::Summary),
+                self.ask(at, ClusterSnapshotQuery::Commits { after: None }),
+            );
+            let (ClusterSnapshotAnswer::Summary(summary), ClusterSnapshotAnswer::Commits(page, true)) =
+                answers
+            else {
                 return Err(unreadable(at));
             };
             summaries.push((at, summary));
@@ -71,10 +78,10 @@ impl KeptCut<'_> {
         Ok(manifest)
     }
 
-    fn ask(&self, at: GroupRef, query: CutQuery) -> CutAnswer {
+    fn ask(&self, at: GroupRef, query: ClusterSnapshotQuery) -> ClusterSnapshotAnswer {
         match self.stores.get(&at).map(|store| store.query(&Query::InCut(self.id, Box::new(query)))) {
             Some(Answer::InCut(answer)) => answer,
-            _ => CutAnswer::Gone,
+            _ => ClusterSnapshotAnswer::Gone,
         }
     }
 }

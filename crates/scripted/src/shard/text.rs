@@ -4,7 +4,7 @@ use std::fmt::Debug;
 
 use kvstore::handoff::{CopyPosition, Item, Position};
 use kvstore::key::shard_of;
-use kvstore::query::{Change, ChangeKind, News};
+use kvstore::query::{Change, ChangeKind, ShardChanges};
 use paxos::ids::{ClientId, Generation, GroupId};
 use shardmaster::ids::{GroupRef, Owner, ShardId};
 
@@ -67,7 +67,7 @@ pub(crate) fn position(at: &Position) -> String {
         CopyPosition::Sessions(None) => "keys".to_string(),
         CopyPosition::Sessions(Some(id)) => client(*id),
         CopyPosition::Done => format!("change {}", at.staged),
-        CopyPosition::History(version) => format!("change {} and version {version}", at.staged),
+        CopyPosition::Changelog(version) => format!("change {} and version {version}", at.staged),
     }
 }
 
@@ -87,24 +87,24 @@ pub(crate) fn item(item: &Item) -> String {
         Item::Record { number, record: None } => format!("try {number} gone"),
         Item::ShardTime(ms) => format!("time {ms}"),
         Item::Change(change) => format!("change of {} at v{}", name(&change.key), change.version),
-        Item::History { floor, .. } => format!("history after v{floor}"),
+        Item::Changelog { floor, .. } => format!("history after v{floor}"),
     }
 }
 
 /// `a=x v3, b gone v4`, or why there are no changes.
-pub(crate) fn news(news: &News) -> String {
+pub(crate) fn news(news: &ShardChanges) -> String {
     let change = |change: &Change| match &change.kind {
         ChangeKind::Put(value) => format!("{}={} v{}", name(&change.key), lossy(value), change.version),
         ChangeKind::Deleted => format!("{} gone v{}", name(&change.key), change.version),
         ChangeKind::Expired => format!("{} expired v{}", name(&change.key), change.version),
     };
     match news {
-        News::Changes { changes, .. } if changes.is_empty() => "nothing".to_string(),
-        News::Changes { changes, .. } => changes.iter().map(change).collect::<Vec<_>>().join(", "),
-        News::Gap => "some changes are gone".to_string(),
-        News::Unwatched => "not watched".to_string(),
-        News::Behind => "not there yet".to_string(),
-        News::Elsewhere(owner) => wrong_group(*owner),
+        ShardChanges::Changes { changes, .. } if changes.is_empty() => "nothing".to_string(),
+        ShardChanges::Changes { changes, .. } => changes.iter().map(change).collect::<Vec<_>>().join(", "),
+        ShardChanges::Gap => "some changes are gone".to_string(),
+        ShardChanges::Unwatched => "not watched".to_string(),
+        ShardChanges::Behind => "not there yet".to_string(),
+        ShardChanges::Elsewhere(owner) => wrong_group(*owner),
     }
 }
 

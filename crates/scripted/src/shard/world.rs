@@ -709,7 +709,7 @@ impl World {
             let value = chunk.items.iter_mut().find_map(|item| match item {
                 Item::Key { value: Some((_, value)), .. } => value.first_mut(),
                 Item::Key { value: None, .. } | Item::Row { .. } | Item::Record { .. } => None,
-                Item::ShardTime(_) | Item::Change(_) | Item::History { .. } => None,
+                Item::ShardTime(_) | Item::Change(_) | Item::Changelog { .. } => None,
             });
             if let Some(byte) = value {
                 *byte = byte.wrapping_add(1);

@@ -2,8 +2,8 @@
 
 use crate::common::{command, info, reports, work};
 use bincode::{Decode, Encode};
-use fuzz::dice::Dice;
 use fuzz::mutate::mutate;
+use fuzz::rng::Rng;
 use fuzz::run::{Target, Verdict};
 use fuzz::sequence;
 use paxos::codec;
@@ -228,9 +228,9 @@ fn fuzz_forged_snapshots() {
 }
 
 /// A history of changes, orders and reports, each changed before it is applied, or not.
-fn history(mut dice: Dice) -> u64 {
+fn history(mut rng: Rng) -> u64 {
     let mut master = crate::common::master(8, 3);
-    let steps = 20 + dice.below(60) as u64;
+    let steps = 20 + rng.below(60) as u64;
     let seeds: Vec<Vec<u8>> = commands().into_iter().map(|command| request(command).encode()).collect();
     let mut known = seeds.clone();
     let mut time = 1000;
@@ -239,29 +239,29 @@ fn history(mut dice: Dice) -> u64 {
         if let Answer::Duties(duties) = duties
             && !duties.is_empty()
         {
-            let duty = dice.pick(&duties);
-            let report = *dice.pick(&reports(duty.order));
+            let duty = rng.pick(&duties);
+            let report = *rng.pick(&reports(duty.order));
             known.push(request(Command::Report { from: duty.to, report }).encode());
         }
-        let from = dice.pick(&known).clone();
-        let bytes = match dice.chance(70) {
-            true => mutate(&mut dice, &from, &seeds[0], &[], 1 << 16),
+        let from = rng.pick(&known).clone();
+        let bytes = match rng.chance(70) {
+            true => mutate(&mut rng, &from, &seeds[0], &[], 1 << 16),
             false => from,
         };
         let before = master.clone();
-        time = if dice.chance(5) { dice.hostile() } else { time.saturating_add(1) };
+        time = if rng.chance(5) { rng.hostile() } else { time.saturating_add(1) };
         let mut batch = newest_batch();
         // Another sequence, so that it isn't a retry.
         match Request::decode(&bytes) {
-            Ok(found) if dice.chance(90) => {
+            Ok(found) if rng.chance(90) => {
                 let id = RequestId { sequence: Sequence(1000 + step), ..found.id };
                 batch.push(&Request { id, ..found }.encode());
             }
             _ => batch.push(&bytes),
         }
         let mut batch = batch.finish(LogTime(time));
-        if dice.chance(5) {
-            batch = mutate(&mut dice, &batch, &bytes, &[], 1 << 16);
+        if rng.chance(5) {
+            batch = mutate(&mut rng, &batch, &bytes, &[], 1 << 16);
         }
         master.apply(Slot(step), &batch, &mut Vec::new());
         master.check().unwrap();

@@ -6,7 +6,7 @@ use std::fmt;
 use std::time::Duration;
 
 use client::Access;
-use history::{Figures, Verdict, Window, judge};
+use history::{Figures, Verdict, Window};
 use wire::v1::groups_client::GroupsClient;
 use wire::v1::peer_client::PeerClient;
 use wire::v1::{CopyLoad, IdentifyRequest, LoadRequest};
@@ -143,10 +143,10 @@ impl<'a> Check<'a> {
         let (history, replay) = (self.cluster.recorder().history(), self.replay());
         let judged = match self.cluster.mode() {
             // Simulated time stands still during the check.
-            Mode::Sim => judge(&history),
+            Mode::Sim => history::check(&history),
             // The check may take seconds, so it mustn't block the test's runtime.
             Mode::Live | Mode::Process => {
-                let judged = tokio::task::spawn_blocking(move || judge(&history)).await;
+                let judged = tokio::task::spawn_blocking(move || history::check(&history)).await;
                 judged.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
             }
         };

@@ -108,8 +108,14 @@ impl TestCluster {
     }
 
     /// Returns a random number generator. Its output depends only on the seed and this name.
+    pub fn rng(&self, name: &str) -> Prng {
+        self.replay.rng(name)
+    }
+
+    /// The former name of [`Self::rng`].
+    #[deprecated(since = "0.3.0", note = "use `rng`")]
     pub fn luck(&self, name: &str) -> Prng {
-        self.replay.luck(name)
+        self.rng(name)
     }
 
     pub(crate) fn access(&self) -> &Access {
@@ -146,7 +152,7 @@ impl TestCluster {
         if self.mode == Mode::Sim {
             let number = self.clients.fetch_add(1, Ordering::Relaxed);
             options.access.dialer = self.access.dialer.clone();
-            options.seed = options.seed.or_else(|| Some(self.luck(&format!("session {number}")).draw()));
+            options.seed = options.seed.or_else(|| Some(self.rng(&format!("session {number}")).draw()));
         }
         Ok(Client::connect(options).await?)
     }
@@ -385,19 +391,19 @@ impl TestCluster {
     ///
     /// # Errors
     /// The same as for the chosen fault.
-    pub async fn any_fault(&self, luck: &mut Prng) -> Result<Fault, Error> {
+    pub async fn any_fault(&self, rng: &mut Prng) -> Result<Fault, Error> {
         let nodes = self.nodes();
-        let a = *luck.pick(&nodes);
+        let a = *rng.pick(&nodes);
         let others: Vec<u32> = nodes.into_iter().filter(|node| *node != a).collect();
         if others.is_empty() {
             return self.pause(a).await;
         }
-        let b = *luck.pick(&others);
-        match luck.below(6) {
+        let b = *rng.pick(&others);
+        match rng.below(6) {
             0 => self.isolate(a).await,
             1 => self.one_way(a, b).await,
-            2 => self.slow(a, b, Duration::from_millis(luck.between(5, 100))).await,
-            3 => self.lossy(u32::try_from(luck.between(1, 20)).unwrap_or(1)).await,
+            2 => self.slow(a, b, Duration::from_millis(rng.between(5, 100))).await,
+            3 => self.lossy(u32::try_from(rng.between(1, 20)).unwrap_or(1)).await,
             4 => self.pause(a).await,
             _ => self.crash(a).await,
         }

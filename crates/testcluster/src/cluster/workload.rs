@@ -102,8 +102,8 @@ impl<'a> Workload<'a> {
         let (stop, mut clients) = (Arc::new(AtomicBool::new(false)), JoinSet::new());
         for number in 0..self.clients {
             let client = self.cluster.recorded().await?;
-            let luck = self.cluster.luck(&format!("client {number}"));
-            clients.spawn(self.work.of_client(client, luck, stop.clone()));
+            let rng = self.cluster.rng(&format!("client {number}"));
+            clients.spawn(self.work.of_client(client, rng, stop.clone()));
         }
         Ok(Running { stop, clients })
     }
@@ -127,7 +127,7 @@ impl Running {
 }
 
 impl Work {
-    async fn of_client(self, client: Recorded, mut luck: Prng, stop: Arc<AtomicBool>) -> Summary {
+    async fn of_client(self, client: Recorded, mut rng: Prng, stop: Arc<AtomicBool>) -> Summary {
         let mut summary = Summary::default();
         for number in 0..self.operations {
             if stop.load(Ordering::Relaxed) {
@@ -135,7 +135,7 @@ impl Work {
             }
             // Unique, so that the history shows which operation wrote it.
             let value = format!("{}:{number};", client.number());
-            match self.step(&client, &mut luck, value.as_bytes()).await {
+            match self.step(&client, &mut rng, value.as_bytes()).await {
                 Ok(()) => summary.done += 1,
                 Err(error) if error.failed_step().is_some() => summary.done += 1,
                 Err(error) => summary.failed.push(format!("{error} ({})", error.outcome)),
@@ -145,18 +145,18 @@ impl Work {
         summary
     }
 
-    async fn step(&self, client: &Recorded, luck: &mut Prng, value: &[u8]) -> Result<(), client::Error> {
-        let mut key = || format!("key-{}", luck.below(self.keys)).into_bytes();
+    async fn step(&self, client: &Recorded, rng: &mut Prng, value: &[u8]) -> Result<(), client::Error> {
+        let mut key = || format!("key-{}", rng.below(self.keys)).into_bytes();
         let (a, b) = (key(), key());
-        if luck.below(100) < self.transactions_percent {
-            let txn = if luck.chance(500) {
+        if rng.below(100) < self.transactions_percent {
+            let txn = if rng.chance(500) {
                 Transaction::new().get(&a).get(&b)
             } else {
                 Transaction::new().when_present(&a).append(&b, value).get(&a).otherwise().put(&a, value)
             };
             return client.transact(txn).await.map(|_| ());
         }
-        match luck.below(10) {
+        match rng.below(10) {
             0..4 => client.get(&a).await.map(|_| ()),
             4..8 => client.append(&a, value).await.map(|_| ()),
             8 => client.delete(&a).await.map(|_| ()),

@@ -79,6 +79,6 @@ async fn two_clusters_live_side_by_side_and_draw_alike_from_one_seed() {
     assert_ne!(a.client().await.unwrap().cluster(), b.client().await.unwrap().cluster());
     a.client().await.unwrap().put(b"k", b"a").await.unwrap();
     assert_eq!(b.client().await.unwrap().get(b"k", Consistency::Linearizable).await.unwrap(), None);
-    assert_eq!(a.luck("x").draw(), b.luck("x").draw());
-    assert_ne!(a.luck("x").draw(), a.luck("y").draw());
+    assert_eq!(a.rng("x").draw(), b.rng("x").draw());
+    assert_ne!(a.rng("x").draw(), a.rng("y").draw());
 }

@@ -115,9 +115,9 @@ async fn shards_move_under_load_and_faults_and_the_history_is_right(mode: Mode) 
     let cluster = small(mode).await;
     let meanwhile = async {
         cluster.join(3).await?;
-        let mut luck = cluster.luck("faults");
+        let mut rng = cluster.rng("faults");
         for _ in 0..3 {
-            let fault = cluster.any_fault(&mut luck).await?;
+            let fault = cluster.any_fault(&mut rng).await?;
             tokio::time::sleep(Duration::from_millis(300)).await;
             fault.heal().await?;
         }

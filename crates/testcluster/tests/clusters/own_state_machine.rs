@@ -54,7 +54,7 @@ async fn survives(mode: Mode) {
 #[derive(Clone)]
 struct Lucky {
     inner: Queue,
-    luck: u64,
+    rng: u64,
 }
 
 static REPLICAS: AtomicU64 = AtomicU64::new(0);
@@ -80,7 +80,7 @@ impl StateMachine for Lucky {
     fn state_hash(&self) -> u128 {
         // The hashes are equal until the first request is applied.
         let is_used = self.inner.log_time().0 > 0;
-        self.inner.state_hash().wrapping_add(if is_used { u128::from(self.luck) } else { 0 })
+        self.inner.state_hash().wrapping_add(if is_used { u128::from(self.rng) } else { 0 })
     }
 
     fn state_bytes(&self) -> u64 {
@@ -92,13 +92,13 @@ impl StateMachine for Lucky {
     }
 
     fn restore(self, pages: &mut dyn Iterator<Item = Page>) -> Result<Lucky, RestoreError> {
-        Ok(Lucky { inner: self.inner.restore(pages)?, luck: self.luck })
+        Ok(Lucky { inner: self.inner.restore(pages)?, rng: self.rng })
     }
 }
 
 #[tokio::test]
 async fn p5_a_state_machine_that_isnt_deterministic_is_found() {
-    let machine = || Lucky { inner: Queue::default(), luck: REPLICAS.fetch_add(1, Ordering::Relaxed) };
+    let machine = || Lucky { inner: Queue::default(), rng: REPLICAS.fetch_add(1, Ordering::Relaxed) };
     let group = TestGroup::start(3, machine).await.unwrap();
     group.propose(id(1), request(id(1), "a")).await.unwrap();
     let error = group.agree().await.unwrap_err();

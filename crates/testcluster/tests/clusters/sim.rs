@@ -252,9 +252,9 @@ fn traced(seed: u64) -> String {
         let cluster = builder.observer(Arc::new(trace.clone())).start().await.unwrap();
         let meanwhile = async {
             cluster.join(3).await?;
-            let mut luck = cluster.luck("faults");
+            let mut rng = cluster.rng("faults");
             for _ in 0..6 {
-                let fault = cluster.any_fault(&mut luck).await?;
+                let fault = cluster.any_fault(&mut rng).await?;
                 println!("{fault}");
                 tokio::time::sleep(Duration::from_millis(700)).await;
                 fault.heal().await?;
@@ -310,11 +310,11 @@ async fn planted(seed: u64) -> Option<String> {
         }
     };
     let reading = async {
-        let mut luck = cluster.luck("cache");
+        let mut rng = cluster.rng("cache");
         let mut known = None;
         for _ in 0..12 {
             let read = async {
-                if known.is_none() || luck.chance(700) {
+                if known.is_none() || rng.chance(700) {
                     let found = plain.get(b"k", client::Consistency::Linearizable).await.unwrap();
                     known = Some(found.map(|found| (found.value, found.version)));
                 }

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use client::{Attempt, Client, ClientOptions, Consistency, Error, Outcome, Transaction};
 use hdrhistogram::Histogram;
-use lab::event::{self, What};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, interval, sleep};
+use views::event::{self, What};
 
 use super::expected::{Accounts, Faults, List};
 use super::pace::{LANES, Pace};

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvstore::command::ShardId;
-use kvstore::query::{Answer, News, Query, WatchedKeys};
+use kvstore::query::{Answer, Query, ShardChanges, WatchedKeys};
 use kvstore::txn::{Attempt, TxnState, TxnStatus};
 use paxos::rsm::formats::Formats;
 use shardmaster::ids::GroupRef;
@@ -134,10 +134,10 @@ impl Locator {
         let mut unwatched = None;
         for (shard, news) in news {
             match news {
-                News::Changes { through, .. } => drop(versions.insert(shard, through)),
-                News::Unwatched => unwatched = Some(shard),
-                News::Elsewhere(owner) => self.feeds.note_owner(shard, owner),
-                News::Gap | News::Behind => {}
+                ShardChanges::Changes { through, .. } => drop(versions.insert(shard, through)),
+                ShardChanges::Unwatched => unwatched = Some(shard),
+                ShardChanges::Elsewhere(owner) => self.feeds.note_owner(shard, owner),
+                ShardChanges::Gap | ShardChanges::Behind => {}
             }
         }
         Ok(unwatched)

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use kvstore::cluster_snapshot::{Action, ClusterSnapshotCommand, ClusterSnapshotId, Coordinator, Entry};
 use kvstore::command::{Reply, Request, ShardId};
-use kvstore::cut::{Action, Coordinator, CutCommand, CutId, Entry};
 use kvstore::entry::{GroupCommand, GroupRequest};
 use kvstore::query::{Answer, Query, WatchedKeys};
 use kvstore::store::Store;
@@ -23,15 +23,15 @@ const NO_CUT: &str = "no cut has begun";
 
 /// An attempt to take a cut.
 pub(super) struct Cut {
-    id: CutId,
+    id: ClusterSnapshotId,
     coordinator: Coordinator,
     /// The groups that take part, each with the command that closes it.
-    closes: BTreeMap<GroupRef, CutCommand>,
+    closes: BTreeMap<GroupRef, ClusterSnapshotCommand>,
 }
 
 impl World {
     pub(in crate::shard) fn begin_cut(&mut self) -> Result<(), String> {
-        let id = CutId(self.cut.as_ref().map_or(1, |last| last.id.0 + 1));
+        let id = ClusterSnapshotId(self.cut.as_ref().map_or(1, |last| last.id.0 + 1));
         let count = |at: GroupRef| match self.groups.get(&at).map(|group| group.store.query(&Query::CutCount))
         {
             Some(Answer::CutCount(count)) => Ok((at, count)),
@@ -85,7 +85,7 @@ impl World {
                     return Ok(());
                 }
                 Action::Failed(failure) => {
-                    let (release, closes) = (CutCommand::Release(*id), closes.clone());
+                    let (release, closes) = (ClusterSnapshotCommand::Release(*id), closes.clone());
                     self.note(format!("the cut doesn't count: {failure}"));
                     return closes.into_keys().try_for_each(|at| self.log_cut(at, release));
                 }
@@ -140,7 +140,7 @@ impl World {
         }
     }
 
-    fn log_cut(&mut self, at: GroupRef, command: CutCommand) -> Result<(), String> {
+    fn log_cut(&mut self, at: GroupRef, command: ClusterSnapshotCommand) -> Result<(), String> {
         let end = self.groups.get(&at).filter(|group| group.up).ok_or_else(|| format!("{at} is down"))?.end;
         let Some(Reply::Cut(reply)) = self.log(at, GroupCommand::Cut(command)) else {
             return Err("no answer".to_string());

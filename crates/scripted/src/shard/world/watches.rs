@@ -2,7 +2,7 @@
 
 use kvstore::command::ShardId;
 use kvstore::entry::GroupCommand;
-use kvstore::query::{Answer, News, Query, WatchedKeys};
+use kvstore::query::{Answer, Query, ShardChanges, WatchedKeys};
 use paxos::ids::{GroupId, Slot};
 use paxos::rsm::state_machine::StateMachine;
 use shardmaster::ids::GroupRef;
@@ -42,7 +42,7 @@ impl World {
         };
         let Answer::Changes(news) = store.query(&query) else { return Err("no answer".to_string()) };
         for (_, news) in news {
-            if let News::Changes { through, changes, .. } = &news
+            if let ShardChanges::Changes { through, changes, .. } = &news
                 && !changes.iter().map(|change| change.version).eq(after + 1..=*through)
             {
                 self.judged(Err(format!("P11: the changes of {shard} after v{after} have holes")));

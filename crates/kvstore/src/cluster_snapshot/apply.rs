@@ -1,0 +1,62 @@
+//! Applies commands about cuts to a store, and drops cuts whose time is over.
+
+use paxos::mutants::{self, Mutant};
+use shardmaster::ids::ShardId;
+
+use crate::cluster_snapshot::{
+    ClusterSnapshotCommand, ClusterSnapshotId, ClusterSnapshotReply, ClusterSnapshotTable, Cuts,
+};
+use crate::store::Store;
+use crate::watch;
+
+/// Applies a command about a cut.
+pub(crate) fn apply(store: &mut Store, command: ClusterSnapshotCommand) -> ClusterSnapshotReply {
+    let now_ms = store.led_time.ms;
+    match command {
+        ClusterSnapshotCommand::Close { id, after, hold_ms, watch } => {
+            store.cuts.judge_close(id, after).unwrap_or_else(|| close(store, id, hold_ms, watch))
+        }
+        ClusterSnapshotCommand::Open(id) => {
+            // Waiting reads are only checked again after something was unlocked.
+            store.last_batch.unlock();
+            store.cuts.open(id, now_ms)
+        }
+        ClusterSnapshotCommand::Keep(id) => store.cuts.keep(id, now_ms),
+        ClusterSnapshotCommand::Release(id) => {
+            release(store, id);
+            ClusterSnapshotReply::Gone
+        }
+    }
+}
+
+/// Drops the cuts whose time is over. So a group opens itself if the coordinator fails, and frees the memory of a
+/// cut whose reader has gone.
+pub(crate) fn end_overdue(store: &mut Store) {
+    while let Some((deadline, id)) = store.cuts.next_deadline()
+        && deadline <= store.led_time.ms
+    {
+        if mutants::is_on(Mutant::ReopenedCounts) && store.cuts.closed() == Some(id) {
+            apply(store, ClusterSnapshotCommand::Open(id));
+            continue;
+        }
+        release(store, id);
+    }
+}
+
+fn close(store: &mut Store, id: ClusterSnapshotId, hold_ms: u64, watch: bool) -> ClusterSnapshotReply {
+    if watch {
+        let shards: Vec<ShardId> = store.shards().collect();
+        watch::begin(store, &shards, false);
+    }
+    let mut state = store.clone();
+    // Otherwise each cut would keep the memory of the one before it.
+    state.cuts = Cuts::new(ClusterSnapshotTable::default());
+    store.cuts.close(id, state, store.led_time.ms, hold_ms);
+    ClusterSnapshotReply::Closed
+}
+
+fn release(store: &mut Store, id: ClusterSnapshotId) {
+    store.last_batch.unlock();
+    let state = store.cuts.release(id);
+    store.discarded.put(state);
+}

@@ -1,0 +1,113 @@
+//! The cuts that a group keeps, and whether it is closed.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bincode::{Decode, Encode};
+
+use crate::cluster_snapshot::command::{ClusterSnapshotId, ClusterSnapshotReply};
+use crate::limits::{CUT_FIRST_KEEP_MS, CUT_HOLD_MS_MAX, CUT_KEEP_MS, CUTS_MAX};
+
+/// The replicated part of [`Cuts`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct ClusterSnapshotTable {
+    /// How often the group was closed.
+    count: u64,
+    /// The cut for which the group is closed.
+    closed: Option<ClusterSnapshotId>,
+    /// All cuts, each with the led time at which it is dropped, in ms.
+    deadlines: BTreeMap<ClusterSnapshotId, u64>,
+}
+
+/// The cuts of a group, with their states of type `S`.
+#[derive(Clone)]
+pub(crate) struct Cuts<S> {
+    table: ClusterSnapshotTable,
+    /// Not part of the replicated state. A replica that starts from a later checkpoint doesn't have them.
+    states: BTreeMap<ClusterSnapshotId, Arc<S>>,
+}
+
+impl<S> Cuts<S> {
+    pub(crate) fn new(table: ClusterSnapshotTable) -> Cuts<S> {
+        Cuts { table, states: BTreeMap::new() }
+    }
+
+    pub(crate) fn table(&self) -> &ClusterSnapshotTable {
+        &self.table
+    }
+
+    pub(crate) fn count(&self) -> u64 {
+        self.table.count
+    }
+
+    pub(crate) fn ids(&self) -> impl Iterator<Item = ClusterSnapshotId> + '_ {
+        self.table.deadlines.keys().copied()
+    }
+
+    pub(crate) fn closed(&self) -> Option<ClusterSnapshotId> {
+        self.table.closed
+    }
+
+    pub(crate) fn state(&self, id: ClusterSnapshotId) -> Option<&S> {
+        self.states.get(&id).map(Arc::as_ref)
+    }
+
+    /// The reply to a `Close` that has no effect. `None` if the group may close.
+    pub(crate) fn judge_close(&self, id: ClusterSnapshotId, after: u64) -> Option<ClusterSnapshotReply> {
+        let ClusterSnapshotTable { count, closed, deadlines } = &self.table;
+        if deadlines.contains_key(&id) {
+            Some(ClusterSnapshotReply::Closed)
+        } else if closed.is_some() || after != *count {
+            Some(ClusterSnapshotReply::Busy)
+        } else {
+            (deadlines.len() >= CUTS_MAX).then_some(ClusterSnapshotReply::Full)
+        }
+    }
+
+    pub(crate) fn close(&mut self, id: ClusterSnapshotId, state: S, now_ms: u64, hold_ms: u64) {
+        self.table.count = self.table.count.wrapping_add(1);
+        self.table.closed = Some(id);
+        self.table.deadlines.insert(id, now_ms.saturating_add(hold_ms.min(CUT_HOLD_MS_MAX)));
+        self.states.insert(id, Arc::new(state));
+    }
+
+    pub(crate) fn open(&mut self, id: ClusterSnapshotId, now_ms: u64) -> ClusterSnapshotReply {
+        self.table.closed.take_if(|closed| *closed == id);
+        self.keep_until(id, now_ms.saturating_add(CUT_FIRST_KEEP_MS))
+    }
+
+    pub(crate) fn keep(&mut self, id: ClusterSnapshotId, now_ms: u64) -> ClusterSnapshotReply {
+        self.keep_until(id, now_ms.saturating_add(CUT_KEEP_MS))
+    }
+
+    /// Postpones the deadline of a cut, unless the group is still closed for it.
+    fn keep_until(&mut self, id: ClusterSnapshotId, until_ms: u64) -> ClusterSnapshotReply {
+        match self.table.deadlines.get_mut(&id) {
+            Some(deadline) if self.table.closed != Some(id) => {
+                *deadline = until_ms.max(*deadline);
+                ClusterSnapshotReply::Kept
+            }
+            Some(_) | None => ClusterSnapshotReply::Gone,
+        }
+    }
+
+    /// Drops a cut. Returns its state, because freeing it may take long.
+    pub(crate) fn release(&mut self, id: ClusterSnapshotId) -> Option<Arc<S>> {
+        self.table.closed.take_if(|closed| *closed == id);
+        self.table.deadlines.remove(&id);
+        self.states.remove(&id)
+    }
+
+    /// The earliest deadline, and its cut.
+    pub(crate) fn next_deadline(&self) -> Option<(u64, ClusterSnapshotId)> {
+        self.table.deadlines.iter().map(|(id, deadline)| (*deadline, *id)).min()
+    }
+}
+
+impl<S> PartialEq for Cuts<S> {
+    fn eq(&self, other: &Cuts<S>) -> bool {
+        self.table == other.table
+    }
+}
+
+impl<S> Eq for Cuts<S> {}

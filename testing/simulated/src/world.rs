@@ -1,0 +1,188 @@
+//! A simulated world: machines and the network between them. It lives in the tokio runtime in which it was
+//! created.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng};
+use runtime::observe::Observer;
+use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::time::Instant;
+
+use crate::machine::Machine;
+use crate::net::{Net, Outside, Traffic};
+
+/// Options of a world.
+#[derive(Clone)]
+pub struct WorldOptions {
+    /// Seed of all random decisions.
+    pub seed: u64,
+    /// Minimum and maximum network delay between two machines.
+    pub delay: (Duration, Duration),
+    /// Minimum and maximum duration of a disk sync.
+    pub sync: (Duration, Duration),
+    /// Observer of all nodes.
+    pub observer: Option<Arc<dyn Observer>>,
+}
+
+impl WorldOptions {
+    /// Options with the default delays.
+    pub fn new(seed: u64) -> WorldOptions {
+        let up_to = |ms| (Duration::ZERO, Duration::from_millis(ms));
+        WorldOptions { seed, delay: up_to(3), sync: up_to(4), observer: None }
+    }
+}
+
+/// Reasons why a world can't be created in this runtime.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NotHere {
+    /// There is no tokio runtime.
+    NoRuntime,
+    /// The runtime has several threads, so the order of execution isn't deterministic.
+    ManyThreads,
+}
+
+impl std::fmt::Display for NotHere {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            NotHere::NoRuntime => "a simulation needs a runtime of tokio",
+            NotHere::ManyThreads => {
+                "a simulation needs a runtime of tokio with one thread (flavor = \"current_thread\")"
+            }
+        })
+    }
+}
+
+impl std::error::Error for NotHere {}
+
+/// A simulated world. Clones are cheap and refer to the same world.
+#[derive(Clone)]
+pub struct World {
+    shared: Arc<Shared>,
+}
+
+struct Shared {
+    options: WorldOptions,
+    net: Arc<Net>,
+    began: Instant,
+    machines: Mutex<BTreeMap<u32, Machine>>,
+}
+
+impl World {
+    /// Creates a world in the current runtime and pauses the runtime's clock. From then on, time advances
+    /// only when all tasks are idle.
+    ///
+    /// # Errors
+    /// [`NotHere`].
+    pub async fn new(options: WorldOptions) -> Result<World, NotHere> {
+        let runtime = Handle::try_current().map_err(|_| NotHere::NoRuntime)?;
+        if runtime.runtime_flavor() != RuntimeFlavor::CurrentThread {
+            return Err(NotHere::ManyThreads);
+        }
+        pause_time().await;
+        let mut rng = SmallRng::seed_from_u64(options.seed);
+        let net = Net::new(rng.next_u64(), options.delay);
+        let (began, machines) = (Instant::now(), Mutex::default());
+        Ok(World { shared: Arc::new(Shared { options, net, began, machines }) })
+    }
+
+    /// The machine with this number, starting at 1. It is created on the first call.
+    pub fn machine(&self, id: u32) -> Machine {
+        let Shared { options, net, began, machines } = &*self.shared;
+        let made = || {
+            // The seed doesn't depend on which other machines exist.
+            let seed = options.seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) ^ u64::from(id).rotate_left(32);
+            Machine::new(id, seed, net.clone(), *began, options.sync, options.observer.clone())
+        };
+        machines.lock().entry(id).or_insert_with(made).clone()
+    }
+
+    /// The network as seen by clients.
+    pub fn outside(&self) -> Outside {
+        Outside { net: self.shared.net.clone() }
+    }
+
+    /// Statistics of the network.
+    pub fn traffic(&self) -> Traffic {
+        self.shared.net.traffic()
+    }
+
+    /// Simulated time since the start of this world.
+    pub fn elapsed(&self) -> Duration {
+        self.shared.began.elapsed()
+    }
+
+    /// Breaks all calls between two machines, and prevents new ones. To cut one direction is enough, because
+    /// a connection needs both.
+    pub fn cut(&self, from: u32, to: u32, cut: bool) {
+        self.shared.net.cut(from, to, cut);
+    }
+
+    /// Blocks all messages from one machine to another without an error. After the link is unblocked, they
+    /// arrive in order.
+    pub fn clog(&self, from: u32, to: u32, clogged: bool) {
+        self.shared.net.clog(from, to, clogged);
+    }
+
+    /// Adds a delay to all messages from one machine to another.
+    pub fn slow(&self, from: u32, to: u32, delay: Duration) {
+        self.shared.net.slow(from, to, delay);
+    }
+
+    /// Crashes all machines.
+    pub fn end(&self) {
+        let machines: Vec<Machine> = self.shared.machines.lock().values().cloned().collect();
+        machines.iter().for_each(Machine::crash);
+    }
+}
+
+/// Pauses the runtime's clock, so that time jumps to the next timer when all tasks are idle. Timers fire at
+/// whole milliseconds since the start of the runtime, so a world must start at a whole millisecond. Otherwise
+/// two runs would round differently.
+async fn pause_time() {
+    let (before, spin) = (Instant::now(), std::time::Instant::now());
+    while spin.elapsed() < Duration::from_micros(50) {}
+    if Instant::now() != before {
+        tokio::time::pause();
+    }
+    // Binary search for the time until the next whole millisecond. A timer that is due after it takes one
+    // millisecond longer.
+    let whole = Duration::from_millis(1);
+    let (mut least, mut most) = (Duration::ZERO, whole + Duration::from_nanos(1));
+    while most - least > Duration::from_nanos(1) {
+        let tried = (least + most) / 2;
+        let began = Instant::now();
+        tokio::time::sleep(tried).await;
+        if began.elapsed() > whole { most = tried } else { least = tried }
+    }
+    tokio::time::advance(least).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_world_begins_at_a_whole_millisecond_also_where_time_was_real() {
+        for _ in 0..3 {
+            let world = World::new(WorldOptions::new(1)).await.unwrap();
+            let began = Instant::now();
+            for us in [1, 500, 1_000] {
+                let before = began.elapsed();
+                tokio::time::sleep(Duration::from_micros(us)).await;
+                assert_eq!(began.elapsed() - before, Duration::from_millis(1), "{us} µs");
+            }
+            tokio::time::sleep(Duration::from_micros(1_001)).await;
+            assert_eq!(world.elapsed(), Duration::from_millis(5));
+            tokio::time::resume();
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn where_several_threads_run_there_is_no_world() {
+        assert_eq!(World::new(WorldOptions::new(1)).await.err(), Some(NotHere::ManyThreads));
+    }
+}

@@ -1,0 +1,286 @@
+//! P11: a watcher gets each change of its keys once and in order.
+//!
+//! The changes of a shard come from its history after each chosen entry. They must lead from the pairs before the entry
+//! to those after it. No run is long enough to fill a history or to outlast it, so a gap is a violation, and so is a
+//! resync of a watcher that has a position in all its shards.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use client::{Versioned, WatchEvent, WatchKind};
+use kvstore::command::ShardId;
+use kvstore::cursor::Cursor;
+use kvstore::key::shard_of;
+use kvstore::query::{Answer, Change, ChangeKind, Query, ShardChanges, WatchedKeys};
+use kvstore::store::Store;
+use paxos::invariants::Violation;
+use paxos::rsm::state_machine::StateMachine;
+
+use super::Checker;
+use crate::observation::{Observation, Watched};
+
+type Pairs = BTreeMap<Vec<u8>, Versioned>;
+
+const ALL_KEYS: WatchedKeys = WatchedKeys::Prefix(Vec::new());
+
+/// The checker of P11.
+#[derive(Default)]
+pub struct P11 {
+    shard_count: u16,
+    shards: BTreeMap<ShardId, ShardLog>,
+    watchers: BTreeMap<u32, Watcher>,
+}
+
+/// What the chosen entries did to a shard since it was first watched.
+struct ShardLog {
+    first: Pairs,
+    changes: Vec<WatchEvent>,
+    last: Pairs,
+    revision: u64,
+}
+
+struct Watcher {
+    keys: WatchedKeys,
+    previous: bool,
+    is_open: bool,
+    /// Whether it began without a position in some shards, and hasn't resynced since.
+    is_incomplete: bool,
+    /// The pairs that it has received, until it is synced.
+    resync: Option<Pairs>,
+    /// The revisions at its start. It may begin earlier, while its call was under way, but not later.
+    began: BTreeMap<ShardId, u64>,
+    /// The last version that it has received of each shard.
+    seen: BTreeMap<ShardId, u64>,
+}
+
+impl Checker for P11 {
+    fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
+        let checked = match *seen {
+            Observation::Stored { store, .. } => {
+                self.shard_count = store.shard_count();
+                let store = store.visible().unwrap_or(store);
+                store.shards().try_for_each(|shard| self.follow(store, shard))
+            }
+            Observation::Watched { client, what } => {
+                self.on_watched(client, what).map_err(|detail| format!("client {client} {detail}"))
+            }
+            Observation::Ended(ending) if ending.rest.is_ok() => self.lacks().map_or(Ok(()), Err),
+            _ => Ok(()),
+        };
+        checked.map_err(|detail| Violation { property: "P11", detail })
+    }
+}
+
+impl P11 {
+    /// Describes something that an open watch hasn't reported yet.
+    pub(super) fn lacks(&self) -> Option<String> {
+        self.watchers.iter().filter(|(_, watcher)| watcher.is_open).find_map(|(client, watcher)| {
+            if watcher.resync.is_some() || watcher.is_incomplete {
+                return Some(format!("client {client} isn't synced"));
+            }
+            let next = self.shards.iter().find_map(|(shard, log)| watcher.next(*shard, log, u64::MAX))?;
+            Some(format!("client {client} doesn't get {}", shown(&next)))
+        })
+    }
+
+    /// Adds the new changes of a shard to its log.
+    fn follow(&mut self, store: &Store, shard: ShardId) -> Result<(), String> {
+        let revision = store.shard_status(shard).map_or(0, |status| status.revision);
+        let Some(log) = self.shards.get_mut(&shard) else {
+            if matches!(news(store, shard, None), Some(ShardChanges::Changes { .. })) {
+                let first = pairs(store, shard);
+                self.shards
+                    .insert(shard, ShardLog { last: first.clone(), first, changes: Vec::new(), revision });
+            }
+            return Ok(());
+        };
+        if log.revision == revision {
+            return Ok(());
+        }
+        let changes = match news(store, shard, Some(log.revision)) {
+            Some(ShardChanges::Changes { changes, .. }) => changes,
+            other => return Err(format!("the history of {shard} after {} is {other:?}", log.revision)),
+        };
+        for Change { key, version, kind, .. } in changes {
+            log.revision += 1;
+            if version != log.revision {
+                return Err(format!(
+                    "the history of {shard} has version {version} instead of {}",
+                    log.revision
+                ));
+            }
+            let (kind, value) = match kind {
+                ChangeKind::Put(value) => (WatchKind::Put, value),
+                ChangeKind::Deleted => (WatchKind::Deleted, Arc::default()),
+                ChangeKind::Expired => (WatchKind::Expired, Arc::default()),
+            };
+            let event = WatchEvent { kind, key, value: value.to_vec(), version, previous: None };
+            log.changes.push(WatchEvent { previous: apply(&mut log.last, &event), ..event });
+        }
+        if log.revision == revision && log.last != pairs(store, shard) {
+            return Err(format!("the history of {shard} doesn't lead to its pairs at revision {revision}"));
+        }
+        Ok(())
+    }
+
+    fn on_watched(&mut self, client: u32, what: Watched<'_>) -> Result<(), String> {
+        match (what, self.watchers.get_mut(&client)) {
+            (Watched::Began(watching), _) => {
+                let watcher = Watcher {
+                    keys: watching.keys.clone(),
+                    previous: watching.previous,
+                    is_open: true,
+                    is_incomplete: false,
+                    resync: watching.from_start.then(Pairs::new),
+                    began: self.shards.iter().map(|(shard, log)| (*shard, log.revision)).collect(),
+                    seen: BTreeMap::new(),
+                };
+                self.watchers.insert(client, watcher);
+            }
+            (Watched::Incomplete, Some(watcher)) => watcher.is_incomplete = true,
+            (Watched::Resumed, Some(watcher)) => watcher.is_open = true,
+            (Watched::Stopped, Some(watcher)) => watcher.is_open = false,
+            (Watched::Got(event, cursor), Some(watcher)) => match (event.kind, &mut watcher.resync) {
+                (WatchKind::Resync, Some(pairs)) => pairs.clear(),
+                (WatchKind::Resync, None) if watcher.is_incomplete => {
+                    (watcher.resync, watcher.is_incomplete) = (Some(Pairs::new()), false);
+                }
+                (WatchKind::Resync, None) => return Err("has to resync, but no change was dropped".into()),
+                (WatchKind::Synced, Some(_)) => watcher.on_synced(cursor, &self.shards)?,
+                (_, Some(pairs)) => {
+                    if apply(pairs, event).is_some_and(|before| before.version >= event.version) {
+                        return Err(format!("gets {}, which isn't new", shown(event)));
+                    }
+                }
+                (_, None) => {
+                    let shard = shard_of(&event.key, self.shard_count);
+                    let due = self.shards.get(&shard).and_then(|log| watcher.next(shard, log, event.version));
+                    if due.as_ref() != Some(event) {
+                        let due = due.as_ref().map_or("nothing".to_string(), shown);
+                        return Err(format!("gets {} instead of {due}", shown(event)));
+                    }
+                    watcher.seen.insert(shard, event.version);
+                }
+            },
+            (_, None) => {}
+        }
+        Ok(())
+    }
+}
+
+impl Watcher {
+    /// The change of a shard that is due next. If it is the first one, the watch began with `version` or before.
+    fn next(&self, shard: ShardId, log: &ShardLog, version: u64) -> Option<WatchEvent> {
+        let began = self.began.get(&shard).map_or(0, |began| version.saturating_sub(1).min(*began));
+        let seen = self.seen.get(&shard).copied().unwrap_or(began);
+        let later = &log.changes[log.changes.partition_point(|change| change.version <= seen)..];
+        let next = later.iter().find(|change| self.keys.contains(&change.key))?.clone();
+        Some(WatchEvent { previous: next.previous.filter(|_| self.previous), ..next })
+    }
+
+    /// After a resync, the watcher must have the pairs that existed at its cursor.
+    fn on_synced(
+        &mut self,
+        cursor: Option<&Cursor>,
+        shards: &BTreeMap<ShardId, ShardLog>,
+    ) -> Result<(), String> {
+        self.seen = cursor.ok_or("is synced without a cursor")?.versions.clone();
+        let mut expected = Pairs::new();
+        for (shard, seen) in &self.seen {
+            let log = shards.get(shard).ok_or_else(|| format!("is synced, but {shard} has no history"))?;
+            expected.extend(log.first.clone());
+            for change in log.changes.iter().take_while(|change| change.version <= *seen) {
+                apply(&mut expected, change);
+            }
+        }
+        expected.retain(|key, _| self.keys.contains(key));
+        let pairs = self.resync.take().unwrap_or_default();
+        match pairs.keys().chain(expected.keys()).find(|key| pairs.get(*key) != expected.get(*key)) {
+            Some(key) => Err(format!("is synced with a wrong state of {}", key.escape_ascii())),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Applies an event, and returns the previous value of its key.
+fn apply(pairs: &mut Pairs, event: &WatchEvent) -> Option<Versioned> {
+    match matches!(event.kind, WatchKind::Put | WatchKind::Exists) {
+        true => {
+            pairs.insert(event.key.clone(), Versioned { value: event.value.clone(), version: event.version })
+        }
+        false => pairs.remove(&event.key),
+    }
+}
+
+fn news(store: &Store, shard: ShardId, after: Option<u64>) -> Option<ShardChanges> {
+    let query =
+        Query::Changes { shards: vec![(shard, after)], keys: ALL_KEYS, previous: false, keys_only: None };
+    let Answer::Changes(mut news) = store.query(&query) else { return None };
+    news.pop().map(|(_, news)| news)
+}
+
+fn pairs(store: &Store, shard: ShardId) -> Pairs {
+    let mut all = Pairs::new();
+    loop {
+        let query = Query::State { shard, keys: ALL_KEYS, after: all.keys().next_back().cloned() };
+        let Answer::State { pairs, end, .. } = store.query(&query) else { return all };
+        all.extend(pairs.into_iter().map(|it| (it.key, Versioned { value: it.value, version: it.version })));
+        if end {
+            return all;
+        }
+    }
+}
+
+fn shown(event: &WatchEvent) -> String {
+    let WatchEvent { kind, key, value, version, previous } = event;
+    let previous = previous.as_ref().map(|it| format!(" after {}", it.version)).unwrap_or_default();
+    format!("{kind:?} {}={} at version {version}{previous}", key.escape_ascii(), value.escape_ascii())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::checkers::fixture::{ending, property};
+    use crate::plan::Watching;
+
+    fn event(kind: WatchKind, version: u64) -> WatchEvent {
+        WatchEvent { kind, key: b"k".to_vec(), value: vec![version as u8], version, previous: None }
+    }
+
+    /// Checks a watcher that begins at revision 1 of a key that is written three times. A resync ends at revision 2.
+    fn checked(from_start: bool, events: &[(WatchKind, u64)]) -> Option<&'static str> {
+        let changes = (1..=3).map(|version| event(WatchKind::Put, version)).collect();
+        let log = ShardLog { first: Pairs::new(), changes, last: Pairs::new(), revision: 1 };
+        let mut p11 = P11 { shard_count: 1, shards: [(ShardId(0), log)].into(), ..P11::default() };
+        let watching = Watching { keys: ALL_KEYS, from_start, previous: false };
+        let (cursor, ending) = (Cursor::new(0, [(ShardId(0), 2)].into()), ending());
+        let events: Vec<_> = events.iter().map(|(kind, version)| event(*kind, *version)).collect();
+        let got = events.iter().map(|event| Watched::Got(event, Some(&cursor)));
+        let all = [Watched::Began(&watching)].into_iter().chain(got);
+        let mut all =
+            all.map(|what| Observation::Watched { client: 1, what }).chain([Observation::Ended(&ending)]);
+        property(&all.try_for_each(|seen| p11.observe(&seen)))
+    }
+
+    #[test]
+    fn a_missing_repeated_or_invented_change_is_noticed() {
+        let puts = |versions: &[u64]| {
+            checked(false, &versions.iter().map(|version| (WatchKind::Put, *version)).collect::<Vec<_>>())
+        };
+        assert_eq!([puts(&[2, 3]), puts(&[1, 2, 3])], [None; 2]);
+        for wrong in [&[][..], &[3], &[2], &[1, 3], &[2, 2, 3], &[2, 3, 1], &[2, 3, 4]] {
+            assert_eq!(puts(wrong), Some("P11"), "{wrong:?}");
+        }
+    }
+
+    #[test]
+    fn a_needless_resync_and_a_wrong_one_are_noticed() {
+        use WatchKind::{Exists, Put, Resync, Synced};
+        let right = [(Resync, 0), (Exists, 1), (Put, 2), (Synced, 0), (Put, 3)];
+        assert_eq!(checked(true, &right), None);
+        assert_eq!(checked(false, &right), Some("P11"));
+        assert_eq!(checked(true, &right[..3]), Some("P11"));
+        assert_eq!(checked(true, &[(Resync, 0), (Exists, 1), (Synced, 0), (Put, 3)]), Some("P11"));
+        assert_eq!(checked(true, &[(Resync, 0), (Exists, 2), (Put, 2), (Synced, 0), (Put, 3)]), Some("P11"));
+    }
+}

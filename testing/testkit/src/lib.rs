@@ -1,0 +1,16 @@
+//! Simulates whole clusters in virtual time, with the shipped nodes and the shipped client library. A plan
+//! decides the faults of disks, clocks and the network. The same plan always gives the same run.
+//!
+//! - [`plan`] describes a run as data. A plan has a text form, or is generated from a seed.
+//! - [`run`] carries out a plan.
+//! - [`watch`] receives the events of all nodes, [`observation`] defines what the checkers get.
+//! - [`checkers`] check the properties P0 to P12 and P14. The clients that take locks check P13.
+//! - [`minimize`] removes everything from a plan that its failure doesn't need.
+
+pub mod checkers;
+pub mod figures;
+pub mod minimize;
+pub mod observation;
+pub mod observer;
+pub mod plan;
+pub mod run;

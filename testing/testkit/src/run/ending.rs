@@ -1,0 +1,132 @@
+//! The end of a run, after the last fault. The clients finish, the cluster comes to rest, and every key is
+//! read once more.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use history::Outcome;
+use tokio::time::sleep;
+
+use super::clients::Clients;
+use super::cluster::Cluster;
+use crate::observation::Ending;
+use crate::observer::Watch;
+
+/// Maximum time from the last fault to an answer, and from the last operation to rest (P10).
+const BOUND: Duration = Duration::from_secs(10);
+/// How long the clients may take to finish.
+const WORK: Duration = Duration::from_secs(300);
+/// If no entry was chosen for this time, all nodes know of the last one.
+const QUIET: Duration = Duration::from_millis(500);
+const LOOK: Duration = Duration::from_millis(50);
+
+fn us(time: Duration) -> u64 {
+    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
+}
+
+/// Ends the run and returns its results.
+pub(super) async fn reach(cluster: &Arc<Cluster>, mut clients: Clients, healed_us: u64) -> Ending {
+    clients.finish(WORK).await;
+    cluster.ordered().await;
+    let idle_us = cluster.now_us();
+    let rest = rest(cluster, idle_us).await;
+    let contents = contents(cluster, &clients).await;
+    let rest = match rest {
+        Ok(rest_us) => caught_up(cluster).await.map(|()| rest_us),
+        Err(unrest) => Err(unrest),
+    };
+    let (history, calls, groups) =
+        (clients.recorder.history(), clients.calls.taken(), cluster.watch.groups());
+    let snapshots = clients.snapshots.reads();
+    Ending { history, snapshots, contents, calls, groups, healed_us, idle_us, rest, bound_us: us(BOUND) }
+}
+
+/// Waits until nothing is in progress and returns the time, or what is still in progress.
+async fn rest(cluster: &Cluster, idle_us: u64) -> Result<u64, String> {
+    let mut quiet_since = (cluster.watch.chosen(), cluster.now_us());
+    loop {
+        let now_us = cluster.now_us();
+        let chosen = cluster.watch.chosen();
+        if chosen != quiet_since.0 {
+            quiet_since = (chosen, now_us);
+        }
+        let unrest = match cluster.watch.unrest() {
+            Some(unrest) => unrest,
+            None if now_us - quiet_since.1 < us(QUIET) => "entries are being chosen".to_string(),
+            None => match (moves(cluster).await, members(cluster).await) {
+                (None, None) => return Ok(cluster.now_us()),
+                (Some(unrest), _) | (None, Some(unrest)) => unrest,
+            },
+        };
+        if now_us > idle_us + 2 * us(BOUND) || cluster.watch.violation().is_some() {
+            return Err(unrest);
+        }
+        sleep(LOOK).await;
+    }
+}
+
+/// Waits until a replica that was created while the keys were read has caught up, and so have the watchers.
+/// The checker of P11 reports those that don't.
+async fn caught_up(cluster: &Cluster) -> Result<(), String> {
+    let began_us = cluster.now_us();
+    while cluster.watch.unrest().is_some() || cluster.watch.watchers_lag() {
+        if cluster.now_us() > began_us + us(BOUND) {
+            return cluster.watch.unrest().map_or(Ok(()), Err);
+        }
+        sleep(LOOK).await;
+    }
+    Ok(())
+}
+
+/// Describes a move that is still in progress.
+async fn moves(cluster: &Cluster) -> Option<String> {
+    let asked = async { cluster.client().await?.shardmaster().migrations().await };
+    match asked.await {
+        Ok(told) => told.migrations.first().map(|it| {
+            format!("shard {} from {} to {}: {} {}", it.shard, it.from, it.to, it.state, it.reason)
+        }),
+        Err(error) => Some(format!("the shardmaster doesn't tell: {error}")),
+    }
+}
+
+/// Describes a change of members that is still in progress.
+async fn members(cluster: &Cluster) -> Option<String> {
+    if !cluster.changes_members {
+        return None;
+    }
+    let asked = async { cluster.client().await?.shardmaster().members().await };
+    match asked.await {
+        Ok(told) => told.groups.iter().find(|group| !group.settled).map(|group| {
+            let (id, voters, desired) = (group.group, &group.voters, &group.desired);
+            format!("group {id} has members {voters:?} and should have {desired:?}: {}", group.progress)
+        }),
+        Err(error) => Some(format!("the shardmaster doesn't tell: {error}")),
+    }
+}
+
+async fn contents(cluster: &Arc<Cluster>, clients: &Clients) -> BTreeMap<Vec<u8>, Vec<u8>> {
+    let mut contents = BTreeMap::new();
+    let connecting = clients.calls.call(cluster, "auditor: connect".to_string(), cluster.client());
+    let Some(auditor) = connecting.await else { return contents };
+    let auditor = clients.recorder.wrap(auditor);
+    for key in &clients.keys {
+        let reading = auditor.get(key.as_bytes());
+        let found = clients.calls.call(cluster, format!("auditor: get {key}"), reading).await;
+        if let Some(Some(found)) = found {
+            contents.insert(key.clone().into_bytes(), found.value);
+        }
+    }
+    contents
+}
+
+/// Counts the operations.
+pub(super) fn count(ending: &Ending, watch: &Watch) {
+    let operations = &ending.history.operations;
+    watch.count(|figures| {
+        figures.operations += operations.len() as u64;
+        let keys = |it: &history::Operation| it.txn.accesses().len();
+        figures.transactions += operations.iter().filter(|it| keys(it) > 1).count() as u64;
+        figures.unknown += operations.iter().filter(|it| it.outcome == Outcome::Unknown).count() as u64;
+    });
+}

@@ -1,0 +1,145 @@
+//! Runs a plan with the shipped nodes and clients in a simulated world, and checks all properties. The run
+//! has one thread and a simulated clock, and its seed decides everything that is random.
+
+mod clients;
+mod cluster;
+mod ending;
+mod faults;
+mod holders;
+mod panics;
+mod snapshots;
+mod watchers;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kvstore::genesis::Genesis;
+use kvstore::limits::Limits;
+use kvstore::routing;
+use paxos::invariants::Violation;
+use paxos::mutants;
+use simulated::{World, WorldOptions};
+use testcluster::Supervisor;
+
+pub use panics::note as note_panics;
+
+use crate::checkers::{Canary, Checkers};
+use crate::figures::Figures;
+use crate::observation::Observation;
+use crate::observer::{Trace, Watch};
+use crate::plan::Plan;
+use clients::Clients;
+use cluster::Cluster;
+use faults::Faults;
+use snapshots::Backup;
+
+/// Returns the command that repeats a run and prints its trace.
+pub fn replay(which: &str) -> String {
+    let bug = mutants::present().map(|mutant| format!(" --mutant {mutant}")).unwrap_or_default();
+    format!("cargo x replay sim {which}{bug}")
+}
+
+/// Options of a run.
+#[derive(Clone, Copy, Debug)]
+pub struct Options {
+    /// Adds a property that never holds.
+    pub canary: bool,
+    /// What to do with the trace.
+    pub trace: Trace,
+}
+
+/// The result of a run.
+#[derive(Clone, Debug)]
+pub struct Report {
+    /// The first violation.
+    pub violation: Option<Violation>,
+    /// Statistics of the run.
+    pub figures: Figures,
+    /// Hash of all events of the replicas, in order. It is the same for each run of the same plan.
+    pub hash: u64,
+    /// The kept lines of the trace.
+    pub trace: Vec<String>,
+}
+
+/// Runs a plan to its end, or to the first violation.
+///
+/// # Panics
+/// If no tokio runtime can be created.
+pub fn run(plan: &Plan, options: &Options) -> Report {
+    let (mut report, backup) = run_cluster(plan, options, None);
+    if backup.is_some() && report.violation.is_none() {
+        let mut plan = plan.clone();
+        plan.clients.clear();
+        plan.shape.groups = plan.shape.shards.min(plan.shape.groups + 1);
+        let (second, _) = run_cluster(&plan, options, backup);
+        report.figures.add(&Figures { runs: 0, ..second.figures });
+        report.trace.extend(second.trace);
+        (report.violation, report.hash) = (second.violation, report.hash ^ second.hash);
+    }
+    report
+}
+
+/// Runs one cluster, which restores a backup if there is one. Also returns the last backup of its clients.
+fn run_cluster(plan: &Plan, options: &Options, restored: Option<Backup>) -> (Report, Option<Backup>) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    let runtime = runtime.expect("a runtime without sockets needs nothing");
+    let (watch, panicked) = panics::during(plan.seed, || {
+        runtime.block_on(async {
+            let watch = Arc::new(Watch::new(checkers(plan, options, restored.is_some()), options.trace));
+            let backup = through(plan, &watch, restored).await;
+            (watch, backup)
+        })
+    });
+    let Some((watch, backup)) = watch else {
+        let violation = panicked.into_iter().next();
+        return (Report { violation, figures: Figures::default(), hash: 0, trace: Vec::new() }, None);
+    };
+    // A failed assertion comes first, because other violations may follow from it.
+    let violation = panicked.into_iter().next().or_else(|| watch.violation());
+    let (mut figures, hash, trace) = watch.finish();
+    (figures.runs, figures.violations) = (1, u64::from(violation.is_some()));
+    (Report { violation, figures, hash, trace }, backup)
+}
+
+fn checkers(plan: &Plan, options: &Options, awaits_backup: bool) -> Checkers {
+    let groups: Vec<_> = routing::groups(plan.shape.groups).collect();
+    let genesis = Genesis::spread(Limits::default(), plan.shape.shards, &groups);
+    let genesis = genesis.expect("a plan has at least one shard a group");
+    let mut checkers = Checkers::new(if awaits_backup { genesis.awaiting_backup() } else { genesis });
+    if options.canary {
+        checkers.push(Box::new(Canary));
+    }
+    checkers
+}
+
+async fn through(plan: &Plan, watch: &Arc<Watch>, restored: Option<Backup>) -> Option<Backup> {
+    let (min, max) = plan.network.delay_us;
+    let delay = (Duration::from_micros(min), Duration::from_micros(max));
+    let options = WorldOptions { delay, observer: Some(watch.clone()), ..WorldOptions::new(plan.seed) };
+    let world = match World::new(options).await {
+        Ok(world) => world,
+        Err(not_here) => unreachable!("the runtime was made for it: {not_here}"),
+    };
+    let (mut configs, mut backup) = (cluster::configs(plan), None);
+    configs.iter_mut().for_each(|config| config.awaits_backup = restored.is_some());
+    let mut supervisor = Supervisor::simulated(world.clone(), configs.clone(), faults::REVIVES_AFTER);
+    if let Some(cluster) = Cluster::new(plan, &world, &configs, watch.clone()).ready().await {
+        let mut clients = Clients::begin(plan, &cluster).await;
+        if let Some(restored) = restored {
+            clients.restore(restored, cluster.clone());
+        }
+        let snapshots = clients.snapshots.clone();
+        let healed_us = Faults::new(plan, &world, &cluster, &mut supervisor).run().await;
+        if watch.violation().is_none() {
+            let ending = ending::reach(&cluster, clients, healed_us).await;
+            watch.observe(&Observation::Ended(&ending));
+            ending::count(&ending, watch);
+            backup = snapshots.last_backup();
+        }
+    }
+    watch.count(|figures| {
+        figures.simulated_ms = u64::try_from(world.elapsed().as_millis()).unwrap_or(u64::MAX)
+    });
+    world.end();
+    backup
+}
