@@ -3,7 +3,7 @@
 use super::{Tree, assert_none, the_tree};
 
 /// Texts that name tests.
-const TEXTS: &[&str] = &["docs/faults.md", "docs/contributing/testing.md", "CHANGELOG.md"];
+const TEXTS: &[&str] = &["tests/faults.md", "docs/contributing/testing.md", "CHANGELOG.md"];
 /// Minimum number of words in the name of a test.
 const WORDS_MIN: usize = 3;
 
