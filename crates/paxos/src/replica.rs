@@ -398,6 +398,11 @@ impl<C: Command> Replica<C> {
         }
     }
 
+    /// Whether this replica is in the prepare phase.
+    pub fn is_candidate(&self) -> bool {
+        matches!(self.role, Role::Candidate(_))
+    }
+
     /// The ballot at which this replica leads, if it does.
     pub fn leading(&self) -> Option<Ballot> {
         Some(self.leader()?.ballot)
