@@ -31,7 +31,7 @@ pub(crate) struct ExportArgs {
 
 /// Format of the exported records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-enum Format {
+pub(crate) enum Format {
     /// {"key":…,"value":…}, with {"b64":…} for bytes that aren't UTF-8
     Jsonl,
     /// KEY TAB VALUE, with the escapes \t \n \r \\
@@ -62,6 +62,17 @@ impl Format {
             lines.insert(0, b'\n');
         }
         true
+    }
+
+    /// Returns the file that `export` writes for these records.
+    #[cfg(test)]
+    pub(crate) fn file_of(self, records: &[Record]) -> Vec<u8> {
+        let mut lines = Vec::new();
+        for record in records {
+            assert!(self.write(record, &mut lines).is_ok(), "{self:?} can't hold {record:?}");
+        }
+        self.mark_beginning(&mut lines, true);
+        [self.header().as_bytes(), &lines].concat()
     }
 
     fn write(self, record: &Record, to: &mut Vec<u8>) -> Result<(), Failure> {

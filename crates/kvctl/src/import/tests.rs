@@ -9,7 +9,8 @@ use proptest::prelude::*;
 use super::options::ReadOptions;
 use super::reader::Records;
 use super::source::Text;
-use crate::records::{LineFormat, Record};
+use crate::export::Format;
+use crate::records::Record;
 
 #[derive(Parser)]
 struct Arguments {
@@ -142,6 +143,9 @@ fn a_certain_header_is_skipped_and_a_possible_one_is_named() {
 #[test]
 fn exported_records_are_not_taken_for_headers_or_blank_rows() {
     accepts("-", "key\tvalue\n", &[("key", "value")], "--skip 1");
+    // The first record looks like a title, and the second like a header.
+    let records = [Record::new("a", ""), Record::new("value", "key")];
+    assert_eq!(read("f.tsv", Format::Tsv.file_of(&records)).records, records);
     accepts("-", "\u{feff}key,value\r\nkey,value\r\n", &[("key", "value")], "looks like a header");
     for (row, value) in [(",1", "1"), (",", ""), ("\"=\"\"\"\"\",", "")] {
         accepts(
@@ -274,7 +278,7 @@ fn other_files_are_named_with_their_command() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(ProptestConfig::with_cases(1_000))]
 
     #[test]
     fn any_export_comes_back(
@@ -285,12 +289,8 @@ proptest! {
         ),
     ) {
         let records: Vec<Record> = pairs.into_iter().map(|(key, value)| Record::new(key, value)).collect();
-        for (format, arguments) in [(LineFormat::Tsv, "f.tsv"), (LineFormat::Jsonl, "-")] {
-            let mut text = Vec::new();
-            for record in &records {
-                format.write(record, &mut text).unwrap();
-            }
-            let outcome = read(arguments, text);
+        for (format, arguments) in [(Format::Tsv, "f.tsv"), (Format::Jsonl, "-")] {
+            let outcome = read(arguments, format.file_of(&records));
             prop_assert_eq!((&outcome.records, &outcome.error[..]), (&records, ""));
         }
     }
