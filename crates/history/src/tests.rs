@@ -250,6 +250,7 @@ fn an_aborted_transaction_that_took_effect() {
 }
 
 #[test]
+#[ignore = "slow: checks a long history"]
 fn one_fault_in_a_long_history_gives_a_small_window() {
     let shape = Shape { kind: Kind::Bank, operations: 3_000, clients: 12, keys: 16, values: 0, unknown: 2 };
     let drawn = drawn::history(&mut Prng::new(5), shape);

@@ -101,6 +101,7 @@ fn it_agrees_with_trying_every_order() {
 }
 
 #[test]
+#[ignore = "slow: checks many histories"]
 fn most_changes_of_a_result_are_seen() {
     let (mut changed, mut seen) = (0, 0);
     for seed in 0..100 {

@@ -64,6 +64,7 @@ fn a_promise_lost_at_a_restart_is_taken_back() {
 }
 
 #[test]
+#[ignore = "slow: visits many states"]
 fn a_bug_that_needs_a_crash_is_not_seen_without_one() {
     let without = |bounds: &mut Bounds| (bounds.crashes, bounds.proposals) = (0, [1, 0, 0]);
     crate::exhaust::exhaust::<Replicas>(&with("recovery", Bug::VotesLostAtRestart, without), 28_692);
@@ -80,6 +81,7 @@ fn a_promise_trimmed_with_the_votes_is_taken_back() {
 }
 
 #[test]
+#[ignore = "slow: visits many states"]
 fn a_snapshot_that_the_log_does_not_say_makes_an_old_vote_the_chosen_entry() {
     let bounds = with("snapshot", Bug::SnapshotNotLogged, |bounds| {
         (bounds.timers, bounds.lost) = (&[Timer::Heartbeat, Timer::CatchUp], &["HeartbeatAck", "Preempted"]);

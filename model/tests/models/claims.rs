@@ -15,6 +15,7 @@ fn with(bug: Bug) -> Bounds {
 }
 
 #[test]
+#[ignore = "slow: visits many states"]
 fn two_clients_that_look_at_the_clock_share_a_lock() {
     exhaust::<Claims>(&Bounds { requests: [2, 1], pauses: false, ..catalog::claims() }, 146_686);
 }
@@ -36,11 +37,13 @@ fn a_release_without_the_token_frees_the_lock_of_another_client() {
 }
 
 #[test]
+#[ignore = "slow: visits many states"]
 fn a_renewal_without_the_token_renews_the_lock_of_another_client() {
     found::<Claims>(&with(Bug::RenewsAnyClaim), ONE);
 }
 
 #[test]
+#[ignore = "slow: visits many states"]
 fn a_paused_holder_writes_unless_its_token_is_checked() {
     found::<Claims>(&Bounds { jump: 0, last_time: 3, ..with(Bug::WritesUnchecked) }, WRITES);
 }

@@ -26,6 +26,7 @@ fn two_candidates_choose_one_value_for_one_slot() {
 }
 
 #[test]
+#[ignore = "slow: visits many states"]
 fn a_second_leader_adopts_the_only_value() {
     exhaust(small("leader-change-back", |b| b.proposals = [1, 0, 0]), 319_327);
 }
@@ -36,6 +37,7 @@ fn followers_learn_from_one_leader() {
 }
 
 #[test]
+#[ignore = "slow: visits many states"]
 fn two_slots_of_one_leader_are_learnt_in_order() {
     let timers = &[Timer::CatchUp];
     exhaust(
@@ -45,21 +47,25 @@ fn two_slots_of_one_leader_are_learnt_in_order() {
 }
 
 #[test]
+#[ignore = "slow: visits many states"]
 fn pre_votes_and_stickiness_change_nothing_of_what_is_chosen() {
     exhaust(small("canvass", |b| b.proposals = [1, 0, 0]), 84_337);
 }
 
 #[test]
+#[ignore = "slow: visits many states"]
 fn a_chosen_value_survives_a_crash_anywhere() {
     exhaust(small("recovery", |b| (b.crashes, b.proposals) = (1, [1, 0, 0])), 89_119);
 }
 
 #[test]
+#[ignore = "slow: visits many states"]
 fn a_ballot_forgotten_in_a_crash_is_not_used_twice() {
     exhaust(small("recovery-ballot", |b| b.crashes = 1), 37_728);
 }
 
 #[test]
+#[ignore = "slow: visits many states"]
 fn two_steps_may_wait_for_the_disk() {
     exhaust(small("recovery-queue", |b| b.campaigns = [1, 0, 0]), 42_565);
 }

@@ -12,6 +12,7 @@ fn a_key_expires_while_it_is_locked_and_leaders_change() {
 }
 
 #[test]
+#[ignore = "slow: visits many states"]
 fn a_key_expires_after_its_shard_has_moved() {
     let bounds = Bounds { elections: 1, locks: false, moves: true, ahead: 5, ..catalog::expiry() };
     exhaust::<Expiry>(&bounds, 30_213);

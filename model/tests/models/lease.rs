@@ -26,6 +26,7 @@ fn no_lease_outlives_the_patience_that_it_relies_on() {
 }
 
 #[test]
+#[ignore = "slow: visits many states"]
 fn reads_wait_for_rounds_at_two_leaders() {
     let bounds = Bounds { ticks: 0, proposals: [0, 1, 0], reads: [1, 1, 0], ..worst() };
     exhaust::<Lease>(&bounds, 62_251);

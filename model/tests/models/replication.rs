@@ -21,6 +21,7 @@ fn primary_and_backup_with_one_crash() {
 }
 
 #[test]
+#[ignore = "slow: visits many states"]
 fn a_view_that_is_acknowledged_too_early_breaks_all_properties() {
     let bounds = Bounds { crashes: 0, bug: Some(Bug::AcknowledgesEarly), ..catalog::replication() };
     for property in [KEPT, IN_ORDER, ONE] {

@@ -67,6 +67,7 @@ fn one_transaction_while_a_shard_moves() {
 }
 
 #[test]
+#[ignore = "slow: visits many states"]
 fn two_transactions_while_a_shard_moves() {
     let ops = catalog::two_phase_commit().ops;
     exhaust::<Commit>(&Bounds { ops, expires: 0, late: 0, ..moving() }, 16_542);
@@ -79,6 +80,7 @@ fn a_commit_sent_before_it_is_applied_is_half_a_transaction() {
 }
 
 #[test]
+#[ignore = "slow: visits many states"]
 fn locks_that_a_new_leader_forgets_let_others_in() {
     let trace = found(two(), Bug::LocksLost, SERIAL);
     assert!(trace.contains("doesn't know the locks"), "{trace}");

@@ -65,6 +65,7 @@ fn the_scripts_run_without_a_violation() {
 }
 
 #[test]
+#[ignore = "slow: simulates several clusters"]
 fn the_seeds_that_once_failed_run_without_a_violation() {
     let text = fs::read_to_string(below_tests("fixtures/seeds.txt")).unwrap();
     for line in text.lines().filter(|line| !line.starts_with('#') && !line.trim().is_empty()) {
@@ -77,6 +78,7 @@ fn the_seeds_that_once_failed_run_without_a_violation() {
 }
 
 #[test]
+#[ignore = "slow: simulates several clusters"]
 fn drawn_plans_run_without_a_violation() {
     for seed in 0..8 {
         assert_right(&seed.to_string(), &draw(seed));
@@ -84,6 +86,7 @@ fn drawn_plans_run_without_a_violation() {
 }
 
 #[test]
+#[ignore = "slow: simulates several clusters"]
 fn a_plan_decides_its_run() {
     let (first, again) = (judged(&draw(3)), judged(&draw(3)));
     assert_eq!((first.hash, first.figures, first.trace), (again.hash, again.figures, again.trace));

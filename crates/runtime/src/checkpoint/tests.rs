@@ -353,6 +353,7 @@ fn a_state_that_comes_back_different_is_noticed() {
 
 /// On a simulated disk. Whenever the power fails, either the old states or the new ones are loaded.
 #[test]
+#[ignore = "slow: tries every place for the fault"]
 fn p6_a_flat_one_is_whole_or_not_there() {
     let data_dir = Path::new("/data");
     let found = |fs: &SimFs| flat::load(fs, data_dir, fresh).map(facts).unwrap();

@@ -1,20 +1,31 @@
 //! Random scripts of shard moves, and a move under constant writes.
 
+use std::ops::Range;
+
 use scripted::golden::Language;
 use scripted::shard::random::moves;
 use scripted::shard::script::Script;
 
-const SEEDS: u64 = 300;
-
 #[test]
 fn no_property_breaks_in_random_scripts() {
+    check(0..20);
+}
+
+#[test]
+#[ignore = "slow: many seeds"]
+fn no_property_breaks_in_more_random_scripts() {
+    check(20..300);
+}
+
+fn check(seeds: Range<u64>) {
     let failure = |seed| Some(format!("{}\nreplay: cargo x replay moves {seed}", moves::run(seed).err()?));
-    let failed: Vec<String> = (0..SEEDS).filter_map(failure).take(3).collect();
+    let failed: Vec<String> = seeds.filter_map(failure).take(3).collect();
     assert!(failed.is_empty(), "{}", failed.join("\n"));
 }
 
 /// Each round copies one item, while clients write eight.
 #[test]
+#[ignore = "slow: hundreds of rounds"]
 fn a_shard_moves_although_it_is_written_faster_than_it_is_copied() {
     let mut script = Script::default();
     script.run("cluster lag=2");

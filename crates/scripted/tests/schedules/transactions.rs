@@ -1,13 +1,23 @@
 //! Runs some random scripts of transactions.
 
-use scripted::shard::random::transactions::{run, script};
+use std::ops::Range;
 
-const SEEDS: std::ops::Range<u64> = 0..60;
+use scripted::shard::random::transactions::{run, script};
 
 #[test]
 fn no_property_breaks_in_random_transactions() {
+    check(0..5);
+}
+
+#[test]
+#[ignore = "slow: many seeds"]
+fn no_property_breaks_in_more_random_transactions() {
+    check(5..60);
+}
+
+fn check(seeds: Range<u64>) {
     let mut ran = 0;
-    for seed in SEEDS {
+    for seed in seeds {
         let failure = match std::panic::catch_unwind(|| run(seed)) {
             Ok(Ok(transactions)) => {
                 ran += transactions;

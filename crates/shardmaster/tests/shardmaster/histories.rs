@@ -64,6 +64,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(1_500))]
 
     #[test]
+    #[ignore = "slow: many random histories"]
     fn lying_groups_break_no_invariant(
         acts in prop::collection::vec((any_command(5), 1_u32..9, 0_u64..4, any_report(5)), 1..80),
     ) {

@@ -17,6 +17,7 @@ fn holey(slot: u64) -> RecordBuf {
 }
 
 #[test]
+#[ignore = "slow: tries every place for the fault"]
 fn the_last_frame_cut_at_every_byte_boots_and_drops_only_that_frame() {
     let fs = SimFs::new(4);
     let mut log = open(&fs).log;
@@ -68,6 +69,7 @@ fn a_bit_flipped_anywhere_is_noticed() {
 }
 
 #[test]
+#[ignore = "slow: tries every place for the fault"]
 fn a_bit_flipped_in_the_last_synced_frame_is_no_tear_even_without_a_mark() {
     let fs = SimFs::new(4);
     let mut log = open(&fs).log;

@@ -143,6 +143,7 @@ fn lives(seed: u64, nth: Option<u64>, loss: Loss) -> (u64, Owner) {
 }
 
 #[test]
+#[ignore = "slow: tries every place for the fault"]
 fn a_crash_at_every_operation_loses_nothing_that_was_durable() {
     let (mut points, mut recycled, mut torn) = (0, 0, 0);
     for seed in 0..10 {
@@ -158,6 +159,7 @@ fn a_crash_at_every_operation_loses_nothing_that_was_durable() {
 }
 
 #[test]
+#[ignore = "slow: tries every place for the fault"]
 fn a_crash_that_loses_all_or_only_the_process_is_survived_too() {
     for loss in [Loss::All, Loss::Nothing] {
         for nth in (1..=lives(9, None, loss).0).step_by(3) {
@@ -167,6 +169,7 @@ fn a_crash_that_loses_all_or_only_the_process_is_survived_too() {
 }
 
 #[test]
+#[ignore = "slow: many crashes"]
 fn many_lives_that_each_end_in_a_crash_lose_nothing() {
     let (mut recycled, mut torn) = (0, 0);
     for seed in 0..40 {

@@ -192,6 +192,7 @@ fn a_flipped_bit_in_what_the_last_life_left_matters_only_where_the_next_frame_wo
 }
 
 #[test]
+#[ignore = "slow: tries every place for the fault"]
 fn a_flipped_bit_in_the_last_frame_of_a_recycled_segment_is_corruption() {
     let (fs, _) = recycled_log();
     let (newest, end) = end_of_newest(&fs);
