@@ -210,7 +210,7 @@ fn seed_in(words: &str) -> u64 {
 }
 
 #[test]
-#[ignore = "needs minutes: builds both programs"]
+#[ignore = "outside: builds both programs"]
 fn installed_programs_run_a_demo_from_any_directory() {
     let elsewhere = tempfile::tempdir().unwrap();
     let mut kvctl = Command::new(installed().join("kvctl"));
@@ -219,7 +219,7 @@ fn installed_programs_run_a_demo_from_any_directory() {
 }
 
 #[test]
-#[ignore = "needs minutes: builds a crate of its own"]
+#[ignore = "outside: builds a crate of its own"]
 fn a_crate_of_ones_own_tests_with_it_and_finds_a_planted_bug() {
     let dir = tempfile::tempdir().unwrap();
     write_crate(dir.path());

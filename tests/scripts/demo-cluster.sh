@@ -1,3 +1,4 @@
+# shellcheck shell=bash
 # Starts a demo cluster for the script that sources this file. When the script ends, the cluster stops and
 # $work is removed.
 #

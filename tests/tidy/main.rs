@@ -5,6 +5,7 @@
 //! Each check is a function over a [`Tree`] in memory, and has a test with a violation.
 
 mod arrows;
+mod ci;
 mod excerpts;
 mod imports;
 mod logs;

@@ -27,9 +27,16 @@ const VERBS: &[Verb] = &[
         run: |_| quick(),
     },
     Verb {
+        name: "lint",
+        arguments: "",
+        about: "checks the format, lints, docs and the pure crates",
+        help: Some("Runs no test, and writes no source file."),
+        run: |_| lint(),
+    },
+    Verb {
         name: "check",
         arguments: "",
-        about: "checks the format, lints, docs and the pure crates, runs all tests",
+        about: "runs `lint`, and the quick tests of all packages",
         help: Some("Run it before you share a commit. Writes no source file."),
         run: |_| check(),
     },
@@ -133,6 +140,11 @@ fn quick() -> Result<(), u8> {
 }
 
 fn check() -> Result<(), u8> {
+    lint()?;
+    cargo(&["test", "--workspace"])
+}
+
+fn lint() -> Result<(), u8> {
     cargo(&["fmt", "--all", "--check"])?;
     cargo(&["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"])?;
     let mut doc = in_root(cargo_path(), &["doc", "--no-deps", "--workspace"]);
@@ -142,8 +154,7 @@ fn check() -> Result<(), u8> {
     // dependency.
     cargo(&["check", "-p", "paxos"])?;
     cargo(&["check", "-p", "kvstore"])?;
-    cargo(&["check", "-p", "scripted"])?;
-    cargo(&["test", "--workspace"])
+    cargo(&["check", "-p", "scripted"])
 }
 
 fn fix() -> Result<(), u8> {
@@ -174,7 +185,14 @@ fn replay(args: &[OsString]) -> Result<(), u8> {
             command.args(["test", "--workspace", "--lib", "--tests", "fuzz"]);
         }
         ["test", name, seed] => {
-            command.env("SYNOD_SEED", seed).args(["test", "--workspace", name, "--", "--exact"]);
+            command.env("SYNOD_SEED", seed).args([
+                "test",
+                "--workspace",
+                name,
+                "--",
+                "--exact",
+                "--include-ignored",
+            ]);
         }
         _ => return usage_error(&format!("usage: cargo x replay KIND SEED [ARGS]\n\n{REPLAY}\n")),
     }

@@ -17,7 +17,7 @@ fn ran(args: &[&str]) -> String {
 #[test]
 fn every_command_has_help_and_runs_nothing_for_it() {
     let overview = String::from_utf8(x(&["--help"]).stdout).expect("text");
-    for name in ["quick", "check", "fix", "replay", "ci"] {
+    for name in ["quick", "lint", "check", "fix", "replay", "ci"] {
         assert!(overview.contains(&format!("  {name} ")), "{overview}");
         let output = x(&[name, "--help"]);
         assert!(output.status.success() && output.stderr.is_empty(), "{name}: {output:?}");
@@ -50,7 +50,10 @@ fn any_printed_seed_is_replayed() {
             "fuzz t:1 7",
             "+ FUZZ_INPUT=\"t:1\" FUZZ_SEED=\"7\" test --workspace --lib --tests fuzz".to_string(),
         ),
-        ("test a::b 42", "+ SYNOD_SEED=\"42\" test --workspace a::b -- --exact".to_string()),
+        (
+            "test a::b 42",
+            "+ SYNOD_SEED=\"42\" test --workspace a::b -- --exact --include-ignored".to_string(),
+        ),
     ] {
         let args: Vec<&str> = ["replay"].into_iter().chain(args.split(' ')).collect();
         assert_eq!(ran(&args).trim_end(), command);
