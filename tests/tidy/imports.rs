@@ -1,11 +1,18 @@
-//! Checks that the modules of a pure crate don't import each other in a cycle. Cycles between a parent and
-//! its own children are allowed.
+//! Checks that the modules of a crate don't import each other in a cycle. Cycles between a parent and its own
+//! children are allowed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{PURE_CRATES, Tree, assert_none, shipped, the_tree};
 
-/// The modules of a crate and what they import. All paths begin with `crate`.
+/// The crates that are checked besides the pure ones.
+const OTHER_CRATES: &[&str] = &[
+    // One per line.
+    "crates/runtime",
+    "crates/wire",
+];
+
+/// The modules of a crate and their imports. All paths begin with `crate`.
 #[derive(Default)]
 struct Modules {
     /// The paths that each module names.
@@ -148,9 +155,9 @@ fn circles(tree: &Tree, name: &str) -> Vec<String> {
 }
 
 #[test]
-fn modules_of_pure_crates_import_each_other_in_one_direction() {
+fn modules_import_each_other_in_one_direction() {
     let tree = the_tree();
-    for name in PURE_CRATES {
+    for name in PURE_CRATES.iter().chain(OTHER_CRATES) {
         assert!(Modules::of(&tree, name).paths.len() > 1, "{name} has modules");
         assert_none(&circles(&tree, name));
     }

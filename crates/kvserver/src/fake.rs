@@ -11,9 +11,11 @@ use paxos::quorum::{Membership, Voters};
 use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::Counts;
 use runtime::api::{
-    CallResult, Counters, Handle, LinkFaults, LogView, NodeStatus, ReplicaStatus, Sink, Trace, TraceReader,
+    CallResult, Counters, Handle, Health, LinkFaults, LogView, NodeStatus, ReplicaStatus, Sink, Trace,
+    TraceReader,
 };
 use runtime::env::Env;
+use runtime::hosting::TransferError;
 use tokio::sync::watch;
 
 use crate::config::Config;
@@ -42,7 +44,7 @@ pub(crate) struct FakeNode {
     /// The next result of `take_due`.
     pub(crate) dues: Mutex<Vec<(GroupId, TxnDuty)>>,
     pub(crate) log: Mutex<Option<LogView>>,
-    pub(crate) condition: Mutex<String>,
+    pub(crate) health: Mutex<(Health, &'static str)>,
     pub(crate) leader: Mutex<Option<NodeId>>,
     /// Whether the node restarted less than a lease ago.
     pub(crate) restarted: Mutex<bool>,
@@ -59,7 +61,7 @@ impl Default for FakeNode {
             respond: Mutex::default(),
             dues: Mutex::default(),
             log: Mutex::default(),
-            condition: Mutex::new("ok".to_string()),
+            health: Mutex::new((Health::Ok, "ok")),
             leader: Mutex::new(Some(NodeId(2))),
             restarted: Mutex::default(),
             news: watch::Sender::default(),
@@ -95,6 +97,7 @@ impl FakeNode {
             group,
             generation: Generation(1),
             role: "follower",
+            leads: false,
             leader: *self.leader.lock(),
             waits_after_restart: *self.restarted.lock(),
             promised: Ballot { round: 3, node: NodeId(2) },
@@ -196,11 +199,11 @@ impl Node for FakeNode {
     fn save_members(&self, _group: GroupId) {}
 
     async fn status(&self) -> Option<NodeStatus> {
-        let condition = self.condition.lock().clone();
+        let (health, condition) = *self.health.lock();
         Some(NodeStatus {
             room_bytes: u64::MAX,
             reclaimable_room_bytes: 600,
-            hears: paxos::quorum::NodeSet::default(),
+            reachable: paxos::quorum::NodeSet::default(),
             node: NodeId(1),
             incarnation: paxos::ids::Incarnation(3),
             cluster: Some(CLUSTER),
@@ -209,8 +212,8 @@ impl Node for FakeNode {
             replicas: vec![self.replica(GroupId(1)), self.replica(GroupId(2))],
             log_disk_bytes: 4096,
             state_bytes_max: Some(1000),
-            serves: ["ok", "the disk is full"].contains(&condition.as_str()),
-            condition,
+            health,
+            condition: condition.to_string(),
         })
     }
 
@@ -218,7 +221,8 @@ impl Node for FakeNode {
         self.log.lock().clone()
     }
 
-    async fn transfer(&self, _group: GroupId, to: Option<NodeId>) -> Result<(), String> {
-        to.map_or(Err("not the leader".to_string()), |_| Ok(()))
+    async fn transfer(&self, group: GroupId, to: Option<NodeId>) -> Result<(), TransferError> {
+        let refusal = TransferError::NotLeader { node: NodeId(1), group, leader: *self.leader.lock() };
+        to.map(drop).ok_or(refusal)
     }
 }

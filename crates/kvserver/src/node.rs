@@ -10,7 +10,7 @@ use paxos::ids::{Generation, GroupId, NodeId, Slot};
 use paxos::quorum::DesiredMembers;
 use paxos::rsm::formats::Formats;
 use runtime::api::{Call, CallResult, Counters, Handle, LinkFaults, LogView, NodeStatus, Sink, TraceReader};
-use runtime::hosting::{MembersError, MembersReport};
+use runtime::hosting::{MembersError, MembersReport, TransferError};
 use tokio::sync::{mpsc, oneshot, watch};
 use tonic::async_trait;
 
@@ -117,7 +117,7 @@ pub(crate) trait Node: Send + Sync {
         self.handle().peers()
     }
 
-    async fn transfer(&self, group: GroupId, to: Option<NodeId>) -> Result<(), String> {
+    async fn transfer(&self, group: GroupId, to: Option<NodeId>) -> Result<(), TransferError> {
         self.handle().transfer(group, to).await
     }
 }

@@ -170,3 +170,35 @@ pub struct Peer {
     /// `host:port` of its peer port.
     pub address: String,
 }
+
+/// Why a leadership transfer didn't start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TransferError {
+    /// This node has no replica of the group.
+    #[error("no replica of {0} here")]
+    UnknownGroup(GroupId),
+    /// This node doesn't lead the group.
+    #[error(
+        "{node} doesn't lead {group}; its leader is {}",
+        .leader.map_or("unknown".to_string(), |leader| leader.to_string())
+    )]
+    NotLeader {
+        /// This node.
+        node: NodeId,
+        /// The group.
+        group: GroupId,
+        /// Its leader, if known.
+        leader: Option<NodeId>,
+    },
+    /// The successor is the leader itself, or isn't a voter.
+    #[error("{to} isn't another voter of {group}")]
+    InvalidSuccessor {
+        /// The group.
+        group: GroupId,
+        /// The requested successor.
+        to: NodeId,
+    },
+    /// The node has stopped.
+    #[error("the node has stopped")]
+    Stopped,
+}

@@ -5,6 +5,7 @@ use kvstore::command::{BusyReason, Refusal, Reply};
 use kvstore::txn::TxnError;
 use paxos::ids::{GroupId, NodeId};
 use runtime::api::{Refused, RefusedReason};
+use runtime::hosting::TransferError;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Status};
 use wire::v1;
@@ -75,7 +76,8 @@ impl Directory {
             (RefusedReason::OldRelease(node), _) => return old_release(node),
         };
         let outcome = if refused.outcome_unknown { v1::Outcome::Unknown } else { v1::Outcome::NotExecuted };
-        self.with_leader(refusal(code, message, outcome), leader)
+        let state_full = refused.reason == RefusedReason::StateFull;
+        self.with_leader(v1::Refusal { state_full, ..refusal(code, message, outcome) }, leader)
     }
 
     /// Creates the refusal of a call that the client itself must send to `leader`.
@@ -127,6 +129,26 @@ pub(crate) fn refusal_of(rejected: &Rejected) -> v1::Refusal {
     }
 }
 
+/// Encodes the result of a request to transfer leadership.
+pub(crate) fn transfer_response(result: Result<(), TransferError>) -> v1::TransferLeaderResponse {
+    let Err(error) = result else {
+        return v1::TransferLeaderResponse { started: true, ..Default::default() };
+    };
+    let code = match error {
+        TransferError::UnknownGroup(_) => v1::Code::WrongGroup,
+        TransferError::NotLeader { .. } => v1::Code::NotLeader,
+        TransferError::InvalidSuccessor { .. } => v1::Code::Invalid,
+        TransferError::Stopped => v1::Code::Stopping,
+    };
+    v1::TransferLeaderResponse { started: false, message: error.to_string(), code: code.into() }
+}
+
+/// Whether a node has no memory for more data. Releases before 0.3.0 don't set the flag, so the refusal of a call
+/// that was forwarded to one of them is recognized by its message.
+fn is_state_full(refusal: &v1::Refusal) -> bool {
+    refusal.code() == v1::Code::TooLarge && (refusal.state_full || refusal.message == STATE_FULL)
+}
+
 fn outcome_word(outcome: v1::Outcome) -> &'static str {
     match outcome {
         v1::Outcome::NotExecuted => "not executed",
@@ -153,7 +175,7 @@ fn insert(metadata: &mut MetadataMap, key: &'static str, text: &str) {
 /// since clients retry that automatically.
 pub(crate) fn status_of(refusal: &v1::Refusal) -> Status {
     let outcome = refusal.outcome_or_unknown();
-    let is_state_full = refusal.code() == v1::Code::TooLarge && refusal.message == STATE_FULL;
+    let is_state_full = is_state_full(refusal);
     let code = match refusal.code() {
         _ if outcome == v1::Outcome::Unknown => Code::Unknown,
         v1::Code::NotLeader
@@ -332,6 +354,25 @@ mod tests {
             let refusal = refused(reason, None, false);
             assert_eq!((refusal.code(), status_of(&refusal).code()), (code, grpc));
         }
+    }
+
+    #[test]
+    fn full_memory_is_recognized_by_its_flag_and_from_older_nodes_by_its_message() {
+        let full = refused(RefusedReason::StateFull, None, false);
+        let reworded = v1::Refusal { message: "full".to_string(), ..full.clone() };
+        for refusal in [reworded, v1::Refusal { state_full: false, ..full }] {
+            assert_eq!(meta(&status_of(&refusal), CODE_KEY), "STATE_FULL");
+        }
+        assert!(!refused(RefusedReason::TooLarge, None, false).state_full);
+    }
+
+    #[test]
+    fn a_refused_transfer_has_a_code_and_the_message_that_older_clients_expect() {
+        let error = TransferError::NotLeader { node: NodeId(1), group: GroupId(2), leader: Some(NodeId(3)) };
+        let response = transfer_response(Err(error));
+        assert_eq!((response.started, response.code()), (false, v1::Code::NotLeader));
+        assert_eq!(response.message, "n1 doesn't lead g2; its leader is n3");
+        assert!(transfer_response(Ok(())).started);
     }
 
     #[test]

@@ -6,16 +6,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore::handoff::CopyPhase;
 use parking_lot::Mutex;
 use paxos::ids::{GroupId, NodeId};
 use shardmaster::command::{Measure, Policy, Reply, ShardChange};
 use shardmaster::ids::{SHARDMASTER, ShardId};
-use shardmaster::query::{Answer, Query};
+use shardmaster::query::{Answer, Migration, MigrationState, Query};
 use shardmaster::rebalance::{Health, Plan, ShardLoad, plan};
 use tokio::time::Instant;
 use wire::v1;
 
 use crate::context::{Context, Phase};
+use crate::groups::answer::{is_serving, phase_of};
 use crate::groups::client::GroupClient;
 
 /// How often the node that leads the shardmaster collects loads.
@@ -180,7 +182,7 @@ impl Balancer {
         let mut state = self.state.lock();
         let mut loads: BTreeMap<u32, ShardLoad> = BTreeMap::new();
         for (node, load) in &gathered.loads {
-            for copy in load.copies.iter().filter(|copy| copy.phase == "serving" || copy.phase == "moving") {
+            for copy in load.copies.iter().filter(|copy| is_serving(copy)) {
                 let Ok(shard) = u16::try_from(copy.shard) else { continue };
                 let operations = copy.writes + copy.reads;
                 let before = state.counted.insert((*node, copy.shard), Counted { at: now, operations });
@@ -219,24 +221,24 @@ impl Balancer {
         }
     }
 
-    /// Adds the number of copied items and of all items to the migrations in state `copying`.
-    pub(crate) async fn tell_progress(&self, migrations: &mut [v1::Migration]) {
-        if !migrations.iter().any(|migration| migration.state == "copying") {
-            return;
-        }
-        let gathered = self.gather().await;
-        let copies = || gathered.loads.iter().flat_map(|(_, load)| &load.copies);
-        for migration in migrations.iter_mut().filter(|migration| migration.state == "copying") {
-            let staged = copies().find(|copy| {
-                (copy.shard, copy.group, copy.epoch) == (migration.shard, migration.to, migration.epoch)
-            });
-            let Some(staged) = staged else { continue };
-            migration.copied = staged.keys + staged.sessions;
-            migration.total = match staged.phase.as_str() {
-                "staging" => migration.copied + staged.left,
-                _ => migration.copied,
-            };
-        }
+    /// Encodes migrations. Those that are copying get the number of copied items and of all items.
+    pub(crate) async fn with_progress(&self, migrations: &[Migration]) -> Vec<v1::Migration> {
+        let is_copying = |migration: &Migration| migration.state == MigrationState::Copying;
+        let loads = if migrations.iter().any(is_copying) { self.gather().await.loads } else { Vec::new() };
+        let encode = |migration: &Migration| {
+            let mut encoded = migration_of(migration);
+            let mut copies = loads.iter().flat_map(|(_, load)| &load.copies);
+            let destination = (encoded.shard, encoded.to, encoded.epoch);
+            if is_copying(migration)
+                && let Some(copy) = copies.find(|copy| (copy.shard, copy.group, copy.epoch) == destination)
+            {
+                let left = if phase_of(copy) == Some(CopyPhase::Staging) { copy.left } else { 0 };
+                encoded.copied = copy.keys + copy.sessions;
+                encoded.total = encoded.copied + left;
+            }
+            encoded
+        };
+        migrations.iter().map(encode).collect()
     }
 }
 
@@ -244,6 +246,20 @@ impl Balancer {
 pub(crate) fn change_of(change: &ShardChange) -> v1::ShardChange {
     let (from, to) = (change.from.0, change.to.0);
     v1::ShardChange { shard: u32::from(change.shard.0), from, to, source: from }
+}
+
+fn migration_of(migration: &Migration) -> v1::Migration {
+    v1::Migration {
+        shard: u32::from(migration.shard.0),
+        from: migration.from.0,
+        source: migration.from.0,
+        to: migration.to.0,
+        epoch: migration.epoch.0,
+        state: migration.state.word().to_string(),
+        reason: migration.reason.clone(),
+        copied: 0,
+        total: 0,
+    }
 }
 
 fn millis(time: Duration) -> u64 {

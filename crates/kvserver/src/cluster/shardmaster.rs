@@ -10,7 +10,7 @@ use shardmaster::command::{Command, Measure, Policy, Reply};
 use shardmaster::history::{MapChange, ShardMap};
 use shardmaster::ids::{ConfigNum, SHARDMASTER, ShardId};
 use shardmaster::members::{GroupMembers, Layout};
-use shardmaster::query::{Answer, Migration, Query};
+use shardmaster::query::{Answer, Query};
 use shardmaster::refusal::Refusal;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -280,20 +280,6 @@ fn map_of(map: &ShardMap, newest: ConfigNum) -> v1::ShardMap {
     }
 }
 
-fn migration_of(migration: &Migration) -> v1::Migration {
-    v1::Migration {
-        shard: u32::from(migration.shard.0),
-        from: migration.from.0,
-        source: migration.from.0,
-        to: migration.to.0,
-        epoch: migration.epoch.0,
-        state: migration.state.word().to_string(),
-        reason: migration.reason.clone(),
-        copied: 0,
-        total: 0,
-    }
-}
-
 fn line_of(change: &MapChange) -> v1::HistoryLine {
     v1::HistoryLine {
         config: change.config.0,
@@ -406,8 +392,7 @@ impl Shardmaster for ShardmasterService {
         let Answer::Migrations(found) = self.query(Query::Migrations).await? else {
             return Err(mismatched());
         };
-        let mut migrations: Vec<v1::Migration> = found.iter().map(migration_of).collect();
-        self.balancer.tell_progress(&mut migrations).await;
+        let migrations = self.balancer.with_progress(&found).await;
         Ok(Response::new(v1::MigrationsResponse { config, migrations, paused }))
     }
 

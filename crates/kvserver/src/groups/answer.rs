@@ -5,13 +5,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use kvstore::entry::{GroupCommand, GroupRequest};
-use kvstore::handoff::CopyStatus;
+use kvstore::handoff::{CopyPhase, CopyStatus};
 use kvstore::machine::{self, Machine};
 use kvstore::query::{Answer, Query};
 use kvstore::txn::TxnCommand;
 use paxos::ids::{Generation, GroupId, NodeId};
 use paxos::rsm::formats::Formats;
-use runtime::api::{Call, CallResult, DISK_FULL, ReadConsistency, WriteFlags};
+use runtime::api::{Call, CallResult, Health, ReadConsistency, WriteFlags};
 use shardmaster::ids::SHARDMASTER;
 use tokio::time::Instant;
 use wire::v1;
@@ -149,7 +149,7 @@ pub(crate) async fn load(context: &Context, unsaved: &[u32]) -> Option<v1::LoadR
     let status = context.status().await?;
     let mut copies = Vec::new();
     for replica in &status.replicas {
-        if replica.group == SHARDMASTER || replica.role != "leader" {
+        if replica.group == SHARDMASTER || !replica.leads {
             continue;
         }
         let found = context.read(replica.group, machine::Query::Store(Query::Copies)).await?;
@@ -157,7 +157,8 @@ pub(crate) async fn load(context: &Context, unsaved: &[u32]) -> Option<v1::LoadR
         copies.extend(found.iter().map(|copy| load_of(context, replica.group, copy)));
     }
     let (own, now) = (context.directory.node, Instant::now());
-    let impaired = !status.serves || status.condition == DISK_FULL || context.phase() > Phase::Serving;
+    let impaired =
+        !status.health.serves() || status.health == Health::DiskFull || context.phase() > Phase::Serving;
     let groups = status.replicas.iter().map(|replica| v1::GroupHealth {
         group: replica.group.0,
         leader: replica.leader.map_or(0, |leader| leader.0),
@@ -169,11 +170,11 @@ pub(crate) async fn load(context: &Context, unsaved: &[u32]) -> Option<v1::LoadR
     });
     let node = Some(v1::NodeHealth {
         incarnation: status.incarnation.0,
-        stopped: status.replicas.iter().any(|replica| replica.role == "stopped"),
+        stopped: status.health == Health::NotVoting && !status.replicas.is_empty(),
         zone: context.zone.clone(),
         room_bytes: if impaired { 0 } else { status.room_bytes },
-        hears: status.hears.iter().map(|node| node.0).collect(),
-        waiting: placement::notes(context, &status.hears).await,
+        hears: status.reachable.iter().map(|node| node.0).collect(),
+        waiting: placement::notes(context, &status.reachable).await,
     });
     Some(v1::LoadResponse { node, copies, groups: groups.collect(), p99_us: context.latencies.p99_us() })
 }
@@ -195,6 +196,17 @@ fn load_of(context: &Context, group: GroupId, copy: &CopyStatus) -> v1::CopyLoad
         writes: counted(|calls| &calls.writes),
         reads: counted(|calls| &calls.reads),
     }
+}
+
+/// Decodes the phase of a copy; `None` if this release doesn't know it.
+pub(crate) fn phase_of(copy: &v1::CopyLoad) -> Option<CopyPhase> {
+    let phases = [CopyPhase::Serving, CopyPhase::Moving, CopyPhase::Frozen, CopyPhase::Staging];
+    phases.into_iter().find(|phase| phase.word() == copy.phase)
+}
+
+/// Whether a copy serves clients.
+pub(crate) fn is_serving(copy: &v1::CopyLoad) -> bool {
+    matches!(phase_of(copy), Some(CopyPhase::Serving | CopyPhase::Moving))
 }
 
 #[cfg(test)]

@@ -495,7 +495,7 @@ impl GroupClient {
         let context = &*self.context;
         let from = context.directory.node;
         if leader == from {
-            return context.node.transfer(of.group, Some(to)).await;
+            return context.node.transfer(of.group, Some(to)).await.map_err(|error| error.to_string());
         }
         let (group, generation, cluster) =
             (of.group.0, of.generation.0, cluster_bytes(context.node.cluster()));

@@ -14,7 +14,7 @@ use wire::v1::groups_server::Groups;
 use crate::clients::admission;
 use crate::clients::forward::execute;
 use crate::clients::large::{fetch, with_room};
-use crate::clients::refusal::{Rejected, refusal_of};
+use crate::clients::refusal::{Rejected, refusal_of, transfer_response};
 use crate::context::{Context, cluster_bytes};
 use crate::groups::answer::{answer, answer_all, answered_by, check_group, load};
 use crate::groups::client::GroupClient;
@@ -99,12 +99,11 @@ impl Groups for InterGroupService {
         let v1::GroupTransferRequest { group, generation, to, from, cluster } = request.into_inner();
         let context = &self.linked(from, &cluster)?.context;
         let group = GroupId(group);
-        let started = match check_group(context, group, Generation(generation)) {
-            Ok(()) => context.node.transfer(group, Some(NodeId(to))).await,
-            Err(rejected) => Err(refusal_of(&rejected).message),
-        };
-        let (started, message) = (started.is_ok(), started.err().unwrap_or_default());
-        Ok(Response::new(v1::TransferLeaderResponse { started, message }))
+        if let Err(rejected) = check_group(context, group, Generation(generation)) {
+            let v1::Refusal { code, message, .. } = refusal_of(&rejected);
+            return Ok(Response::new(v1::TransferLeaderResponse { started: false, message, code }));
+        }
+        Ok(Response::new(transfer_response(context.node.transfer(group, Some(NodeId(to))).await)))
     }
 
     async fn step_members(

@@ -18,7 +18,7 @@ pub(super) async fn activity(feeds: &Feeds) -> Result<v1::ActivityResponse, Stat
     let context = &feeds.context;
     let mut groups = Vec::new();
     for replica in context.status_or_unavailable().await?.replicas {
-        if replica.role != "leader" || replica.group == SHARDMASTER {
+        if !replica.leads || replica.group == SHARDMASTER {
             continue;
         }
         let found = context.read(replica.group, machine::Query::Store(Query::Activity)).await;

@@ -21,8 +21,9 @@ use wire::v1::admin_server::Admin;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::clients::feeds::Feeds;
+use crate::clients::refusal::transfer_response;
 use crate::context::{Context, cluster_bytes};
-use crate::groups::answer::load;
+use crate::groups::answer::{is_serving, load, phase_of};
 use crate::ops::activity::activity;
 use crate::ops::failpoints::Point;
 use crate::ops::last_write;
@@ -188,9 +189,8 @@ fn transaction(group: GroupId, txn: TxnStatus) -> v1::Transaction {
 
 /// Returns the load of a copy if it serves clients.
 fn shard_load(copy: &v1::CopyLoad) -> Option<v1::ShardLoad> {
-    let serves = copy.phase == "serving" || copy.phase == "moving";
     let v1::CopyLoad { shard, group, keys, bytes, writes, reads, .. } = *copy;
-    serves.then_some(v1::ShardLoad { shard, group, keys, bytes, writes, reads })
+    is_serving(copy).then_some(v1::ShardLoad { shard, group, keys, bytes, writes, reads })
 }
 
 /// Returns a line at once if it is ready. Otherwise a sampled trace lets further lines gather behind it, because a
@@ -213,7 +213,8 @@ impl Admin for Administration {
         let status = self.context.status_or_unavailable().await?;
         let load = load(&self.context, &[]).await;
         // A copy that comes from another group has a higher epoch.
-        let awaits_backup = |copy: &&v1::CopyLoad| copy.epoch == 1 && copy.phase == CopyPhase::Staging.word();
+        let awaits_backup =
+            |copy: &&v1::CopyLoad| copy.epoch == 1 && phase_of(copy) == Some(CopyPhase::Staging);
         let awaiting_backup = load.iter().flat_map(|load| &load.copies).filter(awaits_backup).count() as u32;
         Ok(Response::new(v1::StatusResponse {
             awaiting_backup,
@@ -329,16 +330,14 @@ impl Admin for Administration {
         if to == Some(own) && self.context.leader_of(group) == to {
             self.context.placed_leaders.insert(group, to, Instant::now());
             let message = format!("{own} leads {group} already");
-            return Ok(Response::new(v1::TransferLeaderResponse { started: false, message }));
+            let code = v1::Code::Invalid.into();
+            return Ok(Response::new(v1::TransferLeaderResponse { started: false, message, code }));
         }
-        let (started, message) = match self.context.node.transfer(group, to).await {
-            Ok(()) => {
-                self.context.placed_leaders.insert(group, None, Instant::now());
-                (true, String::new())
-            }
-            Err(reason) => (false, reason),
-        };
-        Ok(Response::new(v1::TransferLeaderResponse { started, message }))
+        let result = self.context.node.transfer(group, to).await;
+        if result.is_ok() {
+            self.context.placed_leaders.insert(group, None, Instant::now());
+        }
+        Ok(Response::new(transfer_response(result)))
     }
 
     async fn set_faults(&self, request: Request<v1::Faults>) -> Result<Response<v1::Faults>, Status> {

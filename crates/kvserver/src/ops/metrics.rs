@@ -12,7 +12,7 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
-use runtime::api::{NodeStatus, ReplicaStatus};
+use runtime::api::{Health, NodeStatus, ReplicaStatus};
 
 use crate::context::Context;
 
@@ -58,7 +58,7 @@ impl Metrics {
 type OfReplica = fn(&ReplicaStatus) -> u64;
 
 const REPLICA_GAUGES: &[(&str, &str, OfReplica)] = &[
-    ("replica_leads", "Whether this replica leads its group", |r| u64::from(r.role == "leader")),
+    ("replica_leads", "Whether this replica leads its group", |r| u64::from(r.leads)),
     ("replica_has_leader", "Whether this replica knows a leader", |r| u64::from(r.leader.is_some())),
     ("replica_promised_round", "Round of its promise", |r| r.promised.round),
     ("replica_chosen_end", "End of the chosen prefix", |r| r.chosen_end.0),
@@ -86,7 +86,7 @@ impl Collector for NodeCollector {
             &mut encoder,
             "node_ok",
             "Whether the node votes, serves, and has room for more data",
-            u64::from(status.condition == "ok"),
+            u64::from(status.health == Health::Ok),
         )?;
         gauge(&mut encoder, "boot", "How often the data directory was started", status.boot)?;
         let uptime = ConstGauge::new(seconds(status.uptime_ms));

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use runtime::api::{FIRST_START, NodeStatus};
+use runtime::api::{FIRST_START, Health, NodeStatus};
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 use wire::v1::{admin_server, client_server, kv_server};
@@ -36,7 +36,7 @@ pub(crate) enum Readiness {
 
 impl Readiness {
     pub(crate) fn of(context: &Context, status: Option<&NodeStatus>) -> Readiness {
-        if status.is_some_and(|it| it.condition == FIRST_START)
+        if status.is_some_and(|it| it.health == Health::FirstStart)
             && context.founds
             && context.phase() == Phase::Serving
             && certificate_problem(context).is_none()
@@ -71,7 +71,7 @@ fn reasons(context: &Context, status: Option<&NodeStatus>) -> Vec<String> {
     let Some(status) = status else { return vec!["the node doesn't answer".to_string()] };
     let mut reasons = Vec::from_iter(certificate_problem(context));
     // A node without memory for more data still answers reads, and executes deletes.
-    if !status.serves {
+    if !status.health.serves() {
         reasons.push(status.condition.clone());
     }
     if context.directory.shards() == 0 {
@@ -157,7 +157,7 @@ mod tests {
 
     #[test]
     fn one_of_the_first_nodes_is_ready_before_the_others_run() {
-        let waits = |node: &FakeNode, _: &Context| *node.condition.lock() = FIRST_START.to_string();
+        let waits = |node: &FakeNode, _: &Context| *node.health.lock() = (Health::FirstStart, FIRST_START);
         let first = readiness(false, waits);
         assert_eq!((first.is_ready(), first.reasons()), (true, vec![FIRST_START.to_string()]));
         assert!(!readiness(true, waits).is_ready(), "the cluster that it joins could serve instead");
@@ -172,14 +172,15 @@ mod tests {
     #[test]
     fn a_node_that_votes_and_knows_its_leaders_is_ready() {
         assert!(reasons_of(|_, _| {}).is_empty());
-        let full = |node: &FakeNode, _: &Context| *node.condition.lock() = "the disk is full".to_string();
+        let full =
+            |node: &FakeNode, _: &Context| *node.health.lock() = (Health::DiskFull, "the disk is full");
         assert!(reasons_of(full).is_empty(), "it still answers reads");
     }
 
     #[test]
     fn every_reason_is_told() {
         let reasons = reasons_of(|node, _| {
-            *node.condition.lock() = "disk failed".to_string();
+            *node.health.lock() = (Health::NotVoting, "disk failed");
             *node.leader.lock() = None;
         });
         assert_eq!(reasons.len(), 3);

@@ -275,7 +275,7 @@ mod tests {
     #[test]
     fn a_probe_succeeds_before_the_first_start_is_complete() {
         let node = Arc::new(FakeNode::default());
-        *node.condition.lock() = runtime::api::FIRST_START.to_string();
+        *node.health.lock() = (runtime::api::Health::FirstStart, runtime::api::FIRST_START);
         with_port(node, async |address| {
             let ready = fetch(address, "/readyz").await;
             assert!(ready.starts_with("HTTP/1.1 202") && ready.contains("first start"), "{ready}");

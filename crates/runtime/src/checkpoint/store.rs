@@ -226,6 +226,7 @@ impl PageStore for SledStore {
             .mode(sled::Mode::HighThroughput);
         for _ in 0..LOCK_TRIES {
             match caught(|| config.open()) {
+                // sled has no error kind for a locked directory.
                 Err(StoreError(error)) if error.to_string().contains("could not acquire lock") => {
                     std::thread::sleep(LOCK_PAUSE);
                 }

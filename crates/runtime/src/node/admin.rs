@@ -7,10 +7,10 @@ use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::StateMachine;
 use tokio::sync::oneshot;
 
-use crate::hosting::{MembersError, MembersReport};
-use crate::node::api::{FIRST_START, LogView, NodeStatus, RefusedReason, ReplicaStatus};
+use crate::hosting::{MembersError, MembersReport, TransferError};
+use crate::node::api::{FIRST_START, Health, LogView, NodeStatus, RefusedReason, ReplicaStatus};
 use crate::node::group_replica::GroupReplica;
-use crate::node::{Node, SlotEventKind};
+use crate::node::{Node, Shutdown};
 use crate::peers::outbound::Link;
 
 /// How long a stopping node waits for a new leader to take over, in µs.
@@ -18,9 +18,10 @@ const STOP_US: u64 = 1_000_000;
 
 impl<S: StateMachine> Node<S> {
     pub(crate) fn status(&self) -> NodeStatus {
-        let stopped = self.condition.is_some();
-        let waiting = self.genesis.is_none().then(|| FIRST_START.to_string());
-        let heard: Vec<NodeSet> = self.hosted.iter().map(|hosted| hosted.replica.members_heard()).collect();
+        let stopped = self.stop_reason.is_some();
+        let (health, condition) = self.health();
+        let reachable: Vec<NodeSet> =
+            self.hosted.iter().map(|hosted| hosted.replica.members_heard()).collect();
         NodeStatus {
             node: self.options.node,
             incarnation: self.identity.incarnation(),
@@ -38,14 +39,9 @@ impl<S: StateMachine> Node<S> {
             state_bytes_max: self.options.bounds.state_bytes_max(),
             room_bytes: self.room_for_replicas(),
             reclaimable_room_bytes: self.room_for_reclaimable(),
-            hears: heard.iter().flat_map(NodeSet::iter).collect(),
-            serves: !stopped && waiting.is_none() && self.lost_replica().is_none(),
-            condition: self
-                .condition
-                .clone()
-                .or(waiting)
-                .or_else(|| self.trouble())
-                .unwrap_or("ok".to_string()),
+            reachable: reachable.iter().flat_map(NodeSet::iter).collect(),
+            health,
+            condition,
         }
     }
 
@@ -54,10 +50,21 @@ impl<S: StateMachine> Node<S> {
         self.hosted.iter().find(|h| h.replica.state_lost() && h.replica.voters().contains(self.options.node))
     }
 
-    fn trouble(&self) -> Option<String> {
-        let lost =
-            self.lost_replica().map(|h| format!("{} lost its state and waits for a snapshot", h.instance.0));
-        lost.or_else(|| self.lacks_room())
+    /// Returns the most serious problem, and its description.
+    fn health(&self) -> (Health, String) {
+        if let Some(reason) = &self.stop_reason {
+            return (Health::NotVoting, reason.clone());
+        }
+        if self.genesis.is_none() {
+            return (Health::FirstStart, FIRST_START.to_string());
+        }
+        if let Some(lost) = self.lost_replica() {
+            return (
+                Health::StateLost,
+                format!("{} lost its state and waits for a snapshot", lost.instance.0),
+            );
+        }
+        self.lack_of_room().unwrap_or_else(|| (Health::Ok, "ok".to_string()))
     }
 
     pub(crate) fn log_view(
@@ -69,37 +76,26 @@ impl<S: StateMachine> Node<S> {
     ) -> Option<LogView> {
         let index = self.index_of(group)?;
         let events = match to.0.saturating_sub(from.0) {
-            1 => self.events_of(group, from),
+            1 => self.events.describe(self.options.node, group, from),
             _ => Vec::new(),
         };
         Some(self.hosted[index].view(from, to, with_batches, events))
     }
 
-    fn events_of(&self, group: GroupId, slot: Slot) -> Vec<String> {
-        let events = self.events.iter().filter(|e| e.group == group && e.slot == slot);
-        let me = self.options.node;
-        let words = events.map(|event| {
-            let what = match &event.what {
-                SlotEventKind::Accepted(ballot) => format!("accepted at {ballot}"),
-                SlotEventKind::Learnt => "learnt as chosen".to_string(),
-                SlotEventKind::Applied => "applied".to_string(),
-            };
-            format!("{}.{:03} {me} {what}", event.unix_ms / 1000, event.unix_ms % 1000)
-        });
-        words.collect()
-    }
-
-    pub(crate) fn transfer(&mut self, group: GroupId, to: Option<NodeId>) -> Result<(), String> {
-        let index = self.index_of(group).ok_or_else(|| format!("no replica of {group} here"))?;
+    pub(crate) fn transfer(&mut self, group: GroupId, to: Option<NodeId>) -> Result<(), TransferError> {
+        let index = self.index_of(group).ok_or(TransferError::UnknownGroup(group))?;
         let replica = &self.hosted[index].replica;
         if replica.leading().is_none() {
-            let leader = replica.leader_hint().map_or("unknown".to_string(), |n| n.to_string());
-            return Err(format!("{} doesn't lead {group}; its leader is {leader}", self.options.node));
+            return Err(TransferError::NotLeader {
+                node: self.options.node,
+                group,
+                leader: replica.leader_hint(),
+            });
         }
         if let Some(to) = to
             && (to == self.options.node || !replica.voters().contains(to))
         {
-            return Err(format!("{to} isn't another voter of {group}"));
+            return Err(TransferError::InvalidSuccessor { group, to });
         }
         self.hand_over(index, to);
         Ok(())
@@ -108,7 +104,7 @@ impl<S: StateMachine> Node<S> {
     /// Starts a leadership transfer. An idle leader first logs the time since its last batch, because its successor
     /// can't count it (P12).
     fn hand_over(&mut self, index: usize, to: Option<NodeId>) {
-        if self.condition.is_none() && self.hosted[index].wakes_at().is_some() && self.may_propose(index) {
+        if self.stop_reason.is_none() && self.hosted[index].wakes_at().is_some() && self.may_propose(index) {
             self.propose_batch(index, 0, self.env().now());
         }
         self.step(index, Input::Transfer(to));
@@ -119,7 +115,7 @@ impl<S: StateMachine> Node<S> {
         group: GroupId,
         desired: Option<DesiredMembers>,
     ) -> Result<MembersReport, MembersError> {
-        let index = self.index_of(group).filter(|_| self.condition.is_none());
+        let index = self.index_of(group).filter(|_| self.stop_reason.is_none());
         let index = index.ok_or(MembersError::NotLeader(None))?;
         let replica = &self.hosted[index].replica;
         if replica.leading().is_none() {
@@ -168,9 +164,10 @@ impl<S: StateMachine> Node<S> {
 
     pub(crate) fn begin_stop(&mut self, answer: oneshot::Sender<()>) {
         match &mut self.stopping {
-            Some((_, waiting)) => waiting.push(answer),
+            Some(shutdown) => shutdown.waiting.push(answer),
             None => {
-                self.stopping = Some((self.env().now().plus(STOP_US), vec![answer]));
+                self.stopping =
+                    Some(Shutdown { deadline: self.env().now().plus(STOP_US), waiting: vec![answer] });
                 for index in 0..self.hosted.len() {
                     if self.hosted[index].can_hand_over() {
                         self.hand_over(index, None);
@@ -182,11 +179,11 @@ impl<S: StateMachine> Node<S> {
 
     /// Whether leadership is transferred and all data is durable, or the time limit has been reached.
     pub(crate) fn has_stopped(&self) -> bool {
-        let Some((until, _)) = &self.stopping else { return false };
+        let Some(shutdown) = &self.stopping else { return false };
         let leads = self.hosted.iter().any(GroupReplica::can_hand_over);
         let waits = !self.after_sync.is_empty() || !self.pending_changes.is_empty();
         let busy = leads || waits || self.hosted.iter().any(GroupReplica::has_callers);
-        !busy || self.env().now() >= *until
+        !busy || self.env().now() >= shutdown.deadline
     }
 
     /// Shuts down: answers all waiting callers, ends the streams, and closes the log.
@@ -199,7 +196,7 @@ impl<S: StateMachine> Node<S> {
         }
         self.network.stopping.send_replace(true);
         self.links.iter().for_each(Link::close);
-        let waiting = self.stopping.take().map_or(Vec::new(), |(_, waiting)| waiting);
+        let waiting = self.stopping.take().map_or(Vec::new(), |shutdown| shutdown.waiting);
         let inbox = self.inbox.clone();
         // The log and the directory lock are released once everything is dropped and a running checkpoint has
         // ended.

@@ -18,7 +18,9 @@ use tokio::sync::{Notify, oneshot, watch};
 
 use super::Node;
 use crate::genesis::Genesis;
-use crate::hosting::{Dismissal, HostError, HostSpec, JoinSpec, MembersError, MembersReport, Peer};
+use crate::hosting::{
+    Dismissal, HostError, HostSpec, JoinSpec, MembersError, MembersReport, Peer, TransferError,
+};
 pub use crate::node::trace::{Trace, TraceLine, TraceReader};
 pub use crate::peers::LinkFaults;
 use crate::peers::Network;
@@ -147,18 +149,43 @@ pub struct NodeStatus {
     /// The space that the data leaves for the reclaimable parts of all states, in memory and on disk, in bytes.
     pub reclaimable_room_bytes: u64,
     /// The members that answer in the groups that this node leads.
-    pub hears: NodeSet,
-    /// `"ok"`, or the current problem; [`FIRST_START`] until the cluster exists.
+    pub reachable: NodeSet,
+    /// The most serious current problem, if there is one.
+    pub health: Health,
+    /// The same for people: `"ok"`, or a description of the problem.
     pub condition: String,
+}
+
+/// The state of a node. Problems are listed from the most serious one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Health {
+    /// The node has stopped voting permanently.
+    NotVoting,
+    /// The cluster doesn't exist yet.
+    FirstStart,
+    /// A voter on this node has lost its state, and waits for a snapshot.
+    StateLost,
+    /// The disk has no room for more data.
+    DiskFull,
+    /// The states have nearly reached their memory limit.
+    MemoryFull,
+    /// The node has no problem.
+    Ok,
+}
+
+impl Health {
     /// Whether the node votes and answers reads. This is still true if disk or memory are full.
-    pub serves: bool,
+    pub fn serves(self) -> bool {
+        match self {
+            Health::NotVoting | Health::FirstStart | Health::StateLost => false,
+            Health::DiskFull | Health::MemoryFull | Health::Ok => true,
+        }
+    }
 }
 
 /// The condition of a node whose cluster doesn't exist yet.
 pub const FIRST_START: &str = "waiting for the first start of all nodes";
-
-/// The condition of a node whose disk is full.
-pub const DISK_FULL: &str = "the disk is full: writes are refused, except for deletes";
 
 /// The status of a replica.
 #[derive(Clone, Debug)]
@@ -167,8 +194,10 @@ pub struct ReplicaStatus {
     pub group: GroupId,
     /// The generation of the group.
     pub generation: Generation,
-    /// `leader`, `candidate`, `canvassing`, `follower` or `stopped`.
+    /// The name of the role, for display: `leader`, `candidate`, `canvassing`, `follower` or `stopped`.
     pub role: &'static str,
+    /// Whether this replica leads its group.
+    pub leads: bool,
     /// The current leader as far as known. It may be this replica.
     pub leader: Option<NodeId>,
     /// Whether the replica restarted less than one lease ago. Until the lease expires it neither votes for a
@@ -382,10 +411,10 @@ impl<S: StateMachine> Handle<S> {
     /// follower.
     ///
     /// # Errors
-    /// The reason if the transfer couldn't start.
-    pub async fn transfer(&self, group: GroupId, to: Option<NodeId>) -> Result<(), String> {
+    /// [`TransferError`].
+    pub async fn transfer(&self, group: GroupId, to: Option<NodeId>) -> Result<(), TransferError> {
         let started = self.inbox.ask(move |node| node.transfer(group, to)).await;
-        started.unwrap_or_else(|| Err("the node has stopped".to_string()))
+        started.unwrap_or(Err(TransferError::Stopped))
     }
 
     /// The leader of each group on this node, if known.

@@ -19,7 +19,7 @@ use paxos::rsm::state_machine::StateMachine;
 use crate::fs::Space;
 use crate::log::{Room, SegmentNo};
 use crate::node::Node;
-use crate::node::api::{Counters, DISK_FULL, RefusedReason, WriteFlags};
+use crate::node::api::{Counters, Health, RefusedReason, WriteFlags};
 use crate::peers::UNLIMITED;
 
 /// From this percentage of the memory limit on, the node logs a warning.
@@ -384,19 +384,19 @@ impl<S: StateMachine> Node<S> {
         self.checkpoints.is_writing || self.log.newest_segment() > self.volume.checkpoint.1
     }
 
-    /// Describes what is full, for display.
-    pub(crate) fn lacks_room(&self) -> Option<String> {
+    /// Returns the problem and its description if the disk or the memory is full.
+    pub(crate) fn lack_of_room(&self) -> Option<(Health, String)> {
         if self.disk_is_full() {
-            return Some(DISK_FULL.to_string());
+            let description = "the disk is full: writes are refused, except for deletes";
+            return Some((Health::DiskFull, description.to_string()));
         }
-        let limit = self.options.bounds.state_bytes_max()?;
-        (self.memory.level == Level::Full).then(|| {
-            format!(
-                "memory is full: the state has {} of {} MiB (limits.state); writes are refused, except for deletes",
-                self.memory.data_bytes >> 20,
-                limit >> 20
-            )
-        })
+        let limit = self.options.bounds.state_bytes_max().filter(|_| self.memory.level == Level::Full)?;
+        let description = format!(
+            "memory is full: the state has {} of {} MiB (limits.state); writes are refused, except for deletes",
+            self.memory.data_bytes >> 20,
+            limit >> 20
+        );
+        Some((Health::MemoryFull, description))
     }
 
     /// Checks whether there is room for the next checkpoint. Starts a checkpoint if space is scarce and the

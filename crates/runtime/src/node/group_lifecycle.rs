@@ -159,7 +159,7 @@ impl<S: StateMachine> Node<S> {
         if self.stopping.is_some() {
             return Err(HostError::Stopping);
         }
-        if let Some(reason) = &self.condition {
+        if let Some(reason) = &self.stop_reason {
             return Err(HostError::NotVoting(reason.clone()));
         }
         if self.genesis.is_none() {
@@ -288,7 +288,7 @@ impl<S: StateMachine> Node<S> {
         self.watched.retain(|written| written.replica != instance);
         self.network.memory.lock().forget(group);
         self.network.held.lock().retain(|instance, _| instance.0 != group);
-        self.events.retain(|event| event.group != group);
+        self.events.remove_group(group);
         self.env().drop_in_background(hosted);
         // The next checkpoint won't contain the replica.
         self.begin_checkpoint();

@@ -396,6 +396,7 @@ impl<S: StateMachine> GroupReplica<S> {
             group: self.instance.0,
             generation: self.instance.1,
             role: if stopped { "stopped" } else { self.replica.role_name() },
+            leads: !stopped && self.replica.leading().is_some(),
             leader: self.replica.leader_hint(),
             waits_after_restart: self.replica.waits_after_restart(),
             promised: self.replica.promised(),

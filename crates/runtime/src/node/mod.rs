@@ -12,7 +12,9 @@ mod checkpointing;
 mod group_lifecycle;
 mod group_replica;
 mod queue;
+mod slot_events;
 mod startup;
+mod step_trace;
 mod trace;
 mod witness;
 
@@ -24,7 +26,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use paxos::codec;
-use paxos::ids::{Ballot, GroupId, LogTime, MonotonicTime, NodeId, Slot};
+use paxos::ids::{GroupId, LogTime, MonotonicTime, NodeId, Slot};
 use paxos::io::{Input, Output, Reply, Timer, Write};
 use paxos::message::{Envelope, Message, Payload};
 use paxos::rsm::formats::Formats;
@@ -48,6 +50,7 @@ use crate::node::checkpointing::Checkpoints;
 use crate::node::group_lifecycle::PendingLifecycleChange;
 use crate::node::group_replica::{Caller, GroupReplica, PendingRead};
 use crate::node::queue::{ProposalBudget, Queued};
+use crate::node::slot_events::{SlotEventKind, SlotEvents};
 use crate::node::trace::Sampler;
 use crate::node::witness::Witness;
 use crate::observe::Observer;
@@ -60,32 +63,24 @@ use crate::record::{GroupInstance, GroupInstances, LogRecord, NODE, is_same, slo
 /// Creates the initial state of a group.
 type Factory<S> = Arc<dyn Fn(&GroupInit<'_>) -> S + Send + Sync>;
 
-/// Maximum number of recorded events for `kvctl explain`.
-const EVENTS_MAX: usize = 16_384;
 /// How long a node waits before it tries again to propose an empty batch, in µs.
 const WAKE_RETRY_US: u64 = 1_000;
 /// Number of a frame that isn't known before the next commit.
 const NEXT_COMMIT: FrameNo = FrameNo(u64::MAX);
-
-/// An event of a slot on this node, for `kvctl explain`.
-struct SlotEvent {
-    group: GroupId,
-    slot: Slot,
-    what: SlotEventKind,
-    unix_ms: u64,
-}
-
-enum SlotEventKind {
-    Accepted(Ballot),
-    Learnt,
-    Applied,
-}
 
 /// Messages or writes of a replica that wait until a log frame is durable.
 struct AfterSync<T> {
     frame: FrameNo,
     replica: GroupInstance,
     items: Vec<T>,
+}
+
+/// A shutdown in progress.
+struct Shutdown {
+    /// When the node stops even if it still leads a group, or has callers.
+    deadline: MonotonicTime,
+    /// Notified when the node has stopped.
+    waiting: Vec<oneshot::Sender<()>>,
 }
 
 /// The state of a node. It belongs to the thread that steps the replicas.
@@ -114,14 +109,14 @@ pub(crate) struct Node<S: StateMachine> {
     memory: MemoryUse,
     volume: Volume,
     checkpoints: Checkpoints,
-    events: VecDeque<SlotEvent>,
+    events: SlotEvents,
     /// Chooses what readers of a sample of the trace get.
     sampler: Sampler,
     /// Why this node doesn't vote any more.
-    condition: Option<String>,
+    stop_reason: Option<String>,
     /// Whether network faults are injected.
     faulty: bool,
-    stopping: Option<(MonotonicTime, Vec<oneshot::Sender<()>>)>,
+    stopping: Option<Shutdown>,
     started: MonotonicTime,
     /// The last log frame from before this start.
     first_frame: FrameNo,
@@ -235,7 +230,7 @@ impl<S: StateMachine> Node<S> {
 
     /// Steps a replica and carries out its output.
     fn step(&mut self, index: usize, input: Input<Payload>) {
-        if self.condition.is_some() {
+        if self.stop_reason.is_some() {
             return;
         }
         let traced_role = self.trace_input(index, &input);
@@ -347,7 +342,7 @@ impl<S: StateMachine> Node<S> {
             tracing::info!(group = %hosted.instance.0, %ballot, "leading");
         }
         hosted.was_leading = leading;
-        if leading.is_none() && hosted.replica.role_name() != "candidate" {
+        if leading.is_none() && !hosted.replica.is_candidate() {
             let leader = hosted.replica.leader_hint();
             hosted.refuse_all(RefusedReason::NotLeader, leader);
         }
@@ -462,7 +457,7 @@ impl<S: StateMachine> Node<S> {
             Counters::add(&self.shared.counters.refused, 1);
             return caller.sink.answer(number, CallResult::Refused(refused), 0);
         };
-        if self.condition.is_some() || self.stopping.is_some() {
+        if self.stop_reason.is_some() || self.stopping.is_some() {
             return self.refuse(index, &caller, RefusedReason::Stopping);
         }
         let leads =
@@ -543,7 +538,7 @@ impl<S: StateMachine> Node<S> {
         for index in 0..self.hosted.len() {
             while let Some(timer) = self.hosted[index].timers.expired(now) {
                 self.step(index, Input::Expired(timer));
-                if self.condition.is_some() {
+                if self.stop_reason.is_some() {
                     return;
                 }
             }
@@ -562,7 +557,7 @@ impl<S: StateMachine> Node<S> {
     /// group proposes at most one batch per turn, so that the log's thread can start writing the first batch
     /// before the second one exists.
     fn propose(&mut self) {
-        if self.log.unsynced_bytes() > self.options.bounds.unsynced_bytes || self.condition.is_some() {
+        if self.log.unsynced_bytes() > self.options.bounds.unsynced_bytes || self.stop_reason.is_some() {
             return;
         }
         let waiting = self.hosted.iter().map(|hosted| hosted.queue.bytes()).sum();
@@ -610,7 +605,7 @@ impl<S: StateMachine> Node<S> {
 
     /// Whether this node proposes batches although no requests wait.
     fn may_wake(&self) -> bool {
-        self.condition.is_none() && self.stopping.is_none()
+        self.stop_reason.is_none() && self.stopping.is_none()
     }
 
     /// Commits the appended records to the log, and queues the messages that wait for them. Returns the frame
@@ -663,12 +658,9 @@ impl<S: StateMachine> Node<S> {
         }
     }
 
-    fn note(&mut self, group: GroupId, slot: Slot, what: SlotEventKind) {
-        if self.events.len() >= EVENTS_MAX {
-            self.events.pop_front();
-        }
+    fn note(&mut self, group: GroupId, slot: Slot, kind: SlotEventKind) {
         let unix_ms = self.env().unix_ms();
-        self.events.push_back(SlotEvent { group, slot, what, unix_ms });
+        self.events.record(group, slot, kind, unix_ms);
     }
 
     /// Stops voting and serving permanently. The node's status shows the reason.
@@ -678,12 +670,12 @@ impl<S: StateMachine> Node<S> {
         for hosted in &mut self.hosted {
             hosted.dismiss(RefusedReason::Stopping);
         }
-        self.condition.get_or_insert(reason);
+        self.stop_reason.get_or_insert(reason);
     }
 
     fn check_for_copy(&mut self) {
         let forgot = self.network.forgot.lock().take();
-        if let Some(reason) = forgot.filter(|_| self.condition.is_none()) {
+        if let Some(reason) = forgot.filter(|_| self.stop_reason.is_none()) {
             self.stop_voting(reason);
             // Peers must not take this start for one of the original data directory.
             self.links.iter().for_each(Link::close);

@@ -29,6 +29,7 @@ use crate::log::{self, Committed, FatalError, Hooks, Log, LogError, LogOptions, 
 use crate::node::api::{Handle, Inbox, Shared, Trace};
 use crate::node::capacity::{MemoryUse, Volume};
 use crate::node::checkpointing::Checkpoints;
+use crate::node::slot_events::SlotEvents;
 use crate::node::witness::Witness;
 use crate::node::{Factory, Node};
 use crate::options::NodeOptions;
@@ -168,9 +169,9 @@ pub async fn start_with<S: StateMachine>(
         memory: MemoryUse::default(),
         volume,
         checkpoints: Checkpoints::new(replayed.bytes, oldest_segment),
-        events: VecDeque::new(),
+        events: SlotEvents::default(),
         sampler: Default::default(),
-        condition: None,
+        stop_reason: None,
         faulty: false,
         stopping: None,
         started,
@@ -271,7 +272,7 @@ impl<S: StateMachine> Node<S> {
         let me = self.options.node;
         let founder = genesis.incarnation_of(me);
         if !genesis.admits(me, self.identity.incarnation()) {
-            self.condition = Some(format!(
+            self.stop_reason = Some(format!(
                 "{me} is a voter with a different data directory; the cluster doesn't know this one"
             ));
         }

@@ -9,17 +9,9 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 
 use paxos::ids::{GroupId, NodeId, Slot};
-use paxos::io::{Input, Output};
-use paxos::message::{Command, Envelope, Payload};
-use paxos::rsm::state_machine::StateMachine;
-use paxos::trace::{Event, Topic, Writer};
+use paxos::trace::{Event, Topic};
 use tokio::sync::broadcast::{self, error::RecvError};
 
-use crate::node::Node;
-use crate::node::group_replica::GroupReplica;
-
-/// Maximum number of requests that are described for a proposed batch.
-const REQUESTS_MAX: usize = 16;
 /// Up to this number of slots per second, over all groups, a sample contains all of them.
 const COMPLETE_SLOTS: u64 = 128;
 /// Maximum number of slots per second in the sample of a busier node. The console draws one write at a time, and
@@ -74,7 +66,7 @@ impl Trace {
     }
 
     /// Whether there are readers.
-    fn is_read(&self) -> bool {
+    pub(super) fn is_read(&self) -> bool {
         Arc::strong_count(&self.readers) > 1
     }
 
@@ -118,7 +110,7 @@ pub(super) struct Sampler {
     second: u64,
     /// Number of slots applied in this second.
     applied: u64,
-    divisor: u64,
+    pub(super) divisor: u64,
 }
 
 impl Default for Sampler {
@@ -129,7 +121,7 @@ impl Default for Sampler {
 
 impl Sampler {
     /// Begins a new count with each second, and adapts the sample to the previous one.
-    fn on_time(&mut self, unix_us: u64) {
+    pub(super) fn on_time(&mut self, unix_us: u64) {
         let second = unix_us / 1_000_000;
         if second != self.second {
             let applied = if second == self.second + 1 { self.applied } else { 0 };
@@ -139,12 +131,12 @@ impl Sampler {
 
     /// Counts an applied slot. Every replica applies each slot once, so nodes with the same groups count the
     /// same.
-    fn on_applied(&mut self) {
+    pub(super) fn on_applied(&mut self) {
         self.applied += 1;
         self.divisor = self.divisor.max(divisor_for(self.applied));
     }
 
-    fn includes(&self, topic: Topic) -> bool {
+    pub(super) fn includes(&self, topic: Topic) -> bool {
         match topic {
             Topic::Heartbeat | Topic::Read => false,
             Topic::Slot(Slot(slot)) => slot.is_multiple_of(self.divisor),
@@ -156,74 +148,6 @@ impl Sampler {
 /// The smallest power of two with which a sample of so many slots a second is small enough.
 fn divisor_for(slots: u64) -> u64 {
     if slots <= COMPLETE_SLOTS { 1 } else { slots.div_ceil(SAMPLED_SLOTS).next_power_of_two() }
-}
-
-impl<S: StateMachine> Node<S> {
-    /// Reports the input of a step. Returns the name of the replica's role before the step, or `None` if
-    /// nobody reads the trace.
-    pub(super) fn trace_input(&mut self, index: usize, input: &Input<Payload>) -> Option<&'static str> {
-        if !self.shared.trace.is_read() {
-            return None;
-        }
-        self.sampler.on_time(self.env().unix_us());
-        let GroupReplica { replica, machine, .. } = &self.hosted[index];
-        self.report(index, Topic::of_input(input, replica.next_slot()), |writer| {
-            let mut event = writer.input(input);
-            if let (Input::Propose(batch), Event::Proposed { requests, more_requests, .. }) =
-                (input, &mut event)
-            {
-                (*requests, *more_requests) = machine.describe_requests(&batch.0, REQUESTS_MAX);
-            }
-            event
-        });
-        Some(replica.role_name())
-    }
-
-    /// Reports the output of a step, except the messages that wait for the disk. `role_before` is the result
-    /// of [`Node::trace_input`].
-    pub(super) fn trace_output(&mut self, index: usize, role_before: &str, out: &Output<Payload>) {
-        let replica = &self.hosted[index].replica;
-        let (name, ballot) = (replica.role_name(), replica.promised());
-        if name != role_before {
-            self.report(index, Topic::Other, |_| Event::Role { name, ballot });
-        }
-        for envelope in &out.sends {
-            self.report(index, Topic::of_message(&envelope.message), |writer| writer.sent(envelope, false));
-        }
-        for write in &out.writes {
-            self.report(index, Topic::of_write(write), |writer| writer.write(write));
-        }
-        for (slot, entry) in &out.chosen {
-            self.report(index, Topic::Slot(*slot), |writer| writer.chosen(*slot, entry));
-            self.sampler.on_applied();
-        }
-        for reply in &out.replies {
-            self.report(index, Topic::of_reply(reply), |writer| writer.reply(reply));
-        }
-    }
-
-    /// Reports messages that had to wait for the disk, and are sent now.
-    pub(super) fn trace_released(&self, index: usize, envelopes: &[Envelope<Payload>]) {
-        if self.shared.trace.is_read() {
-            for envelope in envelopes {
-                let topic = Topic::of_message(&envelope.message);
-                self.report(index, topic, |writer| writer.sent(envelope, true));
-            }
-        }
-    }
-
-    fn report(&self, index: usize, topic: Topic, event: impl FnOnce(&Writer<'_, Payload>) -> Event) {
-        let GroupReplica { instance, machine, .. } = &self.hosted[index];
-        let batch = |batch: &Payload| machine.describe(&batch.0).unwrap_or_else(|| batch.summary());
-        self.shared.trace.send(self.sampler.includes(topic), || TraceLine {
-            unix_us: self.env().unix_us(),
-            group: instance.0,
-            node: self.options.node,
-            topic,
-            event: Arc::new(event(&Writer(&batch))),
-            slot_divisor: self.sampler.divisor,
-        });
-    }
 }
 
 #[cfg(test)]

@@ -103,7 +103,7 @@ impl<S: StateMachine> Node<S> {
     /// Compares what a peer remembers about this node's votes with this node's disk. Votes are durable before
     /// they are sent. If one is missing here, the data directory is an older copy.
     pub(crate) fn on_remembered_votes(&mut self, from: NodeId, instance: GroupInstance, said: Vouched) {
-        if self.condition.is_some() {
+        if self.stop_reason.is_some() {
             return;
         }
         let (group, ballot, slot) = (instance.0, said.promised, said.accepted);

@@ -88,6 +88,10 @@ pub struct Refusal {
     pub generation: u64,
     #[prost(uint64, tag = "8")]
     pub epoch: u64,
+    /// For TOO_LARGE: the request is within its limits, but a node of the group has no memory for more data
+    /// (limits.state). Releases before 0.3.0 never set it.
+    #[prost(bool, tag = "9")]
+    pub state_full: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Hello {
@@ -908,8 +912,13 @@ pub struct TransferLeaderRequest {
 pub struct TransferLeaderResponse {
     #[prost(bool, tag = "1")]
     pub started: bool,
+    /// Why the transfer didn't start, for people.
     #[prost(string, tag = "2")]
     pub message: ::prost::alloc::string::String,
+    /// The same for programs. NOT_LEADER: this node doesn't lead the group. WRONG_GROUP: it has no replica of the group.
+    /// INVALID: `to` isn't another voter. STOPPING: the node is stopping. Releases before 0.3.0 never set it.
+    #[prost(enumeration = "Code", tag = "3")]
+    pub code: i32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TransactionsRequest {}
@@ -1360,7 +1369,7 @@ pub mod snapshot_call_request {
         /// kvstore::entry::GroupCommand
         #[prost(bytes, tag = "4")]
         Command(::prost::bytes::Bytes),
-        /// kvstore::cut::CutId, then CutQuery
+        /// kvstore::cluster_snapshot::ClusterSnapshotId, then ClusterSnapshotQuery
         #[prost(bytes, tag = "5")]
         Query(::prost::bytes::Bytes),
     }
