@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use client::{Client, Watch, WatchKind, WatchOptions, WatchedKeys};
 use parking_lot::Mutex;
-use tests::nodes::{Nodes, Plan, SOON, until};
-use tests::work::{connect, dose, runtime};
+use tests::nodes::{Nodes, Plan, TIMEOUT, until};
+use tests::work::{connect, env_or, runtime};
 
 use crate::{SHARDS, await_moves, kill_leader, kvctl, move_shard};
 
@@ -58,12 +58,12 @@ fn change_leader(nodes: &mut Nodes, group: u32, round: u32) {
         0 => kill_leader(nodes, group),
         1 => {
             nodes.pause(old);
-            until("another leader", SOON, || successor(nodes));
+            until("another leader", TIMEOUT, || successor(nodes));
             nodes.resume(old);
         }
         _ => {
             let arguments = format!("member transfer-leader --group {group} --to {}", others[0]);
-            until("a transfer", SOON, || {
+            until("a transfer", TIMEOUT, || {
                 kvctl(nodes).args(arguments.split(' ')).output().unwrap();
                 successor(nodes)
             });
@@ -72,10 +72,10 @@ fn change_leader(nodes: &mut Nodes, group: u32, round: u32) {
 }
 
 #[test]
-#[ignore = "takes about four minutes"]
+#[ignore = "endurance: takes about four minutes"]
 fn no_key_expires_early_while_leaders_change_and_shards_move() {
     let (mut nodes, runtime) = (Nodes::start(Plan::new(3)), runtime());
-    let lasting = dose("EXPIRY_KEYS", 0);
+    let lasting = env_or("EXPIRY_KEYS", 0);
     if lasting > 0 {
         let fill = format!(
             "bench --fill --keep --ttl 24h --seconds 1 --clients 4096 --value-bytes 8 --keys {lasting}"
@@ -91,7 +91,7 @@ fn no_key_expires_early_while_leaders_change_and_shards_move() {
     let watch = runtime.block_on(client.watch(WatchedKeys::Prefix(PREFIX.into()), WatchOptions::default()));
     let observer = runtime.spawn(observe(watch.unwrap(), lives.clone()));
     let writer = runtime.spawn(write(client.clone(), lives.clone()));
-    let rounds = dose("EXPIRY_ROUNDS", 100) as u32;
+    let rounds = env_or("EXPIRY_ROUNDS", 100) as u32;
     for round in 0..rounds {
         sleep(Duration::from_secs(1));
         move_shard(&runtime, &client, round * 7 % u32::from(SHARDS));
@@ -100,7 +100,7 @@ fn no_key_expires_early_while_leaders_change_and_shards_move() {
     }
     lives.lock().is_over = true;
     runtime.block_on(writer).unwrap();
-    until("P12: all keys expire", SOON, || lives.lock().running.is_empty().then_some(()));
+    until("P12: all keys expire", TIMEOUT, || lives.lock().running.is_empty().then_some(()));
     assert!(!observer.is_finished(), "the watcher failed");
     observer.abort();
     assert_eq!(keys(&nodes), keys_before, "P12: the keys that last");

@@ -11,9 +11,9 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
-use tests::nodes::{Nodes, Plan, SOON, until};
+use tests::nodes::{Nodes, Plan, TIMEOUT, until};
 use tests::proxy::{CLIENT, Link};
-use tests::work::dose;
+use tests::work::env_or;
 
 use crate::{Process, kill_leader, kvctl};
 
@@ -71,7 +71,7 @@ impl Lock {
 
     /// Waits for a running holder with another token than this one. Replaces contenders that have ended.
     fn await_holder(&mut self, nodes: &Nodes, old_token: u32) -> Holder {
-        until(&format!("a holder of {} after token {old_token}", self.name), SOON, || {
+        until(&format!("a holder of {} after token {old_token}", self.name), TIMEOUT, || {
             let ended = self.contenders.extract_if(.., |_, process| process.0.try_wait().unwrap().is_some());
             ended.for_each(|(pid, _)| nodes.links().forget(pid));
             while self.contenders.len() < CONTENDERS {
@@ -110,7 +110,7 @@ impl Lock {
     fn write_as(&self, holder: Holder) -> u8 {
         self.send_line(holder.kvctl_pid);
         let result = self.journal.with_extension(holder.token.to_string());
-        until("the result of a write", SOON, || fs::read_to_string(&result).ok()?.trim().parse().ok())
+        until("the result of a write", TIMEOUT, || fs::read_to_string(&result).ok()?.trim().parse().ok())
     }
 
     /// Lets a holder's command end, and returns the exit code of `kvctl`.
@@ -149,14 +149,14 @@ fn disturb(nodes: &mut Nodes, round: u32) {
 }
 
 #[test]
-#[ignore = "takes about six minutes"]
+#[ignore = "endurance: takes about six minutes"]
 fn holders_never_overlap_through_kills_and_partitions() {
     let mut nodes = Nodes::start(Plan::new(3).proxied());
     // A connection that the proxy can't attribute to its process mustn't get around a partition.
     nodes.ids().into_iter().for_each(|node| nodes.links().cut(CLIENT, node));
     let mut locks = Lock::all(&nodes);
     let (mut kills, mut partitions, mut rounds) = (0, 0, 0);
-    while kills + partitions < dose("LOCK_FAULTS", 200) {
+    while kills + partitions < env_or("LOCK_FAULTS", 200) {
         let holders = locks.each_mut().map(|lock| lock.await_holder(&nodes, 0));
         for (turn, holder) in (rounds..).zip(holders) {
             let pid = holder.kvctl_pid;
@@ -185,12 +185,12 @@ fn holders_never_overlap_through_kills_and_partitions() {
 }
 
 #[test]
-#[ignore = "takes about a minute"]
+#[ignore = "endurance: takes about a minute"]
 fn the_token_stops_each_write_of_a_paused_holder() {
     let nodes = Nodes::start(Plan::new(3).proxied());
     let mut locks = Lock::all(&nodes);
     let mut refused = 0;
-    while refused < dose("LOCK_PAUSES", 40) {
+    while refused < env_or("LOCK_PAUSES", 40) {
         let paused = locks.each_mut().map(|lock| lock.await_holder(&nodes, 0));
         for holder in paused {
             signal(holder.kvctl_pid, Signal::STOP);

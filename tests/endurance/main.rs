@@ -1,19 +1,25 @@
-//! Long tests of locks, watches, expiry and memory limits on real processes. Each takes minutes, so all are ignored by default.
+//! Long tests and measurements on real processes. Each takes minutes, so they run only by name.
 //! `docs/contributing/testing.md` lists them with the variables that set their size.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers, too")]
 
-mod expiry;
-mod locks;
-mod memory;
-mod watch;
+// Begins the name of each test with `endurance::`, so that a run of the slow tests can skip them.
+#[path = "."]
+mod endurance {
+    mod crowd;
+    mod expiry;
+    mod locks;
+    mod memory;
+    mod replacements;
+    mod watch;
+}
 
 use std::process::{Child, Command};
 use std::thread::sleep;
 use std::time::Duration;
 
 use client::Client;
-use tests::nodes::{Nodes, SOON, until};
+use tests::nodes::{Nodes, TIMEOUT, until};
 use tokio::runtime::Runtime;
 
 /// Number of shards in a cluster of [`Nodes`].
@@ -53,7 +59,7 @@ fn move_shard(runtime: &Runtime, client: &Client, shard: u32) {
 }
 
 fn await_moves(runtime: &Runtime, client: &Client) {
-    until("the end of all moves", 5 * SOON, || {
+    until("the end of all moves", 5 * TIMEOUT, || {
         sleep(Duration::from_millis(100));
         runtime.block_on(client.shardmaster().migrations()).ok().filter(|it| it.migrations.is_empty())
     });

@@ -8,8 +8,8 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use client::Client;
-use tests::nodes::{Nodes, Plan, SOON, until};
-use tests::work::{connect, dose, runtime};
+use tests::nodes::{Nodes, Plan, TIMEOUT, until};
+use tests::work::{connect, env_or, runtime};
 
 use crate::{Process, await_moves, kvctl};
 
@@ -44,7 +44,7 @@ fn overwrites_go_on(value_bytes: usize, writers: usize) {
         nodes.node_mut(id).within = vec!["env".to_string(), format!("KVSERVER_LIMITS__STATE={mib}MiB")];
     }
     nodes.start_all();
-    nodes.await_serving(SOON);
+    nodes.await_serving(TIMEOUT);
     let runtime = runtime();
     let client = runtime.block_on(connect(nodes.endpoints()));
     let mut watcher = Process(kvctl(&nodes).args(["watch", "data/1"]).stdout(Stdio::null()).spawn().unwrap());
@@ -53,7 +53,7 @@ fn overwrites_go_on(value_bytes: usize, writers: usize) {
         .map(|_| runtime.spawn(overwrite(client.clone(), value_bytes, is_over.clone())))
         .collect();
 
-    let end = Instant::now() + Duration::from_secs(dose("MEMORY_SECONDS", 600));
+    let end = Instant::now() + Duration::from_secs(env_or("MEMORY_SECONDS", 600));
     let (mut rounds, mut peak) = (0, 0);
     while Instant::now() < end && !writers.iter().any(|writer| writer.is_finished()) {
         run(
@@ -77,18 +77,18 @@ fn overwrites_go_on(value_bytes: usize, writers: usize) {
         peak >> 20
     );
     assert_eq!(watcher.0.try_wait().unwrap(), None, "the watch has ended");
-    until("histories within the limit", SOON, || (state_bytes(&nodes) < LIMIT).then_some(()));
+    until("histories within the limit", TIMEOUT, || (state_bytes(&nodes) < LIMIT).then_some(()));
     nodes.await_agreement(&nodes.ids());
 }
 
 #[test]
-#[ignore = "takes ten minutes"]
+#[ignore = "endurance: takes ten minutes"]
 fn large_values_are_overwritten_within_a_small_limit() {
     overwrites_go_on(1_000_000, 4);
 }
 
 #[test]
-#[ignore = "takes ten minutes"]
+#[ignore = "endurance: takes ten minutes"]
 fn small_values_are_overwritten_within_a_small_limit() {
     overwrites_go_on(100, 64);
 }

@@ -14,8 +14,8 @@ use client::Client;
 use kvstore::key::shard_of;
 use kvstore::limits::HISTORY_BYTES_MAX;
 use serde_json::Value;
-use tests::nodes::{Nodes, Plan, SOON, until};
-use tests::work::{connect, dose, runtime};
+use tests::nodes::{Nodes, Plan, TIMEOUT, until};
+use tests::work::{connect, env_or, runtime};
 
 use crate::{Process, SHARDS, await_moves, kill_leader, kvctl, move_shard};
 
@@ -78,7 +78,7 @@ impl Consumer {
     }
 
     fn watch_until(&mut self, kvctl: &Command, what: &str, is_done: impl Fn(&Consumer) -> bool) {
-        until(what, 2 * SOON, || {
+        until(what, 2 * TIMEOUT, || {
             self.watch_for(kvctl, Duration::from_secs(4));
             is_done(self).then_some(())
         });
@@ -141,14 +141,14 @@ fn compare_resync(events: &[Event], watched: &[Event]) {
 }
 
 #[test]
-#[ignore = "takes about eleven minutes"]
+#[ignore = "endurance: takes about eleven minutes"]
 fn a_watcher_that_is_killed_and_moved_gets_each_change_once() {
     let (mut nodes, runtime) = (Nodes::start(Plan::new(3)), runtime());
     let (client, kvctl) = (runtime.block_on(connect(nodes.endpoints())), kvctl(&nodes));
     let mut consumer = Consumer { cursor: "now".into(), events: Vec::new(), kills: 0 };
     consumer.watch_until(&kvctl, "the first cursor", |it| it.cursor != "now");
 
-    let seconds = dose("WATCH_SECONDS", 600);
+    let seconds = env_or("WATCH_SECONDS", 600);
     let end = Instant::now() + Duration::from_secs(seconds);
     let writers: Vec<_> =
         (0..WRITERS).map(|writer| runtime.spawn(write(client.clone(), writer, end))).collect();

@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 use client::Consistency;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
-use tests::nodes::{Nodes, Plan, SOON, until};
-use tests::work::dose;
+use tests::nodes::{Nodes, Plan, TIMEOUT, until};
+use tests::work::env_or;
 use wire::v1::ReplicaStatus;
 
 const SECTOR: usize = 512;
@@ -72,16 +72,16 @@ fn memory(nodes: &Nodes, id: u32) -> Option<Vec<String>> {
 
 /// Starts a node while the others are down. Returns its recovered state, or its error message.
 fn alone(nodes: &mut Nodes, id: u32) -> Result<Vec<String>, String> {
-    let before = nodes.node(id).words().len();
+    let before = nodes.node(id).log().len();
     nodes.start_node(id);
-    let told = until("it starts or ends", SOON, || {
+    let told = until("it starts or ends", TIMEOUT, || {
         let told = nodes.status(id).map(|status| status.condition).filter(|condition| condition != "ok");
         if let Some(memory) = told.map_or_else(|| memory(nodes, id).map(Ok), |condition| Some(Err(condition)))
         {
             return Some(memory);
         }
         let status = nodes.ended(id)?;
-        let words = nodes.node(id).words()[before..].to_string();
+        let words = nodes.node(id).log()[before..].to_string();
         assert!(!status.success(), "node {id} ended in good order:\n{words}");
         Some(Err(words.lines().rev().find(|line| line.starts_with("error")).unwrap_or(&words).to_string()))
     });
@@ -133,7 +133,7 @@ fn the_last_frame_cut_at_any_byte_is_dropped_and_no_more() {
     let whole = alone(&mut nodes, mute).unwrap();
     let (segment, at, length) = last_frame(&base.join("log"));
     let segment = data.join(segment.strip_prefix(&base).unwrap());
-    let cuts = usize::try_from(dose("CUTS", 8)).unwrap().min(length);
+    let cuts = usize::try_from(env_or("CUTS", 8)).unwrap().min(length);
     let mut remembered = BTreeMap::new();
     for cut in (0..cuts).map(|n| n * (length - 1) / (cuts - 1).max(1)) {
         replace(&base, &data);
@@ -166,7 +166,7 @@ fn at_rest(settings: &[&str]) -> (Nodes, PathBuf) {
     });
     let has_checkpoint = |id: &u32| nodes.node(*id).data().join("CURRENT").exists();
     // Checkpoints have low priority, so they may take a while.
-    until("checkpoints", 3 * SOON, || nodes.ids().iter().all(has_checkpoint).then_some(()));
+    until("checkpoints", 3 * TIMEOUT, || nodes.ids().iter().all(has_checkpoint).then_some(()));
     nodes.await_agreement(&nodes.ids());
     nodes.kill(&nodes.ids());
     let base = nodes.dir().join("base");
@@ -242,7 +242,7 @@ fn flipped_bits_in_any_file_of_a_minority_are_noticed() {
             fs::remove_dir_all(base.join(name)).unwrap();
         }
     }
-    let mut random = SmallRng::seed_from_u64(dose("FLIP_SEED", 1));
+    let mut random = SmallRng::seed_from_u64(env_or("FLIP_SEED", 1));
     let mut kinds: BTreeMap<&str, Vec<PathBuf>> = BTreeMap::new();
     for file in files(&base) {
         if let Some(kind) = kind_of(&file) {
@@ -253,7 +253,7 @@ fn flipped_bits_in_any_file_of_a_minority_are_noticed() {
     let mut seen: BTreeMap<_, (u32, u32)> = BTreeMap::new();
     for (kind, files) in &kinds {
         for how in [Damage::OneBit, Damage::OneIn(100_000), Damage::OneIn(10_000), Damage::OneIn(1_000)] {
-            for _ in 0..dose("FLIPS", 1) {
+            for _ in 0..env_or("FLIPS", 1) {
                 replace(&base, &data);
                 let file = &files[random.random_range(0..files.len())];
                 damage(&data.join(file), how, &mut random);
@@ -289,12 +289,13 @@ fn flipped_bits_in_any_file_of_a_minority_are_noticed() {
     replace(&base, &data);
     damage(&data.join("identity"), Damage::OneBit, &mut random);
     nodes.start_all();
-    nodes.await_serving(SOON);
-    until("the damaged node ends", SOON, || nodes.ended(hurt));
+    nodes.await_serving(TIMEOUT);
+    until("the damaged node ends", TIMEOUT, || nodes.ended(hurt));
     assert_kept(&nodes);
 }
 
 #[test]
+#[ignore = "slow: fills two clusters"]
 fn stale_swapped_and_foreign_directories_are_refused_by_name() {
     let (mut nodes, base) = at_rest(&[]);
     let of = |id: u32| base.join(id.to_string());
@@ -307,7 +308,7 @@ fn stale_swapped_and_foreign_directories_are_refused_by_name() {
     }
     // Two processes use the same directory at the same time.
     nodes.start_all();
-    nodes.await_serving(SOON);
+    nodes.await_serving(TIMEOUT);
     let twice = std::process::Command::new(tests::binaries().join("kvserver"))
         .arg("--config")
         .arg(nodes.node(2).data().with_file_name("node.toml"))
@@ -326,7 +327,7 @@ fn stale_swapped_and_foreign_directories_are_refused_by_name() {
     nodes.start_node(3);
     let condition = nodes.await_condition(3, "heard").condition;
     println!("stale: {condition}");
-    nodes.await_serving(SOON);
+    nodes.await_serving(TIMEOUT);
     assert_kept(&nodes);
     // The directory of the same node in another cluster.
     nodes.kill(&[3]);
@@ -334,12 +335,12 @@ fn stale_swapped_and_foreign_directories_are_refused_by_name() {
     replace(&theirs.join("3"), &nodes.node(3).data());
     drop(other);
     nodes.start_node(3);
-    let refused = until("it is refused", SOON, || {
-        let words = nodes.node(3).words();
+    let refused = until("it is refused", TIMEOUT, || {
+        let words = nodes.node(3).log();
         words.lines().find(|line| line.contains("of another cluster answers there")).map(str::to_string)
     });
     println!("foreign: {refused}");
-    nodes.await_serving(SOON);
+    nodes.await_serving(TIMEOUT);
     assert_kept(&nodes);
     // The node has groups of its own cluster, but no quorum, because no other node here votes for it.
     let role = nodes.replica(3, 1).map(|replica| replica.role);

@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use tests::nodes::{Nodes, Plan, SOON, bound, until};
-use tests::work::{Load, dose};
+use tests::nodes::{Nodes, Plan, TIMEOUT, bound, until};
+use tests::work::{Load, env_or};
 
 const EVERY: Duration = Duration::from_secs(5);
 const KINDS: [&str; 5] = ["one", "leader", "minority", "majority", "all"];
@@ -32,12 +32,12 @@ fn kills_of_one_some_and_all_lose_nothing() {
     let mut nodes = Nodes::start(Plan::new(5).with("--limits.checkpoint_log=4MiB"));
     let load = Load { clients: 8, keys: 128, pause: Duration::from_millis(50), lost_percent: 0 };
     let running = load.start(nodes.endpoints());
-    let seconds = dose("KILLS_SECONDS", 0);
+    let seconds = env_or("KILLS_SECONDS", 0);
     let (began, mut turn) = (Instant::now(), 0);
     let mut back: Vec<(Duration, &str)> = Vec::new();
     while turn < KINDS.len() || began.elapsed().as_secs() < seconds {
         let before = running.acked();
-        until("some writes", SOON, || (running.acked() > before + 20).then_some(()));
+        until("some writes", TIMEOUT, || (running.acked() > before + 20).then_some(()));
         let victims = victims(&nodes, turn);
         nodes.kill(&victims);
         std::thread::sleep(Duration::from_millis(turn as u64 * 137 % 700));

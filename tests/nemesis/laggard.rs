@@ -6,14 +6,15 @@
 use std::time::{Duration, Instant};
 
 use client::Consistency;
-use tests::nodes::{Nodes, Plan, SOON, until};
-use tests::work::dose;
+use tests::nodes::{Nodes, Plan, TIMEOUT, until};
+use tests::work::env_or;
 
 fn value(n: u32, bytes: usize) -> Vec<u8> {
     vec![n as u8; bytes]
 }
 
 #[test]
+#[ignore = "slow: kills a node six times"]
 fn a_laggard_that_dies_between_the_steps_of_a_snapshot_catches_up() {
     let small = ["--limits.segment=1MiB", "--limits.checkpoint_log=1MiB", "--limits.keep_max=1MiB"];
     let mut nodes = Nodes::start(small.iter().fold(Plan::new(3), |plan, setting| plan.with(setting)));
@@ -27,7 +28,7 @@ fn a_laggard_that_dies_between_the_steps_of_a_snapshot_catches_up() {
             written += 1;
         }
     };
-    let (kills, mut ends) = (dose("LAGGARD_KILLS", 6), [0, 0, 0]);
+    let (kills, mut ends) = (env_or("LAGGARD_KILLS", 6), [0, 0, 0]);
     let took = {
         nodes.kill(&[3]);
         write_past_the_log();
@@ -46,7 +47,7 @@ fn a_laggard_that_dies_between_the_steps_of_a_snapshot_catches_up() {
         std::thread::sleep(took.mul_f64((kill % 12) as f64 / 10.0));
         nodes.kill(&[3]);
         nodes.start_node(3);
-        let status = until("it answers", SOON, || nodes.status(3));
+        let status = until("it answers", TIMEOUT, || nodes.status(3));
         assert!(status.condition == "ok" || status.condition.contains("snapshot"), "{}", status.condition);
         // The durable end of a replica must never be lower than before the restart.
         for replica in status.replicas {
@@ -56,7 +57,7 @@ fn a_laggard_that_dies_between_the_steps_of_a_snapshot_catches_up() {
         }
     }
     nodes.await_agreement(&nodes.ids());
-    let snapshots = nodes.node(3).words().matches("fetching a snapshot").count();
+    let snapshots = nodes.node(3).log().matches("fetching a snapshot").count();
     println!("{kills} kills on the way back, which takes {took:?}; {snapshots} snapshots begun");
     assert!(snapshots > 1, "a snapshot that never was proves nothing");
     for n in 0..90 {
@@ -68,6 +69,7 @@ fn a_laggard_that_dies_between_the_steps_of_a_snapshot_catches_up() {
 }
 
 #[test]
+#[ignore = "slow: writes 20 MB"]
 fn large_values_beside_a_replica_that_is_cut_off_leave_short_logs() {
     const MOST: u64 = 2_000_000;
     // Each group keeps up to 1 MiB of log (`limits.keep_min`) even if no replica lags.

@@ -11,7 +11,7 @@ use rand::seq::SliceRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 use tests::nodes::{Nodes, Plan};
 use tests::proxy::Link;
-use tests::work::dose;
+use tests::work::env_or;
 
 use crate::trial::Trial;
 
@@ -64,12 +64,13 @@ async fn probe(address: String, stop: tokio::sync::watch::Receiver<bool>) -> u64
 }
 
 #[test]
+#[ignore = "slow: partitions five nodes five times"]
 fn partitions_that_flip_lose_nothing_and_no_minority_acknowledges() {
     let nodes = cluster(&[]);
     let runtime = crate::runtime();
-    let mut random = SmallRng::seed_from_u64(dose("LINKS_SEED", 1));
+    let mut random = SmallRng::seed_from_u64(env_or("LINKS_SEED", 1));
     let mut trial = Trial::start(&nodes);
-    let seconds = dose("LINKS_SECONDS", 0);
+    let seconds = env_or("LINKS_SECONDS", 0);
     let (began, mut turn, mut probes) = (Instant::now(), 0, 0);
     const KINDS: [&str; 5] = ["one", "leader", "majority", "thirds", "random"];
     while turn < KINDS.len() || began.elapsed().as_secs() < seconds {
@@ -105,6 +106,7 @@ fn partitions_that_flip_lose_nothing_and_no_minority_acknowledges() {
 }
 
 #[test]
+#[ignore = "slow: partitions five nodes five times"]
 fn writes_resume_wherever_a_node_reaches_a_quorum() {
     let nodes = cluster(&[]);
     let mut trial = Trial::start(&nodes);
@@ -124,6 +126,7 @@ fn writes_resume_wherever_a_node_reaches_a_quorum() {
 }
 
 #[test]
+#[ignore = "slow: cuts links four times"]
 fn writes_resume_when_one_direction_is_cut() {
     let nodes = cluster(&[]);
     let mut trial = Trial::start(&nodes);
@@ -142,6 +145,7 @@ fn writes_resume_when_one_direction_is_cut() {
 }
 
 #[test]
+#[ignore = "slow: delays all links"]
 fn slow_lossy_and_broken_links_lose_nothing() {
     // The timeouts must suit such links: a single lost packet takes 200 ms.
     let patient = ["check_quorum=1s", "lease=1s", "election_min=1s", "election_max=1500ms"];

@@ -6,16 +6,13 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers, too")]
 
 mod damage;
-mod full;
 mod kills;
 mod laggard;
 mod links;
 mod memory;
-mod no_proc;
-mod packets;
 mod pauses;
 mod repeats;
-mod syncs;
+mod root;
 mod trial;
 mod wiped;
 

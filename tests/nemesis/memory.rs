@@ -1,13 +1,10 @@
-//! Tests nodes whose memory is full. They refuse new data, but answer reads and accept deletes, and they can
-//! restart with the same memory limit.
+//! Tests nodes whose memory is full. They refuse new data, but answer reads and accept deletes.
 
 use std::time::{Duration, Instant};
 
 use client::{Client, Consistency, Error, ErrorKind, Outcome};
-use tests::nodes::{Nodes, Plan, SOON, until};
-use tests::root::Cgroup;
+use tests::nodes::{Nodes, Plan, TIMEOUT, until};
 
-const MIB: u64 = 1 << 20;
 const VALUE_BYTES: usize = 1_000_000;
 
 fn key(n: u32) -> Vec<u8> {
@@ -15,11 +12,11 @@ fn key(n: u32) -> Vec<u8> {
 }
 
 /// Writes large values until one is refused. Returns the number of written values, and the error.
-async fn fill(client: &Client) -> (u32, Error) {
+pub(crate) async fn fill(client: &Client) -> (u32, Error) {
     for n in 0..1000 {
         let began = Instant::now();
         if let Err(error) = client.put(&key(n), &vec![n as u8; VALUE_BYTES]).await {
-            assert!(began.elapsed() < SOON / 2, "waiting doesn't help, so the client doesn't");
+            assert!(began.elapsed() < TIMEOUT / 2, "waiting doesn't help, so the client doesn't");
             return (n, error);
         }
     }
@@ -27,7 +24,7 @@ async fn fill(client: &Client) -> (u32, Error) {
 }
 
 /// Checks that reads still work, and that deletes free memory for new data.
-async fn make_room(client: &Client, written: u32) {
+pub(crate) async fn make_room(client: &Client, written: u32) {
     let last = client.get(&key(written - 1), Consistency::Linearizable).await.unwrap();
     assert_eq!(last.unwrap().value.len(), VALUE_BYTES);
     for n in 0..written / 2 {
@@ -36,16 +33,16 @@ async fn make_room(client: &Client, written: u32) {
     // The leader learns of the free memory with the next messages from the other nodes.
     let began = Instant::now();
     while let Err(error) = client.put(b"after", &vec![1; VALUE_BYTES]).await {
-        assert!(error.kind == ErrorKind::TooLarge && began.elapsed() < SOON, "{error}");
+        assert!(error.kind == ErrorKind::TooLarge && began.elapsed() < TIMEOUT, "{error}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 
-fn assert_is_full(nodes: &mut Nodes, id: u32, error: &Error) {
+pub(crate) fn assert_is_full(nodes: &mut Nodes, id: u32, error: &Error) {
     assert_eq!((error.kind, error.outcome), (ErrorKind::TooLarge, Outcome::NotExecuted));
     assert!(error.message.contains("limits.state"), "{error}");
     nodes.await_condition(id, "memory is full");
-    assert!(nodes.node(id).words().contains("is close to limits.state"), "a warning comes first");
+    assert!(nodes.node(id).log().contains("is close to limits.state"), "a warning comes first");
 }
 
 #[test]
@@ -53,7 +50,7 @@ fn the_node_with_the_least_memory_decides_for_its_groups() {
     let mut nodes = Nodes::plan(Plan::new(3));
     nodes.node_mut(2).within = ["env", "KVSERVER_LIMITS__STATE=12MiB"].map(str::to_string).to_vec();
     nodes.start_all();
-    nodes.await_serving(SOON);
+    nodes.await_serving(TIMEOUT);
     let runtime = crate::runtime();
     let client = runtime.block_on(crate::connect(&nodes));
     let (written, error) = runtime.block_on(fill(&client));
@@ -64,37 +61,7 @@ fn the_node_with_the_least_memory_decides_for_its_groups() {
     runtime.block_on(make_room(&client, written));
     // The other nodes have free memory, and a stopped node doesn't count.
     nodes.kill(&[2]);
-    until("data that node 2 had no memory for", SOON, || {
+    until("data that node 2 had no memory for", TIMEOUT, || {
         runtime.block_on(client.put(b"more", &vec![2; 4 * VALUE_BYTES])).ok()
     });
-}
-
-#[test]
-#[ignore = "needs root and cgroups"]
-fn a_full_node_starts_again_in_its_memory() {
-    let mut nodes = Nodes::plan(Plan::new(3));
-    let mut cgroups = Vec::new();
-    for id in nodes.ids() {
-        let cgroup = Cgroup::with_memory(200 * MIB).unwrap();
-        nodes.node_mut(id).within = cgroup.words();
-        cgroups.push(cgroup);
-    }
-    nodes.start_all();
-    nodes.await_serving(SOON);
-    let runtime = crate::runtime();
-    let client = runtime.block_on(crate::connect(&nodes));
-    let (written, error) = runtime.block_on(fill(&client));
-    println!("{written} MB in nodes of 200 MiB, then: {error}");
-    assert!(written >= 40, "{written} MB are too few for 200 MiB");
-    assert_is_full(&mut nodes, 1, &error);
-    for _ in 0..2 {
-        nodes.kill(&nodes.ids());
-        nodes.start_all();
-        nodes.await_serving(SOON);
-    }
-    runtime.block_on(make_room(&client, written));
-    nodes.await_agreement(&nodes.ids());
-    for id in nodes.ids() {
-        assert_eq!(nodes.ended(id), None, "node {id} was killed for its memory");
-    }
 }

@@ -13,8 +13,8 @@ use history::{History, Operation, Outcome, alone};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 use testcluster::Recorder;
-use tests::nodes::{Nodes, Plan, SOON, until};
-use tests::work::dose;
+use tests::nodes::{Nodes, Plan, TIMEOUT, until};
+use tests::work::env_or;
 use tokio::sync::watch;
 use tonic::{Response, Status};
 use wire::v1::kv_client::KvClient;
@@ -112,7 +112,7 @@ fn one_pause(
     let round = Round { key, recorder: Recorder::default() };
     let leader = nodes.await_leader(1);
     let address = format!("http://{}", nodes.endpoint(leader));
-    let channel = tonic::transport::Endpoint::from_shared(address).unwrap().timeout(SOON);
+    let channel = tonic::transport::Endpoint::from_shared(address).unwrap().timeout(TIMEOUT);
     let node = KvClient::new(runtime.block_on(channel.connect()).unwrap());
     let (stop, stopped) = watch::channel(false);
     let mut working = vec![
@@ -122,7 +122,7 @@ fn one_pause(
     working.extend(
         (0..READERS).map(|who| runtime.spawn(round.clone().keep_reading(who, node.clone(), stopped.clone()))),
     );
-    until("some writes", SOON, || (round.written() >= 5).then_some(()));
+    until("some writes", TIMEOUT, || (round.written() >= 5).then_some(()));
     nodes.pause(leader);
     std::thread::sleep(pause / 2);
     // These reads begin after all writes that another leader has acknowledged so far.
@@ -142,7 +142,7 @@ fn one_pause(
         }
     }
     let written = round.written();
-    until("writes after the pause", SOON, || (round.written() > written + 3).then_some(()));
+    until("writes after the pause", TIMEOUT, || (round.written() > written + 3).then_some(()));
     stop.send_replace(true);
     working.into_iter().for_each(|work| runtime.block_on(work).unwrap());
     if let Err(wrong) = history::check(&round.recorder.history()).ordered() {
@@ -167,7 +167,7 @@ fn pauses(leases: bool, seed: u64) {
     let runtime = crate::runtime();
     let client = runtime.block_on(crate::connect(&nodes));
     let mut random = SmallRng::seed_from_u64(seed);
-    let long = dose("SIGSTOPS", 6).div_ceil(2);
+    let long = env_or("SIGSTOPS", 6).div_ceil(2);
     let rounds = long + long.div_ceil(3);
     let (mut told, mut longest, mut moved) = (Told::default(), Duration::ZERO, 0);
     for round in 0..rounds {
@@ -190,12 +190,13 @@ fn pauses(leases: bool, seed: u64) {
 
 #[test]
 fn a_paused_leader_answers_no_stale_read_under_leases() {
-    pauses(true, dose("SIGSTOP_SEED", 1));
+    pauses(true, env_or("SIGSTOP_SEED", 1));
 }
 
 #[test]
+#[ignore = "slow: pauses a leader four times"]
 fn a_paused_leader_answers_no_stale_read_without_leases() {
-    pauses(false, dose("SIGSTOP_SEED", 2));
+    pauses(false, env_or("SIGSTOP_SEED", 2));
 }
 
 #[test]

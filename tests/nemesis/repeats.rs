@@ -17,8 +17,8 @@ use parking_lot::Mutex;
 use paxos::ids::{ClientId, GroupId, LogTime, Sequence};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
-use tests::nodes::{Nodes, Plan, SOON, bound, until};
-use tests::work::dose;
+use tests::nodes::{Nodes, Plan, TIMEOUT, bound, until};
+use tests::work::env_or;
 use tokio::sync::mpsc;
 use wire::v1;
 
@@ -229,14 +229,15 @@ fn judge(seen: &[Seen]) -> BTreeMap<u64, i64> {
 }
 
 #[test]
+#[ignore = "slow: sends thousands of duplicates"]
 fn increments_sent_many_times_happen_once() {
     let plan = Plan::new(3).with("--limits.segment=1MiB").with("--limits.checkpoint_log=1MiB");
     let mut nodes = Nodes::start(plan);
     let runtime = crate::runtime();
     let client = runtime.block_on(crate::connect(&nodes));
-    let increments = dose("INCREMENTS", 3_000);
+    let increments = env_or("INCREMENTS", 3_000);
     let streams = runtime.block_on(async { Streams::open(nodes.endpoints()) });
-    until("a table", SOON, || (!streams.owners.lock().1.is_empty()).then_some(()));
+    until("a table", TIMEOUT, || (!streams.owners.lock().1.is_empty()).then_some(()));
     let callers: Vec<_> = (0..CALLERS)
         .map(|who| runtime.spawn(increment(streams.clone(), who, increments / CALLERS)))
         .collect();
@@ -294,6 +295,7 @@ fn incr(client: u128, sequence: u64, sent_at: u64) -> v1::IncrRequest {
 }
 
 #[test]
+#[ignore = "slow: advances log time by an hour"]
 fn a_duplicate_after_its_session_expired_is_refused() {
     const HOUR_MS: u64 = 3_600_000;
     const AHEAD_MS: u64 = 60_000;
@@ -303,7 +305,7 @@ fn a_duplicate_after_its_session_expired_is_refused() {
     let runtime = crate::runtime();
     // Returns the answer of the leader, and ignores those of other nodes.
     let ask = |nodes: &Nodes, request: v1::IncrRequest| -> Result<i64, tonic::Status> {
-        until("an answer of the leader", SOON, || {
+        until("an answer of the leader", TIMEOUT, || {
             let address = nodes.endpoint(nodes.await_leader(1));
             runtime.block_on(async {
                 let node = tonic::transport::Endpoint::from_shared(format!("http://{address}")).unwrap();
@@ -316,7 +318,7 @@ fn a_duplicate_after_its_session_expired_is_refused() {
         })
     };
     let log_time =
-        |nodes: &Nodes| until("a leader", SOON, || nodes.replica(nodes.await_leader(1), 1)).log_time;
+        |nodes: &Nodes| until("a leader", TIMEOUT, || nodes.replica(nodes.await_leader(1), 1)).log_time;
     let old = incr(1, 1, log_time(&nodes));
     assert_eq!(ask(&nodes, old.clone()).unwrap(), 1);
     assert_eq!(ask(&nodes, old.clone()).unwrap(), 1, "a duplicate is answered from the table");
@@ -335,7 +337,7 @@ fn a_duplicate_after_its_session_expired_is_refused() {
     // The duplicate is still refused after all nodes have restarted.
     nodes.kill(&nodes.ids());
     nodes.start_all();
-    nodes.await_serving(SOON);
+    nodes.await_serving(TIMEOUT);
     let refused = ask(&nodes, old).unwrap_err();
     assert!(refused.message().to_lowercase().contains("expired"), "{refused:?}");
     let value = ask(&nodes, incr(3, 1, log_time(&nodes))).unwrap();

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use history::{Operation, Outcome};
-use tests::nodes::{Nodes, SOON, bound, until};
+use tests::nodes::{Nodes, TIMEOUT, bound, until};
 use tests::work::{Load, Running, Seen};
 
 /// Running clients, and the times of all faults, in µs.
@@ -23,7 +23,7 @@ impl Trial {
     /// Waits for this number of further writes.
     pub(crate) fn await_writes(&self, count: u64, what: &str) {
         let before = self.running.acked();
-        until(what, SOON, || (self.running.acked() >= before + count).then_some(()));
+        until(what, TIMEOUT, || (self.running.acked() >= before + count).then_some(()));
     }
 
     /// Injects a fault, and waits until this number of writes was acknowledged in spite of it.
@@ -42,7 +42,7 @@ impl Trial {
         self.await_writes(20, "writes after the heal");
         let before = self.running.answered();
         let all = || self.running.answered().iter().zip(&before).all(|(now, before)| *now >= before + 2);
-        until("an answer for each client after the heal", SOON, || all().then_some(()));
+        until("an answer for each client after the heal", TIMEOUT, || all().then_some(()));
         self.whole.push((healed, self.running.now()));
     }
 

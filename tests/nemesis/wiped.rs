@@ -5,8 +5,8 @@
 //! `WIPES` sets the number of clusters.
 
 use client::Consistency;
-use tests::nodes::{Nodes, Plan, SOON};
-use tests::work::dose;
+use tests::nodes::{Nodes, Plan, TIMEOUT};
+use tests::work::env_or;
 
 fn one_round(round: u64) {
     let mut nodes = Nodes::start(Plan::new(5));
@@ -51,7 +51,7 @@ fn one_round(round: u64) {
     }
     assert!(left.iter().all(|id| nodes.replica(*id, 1).is_none_or(|replica| replica.role != "leader")));
     nodes.start_node(leader);
-    nodes.await_serving(SOON);
+    nodes.await_serving(TIMEOUT);
     let last = put(5);
     for number in 1..=last {
         let key = format!("wiped-{number}");
@@ -63,8 +63,9 @@ fn one_round(round: u64) {
 }
 
 #[test]
+#[ignore = "slow: starts two clusters of five nodes"]
 fn two_wiped_disks_in_turn_never_vote_and_lose_nothing() {
-    let rounds = dose("WIPES", 2);
+    let rounds = env_or("WIPES", 2);
     for round in 0..rounds {
         one_round(round);
     }

@@ -14,6 +14,7 @@ use testcluster::{Mode, TestCluster};
 pub mod nodes;
 pub mod proxy;
 pub mod released;
+pub mod replacement;
 pub mod root;
 mod signals;
 pub mod work;

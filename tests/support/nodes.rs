@@ -28,7 +28,7 @@ const NODES_MAX: u32 = 7;
 /// How long a node may take to answer.
 const ANSWER: Duration = Duration::from_secs(2);
 /// Timeout for everything that takes less than a second on an idle machine.
-pub const SOON: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns a limit for a measured duration. It is longer for unoptimised builds.
 pub fn bound(seconds: u64) -> Duration {
@@ -105,7 +105,7 @@ impl Node {
     }
 
     /// Its log, from all its starts.
-    pub fn words(&self) -> String {
+    pub fn log(&self) -> String {
         fs::read_to_string(self.dir.join("kvserver.log")).unwrap_or_default()
     }
 
@@ -144,7 +144,7 @@ impl Nodes {
     pub fn start(plan: Plan) -> Nodes {
         let mut nodes = Nodes::plan(plan);
         nodes.start_all();
-        nodes.await_serving(SOON);
+        nodes.await_serving(TIMEOUT);
         nodes
     }
 
@@ -268,7 +268,7 @@ impl Nodes {
     /// Like [`Nodes::add_node`], and waits until the shardmaster knows the node.
     pub fn add_registered_node(&mut self) -> u32 {
         let id = self.add_node();
-        until("the new node registers", SOON, || {
+        until("the new node registers", TIMEOUT, || {
             let listed = crate::kvctl(&self.endpoints(), &["-o", "json", "node", "list"]);
             listed.contains(&format!("\"id\":{id},")).then_some(id)
         })
@@ -397,8 +397,8 @@ impl Nodes {
     /// If it doesn't end successfully.
     pub fn stop(&mut self, id: u32) {
         self.signal(id, Signal::TERM);
-        let status = until(&format!("node {id} ends"), SOON, || self.ended(id));
-        assert!(status.success(), "node {id} ended with {status}:\n{}", self.node(id).words());
+        let status = until(&format!("node {id} ends"), TIMEOUT, || self.ended(id));
+        assert!(status.success(), "node {id} ended with {status}:\n{}", self.node(id).log());
     }
 
     /// Pauses a node while its clock keeps running.
@@ -471,9 +471,9 @@ impl Nodes {
                 last = status.condition;
             }
             let ended = self.ended(id);
-            let words = || self.node(id).words();
+            let words = || self.node(id).log();
             assert!(ended.is_none(), "node {id} ended with {ended:?}:\n{}", words());
-            assert!(began.elapsed() < SOON, "node {id} says {last:?}, not {part:?}:\n{}", words());
+            assert!(began.elapsed() < TIMEOUT, "node {id} says {last:?}, not {part:?}:\n{}", words());
             std::thread::sleep(Duration::from_millis(10));
         }
     }
@@ -490,7 +490,7 @@ impl Nodes {
     /// # Panics
     /// If there is none in time.
     pub fn await_leader(&self, group: u32) -> u32 {
-        until(&format!("a leader of group {group}"), SOON, || self.leader(group))
+        until(&format!("a leader of group {group}"), TIMEOUT, || self.leader(group))
     }
 
     /// The groups that a node leads, including the shardmaster's, if it answers.
@@ -520,7 +520,7 @@ impl Nodes {
     pub fn await_serving(&self, within: Duration) -> Duration {
         let began = Instant::now();
         let served = self.runtime.block_on(async { tokio::time::timeout(within, self.serve(within)).await });
-        let words = || self.nodes.iter().map(|node| (node.id, node.words())).collect::<BTreeMap<_, _>>();
+        let words = || self.nodes.iter().map(|node| (node.id, node.log())).collect::<BTreeMap<_, _>>();
         assert!(matches!(served, Ok(Ok(()))), "no service within {within:?}: {served:?}\n{:#?}", words());
         began.elapsed()
     }
@@ -553,7 +553,7 @@ impl Nodes {
             if well && different.len() == 1 {
                 return;
             }
-            assert!(began.elapsed() < SOON, "no agreement of {ids:?}: {all:#?}");
+            assert!(began.elapsed() < TIMEOUT, "no agreement of {ids:?}: {all:#?}");
             std::thread::sleep(Duration::from_millis(20));
         }
     }

@@ -111,7 +111,7 @@ impl Cgroup {
     }
 
     /// Returns the beginning of a command line that runs a program in this cgroup.
-    pub fn words(&self) -> Vec<String> {
+    pub fn command_prefix(&self) -> Vec<String> {
         let script = format!("echo $$ > {}/cgroup.procs && exec \"$0\" \"$@\"", self.0.display());
         vec!["sh".to_string(), "-c".to_string(), script]
     }

@@ -12,8 +12,8 @@ use rand::{RngExt as _, SeedableRng as _};
 use testcluster::{Recorded, Recorder};
 use tokio::task::JoinSet;
 
-/// Default timeout of an operation.
-pub const TIMEOUT: Duration = Duration::from_secs(60);
+use crate::nodes::TIMEOUT;
+
 /// Maximum time before an operation is abandoned, if it is.
 const LOST_WITHIN_US: u64 = 8_000;
 
@@ -252,6 +252,6 @@ fn key(number: u64) -> Vec<u8> {
 }
 
 /// Returns a number from the environment.
-pub fn dose(name: &str, default: u64) -> u64 {
+pub fn env_or(name: &str, default: u64) -> u64 {
     std::env::var(name).ok().and_then(|n| n.parse().ok()).unwrap_or(default)
 }

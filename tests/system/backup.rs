@@ -19,8 +19,8 @@ use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
-use tests::nodes::{Nodes, Plan, SOON, addresses, until};
-use tests::work::{connect, dose, runtime};
+use tests::nodes::{Nodes, Plan, TIMEOUT, addresses, until};
+use tests::work::{connect, env_or, runtime};
 use tests::{Demo, binaries, kvctl, kvctl_alone};
 use tokio::task::JoinSet;
 
@@ -115,7 +115,7 @@ impl Load {
         }
         for seed in 0..16 {
             let (client, latencies) = (client.clone(), load.latencies.clone());
-            let (mut random, keys) = (SmallRng::seed_from_u64(seed), dose("KEYS", 3_000));
+            let (mut random, keys) = (SmallRng::seed_from_u64(seed), env_or("KEYS", 3_000));
             load.tasks.spawn(async move {
                 loop {
                     let (key, began) =
@@ -132,7 +132,7 @@ impl Load {
     fn measure(&self, during: impl FnOnce()) -> String {
         self.latencies.lock().clear();
         during();
-        until("a put", SOON, || self.latencies.lock().first().copied());
+        until("a put", TIMEOUT, || self.latencies.lock().first().copied());
         let mut all = std::mem::take(&mut *self.latencies.lock());
         all.sort_unstable();
         format!(
@@ -146,6 +146,7 @@ impl Load {
 
 /// `KEYS` and `BEFORE_SECONDS` make it a measurement, see `docs/explanation/performance.md`.
 #[test]
+#[ignore = "slow: restores a backup into five processes"]
 fn a_backup_under_load_is_one_moment_and_comes_back_in_a_larger_cluster() {
     let (dir, runtime, addresses) = (tempfile::tempdir().unwrap(), runtime(), addresses(5));
     let _inside = runtime.enter();
@@ -153,16 +154,16 @@ fn a_backup_under_load_is_one_moment_and_comes_back_in_a_larger_cluster() {
     // This client connects before the cluster has an id.
     old.start_node(1);
     let early = ClientOptions { endpoints: old.endpoints(), ..ClientOptions::default() };
-    let early = until("a connection", SOON, || runtime.block_on(Client::connect(early.clone())).ok());
+    let early = until("a connection", TIMEOUT, || runtime.block_on(Client::connect(early.clone())).ok());
     [2, 3].into_iter().for_each(|node| old.start_node(node));
-    old.await_serving(SOON);
+    old.await_serving(TIMEOUT);
     let client = runtime.block_on(connect(old.endpoints()));
-    kvctl(&old.endpoints(), &["import", &records(dir.path(), dose("KEYS", 3_000))]);
+    kvctl(&old.endpoints(), &["import", &records(dir.path(), env_or("KEYS", 3_000))]);
     kvctl(&old.endpoints(), &["put", "brief", "1", "--ttl", "1h"]);
 
     let (mut load, file) = (Load::start(&client), path(dir.path(), "backup"));
-    until("a transfer", SOON, || kvctl(&old.endpoints(), &["scan", "account/"]).lines().nth(8).map(drop));
-    println!("before: {}", load.measure(|| sleep(Duration::from_secs(dose("BEFORE_SECONDS", 0)))));
+    until("a transfer", TIMEOUT, || kvctl(&old.endpoints(), &["scan", "account/"]).lines().nth(8).map(drop));
+    println!("before: {}", load.measure(|| sleep(Duration::from_secs(env_or("BEFORE_SECONDS", 0)))));
     println!(
         "during: {}",
         load.measure(|| print!("{}", kvctl(&old.endpoints(), &["backup", "create", &file])))
@@ -180,11 +181,11 @@ fn a_backup_under_load_is_one_moment_and_comes_back_in_a_larger_cluster() {
     let mut new = Nodes::at(Plan { groups: 4, ..Plan::new(5) }.with("--awaits_backup=true"), addresses);
     new.start_all();
     let waiting = || String::from_utf8(command(&new, &["health"]).output().unwrap().stderr).unwrap();
-    until("all leaders", SOON, || waiting().contains("to load 16 shards").then_some(()));
+    until("all leaders", TIMEOUT, || waiting().contains("to load 16 shards").then_some(()));
     assert!(!command(&new, &["--timeout", "1s", "get", "brief"]).output().unwrap().status.success());
     let rate = format!("{}B", fs::metadata(&file).unwrap().len() / 20);
     let restore = spawn(command(&new, &["backup", "restore", &file, "--rate", &rate]));
-    until("the first shard", SOON, || (!waiting().contains("to load 16 shards")).then_some(()));
+    until("the first shard", TIMEOUT, || (!waiting().contains("to load 16 shards")).then_some(()));
     assert_ends(&end(restore, Signal::INT), 130, "the restore is incomplete");
     new.kill(&new.ids());
     new.start_all();
@@ -203,6 +204,7 @@ fn a_backup_under_load_is_one_moment_and_comes_back_in_a_larger_cluster() {
 }
 
 #[test]
+#[ignore = "slow: runs kvctl dozens of times"]
 fn an_interrupted_backup_continues_with_its_snapshot_and_keys_come_back_one_by_one() {
     let demo = Demo::start(&["--shards", "16"]);
     let (file, partial) = (path(demo.dir(), "backup"), path(demo.dir(), "backup.partial"));
@@ -210,7 +212,7 @@ fn an_interrupted_backup_continues_with_its_snapshot_and_keys_come_back_one_by_o
     demo.ok(&["import", &records(demo.dir(), 2_000)]);
     let expected = demo.ok(&["scan"]);
     let slow = spawn(demo.command(&["backup", "create", &file, "--rate", "1kB"]));
-    until("a first part", SOON, || fs::metadata(&partial).ok().filter(|file| file.len() > 5_000));
+    until("a first part", TIMEOUT, || fs::metadata(&partial).ok().filter(|file| file.len() > 5_000));
     assert_ends(&run(&["create", &file]), 4, "another kvctl is writing");
     end(slow, Signal::KILL);
     assert_ends(&run(&["verify", &partial]), 9, "cut off");
@@ -244,7 +246,7 @@ fn an_interrupted_backup_continues_with_its_snapshot_and_keys_come_back_one_by_o
         let (mut damaged, at) = (intact.clone(), random.random_range(0..intact.len()));
         damaged[at] ^= random.random_range(1..=255_u8);
         assert!(entries(&damaged).is_err(), "byte {at}");
-        if round < dose("VERIFIED", 3) {
+        if round < env_or("VERIFIED", 3) {
             fs::write(&file, damaged).unwrap();
             assert_ends(&kvctl_alone(&["backup", "verify", &file]), 9, "BAD_BACKUP");
         }

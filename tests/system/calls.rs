@@ -266,6 +266,7 @@ async fn until_answered(mut kv: KvClient<Channel>, request: v1::IncrRequest) {
 }
 
 #[tokio::test]
+#[ignore = "slow: changes leaders eight times under load"]
 async fn counts_are_right_while_calls_are_cancelled_and_leaders_change() {
     const WRITES: u64 = 60;
     const CALLERS: u8 = 3;

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal};
 use serde_json::Value as Json;
-use tests::work::dose;
+use tests::work::env_or;
 use tests::{Demo, kvctl_alone};
 
 fn code(output: &Output) -> i32 {
@@ -45,10 +45,11 @@ fn desired(demo: &Demo) -> Vec<u64> {
 }
 
 #[test]
+#[ignore = "slow: injects every kind of fault"]
 fn linearizable_through_all_faults_and_whole_after_them() {
     let demo = Demo::start(&["--groups", "2", "--shards", "16"]);
     let before = desired(&demo);
-    let seconds = dose("CHECK_SECONDS", 4).to_string();
+    let seconds = env_or("CHECK_SECONDS", 4).to_string();
     let arguments = ["-o", "json", "check", "linearizable", "--faults", "all", "--seconds", &seconds];
     let output = demo.kvctl(&arguments);
     let told = String::from_utf8_lossy(&output.stdout);
@@ -91,6 +92,7 @@ fn await_fault(demo: &Demo, check: &mut Child, is_so: impl Fn(&Json) -> bool) {
 }
 
 #[test]
+#[ignore = "slow: interrupts three checks"]
 fn interrupted_in_the_middle_of_a_fault_it_leaves_nothing_broken() {
     let demo = Demo::start(&["--groups", "2", "--shards", "16"]);
     let before = desired(&demo);

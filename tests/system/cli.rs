@@ -48,6 +48,7 @@ fn data_verbs_and_their_exit_codes() {
 }
 
 #[test]
+#[ignore = "slow: waits for an outage"]
 fn health_reports_a_degraded_cluster_and_waiting_commands_outlast_an_outage() {
     let demo = Demo::start(&["--groups", "2"]);
     let killed = demo.ok(&["fault", "kill", "leader", "--group", "g2"]);
@@ -212,6 +213,7 @@ fn faults_are_refused_outside_demo_clusters() {
 }
 
 #[test]
+#[ignore = "slow: waits for timeouts"]
 fn unavailable_unknown_and_interrupted() {
     let output = kvctl_alone(&["-e", "127.0.0.1:1", "--timeout", "300ms", "put", "k", "v"]);
     assert_eq!(code(&output), 5, "{}", words(&output));

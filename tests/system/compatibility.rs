@@ -16,7 +16,7 @@ use std::process::{Child, Command};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tests::Demo;
-use tests::nodes::{SOON, until};
+use tests::nodes::{TIMEOUT, until};
 use tests::released::{self, Profile, Release};
 
 /// Calls of `kvctl`, which run in this order on a new demo cluster of three nodes. Words with spaces are in
@@ -260,7 +260,7 @@ impl Drop for Running {
 fn first_line_with(part: &str, command: &mut Command) -> String {
     let output = tempfile::NamedTempFile::new().unwrap();
     let _running = Running(vec![command.stdout(output.reopen().unwrap()).spawn().unwrap()]);
-    until(&format!("a line with {part}"), SOON, || {
+    until(&format!("a line with {part}"), TIMEOUT, || {
         let text = fs::read_to_string(output.path()).unwrap();
         text.split_inclusive('\n').find(|line| line.ends_with('\n') && line.contains(part)).map(String::from)
     })

@@ -36,6 +36,7 @@ async fn body(builder: Builder) {
 }
 
 #[tokio::test]
+#[ignore = "slow: starts three clusters"]
 async fn one_body_runs_in_every_mode() {
     body(TestCluster::builder().mode(Mode::Live).groups(2).seed(7)).await;
     body(on_processes().seed(7)).await;

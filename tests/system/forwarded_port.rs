@@ -5,7 +5,7 @@ use std::io::{BufRead as _, BufReader};
 use std::net::TcpListener;
 use std::process::{Command, Stdio};
 
-use tests::nodes::{Nodes, Plan, SOON, until};
+use tests::nodes::{Nodes, Plan, TIMEOUT, until};
 use tests::{kvctl, kvctl_alone};
 
 /// Checks that a watch through this endpoint reports a key that exists.
@@ -21,6 +21,7 @@ fn assert_watches(endpoint: &str, key: &str) {
 }
 
 #[test]
+#[ignore = "slow: waits for a silent address"]
 fn commands_work_through_one_port() {
     let stranger = Nodes::start(Plan::new(1));
     let mut nodes = Nodes::plan(Plan { groups: 3, ..Plan::new(3) });
@@ -38,7 +39,7 @@ fn commands_work_through_one_port() {
         fs::write(path, config).unwrap();
     }
     nodes.start_all();
-    nodes.await_serving(SOON);
+    nodes.await_serving(TIMEOUT);
     // The node behind the port has no replica.
     let spare = nodes.add_node();
     let port = [nodes.endpoint(spare)];
@@ -74,7 +75,7 @@ fn a_put_names_the_node_that_has_never_started() {
     let mut nodes = Nodes::plan(Plan::new(3));
     nodes.start_node(1);
     nodes.start_node(2);
-    until("the reason", SOON, || {
+    until("the reason", TIMEOUT, || {
         let output = kvctl_alone(&["-e", &nodes.endpoint(1), "--timeout", "1s", "put", "k", "v"]);
         let message = String::from_utf8(output.stderr).unwrap();
         (message.contains("waiting for the first start of n3\n") && output.status.code() == Some(5))

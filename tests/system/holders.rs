@@ -8,7 +8,7 @@ use std::time::Duration;
 use client::ClaimOptions;
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use testcluster::{Mode, TestCluster};
-use tests::nodes::{Nodes, Plan, SOON, addresses, until};
+use tests::nodes::{Nodes, Plan, TIMEOUT, addresses, until};
 use tests::{Demo, binaries, kvctl};
 
 use crate::exit_code;
@@ -23,11 +23,12 @@ fn first_line(child: &mut Child) -> String {
 }
 
 fn await_exit(child: &mut Child) -> Option<i32> {
-    exit_code(until("kvctl ends", SOON, || child.try_wait().unwrap()))
+    exit_code(until("kvctl ends", TIMEOUT, || child.try_wait().unwrap()))
 }
 
 /// In virtual time.
 #[tokio::test]
+#[ignore = "slow: simulates minutes"]
 async fn a_holder_soon_notices_that_its_key_was_deleted_or_overwritten() {
     let cluster = TestCluster::builder().mode(Mode::Sim).seed(1).start().await.unwrap();
     let client = cluster.client().await.unwrap();
@@ -46,12 +47,13 @@ async fn a_holder_soon_notices_that_its_key_was_deleted_or_overwritten() {
 }
 
 #[test]
+#[ignore = "slow: waits for timeouts"]
 fn the_leader_and_the_candidates_of_an_election_end_when_another_cluster_answers() {
     let addresses = addresses(1);
     let start = || {
         let mut nodes = Nodes::at(Plan { groups: 1, ..Plan::new(1) }, addresses.clone());
         nodes.start_all();
-        nodes.await_serving(SOON);
+        nodes.await_serving(TIMEOUT);
         nodes
     };
     let old = start();
@@ -84,7 +86,7 @@ fn a_watch_ends_after_a_count_without_a_reader_and_with_its_command() {
     let file = demo.dir().join("cursor");
     let from = format!("@{}", file.display());
     let mut first = spawn(demo.command(&["watch", "--prefix", "user/", "--count", "1", "--from", &from]));
-    until("the watch begins", SOON, || file.exists().then_some(()));
+    until("the watch begins", TIMEOUT, || file.exists().then_some(()));
     for key in ["other", "user/{a}1", "user/{a}2", "user/{a}3", "user/{a}4"] {
         demo.ok(&["put", key, "x"]);
     }

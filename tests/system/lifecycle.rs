@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use rustix::fs::OFlags;
 use rustix::process::{Pid, Signal};
-use tests::nodes::{Nodes, Plan, SOON, bound, until};
+use tests::nodes::{Nodes, Plan, TIMEOUT, bound, until};
 use tests::{kvctl, kvctl_alone};
 
 /// Returns an answer of a node's HTTP port.
@@ -22,7 +22,7 @@ fn nodes_that_start_one_after_the_other_form_a_cluster() {
     let mut nodes = Nodes::plan(Plan::new(3));
     for id in nodes.ids() {
         nodes.start_node(id);
-        until("a probe that succeeds", SOON, || {
+        until("a probe that succeeds", TIMEOUT, || {
             page(&nodes, id, "/readyz").starts_with("HTTP/1.1 20").then_some(())
         });
         if id < 3 {
@@ -30,7 +30,7 @@ fn nodes_that_start_one_after_the_other_form_a_cluster() {
             assert!(answer.starts_with("HTTP/1.1 202") && answer.contains("first start"), "{answer}");
         }
     }
-    until("a cluster", SOON, || page(&nodes, 1, "/readyz").ends_with("\r\n\r\nok\n").then_some(()));
+    until("a cluster", TIMEOUT, || page(&nodes, 1, "/readyz").ends_with("\r\n\r\nok\n").then_some(()));
 }
 
 /// The shardmaster learns the addresses of the nodes only after its first election.
@@ -43,6 +43,7 @@ fn a_group_can_be_created_during_the_first_start() {
 }
 
 #[test]
+#[ignore = "slow: restarts a node three times"]
 fn leadership_goes_to_a_node_that_was_just_restarted() {
     let mut nodes = Nodes::start(Plan::new(3));
     for _ in 0..3 {
@@ -58,10 +59,11 @@ fn leadership_goes_to_a_node_that_was_just_restarted() {
 }
 
 #[test]
+#[ignore = "slow: waits for timeouts"]
 fn a_transfer_waits_for_the_election_of_a_leader() {
     let mut nodes = Nodes::start(Plan::new(3));
     nodes.kill(&[2, 3]);
-    until("a group without a leader", SOON, || nodes.leader(1).is_none().then_some(()));
+    until("a group without a leader", TIMEOUT, || nodes.leader(1).is_none().then_some(()));
     let (endpoints, first) = (nodes.endpoints(), nodes.endpoint(1));
     let transfer = ["member", "transfer-leader", "--group", "1", "--to", "1"];
 
@@ -88,12 +90,13 @@ fn ballots(nodes: &Nodes) -> Vec<Vec<(u32, u64)>> {
 }
 
 #[test]
+#[ignore = "slow: waits until leaders are spread"]
 fn leaders_are_spread_after_a_rolling_restart() {
     let mut nodes = Nodes::start(Plan { groups: 5, ..Plan::new(3) });
     for id in nodes.ids() {
         nodes.stop(id);
         nodes.start_node(id);
-        until("a node that is ready", SOON, || {
+        until("a node that is ready", TIMEOUT, || {
             page(&nodes, id, "/readyz").ends_with("\r\n\r\nok\n").then_some(())
         });
     }
@@ -106,6 +109,7 @@ fn leaders_are_spread_after_a_rolling_restart() {
 }
 
 #[test]
+#[ignore = "slow: restarts all nodes"]
 fn a_drained_node_leads_nothing_that_others_can() {
     let mut nodes = Nodes::start(Plan { groups: 3, ..Plan::new(3) });
     let endpoints = nodes.endpoints();
@@ -135,7 +139,7 @@ fn a_drained_node_leads_nothing_that_others_can() {
         nodes.stop(id);
         if id == 2 {
             // Groups that n2 led elect another leader first.
-            until("a plan that names the lost majority", SOON, || {
+            until("a plan that names the lost majority", TIMEOUT, || {
                 let plan = kvctl(&endpoints, &["node", "drain", "3", "--dry-run"]);
                 plan.contains("group 2 would lose its majority without n3 (down or behind: n2)").then_some(())
             });
@@ -143,8 +147,8 @@ fn a_drained_node_leads_nothing_that_others_can() {
         nodes.start_node(id);
         nodes.await_condition(id, "ok");
     }
-    nodes.await_serving(SOON);
-    until("a drained node that leads nothing", SOON, || nodes.led_by(1)?.is_empty().then_some(()));
+    nodes.await_serving(TIMEOUT);
+    until("a drained node that leads nothing", TIMEOUT, || nodes.led_by(1)?.is_empty().then_some(()));
     let status = kvctl(&endpoints, &["status"]);
     assert!(status.contains("n1 is drained (undo with `kvctl node resume n1`)"), "{status}");
 
@@ -165,7 +169,7 @@ fn a_log_that_nobody_reads_holds_up_no_node() {
         kvctl(&nodes.endpoints(), &["put", key, "1"]);
     }
     rustix::process::kill_process(Pid::from_child(&node), Signal::TERM).unwrap();
-    let status = until("the end of the node", SOON, || node.try_wait().unwrap());
+    let status = until("the end of the node", TIMEOUT, || node.try_wait().unwrap());
     assert!(status.success(), "{status}");
     let mut log = Vec::new();
     node.stderr.take().unwrap().read_to_end(&mut log).unwrap();
@@ -185,9 +189,9 @@ fn a_demo_whose_words_nobody_reads_ends_on_sigterm() {
     command.args(["demo", "--no-shell", "--nodes", "1", "--base-port", "0", "--data-dir"]).arg(dir.path());
     let errors = writer.try_clone().unwrap();
     let mut demo = command.stdin(Stdio::null()).stdout(writer).stderr(errors).spawn().unwrap();
-    until("a demo", SOON, || dir.path().join("demo.json").exists().then_some(()));
+    until("a demo", TIMEOUT, || dir.path().join("demo.json").exists().then_some(()));
     rustix::process::kill_process(Pid::from_child(&demo), Signal::TERM).unwrap();
-    let status = until("the end of the demo", SOON, || demo.try_wait().unwrap());
+    let status = until("the end of the demo", TIMEOUT, || demo.try_wait().unwrap());
     assert!(status.success() && !dir.path().join("demo.json").exists(), "{status}");
 }
 
@@ -225,6 +229,7 @@ fn fresh(nodes: &Nodes) -> Vec<Ipv4Addr> {
 }
 
 #[test]
+#[ignore = "slow: restarts all nodes six times"]
 fn all_nodes_get_new_addresses_and_writes_go_on() {
     let mut nodes = Nodes::start(Plan::new(3));
     for _ in 0..3 {
@@ -239,6 +244,7 @@ fn all_nodes_get_new_addresses_and_writes_go_on() {
 }
 
 #[test]
+#[ignore = "slow: restarts all nodes twice"]
 fn one_right_address_between_two_nodes_is_enough() {
     let mut nodes = Nodes::start(Plan::new(3));
     let addresses = fresh(&nodes);

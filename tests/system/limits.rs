@@ -1,7 +1,7 @@
 //! Tests limits that clients of real processes can reach, and that they can continue afterwards.
 
 use client::{Client, ClientOptions, Consistency};
-use tests::nodes::{Nodes, Plan, SOON};
+use tests::nodes::{Nodes, Plan, TIMEOUT};
 use tokio::task::JoinSet;
 
 #[test]
@@ -12,7 +12,7 @@ fn reads_of_more_than_may_wait_for_a_stream_all_end() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let options =
-            ClientOptions { endpoints: nodes.endpoints(), timeout: SOON, ..ClientOptions::default() };
+            ClientOptions { endpoints: nodes.endpoints(), timeout: TIMEOUT, ..ClientOptions::default() };
         let client = Client::connect(options).await.unwrap();
         for n in 0..VALUES {
             client.put(&[n], &vec![n; BYTES]).await.unwrap();

@@ -9,7 +9,6 @@ mod calls;
 mod check;
 mod cli;
 mod compatibility;
-mod crowd;
 mod embedded;
 mod forwarded_port;
 mod holders;

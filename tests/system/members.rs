@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::{Value as Json, json};
-use tests::nodes::{Nodes, Plan, SOON, until};
+use tests::nodes::{Nodes, Plan, TIMEOUT, until};
 use tests::work::Load;
 use tests::{kvctl, kvctl_alone};
 use tonic::transport::Endpoint;
@@ -26,7 +26,7 @@ fn assert_members(nodes: &Nodes, expected: &[u32]) {
 /// Waits until a node has replicas of this number of groups.
 fn await_replicas(nodes: &Nodes, id: u32, count: usize) {
     let what = format!("{count} replicas on node {id}");
-    until(&what, SOON, || (nodes.status(id)?.replicas.len() == count).then_some(()));
+    until(&what, TIMEOUT, || (nodes.status(id)?.replicas.len() == count).then_some(()));
 }
 
 /// Runs a command that must fail with this exit code, and returns what it says.
@@ -43,12 +43,13 @@ fn assert_watch_begins(nodes: &Nodes, id: u32) {
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let mut client = KvClient::new(endpoint.connect().await.unwrap());
         let mut responses = client.watch(v1::WatchRequest::default()).await.unwrap().into_inner();
-        let first = tokio::time::timeout(SOON, responses.message()).await.unwrap();
+        let first = tokio::time::timeout(TIMEOUT, responses.message()).await.unwrap();
         assert!(!first.unwrap().unwrap().cursor.is_empty());
     });
 }
 
 #[test]
+#[ignore = "slow: replaces a node and restarts all others"]
 fn one_command_replaces_a_node_that_lost_its_disk() {
     let mut nodes = Nodes::start(Plan::new(3));
     let running = LOAD.start(nodes.endpoints());
@@ -76,7 +77,7 @@ fn one_command_replaces_a_node_that_lost_its_disk() {
     // The cluster has its full strength again: any node may fail.
     nodes.await_agreement(&now);
     nodes.kill(&others[..1]);
-    nodes.await_serving(SOON);
+    nodes.await_serving(TIMEOUT);
     nodes.start_node(others[0]);
     let seen = running.finish();
     println!("{}", seen.summary());
@@ -86,11 +87,12 @@ fn one_command_replaces_a_node_that_lost_its_disk() {
     // All nodes find each other again, although their files name a node that is gone.
     nodes.kill(&now);
     now.iter().for_each(|id| nodes.start_node(*id));
-    nodes.await_serving(SOON);
+    nodes.await_serving(TIMEOUT);
     nodes.await_agreement(&now);
 }
 
 #[test]
+#[ignore = "slow: changes members nine times"]
 fn a_cluster_of_one_node_grows_to_three_and_changes_all_of_them() {
     let mut nodes = Nodes::start(Plan::new(1));
     let running = LOAD.start(nodes.endpoints());
@@ -109,7 +111,7 @@ fn a_cluster_of_one_node_grows_to_three_and_changes_all_of_them() {
     assert_members(&nodes, &[1, 2, 3]);
 
     nodes.kill(&[3]);
-    nodes.await_serving(SOON);
+    nodes.await_serving(TIMEOUT);
     let words = refused(&nodes, 5, &["member", "remove", "--group", "1", "2"]);
     assert!(words.contains("group 1 would have no majority: n3 doesn't answer"), "{words}");
     nodes.start_node(3);
@@ -127,6 +129,7 @@ fn a_cluster_of_one_node_grows_to_three_and_changes_all_of_them() {
 }
 
 #[test]
+#[ignore = "slow: waits until a node counts as silent"]
 fn a_new_node_takes_keys_that_expire_although_it_never_heard_a_node_that_is_down() {
     let mut nodes = Nodes::start(Plan::new(3));
     let run = |nodes: &Nodes, line: &str| kvctl(&nodes.endpoints(), &line.split(' ').collect::<Vec<_>>());
@@ -140,7 +143,7 @@ fn a_new_node_takes_keys_that_expire_although_it_never_heard_a_node_that_is_down
     }
 
     let silent = "n3 is silent: its replacement is due in";
-    until("status says what will happen", SOON, || run(&nodes, "status").contains(silent).then_some(()));
+    until("status says what will happen", TIMEOUT, || run(&nodes, "status").contains(silent).then_some(()));
     let removed = run(&nodes, "node remove 3 --wait");
     assert!(
         removed.contains("group 1: members n1 n2 n3 -> n1 n2 n4") && removed.ends_with("done\n"),

@@ -12,7 +12,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::Value as Json;
 use testcluster::TestCluster;
-use tests::work::{Load, Running, Seen, connect, dose};
+use tests::work::{Load, Running, Seen, connect, env_or};
 use tests::{kvctl, on_processes};
 use tokio::time::sleep;
 
@@ -63,7 +63,7 @@ impl Mover {
     async fn start(records: u64, load: Load, seed: u64) -> Mover {
         let on = Filled::start(records).await;
         let (client, running) = (on.cluster.client().await.unwrap(), load.start(on.cluster.endpoints()));
-        let random = SmallRng::seed_from_u64(dose("MOVES_SEED", seed));
+        let random = SmallRng::seed_from_u64(env_or("MOVES_SEED", seed));
         Mover { on, client, running, random, changes: 0, refused: Vec::new() }
     }
 
@@ -112,7 +112,7 @@ impl Mover {
 async fn appends_go_on_exactly_once_while_shards_move() {
     let load = Load { clients: 24, keys: 64, pause: Duration::from_millis(10), lost_percent: 0 };
     let mut mover = Mover::start(5_000, load, 1).await;
-    let end = Instant::now() + Duration::from_secs(dose("MOVES_SECONDS", 8));
+    let end = Instant::now() + Duration::from_secs(env_or("MOVES_SECONDS", 8));
     while Instant::now() < end {
         mover.step().await;
         mover.pause(300).await;
@@ -121,10 +121,11 @@ async fn appends_go_on_exactly_once_while_shards_move() {
 }
 
 #[tokio::test]
+#[ignore = "slow: kills six leaders"]
 async fn kills_in_every_phase_of_moves_lose_nothing() {
     let load = Load { clients: 16, keys: 64, pause: Duration::from_millis(10), lost_percent: 0 };
     let mut mover = Mover::start(10_000, load, 2).await;
-    for turn in 0..dose("MOVES_KILLS", 6) as usize {
+    for turn in 0..env_or("MOVES_KILLS", 6) as usize {
         let leaders = mover.on.cluster.wait().leaders().await.unwrap();
         let (group, leader) = leaders.iter().cycle().nth(turn + 1).unwrap();
         mover.step().await;
@@ -140,11 +141,12 @@ async fn kills_in_every_phase_of_moves_lose_nothing() {
 }
 
 #[tokio::test]
+#[ignore = "slow: loses messages under load"]
 async fn linearizable_while_the_config_changes_and_messages_are_lost() {
     let load = Load { clients: 10, keys: 32, pause: Duration::from_millis(4), lost_percent: 10 };
     let mut mover = Mover::start(100, load, 3).await;
     let lossy = mover.on.cluster.lossy(10).await.unwrap();
-    let seconds = dose("MOVES_LOSSY_SECONDS", 10);
+    let seconds = env_or("MOVES_LOSSY_SECONDS", 10);
     for _ in 0..seconds * 2 {
         let next = Instant::now() + Duration::from_millis(500);
         mover.step().await;
@@ -177,13 +179,14 @@ fn number(value: &[u8]) -> u64 {
 }
 
 #[tokio::test]
+#[ignore = "slow: pauses three leaders"]
 async fn a_paused_old_owner_serves_nothing_when_it_comes_back() {
     const KEY: &[u8] = b"moved";
     let cluster = on_processes().groups(3).start().await.unwrap();
     let client = connect(cluster.endpoints()).await;
     client.put(KEY, b"0").await.unwrap();
     let mut answers = BTreeMap::new();
-    for round in 1..=dose("MOVES_PAUSES", 3) {
+    for round in 1..=env_or("MOVES_PAUSES", 3) {
         let place = client.routing().await.locate(KEY).unwrap();
         let (shard, source) = (u32::from(place.shard.0), place.group.0);
         let old = cluster.wait().leader(source).await.unwrap();
@@ -251,6 +254,7 @@ async fn p99(client: &Client, keys: &[String]) -> Duration {
 }
 
 #[tokio::test]
+#[ignore = "slow: fills a cluster and stops a group"]
 async fn a_group_without_majority_harms_no_other() {
     let on = Filled::start(2_000).await;
     let (cluster, client) = (&on.cluster, connect(on.cluster.endpoints()).await);
@@ -320,10 +324,11 @@ fn disk(path: &Path) -> u64 {
 }
 
 #[tokio::test]
+#[ignore = "slow: moves all shards twelve times"]
 async fn ownership_in_circles_leaves_nothing_behind() {
     const SLACK: u64 = 24 << 20;
     let on = Filled::start(3_000).await;
-    let (all, circles): (Vec<u32>, _) = ((0..SHARDS).collect(), dose("MOVES_CIRCLES", 5));
+    let (all, circles): (Vec<u32>, _) = ((0..SHARDS).collect(), env_or("MOVES_CIRCLES", 5));
     let mut before = (0, 0);
     for circle in 0..=circles {
         for to in [2, 1] {

@@ -5,14 +5,14 @@ use std::process::Command;
 
 use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 use tests::kvctl;
-use tests::nodes::{Nodes, Plan, SOON, until};
+use tests::nodes::{Nodes, Plan, TIMEOUT, until};
 
 fn readyz(nodes: &Nodes, id: u32) -> String {
     tests::page(&format!("{}:7300", nodes.node(id).ip), "/readyz", "")
 }
 
 fn await_unready(nodes: &Nodes, id: u32, reason: &str) {
-    let page = until(reason, SOON, || Some(readyz(nodes, id)).filter(|page| page.contains(reason)));
+    let page = until(reason, TIMEOUT, || Some(readyz(nodes, id)).filter(|page| page.contains(reason)));
     assert!(page.starts_with("HTTP/1.1 503"), "{page}");
 }
 
@@ -40,8 +40,8 @@ fn an_expired_certificate_fails_the_check_and_the_probe_and_is_logged() {
     nodes.start_node(1);
     await_unready(&nodes, 1, expired);
     let lacks_name = format!("the certificate lacks {}", nodes.node(1).ip);
-    until("warnings in the log", SOON, || {
-        let log = nodes.node(1).words();
+    until("warnings in the log", TIMEOUT, || {
+        let log = nodes.node(1).log();
         let is_warned = |part: &str| log.lines().any(|line| line.contains("WARN") && line.contains(part));
         (is_warned(expired) && is_warned(&lacks_name)).then_some(())
     });
@@ -51,7 +51,7 @@ fn an_expired_certificate_fails_the_check_and_the_probe_and_is_logged() {
 fn a_removed_node_isnt_ready_but_a_spare_one_is() {
     let mut nodes = Nodes::start(Plan { groups: 1, ..Plan::new(3) });
     let spare = nodes.add_registered_node();
-    until("the spare node is ready", SOON, || {
+    until("the spare node is ready", TIMEOUT, || {
         readyz(&nodes, spare).starts_with("HTTP/1.1 200").then_some(())
     });
     kvctl(&nodes.endpoints(), &["node", "replace", "3", "--with", "4", "--wait"]);

@@ -114,6 +114,7 @@ async fn replace_all(cluster: &TestCluster) -> Vec<testcluster::Fault> {
 }
 
 #[tokio::test]
+#[ignore = "slow: simulates two clusters"]
 async fn a_node_without_replicas_is_enough_wherever_the_other_addresses_lead() {
     let (cluster, stranger) = (start(1, 1).await, start(2, 0).await);
     let elsewhere: [&dyn Fn(u32) -> Leads; 4] =
@@ -140,6 +141,7 @@ async fn a_node_without_replicas_is_enough_wherever_the_other_addresses_lead() {
 }
 
 #[tokio::test]
+#[ignore = "slow: simulates two clusters"]
 async fn a_broken_tunnel_sends_no_call_to_the_cluster_at_the_other_addresses() {
     let (cluster, stranger) = (start(3, 0).await, start(4, 0).await);
     let network = Network::forwarding(&cluster, 1);
@@ -159,6 +161,7 @@ async fn a_broken_tunnel_sends_no_call_to_the_cluster_at_the_other_addresses() {
 }
 
 #[tokio::test]
+#[ignore = "slow: simulates two clusters under faults"]
 async fn clients_of_one_node_are_linearizable_under_faults() {
     for (seed, relay) in [(5, 1), (6, 4)] {
         let cluster = start(seed, 1).await;
@@ -221,6 +224,7 @@ async fn a_client_leaves_the_relay_when_the_nodes_become_reachable() {
 }
 
 #[tokio::test]
+#[ignore = "slow: replaces three nodes"]
 async fn idle_clients_outlive_the_replacement_of_all_nodes() {
     let cluster = start(8, 3).await;
     // One client can reach the new nodes, but its endpoint dies. The other one has only its endpoint.

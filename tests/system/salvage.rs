@@ -8,7 +8,7 @@ use std::process::{Command, Output};
 
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
-use tests::nodes::{Nodes, Plan, SOON, until};
+use tests::nodes::{Nodes, Plan, TIMEOUT, until};
 use tests::{binaries, kvctl_alone, released};
 
 /// Starts a cluster. None of these tests needs a quick failover, so long timeouts let them pass on a busy
@@ -19,7 +19,7 @@ fn cluster(nodes: u32) -> Nodes {
     let plan = settings.iter().fold(Plan::new(nodes), |plan, it| plan.with(&format!("--timing.{it}")));
     let mut nodes = Nodes::plan(plan.with("--limits.checkpoint-log=1MiB"));
     nodes.start_all();
-    nodes.await_serving(4 * SOON);
+    nodes.await_serving(4 * TIMEOUT);
     nodes
 }
 
@@ -77,6 +77,7 @@ fn snapshot(dir: &Path) -> BTreeMap<PathBuf, (Vec<u8>, [i64; 6])> {
 }
 
 #[test]
+#[ignore = "slow: fills a cluster and starts another"]
 fn the_last_of_three_nodes_brings_its_records_to_a_new_cluster() {
     let mut old = cluster(3);
     let records = old.dir().join("records");
@@ -85,7 +86,7 @@ fn the_last_of_three_nodes_brings_its_records_to_a_new_cluster() {
     fs::write(&records, lines + "{\"key\":{\"b64\":\"/w==\"},\"value\":\"\"}\n").unwrap();
     kvctl(&old, &["import", records.to_str().unwrap()]);
     let dirs: Vec<PathBuf> = old.ids().into_iter().map(|id| old.node(id).data()).collect();
-    until("a checkpoint", SOON, || dirs[2].join("CURRENT").exists().then_some(()));
+    until("a checkpoint", TIMEOUT, || dirs[2].join("CURRENT").exists().then_some(()));
     // Moves a part of the shards.
     kvctl(&old, &["group", "join", "3", "1", "2", "3", "--wait"]);
     kvctl(&old, &["mput", "key-1=after", "key-2=the", "key-3=move"]);
@@ -143,20 +144,21 @@ fn crashed_at(step: &str) -> Option<(Nodes, [String; 2])> {
     assert!(
         !kvctl_alone(&["--timeout", "10s", "-e", &nodes.endpoint(1), "mput", &one, &other]).status.success()
     );
-    let slots = until("the log", SOON, || nodes.slots(3, 1));
+    let slots = until("the log", TIMEOUT, || nodes.slots(3, 1));
     let mut entries = slots.iter().filter(|slot| !slot.entry.is_empty()).map(|slot| {
         let words = ["-e", &nodes.endpoint(3), "explain", "--group", "1", "--slot", &slot.slot.to_string()];
-        until("an entry", SOON, || Some(kvctl_alone(&words)).filter(|it| it.status.success())).stdout
+        until("an entry", TIMEOUT, || Some(kvctl_alone(&words)).filter(|it| it.status.success())).stdout
     });
     if entries.any(|entry| String::from_utf8_lossy(&entry).contains("too late")) {
         return None;
     }
-    until("the crash", SOON, || nodes.ended(1));
+    until("the crash", TIMEOUT, || nodes.ended(1));
     nodes.kill(&[3]);
     Some((nodes, keys))
 }
 
 #[test]
+#[ignore = "slow: starts clusters with long timeouts"]
 fn a_transaction_is_in_if_it_was_decided_and_its_keys_are_named_if_not() {
     for (step, is_decided) in [("decided", true), ("prepared", false)] {
         let (nodes, [one, other]) =
@@ -186,6 +188,7 @@ fn tsv_sha256(records: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow: salvages eight sets of directories"]
 fn data_of_earlier_releases_can_be_salvaged() {
     for release in released::ALL {
         let data = release.data();

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use rustix::process::{Pid, Signal};
-use tests::nodes::{Nodes, Plan, SOON, addresses, until};
+use tests::nodes::{Nodes, Plan, TIMEOUT, addresses, until};
 
 const TOKEN: &str = "the-token-of-this-test";
 
@@ -61,7 +61,7 @@ impl Node {
         nodes.node_mut(1).within = vec!["env".to_string(), "KVSERVER_LOG=trace".to_string()];
         nodes.start_all();
         let node = Node(nodes);
-        until("a node that is ready", SOON, || {
+        until("a node that is ready", TIMEOUT, || {
             node.page("/readyz", "").starts_with("HTTP/1.1 200").then_some(())
         });
         node
@@ -93,7 +93,7 @@ impl Node {
         let mut console =
             self.command(&[credentials, &["console", "--record", &file.display().to_string()]].concat());
         let mut console = console.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
-        until("a recording with a write", SOON, || {
+        until("a recording with a write", TIMEOUT, || {
             self.ok(&[credentials, &["put", "recorded", "v"]].concat());
             let text = std::fs::read_to_string(file).unwrap_or_default();
             // The state of replicas comes from questions, and what they choose from their traces.
@@ -121,6 +121,7 @@ fn words(output: &Output) -> String {
 }
 
 #[test]
+#[ignore = "slow: runs kvctl against a node that logs everything"]
 fn a_token_is_asked_for_everywhere_but_for_health() {
     let dir = tempfile::tempdir().unwrap();
     let file = |name: &str, text: &str| {
@@ -168,7 +169,7 @@ fn a_token_is_asked_for_everywhere_but_for_health() {
     assert!(node.page("/metrics", not_a_token).starts_with("HTTP/1.1 401"));
     assert!(node.page("/livez", "").starts_with("HTTP/1.1 200"));
     grpc(&node.0.endpoint(1));
-    let log = node.0.node(1).words();
+    let log = node.0.node(1).log();
     assert!(log.contains("TRACE") && !log.contains("of-this-test"), "a token is in the log");
 }
 

@@ -38,6 +38,7 @@ async fn a_key_expires_in_time_while_the_leadership_is_transferred_again_and_aga
 }
 
 #[tokio::test]
+#[ignore = "slow: simulates many elections"]
 async fn a_key_expires_although_no_leader_lasts_a_second() {
     let depose = async |cluster: &TestCluster| {
         let old = cluster.wait().leader(1).await.unwrap();

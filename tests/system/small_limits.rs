@@ -91,11 +91,13 @@ async fn overwrite_while_watched(cluster: TestCluster, keys: usize, value_bytes:
 }
 
 #[tokio::test]
+#[ignore = "slow: writes three times the limit"]
 async fn large_values_are_overwritten_while_they_are_watched_backed_up_and_resharded() {
     overwrite_while_watched(simulated(small).start().await.unwrap(), 4, LARGE).await;
 }
 
 #[tokio::test]
+#[ignore = "slow: writes three times the limit"]
 async fn histories_of_small_values_fit_the_node_with_the_least_memory() {
     let cluster =
         simulated(|config| config.bounds.state_bytes = [0, LIMIT, 64 * LIMIT][config.node as usize - 1]);
@@ -120,6 +122,7 @@ async fn histories_give_way_to_new_data() {
 }
 
 #[tokio::test]
+#[ignore = "slow: writes more than the disk holds"]
 async fn histories_fit_a_nearly_full_disk() {
     let cluster =
         simulated(|config| config.bounds.segment_bytes = 256 << 10).replicas(1).start().await.unwrap();
@@ -133,6 +136,7 @@ async fn histories_fit_a_nearly_full_disk() {
 }
 
 #[tokio::test]
+#[ignore = "slow: writes four times the limit"]
 async fn writes_in_progress_make_others_wait_but_not_fail() {
     let cluster = simulated(small).groups(4).replicas(1).start().await.unwrap();
     let (client, mut writes) = (cluster.client().await.unwrap(), JoinSet::new());
@@ -173,6 +177,7 @@ async fn a_backup_that_exceeds_the_limit_is_refused_by_name() {
 }
 
 #[tokio::test]
+#[ignore = "slow: reads sixteen times the limit"]
 async fn large_replies_to_transactions_arent_stored() {
     let cluster = simulated(small).replicas(1).start().await.unwrap();
     let client = cluster.client().await.unwrap();

@@ -10,7 +10,8 @@ use client::{Access, ErrorKind, Transaction, Txn, TxnReply, TxnResult};
 use history::{History, Outcome};
 use rand::RngExt as _;
 use testcluster::{Error, TXN_STEPS, TestCluster};
-use tests::work::{Running, Seen, TIMEOUT, Worker, connect, dose};
+use tests::nodes::TIMEOUT;
+use tests::work::{Running, Seen, Worker, connect, env_or};
 use tests::{key_of_group, on_processes};
 use tokio::time::sleep;
 use wire::v1::TransferLeaderRequest;
@@ -150,6 +151,7 @@ async fn await_nothing_left(cluster: &TestCluster) -> Duration {
 }
 
 #[tokio::test]
+#[ignore = "slow: kills leaders under load"]
 async fn a_bank_keeps_its_sum_through_kills_and_moves() {
     const GROUPS: u32 = 4;
     const TRANSFERRING: u64 = 20;
@@ -159,7 +161,7 @@ async fn a_bank_keeps_its_sum_through_kills_and_moves() {
         if worker.who < TRANSFERRING { bank.transfer(worker) } else { bank.read_all() }
     });
     let (mut kills, mut moves, mut down) = (0, 0, None);
-    for second in 1..=dose("BANK_SECONDS", 12) as u32 {
+    for second in 1..=env_or("BANK_SECONDS", 12) as u32 {
         let next = Instant::now() + Duration::from_secs(1);
         match second % 5 {
             0 => {
@@ -248,7 +250,7 @@ async fn opposing_swaps_go_on() {
             }
         }
     });
-    let (seconds, mut moves) = (dose("SWAP_SECONDS", 6), 0);
+    let (seconds, mut moves) = (env_or("SWAP_SECONDS", 6), 0);
     for turn in 1..=seconds {
         sleep(Duration::from_secs(1)).await;
         // The shards of the two keys swap their groups.
@@ -270,9 +272,11 @@ async fn opposing_swaps_go_on() {
 // ------------------------------------------------------------------------------------------------ crashes and cuts
 
 #[tokio::test]
+#[ignore = "slow: crashes a node at eight steps"]
 async fn a_crash_at_any_step_is_resolved() {
     let cluster = cluster(2).await;
-    for (number, step) in TXN_STEPS.into_iter().enumerate().cycle().take(8 * dose("CRASH_ROUNDS", 1) as usize)
+    for (number, step) in
+        TXN_STEPS.into_iter().enumerate().cycle().take(8 * env_or("CRASH_ROUNDS", 1) as usize)
     {
         let bank = Bank::of_two_groups(&cluster).await;
         // The groups have different leaders, so that only the coordinator or the participant dies.
@@ -300,6 +304,7 @@ async fn a_crash_at_any_step_is_resolved() {
 }
 
 #[tokio::test]
+#[ignore = "slow: waits for timeouts"]
 async fn leaders_cut_from_each_other_give_clear_answers() {
     const PATIENCE: Duration = Duration::from_secs(5);
     let cluster = cluster(2).await;
@@ -314,7 +319,7 @@ async fn leaders_cut_from_each_other_give_clear_answers() {
     sleep(Duration::from_secs(1)).await;
     let cut = cluster.partition(&[1], &[2]).await.unwrap();
     let cut_at = across.now();
-    sleep(Duration::from_secs(dose("CUT_SECONDS", 12))).await;
+    sleep(Duration::from_secs(env_or("CUT_SECONDS", 12))).await;
     let healed_at = across.now();
     cut.heal().await.unwrap();
     sleep(Duration::from_secs(2)).await;

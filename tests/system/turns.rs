@@ -5,7 +5,8 @@
 use std::time::Duration;
 
 use client::{Consistency, ScanOptions, Transaction, Versioned};
-use tests::work::{Running, TIMEOUT, Worker, dose};
+use tests::nodes::TIMEOUT;
+use tests::work::{Running, Worker, env_or};
 use tests::{key_of_group, on_processes};
 
 /// The operations of the first clients. All other clients swap the values of both keys.
@@ -32,6 +33,7 @@ async fn step(worker: &Worker, a: &str, b: &str) -> Result<(), client::Error> {
 }
 
 #[tokio::test]
+#[ignore = "slow: runs 24 clients"]
 async fn whoever_holds_no_lock_gets_a_turn_at_a_hot_key() {
     let cluster = on_processes().start().await.unwrap();
     let routing = cluster.client().await.unwrap().routing().await;
@@ -46,7 +48,7 @@ async fn whoever_holds_no_lock_gets_a_turn_at_a_hot_key() {
             }
         }
     });
-    tokio::time::sleep(Duration::from_secs(dose("TURN_SECONDS", 5))).await;
+    tokio::time::sleep(Duration::from_secs(env_or("TURN_SECONDS", 5))).await;
     let turns = running.answered();
     let seen = running.finish();
     let swaps: u64 = turns.iter().skip(ALONE.len()).sum();

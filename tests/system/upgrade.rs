@@ -15,7 +15,7 @@ use lzma_rust2::XzReader;
 use paxos::codec;
 use paxos::ids::{Generation, GroupId, Incarnation, NodeId, Slot};
 use paxos::rsm::state_machine::StateMachine as _;
-use tests::nodes::{Nodes, Plan, SOON, bound, until};
+use tests::nodes::{Nodes, Plan, TIMEOUT, bound, until};
 use tests::released::{self, Profile};
 use tests::work::{Load, connect, runtime};
 use tests::{kvctl, kvctl_alone};
@@ -116,7 +116,7 @@ fn join_group_3(endpoints: &[String]) {
     let dry_run = [&["-e", &list][..], &join, &["--dry-run"]].concat();
     let began = Instant::now();
     while !kvctl_alone(&dry_run).status.success() {
-        assert!(began.elapsed() < SOON, "not all nodes register");
+        assert!(began.elapsed() < TIMEOUT, "not all nodes register");
         std::thread::sleep(Duration::from_millis(50));
     }
     kvctl(endpoints, &[&join[..], &["--wait"]].concat());
@@ -132,7 +132,7 @@ fn a_released_cluster_is_upgraded_node_by_node_under_load() {
         nodes.node_mut(id).program = Some(old.clone());
     }
     nodes.start_all();
-    nodes.await_serving(SOON);
+    nodes.await_serving(TIMEOUT);
     let runtime = runtime();
     let client = runtime.block_on(connect(nodes.endpoints()));
     let load = Load { clients: 4, keys: 8, pause: Duration::from_millis(5), lost_percent: 0 };
@@ -182,7 +182,7 @@ fn a_node_of_the_release_hands_over_leaderships_and_gets_some() {
         nodes.node_mut(id).program = Some(programs.join("kvserver"));
     }
     nodes.start_all();
-    nodes.await_serving(SOON);
+    nodes.await_serving(TIMEOUT);
     for id in [2, 3] {
         nodes.stop(id);
         nodes.node_mut(id).program = None;
@@ -196,11 +196,12 @@ fn a_node_of_the_release_hands_over_leaderships_and_gets_some() {
 }
 
 #[test]
+#[ignore = "slow: builds the previous release"]
 fn histories_that_fill_a_released_cluster_are_trimmed_once_the_last_node_is_upgraded() {
     let mut nodes = Nodes::plan(Plan::new(2).with("--limits.state=4MiB"));
     nodes.node_mut(1).program = Some(released::binaries(Profile::Dev).join("kvserver"));
     nodes.start_all();
-    nodes.await_serving(SOON);
+    nodes.await_serving(TIMEOUT);
     let runtime = runtime();
     let client = runtime.block_on(connect(nodes.endpoints()));
     let _watch =
@@ -215,9 +216,9 @@ fn histories_that_fill_a_released_cluster_are_trimmed_once_the_last_node_is_upgr
     nodes.stop(1);
     nodes.node_mut(1).program = None;
     nodes.start_node(1);
-    until("room for a write", SOON, || overwrite().ok());
+    until("room for a write", TIMEOUT, || overwrite().ok());
     assert_eq!((0..20).find_map(|_| overwrite().err()), None);
-    until("trimmed histories", SOON, || {
+    until("trimmed histories", TIMEOUT, || {
         (nodes.status(1)?.replicas.iter().map(|replica| replica.state_bytes).sum::<u64>() < 3 << 20)
             .then_some(())
     });

@@ -246,6 +246,7 @@ async fn watchers_under_faults(seed: u64) {
 }
 
 #[tokio::test]
+#[ignore = "slow: simulates four clusters under faults"]
 async fn p11_watchers_see_what_the_logs_say_under_faults_and_moves() {
     for seed in 1..=4 {
         watchers_under_faults(seed).await;

@@ -16,14 +16,14 @@ use std::{env, fs, thread};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
-use tests::nodes::{SOON, until};
-use tests::work::dose;
+use tests::nodes::{TIMEOUT, until};
+use tests::work::env_or;
 use tests::{Demo, binaries, released};
 
 const COMPARISONS: [(&str, fn()); 5] = [
     ("builds", builds),
     ("console", console),
-    ("watchers", || watchers(dose("KEYS", 1_000_000))),
+    ("watchers", || watchers(env_or("KEYS", 1_000_000))),
     ("ttl", ttl),
     ("busy-watchers", || watchers(10_000)),
 ];
@@ -92,7 +92,7 @@ fn watchers(keys: u64) {
 
 /// All rounds use the same two clusters, because it takes minutes to fill them.
 fn ttl() {
-    let keys = dose("KEYS", 10_000_000);
+    let keys = env_or("KEYS", 10_000_000);
     let arguments = ["", " --ttl 1h"].map(|more| format!("--keep --id 1 --keys {keys}{more}"));
     let clusters = both(0, |side| Cluster::filled(&arguments[side]));
     let round =
@@ -101,7 +101,7 @@ fn ttl() {
 }
 
 fn rounds() -> Range<u64> {
-    0..dose("ROUNDS", 7).max(1)
+    0..env_or("ROUNDS", 7).max(1)
 }
 
 /// Does something for both sides. Which one comes first changes with each turn.
@@ -212,7 +212,7 @@ impl Cluster {
     /// Lets each node lead one group. Throughput depends on where the leaders are.
     fn place_leaders(&self) {
         for (group, node) in [(0, 3), (1, 1), (2, 2)] {
-            until("a leadership transfer", SOON, || {
+            until("a leadership transfer", TIMEOUT, || {
                 if self.demo.leader(group) == node {
                     return Some(());
                 }
@@ -225,7 +225,7 @@ impl Cluster {
     /// Waits for the end of checkpoints, which would slow down the other side.
     fn await_idle(&self) {
         const SPAN: Duration = Duration::from_millis(200);
-        until("idle nodes", 2 * SOON, || {
+        until("idle nodes", 2 * TIMEOUT, || {
             let before = self.cpu();
             thread::sleep(SPAN);
             (self.cpu() - before <= SPAN / 10).then_some(())

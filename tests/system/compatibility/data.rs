@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
-use tests::nodes::{SOON, until};
+use tests::nodes::{TIMEOUT, until};
 use tests::released::{self, Data, Release};
 
 use super::{Running, first_line_with};
@@ -31,7 +31,7 @@ impl Cluster {
             nodes.0.push(command.env("KVSERVER_LOG", "error").spawn().unwrap());
         }
         let cluster = Cluster { _nodes: nodes, data, _lock: lock };
-        until("the cluster serves", SOON, || {
+        until("the cluster serves", TIMEOUT, || {
             cluster.command(&["get", "n"]).output().unwrap().status.success().then_some(())
         });
         cluster

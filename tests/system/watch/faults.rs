@@ -60,6 +60,7 @@ async fn resynced(watch: &mut Watch) -> Vec<Vec<u8>> {
 
 /// Each round has new clients, so the watches begin at all nodes.
 #[tokio::test]
+#[ignore = "slow: begins 48 watches"]
 async fn a_watch_begins_after_all_acknowledged_writes_on_any_node() {
     let cluster = cluster(0).await;
     let writer = cluster.client().await.unwrap();
@@ -131,6 +132,7 @@ async fn a_watch_reports_that_there_is_no_majority_and_then_goes_on() {
 }
 
 #[tokio::test]
+#[ignore = "slow: replaces three nodes"]
 async fn a_watch_follows_the_replacement_of_all_nodes() {
     let cluster = cluster(3).await;
     let endpoints = cluster.endpoints()[..1].to_vec();

@@ -50,6 +50,7 @@ fn segment_bytes(log: &Path) -> u64 {
 }
 
 #[tokio::test]
+#[ignore = "slow: restarts all nodes twice"]
 async fn a_group_made_on_running_nodes_takes_writes_and_survives_restarts() {
     // The limit is so small that the state is restored from a checkpoint and the log together.
     let mut cluster = Cluster::start(Bounds { checkpoint_log_bytes: 128 << 10, ..small() }).await;
@@ -73,6 +74,7 @@ async fn a_group_made_on_running_nodes_takes_writes_and_survives_restarts() {
 }
 
 #[tokio::test]
+#[ignore = "slow: fills a log and restarts all nodes twice"]
 async fn a_dropped_group_gives_its_log_back_and_stays_away() {
     let mut cluster = Cluster::start(small()).await;
     cluster.write(1, 10).await;
@@ -199,6 +201,7 @@ async fn only_a_member_by_its_directory_is_hosted() {
 }
 
 #[tokio::test]
+#[ignore = "slow: restarts all nodes twice"]
 async fn a_group_of_genesis_that_was_dropped_is_not_made_again() {
     let mut cluster = Cluster::start(small()).await;
     let first = GroupId(0);

@@ -89,6 +89,7 @@ async fn a_node_that_was_away_catches_up_from_the_log_or_by_snapshot() {
 }
 
 #[tokio::test]
+#[ignore = "slow: restarts all nodes six times"]
 async fn a_node_that_is_restarted_often_makes_checkpoints_all_the_same() {
     let bounds = Bounds { segment_bytes: 64 << 10, checkpoint_log_bytes: 128 << 10, ..Bounds::default() };
     let mut cluster = Cluster::start(bounds).await;

@@ -49,6 +49,7 @@ async fn work_until(cluster: &TestCluster, master: &Shardmaster, expected: &str)
 }
 
 #[tokio::test]
+#[ignore = "slow: waits for two replacements"]
 async fn a_lost_node_is_replaced_after_the_stated_time_and_returns_as_a_spare() {
     let (cluster, master) = start(3, 1, |config| config.replace_after_us = AFTER_US).await;
     let lost = cluster.crash(1).await.unwrap();
@@ -64,6 +65,7 @@ async fn a_lost_node_is_replaced_after_the_stated_time_and_returns_as_a_spare() 
 }
 
 #[tokio::test]
+#[ignore = "slow: simulates half a minute"]
 async fn a_node_stays_while_it_is_drained_or_a_leader_hears_it() {
     let (cluster, master) = start(3, 1, |config| config.replace_after_us = AFTER_US).await;
     let planner = cluster.wait().leader(0).await.unwrap();
@@ -98,6 +100,7 @@ async fn one_node_grows_to_three_zones() {
 }
 
 #[tokio::test]
+#[ignore = "slow: waits until replicas are spread"]
 async fn a_new_node_gets_work_but_not_from_groups_whose_members_were_chosen() {
     let (cluster, master) = start(3, 1, |config| config.spread_after_us = AFTER_US).await;
     master.pin(0, true).await.unwrap();

@@ -98,6 +98,7 @@ async fn a_full_disk_is_refused_by_name_and_ends_when_there_is_room() {
 
 /// Writes more to the cluster than the disk of one follower can hold, then deletes it.
 #[tokio::test]
+#[ignore = "slow: fills four disks"]
 async fn a_follower_with_a_small_disk_catches_up_after_deletes() {
     // Large values need more space at once than small ones.
     for (free_mib, values, bytes) in [(1, 400, 20_000), (3, 400, 20_000), (3, 20, 600_000), (6, 20, 600_000)]
@@ -132,6 +133,7 @@ async fn next_value(watch: &mut Watch) -> Option<Vec<u8>> {
 }
 
 #[tokio::test]
+#[ignore = "slow: simulates 25 minutes"]
 async fn p11_a_watch_lasts_longer_than_the_history_that_an_earlier_one_began() {
     let cluster = small().await;
     let client = cluster.client().await.unwrap();
@@ -275,6 +277,7 @@ fn assert_same(a: &str, b: &str) {
 }
 
 #[test]
+#[ignore = "slow: traces three runs"]
 fn the_same_seed_gives_the_same_run_to_the_last_byte_and_another_another() {
     let (first, second) = (traced(7), traced(7));
     assert!(first.lines().count() > 5_000, "{} lines", first.lines().count());
@@ -284,6 +287,7 @@ fn the_same_seed_gives_the_same_run_to_the_last_byte_and_another_another() {
 
 /// The child process runs the same simulation and writes its trace to a file.
 #[test]
+#[ignore = "slow: traces two runs"]
 fn another_process_gives_the_same_run() {
     if let Some(path) = std::env::var_os(TRACE_TO) {
         std::fs::write(path, traced(7)).unwrap();

@@ -2,7 +2,7 @@
 //! refused, over its own connections. Meanwhile the puts of the others stay fast, no leader changes, and the
 //! memory of the nodes grows little.
 //!
-//! `cargo test --release --workspace --test system -- --ignored --nocapture one_client`
+//! `cargo test --release --workspace --test endurance -- --ignored --nocapture one_client`
 
 use std::io::{Read, Write as _};
 use std::net::TcpStream;
@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use client::{Client, ClientOptions};
-use tests::nodes::{Nodes, Plan, SOON};
+use tests::nodes::{Nodes, Plan, TIMEOUT};
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 use tonic::transport::{Channel, Endpoint};
@@ -49,7 +49,7 @@ impl Crowd {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let options =
-            ClientOptions { endpoints: nodes.endpoints(), timeout: SOON, ..ClientOptions::default() };
+            ClientOptions { endpoints: nodes.endpoints(), timeout: TIMEOUT, ..ClientOptions::default() };
         let client = runtime.block_on(Client::connect(options)).unwrap();
         Crowd { nodes, runtime, client }
     }
@@ -130,7 +130,7 @@ fn gets(keys: impl Iterator<Item = String>) -> v1::TxnRequest {
 fn again_and_again<T>(runtime: &Runtime, until: Instant, mut call: impl AsyncFnMut() -> T) {
     runtime.block_on(async {
         while Instant::now() < until {
-            let _answer = tokio::time::timeout(SOON, call()).await;
+            let _answer = tokio::time::timeout(TIMEOUT, call()).await;
         }
     });
 }
@@ -146,7 +146,7 @@ fn idle(endpoint: &str, count: usize) -> Vec<TcpStream> {
 }
 
 #[test]
-#[ignore = "needs a machine that does nothing else, and a minute"]
+#[ignore = "endurance: takes a minute, and needs an idle machine"]
 fn one_client_cant_hurt_the_others() {
     let crowd = Crowd::start();
     let value = Bytes::from(vec![7; VALUE_BYTES]);

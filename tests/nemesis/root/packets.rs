@@ -7,9 +7,9 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use tests::nodes::{Nodes, Plan, SOON};
+use tests::nodes::{Nodes, Plan, TIMEOUT};
 use tests::root::run;
-use tests::work::dose;
+use tests::work::env_or;
 
 use crate::trial::Trial;
 
@@ -142,7 +142,7 @@ impl Drop for Net {
 }
 
 #[test]
-#[ignore = "needs root and iproute2"]
+#[ignore = "root: needs iproute2"]
 fn lost_doubled_and_late_packets_and_pulled_cables_lose_nothing() {
     let net = Net::new().unwrap();
     let mut plan = Plan::new(NODES);
@@ -152,9 +152,9 @@ fn lost_doubled_and_late_packets_and_pulled_cables_lose_nothing() {
         nodes.node_mut(id).within = ["ip", "netns", "exec", &net.space(id)].map(str::to_string).to_vec();
     }
     nodes.start_all();
-    nodes.await_serving(SOON);
+    nodes.await_serving(TIMEOUT);
     let mut trial = Trial::start(&nodes);
-    let lasting = Duration::from_secs(dose("PACKETS_SECONDS", 2));
+    let lasting = Duration::from_secs(env_or("PACKETS_SECONDS", 2));
 
     let how = net.spoil().unwrap();
     std::thread::sleep(lasting);

@@ -8,9 +8,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use client::{Client, ClientOptions, Consistency, ErrorKind, Outcome};
-use tests::nodes::{Nodes, Plan, SOON, until};
+use tests::nodes::{Nodes, Plan, TIMEOUT, until};
 use tests::root::Mount;
-use tests::work::dose;
+use tests::work::env_or;
 
 use crate::trial::Trial;
 
@@ -47,7 +47,7 @@ fn on_small_disks(plan: Plan, ids: &[u32], mib: u64) -> (Nodes, Vec<Mount>) {
     let mount = |id: &u32| Mount::in_memory(&nodes.node(*id).data(), mib).unwrap();
     let mounts: Vec<Mount> = ids.iter().map(mount).collect();
     nodes.start_all();
-    nodes.await_serving(SOON);
+    nodes.await_serving(TIMEOUT);
     (nodes, mounts)
 }
 
@@ -68,7 +68,7 @@ async fn assert_there(client: &Client, numbers: std::ops::Range<u32>) {
 }
 
 #[test]
-#[ignore = "needs root and mount"]
+#[ignore = "root: needs mount"]
 fn a_full_disk_refuses_writes_and_goes_on_once_there_is_room() {
     let plan = Plan::new(3).with("--limits.segment=1MiB");
     let (mut nodes, _mounts) = on_small_disks(plan, &[1, 2, 3], 32);
@@ -98,23 +98,23 @@ fn a_full_disk_refuses_writes_and_goes_on_once_there_is_room() {
     // Leaders can change although the disks are full.
     let leader = nodes.await_leader(1);
     nodes.kill(&[leader]);
-    until("another leader, on full disks", SOON, || nodes.leader(1).filter(|now| *now != leader));
+    until("another leader, on full disks", TIMEOUT, || nodes.leader(1).filter(|now| *now != leader));
     // The restarted node can't even store its incremented start counter. It ends with an error message.
     nodes.start_node(leader);
-    until("it ends", SOON, || nodes.ended(leader));
-    let words = nodes.node(leader).words();
+    until("it ends", TIMEOUT, || nodes.ended(leader));
+    let words = nodes.node(leader).log();
     assert!(words.contains("No space left on device"), "{words}");
     runtime.block_on(assert_there(&client, 0..written));
     drop(ballast);
     nodes.start_node(leader);
-    until("writes once there is room", SOON, || put(written).ok());
+    until("writes once there is room", TIMEOUT, || put(written).ok());
     runtime.block_on(assert_there(&client, 0..written + 1));
     nodes.await_agreement(&nodes.ids());
 }
 
 /// Only the nodes use these volumes, so only deletes can free space.
 #[test]
-#[ignore = "needs root and mount"]
+#[ignore = "root: needs mount"]
 fn a_volume_that_a_node_has_filled_takes_data_again_after_deletes() {
     let (mut nodes, _mounts) = on_small_disks(Plan::new(3), &[1, 2, 3], 48);
     let runtime = crate::runtime();
@@ -140,7 +140,7 @@ fn a_volume_that_a_node_has_filled_takes_data_again_after_deletes() {
         for n in first..kept {
             assert!(runtime.block_on(client.delete(format!("large-{n}").as_bytes())).unwrap());
         }
-        until("data again", SOON, || put(end).ok());
+        until("data again", TIMEOUT, || put(end).ok());
         let filled = fill(end + 1);
         println!("{} deleted, then room for {} more", kept - first, filled - end);
         assert!(filled - end > (kept - first) / 2, "room for {} in place of {}", filled - end, kept - first);
@@ -154,18 +154,18 @@ fn a_volume_that_a_node_has_filled_takes_data_again_after_deletes() {
 }
 
 #[test]
-#[ignore = "needs root and mount"]
+#[ignore = "root: needs mount"]
 fn a_checkpoint_without_room_is_given_up_and_made_once_there_is() {
     const KEYS: u32 = 13;
     // Checkpoints have low priority, so they may take a while.
-    const LATER: Duration = SOON.saturating_mul(3);
+    const LATER: Duration = TIMEOUT.saturating_mul(3);
     let plan = Plan::new(3).with("--limits.segment=1MiB").with("--limits.checkpoint_log=1MiB");
     let (mut nodes, _mounts) = on_small_disks(plan, &[3], 40);
     let runtime = crate::runtime();
     let client = runtime.block_on(impatient(&nodes));
     let put = |n: u32| runtime.block_on(client.put(format!("large-{n}").as_bytes(), &value(n)));
     for n in 0..KEYS {
-        until("a write", SOON, || put(n).ok());
+        until("a write", TIMEOUT, || put(n).ok());
     }
     assert!(!nodes.node(3).data().join("CURRENT").exists(), "a checkpoint before it is due");
     // A checkpoint is due when the log is larger than the state. There is enough space for the log to grow
@@ -177,7 +177,7 @@ fn a_checkpoint_without_room_is_given_up_and_made_once_there_is() {
         // for its log.
         let _may_fail = put(written % KEYS);
         written += 1;
-        let words = nodes.node(3).words();
+        let words = nodes.node(3).log();
         let is_noticed = words.contains("abandoned a checkpoint")
             || words.contains("full, apart from the space for the next checkpoint");
         is_noticed.then_some(())
@@ -198,7 +198,7 @@ fn a_checkpoint_without_room_is_given_up_and_made_once_there_is() {
 }
 
 #[test]
-#[ignore = "needs root and mount"]
+#[ignore = "root: needs mount"]
 fn a_snapshot_without_room_is_fetched_again_once_there_is() {
     let small = ["--limits.segment=1MiB", "--limits.checkpoint_log=1MiB", "--limits.keep_max=1MiB"];
     let plan = small.iter().fold(Plan::new(3), |plan, setting| plan.with(setting));
@@ -211,8 +211,8 @@ fn a_snapshot_without_room_is_fetched_again_once_there_is() {
     }
     let ballast = Ballast::leave(&nodes, 3, 3 * MIB);
     nodes.start_node(3);
-    let words = |nodes: &Nodes| nodes.node(3).words();
-    until("the snapshot has no room", SOON, || {
+    let words = |nodes: &Nodes| nodes.node(3).log();
+    until("the snapshot has no room", TIMEOUT, || {
         words(&nodes).contains("abandoned a checkpoint").then_some(())
     });
     assert!(words(&nodes).contains("fetching a snapshot"), "{}", words(&nodes));
@@ -220,7 +220,7 @@ fn a_snapshot_without_room_is_fetched_again_once_there_is() {
     // Restarts the node without the snapshot, and still without space for it.
     nodes.kill(&[3]);
     nodes.start_node(3);
-    until("it is up again", SOON, || nodes.status(3));
+    until("it is up again", TIMEOUT, || nodes.status(3));
     drop(ballast);
     nodes.await_agreement(&nodes.ids());
     nodes.kill(&[3]);
@@ -230,7 +230,7 @@ fn a_snapshot_without_room_is_fetched_again_once_there_is() {
 }
 
 #[test]
-#[ignore = "needs root, mount, mkfs.ext4 and fsfreeze"]
+#[ignore = "root: needs mount, mkfs.ext4 and fsfreeze"]
 fn leadership_moves_when_the_disk_of_the_leader_stands_still() {
     let mut plan = Plan::new(3).with("--limits.segment=1MiB");
     plan.groups = 1;
@@ -238,9 +238,9 @@ fn leadership_moves_when_the_disk_of_the_leader_stands_still() {
     let mount = |id: &u32| Mount::in_a_file(&nodes.node(*id).data(), 64).unwrap();
     let mut mounts: Vec<Mount> = nodes.ids().iter().map(mount).collect();
     nodes.start_all();
-    nodes.await_serving(SOON);
+    nodes.await_serving(TIMEOUT);
     let mut trial = Trial::start(&nodes);
-    let most = dose("STALL_SECONDS", 3);
+    let most = env_or("STALL_SECONDS", 3);
     for stall in [most.div_ceil(4), most] {
         let leader = nodes.await_leader(1);
         let disk = &mut mounts[leader as usize - 1];

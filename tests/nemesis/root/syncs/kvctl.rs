@@ -23,7 +23,7 @@ fn names(dir: &Path) -> Vec<String> {
 }
 
 #[test]
-#[ignore = "needs strace"]
+#[ignore = "root: needs strace"]
 fn failed_calls_are_reported_and_missing_ones_are_tolerated() {
     let (mut demo, dir) = (Demo::start(&["--nodes", "1", "--shards", "4"]), tempfile::tempdir().unwrap());
     let (dir, endpoints) = (dir.path(), demo.endpoints().join(","));

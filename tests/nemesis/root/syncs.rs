@@ -5,18 +5,18 @@
 
 mod kvctl;
 
-use tests::nodes::{Nodes, Plan, SOON, until};
+use tests::nodes::{Nodes, Plan, TIMEOUT, until};
 use tests::root::run;
-use tests::work::dose;
+use tests::work::env_or;
 
 #[test]
-#[ignore = "needs strace"]
+#[ignore = "root: needs strace"]
 fn a_failed_sync_ends_the_process() {
     run(&["strace", "-o", "/dev/null", "-e", "trace=none", "true"]).unwrap();
     let mut nodes = Nodes::start(Plan::new(3));
     let runtime = crate::runtime();
     let client = runtime.block_on(crate::connect(&nodes));
-    let count = dose("SYNCS", 4);
+    let count = env_or("SYNCS", 4);
     for nth in 0..count {
         let hurt = nodes.await_leader(1);
         nodes.kill(&[hurt]);
@@ -25,15 +25,15 @@ fn a_failed_sync_ends_the_process() {
         let inject = format!("inject=fsync,fdatasync:error=EIO:when={when}+");
         let words = ["strace", "-f", "-o", "/dev/null", "-e", "trace=fsync,fdatasync", "-e", &inject];
         nodes.node_mut(hurt).within = words.map(str::to_string).to_vec();
-        let before = nodes.node(hurt).words().len();
+        let before = nodes.node(hurt).log().len();
         nodes.start_node(hurt);
         let mut number = 0_u32;
-        let status = until("the node exits", SOON, || {
+        let status = until("the node exits", TIMEOUT, || {
             number += 1;
             runtime.block_on(client.put(b"synced", format!("{nth}:{number}").as_bytes())).unwrap();
             nodes.ended(hurt)
         });
-        let words = nodes.node(hurt).words()[before..].to_string();
+        let words = nodes.node(hurt).log()[before..].to_string();
         assert!(!status.success(), "call {when}: it ended in good order");
         assert!(words.contains("os error 5"), "call {when}: it doesn't say why:\n{words}");
         nodes.node_mut(hurt).within.clear();

@@ -31,7 +31,7 @@ fn assert_ended(text: &str, mark: &str, count: usize) {
 }
 
 #[test]
-#[ignore = "needs root and unshare"]
+#[ignore = "root: needs unshare"]
 fn the_demo_starts_kills_restarts_and_pauses_nodes_and_stops() {
     let directory = tempfile::tempdir().unwrap();
     let (output, text) = demo_without_proc(
@@ -44,7 +44,7 @@ fn the_demo_starts_kills_restarts_and_pauses_nodes_and_stops() {
 }
 
 #[test]
-#[ignore = "needs root and unshare"]
+#[ignore = "root: needs unshare"]
 fn a_lost_lock_kills_all_descendants_and_an_ignored_signal_stays_ignored() {
     let directory = tempfile::tempdir().unwrap();
     let script = "kill -s HUP $$; echo job $$
