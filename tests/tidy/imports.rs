@@ -9,8 +9,12 @@ use super::{PURE_CRATES, Tree, assert_none, shipped, the_tree};
 const OTHER_CRATES: &[&str] = &[
     // One per line.
     "crates/runtime",
+    "crates/kvserver",
     "crates/wire",
 ];
+
+/// The crates whose folders form layers, too.
+const LAYERED_CRATES: &[&str] = &["crates/kvserver", "crates/runtime"];
 
 /// The modules of a crate and their imports. All paths begin with `crate`.
 #[derive(Default)]
@@ -142,16 +146,29 @@ fn leads(imports: &BTreeMap<&str, BTreeSet<&str>>, from: &str, to: &str) -> bool
     false
 }
 
-fn circles(tree: &Tree, name: &str) -> Vec<String> {
+/// Returns the imports that are part of a cycle, if each module counts as the `unit` that it belongs to.
+fn circles_of(tree: &Tree, name: &str, unit: fn(&str) -> &str) -> Vec<String> {
     let modules = Modules::of(tree, name);
-    let imports: BTreeMap<&str, BTreeSet<&str>> =
-        modules.paths.keys().map(|module| (module.as_str(), modules.imports(module))).collect();
+    let mut imports: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for module in modules.paths.keys() {
+        let others = modules.imports(module).into_iter().map(unit).filter(|other| *other != unit(module));
+        imports.entry(unit(module)).or_default().extend(others);
+    }
     let mut found = Vec::new();
     for (module, imported) in &imports {
         let back = imported.iter().filter(|other| leads(&imports, other, module));
         found.extend(back.map(|other| format!("{name}: {module} imports {other}, which leads back to it")));
     }
     found
+}
+
+fn circles(tree: &Tree, name: &str) -> Vec<String> {
+    circles_of(tree, name, |module| module)
+}
+
+/// Returns `crate::a` for `crate::a::b`.
+fn top_folder(module: &str) -> &str {
+    module.match_indices("::").nth(1).map_or(module, |(end, _)| &module[..end])
 }
 
 #[test]
@@ -193,4 +210,24 @@ fn modules_that_import_each_other_are_noticed() {
         0,
         "b imports c, which imports nothing but its parent"
     );
+}
+
+#[test]
+fn folders_form_layers() {
+    let tree = the_tree();
+    for name in LAYERED_CRATES {
+        assert_none(&circles_of(&tree, name, top_folder));
+    }
+}
+
+#[test]
+fn folders_that_import_each_other_are_noticed() {
+    let tree = Tree::of(&[
+        ("x/src/a/high.rs", "use crate::b::low::B;\n"),
+        ("x/src/a/low.rs", "pub struct A;\n"),
+        ("x/src/b/high.rs", "use crate::a::low::A;\n"),
+        ("x/src/b/low.rs", "pub struct B;\n"),
+    ]);
+    assert_eq!(circles(&tree, "x").len(), 0);
+    assert_eq!(circles_of(&tree, "x", top_folder).len(), 2);
 }

@@ -10,17 +10,18 @@ use paxos::ids::{Ballot, Generation, GroupId, NodeId, Slot};
 use paxos::quorum::{Membership, Voters};
 use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::Counts;
+use paxos::trace::{Event, Topic};
 use runtime::api::{
     CallResult, Counters, Handle, Health, LinkFaults, LogView, NodeStatus, ReplicaStatus, Sink, Trace,
-    TraceReader,
+    TraceLine, TraceReader,
 };
 use runtime::env::Env;
 use runtime::hosting::TransferError;
 use tokio::sync::watch;
 
 use crate::config::Config;
-use crate::context::Context;
 use crate::node::{Node, Numbered};
+use crate::parts::Parts;
 
 /// Id of the fake node's cluster.
 pub(crate) const CLUSTER: u128 = 0x0102;
@@ -73,11 +74,11 @@ impl Default for FakeNode {
 }
 
 impl FakeNode {
-    /// The context of node 1 of 3, with 256 shards and 2 groups.
-    pub(crate) fn context(node: &Arc<FakeNode>, change: impl FnOnce(&mut Config)) -> Arc<Context> {
+    /// The parts of node 1 of 3, with 256 shards and 2 groups.
+    pub(crate) fn parts(node: &Arc<FakeNode>, change: impl FnOnce(&mut Config)) -> Parts {
         let mut config = Config::example();
         change(&mut config);
-        Arc::new(Context::new(Env::default(), node.clone(), &config))
+        Parts::new(Env::default(), node.clone(), &config)
     }
 
     pub(crate) fn submitted_numbers(&self) -> Vec<Vec<u64>> {
@@ -224,5 +225,22 @@ impl Node for FakeNode {
     async fn transfer(&self, group: GroupId, to: Option<NodeId>) -> Result<(), TransferError> {
         let refusal = TransferError::NotLeader { node: NodeId(1), group, leader: *self.leader.lock() };
         to.map(drop).ok_or(refusal)
+    }
+}
+
+/// A text in the metadata of a status; empty if it is missing.
+pub(crate) fn meta(status: &tonic::Status, key: &str) -> String {
+    status.metadata().get(key).map_or(String::new(), |value| value.to_str().unwrap().to_string())
+}
+
+/// A line of node 1.
+pub(crate) fn line(group: u32, text: &str) -> TraceLine {
+    TraceLine {
+        unix_us: 1,
+        group: GroupId(group),
+        node: NodeId(1),
+        topic: Topic::Other,
+        event: Arc::new(Event::Other(text.to_string())),
+        slot_divisor: 4,
     }
 }

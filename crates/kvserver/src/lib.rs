@@ -4,23 +4,40 @@
 //! Several nodes can run in one process, since there is no global state. The program `kvserver` is
 //! [`process::main`].
 //!
-//! `clients` handles the calls of clients. `groups` connects the groups of the cluster. `cluster` contains
-//! the routing table and the shardmaster's service, `ports` accepts connections, and `ops` provides status
-//! and metrics. All of them share a `Context`. `salvage` reads the data of stopped nodes.
+//! The modules form layers, and each imports only from the rows below its own:
+//!
+//! | modules | job |
+//! |---|---|
+//! | `parts` | creates the parts of a node, and gives each service those that it needs |
+//! | `ops`, `peer_service` | status, metrics and HTTP pages; the calls of other nodes |
+//! | `clients` | the calls of clients |
+//! | `cluster` | the shardmaster's service, rebalancing and placement |
+//! | `groups` | calls between groups: transactions and moves |
+//! | `load` | the report of this node's load and health |
+//! | `node`, `stats` | the replicas of this node and its routing table; counters |
+//! | `ports` | connections, TLS and tokens, for any services |
+//! | `config`, `lifecycle`, `log_output`, `refusal` | settings, shutdown, the log, and gRPC errors |
+//!
+//! `salvage` reads the data of stopped nodes.
 
 mod clients;
 mod cluster;
 pub mod config;
-mod context;
 #[cfg(test)]
 mod fake;
 mod groups;
+mod lifecycle;
+mod load;
 mod log_output;
 mod node;
 mod ops;
+mod parts;
+mod peer_service;
 mod ports;
 pub mod process;
+mod refusal;
 mod salvage;
+mod stats;
 
 use std::io;
 use std::net::SocketAddr;
@@ -41,45 +58,30 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tonic::service::Routes;
 use tonic_health::server::HealthReporter;
-use wire::v1::admin_server::AdminServer;
-use wire::v1::client_server::ClientServer;
 use wire::v1::groups_server::GroupsServer;
-use wire::v1::kv_server::KvServer;
-use wire::v1::shardmaster_server::ShardmasterServer;
-use wire::v1::snapshots_server::SnapshotsServer;
 
-use crate::clients::backlog::Holding;
-use crate::clients::feeds::Feeds;
-use crate::clients::relay::{Relay, RelayedCalls};
-use crate::clients::snapshots::SnapshotService;
-use crate::clients::stream::Streams;
-use crate::clients::unary::Unary;
-use crate::cluster::balance::Balancer;
-use crate::cluster::histories::HistoryTrimmer;
+use crate::clients::changelogs::HistoryTrimmer;
+use crate::clients::relay::RelayedCalls;
 use crate::cluster::hosting::GroupHosting;
 use crate::cluster::leaders::LeaderBalancer;
 use crate::cluster::members::MemberChanges;
 use crate::cluster::placement::ReplicaPlacer;
-use crate::cluster::shardmaster::ShardmasterService;
 use crate::config::Config;
-use crate::context::{Context, Phase};
-use crate::groups::client::GroupClient;
 use crate::groups::duties::Duties;
-use crate::groups::service::InterGroupService;
-use crate::ops::admin::Administration;
-use crate::ops::readiness;
+use crate::lifecycle::{Lifecycle, Phase};
+use crate::ops::readiness::ReadinessProbe;
+use crate::ops::{pages, readiness};
+use crate::parts::{Parts, with_reflection};
+use crate::peer_service::InterGroupService;
+use crate::ports::backlog::KeepRoom;
+use crate::ports::hosts::AllowedHosts;
+use crate::ports::middleware::Middleware as _;
 use crate::ports::security::Security;
 use crate::ports::startup::Startup;
-use crate::ports::{Bound, Ports};
+use crate::ports::{Bound, PortError, Ports, listen_error};
 
 /// How long to wait until the node has stopped.
 const STOP_TIMEOUT: Duration = Duration::from_millis(1200);
-/// Maximum size of a message from a client, in bytes. Small calls take several times their size once decoded,
-/// so the limit isn't higher than the largest call needs.
-const CALL_BYTES_MAX: usize = runtime::options::REQUEST_BYTES_MAX + (1 << 20);
-
-/// Maximum size of a message about nodes, groups and shards, in bytes. All shards of a cluster fit.
-const ORDER_BYTES_MAX: usize = 256 << 10;
 
 /// The reason why a node didn't start.
 #[derive(Debug, thiserror::Error)]
@@ -113,6 +115,15 @@ pub enum ServeError {
     Reflection(#[from] tonic_reflection::server::Error),
 }
 
+impl From<PortError> for ServeError {
+    fn from(error: PortError) -> ServeError {
+        match error {
+            PortError::Listen { key, address, error } => ServeError::Listen { key, address, error },
+            PortError::Tls(reason) => ServeError::Config { key: "tls.cert".to_string(), reason },
+        }
+    }
+}
+
 /// A running node.
 pub struct Running {
     /// Address of the client port (gRPC).
@@ -121,7 +132,7 @@ pub struct Running {
     pub http_addr: SocketAddr,
     /// The runtime's node.
     pub handle: Handle<Machine>,
-    context: Arc<Context>,
+    lifecycle: Arc<Lifecycle>,
     health: HealthReporter,
     ports: Ports,
     tasks: Tasks,
@@ -174,11 +185,13 @@ pub async fn serve_in(env: Env, config: Config) -> Result<Running, ServeError> {
         ),
     };
     let (between, relayed) = (InterGroupService::default(), RelayedCalls::default());
-    let on_peer_port = Routes::new(Holding(
-        GroupsServer::new(between.clone())
-            .max_decoding_message_size(wire::MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(wire::MESSAGE_BYTES_MAX),
-    ))
+    let on_peer_port = Routes::new(
+        KeepRoom.around(
+            GroupsServer::new(between.clone())
+                .max_decoding_message_size(wire::MESSAGE_BYTES_MAX)
+                .max_encoding_message_size(wire::MESSAGE_BYTES_MAX),
+        ),
+    )
     .add_service(relayed.clone());
     let genesis = genesis(&config)?;
     let (empty, waiting) = (genesis.encode(), genesis.awaiting_backup().encode());
@@ -189,75 +202,53 @@ pub async fn serve_in(env: Env, config: Config) -> Result<Running, ServeError> {
     let startup = startup.map_err(|error| listen_error("listen.http", &config.listen.http, error))?;
     let handle = runtime::node::start_with(options, machine, on_peer_port).await?;
     drop(startup);
-    let mut context = Context::new(env.clone(), Arc::new(handle.clone()), &config);
-    context.certificate = security.validity();
-    let context = Arc::new(context);
-    let groups = GroupClient::new(context.clone());
-    let balancer = Balancer::new(groups.clone());
-    between.begin(groups.clone());
+    let parts = Parts::new(env.clone(), Arc::new(handle.clone()), &config);
+    between.begin(parts.peer_handlers());
 
+    let probe = ReadinessProbe::new(parts.context.clone(), &config, security.validity());
     let (health, health_service) = tonic_health::server::health_reporter();
     readiness::tell(&health, false).await;
-    let feeds = Feeds::new(groups.clone());
-    let kv = KvServer::new(Unary::new(groups.clone(), feeds.clone()))
-        .max_decoding_message_size(CALL_BYTES_MAX)
-        .max_encoding_message_size(wire::MESSAGE_BYTES_MAX);
-    let services =
-        services(&groups, &balancer, &feeds, &relayed).add_service(kv.clone()).add_service(health_service);
+    let mut services = parts.client_services(&config, &relayed);
+    services.all = services.all.add_service(health_service);
     let ports = match (bound, env.platform()) {
-        (Some(bound), _) => bound.serve(&context, kv, services, security)?,
-        (None, Some(machine)) => Ports::simulated(&**machine, &config.listen.client, services)?,
+        (Some(bound), _) => {
+            services.all = with_reflection(services.all)?;
+            let hosts = AllowedHosts::of(&config, http_addr.ip());
+            let tokens = security.tokens.clone();
+            let pages = pages::router(parts.context.clone(), probe.clone(), parts.metrics(), tokens, hosts);
+            bound.serve(&parts.ports, services, pages, security)?
+        }
+        (None, Some(machine)) => Ports::simulated(&**machine, &config.listen.client, services.all)?,
         (None, None) => Ports::Simulated(None),
     };
+    let lifecycle = parts.context.lifecycle.clone();
     let mut tasks = Tasks { env, tasks: JoinSet::new() };
-    let duties = Duties::new(groups.clone());
-    tasks.spawn(readiness::keep_told(context.clone(), health.clone()));
+    tasks.spawn(probe.keep_told(health.clone()));
+    spawn_background_work(&mut tasks, parts, &config, &handle);
+    tracing::info!(node = config.node, %client_addr, %http_addr, "serving");
+    Ok(Running { client_addr, http_addr, handle, lifecycle, health, ports, tasks })
+}
+
+/// Starts the loops that work for the groups, the watchers and the cluster.
+fn spawn_background_work(tasks: &mut Tasks, parts: Parts, config: &Config, handle: &Handle<Machine>) {
+    let Parts { groups, crash, reporter, balancer, feeds, .. } = parts;
+    let duties = Duties::new(groups.clone(), crash, &config.serving);
     tasks.spawn(duties.clone().send_new());
     tasks.spawn(duties.run());
     tasks.spawn(feeds.run());
     tasks.spawn(LeaderBalancer::new(groups.clone(), balancer.clone(), config.spread_leaders).run());
-    tasks.spawn(ReplicaPlacer::new(groups.clone(), balancer.clone(), &config).run());
+    tasks.spawn(
+        ReplicaPlacer::new(groups.clone(), balancer.clone(), reporter.pending_changes.clone(), config).run(),
+    );
     tasks.spawn(balancer.run());
     tasks.spawn(HistoryTrimmer::new(groups.clone()).run());
     tasks.spawn(MemberChanges::new(groups.clone()).run());
-    tasks.spawn(GroupHosting::new(groups, handle.clone(), own_addresses(&config, &handle)).run());
-    tracing::info!(node = config.node, %client_addr, %http_addr, "serving");
-    Ok(Running { client_addr, http_addr, handle, context, health, ports, tasks })
-}
-
-/// The services of the client port, except health, reflection and unary calls. Two of them also answer
-/// `relayed` calls.
-fn services(
-    groups: &Arc<GroupClient>,
-    balancer: &Arc<Balancer>,
-    feeds: &Arc<Feeds>,
-    relayed: &RelayedCalls,
-) -> Routes {
-    let max = wire::MESSAGE_BYTES_MAX;
-    let streams = ClientServer::new(Streams::new(groups.clone()))
-        .max_decoding_message_size(CALL_BYTES_MAX)
-        .max_encoding_message_size(max);
-    let admin = AdminServer::new(Administration::new(feeds.clone()))
-        .max_decoding_message_size(ORDER_BYTES_MAX)
-        .max_encoding_message_size(max);
-    let shardmaster = ShardmasterServer::new(ShardmasterService::new(groups.clone(), balancer.clone()))
-        .max_decoding_message_size(ORDER_BYTES_MAX);
-    let snapshots = SnapshotsServer::new(SnapshotService::new(groups.clone()))
-        .max_decoding_message_size(CALL_BYTES_MAX)
-        .max_encoding_message_size(max);
-    let relay = Relay::new(groups.context.clone());
-    let per_node = Routes::new(relay.around(streams)).add_service(relay.around(admin));
-    relayed.begin(groups.context.clone(), per_node.clone());
-    per_node.add_service(shardmaster).add_service(snapshots)
+    tasks.spawn(GroupHosting::new(groups, handle.clone(), own_addresses(config, handle)).run());
 }
 
 /// Parses an address on a simulated network.
-fn simulated(key: &'static str, address: &str) -> Result<SocketAddr, ServeError> {
+fn simulated(key: &'static str, address: &str) -> Result<SocketAddr, PortError> {
     address.parse().map_err(|error| listen_error(key, address, io::Error::other(error)))
-}
-
-fn listen_error(key: &'static str, address: &str, error: io::Error) -> ServeError {
-    ServeError::Listen { key, address: address.to_string(), error }
 }
 
 /// Returns the configuration that the cluster replicates: the first assignment of the shards, and the limits
@@ -287,15 +278,15 @@ impl Running {
     /// Stops the node within about two seconds. It refuses new connections and calls, answers the calls in
     /// progress, transfers its leaderships, and syncs the log.
     pub async fn stop(mut self) {
-        self.context.enter(Phase::Draining);
+        self.lifecycle.enter(Phase::Draining);
         self.ports.close_door();
         readiness::tell(&self.health, false).await;
         if timeout(STOP_TIMEOUT, self.handle.stop()).await.is_err() {
             tracing::warn!("the node didn't stop in time");
         }
-        self.context.enter(Phase::Closed);
+        self.lifecycle.enter(Phase::Closed);
         self.ports.flush().await;
-        self.context.enter(Phase::Cut);
+        self.lifecycle.enter(Phase::Aborted);
         self.ports.cut();
         self.tasks.tasks.shutdown().await;
         tracing::info!("stopped");
@@ -307,7 +298,7 @@ impl Drop for Running {
     /// is stopped.
     fn drop(&mut self) {
         self.ports.cut();
-        self.context.enter(Phase::Cut);
+        self.lifecycle.enter(Phase::Aborted);
     }
 }
 

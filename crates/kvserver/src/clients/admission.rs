@@ -13,8 +13,8 @@ use paxos::ids::Sequence;
 use runtime::api::{Call, ReadConsistency, WriteFlags};
 use wire::v1;
 
-use crate::clients::refusal::Rejected;
-use crate::ops::counters::Loads;
+use crate::refusal::Rejected;
+use crate::stats::counters::Loads;
 
 /// Maximum size of an encoded request, in bytes: two values, a key, and the numbers around them. The keys and
 /// values of a transaction together may be as large as one value.
@@ -220,7 +220,6 @@ pub(crate) fn admit_query(
 
 #[cfg(test)]
 mod tests {
-    use kvstore::command::{Op, Request};
     use kvstore::query::ShardCursor;
     use kvstore::txn::TxnOp;
     use paxos::ids::{ClientId, LogTime};

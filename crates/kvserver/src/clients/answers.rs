@@ -19,10 +19,10 @@ use tokio_stream::Stream;
 use tonic::Status;
 use wire::v1;
 
-use crate::clients::backlog::BacklogPermit;
-use crate::clients::refusal::{Rejected, refusal_of};
-use crate::context::Context;
-use crate::ops::counters::count;
+use crate::ports::backlog::BacklogPermit;
+use crate::refusal::{Rejected, refusal_of};
+use crate::stats::Stats;
+use crate::stats::counters::count;
 
 /// Approximate maximum size of a frame, in bytes.
 const FRAME_BYTES: usize = 1 << 20;
@@ -370,13 +370,13 @@ impl Answers {
 /// The response stream that gRPC polls for frames. It is dropped when the client disconnects.
 pub(crate) struct Outgoing {
     answers: Arc<Answers>,
-    context: Arc<Context>,
+    stats: Arc<Stats>,
 }
 
 impl Outgoing {
-    pub(crate) fn new(answers: Arc<Answers>, context: Arc<Context>) -> Outgoing {
-        count(&context.traffic.streams_opened, 1);
-        Outgoing { answers, context }
+    pub(crate) fn new(answers: Arc<Answers>, stats: Arc<Stats>) -> Outgoing {
+        count(&stats.traffic.streams_opened, 1);
+        Outgoing { answers, stats }
     }
 }
 
@@ -386,7 +386,7 @@ impl Stream for Outgoing {
     fn poll_next(self: Pin<&mut Self>, cx: &mut TaskContext<'_>) -> Poll<Option<Self::Item>> {
         let next = self.answers.poll(cx);
         if let Poll::Ready(Some(Ok(_))) = &next {
-            count(&self.context.traffic.frames_sent, 1);
+            count(&self.stats.traffic.frames_sent, 1);
         }
         next
     }
@@ -394,7 +394,7 @@ impl Stream for Outgoing {
 
 impl Drop for Outgoing {
     fn drop(&mut self) {
-        count(&self.context.traffic.streams_closed, 1);
+        count(&self.stats.traffic.streams_closed, 1);
         self.answers.abandon();
     }
 }

@@ -26,10 +26,10 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 use tonic::{Code, Status};
 use wire::v1;
 
-use crate::clients::refusal::{old_release, refusal, status_of};
-use crate::cluster::directory::NodeEntry;
-use crate::context::Context;
 use crate::groups::client::GroupClient;
+use crate::node::context::NodeContext;
+use crate::node::directory::NodeEntry;
+use crate::refusal::{old_release, refusal, status_of};
 
 /// Maximum number of watchers on a node.
 pub(crate) const WATCHERS_MAX: usize = 16_384;
@@ -64,7 +64,7 @@ const FEW_CHANGES: u64 = 2_000;
 
 /// The watched shards of a node, and their watchers.
 pub(crate) struct Feeds {
-    pub(crate) context: Arc<Context>,
+    pub(crate) context: Arc<NodeContext>,
     groups: Arc<GroupClient>,
     state: Mutex<State>,
     /// The origin of [`WAKE_GRID`].
@@ -867,7 +867,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_watcher_that_comes_during_a_filtered_read_reads_those_changes_itself() {
-        let feeds = Feeds::new(GroupClient::new(FakeNode::context(&Arc::default(), |_| {})));
+        let feeds = FakeNode::parts(&Arc::default(), |_| {}).feeds;
         let watch =
             |key: &str| feeds.subscribe(WatchedKeys::Key(key.into()), false, &BTreeMap::new()).unwrap();
         let mut early = watch("{a}early");
@@ -889,7 +889,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_replica_that_lags_behind_an_earlier_read_makes_the_watcher_wait() {
-        let feeds = Feeds::new(GroupClient::new(FakeNode::context(&Arc::default(), |_| {})));
+        let feeds = FakeNode::parts(&Arc::default(), |_| {}).feeds;
         let watch = || feeds.subscribe(WatchedKeys::Key("a".into()), false, &BTreeMap::new()).unwrap();
         let mut early = watch();
         let shard = early.shards().next().unwrap();
@@ -901,7 +901,7 @@ mod tests {
 
     #[tokio::test]
     async fn long_waits_end_together_and_never_late() {
-        let feeds = Feeds::new(GroupClient::new(FakeNode::context(&Arc::default(), |_| {})));
+        let feeds = FakeNode::parts(&Arc::default(), |_| {}).feeds;
         let end_ms = |now_ms, wait_ms| {
             let [now, wait] = [now_ms, wait_ms].map(Duration::from_millis);
             (feeds.deadline(feeds.created + now, wait) - feeds.created).as_millis()

@@ -14,16 +14,20 @@ use kvstore::query::{Answer, Query};
 use paxos::codec;
 use paxos::ids::{GroupId, NodeId};
 use paxos::rsm::formats::Formats;
-use runtime::api::{Call, CallResult, FIRST_START, ReadConsistency, Refused, RefusedReason};
+use runtime::api::{Call, CallResult, FIRST_START, ReadConsistency};
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 use wire::v1;
 use wire::v1::group_answer::Result as Answered;
 
-use crate::clients::refusal::{Rejected, old_release, refusal_of, status_of, status_of_timeout, unsure};
-use crate::context::{Context, Phase, cluster_bytes};
+use crate::clients::executor::Executor;
 use crate::groups::client::GroupClient;
+use crate::lifecycle::Phase;
+use crate::node::context::{NodeContext, cluster_bytes};
+use crate::refusal::{
+    Rejected, leader_in, may_be_executed, old_release, refusal_of, status_of, status_of_timeout, unsure,
+};
 
 /// Maximum duration of a call. An earlier deadline of the caller takes precedence.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -154,12 +158,13 @@ impl GroupAnswer {
 /// Forwards calls to the node that can answer them.
 pub(crate) struct Forwarder {
     groups: Arc<GroupClient>,
-    context: Arc<Context>,
+    executor: Arc<Executor>,
+    context: Arc<NodeContext>,
 }
 
 impl Forwarder {
-    pub(crate) fn new(groups: Arc<GroupClient>) -> Forwarder {
-        Forwarder { context: groups.context.clone(), groups }
+    pub(crate) fn new(groups: Arc<GroupClient>, executor: Arc<Executor>) -> Forwarder {
+        Forwarder { context: groups.context.clone(), groups, executor }
     }
 
     /// Returns the answer of the group's leader.
@@ -216,13 +221,10 @@ impl Forwarder {
                     (None, None)
                 }
             };
-            let may_be_executed =
-                |refused: &v1::Refusal| refused.outcome_or_unknown() != v1::Outcome::NotExecuted;
             effort.unsure |= is_write(call) && refused.as_ref().is_some_and(may_be_executed);
 
-            let leader = refused.as_ref().map_or(0, |refused| refused.leader);
-            let leader = (leader != 0 && leader != node.0).then_some(NodeId(leader));
-            let is_over = effort.is_over_after(pause) || self.context.phase() >= Phase::Closed;
+            let leader = refused.as_ref().and_then(leader_in).filter(|leader| *leader != node);
+            let is_over = effort.is_over_after(pause) || self.context.lifecycle.phase() >= Phase::Closed;
             let is_enough = !effort.unsure && began.elapsed() >= LOOK_FOR_LEADER;
             let is_told = told.is_some();
             let is_leaderless = refused.as_ref().is_some_and(|refused| refused.code() == v1::Code::NoLeader);
@@ -270,7 +272,7 @@ impl Forwarder {
     /// the members of the group are tried in turn.
     fn any_of(&self, group: GroupId, turn: &mut usize) -> NodeId {
         let here = self.context.directory.node;
-        if self.context.phase() <= Phase::Serving && self.context.node.generation(group).is_some() {
+        if self.context.lifecycle.phase() <= Phase::Serving && self.context.node.generation(group).is_some() {
             return here;
         }
         *turn += 1;
@@ -282,8 +284,8 @@ impl Forwarder {
     async fn try_here(&self, group: GroupId, call: &Call<Machine>, effort: &Effort) -> Tried {
         let answer = tokio::select! {
             biased;
-            answer = timeout_at(effort.until, execute(&self.groups, group, call.clone())) => answer,
-            () = self.context.reached(Phase::Closed) => return Tried::Silent,
+            answer = timeout_at(effort.until, self.executor.execute(group, call.clone())) => answer,
+            () = self.context.lifecycle.reached(Phase::Closed) => return Tried::Silent,
         };
         self.tried(group, answer.ok().flatten())
     }
@@ -352,34 +354,6 @@ impl Forwarder {
             Some(CallResult::Reply(_) | CallResult::Found(_)) | None => Tried::Silent,
         }
     }
-}
-
-/// Executes a client's call on the local replica. Returns `None` if the node stops first.
-///
-/// A transaction that needs the vote of a group that doesn't answer is refused, so that it locks no keys.
-pub(crate) async fn execute(
-    groups: &GroupClient,
-    group: GroupId,
-    call: Call<Machine>,
-) -> Option<CallResult<Machine>> {
-    if let Some(silent) = groups.unreachable(&call) {
-        let reason = RefusedReason::Unreachable(silent);
-        return Some(CallResult::Refused(Refused { reason, leader: None, outcome_unknown: false }));
-    }
-    let context = &groups.context;
-    let Some(dated) = context.dates.date(&call, context.log_time()) else {
-        return context.ask(group, call).await;
-    };
-    let answer = context.ask(group, dated).await;
-    if let Some(CallResult::Refused(Refused { reason: RefusedReason::OldRelease(_), .. })) = answer {
-        return context.ask(group, call).await;
-    }
-    if let (Call::Write { id, .. }, Some(CallResult::Reply(machine::Reply::Store(reply)))) = (&call, &answer)
-        && !matches!(reply, Reply::Refused(_))
-    {
-        context.dates.forget(id);
-    }
-    answer
 }
 
 fn is_write(call: &Call<Machine>) -> bool {

@@ -6,6 +6,7 @@
 //! unlocked after the call began, and its value doesn't change until the lock is released.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kvstore::machine::{self, Machine};
@@ -13,19 +14,71 @@ use kvstore::query::Query;
 use kvstore::txn::{TxnReply, TxnResult};
 use paxos::ids::GroupId;
 use runtime::api::{Call, CallResult, ReadConsistency};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Request, Response, Status};
 use wire::v1;
 
-use crate::clients::backlog::{BacklogPermit, Large};
-use crate::clients::refusal::status;
-use crate::context::Context;
+use crate::clients::rate_limit::{AnswerRateLimiter, Large};
+use crate::node::context::NodeContext;
+use crate::ports::backlog::{Backlog, BacklogPermit};
 use crate::ports::connections::Connection;
+use crate::refusal::status;
+use crate::stats::Stats;
 
 /// Number of copies of a value in memory: the value itself and its encoding.
 pub(crate) const COPIES: usize = 2;
 /// How long a unary call waits for memory.
 const PATIENCE: Duration = Duration::from_secs(10);
+
+/// The limits of a node for large answers: their memory and their rate.
+pub(crate) struct LargeAnswers {
+    context: Arc<NodeContext>,
+    stats: Arc<Stats>,
+    pub(crate) backlog: Arc<Backlog>,
+    rate: AnswerRateLimiter,
+}
+
+impl LargeAnswers {
+    pub(crate) fn new(context: Arc<NodeContext>, stats: Arc<Stats>, backlog: Backlog) -> LargeAnswers {
+        LargeAnswers {
+            context,
+            stats,
+            backlog: Arc::new(backlog),
+            rate: AnswerRateLimiter::new(Instant::now()),
+        }
+    }
+
+    /// Returns how long the rate limit delays a large answer.
+    pub(crate) fn delay_of(&self, large: Large, bytes: usize) -> Duration {
+        let traffic = &self.stats.traffic;
+        let calls = traffic.calls.load(Ordering::Relaxed) + traffic.unary_calls.load(Ordering::Relaxed);
+        self.rate.delay_of(large, bytes, calls, Instant::now())
+    }
+
+    /// Reserves memory for the answer to a unary call, and waits until there is enough.
+    pub(crate) async fn room(
+        &self,
+        bytes: usize,
+        connection: Option<Arc<Connection>>,
+    ) -> Result<BacklogPermit, Status> {
+        let message = "the client isn't reading its responses, and they have filled limits.answers";
+        let busy = |_| status(Code::ResourceExhausted, message, "BUSY", v1::Outcome::NotExecuted);
+        timeout(PATIENCE, self.backlog.hold(bytes, connection)).await.map_err(busy)
+    }
+
+    /// Reads a value of the given size for a unary call.
+    pub(crate) async fn fetch(
+        &self,
+        group: GroupId,
+        (query, bytes): (Query, usize),
+        connection: Option<Arc<Connection>>,
+    ) -> Result<(Option<CallResult<Machine>>, BacklogPermit), Status> {
+        let held = self.room(COPIES * bytes, connection).await?;
+        sleep(self.delay_of(Large::Value, bytes)).await;
+        let _turn = self.backlog.turn().await;
+        Ok((self.context.ask(group, large_read(query)).await, held))
+    }
+}
 
 /// Creates the call of the second step, which reads a value that is known to be large.
 pub(crate) fn large_read(query: Query) -> Call<Machine> {
@@ -53,28 +106,4 @@ pub(crate) fn bytes_of(reply: &TxnReply) -> usize {
         _ => 10,
     };
     reply.results.iter().map(size).sum()
-}
-
-/// Reserves memory for the answer to a unary call, and waits until there is enough.
-pub(crate) async fn room(
-    context: &Context,
-    bytes: usize,
-    connection: Option<Arc<Connection>>,
-) -> Result<BacklogPermit, Status> {
-    let message = "the client isn't reading its responses, and they have filled limits.answers";
-    let busy = |_| status(Code::ResourceExhausted, message, "BUSY", v1::Outcome::NotExecuted);
-    timeout(PATIENCE, context.backlog.hold(bytes, connection)).await.map_err(busy)
-}
-
-/// Reads a value of the given size for a unary call.
-pub(crate) async fn fetch(
-    context: &Context,
-    group: GroupId,
-    (query, bytes): (Query, usize),
-    connection: Option<Arc<Connection>>,
-) -> Result<(Option<CallResult<Machine>>, BacklogPermit), Status> {
-    let held = room(context, COPIES * bytes, connection).await?;
-    sleep(context.delay_of(Large::Value, bytes)).await;
-    let _turn = context.backlog.turn().await;
-    Ok((context.ask(group, large_read(query)).await, held))
 }

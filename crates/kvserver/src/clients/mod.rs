@@ -1,15 +1,17 @@
-//! Handles client calls, as streams and as unary calls: validation, forwarding, sessions, answers and
-//! refusals. `feeds` and `watch` serve clients that follow changes, and `relay` those that can't reach all nodes.
+//! Handles client calls, as streams and as unary calls: validation, forwarding, sessions and answers. `feeds`,
+//! `watch` and `changelogs` serve clients that follow changes, and `relay` those that can't reach all nodes.
 
 pub(crate) mod admission;
 pub(crate) mod answers;
-pub(crate) mod backlog;
+pub(crate) mod changelogs;
+pub(crate) mod executor;
 pub(crate) mod feeds;
 pub(crate) mod forward;
 pub(crate) mod large;
 pub(crate) mod page;
-pub(crate) mod refusal;
+mod rate_limit;
 pub(crate) mod relay;
+pub(crate) mod reply_status;
 pub(crate) mod sessions;
 pub(crate) mod snapshots;
 pub(crate) mod stream;

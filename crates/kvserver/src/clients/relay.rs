@@ -21,8 +21,8 @@ use parking_lot::Mutex;
 use paxos::ids::NodeId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tonic::body::Body;
+use tonic::codegen::Service;
 use tonic::codegen::http::{HeaderMap, HeaderValue, Request, Response};
-use tonic::codegen::{BoxFuture, Service};
 use tonic::server::NamedService;
 use tonic::service::Routes;
 use tonic::transport::Endpoint;
@@ -31,10 +31,12 @@ use wire::channel::Channel;
 use wire::relay::{CLUSTER_KEY, NODE_KEY};
 use wire::v1;
 
-use crate::clients::backlog::keep_room;
-use crate::clients::refusal::{Rejected, refusal_of, status, status_invalid, status_of};
-use crate::context::{Context, Phase};
-use crate::ports::connections::{Connection, UnderWay};
+use crate::lifecycle::Phase;
+use crate::node::context::NodeContext;
+use crate::ports::backlog::keep_room;
+use crate::ports::connections::{Connection, Connections, UnderWay};
+use crate::ports::middleware::{GrpcService, Middleware, ResponseFuture};
+use crate::refusal::{Rejected, refusal_of, status, status_invalid, status_of};
 
 /// On the peer port, this name precedes the path of a relayed call.
 const RELAYED: &str = "synod.v1.Relayed";
@@ -51,26 +53,21 @@ const KEEP_ALIVE: Duration = Duration::from_secs(2);
 
 /// Sends calls to other nodes.
 pub(crate) struct Relay {
-    context: Arc<Context>,
+    context: Arc<NodeContext>,
     /// The connection to each node, with its address. Groups don't use these, so that no client can delay them.
     channels: Mutex<BTreeMap<NodeId, (String, Channel)>>,
     calls: Arc<Semaphore>,
 }
 
 impl Relay {
-    pub(crate) fn new(context: Arc<Context>) -> Arc<Relay> {
+    pub(crate) fn new(context: Arc<NodeContext>) -> Arc<Relay> {
         let calls = Arc::new(Semaphore::new(CALLS_MAX as usize));
         Arc::new(Relay { context, channels: Mutex::default(), calls })
     }
 
-    /// Makes a service relay the calls that name another node.
-    pub(crate) fn around<S>(self: &Arc<Relay>, service: S) -> Relaying<S> {
-        Relaying { relay: self.clone(), service }
-    }
-
     async fn send(&self, node: NodeId, request: Request<Body>) -> Result<Response<Body>, Status> {
         let (context, own) = (&self.context, self.context.directory.node);
-        if context.phase() > Phase::Serving {
+        if context.lifecycle.phase() > Phase::Serving {
             return Err(status_of(&refusal_of(&Rejected::Stopping)));
         }
         let permit = self.calls.clone().try_acquire_owned();
@@ -123,32 +120,10 @@ impl Relay {
     }
 }
 
-/// A service that answers the calls for this node, and relays those for other nodes.
-#[derive(Clone)]
-pub(crate) struct Relaying<S> {
-    relay: Arc<Relay>,
-    service: S,
-}
-
-impl<S: NamedService> NamedService for Relaying<S> {
-    const NAME: &'static str = S::NAME;
-}
-
-impl<S> Service<Request<Body>> for Relaying<S>
-where
-    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
-    S::Future: Send + 'static,
-{
-    type Response = Response<Body>;
-    type Error = Infallible;
-    type Future = BoxFuture<Response<Body>, Infallible>;
-
-    fn poll_ready(&mut self, cx: &mut TaskContext<'_>) -> Poll<Result<(), Infallible>> {
-        self.service.poll_ready(cx)
-    }
-
-    fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let relay = self.relay.clone();
+/// Passes the calls for this node to the service, and relays those for other nodes.
+impl Middleware for Arc<Relay> {
+    fn call(&self, service: &mut impl GrpcService, request: Request<Body>) -> ResponseFuture {
+        let relay = self.clone();
         let own = relay.context.directory.node;
         match destination(request.headers()) {
             Err(invalid) => Box::pin(std::future::ready(Ok(invalid.into_http()))),
@@ -156,7 +131,7 @@ where
                 Box::pin(async move { Ok(relay.send(node, request).await.unwrap_or_else(Status::into_http)) })
             }
             Ok(_) => {
-                let response = self.service.call(request);
+                let response = service.call(request);
                 Box::pin(async move {
                     let mut response = response.await?;
                     response.headers_mut().insert(NODE_KEY, own.0.into());
@@ -171,23 +146,32 @@ where
 /// The service on the peer port that answers relayed calls. It is on the port before the node has started.
 #[derive(Clone, Default)]
 pub(crate) struct RelayedCalls {
-    started: Arc<OnceLock<(Arc<Context>, Routes)>>,
+    started: Arc<OnceLock<Started>>,
+}
+
+#[derive(Clone)]
+struct Started {
+    context: Arc<NodeContext>,
+    /// The connections of the client port.
+    connections: Arc<Connections>,
+    services: Routes,
 }
 
 impl RelayedCalls {
     /// Starts to pass calls to these services.
-    pub(crate) fn begin(&self, context: Arc<Context>, services: Routes) {
+    pub(crate) fn begin(&self, context: Arc<NodeContext>, connections: Arc<Connections>, services: Routes) {
         // Called once, when the node has started.
-        let _first = self.started.set((context, services));
+        let _first = self.started.set(Started { context, connections, services });
     }
 
     async fn answer(self, mut request: Request<Body>) -> Result<Response<Body>, Status> {
         let started = self.started.get().cloned();
-        let (context, mut services) = started.ok_or_else(|| Status::unavailable("the node is starting"))?;
+        let Started { context, connections, mut services } =
+            started.ok_or_else(|| Status::unavailable("the node is starting"))?;
         check_destination(&context, request.headers())?;
         let path = request.uri().path().get(1 + RELAYED.len()..).unwrap_or_default();
         *request.uri_mut() = path.parse().map_err(|_| status_invalid("the path of the call is invalid"))?;
-        let seat = Seat::take(context.clone())?;
+        let seat = Seat::take(context.directory.node, connections)?;
         request.extensions_mut().clear();
         request.extensions_mut().insert(seat.connection.clone());
         let under_way = UnderWay::new(seat.connection.clone());
@@ -207,7 +191,7 @@ impl NamedService for RelayedCalls {
 impl Service<Request<Body>> for RelayedCalls {
     type Response = Response<Body>;
     type Error = Infallible;
-    type Future = BoxFuture<Response<Body>, Infallible>;
+    type Future = ResponseFuture;
 
     fn poll_ready(&mut self, _cx: &mut TaskContext<'_>) -> Poll<Result<(), Infallible>> {
         Poll::Ready(Ok(()))
@@ -227,7 +211,7 @@ fn destination(headers: &HeaderMap) -> Result<Option<NodeId>, Status> {
 }
 
 /// Checks that a relayed call is meant for this node. Another node or cluster may have had its address before.
-fn check_destination(context: &Context, headers: &HeaderMap) -> Result<(), Status> {
+fn check_destination(context: &NodeContext, headers: &HeaderMap) -> Result<(), Status> {
     let cluster = cluster_value(context);
     let is_ours = cluster.is_empty() || headers.get(CLUSTER_KEY) == Some(&cluster);
     if is_ours && destination(headers)? == Some(context.directory.node) {
@@ -236,7 +220,7 @@ fn check_destination(context: &Context, headers: &HeaderMap) -> Result<(), Statu
     Err(Status::unavailable("another node or cluster answers at the node's peer address"))
 }
 
-fn cluster_value(context: &Context) -> HeaderValue {
+fn cluster_value(context: &NodeContext) -> HeaderValue {
     let digits = context.node.cluster().map_or(String::new(), |id| format!("{id:032x}"));
     HeaderValue::try_from(digits).expect("digits are valid in a header")
 }
@@ -249,15 +233,14 @@ type BodyFrame = Result<Frame<Bytes>, Status>;
 
 /// The place of a relayed call among the connections of clients. It is freed when this is dropped.
 struct Seat {
-    context: Arc<Context>,
+    connections: Arc<Connections>,
     connection: Arc<Connection>,
 }
 
 impl Seat {
-    fn take(context: Arc<Context>) -> Result<Seat, Status> {
-        let node = context.directory.node;
-        let entered = context.connections.enter();
-        let seat = entered.map(|entered| Seat { context, connection: entered.connection });
+    fn take(node: NodeId, connections: Arc<Connections>) -> Result<Seat, Status> {
+        let entered = connections.enter();
+        let seat = entered.map(|entered| Seat { connections, connection: entered.connection });
         seat.filter(|seat| seat.connection.over().is_none())
             .ok_or_else(|| busy(&format!("all connections of {node} are in use (limits.connections)")))
     }
@@ -283,7 +266,7 @@ impl Seat {
 
 impl Drop for Seat {
     fn drop(&mut self) {
-        self.context.connections.leave(&self.connection);
+        self.connections.leave(&self.connection);
     }
 }
 

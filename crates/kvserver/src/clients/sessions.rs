@@ -256,9 +256,8 @@ mod tests {
 
     use super::*;
     use crate::clients::admission::admit_write;
-    use crate::clients::forward::execute;
     use crate::fake::FakeNode;
-    use crate::groups::client::GroupClient;
+    use crate::parts::Parts;
 
     #[test]
     fn acknowledged_is_what_lies_below_the_lowest_unanswered() {
@@ -404,8 +403,7 @@ mod tests {
     #[tokio::test]
     async fn a_transaction_keeps_its_first_date_until_it_has_run() {
         let node = Arc::new(FakeNode::default());
-        let groups = GroupClient::new(FakeNode::context(&node, |_| {}));
-        let context = &groups.context;
+        let Parts { context, executor, .. } = FakeNode::parts(&node, |_| {});
         let seen: Arc<Mutex<Vec<Option<u64>>>> = Arc::default();
         let says: Arc<Mutex<Vec<CallResult<Machine>>>> = Arc::default();
         let (noted, answers) = (seen.clone(), says.clone());
@@ -425,13 +423,13 @@ mod tests {
         let ask = async |sequence, sent_at, log_time, answers: Vec<CallResult<Machine>>| {
             context.hear_log_time(log_time);
             *says.lock() = answers;
-            execute(&groups, GroupId(1), call(sequence, sent_at)).await.unwrap();
+            executor.execute(GroupId(1), call(sequence, sent_at)).await.unwrap();
             std::mem::take(&mut *seen.lock())
         };
         assert_eq!(ask(1, 0, 5_000, vec![conflict()]).await, [Some(5_000)]);
         assert_eq!(ask(1, 0, 6_000, vec![ran()]).await, [Some(5_000)], "the same one, tried again");
         assert_eq!(ask(2, STEP_MS, 7_000, vec![ran()]).await, [Some(7_000)]);
-        assert!(context.dates.known.lock().is_empty());
+        assert!(executor.dates.known.lock().is_empty());
         assert_eq!(ask(3, 6_999, 7_000, vec![ran()]).await, [None], "its client dates it");
         assert_eq!(ask(4, 0, 7_000, vec![ran(), too_old()]).await, [Some(7_000), None]);
     }

@@ -19,11 +19,11 @@ use wire::v1;
 use wire::v1::snapshot_call_request::Kind;
 use wire::v1::snapshots_server::Snapshots;
 
-use crate::clients::large::{COPIES, connection_of, room, with_room};
-use crate::clients::refusal::{old_release, status, status_of};
-use crate::cluster::cuts::{self, ClusterSnapshotError};
-use crate::context::cluster_bytes;
+use crate::clients::large::{COPIES, LargeAnswers, connection_of, with_room};
+use crate::cluster::snapshots::{self, ClusterSnapshotError};
 use crate::groups::client::{GroupClient, GroupClientError};
+use crate::node::context::cluster_bytes;
+use crate::refusal::{old_release, status, status_of};
 
 /// Maximum size of a query, in bytes: all shards, a prefix and a key.
 const QUERY_BYTES_MAX: usize = 64 << 10;
@@ -33,14 +33,20 @@ const READS_MAX: usize = 8;
 /// The service for snapshots and restores.
 pub(crate) struct SnapshotService {
     groups: Arc<GroupClient>,
+    large: Arc<LargeAnswers>,
     /// Lets the node take one cut at a time. Two would only make each other fail.
     taking: Arc<Semaphore>,
     reading: Semaphore,
 }
 
 impl SnapshotService {
-    pub(crate) fn new(groups: Arc<GroupClient>) -> SnapshotService {
-        SnapshotService { groups, taking: Arc::new(Semaphore::new(1)), reading: Semaphore::new(READS_MAX) }
+    pub(crate) fn new(groups: Arc<GroupClient>, large: Arc<LargeAnswers>) -> SnapshotService {
+        SnapshotService {
+            groups,
+            large,
+            taking: Arc::new(Semaphore::new(1)),
+            reading: Semaphore::new(READS_MAX),
+        }
     }
 
     /// Checks that the client means this cluster, if it names one, and that all nodes know snapshots.
@@ -96,8 +102,8 @@ impl Snapshots for SnapshotService {
         // A task of its own opens the groups even if the client has gone.
         self.groups.context.env.spawn(async move {
             let _turn = turn;
-            if let Err(Ok(cut)) = sender.send(cuts::take(&groups, hold_ms, watch).await) {
-                cuts::release(&groups, &cut);
+            if let Err(Ok(cut)) = sender.send(snapshots::take(&groups, hold_ms, watch).await) {
+                snapshots::release(&groups, &cut);
             }
         });
         let taken =
@@ -122,7 +128,7 @@ impl Snapshots for SnapshotService {
             Some(Kind::Query(bytes)) => {
                 let _turn = self.reading.acquire().await;
                 let page = self.read(to, &bytes).await?;
-                let held = room(&self.groups.context, COPIES * page.len(), connection).await?;
+                let held = self.large.room(COPIES * page.len(), connection).await?;
                 (page, Some(held))
             }
             None => return Err(invalid("neither a command nor a query for a group of shards")),

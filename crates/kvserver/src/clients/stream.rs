@@ -24,14 +24,18 @@ use wire::v1::client_server::Client;
 
 use crate::clients::admission::{Admitted, admit};
 use crate::clients::answers::{Answers, Kind, Outgoing};
-use crate::clients::backlog::{BacklogPermit, Large};
-use crate::clients::large::{COPIES, bytes_of, connection_of, large_read};
-use crate::clients::refusal::{Rejected, refusal_of};
-use crate::context::{Context, Phase, cluster_bytes};
+use crate::clients::large::{COPIES, LargeAnswers, bytes_of, connection_of, large_read};
+use crate::clients::rate_limit::Large;
+use crate::config::Serving;
 use crate::groups::client::GroupClient;
+use crate::lifecycle::Phase;
 use crate::node::Numbered;
-use crate::ops::counters::count;
+use crate::node::context::{NodeContext, cluster_bytes};
+use crate::ports::backlog::BacklogPermit;
 use crate::ports::connections::Connection;
+use crate::refusal::{Rejected, refusal_of};
+use crate::stats::Stats;
+use crate::stats::counters::count;
 
 /// How often the log time is sent on an idle stream.
 const KEEPALIVE: Duration = Duration::from_secs(2);
@@ -40,13 +44,25 @@ const KEEPALIVE: Duration = Duration::from_secs(2);
 const CALLS_AT_ONCE: usize = 4096;
 
 /// The streaming service for clients.
+#[derive(Clone)]
 pub(crate) struct Streams {
     groups: Arc<GroupClient>,
+    stats: Arc<Stats>,
+    large: Arc<LargeAnswers>,
+    /// Maximum number of calls in flight per stream and group.
+    calls_max: u32,
+    /// Maximum size of the queued answers of a stream, in bytes.
+    answer_bytes: usize,
 }
 
 impl Streams {
-    pub(crate) fn new(groups: Arc<GroupClient>) -> Streams {
-        Streams { groups }
+    pub(crate) fn new(
+        groups: Arc<GroupClient>,
+        stats: Arc<Stats>,
+        large: Arc<LargeAnswers>,
+        serving: &Serving,
+    ) -> Streams {
+        Streams { groups, stats, large, calls_max: serving.stream_calls, answer_bytes: serving.answer_bytes }
     }
 }
 
@@ -59,23 +75,23 @@ impl Client for Streams {
         request: Request<Streaming<v1::ClientFrame>>,
     ) -> Result<Response<Outgoing>, Status> {
         let context = &self.groups.context;
-        if context.phase() > Phase::Serving {
+        if context.lifecycle.phase() > Phase::Serving {
             return Err(Status::unavailable("the node is stopping"));
         }
         let hello = hello(context).await?;
-        let answers = Arc::new(Answers::new(context.serving.answer_bytes));
+        let answers = Arc::new(Answers::new(self.answer_bytes));
         let is_named = !hello.cluster.is_empty();
         answers.hello(hello, context.log_time());
-        let outgoing = Outgoing::new(answers.clone(), context.clone());
+        let outgoing = Outgoing::new(answers.clone(), self.stats.clone());
         let connection = connection_of(&request);
-        let incoming = Incoming { connection, ..Incoming::new(self.groups.clone(), answers) };
+        let incoming = Incoming { connection, ..Incoming::new(self.clone(), answers) };
         context.env.spawn(read(incoming, request.into_inner(), is_named));
         Ok(Response::new(outgoing))
     }
 }
 
 /// The first message of a stream.
-async fn hello(context: &Context) -> Result<v1::Hello, Status> {
+async fn hello(context: &NodeContext) -> Result<v1::Hello, Status> {
     let status = context.status_or_unavailable().await?;
     let max = |bytes: usize| u32::try_from(bytes).unwrap_or(u32::MAX);
     Ok(v1::Hello {
@@ -91,7 +107,7 @@ async fn hello(context: &Context) -> Result<v1::Hello, Status> {
 async fn read(mut incoming: Incoming, mut frames: Streaming<v1::ClientFrame>, mut is_named: bool) {
     let context = incoming.context.clone();
     let answers = incoming.answers.clone();
-    let closed = context.reached(Phase::Closed);
+    let closed = context.lifecycle.reached(Phase::Closed);
     tokio::pin!(closed);
     let mut keepalive = interval(KEEPALIVE);
     keepalive.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -123,7 +139,10 @@ async fn read(mut incoming: Incoming, mut frames: Streaming<v1::ClientFrame>, mu
 /// The reading half of a stream.
 struct Incoming {
     groups: Arc<GroupClient>,
-    context: Arc<Context>,
+    context: Arc<NodeContext>,
+    stats: Arc<Stats>,
+    large: Arc<LargeAnswers>,
+    calls_max: u32,
     answers: Arc<Answers>,
     connection: Option<Arc<Connection>>,
     /// The calls to each group that the stream has called so far.
@@ -140,8 +159,18 @@ struct GroupCalls {
 }
 
 impl Incoming {
-    fn new(groups: Arc<GroupClient>, answers: Arc<Answers>) -> Incoming {
-        Incoming { context: groups.context.clone(), groups, answers, connection: None, by_group: Vec::new() }
+    fn new(service: Streams, answers: Arc<Answers>) -> Incoming {
+        let Streams { groups, stats, large, calls_max, .. } = service;
+        Incoming {
+            context: groups.context.clone(),
+            groups,
+            stats,
+            large,
+            calls_max,
+            answers,
+            connection: None,
+            by_group: Vec::new(),
+        }
     }
 
     /// The calls to `group`; `None` if this node doesn't know the group.
@@ -153,14 +182,15 @@ impl Incoming {
         // Removed groups are dropped, so the list is never longer than the number of groups in the cluster.
         self.by_group.retain(|calls| table.groups.contains_key(&calls.group) || !calls.calls.is_empty());
         table.groups.get(&group)?;
-        let (context, answers) = (self.context.clone(), self.answers.clone());
-        let connection = self.connection.clone();
+
         let sink = Arc::new_cyclic(|myself| GroupSink {
             myself: myself.clone(),
             group,
-            context,
-            answers,
-            connection,
+            context: self.context.clone(),
+            stats: self.stats.clone(),
+            large: self.large.clone(),
+            answers: self.answers.clone(),
+            connection: self.connection.clone(),
             in_flight: AtomicU32::new(0),
             sample: Mutex::default(),
             sampling: AtomicBool::new(false),
@@ -184,9 +214,9 @@ impl Incoming {
 
     /// Submits the calls of a frame to the node, and refuses those that can't be executed.
     fn on_frame(&mut self, frame: v1::ClientFrame) {
-        count(&self.context.traffic.frames_received, 1);
-        count(&self.context.traffic.calls, frame.calls.len() as u64);
-        let stopping = self.context.phase() > Phase::Serving;
+        count(&self.stats.traffic.frames_received, 1);
+        count(&self.stats.traffic.calls, frame.calls.len() as u64);
+        let stopping = self.context.lifecycle.phase() > Phase::Serving;
         for call in frame.calls {
             let id = call.id;
             let taken = if stopping { Err(Rejected::Stopping) } else { self.take(call) };
@@ -205,7 +235,7 @@ impl Incoming {
         if let Some(group) = self.groups.unreachable(&call) {
             return Err(Rejected::Unreachable(group));
         }
-        let calls_max = self.context.serving.stream_calls;
+        let calls_max = self.calls_max;
         let of = self.calls_to(group).ok_or(Rejected::UnknownGroup)?;
         if of.sink.in_flight.load(Ordering::Relaxed) >= calls_max {
             return Err(Rejected::Busy);
@@ -215,20 +245,20 @@ impl Incoming {
             of.sink.begin_sample(id);
         }
         of.calls.push((group, call, id));
-        about.count(&self.context.loads);
+        about.count(&self.stats.loads);
         Ok(())
     }
 
     fn reject(&self, id: u64, rejected: &Rejected) {
-        count(&self.context.traffic.calls_rejected, 1);
+        count(&self.stats.traffic.calls_rejected, 1);
         if self.answers.rejected(id, refusal_of(rejected)) {
-            count(&self.context.traffic.streams_too_slow, 1);
+            count(&self.stats.traffic.streams_too_slow, 1);
         }
     }
 }
 
 impl GroupCalls {
-    fn submit(&mut self, context: &Context, answers: &Answers) {
+    fn submit(&mut self, context: &NodeContext, answers: &Answers) {
         answers.submitted(self.calls.len());
         context.node.submit(&mut self.calls, &self.as_sink);
         self.calls.clear();
@@ -241,7 +271,9 @@ impl GroupCalls {
 struct GroupSink {
     myself: Weak<GroupSink>,
     group: GroupId,
-    context: Arc<Context>,
+    context: Arc<NodeContext>,
+    stats: Arc<Stats>,
+    large: Arc<LargeAnswers>,
     answers: Arc<Answers>,
     connection: Option<Arc<Connection>>,
     in_flight: AtomicU32,
@@ -262,9 +294,9 @@ impl Sink<Machine> for GroupSink {
         if let CallResult::Reply(machine::Reply::Store(Reply::Txn(reply))) = &result
             && let bytes = bytes_of(reply)
             && bytes > LARGE_BYTES
-            && let wait = self.context.delay_of(Large::Txn, bytes)
+            && let wait = self.large.delay_of(Large::Txn, bytes)
             && !wait.is_zero()
-            && let Some(held) = self.context.backlog.try_hold(bytes, self.connection.clone())
+            && let Some(held) = self.large.backlog.try_hold(bytes, self.connection.clone())
             && let Some(sink) = self.myself.upgrade()
         {
             return self.context.env.spawn(async move {
@@ -283,7 +315,7 @@ impl GroupSink {
         self.context.hear_log_time(log_time);
         let too_slow = match result {
             CallResult::Reply(machine::Reply::Store(reply)) => {
-                self.context.outcomes.count(&reply);
+                self.stats.outcomes.count(&reply);
                 let size = size_of_reply(&reply);
                 self.answers
                     .answer(call, Kind::Reply, size, log_time, |buffer| codec::encode_into(&reply, buffer))
@@ -313,7 +345,7 @@ impl GroupSink {
     /// Counts a stream that was ended because its answers weren't read.
     fn ended_if(&self, too_slow: bool) {
         if too_slow {
-            count(&self.context.traffic.streams_too_slow, 1);
+            count(&self.stats.traffic.streams_too_slow, 1);
         }
     }
 
@@ -333,7 +365,7 @@ impl GroupSink {
         let mut sample = self.sample.lock();
         if let Some((_, began)) = sample.take_if(|(sampled, _)| *sampled == id) {
             self.sampling.store(false, Ordering::Relaxed);
-            self.context.latencies.add(began.elapsed());
+            self.stats.latencies.add(began.elapsed());
         }
     }
 }
@@ -341,9 +373,10 @@ impl GroupSink {
 /// Reserves memory for a large value, reads the value, and answers the call through `sink`.
 async fn read_large(sink: Arc<GroupSink>, call: u64, query: Query, bytes: usize) {
     let (context, group) = (sink.context.clone(), sink.group);
-    let held = context.backlog.hold(COPIES * bytes, sink.connection.clone()).await;
-    sleep(context.delay_of(Large::Value, bytes)).await;
-    let turn = context.backlog.turn().await;
+    let large = &sink.large;
+    let held = large.backlog.hold(COPIES * bytes, sink.connection.clone()).await;
+    sleep(large.delay_of(Large::Value, bytes)).await;
+    let turn = large.backlog.turn().await;
     if sink.answers.has_ended() {
         return;
     }
@@ -414,20 +447,24 @@ mod tests {
     use runtime::api::{Refused, RefusedReason};
 
     use super::*;
+    use crate::config::Config;
     use crate::fake::FakeNode;
+    use crate::parts::Parts;
 
     struct Rig {
         node: Arc<FakeNode>,
-        context: Arc<Context>,
+        context: Arc<NodeContext>,
         answers: Arc<Answers>,
         incoming: Incoming,
     }
 
     fn rig(stream_calls: u32) -> Rig {
         let node = Arc::new(FakeNode::default());
-        let context = FakeNode::context(&node, |config| config.serving.stream_calls = stream_calls);
+        let Parts { context, groups, stats, large, .. } = FakeNode::parts(&node, |_| {});
+        let service =
+            Streams::new(groups, stats, large, &Serving { stream_calls, ..Config::example().serving });
         let answers = Arc::new(Answers::new(1 << 20));
-        let incoming = Incoming::new(GroupClient::new(context.clone()), answers.clone());
+        let incoming = Incoming::new(service, answers.clone());
         Rig { node, context, answers, incoming }
     }
 
@@ -483,7 +520,7 @@ mod tests {
     fn a_draining_node_refuses_new_calls_and_answers_old_ones() {
         let mut rig = rig(10);
         rig.incoming.on_frame(v1::ClientFrame { calls: vec![call(1, 1, 0)] });
-        rig.context.enter(Phase::Draining);
+        rig.context.lifecycle.enter(Phase::Draining);
         rig.incoming.on_frame(v1::ClientFrame { calls: vec![call(2, 1, 0)] });
         rig.node.answer_all(|| CallResult::Reply(machine::Reply::Store(Reply::Acked)));
         assert_eq!(answered(&rig.answers), [(2, v1::Code::Stopping as i32), (1, 0)]);

@@ -24,23 +24,24 @@ use wire::v1;
 use wire::v1::kv_server::Kv;
 
 use crate::clients::admission::{admit_query, admit_write, consistency};
-use crate::clients::backlog::{BacklogPermit, Large};
 use crate::clients::feeds::Feeds;
 use crate::clients::forward::{Destination, Effort, Forwarder, GroupAnswer};
-use crate::clients::large::{bytes_of, connection_of, fetch, room, with_room};
+use crate::clients::large::{LargeAnswers, bytes_of, connection_of, with_room};
 use crate::clients::page::{Merge, fit_page, scan_response};
-use crate::clients::refusal::{
-    Rejected, refusal_of, status, status_invalid, status_of, status_of_reply, status_of_session,
-};
+use crate::clients::rate_limit::Large;
+use crate::clients::reply_status::{status_of_reply, status_of_session};
 use crate::clients::sessions::{
     LENT_FOR, Lender, Lent, PendingRequest, Sessions, other_stamps, random_client, stamp,
 };
 use crate::clients::unary_txn::{TxnOptions, response_of, txn_of};
 use crate::clients::watch::{self, Responses};
-use crate::context::{Context, Phase};
-use crate::groups::client::GroupClient;
-use crate::ops::counters::count;
+use crate::lifecycle::Phase;
+use crate::node::context::NodeContext;
+use crate::ports::backlog::BacklogPermit;
 use crate::ports::connections::Connection;
+use crate::refusal::{Rejected, refusal_of, status, status_invalid, status_of};
+use crate::stats::Stats;
+use crate::stats::counters::count;
 
 /// First and longest pause of a transaction after a conflict. The pause about doubles each time.
 const PAUSE_MIN: Duration = Duration::from_millis(2);
@@ -54,7 +55,9 @@ const CALLS_MAX: usize = 4096;
 
 /// The unary service.
 pub(crate) struct Unary {
-    context: Arc<Context>,
+    context: Arc<NodeContext>,
+    stats: Arc<Stats>,
+    large: Arc<LargeAnswers>,
     forwarder: Forwarder,
     sessions: Sessions,
     lender: Lender,
@@ -63,12 +66,17 @@ pub(crate) struct Unary {
 }
 
 impl Unary {
-    pub(crate) fn new(groups: Arc<GroupClient>, feeds: Arc<Feeds>) -> Unary {
-        let context = groups.context.clone();
+    pub(crate) fn new(
+        forwarder: Forwarder,
+        feeds: Arc<Feeds>,
+        stats: Arc<Stats>,
+        large: Arc<LargeAnswers>,
+    ) -> Unary {
+        let context = feeds.context.clone();
         let sessions = Sessions::new(SHARDS_MAX, context.env.rng());
-        let forwarder = Forwarder::new(groups);
+
         let (lender, room) = (Lender::default(), Semaphore::new(CALLS_MAX));
-        Unary { context, forwarder, sessions, lender, room, feeds }
+        Unary { context, stats, large, forwarder, sessions, lender, room, feeds }
     }
 
     fn rejected(&self, rejected: &Rejected) -> Status {
@@ -77,8 +85,8 @@ impl Unary {
 
     /// Admits a call with these headers.
     fn enter(&self, headers: &MetadataMap) -> Result<(SemaphorePermit<'_>, Effort), Status> {
-        count(&self.context.traffic.unary_calls, 1);
-        if self.context.phase() > Phase::Serving {
+        count(&self.stats.traffic.unary_calls, 1);
+        if self.context.lifecycle.phase() > Phase::Serving {
             return Err(self.rejected(&Rejected::Stopping));
         }
         let place = self.room.try_acquire().map_err(|_| self.rejected(&Rejected::Busy))?;
@@ -98,7 +106,7 @@ impl Unary {
         let admitted =
             consistency(consistency_number).and_then(|consistency| admit_query(shards, query, consistency));
         let admitted = admitted.map_err(|rejected| self.rejected(&rejected))?;
-        admitted.about.count(&self.context.loads);
+        admitted.about.count(&self.stats.loads);
         let mut held = None;
         let (answer, held) = loop {
             match self.forwarder.ask(to, &admitted.call, effort).await? {
@@ -111,17 +119,17 @@ impl Unary {
                     if bytes <= LARGE_BYTES {
                         break (answer, None);
                     }
-                    held = held.or_else(|| self.context.backlog.try_hold(bytes, connection.clone()));
+                    held = held.or_else(|| self.large.backlog.try_hold(bytes, connection.clone()));
                     if held.is_some() {
                         break (answer, held);
                     }
                     // The value isn't kept while this call waits for memory. It is read again afterwards.
                     drop(answer);
-                    held = Some(room(&self.context, bytes, connection.clone()).await?);
+                    held = Some(self.large.room(bytes, connection.clone()).await?);
                 }
                 GroupAnswer::Large { group, query, bytes } => {
                     drop(held.take());
-                    let (answer, held) = fetch(&self.context, group, (query, bytes), connection).await?;
+                    let (answer, held) = self.large.fetch(group, (query, bytes), connection).await?;
                     let Some(CallResult::Found(machine::Answer::Store(answer))) = answer else {
                         return Err(mismatched());
                     };
@@ -238,7 +246,7 @@ impl Unary {
         let is_txn = matches!(request.op, Op::Txn(_));
         let admitted = admit_write(self.context.directory.shards(), Bytes::from(codec::encode(request)));
         let admitted = admitted.map_err(|rejected| self.rejected(&rejected))?;
-        admitted.about.count(&self.context.loads);
+        admitted.about.count(&self.stats.loads);
         let mut pause = PAUSE_MIN;
         loop {
             let GroupAnswer::Reply(reply) =
@@ -246,7 +254,7 @@ impl Unary {
             else {
                 return Err(mismatched());
             };
-            self.context.outcomes.count(&reply);
+            self.stats.outcomes.count(&reply);
             let waits = matches!(&reply, Reply::Refused(refusal) if is_txn && gives_way(refusal));
             if !waits || effort.is_over_after(pause) {
                 return Ok(reply);
@@ -532,18 +540,18 @@ impl Kv for Unary {
         if bytes <= LARGE_BYTES {
             return Ok(Response::new(respond(reply)));
         }
-        let wait = self.context.delay_of(Large::Txn, bytes);
-        if let Some(held) = self.context.backlog.try_hold(bytes, connection.clone()) {
+        let wait = self.large.delay_of(Large::Txn, bytes);
+        if let Some(held) = self.large.backlog.try_hold(bytes, connection.clone()) {
             sleep(wait).await;
             return Ok(with_room(respond(reply), Some(held)));
         }
         let held = match again {
             // The transaction was executed, and its caller must get the reply even if there is no memory for
             // it.
-            None => room(&self.context, bytes, connection).await.ok(),
+            None => self.large.room(bytes, connection).await.ok(),
             Some(txn) => {
                 reply.results = Vec::new();
-                let held = room(&self.context, bytes, connection).await?;
+                let held = self.large.room(bytes, connection).await?;
                 reply = self.run(&headers, txn, session).await?;
                 Some(held)
             }
@@ -554,7 +562,7 @@ impl Kv for Unary {
     /// Returns a page in key order over all groups. Only the last page may end with the empty key, which
     /// `after` can't express.
     async fn scan(&self, request: Request<v1::ScanRequest>) -> Result<Response<v1::ScanResponse>, Status> {
-        let held = room(&self.context, SCAN_BYTES_MAX, connection_of(&request)).await?;
+        let held = self.large.room(SCAN_BYTES_MAX, connection_of(&request)).await?;
         let (_place, mut effort) = self.enter(request.metadata())?;
         let scan = request.into_inner();
         let limit = if scan.limit == 0 { SCAN_PAIRS_MAX } else { scan.limit.min(SCAN_PAIRS_MAX) };
@@ -572,11 +580,11 @@ impl Kv for Unary {
     type WatchStream = Responses;
 
     async fn watch(&self, request: Request<v1::WatchRequest>) -> Result<Response<Responses>, Status> {
-        count(&self.context.traffic.unary_calls, 1);
-        if self.context.phase() > Phase::Serving {
+        count(&self.stats.traffic.unary_calls, 1);
+        if self.context.lifecycle.phase() > Phase::Serving {
             return Err(self.rejected(&Rejected::Stopping));
         }
-        watch::begin(&self.feeds, request).map(Response::new)
+        watch::begin(&self.feeds, &self.large.backlog, request).map(Response::new)
     }
 
     async fn borrow_session(

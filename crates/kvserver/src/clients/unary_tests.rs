@@ -1,11 +1,10 @@
 //! Tests the requests, answers and refusals of the unary service.
 
-use kvstore::machine::{self, Machine};
+use kvstore::machine::Machine;
 use kvstore::query::ShardPage;
-use kvstore::txn::TxnReply;
 use parking_lot::Mutex;
 use paxos::ids::{GroupId, NodeId};
-use runtime::api::{Call, CallResult, Refused, RefusedReason};
+use runtime::api::{Call, Refused, RefusedReason};
 
 use super::*;
 use crate::config::Config;
@@ -17,8 +16,7 @@ fn service(respond: impl Fn(&Numbered) -> CallResult<Machine> + Send + 'static) 
     *node.respond.lock() = Some(Box::new(respond));
     // No other node can be reached.
     let alone = |config: &mut Config| config.nodes.iter_mut().for_each(|node| node.peer = String::new());
-    let groups = GroupClient::new(FakeNode::context(&node, alone));
-    Unary::new(groups.clone(), Feeds::new(groups))
+    FakeNode::parts(&node, alone).unary()
 }
 
 fn replied(reply: Reply) -> CallResult<Machine> {
@@ -274,7 +272,7 @@ fn a_scan_merges_the_groups() {
 #[test]
 fn a_stopping_process_takes_no_call() {
     let kv = service(|_| panic!("reached the node"));
-    kv.context.enter(Phase::Draining);
+    kv.context.lifecycle.enter(Phase::Draining);
     let status = run(kv.put(put(None))).unwrap_err();
     assert_eq!(status.code(), Code::Unavailable);
     assert_eq!(status.metadata().get("synod-code").unwrap(), "STOPPING");

@@ -9,7 +9,7 @@ use wire::v1::txn_compare::Condition as WireCondition;
 use wire::v1::txn_op::Op as WireOp;
 use wire::v1::txn_result::Result as WireResult;
 
-use crate::clients::refusal::status_invalid;
+use crate::refusal::status_invalid;
 
 /// The options of a request that its response confirms.
 #[derive(Clone, Copy, Debug, Default)]

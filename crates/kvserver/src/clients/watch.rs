@@ -33,12 +33,13 @@ use tonic::{Code, Request, Status};
 use wire::codec::size::message_bytes;
 use wire::v1;
 
-use crate::clients::backlog::BacklogPermit;
 use crate::clients::feeds::{Feeds, Found, STUCK, Subscription, WATCHERS_MAX};
 use crate::clients::large::connection_of;
-use crate::clients::refusal::{Rejected, refusal, refusal_of, status, status_invalid, status_of};
-use crate::context::{Context, Phase, cluster_bytes};
+use crate::lifecycle::Phase;
+use crate::node::context::cluster_bytes;
+use crate::ports::backlog::{Backlog, BacklogPermit};
 use crate::ports::connections::Connection;
+use crate::refusal::{Rejected, refusal, refusal_of, status, status_invalid, status_of};
 use outbox::{Outbox, limit_of};
 use positions::{Locator, Positions};
 
@@ -67,7 +68,11 @@ enum Start {
 }
 
 /// Begins a watch.
-pub(crate) fn begin(feeds: &Arc<Feeds>, request: Request<v1::WatchRequest>) -> Result<Responses, Status> {
+pub(crate) fn begin(
+    feeds: &Arc<Feeds>,
+    backlog: &Arc<Backlog>,
+    request: Request<v1::WatchRequest>,
+) -> Result<Responses, Status> {
     let (connection, limit) = (connection_of(&request), limit_of(request.get_ref(), request.metadata()));
     let v1::WatchRequest { keys, cursor, with_state, previous, max_response_bytes } = request.into_inner();
     let keys = keys_of(keys)?;
@@ -94,7 +99,7 @@ pub(crate) fn begin(feeds: &Arc<Feeds>, request: Request<v1::WatchRequest>) -> R
         status_of(&refusal(v1::Code::Busy, &message, v1::Outcome::NotExecuted))
     })?;
     let watcher = Watcher {
-        context: context.clone(),
+        backlog: backlog.clone(),
         connection,
         subscription,
         cluster,
@@ -142,10 +147,10 @@ async fn run(
     outbox: Outbox,
     responses: mpsc::Sender<Result<v1::WatchResponse, Status>>,
 ) {
-    let context = watcher.context.clone();
+    let context = watcher.subscription.feeds.context.clone();
     let end = tokio::select! {
         biased;
-        () = context.reached(Phase::Draining) => status_of(&refusal_of(&Rejected::Stopping)),
+        () = context.lifecycle.reached(Phase::Draining) => status_of(&refusal_of(&Rejected::Stopping)),
         () = responses.closed() => return,
         end = watcher.follow(start, outbox, &responses) => end,
     };
@@ -182,7 +187,7 @@ async fn resync_is_due(
 
 /// The watch of a client.
 struct Watcher {
-    context: Arc<Context>,
+    backlog: Arc<Backlog>,
     connection: Option<Arc<Connection>>,
     subscription: Subscription,
     cluster: u128,
@@ -230,7 +235,7 @@ impl Watcher {
                 };
                 let bytes: usize = events.iter().map(message_bytes).sum();
                 if bytes > LARGE_BYTES {
-                    held = Some(self.context.backlog.hold(bytes, self.connection.clone()).await);
+                    held = Some(self.backlog.hold(bytes, self.connection.clone()).await);
                 }
                 // A removed node ends the watch only after a response that names the remaining nodes.
                 membership = self.subscription.feeds.check_membership();

@@ -17,9 +17,9 @@ use runtime::api::{Call, CallResult, ReadConsistency};
 use tokio_stream::StreamExt;
 
 use super::*;
-use crate::cluster::directory::{NodeEntry, Table};
 use crate::fake::{CLUSTER, FakeNode};
-use crate::groups::client::GroupClient;
+use crate::node::directory::{NodeEntry, Table};
+use crate::parts::Parts;
 
 const SHARDS: u16 = 256;
 
@@ -28,6 +28,7 @@ struct World {
     node: Arc<FakeNode>,
     stores: Arc<Mutex<BTreeMap<GroupId, Store>>>,
     feeds: Arc<Feeds>,
+    backlog: Arc<Backlog>,
     sequence: u64,
 }
 
@@ -60,11 +61,11 @@ impl World {
             }
         }));
         // The third node runs an older release.
-        let context = FakeNode::context(&node, |config| config.nodes.truncate(2));
+        let Parts { context, feeds, large, .. } = FakeNode::parts(&node, |config| config.nodes.truncate(2));
         *node.leader.lock() = Some(context.directory.node);
-        let feeds = Feeds::new(GroupClient::new(context));
+
         tokio::spawn(feeds.clone().run());
-        World { node, stores, feeds, sequence: 0 }
+        World { node, stores, feeds, backlog: large.backlog.clone(), sequence: 0 }
     }
 
     fn write(&mut self, op: Op) {
@@ -82,7 +83,7 @@ impl World {
     }
 
     async fn watch(&self, request: v1::WatchRequest) -> Responses {
-        begin(&self.feeds, tonic::Request::new(request)).unwrap()
+        begin(&self.feeds, &self.backlog, tonic::Request::new(request)).unwrap()
     }
 }
 
@@ -181,7 +182,10 @@ async fn a_watch_goes_on_from_its_cursor() {
         assert_eq!(next(&mut responses).await.events[0].kind(), v1::WatchKind::Resync);
     }
     let wrong = v1::WatchRequest { cursor: "w1".into(), ..prefix("") };
-    assert_eq!(begin(&world.feeds, tonic::Request::new(wrong)).err().unwrap().code(), Code::InvalidArgument);
+    assert_eq!(
+        begin(&world.feeds, &world.backlog, tonic::Request::new(wrong)).err().unwrap().code(),
+        Code::InvalidArgument
+    );
 }
 
 /// The keys change between all pages.
@@ -273,7 +277,7 @@ async fn the_cursor_of_other_keys_is_refused() {
     let world = World::new();
     let cursor = next(&mut world.watch(prefix("orders/")).await).await.cursor;
     let other = tonic::Request::new(v1::WatchRequest { cursor, ..prefix("mails/") });
-    assert_eq!(begin(&world.feeds, other).err().unwrap().code(), Code::InvalidArgument);
+    assert_eq!(begin(&world.feeds, &world.backlog, other).err().unwrap().code(), Code::InvalidArgument);
 }
 
 #[tokio::test]
@@ -319,7 +323,7 @@ async fn one_watch_too_many_is_refused_with_the_limit() {
     let subscribe =
         |n: usize| world.feeds.subscribe(WatchedKeys::Key(n.to_string().into()), false, &BTreeMap::new());
     let _all: Vec<Subscription> = (0..WATCHERS_MAX).map(|n| subscribe(n).unwrap()).collect();
-    let refused = begin(&world.feeds, tonic::Request::new(prefix(""))).err().unwrap();
+    let refused = begin(&world.feeds, &world.backlog, tonic::Request::new(prefix(""))).err().unwrap();
     assert!(refused.code() == Code::Unavailable && refused.message().contains("16384 watches"), "{refused}");
 }
 
@@ -372,5 +376,8 @@ async fn a_removed_node_names_the_other_nodes_and_ends_its_watches() {
     directory.replace(table);
     assert_eq!(next(&mut responses).await.nodes, ["127.0.0.1:7102"]);
     assert_eq!(responses.next().await.unwrap().unwrap_err().code(), Code::Unavailable);
-    assert_eq!(begin(&world.feeds, tonic::Request::new(prefix(""))).err().unwrap().code(), Code::Unavailable);
+    assert_eq!(
+        begin(&world.feeds, &world.backlog, tonic::Request::new(prefix(""))).err().unwrap().code(),
+        Code::Unavailable
+    );
 }

@@ -16,9 +16,10 @@ use shardmaster::rebalance::{Health, Plan, ShardLoad, plan};
 use tokio::time::Instant;
 use wire::v1;
 
-use crate::context::{Context, Phase};
-use crate::groups::answer::{is_serving, phase_of};
 use crate::groups::client::GroupClient;
+use crate::lifecycle::Phase;
+use crate::load::{is_serving, phase_of};
+use crate::node::context::NodeContext;
 
 /// How often the node that leads the shardmaster collects loads.
 const GATHER: Duration = Duration::from_secs(1);
@@ -29,7 +30,7 @@ pub(super) const LAG_SLOTS: u64 = 2_000;
 
 /// Collects loads, and rebalances on the node that leads the shardmaster.
 pub(crate) struct Balancer {
-    context: Arc<Context>,
+    context: Arc<NodeContext>,
     groups: Arc<GroupClient>,
     started: Instant,
     state: Mutex<State>,
@@ -68,7 +69,7 @@ impl Balancer {
 
     /// Rebalances until the process stops.
     pub(crate) async fn run(self: Arc<Balancer>) {
-        while self.context.phase() == Phase::Serving {
+        while self.context.lifecycle.phase() == Phase::Serving {
             tokio::time::sleep(GATHER).await;
             if self.context.leader_of(SHARDMASTER) != Some(self.context.directory.node) {
                 continue;

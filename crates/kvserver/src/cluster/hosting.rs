@@ -20,10 +20,11 @@ use shardmaster::members::GroupMembers;
 use shardmaster::query::{Answer, Query, RoutingTable};
 use tokio::time::{Instant, timeout};
 
-use crate::cluster::directory::{AllMembers, GroupEntry, NodeEntry, Table};
-use crate::context::{Context, Phase};
 use crate::groups::client::GroupClient;
 use crate::groups::members::LeaderReport;
+use crate::lifecycle::Phase;
+use crate::node::context::NodeContext;
+use crate::node::directory::{AllMembers, GroupEntry, NodeEntry, Table};
 
 /// Minimum time between two reads of the shardmaster's state from the local replica.
 const LOOK: Duration = Duration::from_millis(20);
@@ -37,7 +38,7 @@ const REGISTER: Duration = Duration::from_millis(500);
 
 /// Makes this node follow the shardmaster.
 pub(crate) struct GroupHosting {
-    context: Arc<Context>,
+    context: Arc<NodeContext>,
     groups: Arc<GroupClient>,
     handle: Handle<Machine>,
     /// Addresses at which other nodes and clients reach this node.
@@ -69,7 +70,7 @@ impl GroupHosting {
     /// Follows the shardmaster until the process stops.
     pub(crate) async fn run(mut self) {
         let mut news = self.context.node.news();
-        while self.context.phase() == Phase::Serving {
+        while self.context.lifecycle.phase() == Phase::Serving {
             let here = self.follows_master();
             if !here {
                 tokio::time::sleep(ASK).await;

@@ -12,7 +12,7 @@ use shardmaster::refusal::group_name;
 use tonic::{Code, Status};
 use wire::v1;
 
-use crate::clients::refusal::status;
+use crate::refusal::status;
 
 /// A request to change members.
 pub(super) enum MemberRequest {

@@ -17,9 +17,10 @@ use shardmaster::query::{Answer, Query};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::context::{Context, Phase};
 use crate::groups::client::GroupClient;
 use crate::groups::members::{LeaderReport, Unchanged};
+use crate::lifecycle::Phase;
+use crate::node::context::NodeContext;
 
 /// How often the node that leads the shardmaster looks for changes.
 const LOOK: Duration = Duration::from_millis(500);
@@ -30,7 +31,7 @@ const LOAD_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Carries out changes of members, while this node leads the shardmaster.
 pub(crate) struct MemberChanges {
-    context: Arc<Context>,
+    context: Arc<NodeContext>,
     groups: Arc<GroupClient>,
 }
 
@@ -41,7 +42,7 @@ impl MemberChanges {
 
     /// Carries out changes until the process stops.
     pub(crate) async fn run(self: Arc<MemberChanges>) {
-        while self.context.phase() == Phase::Serving {
+        while self.context.lifecycle.phase() == Phase::Serving {
             let leads = self.context.leader_of(SHARDMASTER) == Some(self.context.directory.node);
             let unsettled = if leads { self.unsettled().await } else { Vec::new() };
             if unsettled.is_empty() {

@@ -8,9 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvstore::machine;
 use paxos::ids::{Incarnation, NodeId};
-use paxos::quorum::NodeSet;
 use paxos::rsm::formats::Formats;
 use shardmaster::command::{Command, Reply};
 use shardmaster::ids::SHARDMASTER;
@@ -22,8 +20,10 @@ use wire::v1;
 
 use crate::cluster::balance::Balancer;
 use crate::config::Config;
-use crate::context::{Context, Phase};
 use crate::groups::client::GroupClient;
+use crate::lifecycle::Phase;
+use crate::load::pending_changes::{PendingChanges, PendingPlan};
+use crate::node::context::NodeContext;
 
 /// How often the node that leads the shardmaster looks at all nodes.
 const LOOK: Duration = Duration::from_secs(2);
@@ -34,35 +34,41 @@ const LOAD_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Replaces lost nodes and spreads replicas, while this node leads the shardmaster.
 pub(crate) struct ReplicaPlacer {
-    context: Arc<Context>,
+    context: Arc<NodeContext>,
     groups: Arc<GroupClient>,
     balancer: Arc<Balancer>,
     policy: Policy,
+    pending: Arc<PendingChanges>,
     /// The previous look of this leader.
     last: Option<(Instant, Cluster)>,
 }
 
 impl ReplicaPlacer {
-    pub(crate) fn new(groups: Arc<GroupClient>, balancer: Arc<Balancer>, config: &Config) -> ReplicaPlacer {
+    pub(crate) fn new(
+        groups: Arc<GroupClient>,
+        balancer: Arc<Balancer>,
+        pending: Arc<PendingChanges>,
+        config: &Config,
+    ) -> ReplicaPlacer {
         let time = |us: u64| (us > 0).then(|| Duration::from_micros(us));
         let policy = Policy {
             replace_after: time(config.replace_after_us),
             spread_after: time(config.spread_after_us),
         };
-        ReplicaPlacer { context: groups.context.clone(), groups, balancer, policy, last: None }
+        ReplicaPlacer { context: groups.context.clone(), groups, balancer, policy, pending, last: None }
     }
 
     /// Places replicas until the process stops.
     pub(crate) async fn run(mut self) {
-        while self.context.phase() == Phase::Serving {
+        while self.context.lifecycle.phase() == Phase::Serving {
             sleep(LOOK).await;
-            let notes = self.round().await;
-            *self.context.placement_notes.lock() = notes;
+            let plan = self.round().await;
+            self.pending.set(plan);
         }
     }
 
     /// Makes one change if one is due. Returns the plan if a part of it has to wait.
-    async fn round(&mut self) -> Option<WaitingPlan> {
+    async fn round(&mut self) -> Option<PendingPlan> {
         // A leader prepares again after each change of its members, so only another leader ends the count.
         match self.context.leader_of(SHARDMASTER) {
             Some(leader) if leader == self.context.directory.node => {}
@@ -88,7 +94,7 @@ impl ReplicaPlacer {
                 Err(reason) => failure = Some(reason),
             }
         }
-        (!waiting.is_empty() || failure.is_some()).then_some(WaitingPlan {
+        (!waiting.is_empty() || failure.is_some()).then_some(PendingPlan {
             cluster,
             policy: self.policy,
             failure,
@@ -107,40 +113,6 @@ impl ReplicaPlacer {
     }
 }
 
-/// The input of a plan of which a part has to wait.
-#[derive(Clone)]
-pub(crate) struct WaitingPlan {
-    cluster: Cluster,
-    policy: Policy,
-    /// Why the change that was due couldn't be submitted.
-    failure: Option<String>,
-}
-
-/// What the placement of replicas waits for, for operators. The plan is made again with the present members and the
-/// nodes that this one `hears`: since the last look, an operator may have replaced or restarted a node.
-pub(crate) async fn notes(context: &Context, hears: &NodeSet) -> Vec<String> {
-    let waiting = context.placement_notes.lock().clone();
-    let Some(WaitingPlan { mut cluster, policy, failure }) = waiting else { return Vec::new() };
-    let layout = context.read(SHARDMASTER, machine::Query::Master(Query::Layout)).await;
-    let Some(machine::Answer::Master(Answer::Layout(layout))) = layout else { return Vec::new() };
-    for (id, node) in &mut cluster.nodes {
-        node.is_drained = layout.drained.contains(id);
-        node.silent_for.take_if(|_| hears.contains(*id));
-    }
-    cluster.groups.retain_mut(|group| {
-        let Some(members) = layout.staying().find(|members| members.at.group == group.id) else {
-            return false;
-        };
-        group.desired = members.desired.iter().map(|member| member.node).collect();
-        group.is_settled = members.is_settled();
-        group.is_pinned = layout.pinned.contains(&group.id);
-        true
-    });
-    let Plan { change, waiting } = cluster.plan(&policy);
-    let failed = change.zip(failure).map(|(change, reason)| format!("{change}, but not yet: {reason}"));
-    waiting.iter().map(ToString::to_string).chain(failed).collect()
-}
-
 /// A node that doesn't answer is still in its last known zone.
 fn keep_zones(cluster: &mut Cluster, before: &Cluster) {
     for (id, node) in cluster.nodes.iter_mut().filter(|(_, node)| !node.is_up) {
@@ -151,7 +123,7 @@ fn keep_zones(cluster: &mut Cluster, before: &Cluster) {
 }
 
 /// Asks all nodes how they are. All times in the result are zero.
-pub(super) async fn survey(context: &Context, balancer: &Balancer, layout: &Layout) -> Cluster {
+pub(super) async fn survey(context: &NodeContext, balancer: &Balancer, layout: &Layout) -> Cluster {
     let mut loads: BTreeMap<NodeId, v1::LoadResponse> =
         balancer.gather_within(LOAD_TIMEOUT).await.loads.into_iter().collect();
     loads.retain(|node, load| {

@@ -19,12 +19,12 @@ use wire::codec::size::{RESPONSE_BYTES, fitting};
 use wire::v1;
 use wire::v1::shardmaster_server::Shardmaster;
 
-use crate::clients::refusal::{old_release, status, status_of};
 use crate::cluster::balance::{Balancer, change_of};
 use crate::cluster::member_requests::MemberRequest;
 use crate::cluster::members::progress;
 use crate::cluster::placement::survey;
 use crate::groups::client::{GroupClient, GroupClientError};
+use crate::refusal::{old_release, status, status_of};
 
 /// How long to look for the shardmaster's leader.
 const PATIENCE: Duration = Duration::from_secs(4);

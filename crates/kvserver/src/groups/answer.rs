@@ -1,89 +1,106 @@
 //! Answers calls between groups with the replicas on this node. The calls may come from other nodes or from
 //! this one.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use kvstore::entry::{GroupCommand, GroupRequest};
-use kvstore::handoff::{CopyPhase, CopyStatus};
 use kvstore::machine::{self, Machine};
-use kvstore::query::{Answer, Query};
+use kvstore::query::Query;
 use kvstore::txn::TxnCommand;
 use paxos::ids::{Generation, GroupId, NodeId};
 use paxos::rsm::formats::Formats;
-use runtime::api::{Call, CallResult, Health, ReadConsistency, WriteFlags};
+use runtime::api::{Call, CallResult, ReadConsistency, WriteFlags};
 use shardmaster::ids::SHARDMASTER;
-use tokio::time::Instant;
 use wire::v1;
 use wire::v1::group_answer::Result as Answered;
 use wire::v1::group_call::Kind;
 
-use crate::clients::refusal::{Rejected, refusal, refusal_of};
-use crate::cluster::placement;
-use crate::context::{Context, Phase};
+use crate::groups::failpoints::{Crash, Point};
 use crate::groups::votes::Granted;
-use crate::ops::counters::ShardCalls;
-use crate::ops::failpoints::Point;
+use crate::lifecycle::Phase;
+use crate::node::context::NodeContext;
+use crate::refusal::{Rejected, refusal, refusal_of};
+use crate::stats::Stats;
 
-/// Answers a call if this node leads the group.
-pub(crate) async fn answer(context: &Context, call: v1::GroupCall) -> v1::GroupAnswer {
-    let is_master = call.group == SHARDMASTER.0;
-    answered(match admit(context, call) {
-        Ok((group, call)) => answered_by(context, context.ask(group, call).await),
-        Err(Rejected::UnknownGroup) if is_master => Answered::Refusal(context.directory.master_elsewhere()),
-        Err(rejected) => Answered::Refusal(refusal_of(&rejected)),
-    })
+/// Answers the calls of groups.
+#[derive(Clone)]
+pub(crate) struct Responder {
+    pub(crate) context: Arc<NodeContext>,
+    pub(crate) stats: Arc<Stats>,
+    pub(crate) crash: Arc<Crash>,
 }
 
-/// Answers the requests of another group, each separately and in order.
-pub(crate) async fn answer_all(context: &Context, calls: v1::GroupCalls) -> Vec<v1::GroupAnswer> {
-    let group = GroupId(calls.group);
-    // The shardmaster's log has no entries of this kind.
-    let is_here = match group {
-        SHARDMASTER => Err(Rejected::UnknownGroup),
-        group => check_group(context, group, Generation(calls.generation)),
-    };
-    let (mut admitted, mut logged, mut attempts) = (Vec::new(), Vec::new(), Vec::new());
-    let mut take = |request: Bytes| -> Result<(), Rejected> {
-        is_here.clone()?;
-        let decoded = GroupRequest::decode(&request);
-        let decoded = decoded.map_err(|_| Rejected::Invalid("not a request between groups"))?;
-        let mut prepares = None;
-        if let GroupCommand::Txn(command) = &decoded.command {
-            context.crash.reached(Point::received(command));
-            logged.push(Point::logged(command));
-            if let TxnCommand::Prepare { attempt, shard, .. } = command {
-                context.loads.count(*shard, true);
-                prepares = Some(*attempt);
+impl Responder {
+    /// Answers a call if this node leads the group.
+    pub(crate) async fn answer(&self, call: v1::GroupCall) -> v1::GroupAnswer {
+        let context = &*self.context;
+        let is_master = call.group == SHARDMASTER.0;
+        answered(match admit(context, call) {
+            Ok((group, call)) => answered_by(context, context.ask(group, call).await),
+            Err(Rejected::UnknownGroup) if is_master => {
+                Answered::Refusal(context.directory.master_elsewhere())
             }
-        }
-        attempts.push(prepares);
-        let flags = WriteFlags { formats: decoded.formats(), ..WriteFlags::default() };
-        admitted.push((group, Call::Write { id: decoded.id(), request, sent_at: 0, flags }));
-        Ok(())
-    };
-    let results: Vec<Result<(), Rejected>> = calls.writes.into_iter().map(&mut take).collect();
-    let replies = context.node.ask_all(admitted).await.unwrap_or_default();
-    logged.into_iter().for_each(|point| context.crash.reached(point));
-    let mut granted = Granted::default();
-    let mut replies = attempts.into_iter().zip(replies).map(|(attempt, reply)| granted.weigh(attempt, reply));
-    let answer = |result| match result {
-        Ok(()) => answered_by(context, replies.next()),
-        Err(rejected) => Answered::Refusal(refusal_of(&rejected)),
-    };
-    results.into_iter().map(answer).map(answered).collect()
+            Err(rejected) => Answered::Refusal(refusal_of(&rejected)),
+        })
+    }
+
+    /// Answers the requests of another group, each separately and in order.
+    pub(crate) async fn answer_all(&self, calls: v1::GroupCalls) -> Vec<v1::GroupAnswer> {
+        let context = &*self.context;
+        let group = GroupId(calls.group);
+        // The shardmaster's log has no entries of this kind.
+        let is_here = match group {
+            SHARDMASTER => Err(Rejected::UnknownGroup),
+            group => check_group(context, group, Generation(calls.generation)),
+        };
+        let (mut admitted, mut logged, mut attempts) = (Vec::new(), Vec::new(), Vec::new());
+        let mut take = |request: Bytes| -> Result<(), Rejected> {
+            is_here.clone()?;
+            let decoded = GroupRequest::decode(&request);
+            let decoded = decoded.map_err(|_| Rejected::Invalid("not a request between groups"))?;
+            let mut prepares = None;
+            if let GroupCommand::Txn(command) = &decoded.command {
+                self.crash.reached(Point::received(command));
+                logged.push(Point::logged(command));
+                if let TxnCommand::Prepare { attempt, shard, .. } = command {
+                    self.stats.loads.count(*shard, true);
+                    prepares = Some(*attempt);
+                }
+            }
+            attempts.push(prepares);
+            let flags = WriteFlags { formats: decoded.formats(), ..WriteFlags::default() };
+            admitted.push((group, Call::Write { id: decoded.id(), request, sent_at: 0, flags }));
+            Ok(())
+        };
+        let results: Vec<Result<(), Rejected>> = calls.writes.into_iter().map(&mut take).collect();
+        let replies = context.node.ask_all(admitted).await.unwrap_or_default();
+        logged.into_iter().for_each(|point| self.crash.reached(point));
+        let mut granted = Granted::default();
+        let mut replies =
+            attempts.into_iter().zip(replies).map(|(attempt, reply)| granted.weigh(attempt, reply));
+        let answer = |result| match result {
+            Ok(()) => answered_by(context, replies.next()),
+            Err(rejected) => Answered::Refusal(refusal_of(&rejected)),
+        };
+        results.into_iter().map(answer).map(answered).collect()
+    }
 }
 
 /// Checks that this node hosts this generation of the group, and that it accepts calls.
-pub(crate) fn check_group(context: &Context, group: GroupId, generation: Generation) -> Result<(), Rejected> {
-    if context.phase() > Phase::Serving {
+pub(crate) fn check_group(
+    context: &NodeContext,
+    group: GroupId,
+    generation: Generation,
+) -> Result<(), Rejected> {
+    if context.lifecycle.phase() > Phase::Serving {
         return Err(Rejected::Stopping);
     }
     let is_here = context.node.generation(group) == Some(generation);
     is_here.then_some(()).ok_or(Rejected::UnknownGroup)
 }
 
-fn admit(context: &Context, call: v1::GroupCall) -> Result<(GroupId, Call<Machine>), Rejected> {
+fn admit(context: &NodeContext, call: v1::GroupCall) -> Result<(GroupId, Call<Machine>), Rejected> {
     let group = GroupId(call.group);
     check_group(context, group, Generation(call.generation))?;
     let call = match call.kind {
@@ -130,7 +147,7 @@ fn answered(result: Answered) -> v1::GroupAnswer {
 }
 
 /// Encodes a result for the caller. `None` means that the node stopped first.
-pub(crate) fn answered_by(context: &Context, result: Option<CallResult<Machine>>) -> Answered {
+pub(crate) fn answered_by(context: &NodeContext, result: Option<CallResult<Machine>>) -> Answered {
     match result {
         Some(CallResult::Reply(reply)) => Answered::Reply(Bytes::from(reply.encode())),
         Some(CallResult::Found(answer)) => Answered::Found(Bytes::from(answer.encode())),
@@ -142,76 +159,9 @@ pub(crate) fn answered_by(context: &Context, result: Option<CallResult<Machine>>
     }
 }
 
-/// Returns the load of this node, and of the shard copies in the groups that it leads; `None` if the node
-/// stops meanwhile. The members of the groups in `unsaved` have changed: a checkpoint must contain them soon.
-pub(crate) async fn load(context: &Context, unsaved: &[u32]) -> Option<v1::LoadResponse> {
-    unsaved.iter().for_each(|group| context.node.save_members(GroupId(*group)));
-    let status = context.status().await?;
-    let mut copies = Vec::new();
-    for replica in &status.replicas {
-        if replica.group == SHARDMASTER || !replica.leads {
-            continue;
-        }
-        let found = context.read(replica.group, machine::Query::Store(Query::Copies)).await?;
-        let machine::Answer::Store(Answer::Copies(found)) = found else { continue };
-        copies.extend(found.iter().map(|copy| load_of(context, replica.group, copy)));
-    }
-    let (own, now) = (context.directory.node, Instant::now());
-    let impaired =
-        !status.health.serves() || status.health == Health::DiskFull || context.phase() > Phase::Serving;
-    let groups = status.replicas.iter().map(|replica| v1::GroupHealth {
-        group: replica.group.0,
-        leader: replica.leader.map_or(0, |leader| leader.0),
-        applied_end: replica.applied_end.0,
-        impaired: impaired || replica.waits_after_restart,
-        placed: context.placed_leaders.stays(replica.group, replica.leader, own, now),
-        checkpoint_end: replica.checkpoint_end.0,
-        state_bytes: replica.state_bytes.saturating_sub(replica.reclaimable_bytes),
-    });
-    let node = Some(v1::NodeHealth {
-        incarnation: status.incarnation.0,
-        stopped: status.health == Health::NotVoting && !status.replicas.is_empty(),
-        zone: context.zone.clone(),
-        room_bytes: if impaired { 0 } else { status.room_bytes },
-        hears: status.reachable.iter().map(|node| node.0).collect(),
-        waiting: placement::notes(context, &status.reachable).await,
-    });
-    Some(v1::LoadResponse { node, copies, groups: groups.collect(), p99_us: context.latencies.p99_us() })
-}
-
-fn load_of(context: &Context, group: GroupId, copy: &CopyStatus) -> v1::CopyLoad {
-    let calls = context.loads.of(copy.shard);
-    let counted = |counter: fn(&ShardCalls) -> &AtomicU64| {
-        calls.map_or(0, |calls| counter(calls).load(Ordering::Relaxed))
-    };
-    v1::CopyLoad {
-        shard: u32::from(copy.shard.0),
-        group: group.0,
-        epoch: copy.epoch.0,
-        phase: copy.phase.word().to_string(),
-        keys: copy.keys,
-        sessions: copy.sessions,
-        bytes: copy.bytes,
-        left: copy.left,
-        writes: counted(|calls| &calls.writes),
-        reads: counted(|calls| &calls.reads),
-    }
-}
-
-/// Decodes the phase of a copy; `None` if this release doesn't know it.
-pub(crate) fn phase_of(copy: &v1::CopyLoad) -> Option<CopyPhase> {
-    let phases = [CopyPhase::Serving, CopyPhase::Moving, CopyPhase::Frozen, CopyPhase::Staging];
-    phases.into_iter().find(|phase| phase.word() == copy.phase)
-}
-
-/// Whether a copy serves clients.
-pub(crate) fn is_serving(copy: &v1::CopyLoad) -> bool {
-    matches!(phase_of(copy), Some(CopyPhase::Serving | CopyPhase::Moving))
-}
-
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
+    use std::sync::atomic::Ordering;
 
     use kvstore::command::{Op, Reply, Request as Write, ShardId};
     use kvstore::txn::{Age, Attempt, TxnAnswer};
@@ -220,7 +170,7 @@ mod tests {
     use super::*;
     use crate::fake::{FakeNode, run};
 
-    fn answers_to(calls: v1::GroupCalls) -> (Vec<v1::GroupAnswer>, Arc<Context>) {
+    fn answers_to(calls: v1::GroupCalls) -> (Vec<v1::GroupAnswer>, Arc<Stats>) {
         let node = Arc::new(FakeNode::default());
         *node.respond.lock() = Some(Box::new(|(_, call, _)| {
             let Call::Write { request, .. } = call else { panic!("a read") };
@@ -233,8 +183,8 @@ mod tests {
                 _ => CallResult::Reply(machine::Reply::Store(Reply::Between(Box::new(TxnAnswer::Waiting)))),
             }
         }));
-        let context = FakeNode::context(&node, |_| {});
-        (run(answer_all(&context, calls)), context)
+        let parts = FakeNode::parts(&node, |_| {});
+        (run(parts.responder.answer_all(calls)), parts.stats)
     }
 
     fn calls(group: u32, writes: Vec<Vec<u8>>) -> v1::GroupCalls {
@@ -269,10 +219,10 @@ mod tests {
         };
         let writes =
             vec![prepare(1), paxos::codec::encode(&of_a_client), prepare(2), b"\0junk".to_vec(), prepare(3)];
-        let (answers, context) = answers_to(calls(2, writes));
+        let (answers, stats) = answers_to(calls(2, writes));
         let (invalid, busy) = (Some(v1::Code::Invalid), Some(v1::Code::Busy));
         assert_eq!(codes(&answers), [None, invalid, busy, invalid, None]);
-        let counted = context.loads.of(ShardId(200)).unwrap().writes.load(Ordering::Relaxed);
+        let counted = stats.loads.of(ShardId(200)).unwrap().writes.load(Ordering::Relaxed);
         assert_eq!(counted, 3, "it is load of the shard");
     }
 

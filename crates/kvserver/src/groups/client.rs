@@ -41,20 +41,21 @@ use wire::v1::group_answer::Result as Answered;
 use wire::v1::group_call::Kind;
 use wire::v1::groups_client::GroupsClient;
 
-use crate::clients::refusal::old_release;
-use crate::cluster::directory::MASTER;
-use crate::context::{Context, Phase, cluster_bytes};
-use crate::groups::answer::{answer, answer_all, load};
+use crate::groups::answer::Responder;
+use crate::groups::failpoints::{Crash, Point};
 use crate::groups::search::LeaderSearch;
-use crate::ops::counters::count;
-use crate::ops::failpoints::Point;
+use crate::lifecycle::Phase;
+use crate::load::LoadReporter;
+use crate::node::context::{NodeContext, cluster_bytes};
+use crate::node::directory::MASTER;
+use crate::refusal::{leader_in, may_be_executed, old_release};
+use crate::stats::Stats;
+use crate::stats::counters::count;
 
 /// How long the client waits for the answer of a node.
 const TRY_TIMEOUT: Duration = Duration::from_millis(1000);
 /// Minimum number of tries before a call fails. The caller's timeout may allow for more.
 const TRIES: u32 = 6;
-/// Pause after a failed try, if no other leader is known.
-const PAUSE: Duration = Duration::from_millis(15);
 /// Timeout for establishing a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 /// Idle time after which a connection is pinged. If the ping isn't answered within the same time, the
@@ -118,21 +119,29 @@ struct NoAnswer {
 
 /// The client between groups. Each node has one.
 pub(crate) struct GroupClient {
-    pub(crate) context: Arc<Context>,
+    pub(crate) context: Arc<NodeContext>,
+    stats: Arc<Stats>,
+    /// These two answer the calls that go to this node.
+    responder: Responder,
+    reporter: Arc<LoadReporter>,
     /// Identifies this process in requests between groups. It is only used to match replies.
     client: ClientId,
     last: AtomicU64,
     channels: Mutex<HashMap<String, Channel>>,
-    pub(super) leaders: Mutex<HashMap<GroupId, NodeId>>,
+    leaders: Mutex<HashMap<GroupId, NodeId>>,
     queues: Mutex<HashMap<GroupRef, Queue>>,
     pub(super) reachability: Reachability,
 }
 
 impl GroupClient {
-    pub(crate) fn new(context: Arc<Context>) -> Arc<GroupClient> {
+    pub(crate) fn new(responder: Responder, reporter: Arc<LoadReporter>) -> Arc<GroupClient> {
+        let context = responder.context.clone();
         Arc::new(GroupClient {
             client: ClientId(context.env.rng().random()),
             context,
+            stats: responder.stats.clone(),
+            responder,
+            reporter,
             last: AtomicU64::new(0),
             channels: Mutex::default(),
             leaders: Mutex::default(),
@@ -246,7 +255,7 @@ impl GroupClient {
         const GONE: Answer = Answer::InCut(ClusterSnapshotAnswer::Gone);
         let query = machine::Query::Store(Query::InCut(id, Box::new(query)));
         let call = GroupCall::One(Kind::Read(query.encode().into()));
-        let (mut members, leader) = (self.members(to), self.leaders.lock().get(&to.group).copied());
+        let (mut members, leader) = (self.members(to), self.last_leader(to.group));
         members.sort_by_key(|node| (*node != self.context.directory.node, Some(*node) != leader));
         let (mut without, mut why) = (0, format!("{to} isn't known here"));
         for node in &members {
@@ -299,10 +308,8 @@ impl GroupClient {
         patience: Duration,
     ) -> Result<Vec<v1::GroupAnswer>, GroupClientError> {
         let until = Instant::now() + patience;
-        let members = self.members(to);
-        let leader = self.leaders.lock().get(&to.group).copied();
-        let tries_min = TRIES.max(members.len() as u32 + 1);
-        let mut search = LeaderSearch::new(members, leader.or_else(|| self.context.leader_of(to.group)));
+        let mut search = self.search(to);
+        let tries_min = TRIES.max(search.member_count() + 1);
         let (mut may_be_executed, mut why) = (false, format!("{to} isn't known here"));
         let (mut tries, mut refusal) = (0, None);
         while tries < tries_min || Instant::now() < until {
@@ -322,9 +329,7 @@ impl GroupClient {
                         break;
                     }
                     self.leaders.lock().remove(&to.group);
-                    if !search.follow(failure.leader) {
-                        sleep(PAUSE).await;
-                    }
+                    search.redirect(failure.leader).await;
                 }
             }
         }
@@ -359,7 +364,13 @@ impl GroupClient {
         self.leaders.lock().get(&group).copied()
     }
 
-    pub(super) fn members(&self, to: GroupRef) -> Vec<NodeId> {
+    /// Begins a search for the leader of a group, at the node that most likely leads it.
+    pub(super) fn search(&self, to: GroupRef) -> LeaderSearch {
+        let leader = self.last_leader(to.group).or_else(|| self.context.leader_of(to.group));
+        LeaderSearch::new(self.members(to), leader)
+    }
+
+    fn members(&self, to: GroupRef) -> Vec<NodeId> {
         if to.group == SHARDMASTER {
             let masters = self.context.directory.masters();
             // After a restart, this node may know only members that are gone. All other nodes know better ones.
@@ -399,10 +410,8 @@ impl GroupClient {
         match refusals.first() {
             // If only some writes are refused, the node leads the group.
             Some(first) if refusals.len() == answers.len() => Err(NoAnswer {
-                leader: (first.leader != 0).then_some(NodeId(first.leader)),
-                may_be_executed: refusals
-                    .iter()
-                    .any(|refusal| refusal.outcome_or_unknown() != v1::Outcome::NotExecuted),
+                leader: leader_in(first),
+                may_be_executed: refusals.iter().any(|refusal| may_be_executed(refusal)),
                 why: first.message.clone(),
                 refusal: self.reason_in(first).map(Box::new),
             }),
@@ -428,7 +437,7 @@ impl GroupClient {
             GroupCall::One(kind) => {
                 let call = v1::GroupCall { group, generation, from, cluster, kind: Some(kind.clone()) };
                 let answer = match &mut remote {
-                    None => Ok(answer(context, call).await),
+                    None => Ok(self.responder.answer(call).await),
                     Some(remote) => remote.submit(call).await.map(Response::into_inner),
                 };
                 (1, answer.map(|answer| vec![answer]))
@@ -436,10 +445,10 @@ impl GroupClient {
             GroupCall::Writes(writes) => {
                 let calls = v1::GroupCalls { group, generation, from, cluster, writes: writes.clone() };
                 let answers = match &mut remote {
-                    None => Ok(answer_all(context, calls).await),
+                    None => Ok(self.responder.answer_all(calls).await),
                     Some(remote) => {
-                        count(&context.traffic.group_calls, 1);
-                        count(&context.traffic.group_entries, writes.len() as u64);
+                        count(&self.stats.traffic.group_calls, 1);
+                        count(&self.stats.traffic.group_entries, writes.len() as u64);
                         remote.submit_many(calls).await.map(|answers| answers.into_inner().answers)
                     }
                 };
@@ -475,7 +484,7 @@ impl GroupClient {
     pub(crate) async fn load_and_save(&self, node: NodeId, unsaved: Vec<u32>) -> Option<v1::LoadResponse> {
         let from = self.context.directory.node;
         if node == from {
-            return load(&self.context, &unsaved).await;
+            return self.reporter.report(&unsaved).await;
         }
         let cluster = cluster_bytes(self.context.node.cluster());
         let request = v1::LoadRequest { cluster, from: from.0, unsaved };
@@ -621,12 +630,16 @@ impl GroupClient {
         }
         let (mut calls, mut waiting) = (Vec::new(), Vec::new());
         for ((to, message), number) in messages.into_iter().zip(0..) {
-            self.context.crash.reached(Point::received(&message.duty.command));
+            self.responder.crash.reached(Point::received(&message.duty.command));
             calls.push((to, self.write_call(message.duty.command.clone()), number));
             waiting.push(Some(message));
         }
-        let (context, waiting, take) = (self.context.clone(), Mutex::new(waiting), take.clone());
-        let sink: Arc<dyn Sink<Machine>> = Arc::new(MessageSink { context, waiting, take });
+
+        let sink: Arc<dyn Sink<Machine>> = Arc::new(MessageSink {
+            crash: self.responder.crash.clone(),
+            waiting: Mutex::new(waiting),
+            take: take.clone(),
+        });
         self.context.node.submit(&mut calls, &sink);
     }
 
@@ -668,7 +681,7 @@ impl GroupClient {
         let (table, shards) = (self.context.directory.table(), self.context.directory.shards());
         let owners = txn.accesses().into_keys().filter_map(|key| table.owner(shard_of(key, shards)));
         let down = owners.map(|owner| owner.group).find(|group| self.is_down(*group, now))?;
-        count(&self.context.outcomes.unreachable, 1);
+        count(&self.stats.outcomes.unreachable, 1);
         Some(down.group)
     }
 
@@ -681,7 +694,8 @@ impl GroupClient {
         let client = self.clone();
         self.context.env.spawn(async move {
             let context = &client.context;
-            while context.phase() == Phase::Serving && context.directory.table().group(to).is_some() {
+            while context.lifecycle.phase() == Phase::Serving && context.directory.table().group(to).is_some()
+            {
                 sleep(PROBE).await;
                 if client.query_store(to, Query::Duties).await.is_ok() {
                     break;
@@ -721,7 +735,7 @@ fn answer_in(reply: machine::Reply) -> Option<TxnAnswer> {
 /// Receives the answers of groups that this node leads, and passes them on at once, so that the resulting
 /// commands are logged without delay.
 struct MessageSink {
-    context: Arc<Context>,
+    crash: Arc<Crash>,
     waiting: Mutex<Vec<Option<OutboundMessage>>>,
     take: TakeAnswers,
 }
@@ -736,7 +750,7 @@ impl Sink<Machine> for MessageSink {
             CallResult::Found(_) | CallResult::Refused(_) => None,
         };
         if answer.is_some() {
-            self.context.crash.reached(Point::logged(&message.duty.command));
+            self.crash.reached(Point::logged(&message.duty.command));
         }
         (self.take)(vec![(message, answer)]);
     }

@@ -26,11 +26,13 @@ use shardmaster::orders::Order;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
-use crate::context::{Context, Phase};
+use crate::config::Serving;
 use crate::groups::client::{GroupClient, OutboundMessage, TakeAnswers};
+use crate::groups::failpoints::{Crash, Point};
 use crate::groups::moves::Moves;
 use crate::groups::votes::take_large;
-use crate::ops::failpoints::Point;
+use crate::lifecycle::Phase;
+use crate::node::context::NodeContext;
 
 /// Minimum time between two reads of a group's duties, unless a move continues.
 const LOOK: Duration = Duration::from_millis(20);
@@ -79,9 +81,12 @@ struct RetryState {
 
 /// Performs the duties of the groups that this node leads.
 pub(crate) struct Duties {
-    context: Arc<Context>,
+    context: Arc<NodeContext>,
     groups: Arc<GroupClient>,
+    crash: Arc<Crash>,
     moves: Moves,
+    /// How long an attempt of a transaction waits for its votes.
+    prepare_timeout: Duration,
     tasks: Mutex<HashMap<Task, RetryState>>,
     /// Notified when a move can continue.
     wake: Notify,
@@ -96,10 +101,12 @@ impl Sink<Machine> for NullSink {
 }
 
 impl Duties {
-    pub(crate) fn new(groups: Arc<GroupClient>) -> Arc<Duties> {
+    pub(crate) fn new(groups: Arc<GroupClient>, crash: Arc<Crash>, serving: &Serving) -> Arc<Duties> {
         Arc::new(Duties {
             context: groups.context.clone(),
-            moves: Moves::new(groups.clone()),
+            crash,
+            moves: Moves::new(groups.clone(), serving.copy_bytes_per_s),
+            prepare_timeout: Duration::from_micros(serving.prepare_timeout_us),
             groups,
             tasks: Mutex::default(),
             wake: Notify::new(),
@@ -109,7 +116,7 @@ impl Duties {
 
     /// Sends the messages for new duties of transactions, until the process stops.
     pub(crate) async fn send_new(self: Arc<Duties>) {
-        while self.context.phase() == Phase::Serving {
+        while self.context.lifecycle.phase() == Phase::Serving {
             self.context.node.due().await;
             self.send_due(self.context.node.take_due(), Instant::now());
         }
@@ -119,7 +126,7 @@ impl Duties {
     pub(crate) async fn run(self: Arc<Duties>) {
         let mut news = self.context.node.news();
         let mut next = HashMap::new();
-        while self.context.phase() == Phase::Serving {
+        while self.context.lifecycle.phase() == Phase::Serving {
             news.mark_unchanged();
             let owes_nothing = self.look(&mut next).await;
             // After a notification and after the timeout, the duties are read again.
@@ -229,7 +236,7 @@ impl Duties {
         if messages.is_empty() {
             return;
         }
-        messages.iter().for_each(|message| self.context.crash.reached(Point::owed(&message.duty.command)));
+        messages.iter().for_each(|message| self.crash.reached(Point::owed(&message.duty.command)));
         let duties = self.clone();
         let take: TakeAnswers = Arc::new(move |answered| duties.take_answers(answered));
         self.groups.send(messages, &take);
@@ -247,7 +254,7 @@ impl Duties {
                 state.due = Some(now + pause);
             }
             let Some(answer) = answer else { continue };
-            self.context.crash.reached(Point::heard(&duty.command, &answer));
+            self.crash.reached(Point::heard(&duty.command, &answer));
             commands.extend(duty.take(answer).map(|command| (by, command)));
         }
         drop(tasks);
@@ -270,7 +277,6 @@ impl Duties {
     /// attempts whose participants can't be notified. If a participant's group is down, they are returned
     /// without waiting for the timeout.
     fn expired(&self, owed: &[(GroupId, TxnDuty)], now: Instant) -> Vec<(GroupId, TxnCommand)> {
-        let timeout = Duration::from_micros(self.context.serving.prepare_timeout_us);
         let table = self.context.directory.table();
         let is_down =
             |duty: &TxnDuty| table.owner(duty.to).is_some_and(|owner| self.groups.is_down(owner.group, now));
@@ -280,7 +286,7 @@ impl Duties {
         for (by, duty) in owed {
             let Some(state) = tasks.get_mut(&task_of(*by, duty)) else { continue };
             let lately = state.expired.is_some_and(|last| now - last < LOGGED);
-            if lately || (now - state.since < timeout && !is_down(duty)) {
+            if lately || (now - state.since < self.prepare_timeout && !is_down(duty)) {
                 continue;
             }
             if let Some(command) = duty.expire() {

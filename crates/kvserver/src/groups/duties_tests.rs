@@ -11,6 +11,7 @@ use runtime::api::{Refused, RefusedReason};
 
 use super::*;
 use crate::clients::admission::admit_write;
+use crate::config::Config;
 use crate::fake::FakeNode;
 
 /// Shards 0 to 127 are served by group 1, the others by group 2.
@@ -35,8 +36,9 @@ struct Rig {
 fn rig(says: impl Fn(GroupId, &TxnCommand) -> Option<TxnAnswer> + Send + 'static) -> Rig {
     let node = Arc::new(FakeNode::default());
     *node.leader.lock() = Some(NodeId(1));
-    let context = FakeNode::context(&node, |config| config.serving.prepare_timeout_us = 2_000_000);
-    let duties = Duties::new(GroupClient::new(context));
+    let parts = FakeNode::parts(&node, |_| {});
+    let serving = Serving { prepare_timeout_us: 2_000_000, ..Config::example().serving };
+    let duties = Duties::new(parts.groups, parts.crash, &serving);
     let (logged, owed): (Logged, Arc<Mutex<Vec<_>>>) = Default::default();
     let (log, owes, says) = (logged.clone(), owed.clone(), Box::new(says) as Says);
     *node.respond.lock() = Some(Box::new(move |(group, call, _)| match call {

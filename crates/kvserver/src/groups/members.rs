@@ -11,22 +11,19 @@ use paxos::quorum::{DesiredMembers, Membership};
 use runtime::hosting::{MembersError, MembersReport};
 use shardmaster::ids::GroupRef;
 use shardmaster::members::GroupMembers;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tonic::Status;
 use wire::v1;
 
-use crate::clients::refusal::refusal_of;
-use crate::context::{Context, cluster_bytes};
 use crate::groups::answer::check_group;
 use crate::groups::client::GroupClient;
-use crate::groups::search::LeaderSearch;
+use crate::node::context::{NodeContext, cluster_bytes};
+use crate::refusal::refusal_of;
 
 /// How long to wait for the answer of a node.
 const TRY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Number of nodes that are asked in search of the leader.
 const TRIES: u32 = 8;
-/// Pause after a node that doesn't know the leader.
-const PAUSE: Duration = Duration::from_millis(15);
 
 /// Why a group's members can't change now. Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -54,24 +51,23 @@ impl GroupClient {
         at: GroupRef,
         desired: Option<&GroupMembers>,
     ) -> Result<LeaderReport, Unchanged> {
-        let members = self.members(at);
-        let leader = self.leaders.lock().get(&at.group).copied();
-        let mut search = LeaderSearch::new(members, leader.or_else(|| self.context.leader_of(at.group)));
+        let mut search = self.search(at);
         let mut why = "no member is known".to_string();
         for _ in 0..TRIES {
             let Some(node) = search.next_node() else { break };
-            match self.step_members_on(node, at, desired).await {
+            let hint = match self.step_members_on(node, at, desired).await {
                 Ok(Ok(report)) => return Ok(LeaderReport { leader: node, report }),
                 Ok(Err(MembersError::OldRelease(old))) => return Err(Unchanged::OldRelease(old)),
                 Ok(Err(MembersError::NotLeader(hint))) => {
                     why = format!("{node} doesn't lead the group");
-                    if search.follow(hint) {
-                        continue;
-                    }
+                    hint
                 }
-                Err(reason) => why = format!("{node}: {reason}"),
-            }
-            sleep(PAUSE).await;
+                Err(reason) => {
+                    why = format!("{node}: {reason}");
+                    None
+                }
+            };
+            search.redirect(hint).await;
         }
         Err(Unchanged::NoLeader(why))
     }
@@ -114,7 +110,7 @@ impl GroupClient {
 
 /// Answers such a request of another node.
 pub(crate) async fn answer(
-    context: &Context,
+    context: &NodeContext,
     request: v1::StepMembersRequest,
 ) -> Result<v1::StepMembersResponse, Status> {
     let v1::StepMembersRequest { group, generation, number, desired, .. } = request;

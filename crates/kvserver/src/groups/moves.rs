@@ -14,8 +14,8 @@ use shardmaster::ids::{GroupRef, ShardId};
 use shardmaster::orders::{Order, Report};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::context::Context;
 use crate::groups::client::{GroupClient, GroupClientError};
+use crate::node::context::NodeContext;
 
 /// Time after which an order without a report is sent again.
 const REPEAT: Duration = Duration::from_millis(250);
@@ -28,8 +28,10 @@ const SIZE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The moves in which the groups led by this node take part.
 pub(crate) struct Moves {
-    context: Arc<Context>,
+    context: Arc<NodeContext>,
     groups: Arc<GroupClient>,
+    /// Rate limit of all copies together.
+    copy_bytes_per_s: u64,
     started: Instant,
     /// Time until which the copy rate is used up, in µs since the start.
     copied_until: AtomicU64,
@@ -38,9 +40,16 @@ pub(crate) struct Moves {
 }
 
 impl Moves {
-    pub(crate) fn new(groups: Arc<GroupClient>) -> Moves {
+    pub(crate) fn new(groups: Arc<GroupClient>, copy_bytes_per_s: u64) -> Moves {
         let (copied_until, arriving) = Default::default();
-        Moves { context: groups.context.clone(), groups, started: Instant::now(), copied_until, arriving }
+        Moves {
+            context: groups.context.clone(),
+            groups,
+            copy_bytes_per_s,
+            started: Instant::now(),
+            copied_until,
+            arriving,
+        }
     }
 
     /// Sends an order of the shardmaster to a group, and submits the group's report to the shardmaster's log.
@@ -137,7 +146,7 @@ impl Moves {
     async fn slow_down(&self, command: &HandoffCommand) {
         let HandoffCommand::Chunk(chunk) = command else { return };
         let now = u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX);
-        let cost = chunk.bytes() * 1_000_000 / self.context.serving.copy_bytes_per_s;
+        let cost = chunk.bytes() * 1_000_000 / self.copy_bytes_per_s;
         let until = self.copied_until.load(Ordering::Relaxed).max(now);
         self.copied_until.store(until + cost, Ordering::Relaxed);
         if chunk.seal.is_none() && until > now {

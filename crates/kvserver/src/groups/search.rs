@@ -3,7 +3,12 @@
 //! A node that doesn't lead may name another one. Two nodes with outdated knowledge may name each other, so no node is
 //! asked again before all members were asked (P10).
 
+use std::time::Duration;
+
 use paxos::ids::NodeId;
+
+/// Pause after a failed try, if no other leader is known.
+const PAUSE: Duration = Duration::from_millis(15);
 
 /// A search for the leader of a group.
 pub(super) struct LeaderSearch {
@@ -18,6 +23,10 @@ impl LeaderSearch {
         LeaderSearch { members, asked: Vec::new(), hint }
     }
 
+    pub(super) fn member_count(&self) -> u32 {
+        self.members.len() as u32
+    }
+
     /// The next node to ask. `None` if none is known.
     pub(super) fn next_node(&mut self) -> Option<NodeId> {
         let unasked = || self.members.iter().copied().find(|member| !self.asked.contains(member));
@@ -29,8 +38,15 @@ impl LeaderSearch {
         Some(node)
     }
 
+    /// Handles a failed try, in which the node may have named the leader. Pauses unless that one is asked next.
+    pub(super) async fn redirect(&mut self, hint: Option<NodeId>) {
+        if !self.follow(hint) {
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+
     /// Takes the leader that the last node named. Returns whether it is asked next.
-    pub(super) fn follow(&mut self, hint: Option<NodeId>) -> bool {
+    fn follow(&mut self, hint: Option<NodeId>) -> bool {
         self.hint = hint.filter(|hint| !self.asked.contains(hint));
         self.hint.is_some()
     }

@@ -12,7 +12,7 @@ use kvstore::txn::{Attempt, Conflict, PreparedVote, TxnAnswer, TxnCommand};
 use paxos::ids::GroupId;
 use runtime::api::{CallResult, Refused, RefusedReason};
 
-use crate::context::Context;
+use crate::node::context::NodeContext;
 
 /// Maximum size of the values in the answers to one call, in bytes. Further votes are refused as busy, and
 /// requested again. The limit is well below the maximum size of a message.
@@ -102,7 +102,7 @@ pub(crate) fn take_large(commands: &mut Vec<(GroupId, TxnCommand)>) -> Vec<Large
 impl LargeVotes {
     /// Returns the commands for the log of the attempt's group: the votes, or a refusal if the attempt reads
     /// too much.
-    pub(crate) async fn checked(self, context: &Context) -> Vec<(GroupId, TxnCommand)> {
+    pub(crate) async fn checked(self, context: &NodeContext) -> Vec<(GroupId, TxnCommand)> {
         let LargeVotes { by, attempt, bytes, mut votes } = self;
         let before = match context.read(by, machine::Query::ReadSoFar(attempt)).await {
             Some(machine::Answer::ReadSoFar(bytes)) => bytes,

@@ -21,14 +21,14 @@ use wire::v1::admin_server::Admin;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::clients::feeds::Feeds;
-use crate::clients::refusal::transfer_response;
-use crate::context::{Context, cluster_bytes};
-use crate::groups::answer::{is_serving, load, phase_of};
+use crate::groups::failpoints::{Crash, Point};
+use crate::load::{LoadReporter, is_serving, phase_of};
+use crate::node::context::{NodeContext, cluster_bytes};
 use crate::ops::activity::activity;
-use crate::ops::failpoints::Point;
 use crate::ops::last_write;
 use crate::ops::metrics::memory_bytes;
 use crate::ops::trace::{Tracing, Wanted};
+use crate::refusal::transfer_response;
 
 /// Maximum number of slots in an answer.
 const LOG_SLOTS_MAX: u64 = 1000;
@@ -44,15 +44,30 @@ const SLOW_MS_MAX: u32 = 60_000;
 
 /// The admin service.
 pub(crate) struct Administration {
-    context: Arc<Context>,
+    context: Arc<NodeContext>,
     feeds: Arc<Feeds>,
+    reporter: Arc<LoadReporter>,
+    crash: Arc<Crash>,
+    faults_enabled: bool,
     /// Allows one search through a log at a time, since a search occupies the node's thread.
     search: Semaphore,
 }
 
 impl Administration {
-    pub(crate) fn new(feeds: Arc<Feeds>) -> Administration {
-        Administration { context: feeds.context.clone(), feeds, search: Semaphore::new(1) }
+    pub(crate) fn new(
+        feeds: Arc<Feeds>,
+        reporter: Arc<LoadReporter>,
+        crash: Arc<Crash>,
+        faults_enabled: bool,
+    ) -> Administration {
+        Administration {
+            context: feeds.context.clone(),
+            feeds,
+            reporter,
+            crash,
+            faults_enabled,
+            search: Semaphore::new(1),
+        }
     }
 
     fn group(&self, number: u32) -> Result<GroupId, Status> {
@@ -107,8 +122,8 @@ impl Administration {
             doubled_percent: faults.doubled_percent,
             shuffled_percent: faults.shuffled_percent,
             slow: slow.collect(),
-            enabled: self.context.faults_enabled,
-            crash_at: self.context.crash.get().map_or("", Point::name).to_string(),
+            enabled: self.faults_enabled,
+            crash_at: self.crash.get().map_or("", Point::name).to_string(),
         }
     }
 
@@ -211,7 +226,7 @@ async fn in_bursts<T>(line: impl Future<Output = T>, sampled: bool) -> T {
 impl Admin for Administration {
     async fn status(&self, _: Request<v1::StatusRequest>) -> Result<Response<v1::StatusResponse>, Status> {
         let status = self.context.status_or_unavailable().await?;
-        let load = load(&self.context, &[]).await;
+        let load = self.reporter.report(&[]).await;
         // A copy that comes from another group has a higher epoch.
         let awaits_backup =
             |copy: &&v1::CopyLoad| copy.epoch == 1 && phase_of(copy) == Some(CopyPhase::Staging);
@@ -228,7 +243,7 @@ impl Admin for Administration {
             memory_bytes: memory_bytes(),
             log_disk_bytes: status.log_disk_bytes,
             condition: status.condition,
-            zone: self.context.zone.clone(),
+            zone: self.reporter.zone.clone(),
         }))
     }
 
@@ -328,20 +343,20 @@ impl Admin for Administration {
         let to = if to == 0 { None } else { Some(self.node(to)?) };
         let own = self.context.directory.node;
         if to == Some(own) && self.context.leader_of(group) == to {
-            self.context.placed_leaders.insert(group, to, Instant::now());
+            self.reporter.placed_leaders.insert(group, to, Instant::now());
             let message = format!("{own} leads {group} already");
             let code = v1::Code::Invalid.into();
             return Ok(Response::new(v1::TransferLeaderResponse { started: false, message, code }));
         }
         let result = self.context.node.transfer(group, to).await;
         if result.is_ok() {
-            self.context.placed_leaders.insert(group, None, Instant::now());
+            self.reporter.placed_leaders.insert(group, None, Instant::now());
         }
         Ok(Response::new(transfer_response(result)))
     }
 
     async fn set_faults(&self, request: Request<v1::Faults>) -> Result<Response<v1::Faults>, Status> {
-        if !self.context.faults_enabled {
+        if !self.faults_enabled {
             return Err(Status::permission_denied("this node was started without faults.enabled"));
         }
         let faults = request.into_inner();
@@ -353,7 +368,7 @@ impl Admin for Administration {
         };
         let faults = self.checked_faults(faults)?;
         self.context.node.set_faults(faults);
-        self.context.crash.set(crash_at);
+        self.crash.set(crash_at);
         Ok(Response::new(self.faults()))
     }
 
@@ -403,13 +418,13 @@ mod tests {
 
     use super::*;
     use crate::fake::{FakeNode, run};
-    use crate::groups::client::GroupClient;
     use crate::node::Node;
+    use crate::parts::Parts;
 
     fn service(faults: bool) -> (Arc<FakeNode>, Administration) {
         let node = Arc::new(FakeNode::default());
-        let context = FakeNode::context(&node, |config| config.faults = faults);
-        (node, Administration::new(Feeds::new(GroupClient::new(context))))
+        let Parts { feeds, reporter, crash, .. } = FakeNode::parts(&node, |_| {});
+        (node, Administration::new(feeds, reporter, crash, faults))
     }
 
     #[test]

@@ -9,7 +9,7 @@ use paxos::ids::{GroupId, Slot};
 use paxos::rsm::assembled::BatchedStateMachine;
 use paxos::rsm::batch::BatchView;
 
-use crate::context::Context;
+use crate::node::context::NodeContext;
 
 /// Number of slots that are searched at once. The node does other work in between.
 const SLOTS: u64 = 100;
@@ -21,7 +21,7 @@ const READS_MAX: usize = 10;
 
 /// Returns the slot of the last applied command that wrote `key`, and the start of the log; `None` if there
 /// is no replica.
-pub(crate) async fn find(context: &Context, group: GroupId, key: &[u8]) -> Option<(Option<Slot>, Slot)> {
+pub(crate) async fn find(context: &NodeContext, group: GroupId, key: &[u8]) -> Option<(Option<Slot>, Slot)> {
     let node = &*context.node;
     let mut ends = node.log(group, Slot(0), Slot(0), false).await?;
     let mut value = None;
@@ -50,7 +50,7 @@ pub(crate) async fn find(context: &Context, group: GroupId, key: &[u8]) -> Optio
 }
 
 /// Returns the value of a key on this node; `None` if it is unknown or large.
-async fn read(context: &Context, group: GroupId, key: &[u8]) -> Option<Option<Vec<u8>>> {
+async fn read(context: &NodeContext, group: GroupId, key: &[u8]) -> Option<Option<Vec<u8>>> {
     let shard = shard_of(key, context.directory.shards());
     let query = machine::Query::SizeLimited(Query::Get { shard, key: key.to_vec() });
     match context.read(group, query).await? {

@@ -14,7 +14,9 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 use runtime::api::{Health, NodeStatus, ReplicaStatus};
 
-use crate::context::Context;
+use crate::node::Node;
+use crate::ports::context::PortContext;
+use crate::stats::Stats;
 
 /// The registry of a node.
 pub(crate) struct Metrics {
@@ -23,7 +25,9 @@ pub(crate) struct Metrics {
 }
 
 struct NodeCollector {
-    context: Arc<Context>,
+    node: Arc<dyn Node>,
+    stats: Arc<Stats>,
+    ports: Arc<PortContext>,
     /// The current status; `None` if the node didn't answer.
     status: Arc<Mutex<Option<NodeStatus>>>,
 }
@@ -35,10 +39,10 @@ impl fmt::Debug for NodeCollector {
 }
 
 impl Metrics {
-    pub(crate) fn new(context: Arc<Context>) -> Metrics {
+    pub(crate) fn new(node: Arc<dyn Node>, stats: Arc<Stats>, ports: Arc<PortContext>) -> Metrics {
         let status = Arc::new(Mutex::new(None));
         let mut registry = Registry::with_prefix("synod");
-        registry.register_collector(Box::new(NodeCollector { context, status: status.clone() }));
+        registry.register_collector(Box::new(NodeCollector { node, stats, ports, status: status.clone() }));
         Metrics { registry, status }
     }
 
@@ -71,12 +75,12 @@ const REPLICA_GAUGES: &[(&str, &str, OfReplica)] = &[
 
 impl Collector for NodeCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        for (name, help, counter) in self.counters().into_iter().chain(self.context.outcomes.all()) {
+        for (name, help, counter) in self.counters().into_iter().chain(self.stats.outcomes.all()) {
             let counter = ConstCounter::new(counter.load(Ordering::Relaxed));
             counter.encode(encoder.encode_descriptor(name, help, None, MetricType::Counter)?)?;
         }
         let status = self.status.lock();
-        let streams = &self.context.traffic;
+        let streams = &self.stats.traffic;
         let open = streams.streams_opened.load(Ordering::Relaxed);
         let open = open.saturating_sub(streams.streams_closed.load(Ordering::Relaxed));
         gauge(&mut encoder, "streams_open", "Client streams", open)?;
@@ -130,8 +134,9 @@ fn gauge(encoder: &mut DescriptorEncoder<'_>, name: &str, help: &str, value: u64
 
 impl NodeCollector {
     fn counters(&self) -> [(&'static str, &'static str, &AtomicU64); 28] {
-        let node = self.context.node.counters();
-        let port = &self.context.traffic;
+        let node = self.node.counters();
+        let port = &self.stats.traffic;
+        let closed = &self.ports.closed;
         [
             ("batches", "Batches proposed", &node.batches),
             ("requests", "Requests proposed", &node.requests),
@@ -162,12 +167,12 @@ impl NodeCollector {
             ("unary_calls", "Unary calls", &port.unary_calls),
             ("group_calls", "Calls to other groups about transactions", &port.group_calls),
             ("group_entries", "What was asked in them", &port.group_entries),
-            ("connections_refused", "Connections over the limit", &port.connections_refused),
-            ("connections_silent", "Connections closed since nothing came", &port.connections_silent),
+            ("connections_refused", "Connections over the limit", &closed.refused),
+            ("connections_silent", "Connections closed since nothing came", &closed.silent),
             (
                 "connections_idle",
                 "Connections closed since others needed their place or memory",
-                &port.connections_idle,
+                &closed.idle,
             ),
         ]
     }
@@ -205,7 +210,7 @@ pub(crate) fn as_text_format(text: &str) -> String {
 mod tests {
     use super::*;
     use crate::fake::{FakeNode, run};
-    use crate::ops::counters::count;
+    use crate::stats::counters::count;
 
     #[test]
     fn counters_are_described_by_their_full_name() {
@@ -225,10 +230,10 @@ mod tests {
     #[test]
     fn counters_and_gauges_of_each_group_are_told() {
         let node = Arc::new(FakeNode::default());
-        let context = FakeNode::context(&node, |_| {});
-        count(&context.traffic.calls, 3);
-        let metrics = Metrics::new(context.clone());
-        let text = metrics.encode(run(context.status())).unwrap();
+        let parts = FakeNode::parts(&node, |_| {});
+        count(&parts.stats.traffic.calls, 3);
+        let metrics = parts.metrics();
+        let text = metrics.encode(run(parts.context.status())).unwrap();
         let lines = [
             "synod_calls_total 3",
             "synod_replica_applied_end{group=\"2\"} 9",

@@ -1,11 +1,9 @@
-//! Operations: status, readiness, metrics, the trace, and faults for tests.
+//! Operations: the admin service, the pages of the HTTP port, readiness, metrics and the trace.
 
 mod activity;
 pub(crate) mod admin;
-pub(crate) mod counters;
-pub(crate) mod failpoints;
 mod last_write;
-pub(crate) mod latency;
 pub(crate) mod metrics;
+pub(crate) mod pages;
 pub(crate) mod readiness;
 pub(crate) mod trace;

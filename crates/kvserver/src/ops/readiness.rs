@@ -13,8 +13,11 @@ use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 use wire::v1::{admin_server, client_server, kv_server};
 
-use crate::cluster::directory::GroupEntry;
-use crate::context::{Context, Phase};
+use crate::config::Config;
+use crate::lifecycle::Phase;
+use crate::node::context::NodeContext;
+use crate::node::directory::GroupEntry;
+use crate::ports::certificate::Validity;
 
 /// How often readiness is checked.
 const LOOK: Duration = Duration::from_millis(250);
@@ -35,18 +38,6 @@ pub(crate) enum Readiness {
 }
 
 impl Readiness {
-    pub(crate) fn of(context: &Context, status: Option<&NodeStatus>) -> Readiness {
-        if status.is_some_and(|it| it.health == Health::FirstStart)
-            && context.founds
-            && context.phase() == Phase::Serving
-            && certificate_problem(context).is_none()
-        {
-            return Readiness::FirstStart;
-        }
-        let reasons = reasons(context, status);
-        if reasons.is_empty() { Readiness::Ready } else { Readiness::NotReady(reasons) }
-    }
-
     pub(crate) fn is_ready(&self) -> bool {
         match self {
             Readiness::Ready | Readiness::FirstStart => true,
@@ -64,46 +55,103 @@ impl Readiness {
     }
 }
 
-fn reasons(context: &Context, status: Option<&NodeStatus>) -> Vec<String> {
-    if context.phase() > Phase::Serving {
-        return vec!["the process is stopping".to_string()];
-    }
-    let Some(status) = status else { return vec!["the node doesn't answer".to_string()] };
-    let mut reasons = Vec::from_iter(certificate_problem(context));
-    // A node without memory for more data still answers reads, and executes deletes.
-    if !status.health.serves() {
-        reasons.push(status.condition.clone());
-    }
-    if context.directory.shards() == 0 {
-        reasons.push("the cluster's groups aren't known here yet".to_string());
-    }
-    let table = context.directory.table();
-    let here = |group: &GroupEntry| group.members.iter().any(|(node, _)| *node == context.directory.node);
-    if context.directory.members().replaced.contains(&context.directory.node)
-        && !table.groups.values().any(here)
-    {
-        reasons.push("this node was removed from the cluster".to_string());
-    }
-    for (group, _) in table.groups.iter().filter(|(_, group)| here(group)) {
-        match status.replicas.iter().find(|replica| replica.group == *group) {
-            None => reasons.push(format!("group {} has no replica here yet", group.0)),
-            Some(replica) if replica.leader.is_none() => {
-                reasons.push(format!("group {} has no leader that is known here", group.0));
-            }
-            // Before the lease has expired, the next node of a rolling restart couldn't transfer its
-            // leaderships to this one.
-            Some(replica) if replica.waits_after_restart => {
-                reasons.push(format!("group {} can't be led here for one lease after the restart", group.0));
-            }
-            Some(_) => {}
-        }
-    }
-    reasons
+/// Determines the readiness of a node.
+#[derive(Clone)]
+pub(crate) struct ReadinessProbe {
+    context: Arc<NodeContext>,
+    /// Whether this is one of the cluster's first nodes.
+    founds: bool,
+    /// The validity of the certificate of the client port, if it has one.
+    certificate: Option<Validity>,
 }
 
-fn certificate_problem(context: &Context) -> Option<String> {
-    let problem = context.certificate?.problem(context.env.unix_ms() / 1000)?;
-    Some(format!("tls.cert: the certificate {problem}"))
+impl ReadinessProbe {
+    pub(crate) fn new(
+        context: Arc<NodeContext>,
+        config: &Config,
+        certificate: Option<Validity>,
+    ) -> ReadinessProbe {
+        ReadinessProbe { context, founds: !config.joins, certificate }
+    }
+
+    /// Returns the readiness of the node, which has this status or doesn't answer.
+    pub(crate) fn readiness(&self, status: Option<&NodeStatus>) -> Readiness {
+        if status.is_some_and(|it| it.health == Health::FirstStart)
+            && self.founds
+            && self.context.lifecycle.phase() == Phase::Serving
+            && self.certificate_problem().is_none()
+        {
+            return Readiness::FirstStart;
+        }
+        let reasons = self.reasons(status);
+        if reasons.is_empty() { Readiness::Ready } else { Readiness::NotReady(reasons) }
+    }
+
+    fn reasons(&self, status: Option<&NodeStatus>) -> Vec<String> {
+        if self.context.lifecycle.phase() > Phase::Serving {
+            return vec!["the process is stopping".to_string()];
+        }
+        let Some(status) = status else { return vec!["the node doesn't answer".to_string()] };
+        let mut reasons = Vec::from_iter(self.certificate_problem());
+        // A node without memory for more data still answers reads, and executes deletes.
+        if !status.health.serves() {
+            reasons.push(status.condition.clone());
+        }
+        if self.context.directory.shards() == 0 {
+            reasons.push("the cluster's groups aren't known here yet".to_string());
+        }
+        let table = self.context.directory.table();
+        let here =
+            |group: &GroupEntry| group.members.iter().any(|(node, _)| *node == self.context.directory.node);
+        if self.context.directory.members().replaced.contains(&self.context.directory.node)
+            && !table.groups.values().any(here)
+        {
+            reasons.push("this node was removed from the cluster".to_string());
+        }
+        for (group, _) in table.groups.iter().filter(|(_, group)| here(group)) {
+            match status.replicas.iter().find(|replica| replica.group == *group) {
+                None => reasons.push(format!("group {} has no replica here yet", group.0)),
+                Some(replica) if replica.leader.is_none() => {
+                    reasons.push(format!("group {} has no leader that is known here", group.0));
+                }
+                // Before the lease has expired, the next node of a rolling restart couldn't transfer its
+                // leaderships to this one.
+                Some(replica) if replica.waits_after_restart => {
+                    reasons
+                        .push(format!("group {} can't be led here for one lease after the restart", group.0));
+                }
+                Some(_) => {}
+            }
+        }
+        reasons
+    }
+
+    fn certificate_problem(&self) -> Option<String> {
+        let problem = self.certificate?.problem(self.context.env.unix_ms() / 1000)?;
+        Some(format!("tls.cert: the certificate {problem}"))
+    }
+
+    /// Updates the health service until the process stops.
+    pub(crate) async fn keep_told(self, health: HealthReporter) {
+        let mut before: Option<Readiness> = None;
+        loop {
+            let status = self.context.status().await;
+            let now = self.readiness(status.as_ref());
+            if before.as_ref() != Some(&now) {
+                tell(&health, now.is_ready()).await;
+                tracing::info!(ready = now.is_ready(), reasons = now.reasons().join("; "), "readiness");
+                before = Some(now);
+            }
+            if self.context.lifecycle.phase() > Phase::Serving {
+                return;
+            }
+            tokio::select! {
+                biased;
+                () = tokio::time::sleep(LOOK) => {}
+                () = self.context.lifecycle.reached(Phase::Draining) => {}
+            }
+        }
+    }
 }
 
 /// Sets the health of all services. It is called before the first connection is accepted.
@@ -114,50 +162,33 @@ pub(crate) async fn tell(health: &HealthReporter, ready: bool) {
     }
 }
 
-/// Updates the health service until the process stops.
-pub(crate) async fn keep_told(context: Arc<Context>, health: HealthReporter) {
-    let mut before: Option<Readiness> = None;
-    loop {
-        let status = context.status().await;
-        let now = Readiness::of(&context, status.as_ref());
-        if before.as_ref() != Some(&now) {
-            tell(&health, now.is_ready()).await;
-            tracing::info!(ready = now.is_ready(), reasons = now.reasons().join("; "), "readiness");
-            before = Some(now);
-        }
-        if context.phase() > Phase::Serving {
-            return;
-        }
-        tokio::select! {
-            biased;
-            () = tokio::time::sleep(LOOK) => {}
-            () = context.reached(Phase::Draining) => {}
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use runtime::env::Env;
+
     use super::*;
     use crate::fake::{FakeNode, run};
+    use crate::parts::Parts;
 
-    fn reasons_of(change: impl FnOnce(&FakeNode, &Context)) -> Vec<String> {
+    fn reasons_of(change: impl FnOnce(&FakeNode, &NodeContext)) -> Vec<String> {
         let readiness = readiness(false, change);
         assert_eq!(readiness.is_ready(), readiness == Readiness::Ready);
         readiness.reasons()
     }
 
-    fn readiness(joins: bool, change: impl FnOnce(&FakeNode, &Context)) -> Readiness {
+    fn readiness(joins: bool, change: impl FnOnce(&FakeNode, &NodeContext)) -> Readiness {
         let node = Arc::new(FakeNode::default());
-        let context = FakeNode::context(&node, |config| (config.groups, config.joins) = (2, joins));
+        let config = Config { groups: 2, joins, ..Config::example() };
+        let context = Parts::new(Env::default(), node.clone(), &config).context;
         change(&node, &context);
         let status = run(context.status());
-        Readiness::of(&context, status.as_ref())
+        ReadinessProbe::new(context, &config, None).readiness(status.as_ref())
     }
 
     #[test]
     fn one_of_the_first_nodes_is_ready_before_the_others_run() {
-        let waits = |node: &FakeNode, _: &Context| *node.health.lock() = (Health::FirstStart, FIRST_START);
+        let waits =
+            |node: &FakeNode, _: &NodeContext| *node.health.lock() = (Health::FirstStart, FIRST_START);
         let first = readiness(false, waits);
         assert_eq!((first.is_ready(), first.reasons()), (true, vec![FIRST_START.to_string()]));
         assert!(!readiness(true, waits).is_ready(), "the cluster that it joins could serve instead");
@@ -173,7 +204,7 @@ mod tests {
     fn a_node_that_votes_and_knows_its_leaders_is_ready() {
         assert!(reasons_of(|_, _| {}).is_empty());
         let full =
-            |node: &FakeNode, _: &Context| *node.health.lock() = (Health::DiskFull, "the disk is full");
+            |node: &FakeNode, _: &NodeContext| *node.health.lock() = (Health::DiskFull, "the disk is full");
         assert!(reasons_of(full).is_empty(), "it still answers reads");
     }
 
@@ -186,6 +217,9 @@ mod tests {
         assert_eq!(reasons.len(), 3);
         assert_eq!(reasons[0], "disk failed");
         assert_eq!(reasons[2], "group 2 has no leader that is known here");
-        assert_eq!(reasons_of(|_, context| context.enter(Phase::Draining)), ["the process is stopping"]);
+        assert_eq!(
+            reasons_of(|_, context| context.lifecycle.enter(Phase::Draining)),
+            ["the process is stopping"]
+        );
     }
 }

@@ -10,7 +10,8 @@ use runtime::api::{TraceLine, TraceReader};
 use tokio::sync::broadcast::error::RecvError;
 use wire::v1;
 
-use crate::context::{Context, Phase, cluster_bytes};
+use crate::lifecycle::Phase;
+use crate::node::context::{NodeContext, cluster_bytes};
 
 /// Which lines a reader wants. By default all.
 #[derive(Clone, Copy, Debug, Default)]
@@ -39,14 +40,14 @@ pub(crate) struct Traced {
 
 /// Reads the trace of a node.
 pub(crate) struct Tracing {
-    context: Arc<Context>,
+    context: Arc<NodeContext>,
     lines: TraceReader,
     wanted: Wanted,
 }
 
 impl Tracing {
     /// Reads the lines from now on.
-    pub(crate) fn new(context: Arc<Context>, wanted: Wanted) -> Tracing {
+    pub(crate) fn new(context: Arc<NodeContext>, wanted: Wanted) -> Tracing {
         let lines = context.node.trace(wanted.sampled);
         Tracing { context, lines, wanted }
     }
@@ -56,7 +57,7 @@ impl Tracing {
         let context = self.context.clone();
         tokio::select! {
             biased;
-            () = context.reached(Phase::Draining) => None,
+            () = context.lifecycle.reached(Phase::Draining) => None,
             next = self.next_line() => next,
         }
     }
@@ -136,31 +137,19 @@ fn request(request: &RequestSummary) -> v1::TracedRequest {
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
+mod tests {
     use paxos::ids::{ClientId, NodeId, Sequence};
     use paxos::io::Timer;
     use paxos::rsm::state_machine::RequestId;
 
     use super::*;
-    use crate::fake::{FakeNode, run};
-
-    /// A line of node 1.
-    pub(crate) fn line(group: u32, text: &str) -> TraceLine {
-        TraceLine {
-            unix_us: 1,
-            group: GroupId(group),
-            node: NodeId(1),
-            topic: Topic::Other,
-            event: Arc::new(Event::Other(text.to_string())),
-            slot_divisor: 4,
-        }
-    }
+    use crate::fake::{FakeNode, line, run};
 
     #[test]
     fn only_wanted_lines_are_told() {
         let node = Arc::new(FakeNode::default());
         let wanted = Wanted { group: Some(GroupId(1)), without_routine: true, ..Wanted::default() };
-        let mut tracing = Tracing::new(FakeNode::context(&node, |_| {}), wanted);
+        let mut tracing = Tracing::new(FakeNode::parts(&node, |_| {}).context, wanted);
         let heartbeat = TraceLine { topic: Topic::Heartbeat, ..line(1, "a heartbeat") };
         for line in [line(2, "of another group"), heartbeat, line(1, "mine")] {
             node.trace.send(true, || line);
@@ -171,14 +160,14 @@ pub(crate) mod tests {
     #[test]
     fn a_slow_reader_is_told_what_it_lost() {
         let node = Arc::new(FakeNode::default());
-        let context = FakeNode::context(&node, |_| {});
+        let context = FakeNode::parts(&node, |_| {}).context;
         let mut tracing = Tracing::new(context.clone(), Wanted::default());
         // The fake node's channel holds four lines.
         for n in 0..6 {
             node.trace.send(true, || line(1, &format!("line {n}")));
         }
         assert_eq!(run(tracing.next()), Some(Traced { line: line(1, "line 2"), lost_before: 2 }));
-        context.enter(Phase::Draining);
+        context.lifecycle.enter(Phase::Draining);
         while run(tracing.next()).is_some() {}
     }
 

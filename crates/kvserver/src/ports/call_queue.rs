@@ -15,7 +15,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tonic::Status;
 use tonic::body::Body;
 
-use crate::clients::refusal::{Rejected, refusal_of, status_of};
+use crate::refusal::{Rejected, refusal_of, status_of};
 
 /// Maximum number of calls that a connection executes at once.
 const TURNS: usize = 288;
@@ -25,8 +25,11 @@ const RESERVED_TURNS: usize = 32;
 const PAUSE_BYTES: usize = 16 << 20;
 /// Size up to which a request is received without a pause, in bytes.
 const SMALL_BYTES: usize = 16 << 10;
+/// Maximum size of a message from a client, in bytes. Small calls take several times their size once decoded,
+/// so the limit isn't higher than the largest call needs.
+pub(crate) const CALL_BYTES_MAX: usize = runtime::options::REQUEST_BYTES_MAX + (1 << 20);
 /// Maximum size of a request with the prefix of its gRPC message, in bytes.
-const REQUEST_BYTES_MAX: usize = crate::CALL_BYTES_MAX + 5;
+const REQUEST_BYTES_MAX: usize = CALL_BYTES_MAX + 5;
 /// Maximum size of all requests in the queue, in bytes. Only a client that interleaves many large requests reaches it.
 const QUEUED_BYTES_MAX: usize = 1 << 30;
 

@@ -6,46 +6,49 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use tonic::body::Body;
+use tonic::codegen::Service;
 use tonic::codegen::http::{Request, Response};
-use tonic::codegen::{BoxFuture, Service};
 use tonic::service::Routes;
 use tonic::{Code, Status};
 use wire::v1;
-use wire::v1::kv_server::KvServer;
-use wire::v1::{client_server, kv_server};
 
-use crate::clients::backlog::keep_room;
-use crate::clients::refusal::status;
-use crate::clients::unary::Unary;
+use crate::ports::backlog::keep_room;
 use crate::ports::call_queue::Turn;
 use crate::ports::connections::{Connection, UnderWay};
+use crate::ports::middleware::{GrpcService, ResponseFuture};
 use crate::ports::security::Tokens;
+use crate::refusal::status;
 
 /// The health service. It needs no token, since it is called by monitoring, not by clients.
 const HEALTH: &str = "grpc.health.v1.Health";
-
-/// The only call of the unary service with an endless stream of answers.
-const WATCH: &str = "/synod.v1.Kv/Watch";
 
 /// Maximum number of characters in the message of an error. Each may take 12 bytes in a header, and gRPC libraries
 /// accept 8 KiB of headers.
 const MESSAGE_CHARS_MAX: usize = 600;
 
-/// All services of the client port.
+/// The gRPC services of the client port.
 #[derive(Clone)]
-pub(crate) struct ClientPortService {
-    pub(crate) tokens: Tokens,
-    /// The unary service, which is also registered in `others`. Calling it directly bypasses the router,
-    /// which would take about a tenth of the time of a unary call.
-    pub(crate) kv: KvServer<Unary>,
-    pub(crate) others: Routes,
+pub(crate) struct Services<U> {
+    /// The unary service, which is also registered in `all`. Calling it directly bypasses the router, which would
+    /// take about a tenth of the time of a unary call.
+    pub(crate) unary: U,
+    pub(crate) all: Routes,
+    /// Whether the call with this path has an endless stream of answers.
+    pub(crate) is_stream: fn(&str) -> bool,
+    /// Maximum number of such calls that the services accept.
+    pub(crate) streams_max: u32,
 }
 
-type Answer = BoxFuture<Response<Body>, Infallible>;
+/// The services behind the check of tokens.
+#[derive(Clone)]
+pub(crate) struct ClientPortService<U> {
+    pub(crate) tokens: Tokens,
+    pub(crate) services: Services<U>,
+}
 
 /// A pending response. Its connection is in use until the response is complete.
 pub(crate) struct Answering {
-    answer: Answer,
+    answer: ResponseFuture,
     connection: Option<Arc<Connection>>,
     _under_way: Option<UnderWay>,
     _turn: Option<Turn>,
@@ -81,7 +84,7 @@ fn status_over(max: usize) -> Status {
     status(Code::ResourceExhausted, &message, "BUSY", v1::Outcome::NotExecuted)
 }
 
-impl Service<Request<Body>> for ClientPortService {
+impl<U: GrpcService> Service<Request<Body>> for ClientPortService<U> {
     type Response = Response<Body>;
     type Error = Infallible;
     type Future = Answering;
@@ -94,7 +97,7 @@ impl Service<Request<Body>> for ClientPortService {
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let connection = request.extensions().get::<Arc<Connection>>().cloned();
         let over = connection.as_ref().and_then(|connection| connection.over());
-        let is_stream = service_of(&request) == client_server::SERVICE_NAME || request.uri().path() == WATCH;
+        let is_stream = (self.services.is_stream)(request.uri().path());
         let (answer, turn) = match over {
             Some(max) => {
                 connection.iter().for_each(|connection| connection.close_soon());
@@ -108,47 +111,49 @@ impl Service<Request<Body>> for ClientPortService {
 }
 
 /// The service in `/service/method`.
-fn service_of(request: &Request<Body>) -> &str {
-    request.uri().path().split('/').nth(1).unwrap_or_default()
+pub(crate) fn service_of(path: &str) -> &str {
+    path.split('/').nth(1).unwrap_or_default()
 }
 
-fn refuse(status: Status) -> Answer {
+fn refuse(status: Status) -> ResponseFuture {
     Box::pin(std::future::ready(Ok(status.into_http())))
 }
 
 /// Executes a unary call when it has its turn on the connection.
 async fn answer_in_turn(
-    mut kv: KvServer<Unary>,
+    mut unary: impl GrpcService,
     request: Request<Body>,
     connection: Arc<Connection>,
 ) -> Result<Response<Body>, Infallible> {
     let (head, body) = request.into_parts();
     match connection.queue.wait(body).await {
-        Ok((body, _turn)) => kv.call(Request::from_parts(head, body)).await,
+        Ok((body, _turn)) => unary.call(Request::from_parts(head, body)).await,
         Err(status) => Ok(status.into_http()),
     }
 }
 
-impl ClientPortService {
+impl<U: GrpcService> ClientPortService<U> {
     /// Passes a call to its service. Calls of the unary service take turns on the connection `queued_on`.
     fn answer(
         &mut self,
         request: Request<Body>,
         queued_on: Option<&Arc<Connection>>,
-    ) -> (Answer, Option<Turn>) {
-        let service = service_of(&request);
+    ) -> (ResponseFuture, Option<Turn>) {
+        let service = service_of(request.uri().path());
         if service != HEALTH
             && let Err(refused) = self.tokens.admit_call(request.headers())
         {
             return (refuse(refused), None);
         }
-        if service != kv_server::SERVICE_NAME {
-            return (Box::pin(self.others.call(request)), None);
+        if service != U::NAME {
+            return (Box::pin(self.services.all.call(request)), None);
         }
-        let Some(connection) = queued_on else { return (self.kv.call(request), None) };
+        let Some(connection) = queued_on else { return (self.services.unary.call(request), None) };
         match connection.queue.try_turn() {
-            Some(turn) => (self.kv.call(request), Some(turn)),
-            None => (Box::pin(answer_in_turn(self.kv.clone(), request, connection.clone())), None),
+            Some(turn) => (self.services.unary.call(request), Some(turn)),
+            None => {
+                (Box::pin(answer_in_turn(self.services.unary.clone(), request, connection.clone())), None)
+            }
         }
     }
 }

@@ -14,10 +14,10 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Sleep, sleep};
 use tonic::transport::server::Connected;
 
-use crate::context::{Context, Phase};
-use crate::ops::counters::count;
+use crate::lifecycle::Phase;
 use crate::ports::authority::AuthorityFilter;
 use crate::ports::connections::{Connection, Connections, Entered};
+use crate::ports::context::PortContext;
 
 /// How long a client may take to send [`GREETING_BYTES`].
 const SILENCE: Duration = Duration::from_secs(10);
@@ -42,11 +42,11 @@ pub(crate) struct PortListener {
     listener: TcpListener,
     connections: Arc<Connections>,
     speaks: Speaks,
-    context: Arc<Context>,
+    context: Arc<PortContext>,
 }
 
 impl PortListener {
-    pub(crate) fn new(listener: TcpListener, speaks: Speaks, context: Arc<Context>) -> PortListener {
+    pub(crate) fn new(listener: TcpListener, speaks: Speaks, context: Arc<PortContext>) -> PortListener {
         let connections = match speaks {
             Speaks::Grpc => context.connections.clone(),
             Speaks::Http => Arc::new(context.connections.as_many()),
@@ -68,14 +68,14 @@ impl PortListener {
             };
             let entered = self.connections.enter();
             if entered.as_ref().is_none_or(|entered| entered.connection.over().is_some()) {
-                count(&self.context.traffic.connections_refused, 1);
+                self.context.closed.refused.fetch_add(1, Ordering::Relaxed);
             }
             let Some(Entered { connection, made_room }) = entered else { continue };
             let place = ConnectionSlot { connection, among: self.connections.clone() };
             if self.speaks == Speaks::Http && place.connection.over().is_some() {
                 continue;
             }
-            count(&self.context.traffic.connections_idle, u64::from(made_room));
+            self.context.closed.idle.fetch_add(u64::from(made_room), Ordering::Relaxed);
             // If the connection is gone already, reading it will fail.
             let _gone = stream.set_nodelay(true);
             return LimitedConnection::new(stream, place, self.speaks, self.context.clone());
@@ -100,7 +100,7 @@ pub(crate) struct LimitedConnection {
     stream: TcpStream,
     place: ConnectionSlot,
     speaks: Speaks,
-    context: Arc<Context>,
+    context: Arc<PortContext>,
     /// Timer for the greeting; `None` once the greeting has arrived.
     silence: Option<Pin<Box<Sleep>>>,
     heard: usize,
@@ -116,13 +116,13 @@ impl LimitedConnection {
         stream: TcpStream,
         place: ConnectionSlot,
         speaks: Speaks,
-        context: Arc<Context>,
+        context: Arc<PortContext>,
     ) -> LimitedConnection {
         let (watched, connection) = (context.clone(), place.connection.clone());
         let cut = Box::pin(async move {
             tokio::select! {
                 biased;
-                () = watched.reached(Phase::Cut) => {}
+                () = watched.lifecycle.reached(Phase::Aborted) => {}
                 () = connection.closed() => {}
             }
         });
@@ -148,7 +148,7 @@ impl LimitedConnection {
     fn is_silent(&mut self, cx: &mut TaskContext<'_>) -> bool {
         let over = self.silence.as_mut().is_some_and(|silence| silence.as_mut().poll(cx).is_ready());
         if over {
-            count(&self.context.traffic.connections_silent, 1);
+            self.context.closed.silent.fetch_add(1, Ordering::Relaxed);
         }
         over
     }
@@ -255,11 +255,9 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
-    use crate::fake::FakeNode;
 
-    async fn door(connections: usize) -> (PortListener, SocketAddr, Arc<Context>) {
-        let node = Arc::new(FakeNode::default());
-        let context = FakeNode::context(&node, |config| config.serving.connections = connections);
+    async fn door(connections: usize) -> (PortListener, SocketAddr, Arc<PortContext>) {
+        let context = Arc::new(PortContext::new(Arc::default(), connections, 1 << 20));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         (PortListener::new(listener, Speaks::Http, context.clone()), address, context)
@@ -274,7 +272,7 @@ mod tests {
         let over = tokio::time::timeout(Duration::from_millis(100), door.next()).await;
         assert!(over.is_err(), "no second place");
         assert_eq!(second.read(&mut [0; 1]).await.unwrap_or(0), 0, "closed");
-        assert_eq!(context.traffic.connections_refused.load(std::sync::atomic::Ordering::Relaxed), 1);
+        assert_eq!(context.closed.refused.load(Ordering::Relaxed), 1);
         drop(guarded);
         let _third = TcpStream::connect(address).await.unwrap();
         let mut third = door.next().await;
@@ -289,7 +287,7 @@ mod tests {
         let mut guarded = door.next().await;
         let end = async {
             tokio::task::yield_now().await;
-            context.enter(Phase::Cut);
+            context.lifecycle.enter(Phase::Aborted);
         };
         let mut byte = [0; 1];
         let (read, ()) = tokio::join!(guarded.read(&mut byte), end);

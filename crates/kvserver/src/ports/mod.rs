@@ -1,13 +1,17 @@
-//! Serves the client port and the HTTP port, over TCP or on a simulated machine.
+//! Serves the client port and the HTTP port, over TCP or on a simulated machine. The caller provides the services
+//! and the pages; nothing here depends on the store.
 
 pub(crate) mod authority;
+pub(crate) mod backlog;
 pub(crate) mod call_queue;
 pub(crate) mod certificate;
 pub(crate) mod client_port;
 pub(crate) mod connections;
+pub(crate) mod context;
 pub(crate) mod hosts;
 pub(crate) mod http;
 pub(crate) mod listener;
+pub(crate) mod middleware;
 pub(crate) mod security;
 pub(crate) mod startup;
 
@@ -16,6 +20,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Router;
 use runtime::env::{Listening, Platform};
 use tokio::net::TcpListener;
 use tokio::task::{AbortHandle, JoinHandle};
@@ -23,27 +28,23 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::service::Routes;
 use tonic::transport::{Server, ServerTlsConfig};
-use wire::v1;
-use wire::v1::kv_server::KvServer;
 
-use crate::clients::feeds::WATCHERS_MAX;
-use crate::clients::unary::Unary;
 use crate::config::Config;
-use crate::context::{Context, Phase};
-use crate::ports::client_port::ClientPortService;
-use crate::ports::hosts::AllowedHosts;
+use crate::lifecycle::Phase;
+use crate::ports::client_port::{ClientPortService, Services};
+use crate::ports::context::PortContext;
 use crate::ports::listener::{PortListener, Speaks};
+use crate::ports::middleware::GrpcService;
 use crate::ports::security::Security;
-use crate::{ServeError, listen_error};
 
 /// Flow control window of an HTTP/2 stream, in bytes.
 const STREAM_WINDOW: u32 = 4 << 20;
 /// Flow control window of a connection, in bytes.
 const CONNECTION_WINDOW: u32 = 8 << 20;
-/// Maximum number of streams on a connection, including unary calls. gRPC libraries hold back further calls without
-/// an error, so there is room for all watches of a node and for other calls beside them. Unary calls wait in
-/// a [`call_queue::CallQueue`].
-const CONNECTION_STREAMS: u32 = WATCHERS_MAX as u32 + 1_024;
+/// Number of calls on a connection beside the endless streams. gRPC libraries hold back calls above the HTTP/2 limit
+/// of streams without an error, so that limit has room for all endless streams of a node and for these calls. Unary
+/// calls wait in a [`call_queue::CallQueue`].
+const CONNECTION_CALLS: u32 = 1_024;
 /// Maximum number of calls on a connection that were cancelled before this node has processed them. One more
 /// ends the connection, and with it the calls of all its users. So the limit is higher than the number of
 /// calls that clients with short deadlines cancel while a node is busy.
@@ -55,13 +56,20 @@ const PING_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long clients may take to read their last answers.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(400);
 
+/// The reason why a port can't be served.
+pub(crate) enum PortError {
+    /// The address in the configuration key `key` can't be bound.
+    Listen { key: &'static str, address: String, error: io::Error },
+    /// The TLS library rejects the certificates.
+    Tls(String),
+}
+
 /// Ports that are bound, but not served yet.
 pub(crate) struct Bound {
     pub(crate) client: (TcpListener, SocketAddr),
     /// This listener isn't part of the node's runtime yet, since another thread serves it while the node
     /// reads its state.
     pub(crate) http: (std::net::TcpListener, SocketAddr),
-    hosts: AllowedHosts,
 }
 
 /// Ports that are served.
@@ -78,28 +86,29 @@ pub(crate) enum Ports {
 }
 
 impl Bound {
-    pub(crate) async fn new(config: &Config) -> Result<Bound, ServeError> {
+    pub(crate) async fn new(config: &Config) -> Result<Bound, PortError> {
         let client = bind("listen.client", &config.listen.client).await?;
         let (http, address) = bind("listen.http", &config.listen.http).await?;
         let http =
             http.into_std().map_err(|error| listen_error("listen.http", &config.listen.http, error))?;
-        Ok(Bound { client, http: (http, address), hosts: AllowedHosts::of(config, address.ip()) })
+        Ok(Bound { client, http: (http, address) })
     }
 
     /// Serves the services of the client port, and the pages of the HTTP port.
     pub(crate) fn serve(
         self,
-        context: &Arc<Context>,
-        kv: KvServer<Unary>,
-        services: Routes,
+        context: &Arc<PortContext>,
+        mut services: Services<impl GrpcService>,
+        pages: Router,
         security: Security,
-    ) -> Result<Ports, ServeError> {
+    ) -> Result<Ports, PortError> {
         let Security { tls, tokens, .. } = security;
         let (connections, incoming) = tokio::sync::mpsc::channel(1);
         let client = PortListener::new(self.client.0, Speaks::Grpc, context.clone());
         let encrypted = tls.is_some();
-        let front = ClientPortService { tokens: tokens.clone(), kv, others: reflected(services)?.prepare() };
-        let server = server(tls)?;
+        let server = server(tls, services.streams_max + CONNECTION_CALLS)?;
+        services.all = services.all.prepare();
+        let front = ClientPortService { tokens, services };
         let doorkeeper = tokio::spawn(async move {
             loop {
                 let connection = client.next().await;
@@ -109,7 +118,7 @@ impl Bound {
                 }
             }
         });
-        let closing = context.clone();
+        let closing = context.lifecycle.clone();
         let grpc = tokio::spawn(async move {
             let closed = async move { closing.reached(Phase::Closed).await };
             let served =
@@ -121,7 +130,7 @@ impl Bound {
         let failed = |error| listen_error("listen.http", &self.http.1.to_string(), error);
         let listener = TcpListener::from_std(self.http.0).map_err(failed)?;
         let http = PortListener::new(listener, Speaks::Http, context.clone());
-        let http = tokio::spawn(http::serve(http, context.clone(), tokens, self.hosts));
+        let http = tokio::spawn(http::serve(http, pages));
         Ok(Ports::Tcp { doorkeeper: doorkeeper.abort_handle(), grpc, http: http.abort_handle() })
     }
 }
@@ -132,7 +141,7 @@ impl Ports {
         machine: &dyn Platform,
         address: &str,
         services: Routes,
-    ) -> Result<Ports, ServeError> {
+    ) -> Result<Ports, PortError> {
         let listening = machine.listen(address, services);
         let listening =
             listening.map_err(|reason| listen_error("listen.client", address, io::Error::other(reason)))?;
@@ -172,46 +181,27 @@ impl Ports {
     }
 }
 
-async fn bind(key: &'static str, address: &str) -> Result<(TcpListener, SocketAddr), ServeError> {
+async fn bind(key: &'static str, address: &str) -> Result<(TcpListener, SocketAddr), PortError> {
     let fail = |error| listen_error(key, address, error);
     let listener = TcpListener::bind(address).await.map_err(fail)?;
     let bound = listener.local_addr().map_err(fail)?;
     Ok((listener, bound))
 }
 
-/// Adds the descriptors of all services, for tools.
-fn reflected(services: Routes) -> Result<Routes, ServeError> {
-    let reflection = || {
-        let described = tonic_reflection::server::Builder::configure()
-            .register_encoded_file_descriptor_set(wire::DESCRIPTORS)
-            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET);
-        // The descriptor file also contains the services of the peer port.
-        [
-            v1::kv_server::SERVICE_NAME,
-            v1::client_server::SERVICE_NAME,
-            v1::admin_server::SERVICE_NAME,
-            v1::shardmaster_server::SERVICE_NAME,
-            v1::snapshots_server::SERVICE_NAME,
-            tonic_health::pb::health_server::SERVICE_NAME,
-        ]
-        .into_iter()
-        .fold(described, |described, service| described.with_service_name(service))
-    };
-    Ok(services.add_service(reflection().build_v1()?).add_service(reflection().build_v1alpha()?))
-}
-
-fn server(tls: Option<ServerTlsConfig>) -> Result<Server, ServeError> {
+fn server(tls: Option<ServerTlsConfig>, streams_max: u32) -> Result<Server, PortError> {
     let server = Server::builder()
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
-        .max_concurrent_streams(CONNECTION_STREAMS)
+        .max_concurrent_streams(streams_max)
         .http2_max_pending_accept_reset_streams(Some(CANCELLED_MAX))
         .http2_keepalive_interval(Some(PING_AFTER))
         .http2_keepalive_timeout(Some(PING_TIMEOUT));
     match tls {
-        Some(tls) => server
-            .tls_config(tls)
-            .map_err(|error| ServeError::Config { key: "tls.cert".to_string(), reason: error.to_string() }),
+        Some(tls) => server.tls_config(tls).map_err(|error| PortError::Tls(error.to_string())),
         None => Ok(server),
     }
+}
+
+pub(crate) fn listen_error(key: &'static str, address: &str, error: io::Error) -> PortError {
+    PortError::Listen { key, address: address.to_string(), error }
 }

@@ -14,9 +14,9 @@ use textfile::NotText;
 use tonic::Status;
 use tonic::transport::{Certificate, Identity, Server, ServerTlsConfig};
 
-use crate::clients::refusal::status_not_authenticated;
 use crate::config::{Config, host_of};
 use crate::ports::certificate::{Certificates, Validity};
+use crate::refusal::status_not_authenticated;
 
 /// Minimum length of a token, so that it can't be guessed.
 const TOKEN_BYTES_MIN: usize = 16;

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
 use crate::clients::feeds::{Feeds, LEADERLESS, OLD_RELEASE, RETRY_MAX, RETRY_MIN, STUCK, no_leader};
-use crate::clients::refusal::{old_release, status_of};
+use crate::refusal::{old_release, status_of};
 
 /// How long to wait for transactions that have locked watched keys. It takes longer only if a coordinator is down.
 const TXN_PATIENCE: Duration = Duration::from_secs(1);

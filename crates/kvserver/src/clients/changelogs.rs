@@ -18,8 +18,8 @@ use shardmaster::ids::{GroupRef, ShardId};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::clients::feeds;
-use crate::context::Phase;
 use crate::groups::client::GroupClient;
+use crate::lifecycle::Phase;
 
 /// Histories get this fraction (1/n) of the free space. The rest is for new data, and for the changes that arrive
 /// before a trim takes effect.
@@ -60,7 +60,7 @@ impl HistoryTrimmer {
     pub(crate) async fn run(mut self) {
         let context = self.groups.context.clone();
         let mut news = context.node.news();
-        while context.phase() == Phase::Serving {
+        while context.lifecycle.phase() == Phase::Serving {
             news.mark_unchanged();
             let Some(status) = context.node.status().await else { return };
             let usage = Usage::of(&status);

@@ -1,15 +1,10 @@
-//! Limits the memory and the rate of large answers to clients.
+//! Limits the memory of large answers to clients.
 //!
 //! There is a memory limit per connection and one for the node. A large answer is created only when memory
 //! has been reserved for it, and the memory is released when the client has read the answer. A client that
 //! reads slowly can reserve at most half of the node's limit, so one such client only delays itself. A client
 //! that reads nothing is disconnected when others wait for memory.
-//!
-//! A large answer is copied several times, and that of a transaction on every node of its group. Small calls
-//! wait meanwhile. So a rate limit applies while the node is busy with small calls. Otherwise a single client
-//! that only reads large values would slow down all others.
 
-use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context as TaskContext, Poll, ready};
@@ -17,16 +12,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
-use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::Instant;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
-use tonic::codegen::{BoxFuture, Service};
-use tonic::server::NamedService;
 
 use crate::ports::connections::{Connection, Connections};
+use crate::ports::middleware::{GrpcService, Middleware, ResponseFuture};
 
 /// Memory limit of the node, as a multiple of the limit of one connection.
 const CONNECTIONS: usize = 2;
@@ -34,17 +26,6 @@ const CONNECTIONS: usize = 2;
 const LOOK: Duration = Duration::from_millis(250);
 /// Maximum size of the part of an answer that is handed to a connection at once, in bytes.
 const SLICE_BYTES: usize = 64 << 10;
-/// Rate limit for all large answers of a node together, in bytes per second.
-const BYTES_PER_S: u64 = 64 << 20;
-/// Burst size of the rate limit, in bytes.
-const BURST_BYTES: u64 = 16 << 20;
-/// Weight of a byte in the result of a transaction. Such a byte may have been written to the logs of two
-/// groups.
-const TXN_WEIGHT: u64 = 16;
-/// Number of calls per second from which on a node counts as busy.
-const BUSY_CALLS_PER_S: u128 = 500;
-/// Minimum time between two measurements of the call rate.
-const MEASURE: Duration = Duration::from_millis(100);
 
 /// Limits for the large answers of a node that clients haven't read yet.
 pub(crate) struct Backlog {
@@ -54,7 +35,6 @@ pub(crate) struct Backlog {
     /// Allows one task at a time to copy a large value, since copying takes processor time from other tasks.
     copying: Arc<Semaphore>,
     connections: Arc<Connections>,
-    rate: AnswerRateLimiter,
 }
 
 /// Memory reserved for an answer. It is released when all clones of this are dropped.
@@ -87,7 +67,6 @@ impl Backlog {
             room_kib,
             copying: Arc::new(Semaphore::new(1)),
             connections,
-            rate: AnswerRateLimiter::new(Instant::now()),
         }
     }
 
@@ -134,12 +113,6 @@ impl Backlog {
     /// Waits for permission to copy a large value. Dropping the result ends the permission.
     pub(crate) async fn turn(&self) -> Option<OwnedSemaphorePermit> {
         self.copying.clone().acquire_owned().await.ok()
-    }
-
-    /// Returns how long the rate limit delays an answer. `calls` is the total number of calls that the node
-    /// has received.
-    pub(crate) fn delay_of(&self, large: Large, bytes: usize, calls: u64) -> Duration {
-        self.rate.delay_of(large, bytes, calls, Instant::now())
     }
 }
 
@@ -226,79 +199,15 @@ pub(crate) fn keep_room(
     }
 }
 
-/// A service whose responses keep their reserved memory until the clients have read them.
+/// Makes the responses of a service keep their reserved memory until the clients have read them.
 #[derive(Clone)]
-pub(crate) struct Holding<S>(pub(crate) S);
+pub(crate) struct KeepRoom;
 
-impl<S: NamedService> NamedService for Holding<S> {
-    const NAME: &'static str = S::NAME;
-}
-
-impl<S> Service<Request<Body>> for Holding<S>
-where
-    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
-    S::Future: Send + 'static,
-{
-    type Response = Response<Body>;
-    type Error = Infallible;
-    type Future = BoxFuture<Response<Body>, Infallible>;
-
-    fn poll_ready(&mut self, cx: &mut TaskContext<'_>) -> Poll<Result<(), Infallible>> {
-        self.0.poll_ready(cx)
+impl Middleware for KeepRoom {
+    fn call(&self, service: &mut impl GrpcService, request: Request<Body>) -> ResponseFuture {
+        let response = service.call(request);
+        Box::pin(async move { Ok(keep_room(response.await?, None, false)) })
     }
-
-    fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let answer = self.0.call(request);
-        Box::pin(async move { Ok(keep_room(answer.await?, None, false)) })
-    }
-}
-
-/// The kind of a large answer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Large {
-    Value,
-    Txn,
-}
-
-/// The rate limiter for the large answers of a node.
-#[derive(Debug)]
-struct AnswerRateLimiter(Mutex<State>);
-
-#[derive(Debug)]
-struct State {
-    /// Time from which on the next answer may be sent, without the burst.
-    free_from: Instant,
-    looked: Instant,
-    calls: u64,
-    is_busy: bool,
-}
-
-impl AnswerRateLimiter {
-    fn new(now: Instant) -> AnswerRateLimiter {
-        AnswerRateLimiter(Mutex::new(State { free_from: now, looked: now, calls: 0, is_busy: false }))
-    }
-
-    fn delay_of(&self, large: Large, bytes: usize, calls: u64, now: Instant) -> Duration {
-        let mut state = self.0.lock();
-        let since = now.saturating_duration_since(state.looked);
-        if since >= MEASURE {
-            let came = u128::from(calls.saturating_sub(state.calls));
-            state.is_busy = came * 1000 >= BUSY_CALLS_PER_S * since.as_millis();
-            (state.looked, state.calls) = (now, calls);
-        }
-        if !state.is_busy {
-            state.free_from = now;
-            return Duration::ZERO;
-        }
-        let weight = if large == Large::Txn { TXN_WEIGHT } else { 1 };
-        let saved_up = now.checked_sub(time_for(BURST_BYTES)).unwrap_or(now);
-        state.free_from = state.free_from.max(saved_up) + time_for(bytes as u64 * weight);
-        state.free_from.saturating_duration_since(now)
-    }
-}
-
-fn time_for(bytes: u64) -> Duration {
-    Duration::from_micros(bytes.saturating_mul(1_000_000) / BYTES_PER_S)
 }
 
 #[cfg(test)]
@@ -367,25 +276,6 @@ mod tests {
         }
         assert!(heard == bytes && slices.is_end_stream());
         assert_eq!(lengths, [SLICE_BYTES, SLICE_BYTES, SLICE_BYTES, 5]);
-    }
-
-    #[test]
-    fn large_answers_of_a_busy_node_have_a_rate_and_others_have_none() {
-        let began = Instant::now();
-        let limiter = AnswerRateLimiter::new(began);
-        let at = |ms| began + Duration::from_millis(ms);
-        // 40 calls per second.
-        assert!((1..50).all(|n| limiter.delay_of(Large::Value, 8 * MIB, n * 4, at(n * 100)).is_zero()));
-        let mut wait = |large| limiter.delay_of(large, 8 * MIB, 10_000, at(5_100)).as_millis();
-        // The first answer uses up the burst. A byte of a transaction has a higher weight.
-        let waits = [Large::Value, Large::Value, Large::Value, Large::Txn].map(&mut wait);
-        assert_eq!(waits, [0, 50, 175, 2175]);
-        assert_eq!(
-            limiter.delay_of(Large::Value, 16 * MIB, 20_000, at(9_000)),
-            Duration::ZERO,
-            "saved up again"
-        );
-        assert!(!limiter.delay_of(Large::Value, MIB, 20_000, at(9_000)).is_zero());
     }
 
     /// A body that consists of one frame.

@@ -1,5 +1,8 @@
-//! The interface between the services and the replicas of this node. It is a trait, so that tests can replace
-//! the node.
+//! The services' access to this node: its replicas and its routing table. The interface to the replicas is a
+//! trait, so that tests can replace the node.
+
+pub(crate) mod context;
+pub(crate) mod directory;
 
 use std::sync::Arc;
 

@@ -1,33 +1,22 @@
 //! Encodes refusals for the two client protocols: as a `Refusal` on streams, as a gRPC status for unary
-//! calls.
+//! calls. Nothing here depends on the store.
 
-use kvstore::command::{BusyReason, Refusal, Reply};
-use kvstore::txn::TxnError;
 use paxos::ids::{GroupId, NodeId};
-use runtime::api::{Refused, RefusedReason};
 use runtime::hosting::TransferError;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Status};
 use wire::v1;
 
-use crate::cluster::directory::Directory;
-
 /// Metadata key of the refusal's code, such as `NOT_LEADER`.
-const CODE_KEY: &str = "synod-code";
+pub(crate) const CODE_KEY: &str = "synod-code";
 /// Metadata key of the outcome: `not executed`, `unknown` or `executed`.
-const OUTCOME_KEY: &str = "synod-outcome";
+pub(crate) const OUTCOME_KEY: &str = "synod-outcome";
 /// Metadata key of the leader's address, `host:port`, if it is known.
 const LEADER_KEY: &str = "synod-leader";
-/// Metadata key of the index (from 0) of the operation for which a transaction failed.
-const OPERATION_KEY: &str = "synod-operation";
-/// Metadata key of the version of the value that a cas found.
-const VERSION_KEY: &str = "synod-version";
 
 /// On streams this has a code that clients don't retry, since a retry wouldn't help.
-const STATE_FULL: &str = "no memory is left for more data on a node of the group (limits.state; `kvctl status` shows which): \
+pub(crate) const STATE_FULL: &str = "no memory is left for more data on a node of the group (limits.state; `kvctl status` shows which): \
     delete keys, or give the nodes more memory";
-
-const AWAITING: &str = "the group is still waiting for the shard, from another group or from a backup";
 
 /// The reason why a call was refused before it reached the node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,54 +42,7 @@ pub(crate) fn refusal(code: v1::Code, message: &str, outcome: v1::Outcome) -> v1
     v1::Refusal { code: code.into(), message, outcome: outcome.into(), ..v1::Refusal::default() }
 }
 
-impl Directory {
-    /// Encodes a refusal by the node.
-    pub(crate) fn refused(&self, refused: Refused) -> v1::Refusal {
-        let leader = refused
-            .leader
-            .filter(|leader| *leader != self.node || refused.reason != RefusedReason::NotLeader);
-        let (code, message) = match (refused.reason, leader) {
-            (RefusedReason::NotLeader, Some(_)) => (v1::Code::NotLeader, "another node leads the group"),
-            (RefusedReason::NotLeader, None) => {
-                (v1::Code::NoLeader, "this node knows no leader of the group")
-            }
-            (RefusedReason::UnknownGroup, _) => {
-                (v1::Code::WrongGroup, "this node has no replica of the group")
-            }
-            (RefusedReason::Busy, _) => (v1::Code::Busy, "a queue of the node is full"),
-            (RefusedReason::DiskFull, _) => (v1::Code::DiskFull, "the node's disk is full"),
-            (RefusedReason::StateFull, _) => (v1::Code::TooLarge, STATE_FULL),
-            (RefusedReason::TooLarge, _) => (v1::Code::TooLarge, "the request is too large for a log entry"),
-            (RefusedReason::Stopping, _) => (v1::Code::Stopping, "the node is stopping"),
-            (RefusedReason::Unreachable(group), _) => return unreachable(group),
-            (RefusedReason::OldRelease(node), _) => return old_release(node),
-        };
-        let outcome = if refused.outcome_unknown { v1::Outcome::Unknown } else { v1::Outcome::NotExecuted };
-        let state_full = refused.reason == RefusedReason::StateFull;
-        self.with_leader(v1::Refusal { state_full, ..refusal(code, message, outcome) }, leader)
-    }
-
-    /// Creates the refusal of a call that the client itself must send to `leader`.
-    pub(crate) fn led_by(&self, leader: NodeId) -> v1::Refusal {
-        let reason = RefusedReason::NotLeader;
-        self.refused(Refused { reason, leader: Some(leader), outcome_unknown: false })
-    }
-
-    /// Creates the refusal of a call to the shardmaster, of which this node has no replica. It names a node that has
-    /// one.
-    pub(crate) fn master_elsewhere(&self) -> v1::Refusal {
-        let other = self.masters().into_iter().find(|node| *node != self.node);
-        self.with_leader(refusal_of(&Rejected::UnknownGroup), other)
-    }
-
-    fn with_leader(&self, refusal: v1::Refusal, leader: Option<NodeId>) -> v1::Refusal {
-        let Some(leader) = leader else { return refusal };
-        let leader_address = self.table().client_address(leader).to_string();
-        v1::Refusal { leader: leader.0, leader_address, ..refusal }
-    }
-}
-
-fn unreachable(group: GroupId) -> v1::Refusal {
+pub(crate) fn group_unreachable(group: GroupId) -> v1::Refusal {
     let message = format!(
         "group {} serves a key of the transaction and doesn't answer: a majority of its replicas has to be up and reachable",
         group.0
@@ -125,8 +67,18 @@ pub(crate) fn refusal_of(rejected: &Rejected) -> v1::Refusal {
         Rejected::Stopping => refusal(v1::Code::Stopping, "the node is stopping"),
         Rejected::UnknownCluster => refusal(v1::Code::NoLeader, "this node doesn't know its cluster yet"),
         Rejected::UnknownGroup => refusal(v1::Code::WrongGroup, "this node doesn't know the group"),
-        Rejected::Unreachable(group) => unreachable(*group),
+        Rejected::Unreachable(group) => group_unreachable(*group),
     }
+}
+
+/// The leader that a refusal names.
+pub(crate) fn leader_in(refusal: &v1::Refusal) -> Option<NodeId> {
+    (refusal.leader != 0).then_some(NodeId(refusal.leader))
+}
+
+/// Whether a refused call may have been executed, or may still be.
+pub(crate) fn may_be_executed(refusal: &v1::Refusal) -> bool {
+    refusal.outcome_or_unknown() != v1::Outcome::NotExecuted
 }
 
 /// Encodes the result of a request to transfer leadership.
@@ -159,12 +111,13 @@ fn outcome_word(outcome: v1::Outcome) -> &'static str {
 
 pub(crate) fn status(code: Code, message: &str, word: &str, outcome: v1::Outcome) -> Status {
     let mut metadata = MetadataMap::new();
-    insert(&mut metadata, CODE_KEY, word);
-    insert(&mut metadata, OUTCOME_KEY, outcome_word(outcome));
+    insert_text(&mut metadata, CODE_KEY, word);
+    insert_text(&mut metadata, OUTCOME_KEY, outcome_word(outcome));
     Status::with_metadata(code, message, metadata)
 }
 
-fn insert(metadata: &mut MetadataMap, key: &'static str, text: &str) {
+/// Adds a text to the metadata of a status.
+pub(crate) fn insert_text(metadata: &mut MetadataMap, key: &'static str, text: &str) {
     // An address with characters that metadata can't contain is left out.
     if let Ok(value) = MetadataValue::try_from(text) {
         metadata.insert(key, value);
@@ -194,7 +147,7 @@ pub(crate) fn status_of(refusal: &v1::Refusal) -> Status {
     let word = if is_state_full { "STATE_FULL" } else { refusal.code().as_str_name() };
     let mut status = status(code, &refusal.message, word, outcome);
     if !refusal.leader_address.is_empty() {
-        insert(status.metadata_mut(), LEADER_KEY, &refusal.leader_address);
+        insert_text(status.metadata_mut(), LEADER_KEY, &refusal.leader_address);
     }
     status
 }
@@ -214,76 +167,8 @@ pub(crate) fn unsure(mut status: Status, by_this_node: bool) -> Status {
         let metadata = status.metadata().clone();
         status = Status::with_metadata(Code::Unknown, status.message(), metadata);
     }
-    insert(status.metadata_mut(), OUTCOME_KEY, outcome_word(v1::Outcome::Unknown));
+    insert_text(status.metadata_mut(), OUTCOME_KEY, outcome_word(v1::Outcome::Unknown));
     status
-}
-
-/// Returns the status of a write that failed in the state machine. `only_try` means that this request was
-/// never sent before. Then the outcome is certain even if the session table refused the request.
-pub(crate) fn status_of_reply(reply: &Reply, only_try: bool) -> Status {
-    let executed = v1::Outcome::Executed;
-    match reply {
-        Reply::Mismatch { version } => {
-            let message = format!("the value differs (version {version})");
-            let mut status = status(Code::FailedPrecondition, &message, "MISMATCH", executed);
-            insert(status.metadata_mut(), VERSION_KEY, &version.to_string());
-            status
-        }
-        Reply::NotANumber => {
-            let message = "the value or the result is not a 64-bit integer";
-            status(Code::FailedPrecondition, message, "NOT_A_NUMBER", executed)
-        }
-        Reply::ValueTooLarge => {
-            status(Code::FailedPrecondition, "the value would be too large", "TOO_LARGE", executed)
-        }
-        Reply::TxnFailed { op, error } => {
-            let (code, word) = match error {
-                TxnError::NotANumber => (Code::FailedPrecondition, "NOT_A_NUMBER"),
-                TxnError::Mismatch => (Code::FailedPrecondition, "MISMATCH"),
-                TxnError::TooLarge => (Code::FailedPrecondition, "TOO_LARGE"),
-            };
-            let message = format!("operation {op}: {error}; the transaction had no effect");
-            let mut status = status(code, &message, word, executed);
-            insert(status.metadata_mut(), OPERATION_KEY, &op.to_string());
-            status
-        }
-        Reply::Refused(refusal) => status_of_session(refusal, only_try),
-        Reply::Written { .. }
-        | Reply::Deleted { .. }
-        | Reply::Number { .. }
-        | Reply::Acked
-        | Reply::Txn(_)
-        | Reply::Expires { .. }
-        | Reply::Cut(_)
-        | Reply::Restore(_)
-        | Reply::Between(_)
-        | Reply::Handoff(_) => status(
-            Code::Internal,
-            "the reply doesn't match the operation",
-            "MISMATCHED_REPLY",
-            v1::Outcome::Unknown,
-        ),
-    }
-}
-
-/// The status of a request that the state machine refused.
-pub(crate) fn status_of_session(refusal: &Refusal, only_try: bool) -> Status {
-    let forgotten = if only_try { v1::Outcome::NotExecuted } else { v1::Outcome::Unknown };
-    let not = v1::Outcome::NotExecuted;
-    let (code, word, outcome) = match refusal {
-        Refusal::AlreadyAcknowledged => (Code::Unknown, "ALREADY_ACKNOWLEDGED", forgotten),
-        Refusal::SessionExpired => (Code::FailedPrecondition, "SESSION_EXPIRED", forgotten),
-        Refusal::FromTheFuture => (Code::FailedPrecondition, "FROM_THE_FUTURE", not),
-        Refusal::SequenceReused => (Code::InvalidArgument, "SEQUENCE_REUSED", not),
-        Refusal::Busy(BusyReason::Sessions | BusyReason::Window) => (Code::ResourceExhausted, "BUSY", not),
-        Refusal::Busy(_) => (Code::Unavailable, "BUSY", not),
-        Refusal::WrongGroup { .. } => (Code::Unavailable, "WRONG_GROUP", not),
-        Refusal::Awaiting => (Code::Unavailable, "AWAITING", not),
-        Refusal::Conflict(_) => (Code::Aborted, "CONFLICT", not),
-        Refusal::Invalid => (Code::InvalidArgument, "INVALID", not),
-    };
-    let message = if *refusal == Refusal::Awaiting { AWAITING.to_string() } else { refusal.to_string() };
-    status(code, &message, word, outcome)
 }
 
 /// The status of an invalid call.
@@ -303,8 +188,11 @@ pub(crate) fn status_of_timeout(outcome: v1::Outcome) -> Status {
 
 #[cfg(test)]
 mod tests {
+    use runtime::api::{Refused, RefusedReason};
+
     use super::*;
-    use crate::cluster::directory::{NodeEntry, Table};
+    use crate::fake::meta;
+    use crate::node::directory::{Directory, NodeEntry, Table};
 
     fn directory() -> Directory {
         let entry = |client: &str| NodeEntry { client: client.to_string(), ..NodeEntry::default() };
@@ -314,10 +202,6 @@ mod tests {
 
     fn refused(reason: RefusedReason, leader: Option<u32>, outcome_unknown: bool) -> v1::Refusal {
         directory().refused(Refused { reason, leader: leader.map(NodeId), outcome_unknown })
-    }
-
-    fn meta(status: &Status, key: &str) -> String {
-        status.metadata().get(key).map_or(String::new(), |value| value.to_str().unwrap().to_string())
     }
 
     #[test]
@@ -388,37 +272,5 @@ mod tests {
         let unknown = refusal_of(&Rejected::UnknownGroup);
         assert_eq!((unknown.code(), unknown.outcome()), (v1::Code::WrongGroup, v1::Outcome::NotExecuted));
         assert_eq!(status_of(&refusal_of(&Rejected::Invalid("no"))).code(), Code::InvalidArgument);
-    }
-
-    #[test]
-    fn a_failed_compare_tells_the_version() {
-        let status = status_of_reply(&Reply::Mismatch { version: 9 }, true);
-        assert_eq!((status.code(), meta(&status, VERSION_KEY)), (Code::FailedPrecondition, "9".to_string()));
-        assert_eq!(meta(&status, OUTCOME_KEY), "executed");
-    }
-
-    #[test]
-    fn a_transaction_that_failed_names_the_operation() {
-        let status = status_of_reply(&Reply::TxnFailed { op: 3, error: TxnError::Mismatch }, true);
-        assert_eq!(
-            (status.code(), meta(&status, CODE_KEY)),
-            (Code::FailedPrecondition, "MISMATCH".to_string())
-        );
-        assert_eq!(
-            (meta(&status, OPERATION_KEY), meta(&status, OUTCOME_KEY)),
-            ("3".into(), "executed".into())
-        );
-        let conflict = Reply::Refused(Refusal::Conflict(kvstore::txn::Conflict::Older));
-        let status = status_of_reply(&conflict, true);
-        assert_eq!((status.code(), meta(&status, OUTCOME_KEY)), (Code::Aborted, "not executed".to_string()));
-    }
-
-    #[test]
-    fn a_session_that_expired_is_certain_only_on_the_only_try() {
-        let expired = Reply::Refused(Refusal::SessionExpired);
-        assert_eq!(meta(&status_of_reply(&expired, true), OUTCOME_KEY), "not executed");
-        assert_eq!(meta(&status_of_reply(&expired, false), OUTCOME_KEY), "unknown");
-        let busy = status_of_reply(&Reply::Refused(Refusal::Busy(BusyReason::Window)), false);
-        assert_eq!((busy.code(), meta(&busy, CODE_KEY)), (Code::ResourceExhausted, "BUSY".to_string()));
     }
 }

@@ -12,41 +12,53 @@ use wire::v1::group_answer::Result as Answered;
 use wire::v1::groups_server::Groups;
 
 use crate::clients::admission;
-use crate::clients::forward::execute;
-use crate::clients::large::{fetch, with_room};
-use crate::clients::refusal::{Rejected, refusal_of, transfer_response};
-use crate::context::{Context, cluster_bytes};
-use crate::groups::answer::{answer, answer_all, answered_by, check_group, load};
-use crate::groups::client::GroupClient;
+use crate::clients::executor::Executor;
+use crate::clients::large::{LargeAnswers, with_room};
+use crate::groups::answer::{Responder, answered_by, check_group};
 use crate::groups::members;
+use crate::load::LoadReporter;
+use crate::node::context::{NodeContext, cluster_bytes};
+use crate::refusal::{Rejected, refusal_of, transfer_response};
+use crate::stats::Stats;
 
 /// The service between groups. It is on the port before the node has started.
 #[derive(Clone, Default)]
 pub(crate) struct InterGroupService {
-    groups: Arc<OnceLock<Arc<GroupClient>>>,
+    handlers: Arc<OnceLock<Handlers>>,
+}
+
+/// The parts of a started node that answer the calls.
+pub(crate) struct Handlers {
+    pub(crate) context: Arc<NodeContext>,
+    pub(crate) stats: Arc<Stats>,
+    pub(crate) responder: Responder,
+    pub(crate) reporter: Arc<LoadReporter>,
+    /// These two answer the forwarded calls of clients.
+    pub(crate) executor: Arc<Executor>,
+    pub(crate) large: Arc<LargeAnswers>,
 }
 
 impl InterGroupService {
     /// Starts to answer calls.
-    pub(crate) fn begin(&self, groups: Arc<GroupClient>) {
+    pub(crate) fn begin(&self, handlers: Handlers) {
         // Called once, when the node has started.
-        let _first = self.groups.set(groups);
+        let _first = self.handlers.set(handlers);
     }
 
-    /// Returns the client if the call is meant for this cluster.
-    fn groups(&self, from: u32, cluster: &[u8]) -> Result<&GroupClient, Status> {
-        let groups = self.groups.get().ok_or_else(|| Status::unavailable("the node is starting"))?;
-        check_cluster(&groups.context, from, cluster)?;
-        Ok(groups)
+    /// Returns the handlers if the call is meant for this cluster.
+    fn handlers(&self, from: u32, cluster: &[u8]) -> Result<&Handlers, Status> {
+        let handlers = self.handlers.get().ok_or_else(|| Status::unavailable("the node is starting"))?;
+        check_cluster(&handlers.context, from, cluster)?;
+        Ok(handlers)
     }
 
-    /// Like `groups`, for calls that injected faults can cut off.
-    fn linked(&self, from: u32, cluster: &[u8]) -> Result<&GroupClient, Status> {
-        let groups = self.groups(from, cluster)?;
-        if groups.context.is_cut(NodeId(from)) || groups.context.is_lost() {
+    /// Like `handlers`, for calls that injected faults can cut off.
+    fn linked(&self, from: u32, cluster: &[u8]) -> Result<&Handlers, Status> {
+        let handlers = self.handlers(from, cluster)?;
+        if handlers.context.is_cut(NodeId(from)) || handlers.context.is_lost() {
             return Err(Status::unavailable("the link is cut"));
         }
-        Ok(groups)
+        Ok(handlers)
     }
 }
 
@@ -54,8 +66,8 @@ impl InterGroupService {
 impl Groups for InterGroupService {
     async fn submit(&self, request: Request<v1::GroupCall>) -> Result<Response<v1::GroupAnswer>, Status> {
         let call = request.into_inner();
-        let groups = self.linked(call.from, &call.cluster)?;
-        Ok(Response::new(answer(&groups.context, call).await))
+        let handlers = self.linked(call.from, &call.cluster)?;
+        Ok(Response::new(handlers.responder.answer(call).await))
     }
 
     async fn submit_many(
@@ -63,8 +75,8 @@ impl Groups for InterGroupService {
         request: Request<v1::GroupCalls>,
     ) -> Result<Response<v1::GroupAnswers>, Status> {
         let calls = request.into_inner();
-        let groups = self.linked(calls.from, &calls.cluster)?;
-        Ok(Response::new(v1::GroupAnswers { answers: answer_all(&groups.context, calls).await }))
+        let handlers = self.linked(calls.from, &calls.cluster)?;
+        Ok(Response::new(v1::GroupAnswers { answers: handlers.responder.answer_all(calls).await }))
     }
 
     async fn forward(
@@ -72,18 +84,18 @@ impl Groups for InterGroupService {
         request: Request<v1::ForwardedCall>,
     ) -> Result<Response<v1::GroupAnswer>, Status> {
         let call = request.into_inner();
-        let groups = self.linked(call.from, &call.cluster)?;
-        let context = &*groups.context;
-        let (group, call) = match admit(context, call) {
+        let handlers = self.linked(call.from, &call.cluster)?;
+        let context = &*handlers.context;
+        let (group, call) = match admit(context, &handlers.stats, call) {
             Ok(admitted) => admitted,
             Err(rejected) => {
                 let result = Some(Answered::Refusal(refusal_of(&rejected)));
                 return Ok(Response::new(v1::GroupAnswer { result, log_time: 0 }));
             }
         };
-        let (result, held) = match execute(groups, group, call).await {
+        let (result, held) = match handlers.executor.execute(group, call).await {
             Some(CallResult::Found(machine::Answer::Large { query, bytes })) => {
-                let (result, held) = fetch(context, group, (query, bytes), None).await?;
+                let (result, held) = handlers.large.fetch(group, (query, bytes), None).await?;
                 (result, Some(held))
             }
             result => (result, None),
@@ -117,7 +129,7 @@ impl Groups for InterGroupService {
 
     async fn load(&self, request: Request<v1::LoadRequest>) -> Result<Response<v1::LoadResponse>, Status> {
         let request = request.into_inner();
-        let load = load(&self.groups(request.from, &request.cluster)?.context, &request.unsaved).await;
+        let load = self.handlers(request.from, &request.cluster)?.reporter.report(&request.unsaved).await;
         Ok(Response::new(load.ok_or_else(|| Status::unavailable("the node is stopping"))?))
     }
 }
@@ -125,7 +137,7 @@ impl Groups for InterGroupService {
 /// Checks that a call is meant for this cluster. Nodes of another cluster that used this address before may
 /// still call groups with the same ids. Only calls from releases that never send the cluster's id may omit
 /// it.
-fn check_cluster(context: &Context, from: u32, cluster: &[u8]) -> Result<(), Status> {
+fn check_cluster(context: &NodeContext, from: u32, cluster: &[u8]) -> Result<(), Status> {
     let from = (from != 0).then_some(NodeId(from));
     let is_ours = match cluster.is_empty() {
         true => context.node.omits_cluster(from),
@@ -138,7 +150,11 @@ fn check_cluster(context: &Context, from: u32, cluster: &[u8]) -> Result<(), Sta
 }
 
 /// Validates a client's call that another node has forwarded, as if it had arrived here.
-fn admit(context: &Context, call: v1::ForwardedCall) -> Result<(GroupId, Call<Machine>), Rejected> {
+fn admit(
+    context: &NodeContext,
+    stats: &Stats,
+    call: v1::ForwardedCall,
+) -> Result<(GroupId, Call<Machine>), Rejected> {
     let v1::ForwardedCall { call, generation, .. } = call;
     let call = call.ok_or(Rejected::Invalid("no call"))?;
     let group = GroupId(call.group);
@@ -147,7 +163,7 @@ fn admit(context: &Context, call: v1::ForwardedCall) -> Result<(GroupId, Call<Ma
     }
     check_group(context, group, Generation(generation))?;
     let admitted = admission::admit(context.directory.shards(), call)?;
-    admitted.about.count(&context.loads);
+    admitted.about.count(&stats.loads);
     Ok((group, admitted.call))
 }
 
@@ -158,7 +174,7 @@ mod tests {
 
     #[test]
     fn a_call_of_another_cluster_is_refused_and_one_of_none_but_from_an_old_release() {
-        let context = FakeNode::context(&Arc::new(FakeNode::default()), |_| {});
+        let context = FakeNode::parts(&Arc::default(), |_| {}).context;
         let asks = |from, cluster| {
             check_cluster(&context, from, &cluster_bytes(cluster)).map_err(|refused| refused.code())
         };

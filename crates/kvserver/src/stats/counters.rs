@@ -11,7 +11,7 @@ pub(crate) fn count(counter: &AtomicU64, n: u64) {
     counter.fetch_add(n, Ordering::Relaxed);
 }
 
-/// Counters of calls and connections.
+/// Counters of streams and calls.
 #[derive(Debug, Default)]
 pub(crate) struct Traffic {
     pub(crate) streams_opened: AtomicU64,
@@ -22,9 +22,6 @@ pub(crate) struct Traffic {
     pub(crate) calls: AtomicU64,
     pub(crate) calls_rejected: AtomicU64,
     pub(crate) unary_calls: AtomicU64,
-    pub(crate) connections_refused: AtomicU64,
-    pub(crate) connections_silent: AtomicU64,
-    pub(crate) connections_idle: AtomicU64,
     pub(crate) group_calls: AtomicU64,
     pub(crate) group_entries: AtomicU64,
 }

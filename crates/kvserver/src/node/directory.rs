@@ -10,12 +10,14 @@ use kvstore::command::ShardId;
 use kvstore::routing;
 use parking_lot::RwLock;
 use paxos::ids::{Generation, GroupId, Incarnation, NodeId};
+use runtime::api::{Refused, RefusedReason};
 use shardmaster::ids::{Epoch, GroupRef, Owner, SHARDMASTER};
 use shardmaster::members::GroupMembers;
 use tokio::sync::Notify;
 use wire::v1;
 
 use crate::config::{self, Config};
+use crate::refusal::{Rejected, STATE_FULL, group_unreachable, old_release, refusal, refusal_of};
 
 /// The routing table. It is always replaced as a whole.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -243,6 +245,51 @@ impl Directory {
 
     pub(crate) fn group_of(&self, shard: ShardId) -> Option<GroupId> {
         self.table.read().owner(shard).map(|owner| owner.group.group)
+    }
+
+    /// Encodes a refusal by the node.
+    pub(crate) fn refused(&self, refused: Refused) -> v1::Refusal {
+        let leader = refused
+            .leader
+            .filter(|leader| *leader != self.node || refused.reason != RefusedReason::NotLeader);
+        let (code, message) = match (refused.reason, leader) {
+            (RefusedReason::NotLeader, Some(_)) => (v1::Code::NotLeader, "another node leads the group"),
+            (RefusedReason::NotLeader, None) => {
+                (v1::Code::NoLeader, "this node knows no leader of the group")
+            }
+            (RefusedReason::UnknownGroup, _) => {
+                (v1::Code::WrongGroup, "this node has no replica of the group")
+            }
+            (RefusedReason::Busy, _) => (v1::Code::Busy, "a queue of the node is full"),
+            (RefusedReason::DiskFull, _) => (v1::Code::DiskFull, "the node's disk is full"),
+            (RefusedReason::StateFull, _) => (v1::Code::TooLarge, STATE_FULL),
+            (RefusedReason::TooLarge, _) => (v1::Code::TooLarge, "the request is too large for a log entry"),
+            (RefusedReason::Stopping, _) => (v1::Code::Stopping, "the node is stopping"),
+            (RefusedReason::Unreachable(group), _) => return group_unreachable(group),
+            (RefusedReason::OldRelease(node), _) => return old_release(node),
+        };
+        let outcome = if refused.outcome_unknown { v1::Outcome::Unknown } else { v1::Outcome::NotExecuted };
+        let state_full = refused.reason == RefusedReason::StateFull;
+        self.with_leader(v1::Refusal { state_full, ..refusal(code, message, outcome) }, leader)
+    }
+
+    /// Creates the refusal of a call that the client itself must send to `leader`.
+    pub(crate) fn led_by(&self, leader: NodeId) -> v1::Refusal {
+        let reason = RefusedReason::NotLeader;
+        self.refused(Refused { reason, leader: Some(leader), outcome_unknown: false })
+    }
+
+    /// Creates the refusal of a call to the shardmaster, of which this node has no replica. It names a node that has
+    /// one.
+    pub(crate) fn master_elsewhere(&self) -> v1::Refusal {
+        let other = self.masters().into_iter().find(|node| *node != self.node);
+        self.with_leader(refusal_of(&Rejected::UnknownGroup), other)
+    }
+
+    fn with_leader(&self, refusal: v1::Refusal, leader: Option<NodeId>) -> v1::Refusal {
+        let Some(leader) = leader else { return refusal };
+        let leader_address = self.table().client_address(leader).to_string();
+        v1::Refusal { leader: leader.0, leader_address, ..refusal }
     }
 }
 

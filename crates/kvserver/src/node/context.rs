@@ -1,5 +1,4 @@
-//! The state that all services of a node share: its replicas, the routing table, and the phase of the
-//! process.
+//! The replicas of this node, with the routing table and the log time that belong to them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -7,116 +6,38 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvstore::machine::{self, Machine};
-use parking_lot::Mutex;
 use paxos::ids::{GroupId, NodeId};
 use paxos::rsm::formats::Formats;
 use rand::RngExt as _;
 use runtime::api::{Call, CallResult, NodeStatus, ReadConsistency};
 use runtime::env::Env;
 use shardmaster::ids::SHARDMASTER;
-use tokio::sync::watch;
 use tonic::Status;
 
-use crate::clients::backlog::{Backlog, Large};
-use crate::clients::sessions::Dates;
-use crate::cluster::directory::Directory;
-use crate::cluster::leaders::PlacedLeaders;
-use crate::cluster::placement::WaitingPlan;
-use crate::config::{Config, Serving};
+use crate::lifecycle::Lifecycle;
 use crate::node::Node;
-use crate::ops::counters::{Loads, Outcomes, Traffic};
-use crate::ops::failpoints::Crash;
-use crate::ops::latency::Latencies;
-use crate::ports::certificate::Validity;
-use crate::ports::connections::{Connections, room_for};
+use crate::node::directory::Directory;
 
 /// How long to wait for the status of the node.
 const ASK_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// The phases of a process, in this order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Phase {
-    /// Calls are answered.
-    Serving,
-    /// New calls are refused; calls in progress are still answered.
-    Draining,
-    /// Streams end.
-    Closed,
-    /// All connections are closed, even those in use.
-    Cut,
-}
-
-/// The state that all services of a node share.
-pub(crate) struct Context {
+/// The access of a service to this node.
+pub(crate) struct NodeContext {
     pub(crate) env: Env,
     pub(crate) node: Arc<dyn Node>,
     pub(crate) directory: Directory,
-    pub(crate) serving: Serving,
-    pub(crate) faults_enabled: bool,
-    /// Whether this is one of the cluster's first nodes.
-    pub(crate) founds: bool,
-    /// The validity of the certificate of the client port, if it has one.
-    pub(crate) certificate: Option<Validity>,
-    pub(crate) crash: Crash,
-    pub(crate) traffic: Traffic,
-    pub(crate) outcomes: Outcomes,
-    pub(crate) loads: Loads,
-    pub(crate) latencies: Latencies,
-    /// The connections of the client port.
-    pub(crate) connections: Arc<Connections>,
-    pub(crate) backlog: Backlog,
-    pub(crate) dates: Dates,
-    pub(crate) placed_leaders: PlacedLeaders,
-    /// The zone of this node; empty if it names none.
-    pub(crate) zone: String,
-    /// While this node leads the shardmaster: what the placement of replicas waits for.
-    pub(crate) placement_notes: Mutex<Option<WaitingPlan>>,
-    phase: watch::Sender<Phase>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
     log_time: AtomicU64,
 }
 
-impl Context {
-    pub(crate) fn new(env: Env, node: Arc<dyn Node>, config: &Config) -> Context {
-        let directory = Directory::new(config);
-        let answer_bytes = config.serving.answer_bytes;
-        let connections = Arc::new(Connections::new(room_for(config.serving.connections), answer_bytes));
-        Context {
-            crash: Crash::new(env.clone()),
-            env,
-            node,
-            loads: Loads::default(),
-            latencies: Latencies::default(),
-            backlog: Backlog::new(answer_bytes, connections.clone()),
-            connections,
-            directory,
-            serving: config.serving.clone(),
-            faults_enabled: config.faults,
-            founds: !config.joins,
-            certificate: None,
-            traffic: Traffic::default(),
-            outcomes: Outcomes::default(),
-            dates: Dates::default(),
-            placed_leaders: PlacedLeaders::default(),
-            zone: config.zone.clone(),
-            placement_notes: Mutex::default(),
-            phase: watch::Sender::new(Phase::Serving),
-            log_time: AtomicU64::new(0),
-        }
-    }
-
-    pub(crate) fn phase(&self) -> Phase {
-        *self.phase.borrow()
-    }
-
-    pub(crate) fn enter(&self, phase: Phase) {
-        self.phase.send_replace(phase);
-    }
-
-    /// Returns once the process has reached `phase`.
-    pub(crate) async fn reached(&self, phase: Phase) {
-        let mut phases = self.phase.subscribe();
-        // The sender lives as long as `self`.
-        let _always = phases.wait_for(|now| *now >= phase).await;
+impl NodeContext {
+    pub(crate) fn new(
+        env: Env,
+        node: Arc<dyn Node>,
+        directory: Directory,
+        lifecycle: Arc<Lifecycle>,
+    ) -> NodeContext {
+        NodeContext { env, node, directory, lifecycle, log_time: AtomicU64::new(0) }
     }
 
     /// Returns the highest log time received from any group. Clients receive it, and requests without a
@@ -140,13 +61,6 @@ impl Context {
         };
         let mut others = table.nodes.keys().copied().filter(counts);
         others.find(|node| self.node.formats_of(*node) < formats)
-    }
-
-    /// Returns how long the rate limit delays a large answer.
-    pub(crate) fn delay_of(&self, large: Large, bytes: usize) -> Duration {
-        let calls =
-            [&self.traffic.calls, &self.traffic.unary_calls].map(|count| count.load(Ordering::Relaxed));
-        self.backlog.delay_of(large, bytes, calls.iter().sum())
     }
 
     /// Submits a call to the replica of `group` on this node. Returns `None` if the node stops first.
@@ -173,7 +87,7 @@ impl Context {
         Some(status)
     }
 
-    /// Like [`Context::status`], but returns an error for the caller of a service.
+    /// Like [`NodeContext::status`], but returns an error for the caller of a service.
     pub(crate) async fn status_or_unavailable(&self) -> Result<NodeStatus, Status> {
         self.status().await.ok_or_else(|| Status::unavailable("the node is stopping or doesn't answer"))
     }

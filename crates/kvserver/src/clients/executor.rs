@@ -1,0 +1,49 @@
+//! Executes unary calls on the replicas of this node. They come from its own clients, or another node has
+//! forwarded them.
+
+use std::sync::Arc;
+
+use kvstore::command::Reply;
+use kvstore::machine::{self, Machine};
+use paxos::ids::GroupId;
+use runtime::api::{Call, CallResult, Refused, RefusedReason};
+
+use crate::clients::sessions::Dates;
+use crate::groups::client::GroupClient;
+
+/// Executes unary calls, and dates their transactions.
+pub(crate) struct Executor {
+    groups: Arc<GroupClient>,
+    pub(super) dates: Dates,
+}
+
+impl Executor {
+    pub(crate) fn new(groups: Arc<GroupClient>) -> Executor {
+        Executor { groups, dates: Dates::default() }
+    }
+
+    /// Executes a client's call on the local replica. Returns `None` if the node stops first.
+    ///
+    /// A transaction that needs the vote of a group that doesn't answer is refused, so that it locks no keys.
+    pub(crate) async fn execute(&self, group: GroupId, call: Call<Machine>) -> Option<CallResult<Machine>> {
+        if let Some(silent) = self.groups.unreachable(&call) {
+            let reason = RefusedReason::Unreachable(silent);
+            return Some(CallResult::Refused(Refused { reason, leader: None, outcome_unknown: false }));
+        }
+        let context = &self.groups.context;
+        let Some(dated) = self.dates.date(&call, context.log_time()) else {
+            return context.ask(group, call).await;
+        };
+        let answer = context.ask(group, dated).await;
+        if let Some(CallResult::Refused(Refused { reason: RefusedReason::OldRelease(_), .. })) = answer {
+            return context.ask(group, call).await;
+        }
+        if let (Call::Write { id, .. }, Some(CallResult::Reply(machine::Reply::Store(reply)))) =
+            (&call, &answer)
+            && !matches!(reply, Reply::Refused(_))
+        {
+            self.dates.forget(id);
+        }
+        answer
+    }
+}

@@ -1,0 +1,123 @@
+//! Encodes the failures of the store's state machine as the gRPC status of a unary call.
+
+use kvstore::command::{BusyReason, Refusal, Reply};
+use kvstore::txn::TxnError;
+use tonic::{Code, Status};
+use wire::v1;
+
+use crate::refusal::{insert_text, status};
+
+/// Metadata key of the index (from 0) of the operation for which a transaction failed.
+const OPERATION_KEY: &str = "synod-operation";
+
+/// Metadata key of the version of the value that a cas found.
+const VERSION_KEY: &str = "synod-version";
+
+const AWAITING: &str = "the group is still waiting for the shard, from another group or from a backup";
+
+/// Returns the status of a write that failed in the state machine. `only_try` means that this request was
+/// never sent before. Then the outcome is certain even if the session table refused the request.
+pub(crate) fn status_of_reply(reply: &Reply, only_try: bool) -> Status {
+    let executed = v1::Outcome::Executed;
+    match reply {
+        Reply::Mismatch { version } => {
+            let message = format!("the value differs (version {version})");
+            let mut status = status(Code::FailedPrecondition, &message, "MISMATCH", executed);
+            insert_text(status.metadata_mut(), VERSION_KEY, &version.to_string());
+            status
+        }
+        Reply::NotANumber => {
+            let message = "the value or the result is not a 64-bit integer";
+            status(Code::FailedPrecondition, message, "NOT_A_NUMBER", executed)
+        }
+        Reply::ValueTooLarge => {
+            status(Code::FailedPrecondition, "the value would be too large", "TOO_LARGE", executed)
+        }
+        Reply::TxnFailed { op, error } => {
+            let (code, word) = match error {
+                TxnError::NotANumber => (Code::FailedPrecondition, "NOT_A_NUMBER"),
+                TxnError::Mismatch => (Code::FailedPrecondition, "MISMATCH"),
+                TxnError::TooLarge => (Code::FailedPrecondition, "TOO_LARGE"),
+            };
+            let message = format!("operation {op}: {error}; the transaction had no effect");
+            let mut status = status(code, &message, word, executed);
+            insert_text(status.metadata_mut(), OPERATION_KEY, &op.to_string());
+            status
+        }
+        Reply::Refused(refusal) => status_of_session(refusal, only_try),
+        Reply::Written { .. }
+        | Reply::Deleted { .. }
+        | Reply::Number { .. }
+        | Reply::Acked
+        | Reply::Txn(_)
+        | Reply::Expires { .. }
+        | Reply::Cut(_)
+        | Reply::Restore(_)
+        | Reply::Between(_)
+        | Reply::Handoff(_) => status(
+            Code::Internal,
+            "the reply doesn't match the operation",
+            "MISMATCHED_REPLY",
+            v1::Outcome::Unknown,
+        ),
+    }
+}
+
+/// The status of a request that the state machine refused.
+pub(crate) fn status_of_session(refusal: &Refusal, only_try: bool) -> Status {
+    let forgotten = if only_try { v1::Outcome::NotExecuted } else { v1::Outcome::Unknown };
+    let not = v1::Outcome::NotExecuted;
+    let (code, word, outcome) = match refusal {
+        Refusal::AlreadyAcknowledged => (Code::Unknown, "ALREADY_ACKNOWLEDGED", forgotten),
+        Refusal::SessionExpired => (Code::FailedPrecondition, "SESSION_EXPIRED", forgotten),
+        Refusal::FromTheFuture => (Code::FailedPrecondition, "FROM_THE_FUTURE", not),
+        Refusal::SequenceReused => (Code::InvalidArgument, "SEQUENCE_REUSED", not),
+        Refusal::Busy(BusyReason::Sessions | BusyReason::Window) => (Code::ResourceExhausted, "BUSY", not),
+        Refusal::Busy(_) => (Code::Unavailable, "BUSY", not),
+        Refusal::WrongGroup { .. } => (Code::Unavailable, "WRONG_GROUP", not),
+        Refusal::Awaiting => (Code::Unavailable, "AWAITING", not),
+        Refusal::Conflict(_) => (Code::Aborted, "CONFLICT", not),
+        Refusal::Invalid => (Code::InvalidArgument, "INVALID", not),
+    };
+    let message = if *refusal == Refusal::Awaiting { AWAITING.to_string() } else { refusal.to_string() };
+    status(code, &message, word, outcome)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fake::meta;
+    use crate::refusal::{CODE_KEY, OUTCOME_KEY};
+
+    #[test]
+    fn a_failed_compare_tells_the_version() {
+        let status = status_of_reply(&Reply::Mismatch { version: 9 }, true);
+        assert_eq!((status.code(), meta(&status, VERSION_KEY)), (Code::FailedPrecondition, "9".to_string()));
+        assert_eq!(meta(&status, OUTCOME_KEY), "executed");
+    }
+
+    #[test]
+    fn a_transaction_that_failed_names_the_operation() {
+        let status = status_of_reply(&Reply::TxnFailed { op: 3, error: TxnError::Mismatch }, true);
+        assert_eq!(
+            (status.code(), meta(&status, CODE_KEY)),
+            (Code::FailedPrecondition, "MISMATCH".to_string())
+        );
+        assert_eq!(
+            (meta(&status, OPERATION_KEY), meta(&status, OUTCOME_KEY)),
+            ("3".into(), "executed".into())
+        );
+        let conflict = Reply::Refused(Refusal::Conflict(kvstore::txn::Conflict::Older));
+        let status = status_of_reply(&conflict, true);
+        assert_eq!((status.code(), meta(&status, OUTCOME_KEY)), (Code::Aborted, "not executed".to_string()));
+    }
+
+    #[test]
+    fn a_session_that_expired_is_certain_only_on_the_only_try() {
+        let expired = Reply::Refused(Refusal::SessionExpired);
+        assert_eq!(meta(&status_of_reply(&expired, true), OUTCOME_KEY), "not executed");
+        assert_eq!(meta(&status_of_reply(&expired, false), OUTCOME_KEY), "unknown");
+        let busy = status_of_reply(&Reply::Refused(Refusal::Busy(BusyReason::Window)), false);
+        assert_eq!((busy.code(), meta(&busy, CODE_KEY)), (Code::ResourceExhausted, "BUSY".to_string()));
+    }
+}

@@ -1,0 +1,160 @@
+//! Creates the parts of a node, and builds its services from them. Only the start of a node has all parts: each
+//! service receives those that it needs.
+
+use std::sync::Arc;
+
+use runtime::env::Env;
+use tonic::service::Routes;
+use wire::v1;
+use wire::v1::admin_server::AdminServer;
+use wire::v1::client_server::ClientServer;
+use wire::v1::kv_server::KvServer;
+use wire::v1::shardmaster_server::ShardmasterServer;
+use wire::v1::snapshots_server::SnapshotsServer;
+
+use crate::clients::executor::Executor;
+use crate::clients::feeds::{Feeds, WATCHERS_MAX};
+use crate::clients::forward::Forwarder;
+use crate::clients::large::LargeAnswers;
+use crate::clients::relay::{Relay, RelayedCalls};
+use crate::clients::snapshots::SnapshotService;
+use crate::clients::stream::Streams;
+use crate::clients::unary::Unary;
+use crate::cluster::balance::Balancer;
+use crate::cluster::shardmaster::ShardmasterService;
+use crate::config::{Config, Serving};
+use crate::groups::answer::Responder;
+use crate::groups::client::GroupClient;
+use crate::groups::failpoints::Crash;
+use crate::lifecycle::Lifecycle;
+use crate::load::LoadReporter;
+use crate::node::Node;
+use crate::node::context::NodeContext;
+use crate::node::directory::Directory;
+use crate::ops::admin::Administration;
+use crate::ops::metrics::Metrics;
+use crate::peer_service::Handlers;
+use crate::ports::backlog::Backlog;
+use crate::ports::call_queue::CALL_BYTES_MAX;
+use crate::ports::client_port::{Services, service_of};
+use crate::ports::context::PortContext;
+use crate::ports::middleware::Middleware as _;
+use crate::stats::Stats;
+
+/// Maximum size of a message about nodes, groups and shards, in bytes. All shards of a cluster fit.
+const ORDER_BYTES_MAX: usize = 256 << 10;
+
+/// The only call of the unary service with an endless stream of answers.
+const WATCH: &str = "/synod.v1.Kv/Watch";
+
+/// The parts that several services or background tasks share.
+pub(crate) struct Parts {
+    pub(crate) context: Arc<NodeContext>,
+    pub(crate) ports: Arc<PortContext>,
+    pub(crate) stats: Arc<Stats>,
+    pub(crate) crash: Arc<Crash>,
+    pub(crate) reporter: Arc<LoadReporter>,
+    pub(crate) responder: Responder,
+    pub(crate) groups: Arc<GroupClient>,
+    pub(crate) balancer: Arc<Balancer>,
+    pub(crate) executor: Arc<Executor>,
+    pub(crate) large: Arc<LargeAnswers>,
+    pub(crate) feeds: Arc<Feeds>,
+}
+
+impl Parts {
+    pub(crate) fn new(env: Env, node: Arc<dyn Node>, config: &Config) -> Parts {
+        let Serving { connections, answer_bytes, .. } = config.serving;
+        let lifecycle = Arc::new(Lifecycle::default());
+        let ports = Arc::new(PortContext::new(lifecycle.clone(), connections, answer_bytes));
+        let stats = Arc::new(Stats::default());
+        let crash = Arc::new(Crash::new(env.clone()));
+        let context = Arc::new(NodeContext::new(env, node, Directory::new(config), lifecycle));
+        let reporter = Arc::new(LoadReporter::new(context.clone(), stats.clone(), config.zone.clone()));
+        let responder = Responder { context: context.clone(), stats: stats.clone(), crash: crash.clone() };
+        let groups = GroupClient::new(responder.clone(), reporter.clone());
+        let balancer = Balancer::new(groups.clone());
+        let executor = Arc::new(Executor::new(groups.clone()));
+        let backlog = Backlog::new(answer_bytes, ports.connections.clone());
+        let large = Arc::new(LargeAnswers::new(context.clone(), stats.clone(), backlog));
+        let feeds = Feeds::new(groups.clone());
+        Parts { context, ports, stats, crash, reporter, responder, groups, balancer, executor, large, feeds }
+    }
+
+    /// The parts that answer the calls of other nodes.
+    pub(crate) fn peer_handlers(&self) -> Handlers {
+        Handlers {
+            context: self.context.clone(),
+            stats: self.stats.clone(),
+            responder: self.responder.clone(),
+            reporter: self.reporter.clone(),
+            executor: self.executor.clone(),
+            large: self.large.clone(),
+        }
+    }
+
+    /// The services of the client port, except health and reflection. Two of them also answer `relayed` calls.
+    pub(crate) fn client_services(
+        &self,
+        config: &Config,
+        relayed: &RelayedCalls,
+    ) -> Services<KvServer<Unary>> {
+        let Parts { context, ports, stats, crash, reporter, groups, balancer, large, feeds, .. } = self;
+        let max = wire::MESSAGE_BYTES_MAX;
+        let unary = KvServer::new(self.unary())
+            .max_decoding_message_size(CALL_BYTES_MAX)
+            .max_encoding_message_size(max);
+        let streams = Streams::new(groups.clone(), stats.clone(), large.clone(), &config.serving);
+        let streams = ClientServer::new(streams)
+            .max_decoding_message_size(CALL_BYTES_MAX)
+            .max_encoding_message_size(max);
+        let admin = Administration::new(feeds.clone(), reporter.clone(), crash.clone(), config.faults);
+        let admin =
+            AdminServer::new(admin).max_decoding_message_size(ORDER_BYTES_MAX).max_encoding_message_size(max);
+        let shardmaster = ShardmasterServer::new(ShardmasterService::new(groups.clone(), balancer.clone()))
+            .max_decoding_message_size(ORDER_BYTES_MAX);
+        let snapshots = SnapshotsServer::new(SnapshotService::new(groups.clone(), large.clone()))
+            .max_decoding_message_size(CALL_BYTES_MAX)
+            .max_encoding_message_size(max);
+        let relay = Relay::new(context.clone());
+        let per_node = Routes::new(relay.clone().around(streams)).add_service(relay.around(admin));
+        relayed.begin(context.clone(), ports.connections.clone(), per_node.clone());
+        let all = per_node.add_service(shardmaster).add_service(snapshots).add_service(unary.clone());
+        Services { unary, all, is_stream, streams_max: WATCHERS_MAX as u32 }
+    }
+
+    pub(crate) fn unary(&self) -> Unary {
+        let forwarder = Forwarder::new(self.groups.clone(), self.executor.clone());
+        Unary::new(forwarder, self.feeds.clone(), self.stats.clone(), self.large.clone())
+    }
+
+    pub(crate) fn metrics(&self) -> Metrics {
+        Metrics::new(self.context.node.clone(), self.stats.clone(), self.ports.clone())
+    }
+}
+
+/// Whether the call with this path has an endless stream of answers.
+fn is_stream(path: &str) -> bool {
+    service_of(path) == v1::client_server::SERVICE_NAME || path == WATCH
+}
+
+/// Adds the descriptors of all services, for tools.
+pub(crate) fn with_reflection(services: Routes) -> Result<Routes, tonic_reflection::server::Error> {
+    let reflection = || {
+        let described = tonic_reflection::server::Builder::configure()
+            .register_encoded_file_descriptor_set(wire::DESCRIPTORS)
+            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET);
+        // The descriptor file also contains the services of the peer port.
+        [
+            v1::kv_server::SERVICE_NAME,
+            v1::client_server::SERVICE_NAME,
+            v1::admin_server::SERVICE_NAME,
+            v1::shardmaster_server::SERVICE_NAME,
+            v1::snapshots_server::SERVICE_NAME,
+            tonic_health::pb::health_server::SERVICE_NAME,
+        ]
+        .into_iter()
+        .fold(described, |described, service| described.with_service_name(service))
+    };
+    Ok(services.add_service(reflection().build_v1()?).add_service(reflection().build_v1alpha()?))
+}
