@@ -56,7 +56,9 @@ pub(super) fn recognize(
         Some(format @ (Format::Etcd | Format::Consul)) => return Some((format, Layout::Document)),
         Some(Format::Jsonl) | None => {}
     }
-    if begins_json(line) {
+    // The first key of a tab-separated file may be JSON.
+    let is_tsv = requested.is_none() && extension.as_deref() == Some("tsv") && first.contains(&b'\t');
+    if begins_json(line) && !is_tsv {
         let value = serde_json::from_slice::<Json>(line);
         let has = |name| value.as_ref().is_ok_and(|value| value.get(name).is_some());
         if (has("header") || has("kvs")) && !has("key") {

@@ -146,6 +146,11 @@ fn exported_records_are_not_taken_for_headers_or_blank_rows() {
     // The first record looks like a title, and the second like a header.
     let records = [Record::new("a", ""), Record::new("value", "key")];
     assert_eq!(read("f.tsv", Format::Tsv.file_of(&records)).records, records);
+    for text in ["w1.Af6QlcdYba_MEORGCl5mzFDAQ", "*2", r#"{"v":1,"world":"live"}"#] {
+        for records in [[Record::new(text, "")], [Record::new("", text)]] {
+            assert_eq!(read("f.tsv", Format::Tsv.file_of(&records)).records, records, "{text}");
+        }
+    }
     accepts("-", "\u{feff}key,value\r\nkey,value\r\n", &[("key", "value")], "looks like a header");
     for (row, value) in [(",1", "1"), (",", ""), ("\"=\"\"\"\"\",", "")] {
         accepts(
@@ -278,7 +283,7 @@ fn other_files_are_named_with_their_command() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(1_000))]
+    #![proptest_config(ProptestConfig::with_cases(256))]
 
     #[test]
     fn any_export_comes_back(

@@ -59,6 +59,10 @@ fn is_one_long_record(head: &[u8]) -> bool {
 
 /// Refuses a text file of Synod or Redis by its first line.
 pub(super) fn check_text(line: &[u8], file: &str) -> Result<(), Failure> {
+    // None of these files has a tab, but a record with an empty key or value has.
+    if line.contains(&b'\t') {
+        return Ok(());
+    }
     let line = line.trim_ascii();
     let json: Json = serde_json::from_slice(line).unwrap_or_default();
     let has = |name| json.get("v").is_some() && json.get(name).is_some();
