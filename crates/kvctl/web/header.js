@@ -1,4 +1,4 @@
-// The top of the page: the pages, the properties of the protocol, and the sentence that says what is so.
+// The top of the page: the pages, the properties of the protocol, and the sentence on the state of the cluster.
 
 import { html, nothing } from "/vendor/lit-html/lit-html.js";
 import { app } from "./control.js";

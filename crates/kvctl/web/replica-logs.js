@@ -1,4 +1,4 @@
-// Draws what the replicas of a group hold: the same slots of each log, one below the other.
+// Draws the logs of the replicas of a group: the same slots of each log, one below the other.
 
 import { html, nothing, svg } from "/vendor/lit-html/lit-html.js";
 import { app } from "./control.js";
@@ -25,7 +25,7 @@ export const STATES = /** @type {Record<string, string>} */ ({
  * @param {number[]} rows The height of each row: first the client, if there is one, then the replicas.
  * @param {number} height The height of the legend.
  */
-export function holds(focus, slots, rows, height) {
+export function replicaLogs(focus, slots, rows, height) {
   const skip = Math.max(focus.count - slots, 0);
   const shown = Array.from({ length: focus.count - skip }, (_, i) => focus.from + skip + i);
   const replicas = rows.slice(rows.length - focus.replicas.length);

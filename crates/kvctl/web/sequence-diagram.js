@@ -1,4 +1,4 @@
-// Draws the life of a write, an election, a move or a transaction: who told whom what, from left to right. The
+// Draws the life of a write, an election, a move or a transaction: its messages, from left to right. The
 // horizontal axis is the order of the events, because an election takes a thousand times as long as a vote.
 
 import { html, nothing, svg } from "/vendor/lit-html/lit-html.js";
@@ -33,7 +33,7 @@ const SHY = 6;
  * @param {Life} life
  * @param {Frame} frame
  */
-export function said(life, { width: room, rows, height, names }) {
+export function sequenceDiagram(life, { width: room, rows, height, names }) {
   const left = MARGIN + (names ? NAMES : 0);
   const width = Math.max(room, left + MARGIN + life.width * STEP_MIN);
   const step = (width - left - MARGIN) / Math.max(life.width, 1);

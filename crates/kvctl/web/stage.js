@@ -2,8 +2,8 @@
 
 import { html, nothing } from "/vendor/lit-html/lit-html.js";
 import { app } from "./control.js";
-import { holds, SLOT } from "./replica-logs.js";
-import { said } from "./sequence-diagram.js";
+import { replicaLogs, SLOT } from "./replica-logs.js";
+import { sequenceDiagram } from "./sequence-diagram.js";
 import { cut, duration, entered, focused, icon, isLarge, short, tint } from "./shapes.js";
 import { logTable } from "./tables.js";
 import { act } from "./try.js";
@@ -101,12 +101,12 @@ function drawing() {
       )}
       ${focus.replicas.map((replica) => replicaRow(replica))}
     </div>
-    <div class="holds">
+    <div class="logs">
       <h3>Log <span>${focus.count ? `slots ${Math.max(focus.from, end - slots)} to ${end - 1}` : ""}</span></h3>
-      ${holds({ ...focus, client }, slots, rows, row * rows.length)}
+      ${replicaLogs({ ...focus, client }, slots, rows, row * rows.length)}
     </div>`;
   if (!life)
-    return html`<div class="rows">${group}<div class="said"><h3>Messages</h3>${nothingYet()}</div></div>`;
+    return html`<div class="rows">${group}<div class="messages"><h3>Messages</h3>${nothingYet()}</div></div>`;
   const isAligned = !isNarrow && life.rows.every((name) => names.includes(name));
   // The rows of a move are groups. They take as much room as the replicas, so that nothing moves.
   const all = names.length * (isNarrow ? ROW_SMALL : row);
@@ -139,10 +139,10 @@ function clientOf(last, life) {
  * @param {Frame} frame
  */
 const lifeOf = (life, frame) => html`
-  <div class="said">
+  <div class="messages">
     <h3>Messages <span title=${life.text}>${life.text}</span></h3>
     <div class="scroll">
-      ${said(life, frame)}
+      ${sequenceDiagram(life, frame)}
       <div class="curtain"></div>
     </div>
   </div>`;
