@@ -49,7 +49,7 @@ pub(crate) struct FakeNode {
     pub(crate) leader: Mutex<Option<NodeId>>,
     /// Whether the node restarted less than a lease ago.
     pub(crate) restarted: Mutex<bool>,
-    pub(crate) news: watch::Sender<()>,
+    pub(crate) updates: watch::Sender<()>,
     pub(crate) trace: Trace,
     faults: Mutex<LinkFaults>,
     counters: Counters,
@@ -65,7 +65,7 @@ impl Default for FakeNode {
             health: Mutex::new((Health::Ok, "ok")),
             leader: Mutex::new(Some(NodeId(2))),
             restarted: Mutex::default(),
-            news: watch::Sender::default(),
+            updates: watch::Sender::default(),
             trace: Trace::new(4),
             faults: Mutex::default(),
             counters: Counters::default(),
@@ -89,7 +89,9 @@ impl FakeNode {
     pub(crate) fn answer_all(&self, result: impl Fn() -> CallResult<Machine>) {
         let waiting = std::mem::take(&mut *self.waiting.lock());
         for (calls, sink) in waiting {
-            calls.iter().for_each(|(_, _, number)| sink.answer(*number, result(), 1000));
+            for (_, _, number) in calls.iter() {
+                sink.answer(*number, result(), 1000);
+            }
         }
     }
 
@@ -134,7 +136,9 @@ impl Node for FakeNode {
         // No lock is held here, since an answer may call this method again.
         match results {
             Some(results) => {
-                calls.iter().zip(results).for_each(|(call, result)| sink.answer(call.2, result, 1000));
+                for (call, result) in calls.iter().zip(results) {
+                    sink.answer(call.2, result, 1000);
+                }
             }
             None => self.waiting.lock().push((calls, sink.clone())),
         }
@@ -153,8 +157,8 @@ impl Node for FakeNode {
         vec![(GroupId(1), leader), (GroupId(2), leader)]
     }
 
-    fn news(&self) -> watch::Receiver<()> {
-        self.news.subscribe()
+    fn updates(&self) -> watch::Receiver<()> {
+        self.updates.subscribe()
     }
 
     fn generation(&self, group: GroupId) -> Option<Generation> {

@@ -60,7 +60,7 @@ use tonic::service::Routes;
 use tonic_health::server::HealthReporter;
 use wire::v1::groups_server::GroupsServer;
 
-use crate::clients::changelogs::HistoryTrimmer;
+use crate::clients::changelogs::ChangelogTrimmer;
 use crate::clients::relay::RelayedCalls;
 use crate::cluster::hosting::GroupHosting;
 use crate::cluster::leaders::LeaderBalancer;
@@ -91,7 +91,7 @@ pub enum ServeError {
     Config {
         /// The key.
         key: String,
-        /// What is wrong with it.
+        /// A description of the problem.
         reason: String,
     },
     /// The configured numbers of shards and groups are invalid.
@@ -147,7 +147,9 @@ struct Tasks {
 impl Tasks {
     fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
         match self.env.platform() {
-            None => drop(self.tasks.spawn(task)),
+            None => {
+                self.tasks.spawn(task);
+            }
             Some(_) => self.env.spawn(task),
         }
     }
@@ -207,7 +209,7 @@ pub async fn serve_in(env: Env, config: Config) -> Result<Running, ServeError> {
 
     let probe = ReadinessProbe::new(parts.context.clone(), &config, security.validity());
     let (health, health_service) = tonic_health::server::health_reporter();
-    readiness::tell(&health, false).await;
+    readiness::set_health(&health, false).await;
     let mut services = parts.client_services(&config, &relayed);
     services.all = services.all.add_service(health_service);
     let ports = match (bound, env.platform()) {
@@ -223,7 +225,7 @@ pub async fn serve_in(env: Env, config: Config) -> Result<Running, ServeError> {
     };
     let lifecycle = parts.context.lifecycle.clone();
     let mut tasks = Tasks { env, tasks: JoinSet::new() };
-    tasks.spawn(probe.keep_told(health.clone()));
+    tasks.spawn(probe.publish(health.clone()));
     spawn_background_work(&mut tasks, parts, &config, &handle);
     tracing::info!(node = config.node, %client_addr, %http_addr, "serving");
     Ok(Running { client_addr, http_addr, handle, lifecycle, health, ports, tasks })
@@ -241,7 +243,7 @@ fn spawn_background_work(tasks: &mut Tasks, parts: Parts, config: &Config, handl
         ReplicaPlacer::new(groups.clone(), balancer.clone(), reporter.pending_changes.clone(), config).run(),
     );
     tasks.spawn(balancer.run());
-    tasks.spawn(HistoryTrimmer::new(groups.clone()).run());
+    tasks.spawn(ChangelogTrimmer::new(groups.clone()).run());
     tasks.spawn(MemberChanges::new(groups.clone()).run());
     tasks.spawn(GroupHosting::new(groups, handle.clone(), own_addresses(config, handle)).run());
 }
@@ -279,15 +281,15 @@ impl Running {
     /// progress, transfers its leaderships, and syncs the log.
     pub async fn stop(mut self) {
         self.lifecycle.enter(Phase::Draining);
-        self.ports.close_door();
-        readiness::tell(&self.health, false).await;
+        self.ports.stop_accepting();
+        readiness::set_health(&self.health, false).await;
         if timeout(STOP_TIMEOUT, self.handle.stop()).await.is_err() {
             tracing::warn!("the node didn't stop in time");
         }
         self.lifecycle.enter(Phase::Closed);
         self.ports.flush().await;
         self.lifecycle.enter(Phase::Aborted);
-        self.ports.cut();
+        self.ports.abort();
         self.tasks.tasks.shutdown().await;
         tracing::info!("stopped");
     }
@@ -297,7 +299,7 @@ impl Drop for Running {
     /// Without [`Running::stop`], the ports close at once, but the runtime's node continues until its handle
     /// is stopped.
     fn drop(&mut self) {
-        self.ports.cut();
+        self.ports.abort();
         self.lifecycle.enter(Phase::Aborted);
     }
 }

@@ -133,7 +133,9 @@ mod tests {
         }
         log.flush_within(Duration::from_millis(1));
         assert_eq!(written.lock().len(), 0);
-        (0..2).for_each(|_| open.send(()).unwrap());
+        for _ in 0..2 {
+            open.send(()).unwrap();
+        }
         log.flush_within(Duration::from_secs(60));
         let written = String::from_utf8(written.lock().clone()).unwrap();
         assert!(written.starts_with("first\nxxx") && written.contains("x5 lines of this log are missing"));

@@ -55,7 +55,7 @@ impl InterGroupService {
     /// Like `handlers`, for calls that injected faults can cut off.
     fn linked(&self, from: u32, cluster: &[u8]) -> Result<&Handlers, Status> {
         let handlers = self.handlers(from, cluster)?;
-        if handlers.context.is_cut(NodeId(from)) || handlers.context.is_lost() {
+        if handlers.context.is_partitioned_from(NodeId(from)) || handlers.context.is_lost() {
             return Err(Status::unavailable("the link is cut"));
         }
         Ok(handlers)
@@ -139,9 +139,10 @@ impl Groups for InterGroupService {
 /// it.
 fn check_cluster(context: &NodeContext, from: u32, cluster: &[u8]) -> Result<(), Status> {
     let from = (from != 0).then_some(NodeId(from));
-    let is_ours = match cluster.is_empty() {
-        true => context.node.omits_cluster(from),
-        false => cluster == cluster_bytes(context.node.cluster()),
+    let is_ours = if cluster.is_empty() {
+        context.node.omits_cluster(from)
+    } else {
+        cluster == cluster_bytes(context.node.cluster())
     };
     let caller = from.map_or("a node".to_string(), |node| node.to_string());
     is_ours

@@ -101,7 +101,7 @@ fn is_state_full(refusal: &v1::Refusal) -> bool {
     refusal.code() == v1::Code::TooLarge && (refusal.state_full || refusal.message == STATE_FULL)
 }
 
-fn outcome_word(outcome: v1::Outcome) -> &'static str {
+fn outcome_name(outcome: v1::Outcome) -> &'static str {
     match outcome {
         v1::Outcome::NotExecuted => "not executed",
         v1::Outcome::Unknown => "unknown",
@@ -109,10 +109,10 @@ fn outcome_word(outcome: v1::Outcome) -> &'static str {
     }
 }
 
-pub(crate) fn status(code: Code, message: &str, word: &str, outcome: v1::Outcome) -> Status {
+pub(crate) fn status(code: Code, message: &str, name: &str, outcome: v1::Outcome) -> Status {
     let mut metadata = MetadataMap::new();
-    insert_text(&mut metadata, CODE_KEY, word);
-    insert_text(&mut metadata, OUTCOME_KEY, outcome_word(outcome));
+    insert_text(&mut metadata, CODE_KEY, name);
+    insert_text(&mut metadata, OUTCOME_KEY, outcome_name(outcome));
     Status::with_metadata(code, message, metadata)
 }
 
@@ -144,8 +144,8 @@ pub(crate) fn status_of(refusal: &v1::Refusal) -> Status {
         v1::Code::OldRelease => Code::FailedPrecondition,
         v1::Code::Unspecified => Code::Internal,
     };
-    let word = if is_state_full { "STATE_FULL" } else { refusal.code().as_str_name() };
-    let mut status = status(code, &refusal.message, word, outcome);
+    let name = if is_state_full { "STATE_FULL" } else { refusal.code().as_str_name() };
+    let mut status = status(code, &refusal.message, name, outcome);
     if !refusal.leader_address.is_empty() {
         insert_text(status.metadata_mut(), LEADER_KEY, &refusal.leader_address);
     }
@@ -159,7 +159,7 @@ pub(crate) fn unsure(mut status: Status, by_this_node: bool) -> Status {
     if status
         .metadata()
         .get(OUTCOME_KEY)
-        .is_some_and(|outcome| outcome == outcome_word(v1::Outcome::Executed))
+        .is_some_and(|outcome| outcome == outcome_name(v1::Outcome::Executed))
     {
         return status;
     }
@@ -167,7 +167,7 @@ pub(crate) fn unsure(mut status: Status, by_this_node: bool) -> Status {
         let metadata = status.metadata().clone();
         status = Status::with_metadata(Code::Unknown, status.message(), metadata);
     }
-    insert_text(status.metadata_mut(), OUTCOME_KEY, outcome_word(v1::Outcome::Unknown));
+    insert_text(status.metadata_mut(), OUTCOME_KEY, outcome_name(v1::Outcome::Unknown));
     status
 }
 

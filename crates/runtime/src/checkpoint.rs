@@ -66,7 +66,7 @@ pub enum CheckpointError {
     Pages {
         /// The group.
         group: GroupId,
-        /// What is wrong with the pages.
+        /// The damage in the pages.
         reason: String,
     },
     /// The store failed.
@@ -93,9 +93,12 @@ impl From<SealError> for CheckpointError {
 
 impl CheckpointError {
     fn io(path: &Path) -> impl Fn(io::Error) -> CheckpointError {
-        move |error| match fs::is_full(&error) {
-            true => CheckpointError::DiskFull,
-            false => CheckpointError::Io { path: path.to_owned(), error },
+        move |error| {
+            if fs::is_full(&error) {
+                CheckpointError::DiskFull
+            } else {
+                CheckpointError::Io { path: path.to_owned(), error }
+            }
         }
     }
 

@@ -72,7 +72,7 @@ pub trait Platform: Dial + Send + Sync {
     fn listen(&self, address: &str, routes: Routes) -> Result<Listening, String>;
 
     /// Creates a channel that connects on first use, and reconnects after a failure.
-    fn dial_lazily(&self, address: &str, patience: Timeouts) -> Channel;
+    fn dial_lazily(&self, address: &str, timeouts: Timeouts) -> Channel;
 
     /// Stops the machine immediately, like `kill -9` for a process.
     fn end(&self, why: &str);
@@ -159,7 +159,9 @@ impl Env {
     /// Runs a task concurrently, in the current tokio runtime.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         match &self.platform {
-            None => drop(tokio::spawn(task)),
+            None => {
+                tokio::spawn(task);
+            }
             Some(machine) => machine.spawn(Box::pin(task)),
         }
     }
@@ -170,7 +172,9 @@ impl Env {
     /// If the thread can't be created.
     pub(crate) fn spawn_thread(&self, name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
         match &self.platform {
-            None => drop(std::thread::Builder::new().name(name.to_string()).spawn(work)?),
+            None => {
+                std::thread::Builder::new().name(name.to_string()).spawn(work)?;
+            }
             Some(machine) => machine.work(Box::new(work)),
         }
         Ok(())
@@ -208,7 +212,9 @@ impl Env {
     /// Runs long work on another thread. Many such calls may run at the same time.
     pub(crate) fn spawn_blocking(&self, work: impl FnOnce() + Send + 'static) {
         match &self.platform {
-            None => drop(tokio::task::spawn_blocking(work)),
+            None => {
+                tokio::task::spawn_blocking(work);
+            }
             Some(_) => work(),
         }
     }

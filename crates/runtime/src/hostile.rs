@@ -143,10 +143,14 @@ pub(crate) fn network() -> Network {
 
 fn frames() -> Vec<v1::PeerFrame> {
     let mut hello = network().hello(Some(NodeId(2)));
-    (hello.node, hello.incarnation, hello.boot) = (2, 200, 9);
+    hello.node = 2;
+    hello.incarnation = 200;
+    hello.boot = 9;
     let holds = vec![v1::HeardPromise { group: 1, round: 300, node: 3, generation: 1, accepted: 7 }];
     hello.heard.clone_from(&holds);
-    (hello.to, hello.heard_boot, hello.heard_start) = (1, 2, Some(22));
+    hello.to = 1;
+    hello.heard_boot = 2;
+    hello.heard_start = Some(22);
     let ballot = Ballot { round: 300, node: NODE };
     let message: Message<Payload> = Message::Accepted { ballot, slot: Slot(7) };
     let envelope = |message, digest| v1::PeerEnvelope { group: 1, generation: 1, message, digest };

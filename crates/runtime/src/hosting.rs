@@ -1,4 +1,4 @@
-//! What a running node is told about the groups that it hosts, and about its peers.
+//! The requests that change the groups and the peers of a running node, with their results.
 //!
 //! A replica either begins together with its group, with an empty log ([`HostSpec`]), or joins an existing group
 //! ([`JoinSpec`]). A node that leaves a group keeps its promise, and has it when it joins again.
@@ -70,13 +70,13 @@ pub struct Dismissal {
 pub struct MembersReport {
     /// The present membership.
     pub membership: Arc<Membership>,
-    /// What is left to do for the desired members.
+    /// The progress towards the desired members.
     pub progress: MembersProgress,
     /// The ballot for a [`Dismissal`]; `None` if the leader can't dismiss nodes yet.
     pub dismisses_at: Option<Ballot>,
 }
 
-/// Why a group's members weren't changed.
+/// The reason why a group's members weren't changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MembersError {
     /// This node doesn't lead the group.
@@ -171,7 +171,7 @@ pub struct Peer {
     pub address: String,
 }
 
-/// Why a leadership transfer didn't start.
+/// The reason why a leadership transfer didn't start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TransferError {
     /// This node has no replica of the group.

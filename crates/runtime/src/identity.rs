@@ -154,7 +154,7 @@ impl Identity {
         self.lock.clone()
     }
 
-    /// How many times the directory was started, including this time.
+    /// Number of starts of the directory, including this time.
     pub fn boot(&self) -> u64 {
         self.record.boot
     }
@@ -262,17 +262,17 @@ mod tests {
     }
 
     #[test]
-    fn a_start_that_was_told_of_is_never_forgotten() {
+    fn a_reported_start_is_never_forgotten() {
         let dir = Path::new("/data");
         for nth in 1..8 {
             let fs = SimFs::new(nth);
             let open = |fs: &SimFs| Identity::open_on(Arc::new(fs.clone()), dir, NODE, Incarnation(nth));
             drop(open(&fs).unwrap());
             fs.power_off_at(nth);
-            let told = open(&fs).map_or(1, |identity| identity.boot());
+            let reported = open(&fs).map_or(1, |identity| identity.boot());
             let fs = fs.crash(Loss::Random);
             let next = open(&fs).unwrap();
-            assert!(next.boot() > told, "boot {} after {told}", next.boot());
+            assert!(next.boot() > reported, "boot {} after {reported}", next.boot());
             assert_eq!(next.incarnation(), Incarnation(nth));
         }
     }

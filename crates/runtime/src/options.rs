@@ -63,9 +63,10 @@ pub struct NodeOptions {
 impl NodeOptions {
     /// The nodes that create the cluster.
     pub(crate) fn founders(&self) -> Vec<NodeId> {
-        match self.founders.is_empty() {
-            true => self.nodes.iter().map(|node| node.id).collect(),
-            false => self.founders.clone(),
+        if self.founders.is_empty() {
+            self.nodes.iter().map(|node| node.id).collect()
+        } else {
+            self.founders.clone()
         }
     }
 

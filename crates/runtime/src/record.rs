@@ -22,8 +22,8 @@ pub type GroupInstance = (GroupId, Generation);
 pub(crate) const NODE: GroupInstance = (GroupId(0), Generation(0));
 
 /// Whether a message or record of one group instance is meant for a replica of the other.
-pub(crate) fn is_same(said: GroupInstance, here: GroupInstance) -> bool {
-    said == here || said.0 == here.0 && mutants::is_on(Mutant::GenerationIgnored)
+pub(crate) fn is_same(claim: GroupInstance, here: GroupInstance) -> bool {
+    claim == here || claim.0 == here.0 && mutants::is_on(Mutant::GenerationIgnored)
 }
 
 /// A record of the log. The group instance that it belongs to is stored outside of it.
@@ -59,7 +59,7 @@ pub(crate) enum LogRecord {
     Left(Departure),
 }
 
-/// What a node keeps of a replica that it dropped because it left the group.
+/// The remains of a replica that the node dropped because it left the group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Departure {
     /// The membership that doesn't name the node any more. Only a later one lets it join again.
@@ -70,12 +70,12 @@ pub(crate) struct Departure {
     pub(crate) voted_end: Slot,
 }
 
-/// How a replica joined an existing group.
+/// The circumstances in which a replica joined an existing group.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Joining {
     /// The chosen membership that names this node.
     pub(crate) membership: Arc<Membership>,
-    /// What is left of the node's last replica of this group. Everything is 0 if it had none.
+    /// The remains of the node's last replica of this group. Everything is 0 if it had none.
     pub(crate) before: Departure,
 }
 
@@ -155,7 +155,7 @@ impl GroupInstances {
         }
     }
 
-    /// What is left of the replica that this node dropped when it left `instance`; `None` if it never left, or
+    /// The remains of the replica that this node dropped when it left `instance`; `None` if it never left, or
     /// has joined again.
     pub(crate) fn departure(&self, (group, generation): GroupInstance) -> Option<Departure> {
         self.left.get(&group).filter(|(left, _)| *left == generation).map(|(_, departure)| *departure)

@@ -53,7 +53,7 @@ pub enum SalvageError {
     Unreadable {
         /// The data directory.
         dir: PathBuf,
-        /// What is wrong with it.
+        /// A description of the problem.
         error: StartError,
     },
     /// The log of a group has entries that this release can't read.
@@ -112,7 +112,7 @@ pub struct SalvagedGroup<S> {
     pub nodes: Vec<NodeId>,
     /// The state includes the slots below.
     pub end: Slot,
-    /// The end of the slots that any of these nodes has heard of.
+    /// The end of the slots that any of these nodes knows of.
     pub heard_end: Slot,
     /// The slots below `heard_end` whose entries aren't in the state.
     pub missing: Vec<Range<Slot>>,
@@ -297,7 +297,7 @@ fn unreadable(dir: &Path) -> impl FnOnce(StartError) -> SalvageError {
     move |error| SalvageError::Unreadable { dir, error }
 }
 
-/// The end of the slots that a replica has heard of.
+/// The end of the slots that a replica knows of.
 fn held_end(replica: &Replica<Payload>) -> Slot {
     let last = replica.log().from(Slot::default()).last().map(|(slot, _)| slot.next());
     replica.chosen_end().max(last.unwrap_or_default())

@@ -17,7 +17,7 @@ use tonic::transport;
 /// Creates connections in place of tonic.
 pub trait Dial: Send + Sync {
     /// Connects to `host:port`.
-    fn dial(&self, address: &str, patience: Timeouts) -> BoxFuture<Channel, StdError>;
+    fn dial(&self, address: &str, timeouts: Timeouts) -> BoxFuture<Channel, StdError>;
 }
 
 /// Timeouts of a connection. `None` means no limit.

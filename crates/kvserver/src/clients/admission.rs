@@ -44,7 +44,9 @@ pub(crate) struct TargetShards {
 impl TargetShards {
     /// Counts the call for each of its shards.
     pub(crate) fn count(&self, loads: &Loads) {
-        self.shard.iter().chain(&self.others).for_each(|shard| loads.count(*shard, self.writes));
+        for shard in self.shard.iter().chain(&self.others) {
+            loads.count(*shard, self.writes);
+        }
     }
 }
 
@@ -331,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn deletes_and_reads_are_told_from_what_may_grow_the_state() {
+    fn deletes_and_reads_dont_count_as_growing_the_state() {
         let (key, value) = (b"k".to_vec(), b"v".to_vec());
         let txn = |then| Op::Txn(Box::new(Txn { then, ..Txn::default() }));
         let shrinks = vec![TxnOp::Get { key: key.clone() }, TxnOp::Delete { key: key.clone() }];

@@ -71,7 +71,7 @@ enum End {
 }
 
 impl End {
-    fn last_word(self) -> Option<Result<v1::ServerFrame, Status>> {
+    fn last_item(self) -> Option<Result<v1::ServerFrame, Status>> {
         match self {
             End::Done => None,
             End::Failed(status) => Some(Err(status)),
@@ -87,7 +87,7 @@ struct Queue {
     bytes: usize,
     in_flight: usize,
     log_time: u64,
-    log_time_told: u64,
+    log_time_sent: u64,
     no_more_calls: bool,
     end: Option<End>,
     reader: Option<Waker>,
@@ -197,12 +197,12 @@ impl Queue {
         }
         let chunk = match self.full.pop_front() {
             Some(chunk) => chunk,
-            None if self.is_idle() && self.log_time > self.log_time_told => Chunk::default(),
+            None if self.is_idle() && self.log_time > self.log_time_sent => Chunk::default(),
             None => return None,
         };
         self.bytes = self.bytes.saturating_sub(chunk.size());
         self.leaving.clone_from(&chunk.held);
-        self.log_time_told = self.log_time;
+        self.log_time_sent = self.log_time;
         Some(chunk.into_frame(self.log_time))
     }
 }
@@ -317,7 +317,7 @@ impl Answers {
     }
 
     /// Sends the log time to the client: in the next frame, or in a frame of its own if the stream is idle.
-    pub(crate) fn hear_log_time(&self, time: u64) {
+    pub(crate) fn raise_log_time(&self, time: u64) {
         self.update(|queue| queue.log_time = queue.log_time.max(time));
     }
 
@@ -356,7 +356,7 @@ impl Answers {
             return Poll::Ready(Some(Ok(frame)));
         }
         if let Some(end) = queue.end.replace(End::Done) {
-            return Poll::Ready(end.last_word());
+            return Poll::Ready(end.last_item());
         }
         queue.end = None;
         if queue.no_more_calls && queue.in_flight == 0 {
@@ -481,7 +481,9 @@ mod tests {
     #[test]
     fn frames_are_cut_near_their_size() {
         let answers = Answers::new(64 << 20);
-        (0..40).for_each(|id| assert!(!reply(&answers, id, FRAME_BYTES / 10)));
+        for id in 0..40 {
+            assert!(!reply(&answers, id, FRAME_BYTES / 10));
+        }
         let mut answered = 0;
         while let Poll::Ready(Some(Ok(frame))) = take(&answers) {
             assert!(frame.answers.len() <= 11);
@@ -528,14 +530,14 @@ mod tests {
     }
 
     #[test]
-    fn an_idle_stream_hears_the_log_time_once() {
+    fn an_idle_stream_gets_the_log_time_once() {
         let answers = Answers::new(10_000);
         answers.hello(v1::Hello::default(), 7);
         let first = frame(&answers);
         assert!((first.hello.is_some(), first.log_time) == (true, 7) && take(&answers).is_pending());
-        answers.hear_log_time(9);
+        answers.raise_log_time(9);
         assert_eq!(frame(&answers).log_time, 9);
-        answers.hear_log_time(9);
+        answers.raise_log_time(9);
         assert!(take(&answers).is_pending());
     }
 }

@@ -1,10 +1,10 @@
-//! Keeps the histories of watched shards within the memory and the disk space that the data leaves on this node.
+//! Keeps the changelogs of watched shards within the memory and the disk space that the data leaves on this node.
 //!
-//! Histories are replicated state, and nodes may have different limits. So no node drops changes by itself. It asks the
-//! groups to log a command, which all replicas apply (P5). The node with the least room asks first.
+//! Changelogs are replicated state, and nodes may have different limits. So no node drops changes by itself. It
+//! asks the groups to log a command, which all replicas apply (P5). The node with the least room asks first.
 //!
 //! Changes carry no time. To drop the oldest ones first, over all shards and groups, the node notes now and then where
-//! each history ends, and later trims the histories to such a [`Mark`].
+//! each changelog ends, and later trims the changelogs to such a [`Mark`].
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -21,47 +21,48 @@ use crate::clients::feeds;
 use crate::groups::client::GroupClient;
 use crate::lifecycle::Phase;
 
-/// Histories get this fraction (1/n) of the free space. The rest is for new data, and for the changes that arrive
+/// Changelogs get this fraction (1/n) of the free space. The rest is for new data, and for the changes that arrive
 /// before a trim takes effect.
 const ROOM_PART: u64 = 2;
-/// Minimum space for histories, in bytes. Watchers of a full store still see the deletes that make room.
+/// Minimum space for changelogs, in bytes. Watchers of a full store still see the deletes that make room.
 const BUDGET_BYTES_MIN: u64 = 256 << 10;
-/// A mark is set whenever the histories have grown by this fraction (1/n).
+/// A mark is set whenever the changelogs have grown by this fraction (1/n).
 const MARK_PART: u64 = 8;
 /// Maximum number of marks. Without the oldest one, the next trim drops more at once.
 const MARKS_MAX: usize = 64;
-/// Minimum age of the changes that are dropped, so that watchers that keep up miss none. The second one applies when
-/// the histories exceed their budget by half. A node without a replica polls for changes, and needs time to fetch them.
+/// Minimum age of the changes that are dropped, so that watchers that keep up miss none. The second one applies
+/// when the changelogs exceed their budget by half. A node without a replica polls for changes, and needs time to
+/// fetch them.
 const AGE_MIN: Duration = feeds::TICK.saturating_mul(5);
 const URGENT_AGE_MIN: Duration = feeds::TICK.saturating_mul(3);
 /// Time after which a trim without effect is sent again.
 const RESEND: Duration = Duration::from_secs(1);
-/// Time between two checks while the states change: with histories, and without.
+/// Time between two checks while the states change: with changelogs, and without.
 const PAUSE: Duration = Duration::from_millis(25);
 const UNWATCHED_PAUSE: Duration = Duration::from_millis(100);
 /// Time between two checks while no state changes. Other programs may fill the disk.
 const IDLE_PAUSE: Duration = Duration::from_secs(1);
 
-/// For each history: the version before its first change, and that of its last.
+/// For each changelog: the version before its first change, and that of its last.
 type Spans = Vec<(ShardId, Range<u64>)>;
 
-/// Trims the histories of the replicas on this node.
-pub(crate) struct HistoryTrimmer {
+/// Trims the changelogs of the replicas on this node.
+pub(crate) struct ChangelogTrimmer {
     groups: Arc<GroupClient>,
     marks: Marks,
 }
 
-impl HistoryTrimmer {
-    pub(crate) fn new(groups: Arc<GroupClient>) -> HistoryTrimmer {
-        HistoryTrimmer { groups, marks: Marks::default() }
+impl ChangelogTrimmer {
+    pub(crate) fn new(groups: Arc<GroupClient>) -> ChangelogTrimmer {
+        ChangelogTrimmer { groups, marks: Marks::default() }
     }
 
-    /// Trims histories until the process stops.
+    /// Trims changelogs until the process stops.
     pub(crate) async fn run(mut self) {
         let context = self.groups.context.clone();
-        let mut news = context.node.news();
+        let mut updates = context.node.updates();
         while context.lifecycle.phase() == Phase::Serving {
-            news.mark_unchanged();
+            updates.mark_unchanged();
             let Some(status) = context.node.status().await else { return };
             let usage = Usage::of(&status);
             if self.marks.needs_spans(usage) {
@@ -69,12 +70,12 @@ impl HistoryTrimmer {
             }
             sleep(if usage.bytes == 0 { UNWATCHED_PAUSE } else { PAUSE }).await;
             if !usage.is_over_budget() {
-                let _changed = timeout(IDLE_PAUSE, news.changed()).await;
+                let _changed = timeout(IDLE_PAUSE, updates.changed()).await;
             }
         }
     }
 
-    /// Sets a mark, and trims the histories if that is due.
+    /// Sets a mark, and trims the changelogs if that is due.
     async fn check(&mut self, status: &NodeStatus, usage: Usage) {
         let mut groups = Vec::new();
         for replica in status.replicas.iter().filter(|replica| replica.reclaimable_bytes > 0) {
@@ -102,12 +103,12 @@ fn send(groups: &Arc<GroupClient>, to: GroupRef, through: Vec<(ShardId, u64)>) {
     let client = groups.clone();
     groups.context.env.spawn(async move {
         if let Err(error) = client.command(to, GroupCommand::TrimHistories(through)).await {
-            tracing::debug!(group = %to, %error, "failed to trim the histories");
+            tracing::debug!(group = %to, %error, "failed to trim the changelogs");
         }
     });
 }
 
-/// The size of all histories on a node, and the size that they may have, in bytes.
+/// The size of all changelogs on a node, and the size that they may have, in bytes.
 #[derive(Clone, Copy)]
 struct Usage {
     bytes: u64,
@@ -129,7 +130,7 @@ impl Usage {
     }
 }
 
-/// The versions at which the histories ended at one time.
+/// The versions at which the changelogs ended at one time.
 struct Mark {
     at: Instant,
     ends: BTreeMap<ShardId, u64>,
@@ -146,24 +147,24 @@ impl Mark {
     }
 }
 
-/// The marks to which the histories weren't trimmed yet, oldest first.
+/// The marks to which the changelogs weren't trimmed yet, oldest first.
 #[derive(Default)]
 struct Marks {
     marks: VecDeque<Mark>,
-    /// The size of the histories at the last check, and their growth since the last mark, in bytes.
+    /// The size of the changelogs at the last check, and their growth since the last mark, in bytes.
     last_bytes: u64,
     grown_bytes: u64,
 }
 
 impl Marks {
-    /// Notes the size of the histories. Returns whether a mark or a trim may be due.
+    /// Notes the size of the changelogs. Returns whether a mark or a trim may be due.
     fn needs_spans(&mut self, usage: Usage) -> bool {
         self.grown_bytes += usage.bytes.saturating_sub(self.last_bytes);
         self.last_bytes = usage.bytes;
         usage.is_over_budget() || self.grown_bytes > usage.bytes.max(BUDGET_BYTES_MIN) / MARK_PART
     }
 
-    /// Drops the marks that the histories have passed, and sets a new one if they have new changes.
+    /// Drops the marks that the changelogs have passed, and sets a new one if they have new changes.
     fn set(&mut self, spans: &Spans, now: Instant) {
         while self.marks.pop_front_if(|mark| mark.trims(spans).next().is_none()).is_some() {}
         // A moving shard may have two copies on this node.
@@ -202,7 +203,7 @@ mod tests {
     const SHARD: ShardId = ShardId(7);
     const MIB: u64 = 1 << 20;
 
-    /// Checks a history in which each change has 1 MiB, with a budget of 8 MiB. Returns the version to trim to.
+    /// Checks a changelog in which each change has 1 MiB, with a budget of 8 MiB. Returns the version to trim to.
     fn check(marks: &mut Marks, span: Range<u64>, now: Instant) -> Option<u64> {
         let usage = Usage { bytes: (span.end - span.start) * MIB, budget: 8 * MIB };
         let spans = vec![(SHARD, span)];

@@ -1,4 +1,4 @@
-//! Tells the watchers on this node which shards have changes for them.
+//! Notifies the watchers on this node of the shards that have changes for them.
 //!
 //! One task reads the watched keys that have changed in all shards: each change once, however many clients watch.
 //! It finds the watchers of a key by the key and by its prefixes, and only *marks* the shard for them. Each
@@ -35,8 +35,8 @@ use crate::refusal::{old_release, refusal, status_of};
 pub(crate) const WATCHERS_MAX: usize = 16_384;
 /// Minimum time between two reads of the changed keys. More changes are then read at once.
 const PAUSE: Duration = Duration::from_millis(1);
-/// Each change of a watched shard makes the next pause longer, up to a maximum. A read visits every watched shard, which
-/// takes time from the writers of a busy node.
+/// Each change of a watched shard makes the next pause longer, up to a maximum. A read visits every watched shard,
+/// which takes time from the writers of a busy node.
 const PAUSE_PER_CHANGE: Duration = Duration::from_micros(100);
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 /// Long waits for changes end on a grid with this spacing. Quiet watchers then get their progress messages together,
@@ -52,7 +52,7 @@ const RECORD_AGAIN: Duration = Duration::from_secs(1);
 pub(crate) const LEADERLESS: Duration = Duration::from_secs(2);
 /// How long a watcher waits for a shard that can't be read before it is sent to another node.
 pub(crate) const STUCK: Duration = Duration::from_secs(5);
-/// How long a watcher waits if a node seems to run a release without histories.
+/// How long a watcher waits if a node seems to run a release without changelogs.
 pub(crate) const OLD_RELEASE: Duration = Duration::from_secs(1);
 /// First and longest pause before such a shard is read again. The pause doubles each time.
 pub(crate) const RETRY_MIN: Duration = Duration::from_millis(5);
@@ -158,7 +158,9 @@ impl Watchers {
         watchers.retain(|other| !Arc::ptr_eq(other, marks));
         if watchers.is_empty() {
             match keys {
-                WatchedKeys::Key(key) => drop(self.by_key.remove(key)),
+                WatchedKeys::Key(key) => {
+                    self.by_key.remove(key);
+                }
                 WatchedKeys::Prefix(prefix) => {
                     if let Some(of_length) = self.by_prefix.get_mut(&prefix.len()) {
                         of_length.remove(prefix);
@@ -170,9 +172,12 @@ impl Watchers {
     }
 
     fn filter(&mut self) -> KeyFilter {
-        let make = || match self.by_prefix.is_empty() {
-            true => KeyFilter::of(self.by_key.keys().map(Vec::as_slice)),
-            false => KeyFilter::default(),
+        let make = || {
+            if self.by_prefix.is_empty() {
+                KeyFilter::of(self.by_key.keys().map(Vec::as_slice))
+            } else {
+                KeyFilter::default()
+            }
         };
         self.filter.get_or_insert_with(make).clone()
     }
@@ -182,15 +187,21 @@ impl Watchers {
         let prefixes =
             self.by_prefix.iter().filter_map(|(length, prefixes)| prefixes.get(key.get(..*length)?));
         let watchers = self.by_key.get(key).into_iter().chain(prefixes).flatten();
-        watchers.for_each(|marks| marks.mark(shard, after));
+        for marks in watchers {
+            marks.mark(shard, after);
+        }
     }
 
     fn mark_all(&self, shard: ShardId, after: u64) {
-        self.all().for_each(|marks| marks.mark(shard, after));
+        for marks in self.all() {
+            marks.mark(shard, after);
+        }
     }
 
     fn wake_all(&self) {
-        self.all().for_each(|marks| marks.woken.notify_one());
+        for marks in self.all() {
+            marks.woken.notify_one();
+        }
     }
 
     fn all(&self) -> impl Iterator<Item = &Arc<Marks>> {
@@ -250,7 +261,7 @@ impl Feeds {
     }
 
     async fn follow_changes(&self) {
-        let mut news = self.context.node.news();
+        let mut updates = self.context.node.updates();
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -260,7 +271,7 @@ impl Feeds {
             let is_tick = tokio::select! {
                 biased;
                 _ = tick.tick() => true,
-                changed = news.changed() => match changed {
+                changed = updates.changed() => match changed {
                     Ok(()) => false,
                     Err(_) => return,
                 },
@@ -270,7 +281,7 @@ impl Feeds {
                 self.nodes();
                 self.renew().await;
             }
-            while !self.look(is_tick).await {
+            while !self.read_changed_keys(is_tick).await {
                 tokio::task::yield_now().await;
             }
             let changes = std::mem::take(&mut self.state.lock().changes);
@@ -300,9 +311,11 @@ impl Feeds {
                 }
                 let keys = WatchedKeys::Prefix(Vec::new());
                 let query = Query::Changes { shards, keys, previous: false, keys_only: None };
-                let Some(Answer::Changes(news)) = self.read_at_leader(owner, query).await else { continue };
-                for (shard, news) in news {
-                    if let ShardChanges::Changes { through, .. } = news {
+                let Some(Answer::Changes(by_shard)) = self.read_at_leader(owner, query).await else {
+                    continue;
+                };
+                for (shard, shard_changes) in by_shard {
+                    if let ShardChanges::Changes { through, .. } = shard_changes {
                         targets.push((owner.group, shard, through));
                     }
                 }
@@ -338,7 +351,7 @@ impl Feeds {
 
     /// Reads the keys that have changed since the last call, and marks their shards. Returns whether these were
     /// all.
-    async fn look(&self, also_elsewhere: bool) -> bool {
+    async fn read_changed_keys(&self, also_elsewhere: bool) -> bool {
         let (shards, filter) = self.state.lock().begin_read();
         let mut is_complete = true;
         for (owner, shards) in self.by_owner(shards, |(shard, _)| *shard) {
@@ -349,9 +362,9 @@ impl Feeds {
             let query = Query::Changes { shards, keys, previous: false, keys_only: Some(filter.clone()) };
             let answer = self.read(owner, query, false).await;
             self.note_answer(owner, answer.is_some());
-            if let Some(Answer::Changes(news)) = answer {
-                is_complete &= news.len() == count;
-                is_complete &= self.mark(news);
+            if let Some(Answer::Changes(by_shard)) = answer {
+                is_complete &= by_shard.len() == count;
+                is_complete &= self.mark(by_shard);
             }
         }
         is_complete
@@ -367,24 +380,27 @@ impl Feeds {
     }
 
     /// Marks shards for the watchers of the changed keys. Returns whether there are no more of them.
-    fn mark(&self, news: Vec<(ShardId, ShardChanges)>) -> bool {
+    fn mark(&self, by_shard: Vec<(ShardId, ShardChanges)>) -> bool {
         let state = &mut *self.state.lock();
         let mut is_complete = true;
-        for (shard, news) in news {
+        for (shard, shard_changes) in by_shard {
             let Some(feed) = state.shards.get_mut(&shard) else { continue };
             let Some(before) = feed.seen else { continue };
-            match news {
+            match shard_changes {
                 ShardChanges::Changes { through, changes, more } => {
                     feed.seen = Some(through.max(before));
                     is_complete &= !more;
                     state.changes = state.changes.saturating_add(through.saturating_sub(before));
                     if through > before {
-                        feed.newcomers.iter().for_each(|marks| marks.mark(shard, before));
+                        for marks in &feed.newcomers {
+                            marks.mark(shard, before);
+                        }
                     }
-                    match std::mem::take(&mut feed.has_gap) {
-                        true => state.watchers.mark_all(shard, before),
-                        false => {
-                            changes.iter().for_each(|change| state.watchers.mark(shard, before, &change.key));
+                    if std::mem::take(&mut feed.has_gap) {
+                        state.watchers.mark_all(shard, before)
+                    } else {
+                        for change in &changes {
+                            state.watchers.mark(shard, before, &change.key);
                         }
                     }
                 }
@@ -569,7 +585,7 @@ impl Feeds {
     }
 }
 
-/// How far a watcher has seen a shard.
+/// The position of a watcher in a shard.
 #[derive(Clone, Copy, Debug)]
 struct Place {
     /// It has seen all changes through this version. `None` if it has no position in the shard.
@@ -603,7 +619,7 @@ pub(crate) struct Subscription {
     node_changes: u64,
 }
 
-/// What a watcher finds in a shard.
+/// The result of a watcher's read of a shard.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Found {
     Changes(Vec<Change>),
@@ -665,9 +681,9 @@ impl Subscription {
             self.stuck_since = None;
             return Ok(());
         };
-        // Nodes that have just started may not have heard each other yet.
-        let patience = if why.code() == Code::FailedPrecondition { OLD_RELEASE } else { STUCK };
-        if self.stuck_since.get_or_insert_with(Instant::now).elapsed() >= patience {
+        // Nodes that have just started may not have connected to each other yet.
+        let time_limit = if why.code() == Code::FailedPrecondition { OLD_RELEASE } else { STUCK };
+        if self.stuck_since.get_or_insert_with(Instant::now).elapsed() >= time_limit {
             return Err(why);
         }
         Ok(())
@@ -691,7 +707,8 @@ impl Subscription {
     /// Goes on with the changes of a shard after this version.
     pub(crate) fn begin_at(&mut self, shard: ShardId, version: u64) {
         if let Some(place) = self.places.get_mut(&shard) {
-            (place.seen, place.is_behind) = (Some(version), true);
+            place.seen = Some(version);
+            place.is_behind = true;
         }
         self.stuck_since = None;
     }
@@ -742,7 +759,8 @@ impl Subscription {
                     if !place.is_behind {
                         place.seen = place.seen.max(Some(after));
                     }
-                    (place.needs, place.is_behind) = (place.needs.max(feed.seen), true);
+                    place.needs = place.needs.max(feed.seen);
+                    place.is_behind = true;
                 }
                 // Nothing up to there concerns this watcher.
                 None if !place.is_behind => place.seen = place.seen.max(feed.seen),
@@ -776,12 +794,12 @@ impl Subscription {
             let is_long = shards.iter().any(|(shard, seen)| self.is_far_behind(*shard, *seen));
             let (keys, previous) = (self.keys.clone(), self.previous);
             let query = Query::Changes { shards, keys, previous, keys_only: None };
-            let Some(Answer::Changes(news)) = self.feeds.read(owner, query, is_long).await else {
+            let Some(Answer::Changes(by_shard)) = self.feeds.read(owner, query, is_long).await else {
                 stuck = Some(no_leader(&format!("{} doesn't answer", owner.group)));
                 continue;
             };
-            for (shard, news) in news {
-                match self.take(shard, news) {
+            for (shard, shard_changes) in by_shard {
+                match self.take(shard, shard_changes) {
                     Ok(None) => {}
                     Ok(Some(new)) => {
                         bytes += new.bytes();
@@ -805,17 +823,19 @@ impl Subscription {
         newest.is_none_or(|newest| newest.saturating_sub(seen) > FEW_CHANGES)
     }
 
-    /// Takes the news of a shard. Returns them as an error if the shard can't be read now.
-    fn take(&mut self, shard: ShardId, news: ShardChanges) -> Result<Option<Found>, ShardChanges> {
+    /// Takes the changes of a shard. Returns them as an error if the shard can't be read now.
+    fn take(&mut self, shard: ShardId, shard_changes: ShardChanges) -> Result<Option<Found>, ShardChanges> {
         let state = &mut *self.feeds.state.lock();
         let (Some(place), Some(feed)) = (self.places.get_mut(&shard), state.shards.get_mut(&shard)) else {
             return Ok(None);
         };
-        match news {
+        match shard_changes {
             ShardChanges::Changes { through, mut changes, more } => {
-                // The history has previous values if any watcher of the shard wants them.
+                // The changelog has previous values if any watcher of the shard wants them.
                 if !self.previous {
-                    changes.iter_mut().for_each(|change| change.previous = None);
+                    for change in &mut changes {
+                        change.previous = None;
+                    }
                 }
                 let needs = *place.needs.get_or_insert(*feed.seen.get_or_insert(through));
                 place.seen = place.seen.max(Some(through));
@@ -831,7 +851,7 @@ impl Subscription {
                 state.note_owner(shard, owner);
                 Err(ShardChanges::Elsewhere(owner))
             }
-            ShardChanges::Unwatched | ShardChanges::Behind => Err(news),
+            ShardChanges::Unwatched | ShardChanges::Behind => Err(shard_changes),
         }
     }
 }

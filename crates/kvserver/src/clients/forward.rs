@@ -32,7 +32,7 @@ use crate::refusal::{
 /// Maximum duration of a call. An earlier deadline of the caller takes precedence.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to look for a leader if no try may have been executed. An election takes much less.
-const LOOK_FOR_LEADER: Duration = Duration::from_secs(3);
+const LEADER_SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long to wait for the answer of another node. The timeout is longer for large requests, and doubles
 /// after each try without an answer.
 const TRY: Duration = Duration::from_secs(1);
@@ -67,7 +67,7 @@ pub(crate) enum GroupAnswer {
 
 /// The time limit of a call, and the state of its tries.
 #[derive(Debug)]
-pub(crate) struct Effort {
+pub(crate) struct CallBudget {
     until: Instant,
     /// Whether a try may have been executed, or may still be.
     unsure: bool,
@@ -77,21 +77,21 @@ pub(crate) struct Effort {
 
 /// The result of a try.
 enum Tried {
-    Told(GroupAnswer),
+    Answered(GroupAnswer),
     /// Not executed, unless the refusal says otherwise.
     Refused(v1::Refusal),
     /// The node runs a release that doesn't accept forwarded calls.
-    TakesNone,
+    Unsupported,
     Silent,
 }
 
-impl Effort {
+impl CallBudget {
     /// Reads the time limit and the number of earlier tries from the headers of a call.
-    pub(crate) fn new(headers: &MetadataMap) -> Effort {
+    pub(crate) fn new(headers: &MetadataMap) -> CallBudget {
         let text = |key| headers.get(key).and_then(|value| value.to_str().ok());
         // The caller should receive the outcome before its own timeout.
         let waits = text(TIMEOUT_KEY).and_then(duration).map_or(CALL_TIMEOUT, |waits| waits / 10 * 9);
-        Effort {
+        CallBudget {
             until: Instant::now() + waits.min(CALL_TIMEOUT),
             unsure: false,
             sent_before: text(ATTEMPTS_KEY).is_some_and(|attempts| attempts != "0"),
@@ -175,11 +175,11 @@ impl Forwarder {
         &self,
         to: Destination,
         call: &Call<Machine>,
-        effort: &mut Effort,
+        budget: &mut CallBudget,
     ) -> Result<GroupAnswer, Status> {
         let here = self.context.directory.node;
         let began = Instant::now();
-        let (mut node, mut turn, mut pause, mut patience) = (here, 0, PAUSE_MIN, TRY);
+        let (mut node, mut turn, mut pause, mut time_limit) = (here, 0, PAUSE_MIN, TRY);
         // The last answer of a leader. It says more than the redirect or the timeout that happens to come last.
         let mut reason = None;
         loop {
@@ -191,53 +191,54 @@ impl Forwarder {
                 Destination::Shard(shard) => self.context.directory.group_of(shard),
             };
             let Some(group) = group else {
-                return Err(effort.end(status_of(&refusal_of(&Rejected::UnknownGroup))));
+                return Err(budget.end(status_of(&refusal_of(&Rejected::UnknownGroup))));
             };
-            let tried = match node == here {
-                true => self.try_here(group, call, effort).await,
-                false => self.try_at(node, group, call, patience, effort).await,
+            let tried = if node == here {
+                self.try_here(group, call, budget).await
+            } else {
+                self.try_at(node, group, call, time_limit, budget).await
             };
-            let (refused, told) = match tried {
-                Tried::Told(told) if matches!(to, Destination::Group(_)) || !told.is_elsewhere() => {
-                    return Ok(told);
+            let (refused, answer) = match tried {
+                Tried::Answered(answer) if matches!(to, Destination::Group(_)) || !answer.is_elsewhere() => {
+                    return Ok(answer);
                 }
-                Tried::Told(told) => (None, Some(told)),
+                Tried::Answered(answer) => (None, Some(answer)),
                 // This node has validated the call, so the other one doesn't know its kind.
                 Tried::Refused(refused) if node != here && refused.code() == v1::Code::Invalid => {
-                    return Err(effort.end(status_of(&old_release(node))));
+                    return Err(budget.end(status_of(&old_release(node))));
                 }
                 Tried::Refused(refused) => (Some(refused), None),
                 // The caller mustn't go to that node either, which would ignore the options that it doesn't know.
-                Tried::TakesNone if is_new_kind(call) => {
-                    return Err(effort.end(status_of(&old_release(node))));
+                Tried::Unsupported if is_new_kind(call) => {
+                    return Err(budget.end(status_of(&old_release(node))));
                 }
-                Tried::TakesNone => {
+                Tried::Unsupported => {
                     let refused = self.context.directory.led_by(node);
-                    return Err(effort.end(status_of(&refused)));
+                    return Err(budget.end(status_of(&refused)));
                 }
                 Tried::Silent => {
-                    effort.unsure |= is_write(call);
-                    patience *= 2;
+                    budget.unsure |= is_write(call);
+                    time_limit *= 2;
                     (None, None)
                 }
             };
-            effort.unsure |= is_write(call) && refused.as_ref().is_some_and(may_be_executed);
+            budget.unsure |= is_write(call) && refused.as_ref().is_some_and(may_be_executed);
 
             let leader = refused.as_ref().and_then(leader_in).filter(|leader| *leader != node);
-            let is_over = effort.is_over_after(pause) || self.context.lifecycle.phase() >= Phase::Closed;
-            let is_enough = !effort.unsure && began.elapsed() >= LOOK_FOR_LEADER;
-            let is_told = told.is_some();
+            let is_over = budget.is_over_after(pause) || self.context.lifecycle.phase() >= Phase::Closed;
+            let is_enough = !budget.unsure && began.elapsed() >= LEADER_SEARCH_TIMEOUT;
+            let is_answered = answer.is_some();
             let is_leaderless = refused.as_ref().is_some_and(|refused| refused.code() == v1::Code::NoLeader);
-            reason = told.or(reason.filter(|_| !is_leaderless));
+            reason = answer.or(reason.filter(|_| !is_leaderless));
             match refused {
-                Some(refused) if !is_for_another(&refused) => return Err(effort.end(status_of(&refused))),
+                Some(refused) if !is_for_another(&refused) => return Err(budget.end(status_of(&refused))),
                 _ if (is_over || is_enough)
-                    && let Some(told) = reason.take() =>
+                    && let Some(answer) = reason.take() =>
                 {
-                    return Ok(told);
+                    return Ok(answer);
                 }
-                Some(refused) if is_over || is_enough => return Err(effort.end(self.final_status(refused))),
-                None if is_over => return Err(effort.end(timed_out(call))),
+                Some(refused) if is_over || is_enough => return Err(budget.end(self.final_status(refused))),
+                None if is_over => return Err(budget.end(timed_out(call))),
                 Some(_) | None => {}
             }
             // If this node names another leader, that one is tried without a pause.
@@ -245,7 +246,7 @@ impl Forwarder {
                 tokio::time::sleep(pause).await;
                 pause = (pause * 2).min(PAUSE_MAX);
             }
-            if !is_told {
+            if !is_answered {
                 node = leader.unwrap_or_else(|| self.any_of(group, &mut turn));
             }
         }
@@ -281,10 +282,10 @@ impl Forwarder {
         members.get(*turn % members.len().max(1)).map_or(here, |(node, _)| *node)
     }
 
-    async fn try_here(&self, group: GroupId, call: &Call<Machine>, effort: &Effort) -> Tried {
+    async fn try_here(&self, group: GroupId, call: &Call<Machine>, budget: &CallBudget) -> Tried {
         let answer = tokio::select! {
             biased;
-            answer = timeout_at(effort.until, self.executor.execute(group, call.clone())) => answer,
+            answer = timeout_at(budget.until, self.executor.execute(group, call.clone())) => answer,
             () = self.context.lifecycle.reached(Phase::Closed) => return Tried::Silent,
         };
         self.tried(group, answer.ok().flatten())
@@ -295,8 +296,8 @@ impl Forwarder {
         node: NodeId,
         group: GroupId,
         call: &Call<Machine>,
-        patience: Duration,
-        effort: &Effort,
+        time_limit: Duration,
+        budget: &CallBudget,
     ) -> Tried {
         // The caller may be able to reach the node.
         let unreachable = || Tried::Refused(self.context.directory.led_by(node));
@@ -313,9 +314,9 @@ impl Forwarder {
             cluster: cluster_bytes(self.context.node.cluster()),
         };
         // Add one second for each 4 MiB.
-        let patience = patience + Duration::from_micros(bytes / 4);
-        let patience = patience.min(effort.until.saturating_duration_since(Instant::now()));
-        let answer = timeout(patience, async {
+        let time_limit = time_limit + Duration::from_micros(bytes / 4);
+        let time_limit = time_limit.min(budget.until.saturating_duration_since(Instant::now()));
+        let answer = timeout(time_limit, async {
             let mut node = self.groups.reach(node).await?;
             Some(node.forward(forwarded).await)
         });
@@ -323,10 +324,10 @@ impl Forwarder {
             Ok(None) => return unreachable(),
             Ok(Some(Ok(answer))) => {
                 let v1::GroupAnswer { result, log_time } = answer.into_inner();
-                self.context.hear_log_time(log_time);
+                self.context.raise_log_time(log_time);
                 result
             }
-            Ok(Some(Err(status))) if status.code() == Code::Unimplemented => return Tried::TakesNone,
+            Ok(Some(Err(status))) if status.code() == Code::Unimplemented => return Tried::Unsupported,
             // Nodes of another cluster answer with this status.
             Ok(Some(Err(status))) if status.code() == Code::FailedPrecondition => return unreachable(),
             Ok(Some(Err(status))) if was_never_sent(&status) => return unreachable(),
@@ -343,12 +344,14 @@ impl Forwarder {
 
     fn tried(&self, group: GroupId, result: Option<CallResult<Machine>>) -> Tried {
         match result {
-            Some(CallResult::Reply(machine::Reply::Store(reply))) => Tried::Told(GroupAnswer::Reply(reply)),
+            Some(CallResult::Reply(machine::Reply::Store(reply))) => {
+                Tried::Answered(GroupAnswer::Reply(reply))
+            }
             Some(CallResult::Found(machine::Answer::Store(answer))) => {
-                Tried::Told(GroupAnswer::Found(answer))
+                Tried::Answered(GroupAnswer::Found(answer))
             }
             Some(CallResult::Found(machine::Answer::Large { query, bytes })) => {
-                Tried::Told(GroupAnswer::Large { group, query, bytes })
+                Tried::Answered(GroupAnswer::Large { group, query, bytes })
             }
             Some(CallResult::Refused(refused)) => Tried::Refused(self.context.directory.refused(refused)),
             Some(CallResult::Reply(_) | CallResult::Found(_)) | None => Tried::Silent,

@@ -28,7 +28,7 @@ use crate::stats::Stats;
 /// Number of copies of a value in memory: the value itself and its encoding.
 pub(crate) const COPIES: usize = 2;
 /// How long a unary call waits for memory.
-const PATIENCE: Duration = Duration::from_secs(10);
+const MEMORY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The limits of a node for large answers: their memory and their rate.
 pub(crate) struct LargeAnswers {
@@ -63,7 +63,7 @@ impl LargeAnswers {
     ) -> Result<BacklogPermit, Status> {
         let message = "the client isn't reading its responses, and they have filled limits.answers";
         let busy = |_| status(Code::ResourceExhausted, message, "BUSY", v1::Outcome::NotExecuted);
-        timeout(PATIENCE, self.backlog.hold(bytes, connection)).await.map_err(busy)
+        timeout(MEMORY_TIMEOUT, self.backlog.hold(bytes, connection)).await.map_err(busy)
     }
 
     /// Reads a value of the given size for a unary call.

@@ -74,7 +74,8 @@ pub(crate) fn scan_response(pairs: Vec<Pair>, done: bool, max_response_bytes: u3
         && let Some(largest) = response.pairs.iter_mut().max_by_key(|pair| pair.value.len())
         && !largest.value.is_empty()
     {
-        (largest.value, largest.omitted) = (Bytes::new(), true);
+        largest.value = Bytes::new();
+        largest.omitted = true;
     }
     response
 }
@@ -92,7 +93,9 @@ mod tests {
 
     fn page(groups: Vec<Vec<ShardPage>>, limit: u32) -> (Vec<String>, bool) {
         let mut merge = Merge::default();
-        groups.into_iter().for_each(|shards| merge.add(shards));
+        for shards in groups {
+            merge.add(shards);
+        }
         let (pairs, done) = merge.page(limit);
         (pairs.into_iter().map(|pair| String::from_utf8(pair.key).unwrap()).collect(), done)
     }
@@ -104,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_above_what_a_cut_group_told_is_returned() {
+    fn no_key_above_an_incomplete_page_is_returned() {
         let groups = vec![vec![shard(&["a", "c"], false)], vec![shard(&["b", "d"], true)]];
         assert_eq!(page(groups, 10), (vec!["a".into(), "b".into(), "c".into()], false));
         let both = vec![vec![shard(&["a", "x"], false)], vec![shard(&["b", "d"], false)]];

@@ -40,24 +40,25 @@ pub(super) struct AnswerRateLimiter(Mutex<State>);
 struct State {
     /// Time from which on the next answer may be sent, without the burst.
     free_from: Instant,
-    looked: Instant,
+    measured: Instant,
     calls: u64,
     is_busy: bool,
 }
 
 impl AnswerRateLimiter {
     pub(super) fn new(now: Instant) -> AnswerRateLimiter {
-        AnswerRateLimiter(Mutex::new(State { free_from: now, looked: now, calls: 0, is_busy: false }))
+        AnswerRateLimiter(Mutex::new(State { free_from: now, measured: now, calls: 0, is_busy: false }))
     }
 
     /// Returns the delay of an answer. `calls` is the total number of calls that the node has received.
     pub(super) fn delay_of(&self, large: Large, bytes: usize, calls: u64, now: Instant) -> Duration {
         let mut state = self.0.lock();
-        let since = now.saturating_duration_since(state.looked);
+        let since = now.saturating_duration_since(state.measured);
         if since >= MEASURE {
             let came = u128::from(calls.saturating_sub(state.calls));
             state.is_busy = came * 1000 >= BUSY_CALLS_PER_S * since.as_millis();
-            (state.looked, state.calls) = (now, calls);
+            state.measured = now;
+            state.calls = calls;
         }
         if !state.is_busy {
             state.free_from = now;

@@ -73,7 +73,8 @@ impl Relay {
         let permit = self.calls.clone().try_acquire_owned();
         let permit = permit.map_err(|_| busy(&format!("{own} already relays {CALLS_MAX} calls")))?;
         let unreachable = || Status::unavailable(format!("{own} can't reach {node}"));
-        let channel = self.channel(node).filter(|_| !context.is_cut(node)).ok_or_else(unreachable)?;
+        let channel =
+            self.channel(node).filter(|_| !context.is_partitioned_from(node)).ok_or_else(unreachable)?;
 
         let (client, body) = request.into_parts();
         let connection = client.extensions.get::<Arc<Connection>>().cloned();

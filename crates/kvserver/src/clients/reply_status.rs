@@ -34,13 +34,13 @@ pub(crate) fn status_of_reply(reply: &Reply, only_try: bool) -> Status {
             status(Code::FailedPrecondition, "the value would be too large", "TOO_LARGE", executed)
         }
         Reply::TxnFailed { op, error } => {
-            let (code, word) = match error {
+            let (code, name) = match error {
                 TxnError::NotANumber => (Code::FailedPrecondition, "NOT_A_NUMBER"),
                 TxnError::Mismatch => (Code::FailedPrecondition, "MISMATCH"),
                 TxnError::TooLarge => (Code::FailedPrecondition, "TOO_LARGE"),
             };
             let message = format!("operation {op}: {error}; the transaction had no effect");
-            let mut status = status(code, &message, word, executed);
+            let mut status = status(code, &message, name, executed);
             insert_text(status.metadata_mut(), OPERATION_KEY, &op.to_string());
             status
         }
@@ -67,7 +67,7 @@ pub(crate) fn status_of_reply(reply: &Reply, only_try: bool) -> Status {
 pub(crate) fn status_of_session(refusal: &Refusal, only_try: bool) -> Status {
     let forgotten = if only_try { v1::Outcome::NotExecuted } else { v1::Outcome::Unknown };
     let not = v1::Outcome::NotExecuted;
-    let (code, word, outcome) = match refusal {
+    let (code, name, outcome) = match refusal {
         Refusal::AlreadyAcknowledged => (Code::Unknown, "ALREADY_ACKNOWLEDGED", forgotten),
         Refusal::SessionExpired => (Code::FailedPrecondition, "SESSION_EXPIRED", forgotten),
         Refusal::FromTheFuture => (Code::FailedPrecondition, "FROM_THE_FUTURE", not),
@@ -80,7 +80,7 @@ pub(crate) fn status_of_session(refusal: &Refusal, only_try: bool) -> Status {
         Refusal::Invalid => (Code::InvalidArgument, "INVALID", not),
     };
     let message = if *refusal == Refusal::Awaiting { AWAITING.to_string() } else { refusal.to_string() };
-    status(code, &message, word, outcome)
+    status(code, &message, name, outcome)
 }
 
 #[cfg(test)]
@@ -90,7 +90,7 @@ mod tests {
     use crate::refusal::{CODE_KEY, OUTCOME_KEY};
 
     #[test]
-    fn a_failed_compare_tells_the_version() {
+    fn a_failed_compare_returns_the_version() {
         let status = status_of_reply(&Reply::Mismatch { version: 9 }, true);
         assert_eq!((status.code(), meta(&status, VERSION_KEY)), (Code::FailedPrecondition, "9".to_string()));
         assert_eq!(meta(&status, OUTCOME_KEY), "executed");

@@ -347,7 +347,9 @@ mod tests {
 
     fn apply(store: &mut Store, requests: &[Vec<u8>]) -> Vec<Reply> {
         let mut batch = BatchBuilder::default();
-        requests.iter().for_each(|request| batch.push(request));
+        for request in requests.iter() {
+            batch.push(request);
+        }
         let mut replies = Vec::new();
         store.apply(Slot(1), &batch.finish(LogTime(0)), &mut replies);
         replies.into_iter().map(|(_, reply)| reply).collect()
@@ -421,7 +423,7 @@ mod tests {
         let reason = RefusedReason::OldRelease(NodeId(3));
         let too_old = || CallResult::Refused(Refused { reason, leader: None, outcome_unknown: false });
         let ask = async |sequence, sent_at, log_time, answers: Vec<CallResult<Machine>>| {
-            context.hear_log_time(log_time);
+            context.raise_log_time(log_time);
             *says.lock() = answers;
             executor.execute(GroupId(1), call(sequence, sent_at)).await.unwrap();
             std::mem::take(&mut *seen.lock())

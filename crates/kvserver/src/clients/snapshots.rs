@@ -34,7 +34,7 @@ const READS_MAX: usize = 8;
 pub(crate) struct SnapshotService {
     groups: Arc<GroupClient>,
     large: Arc<LargeAnswers>,
-    /// Lets the node take one cut at a time. Two would only make each other fail.
+    /// Lets the node take one snapshot at a time. Two would only make each other fail.
     taking: Arc<Semaphore>,
     reading: Semaphore,
 }
@@ -81,7 +81,7 @@ impl SnapshotService {
         let decoded = (bytes.len() <= QUERY_BYTES_MAX).then(|| codec::decode(bytes).ok()).flatten();
         let (id, query): (ClusterSnapshotId, ClusterSnapshotQuery) =
             decoded.ok_or_else(|| invalid("the query can't be read"))?;
-        let answer = self.groups.read_cut(to, id, query).await;
+        let answer = self.groups.read_snapshot(to, id, query).await;
         Ok(codec::encode(&answer.map_err(|error| unanswered(to, &error))?))
     }
 }
@@ -102,16 +102,18 @@ impl Snapshots for SnapshotService {
         // A task of its own opens the groups even if the client has gone.
         self.groups.context.env.spawn(async move {
             let _turn = turn;
-            if let Err(Ok(cut)) = sender.send(snapshots::take(&groups, hold_ms, watch).await) {
-                snapshots::release(&groups, &cut);
+            if let Err(Ok(snapshot)) = sender.send(snapshots::take(&groups, hold_ms, watch).await) {
+                snapshots::release(&groups, &snapshot);
             }
         });
         let taken =
             taken.await.map_err(|_| refused(Code::Unavailable, "STOPPING", "the node is stopping"))?;
-        let cut = taken.map_err(|error| failed(&error))?;
-        let groups =
-            cut.groups.iter().map(|at| v1::SnapshotGroup { group: at.group.0, generation: at.generation.0 });
-        let id = Bytes::copy_from_slice(&cut.id.0.to_be_bytes());
+        let snapshot = taken.map_err(|error| failed(&error))?;
+        let groups = snapshot
+            .groups
+            .iter()
+            .map(|at| v1::SnapshotGroup { group: at.group.0, generation: at.generation.0 });
+        let id = Bytes::copy_from_slice(&snapshot.id.0.to_be_bytes());
         Ok(Response::new(v1::TakeSnapshotResponse { id, cluster, groups: groups.collect() }))
     }
 
@@ -137,8 +139,8 @@ impl Snapshots for SnapshotService {
     }
 }
 
-fn refused(code: Code, word: &str, message: &str) -> Status {
-    status(code, message, word, v1::Outcome::NotExecuted)
+fn refused(code: Code, name: &str, message: &str) -> Status {
+    status(code, message, name, v1::Outcome::NotExecuted)
 }
 
 fn invalid(message: &str) -> Status {
@@ -146,7 +148,7 @@ fn invalid(message: &str) -> Status {
 }
 
 fn failed(error: &ClusterSnapshotError) -> Status {
-    let (code, word) = match error {
+    let (code, name) = match error {
         ClusterSnapshotError::Failed(ClusterSnapshotFailure::TooSlow(_))
         | ClusterSnapshotError::Timeout(_) => (Code::Aborted, "TOO_SLOW"),
         ClusterSnapshotError::Failed(
@@ -167,7 +169,7 @@ fn failed(error: &ClusterSnapshotError) -> Status {
         }
         ClusterSnapshotError::Unexpected => (Code::Internal, "PROTOCOL"),
     };
-    refused(code, word, &error.to_string())
+    refused(code, name, &error.to_string())
 }
 
 fn unanswered(to: GroupRef, error: &GroupClientError) -> Status {

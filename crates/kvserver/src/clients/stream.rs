@@ -125,7 +125,7 @@ async fn read(mut incoming: Incoming, mut frames: Streaming<v1::ClientFrame>, mu
                     answers.hello(hello, context.log_time());
                 }
             }
-            _ = keepalive.tick() => answers.hear_log_time(context.log_time()),
+            _ = keepalive.tick() => answers.raise_log_time(context.log_time()),
             // This is the last branch, since there may always be another frame.
             frame = frames.message() => match frame {
                 Ok(Some(frame)) => incoming.on_any_frame(frame).await,
@@ -225,7 +225,9 @@ impl Incoming {
             }
         }
         let with_calls = self.by_group.iter_mut().filter(|group| !group.calls.is_empty());
-        with_calls.for_each(|group| group.submit(&self.context, &self.answers));
+        for group in with_calls {
+            group.submit(&self.context, &self.answers);
+        }
     }
 
     fn take(&mut self, call: v1::Call) -> Result<(), Rejected> {
@@ -286,10 +288,10 @@ impl Sink<Machine> for GroupSink {
     fn answer(&self, call: u64, result: CallResult<Machine>, log_time: u64) {
         if let CallResult::Found(machine::Answer::Large { query, bytes }) = result {
             // The caller holds a reference, so this succeeds.
-            let sink = self.myself.upgrade();
-            return sink.into_iter().for_each(|sink| {
-                self.context.env.spawn(read_large(sink, call, query.clone(), bytes));
-            });
+            if let Some(sink) = self.myself.upgrade() {
+                self.context.env.spawn(read_large(sink, call, query, bytes));
+            }
+            return;
         }
         if let CallResult::Reply(machine::Reply::Store(Reply::Txn(reply))) = &result
             && let bytes = bytes_of(reply)
@@ -312,7 +314,7 @@ impl Sink<Machine> for GroupSink {
 impl GroupSink {
     fn hand_on(&self, call: u64, result: CallResult<Machine>, log_time: u64) {
         self.answered(call);
-        self.context.hear_log_time(log_time);
+        self.context.raise_log_time(log_time);
         let too_slow = match result {
             CallResult::Reply(machine::Reply::Store(reply)) => {
                 self.stats.outcomes.count(&reply);

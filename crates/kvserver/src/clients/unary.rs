@@ -25,7 +25,7 @@ use wire::v1::kv_server::Kv;
 
 use crate::clients::admission::{admit_query, admit_write, consistency};
 use crate::clients::feeds::Feeds;
-use crate::clients::forward::{Destination, Effort, Forwarder, GroupAnswer};
+use crate::clients::forward::{CallBudget, Destination, Forwarder, GroupAnswer};
 use crate::clients::large::{LargeAnswers, bytes_of, connection_of, with_room};
 use crate::clients::page::{Merge, fit_page, scan_response};
 use crate::clients::rate_limit::Large;
@@ -84,13 +84,13 @@ impl Unary {
     }
 
     /// Admits a call with these headers.
-    fn enter(&self, headers: &MetadataMap) -> Result<(SemaphorePermit<'_>, Effort), Status> {
+    fn enter(&self, headers: &MetadataMap) -> Result<(SemaphorePermit<'_>, CallBudget), Status> {
         count(&self.stats.traffic.unary_calls, 1);
         if self.context.lifecycle.phase() > Phase::Serving {
             return Err(self.rejected(&Rejected::Stopping));
         }
         let place = self.room.try_acquire().map_err(|_| self.rejected(&Rejected::Busy))?;
-        Ok((place, Effort::new(headers)))
+        Ok((place, CallBudget::new(headers)))
     }
 
     /// Reads from the group of `to`. Returns the answer, with its reserved memory if it is large.
@@ -100,7 +100,7 @@ impl Unary {
         query: Query,
         consistency_number: i32,
         connection: Option<Arc<Connection>>,
-        effort: &mut Effort,
+        budget: &mut CallBudget,
     ) -> Result<(Answer, Option<BacklogPermit>), Status> {
         let shards = self.context.directory.shards();
         let admitted =
@@ -109,7 +109,7 @@ impl Unary {
         admitted.about.count(&self.stats.loads);
         let mut held = None;
         let (answer, held) = loop {
-            match self.forwarder.ask(to, &admitted.call, effort).await? {
+            match self.forwarder.ask(to, &admitted.call, budget).await? {
                 GroupAnswer::Found(answer) => {
                     // A large value that another node sent is already in memory.
                     let bytes = match &answer {
@@ -151,7 +151,7 @@ impl Unary {
         op: Op,
         session: Option<v1::Session>,
     ) -> Result<Reply, Status> {
-        let (_place, mut effort) = self.enter(headers)?;
+        let (_place, mut budget) = self.enter(headers)?;
         let shards = self.context.directory.shards();
         let shard = match &op {
             Op::Txn(txn) => shard_of(txn.first_key().unwrap_or_default(), shards),
@@ -160,8 +160,8 @@ impl Unary {
         let has_session = session.is_some();
         let reply = match session {
             Some(session) => {
-                effort.in_a_session();
-                self.write_in(session, shard, op, &mut effort).await?
+                budget.in_a_session();
+                self.write_in(session, shard, op, &mut budget).await?
             }
             None => {
                 // The request counts as unanswered until this is dropped.
@@ -169,10 +169,10 @@ impl Unary {
                     self.sessions.next(shard).ok_or_else(|| self.rejected(&Rejected::Busy))?;
                 let is_stored = !matches!(&op, Op::Txn(txn) if txn.is_read_only());
                 let request = ticket.request(shard, self.context.log_time(), op);
-                let (reply, _) = self.execute_in_time(request, |log_time| log_time, &mut effort).await?;
+                let (reply, _) = self.execute_in_time(request, |log_time| log_time, &mut budget).await?;
                 drop(ticket);
                 if is_stored && reply.is_large() {
-                    self.acknowledge(shard, Effort::new(headers)).await;
+                    self.acknowledge(shard, CallBudget::new(headers)).await;
                 }
                 reply
             }
@@ -180,15 +180,15 @@ impl Unary {
         match reply {
             Reply::Written { .. } | Reply::Deleted { .. } | Reply::Number { .. } => Ok(reply),
             Reply::Txn(_) | Reply::Expires { .. } => Ok(reply),
-            reply => Err(effort.end(status_of_reply(&reply, !has_session && effort.is_only_try()))),
+            reply => Err(budget.end(status_of_reply(&reply, !has_session && budget.is_only_try()))),
         }
     }
 
     /// Lets a shard drop the replies that it stores for this node's session. If that fails, the next write does it.
-    async fn acknowledge(&self, shard: ShardId, mut effort: Effort) {
+    async fn acknowledge(&self, shard: ShardId, mut budget: CallBudget) {
         let Some(ticket) = self.sessions.next(shard) else { return };
         let request = ticket.request(shard, self.context.log_time(), Op::Ack);
-        let _best_effort = tokio::time::timeout(ACK_TIMEOUT, self.execute(&request, &mut effort)).await;
+        let _best_effort = tokio::time::timeout(ACK_TIMEOUT, self.execute(&request, &mut budget)).await;
     }
 
     /// Executes a write in the caller's session. Adds a timestamp if the caller didn't.
@@ -197,20 +197,20 @@ impl Unary {
         session: v1::Session,
         shard: ShardId,
         op: Op,
-        effort: &mut Effort,
+        budget: &mut CallBudget,
     ) -> Result<Reply, Status> {
         let mut request = request_of(session, shard, op)?;
         if request.sent_at != LogTime(0) {
-            return self.execute(&request, effort).await;
+            return self.execute(&request, budget).await;
         }
         request.sent_at = LogTime(stamp(self.context.log_time()));
-        let (mut reply, mut request) = self.execute_in_time(request, stamp, effort).await?;
+        let (mut reply, mut request) = self.execute_in_time(request, stamp, budget).await?;
         let mut others = other_stamps(self.context.log_time());
         while reply == Reply::Refused(Refusal::SequenceReused)
             && let Some(sent_at) = others.next()
         {
             request.sent_at = LogTime(sent_at);
-            reply = self.execute(&request, effort).await?;
+            reply = self.execute(&request, budget).await?;
         }
         Ok(reply)
     }
@@ -222,27 +222,27 @@ impl Unary {
         &self,
         mut request: Write,
         stamp: fn(u64) -> u64,
-        effort: &mut Effort,
+        budget: &mut CallBudget,
     ) -> Result<(Reply, Write), Status> {
-        let reply = self.execute(&request, effort).await?;
+        let reply = self.execute(&request, budget).await?;
         if reply != Reply::Refused(Refusal::SessionExpired) {
             return Ok((reply, request));
         }
         // The replica on this node may lag behind the leader.
         while LogTime(stamp(self.context.log_time())) <= request.sent_at {
-            if effort.is_over_after(PAUSE_MAX) {
+            if budget.is_over_after(PAUSE_MAX) {
                 return Ok((reply, request));
             }
             tokio::time::sleep(PAUSE_MIN).await;
             let _heard = self.context.status().await;
         }
         request.sent_at = LogTime(stamp(self.context.log_time()));
-        Ok((self.execute(&request, effort).await?, request))
+        Ok((self.execute(&request, budget).await?, request))
     }
 
     /// Executes a request. After a conflict, a transaction is retried as the same request. So it becomes
     /// older than other transactions, and is executed only once.
-    async fn execute(&self, request: &Write, effort: &mut Effort) -> Result<Reply, Status> {
+    async fn execute(&self, request: &Write, budget: &mut CallBudget) -> Result<Reply, Status> {
         let is_txn = matches!(request.op, Op::Txn(_));
         let admitted = admit_write(self.context.directory.shards(), Bytes::from(codec::encode(request)));
         let admitted = admitted.map_err(|rejected| self.rejected(&rejected))?;
@@ -250,13 +250,13 @@ impl Unary {
         let mut pause = PAUSE_MIN;
         loop {
             let GroupAnswer::Reply(reply) =
-                self.forwarder.ask(Destination::Shard(request.shard), &admitted.call, effort).await?
+                self.forwarder.ask(Destination::Shard(request.shard), &admitted.call, budget).await?
             else {
                 return Err(mismatched());
             };
             self.stats.outcomes.count(&reply);
             let waits = matches!(&reply, Reply::Refused(refusal) if is_txn && gives_way(refusal));
-            if !waits || effort.is_over_after(pause) {
+            if !waits || budget.is_over_after(pause) {
                 return Ok(reply);
             }
             tokio::time::sleep(self.context.env.rng().random_range(pause / 2..=pause)).await;
@@ -304,14 +304,14 @@ impl Unary {
         scan: &v1::ScanRequest,
         after: Option<&[u8]>,
         limit: u32,
-        effort: &mut Effort,
+        budget: &mut CallBudget,
     ) -> Result<(Vec<Pair>, bool), Status> {
         loop {
-            let moved = match self.merged(scan, after, limit, effort).await? {
+            let moved = match self.merged(scan, after, limit, budget).await? {
                 Ok(merge) => return Ok(merge.page(limit)),
                 Err(moved) => moved,
             };
-            if effort.is_over_after(PAUSE_MAX) {
+            if budget.is_over_after(PAUSE_MAX) {
                 return Err(status_of_session(&moved, true));
             }
             tokio::time::sleep(PAUSE_MAX / 4).await;
@@ -324,7 +324,7 @@ impl Unary {
         scan: &v1::ScanRequest,
         after: Option<&[u8]>,
         limit: u32,
-        effort: &mut Effort,
+        budget: &mut CallBudget,
     ) -> Result<Result<Merge, Refusal>, Status> {
         let table = self.context.directory.table();
         let mut merge = Merge::default();
@@ -337,7 +337,7 @@ impl Unary {
             let (prefix, keys_only) = (scan.prefix.to_vec(), scan.keys_only);
             let query = Query::Scan { shards, prefix, limit, keys_only };
             let answer =
-                match self.read(Destination::Group(group), query, scan.consistency, None, effort).await {
+                match self.read(Destination::Group(group), query, scan.consistency, None, budget).await {
                     Err(_) if !self.context.directory.table().groups.contains_key(&group) => {
                         return Ok(Err(Refusal::WrongGroup { owner: None }));
                     }
@@ -415,13 +415,13 @@ fn request_of(session: v1::Session, shard: ShardId, op: Op) -> Result<Write, Sta
 #[tonic::async_trait]
 impl Kv for Unary {
     async fn get(&self, request: Request<v1::GetRequest>) -> Result<Response<v1::GetResponse>, Status> {
-        let (_place, mut effort) = self.enter(request.metadata())?;
+        let (_place, mut budget) = self.enter(request.metadata())?;
         let connection = connection_of(&request);
         let v1::GetRequest { key, consistency } = request.into_inner();
         let shard = shard_of(&key, self.context.directory.shards());
         let query = Query::Get { shard, key: key.into() };
         let (answer, held) =
-            self.read(Destination::Shard(shard), query, consistency, connection, &mut effort).await?;
+            self.read(Destination::Shard(shard), query, consistency, connection, &mut budget).await?;
         match answer {
             Answer::Value(Some((value, version))) => Ok(with_room(
                 v1::GetResponse { found: true, value: value.into(), version, omitted: false },
@@ -507,13 +507,13 @@ impl Kv for Unary {
     }
 
     async fn ttl(&self, request: Request<v1::TtlRequest>) -> Result<Response<v1::TtlResponse>, Status> {
-        let (_place, mut effort) = self.enter(request.metadata())?;
+        let (_place, mut budget) = self.enter(request.metadata())?;
         let connection = connection_of(&request);
         let v1::TtlRequest { key, consistency } = request.into_inner();
         let shard = shard_of(&key, self.context.directory.shards());
         let query = Query::Ttl { shard, key: key.into() };
         let (answer, _) =
-            self.read(Destination::Shard(shard), query, consistency, connection, &mut effort).await?;
+            self.read(Destination::Shard(shard), query, consistency, connection, &mut budget).await?;
         match answer {
             Answer::Ttl(ttl) => Ok(Response::new(match ttl {
                 Ttl::Absent => v1::TtlResponse::default(),
@@ -563,14 +563,14 @@ impl Kv for Unary {
     /// `after` can't express.
     async fn scan(&self, request: Request<v1::ScanRequest>) -> Result<Response<v1::ScanResponse>, Status> {
         let held = self.large.room(SCAN_BYTES_MAX, connection_of(&request)).await?;
-        let (_place, mut effort) = self.enter(request.metadata())?;
+        let (_place, mut budget) = self.enter(request.metadata())?;
         let scan = request.into_inner();
         let limit = if scan.limit == 0 { SCAN_PAIRS_MAX } else { scan.limit.min(SCAN_PAIRS_MAX) };
         let after = (!scan.after.is_empty()).then_some(scan.after.as_ref());
-        let (mut pairs, mut done) = self.page(&scan, after, limit, &mut effort).await?;
+        let (mut pairs, mut done) = self.page(&scan, after, limit, &mut budget).await?;
         done &= fit_page(&mut pairs, scan.max_response_bytes);
         if !done && pairs.last().is_some_and(|last| last.key.is_empty()) {
-            let (next, is_last) = self.page(&scan, Some(b""), 1, &mut effort).await?;
+            let (next, is_last) = self.page(&scan, Some(b""), 1, &mut budget).await?;
             pairs.extend(next);
             done = is_last;
         }

@@ -158,17 +158,18 @@ async fn a_session_without_stamps_is_never_too_old_and_its_repetitions_are_recog
     let kv = service(move |call| {
         let request = sent(call);
         let known = table.lock().get_or_insert_with(|| request.clone()).clone();
-        replied(match known == request {
-            true => Reply::Written { length: 1, version: 5 },
-            false => Reply::Refused(Refusal::SequenceReused),
+        replied(if known == request {
+            Reply::Written { length: 1, version: 5 }
+        } else {
+            Reply::Refused(Refusal::SequenceReused)
         })
     });
     let unstamped = || put(Some(v1::Session { sent_at: 0, ..session(&[1; 16]) }));
-    kv.context.hear_log_time(125 * MINUTE);
+    kv.context.raise_log_time(125 * MINUTE);
     let first = kv.put(unstamped()).await.unwrap().into_inner();
     assert_eq!(first, v1::WriteResponse { length: 1, version: 5, log_time: 125 * MINUTE, ttl_ms: None });
     assert_eq!(known.lock().as_ref().unwrap().sent_at, LogTime(120 * MINUTE));
-    kv.context.hear_log_time(150 * MINUTE);
+    kv.context.raise_log_time(150 * MINUTE);
     assert_eq!(kv.put(unstamped()).await.unwrap().into_inner().version, 5);
     let mut other = unstamped();
     other.get_mut().value = "another".into();
@@ -216,7 +217,7 @@ async fn a_session_is_lent_and_comes_back() {
 }
 
 #[test]
-fn a_cas_that_doesnt_match_tells_the_version() {
+fn a_cas_that_doesnt_match_returns_the_version() {
     let kv = service(|_| replied(Reply::Mismatch { version: 5 }));
     let cas = |expected: Option<&'static str>, ttl_ms| {
         let expected = expected.map(Into::into);

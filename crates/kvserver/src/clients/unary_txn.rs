@@ -110,7 +110,8 @@ fn omit_largest(results: &mut [v1::TxnResult]) -> bool {
         _ => None,
     });
     let Some(largest) = values.max_by_key(|found| found.value.len()) else { return false };
-    (largest.value, largest.omitted) = (Bytes::new(), true);
+    largest.value = Bytes::new();
+    largest.omitted = true;
     true
 }
 
@@ -211,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn every_result_is_told() {
+    fn every_result_is_encoded() {
         let results = vec![
             TxnResult::Value(Some((b"v".to_vec(), 3))),
             TxnResult::Value(None),

@@ -6,7 +6,7 @@
 //! If changes are missing after the client's position, or if it wants to begin with everything that exists, it gets
 //! the pairs of each shard, page by page. A page is older than the next one. So the changes of the shard follow from
 //! the *oldest* page on, except for those that the page of their key already contained. When all shards have caught
-//! up with their newest page, the client is told.
+//! up with their newest page, the client gets the event `SYNCED`.
 //!
 //! A watch can begin while one of its groups is down. It has no position in that group's shards, so it resyncs when
 //! the group is back.
@@ -49,7 +49,7 @@ const PROGRESS: Duration = Duration::from_secs(5);
 const GAPS_MAX: u32 = 8;
 /// Pause before a page is read again, and how long that is tried.
 const RETRY: Duration = Duration::from_millis(20);
-const PAGE_PATIENCE: Duration = Duration::from_secs(5);
+const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause before the position of a client is compared with that of the leaders.
 const CHECK_AFTER: Duration = Duration::from_millis(500);
 
@@ -59,7 +59,7 @@ pub(crate) type Responses = ReceiverStream<Result<v1::WatchResponse, Status>>;
 /// The events of the next responses.
 type Events = Result<Vec<v1::WatchEvent>, Status>;
 
-/// Where a watch begins.
+/// The starting point of a watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Start {
     Now,
@@ -199,7 +199,7 @@ struct Watcher {
     gaps: u32,
 }
 
-/// What is left to send of everything that exists.
+/// The remaining work of a resync.
 struct Resync {
     /// Shards whose pairs haven't been sent, or not all of them.
     unread: VecDeque<ShardId>,
@@ -324,8 +324,8 @@ impl Watcher {
                 continue;
             }
             let pages = resync.and_then(|resync| resync.pages.get(&shard));
-            let is_news = |change: &Change| pages.is_none_or(|pages| pages.is_news(change));
-            events.extend(changes.into_iter().filter(is_news).map(event_of));
+            let is_new = |change: &Change| pages.is_none_or(|pages| pages.is_news(change));
+            events.extend(changes.into_iter().filter(is_new).map(event_of));
         }
         self.end_resync(&mut events);
         Ok(events)
@@ -357,14 +357,14 @@ impl Watcher {
         let began = Instant::now();
         let (revision, pairs, end) = loop {
             // A replica that lags, or has just joined without a state, may have a page from before the watch began.
-            // The history doesn't reach back to it.
+            // The changelog doesn't reach back to it.
             if let Some(Answer::State { revision, pairs, end }) =
                 self.subscription.state(shard, resync.after.clone()).await
                 && Some(revision) >= self.subscription.seen_of(shard)
             {
                 break (revision, pairs, end);
             }
-            if began.elapsed() >= PAGE_PATIENCE {
+            if began.elapsed() >= PAGE_TIMEOUT {
                 let message = format!("{shard} can't be read here");
                 return Err(status_of(&refusal(v1::Code::NoLeader, &message, v1::Outcome::NotExecuted)));
             }
@@ -376,7 +376,8 @@ impl Watcher {
         if end {
             self.subscription.begin_at(shard, pages.changes_after());
             resync.unread.pop_front();
-            (resync.after, resync.has_looked) = (None, false);
+            resync.after = None;
+            resync.has_looked = false;
         } else {
             resync.after = Some(last_key);
         }
@@ -393,7 +394,8 @@ impl Watcher {
         });
         if resync.unread.is_empty() && resync.pages.is_empty() {
             events.push(marker(v1::WatchKind::Synced));
-            (self.resync, self.gaps) = (None, 0);
+            self.resync = None;
+            self.gaps = 0;
         }
     }
 

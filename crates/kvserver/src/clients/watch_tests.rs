@@ -75,7 +75,7 @@ impl World {
         let request = Request { client: ClientId(7), sequence, ack_through, sent_at: LogTime(1), shard, op };
         let group = self.feeds.context.directory.group_of(shard).unwrap();
         apply(self.stores.lock().get_mut(&group).unwrap(), &codec::encode(&request));
-        self.node.news.send_replace(());
+        self.node.updates.send_replace(());
     }
 
     fn put(&mut self, key: &str, value: &str) {
@@ -123,7 +123,9 @@ impl Known {
                     self.keys.insert(key.clone(), (event.version, event.value.to_vec()));
                 }
                 v1::WatchKind::Large => panic!("these values are small"),
-                v1::WatchKind::Deleted | v1::WatchKind::Expired => drop(self.keys.remove(&key)),
+                v1::WatchKind::Deleted | v1::WatchKind::Expired => {
+                    self.keys.remove(&key);
+                }
             }
             let before = self.versions.insert(key, event.version);
             assert!(before < Some(event.version), "P11: {before:?} before {}", event.version);
@@ -193,8 +195,12 @@ async fn a_watch_goes_on_from_its_cursor() {
 async fn after_a_resync_the_client_knows_what_exists() {
     let mut world = World::new();
     let key = |n: u64| format!("{{t}}{:04}", n * 7919 % 3000);
-    (0..3000).for_each(|n| world.put(&key(n), "old"));
-    (0..50).for_each(|n| world.put(&format!("other {n}"), "old"));
+    for n in 0..3000 {
+        world.put(&key(n), "old");
+    }
+    for n in 0..50 {
+        world.put(&format!("other {n}"), "old");
+    }
     let mut responses = world.watch(v1::WatchRequest { with_state: true, ..prefix("") }).await;
     let (mut known, mut n) = (Known::default(), 0);
     while !known.is_synced {
@@ -236,7 +242,9 @@ async fn after_a_resync_the_client_knows_what_exists() {
 async fn changes_that_are_gone_lead_to_a_resync() {
     let mut world = World::new();
     // Nobody watched when these were made.
-    (0..10).for_each(|n| world.put("k", &n.to_string()));
+    for n in 0..10 {
+        world.put("k", &n.to_string());
+    }
     let versions = BTreeMap::from([(shard_of(b"k", SHARDS), 4)]);
     let keys = Some(v1::watch_request::Keys::Key("k".into()));
     let cursor = Cursor::new(CLUSTER, versions).encode().into();
@@ -283,7 +291,9 @@ async fn the_cursor_of_other_keys_is_refused() {
 #[tokio::test]
 async fn a_resync_that_breaks_begins_again_from_the_last_cursor() {
     let mut world = World::new();
-    (0..20).for_each(|n| world.put(&format!("k{n}"), "v"));
+    for n in 0..20 {
+        world.put(&format!("k{n}"), "v");
+    }
     let (mut known, mut cursor) = (Known::default(), Bytes::new());
     let mut responses = world.watch(v1::WatchRequest { with_state: true, ..prefix("") }).await;
     while known.keys.is_empty() {

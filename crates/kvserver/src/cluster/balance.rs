@@ -24,7 +24,7 @@ use crate::node::context::NodeContext;
 /// How often the node that leads the shardmaster collects loads.
 const GATHER: Duration = Duration::from_secs(1);
 /// How long to wait for the load of a node.
-const PATIENCE: Duration = Duration::from_millis(500);
+const LOAD_TIMEOUT: Duration = Duration::from_millis(500);
 /// A replica lags if it is more than this number of slots behind its group.
 pub(super) const LAG_SLOTS: u64 = 2_000;
 
@@ -96,9 +96,10 @@ impl Balancer {
             self.round(policy, false).await;
         }
         let state = self.state.lock();
-        let last = match state.last.is_empty() {
-            true => "rebalancing is off: set a policy, or run it once".to_string(),
-            false => state.last.clone(),
+        let last = if state.last.is_empty() {
+            "rebalancing is off: set a policy, or run it once".to_string()
+        } else {
+            state.last.clone()
         };
         (last, state.planned.clone())
     }
@@ -112,7 +113,7 @@ impl Balancer {
         };
         let (loads, health) = (self.loads(&gathered), self.health(&gathered));
         let planned = plan(&view, &loads, &health, &policy);
-        let words = match &planned {
+        let description = match &planned {
             Plan::Nothing(idle) => {
                 let mut state = self.state.lock();
                 state.last = idle.to_string();
@@ -129,7 +130,7 @@ impl Balancer {
         if !act {
             let tried = self.groups.query(Query::DryRun(command), Duration::ZERO).await;
             let mut state = self.state.lock();
-            state.last = format!("due: {words}");
+            state.last = format!("due: {description}");
             state.planned = match tried {
                 Ok(Answer::DryRun(Reply::Changed { changes, .. })) => changes.iter().map(change_of).collect(),
                 Ok(_) | Err(_) => Vec::new(),
@@ -137,10 +138,10 @@ impl Balancer {
             return;
         }
         let (last, planned) = match self.groups.submit(command, Duration::ZERO).await {
-            Ok(Reply::Changed { changes, .. }) => (words, changes.iter().map(change_of).collect()),
-            Ok(Reply::Refused(refusal)) => (format!("{words}: refused, {refusal}"), Vec::new()),
-            Ok(Reply::Done) => (words, Vec::new()),
-            Err(error) => (format!("{words}: {error}"), Vec::new()),
+            Ok(Reply::Changed { changes, .. }) => (description, changes.iter().map(change_of).collect()),
+            Ok(Reply::Refused(refusal)) => (format!("{description}: refused, {refusal}"), Vec::new()),
+            Ok(Reply::Done) => (description, Vec::new()),
+            Err(error) => (format!("{description}: {error}"), Vec::new()),
         };
         tracing::info!(what = %last, "rebalance");
         let mut state = self.state.lock();
@@ -151,23 +152,23 @@ impl Balancer {
 
     /// Requests the loads of all known nodes in parallel.
     pub(crate) async fn gather(&self) -> Gathered {
-        self.gather_within(PATIENCE).await
+        self.gather_within(LOAD_TIMEOUT).await
     }
 
     /// The same with another timeout.
-    pub(super) async fn gather_within(&self, patience: Duration) -> Gathered {
+    pub(super) async fn gather_within(&self, timeout: Duration) -> Gathered {
         let table = self.context.directory.table();
         let mut asked = tokio::task::JoinSet::new();
         for node in table.nodes.iter().filter(|(_, entry)| !entry.is_gone()).map(|(node, _)| *node) {
             let groups = self.groups.clone();
             asked.spawn(async move {
-                let load = tokio::time::timeout(patience, groups.load_of(node)).await;
+                let load = tokio::time::timeout(timeout, groups.load_of(node)).await;
                 (node, load.ok().flatten())
             });
         }
         let mut gathered = Gathered { loads: Vec::new(), silent: Vec::new() };
-        while let Some(told) = asked.join_next().await {
-            match told {
+        while let Some(joined) = asked.join_next().await {
+            match joined {
                 Ok((node, Some(load))) => gathered.loads.push((node, load)),
                 Ok((node, None)) => gathered.silent.push(node),
                 // The task only fails if the process ends.

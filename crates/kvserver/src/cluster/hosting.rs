@@ -27,7 +27,7 @@ use crate::node::context::NodeContext;
 use crate::node::directory::{AllMembers, GroupEntry, NodeEntry, Table};
 
 /// Minimum time between two reads of the shardmaster's state from the local replica.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How often the shardmaster's leader is queried if there is no local replica.
 const ASK: Duration = Duration::from_millis(200);
 /// How long the local replica of the shardmaster may have no leader until others are asked. This node may not be a
@@ -69,23 +69,24 @@ impl GroupHosting {
 
     /// Follows the shardmaster until the process stops.
     pub(crate) async fn run(mut self) {
-        let mut news = self.context.node.news();
+        let mut updates = self.context.node.updates();
         while self.context.lifecycle.phase() == Phase::Serving {
             let here = self.follows_master();
             if !here {
                 tokio::time::sleep(ASK).await;
             }
-            news.mark_unchanged();
+            updates.mark_unchanged();
             // All steps run, even if the first one fails.
             let renewed = self.renew(here).await;
             let done = [renewed, self.host().await, self.change_memberships().await, self.register().await];
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             if here && done == [true; 4] {
                 let has_leader = self.context.leader_of(SHARDMASTER).is_some();
-                let has_ended = match has_leader {
-                    true => news.changed().await.is_err(),
-                    // There may never be news.
-                    false => matches!(timeout(LEADERLESS, news.changed()).await, Ok(Err(_))),
+                let has_ended = if has_leader {
+                    updates.changed().await.is_err()
+                } else {
+                    // There may never be a change.
+                    matches!(timeout(LEADERLESS, updates.changed()).await, Ok(Err(_)))
                 };
                 if has_ended {
                     return;
@@ -114,7 +115,9 @@ impl GroupHosting {
             let table = table_of(routing);
             self.handle.set_peers(peers(&table));
             let gone = table.nodes.iter().filter(|(_, entry)| entry.is_gone());
-            gone.for_each(|(node, _)| self.handle.remove_peer(*node));
+            for (node, _) in gone {
+                self.handle.remove_peer(*node);
+            }
             self.context.directory.replace(table);
         }
         let version = self.context.directory.version();

@@ -21,7 +21,7 @@ use crate::node::context::NodeContext;
 use crate::node::directory::{MASTER, Table};
 
 /// How often the node that leads the shardmaster checks the leaders.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause between two transfers.
 const PAUSE: Duration = Duration::from_millis(100);
 /// How long the cluster must be healthy, without any change of leaders, before leaders are spread.
@@ -56,43 +56,43 @@ impl LeaderBalancer {
 
     /// Transfers leadership until the process stops.
     pub(crate) async fn run(self) {
-        let mut history = History::default();
+        let mut observations = Observations::default();
         while self.context.lifecycle.phase() == Phase::Serving {
-            let transferred = self.round(&mut history).await;
-            sleep(if transferred { PAUSE } else { LOOK }).await;
+            let transferred = self.round(&mut observations).await;
+            sleep(if transferred { PAUSE } else { POLL_INTERVAL }).await;
         }
     }
 
     /// Makes one transfer if one is due. Returns whether it succeeded.
-    async fn round(&self, history: &mut History) -> bool {
+    async fn round(&self, observations: &mut Observations) -> bool {
         let table = self.context.directory.table();
         let leads = self.context.leader_of(SHARDMASTER) == Some(self.context.directory.node);
         // A table of the configuration may contain groups that don't exist any more.
         let drained = if leads && table.version > 0 { self.drained().await } else { None };
         let Some(drained) = drained else {
-            *history = History::default();
+            *observations = Observations::default();
             return false;
         };
         let members = self.members(&table);
         if self.is_even(&members, &drained) {
-            history.last = None;
+            observations.last = None;
             return false;
         }
         let mut found = Leaderships::of(&members, &self.balancer.gather().await.loads);
         let now = Instant::now();
-        let is_calm = history.is_calm(&found, now);
-        history.exclude_failed(&mut found.groups, now);
+        let is_calm = observations.is_calm(&found, now);
+        observations.exclude_failed(&mut found.groups, now);
         let Some(transfer) = plan(&found.groups, &drained, self.spreads && is_calm) else { return false };
         let LeaderTransfer { group, from, to } = transfer;
         match self.transfer(&table, transfer).await {
             Ok(()) => {
                 tracing::info!(%group, %from, %to, drained = drained.contains(&from), "leadership transferred");
-                history.transferred(transfer);
+                observations.transferred(transfer);
                 true
             }
             Err(error) => {
                 tracing::warn!(%group, %from, %to, %error, "leadership couldn't be transferred");
-                history.failed(transfer, now);
+                observations.failed(transfer, now);
                 false
             }
         }
@@ -202,9 +202,9 @@ impl Leaderships {
     }
 }
 
-/// What this node has seen since it leads the shardmaster.
+/// The observations of this node since it leads the shardmaster.
 #[derive(Default)]
-struct History {
+struct Observations {
     last: Option<Seen>,
     failed: BTreeMap<GroupId, Failed>,
 }
@@ -217,14 +217,14 @@ struct Failed {
     times: u32,
 }
 
-/// The leaders and faults at the last look, and since when they are the same.
+/// The leaders and faults at the last poll, and since when they are the same.
 struct Seen {
     leaders: BTreeMap<GroupId, NodeId>,
     faults: BTreeSet<Fault>,
     since: Instant,
 }
 
-impl History {
+impl Observations {
     /// Records what the nodes report. Returns whether it has been the same for long enough.
     fn is_calm(&mut self, found: &Leaderships, now: Instant) -> bool {
         let leaders = found.leaders();
@@ -271,7 +271,7 @@ mod tests {
         NodeId(id)
     }
 
-    /// What three members of group 1 report: the leader and `applied_end`.
+    /// The reports of three members of group 1: the leader and `applied_end`.
     fn loads(replicas: &[(u32, u64)]) -> Vec<(NodeId, v1::LoadResponse)> {
         let load = |(id, (leader, applied_end)): (u32, &(u32, u64))| {
             let health = v1::GroupHealth {
@@ -309,9 +309,9 @@ mod tests {
 
     #[test]
     fn the_cluster_is_calm_once_nothing_has_changed_for_a_while() {
-        let (mut history, began) = (History::default(), Instant::now());
+        let (mut observations, began) = (Observations::default(), Instant::now());
         let well = found(&loads(&[(1, 5), (1, 5), (1, 5)]));
-        let mut is_calm = |found: &Leaderships, after: Duration| history.is_calm(found, began + after);
+        let mut is_calm = |found: &Leaderships, after: Duration| observations.is_calm(found, began + after);
         assert!(!is_calm(&well, Duration::ZERO));
         assert!(!is_calm(&well, CALM / 2) && is_calm(&well, CALM));
         // Node 3 restarts, and node 2 leads afterwards.
@@ -327,33 +327,37 @@ mod tests {
 
     #[test]
     fn a_transfer_of_its_own_is_no_change_and_a_failed_one_is_not_repeated_soon() {
-        let (mut history, began) = (History::default(), Instant::now());
+        let (mut observations, began) = (Observations::default(), Instant::now());
         let before = found(&loads(&[(1, 5), (1, 5), (1, 5)]));
-        history.is_calm(&before, began);
-        history.transferred(LeaderTransfer { group: GROUP, from: node(1), to: node(2) });
+        observations.is_calm(&before, began);
+        observations.transferred(LeaderTransfer { group: GROUP, from: node(1), to: node(2) });
         let after = found(&loads(&[(2, 5), (2, 5), (2, 5)]));
-        assert!(history.is_calm(&after, began + CALM));
+        assert!(observations.is_calm(&after, began + CALM));
 
         let successors =
             |found: &GroupLeadership| found.successors.iter().map(|node| node.0).collect::<Vec<_>>();
-        let look = |history: &History, at: Instant| {
+        let look = |observations: &Observations, at: Instant| {
             let mut groups = after.groups.clone();
-            history.exclude_failed(&mut groups, at);
+            observations.exclude_failed(&mut groups, at);
             (successors(&groups[0]), groups[0].stays)
         };
-        assert_eq!(look(&history, began), (vec![1, 3], false));
+        assert_eq!(look(&observations, began), (vec![1, 3], false));
         let failed = LeaderTransfer { group: GROUP, from: node(2), to: node(3) };
-        history.failed(failed, began);
-        assert_eq!(look(&history, began), (vec![1], true));
-        assert_eq!(look(&history, began + RETRY_AFTER), (vec![1, 3], true), "a drained node may try again");
-        assert_eq!(look(&history, began + 2 * RETRY_AFTER), (vec![1, 3], false));
-        history.failed(failed, began);
+        observations.failed(failed, began);
+        assert_eq!(look(&observations, began), (vec![1], true));
         assert_eq!(
-            look(&history, began + 2 * RETRY_AFTER),
+            look(&observations, began + RETRY_AFTER),
+            (vec![1, 3], true),
+            "a drained node may try again"
+        );
+        assert_eq!(look(&observations, began + 2 * RETRY_AFTER), (vec![1, 3], false));
+        observations.failed(failed, began);
+        assert_eq!(
+            look(&observations, began + 2 * RETRY_AFTER),
             (vec![1, 3], true),
             "the second time it takes longer"
         );
-        history.transferred(failed);
-        assert_eq!(look(&history, began), (vec![1, 3], false));
+        observations.transferred(failed);
+        assert_eq!(look(&observations, began), (vec![1, 3], false));
     }
 }

@@ -49,9 +49,12 @@ impl MemberRequest {
                 Ok(Prepared { command: Command::ChangeMembers { group, add, remove }, groups })
             }
             MemberRequest::Replace { old, new } => {
-                let groups = layout.staying().filter_map(|members| match members.wants(old) {
-                    true => Some(edited(members, &[new], &[old])),
-                    false => (members.involves(old) || members.wants(new)).then(|| members.clone()),
+                let groups = layout.staying().filter_map(|members| {
+                    if members.wants(old) {
+                        Some(edited(members, &[new], &[old]))
+                    } else {
+                        (members.involves(old) || members.wants(new)).then(|| members.clone())
+                    }
                 });
                 Ok(Prepared { command: Command::ReplaceNode { old, new }, groups: groups.collect() })
             }

@@ -1,8 +1,8 @@
-//! Carries out changes of members. The node that leads the shardmaster tells the leader of each group which members
+//! Carries out changes of members. The node that leads the shardmaster sends the leader of each group the members that
 //! the group should have, until it has them, and logs what that leader reports. Nodes that join or leave a group
 //! learn it from the shardmaster's state, see `hosting`.
 //!
-//! It keeps no state of its own: whoever leads the shardmaster next goes on.
+//! It keeps no state of its own: the shardmaster's next leader continues.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,8 +22,8 @@ use crate::groups::members::{LeaderReport, Unchanged};
 use crate::lifecycle::Phase;
 use crate::node::context::NodeContext;
 
-/// How often the node that leads the shardmaster looks for changes.
-const LOOK: Duration = Duration::from_millis(500);
+/// How often the node that leads the shardmaster polls for changes.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Pause between two steps of a change.
 const STEP: Duration = Duration::from_millis(100);
 /// How long to wait for a node that says what its last checkpoint contains.
@@ -46,7 +46,7 @@ impl MemberChanges {
             let leads = self.context.leader_of(SHARDMASTER) == Some(self.context.directory.node);
             let unsettled = if leads { self.unsettled().await } else { Vec::new() };
             if unsettled.is_empty() {
-                sleep(LOOK).await;
+                sleep(POLL_INTERVAL).await;
                 continue;
             }
             // A group that doesn't answer must not delay the others.

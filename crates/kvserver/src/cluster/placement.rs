@@ -25,10 +25,10 @@ use crate::lifecycle::Phase;
 use crate::load::pending_changes::{PendingChanges, PendingPlan};
 use crate::node::context::NodeContext;
 
-/// How often the node that leads the shardmaster looks at all nodes.
-const LOOK: Duration = Duration::from_secs(2);
-/// Maximum time that one look counts for. While this node was paused, it couldn't have heard anyone.
-const LOOK_MAX: Duration = Duration::from_secs(5);
+/// How often the node that leads the shardmaster polls all nodes.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// Maximum time that one poll counts for. While this node was paused, it couldn't receive any answer.
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(5);
 /// How long to wait for the answer of a node.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -39,7 +39,7 @@ pub(crate) struct ReplicaPlacer {
     balancer: Arc<Balancer>,
     policy: Policy,
     pending: Arc<PendingChanges>,
-    /// The previous look of this leader.
+    /// The previous poll of this leader.
     last: Option<(Instant, Cluster)>,
 }
 
@@ -61,7 +61,7 @@ impl ReplicaPlacer {
     /// Places replicas until the process stops.
     pub(crate) async fn run(mut self) {
         while self.context.lifecycle.phase() == Phase::Serving {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
             let plan = self.round().await;
             self.pending.set(plan);
         }
@@ -73,7 +73,7 @@ impl ReplicaPlacer {
         match self.context.leader_of(SHARDMASTER) {
             Some(leader) if leader == self.context.directory.node => {}
             other => {
-                self.last.take_if(|(at, _)| other.is_some() || at.elapsed() > LOOK_MAX);
+                self.last.take_if(|(at, _)| other.is_some() || at.elapsed() > POLL_INTERVAL_MAX);
                 return None;
             }
         }
@@ -82,7 +82,7 @@ impl ReplicaPlacer {
         };
         let mut cluster = survey(&self.context, &self.balancer, &layout).await;
         if let Some((at, before)) = &self.last {
-            count_time(&mut cluster, before, at.elapsed().min(LOOK_MAX));
+            count_time(&mut cluster, before, at.elapsed().min(POLL_INTERVAL_MAX));
             keep_zones(&mut cluster, before);
         }
         let Plan { change, waiting } = cluster.plan(&self.policy);
@@ -127,15 +127,16 @@ pub(super) async fn survey(context: &NodeContext, balancer: &Balancer, layout: &
     let mut loads: BTreeMap<NodeId, v1::LoadResponse> =
         balancer.gather_within(LOAD_TIMEOUT).await.loads.into_iter().collect();
     loads.retain(|node, load| {
-        !context.is_cut(*node) && layout.nodes.get(node).is_none_or(|directory| can_vote(load, *directory))
+        !context.is_partitioned_from(*node)
+            && layout.nodes.get(node).is_none_or(|directory| can_vote(load, *directory))
     });
     let reports = loads.values().filter_map(|load| load.node.as_ref());
-    let heard: BTreeSet<u32> = reports.flat_map(|node| node.hears.iter().copied()).collect();
+    let reachable: BTreeSet<u32> = reports.flat_map(|node| node.hears.iter().copied()).collect();
     let node = |id: &NodeId| {
         let is_up = loads.contains_key(id);
         let v1::NodeHealth { zone, room_bytes, .. } =
             loads.get(id).and_then(|load| load.node.clone()).unwrap_or_default();
-        let silent_for = (!is_up && !heard.contains(&id.0)).then_some(Duration::ZERO);
+        let silent_for = (!is_up && !reachable.contains(&id.0)).then_some(Duration::ZERO);
         (*id, Node { is_up, silent_for, is_drained: layout.drained.contains(id), zone, room_bytes })
     };
     let group = |members: &GroupMembers| {
@@ -164,7 +165,7 @@ fn can_vote(load: &v1::LoadResponse, directory: Incarnation) -> bool {
     load.node.as_ref().is_none_or(|node| node.incarnation == directory.0 && !node.stopped)
 }
 
-/// Continues the times of the previous look. The end of a drain gives a node the full time to come back.
+/// Continues the times of the previous poll. The end of a drain gives a node the full time to come back.
 fn count_time(cluster: &mut Cluster, before: &Cluster, passed: Duration) {
     let usable = |cluster: &Cluster| -> Vec<NodeId> {
         cluster.nodes.iter().filter(|(_, node)| node.is_up && !node.is_drained).map(|(id, _)| *id).collect()

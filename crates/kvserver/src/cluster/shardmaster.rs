@@ -27,12 +27,12 @@ use crate::groups::client::{GroupClient, GroupClientError};
 use crate::refusal::{old_release, status, status_of};
 
 /// How long to look for the shardmaster's leader.
-const PATIENCE: Duration = Duration::from_secs(4);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long to wait for a leader that says what a change waits for. `kvctl status` doesn't wait much longer.
 const PROGRESS_TIMEOUT: Duration = Duration::from_millis(400);
-/// How long a change of members waits for this node to learn of a new node, and how often it looks.
-const NEWS_TIMEOUT: Duration = Duration::from_secs(1);
-const NEWS_POLL: Duration = Duration::from_millis(20);
+/// How long a change of members waits for this node to learn of a new node, and how often it checks.
+const TABLE_TIMEOUT: Duration = Duration::from_secs(1);
+const TABLE_POLL: Duration = Duration::from_millis(20);
 
 /// The shardmaster's service.
 pub(crate) struct ShardmasterService {
@@ -46,11 +46,11 @@ impl ShardmasterService {
     }
 
     async fn query(&self, query: Query) -> Result<Answer, Status> {
-        self.groups.query(query, PATIENCE).await.map_err(|error| unanswered(&error))
+        self.groups.query(query, LEADER_TIMEOUT).await.map_err(|error| unanswered(&error))
     }
 
     async fn submit(&self, command: Command) -> Result<Reply, Status> {
-        match self.groups.submit(command, PATIENCE).await.map_err(|error| unanswered(&error))? {
+        match self.groups.submit(command, LEADER_TIMEOUT).await.map_err(|error| unanswered(&error))? {
             Reply::Refused(refusal) => Err(self.refused(&refusal)),
             reply => Ok(reply),
         }
@@ -157,7 +157,7 @@ impl ShardmasterService {
     /// Fails while a node other than `removed` runs a release that doesn't place replicas.
     async fn layout(&self, removed: Option<NodeId>) -> Result<Layout, Status> {
         let context = &self.groups.context;
-        // This node may not have heard of a node that has just registered, or may not have reached it yet.
+        // This node may not know of a node that has just registered, or may not have reached it yet.
         let caught_up = async {
             let Answer::Routing(routing) =
                 self.query(Query::Routing { newer_than: context.directory.version() }).await.ok()?
@@ -166,13 +166,13 @@ impl ShardmasterService {
             };
             Some(context.directory.newer_than(routing.version - 1).await)
         };
-        let _best_effort = timeout(NEWS_TIMEOUT, caught_up).await;
+        let _best_effort = timeout(TABLE_TIMEOUT, caught_up).await;
         let began = Instant::now();
         while let Some(old) = context.too_old_for(Formats::PLACEMENT, removed) {
-            if began.elapsed() > NEWS_TIMEOUT {
+            if began.elapsed() > TABLE_TIMEOUT {
                 return Err(status_of(&old_release(old)));
             }
-            sleep(NEWS_POLL).await;
+            sleep(TABLE_POLL).await;
         }
         match self.query(Query::Layout).await? {
             Answer::Layout(layout) => Ok(layout),
@@ -206,7 +206,7 @@ impl ShardmasterService {
         groups
     }
 
-    /// What the placement of replicas waits for, according to the shardmaster's leader.
+    /// The reasons why changes of the placement are pending, according to the shardmaster's leader.
     async fn waiting(&self) -> Option<Vec<String>> {
         let load = self.groups.load_of(self.groups.last_leader(SHARDMASTER)?);
         Some(timeout(PROGRESS_TIMEOUT, load).await.ok()??.node?.waiting)
@@ -239,7 +239,7 @@ fn mismatched() -> Status {
 
 /// The status of a refused command. Nothing was changed.
 fn refused(refusal: &Refusal) -> Status {
-    let (code, word) = match refusal {
+    let (code, name) = match refusal {
         Refusal::Invalid | Refusal::IdReused => (Code::InvalidArgument, "INVALID"),
         Refusal::ReservedGroup
         | Refusal::ReplicaCount { .. }
@@ -249,7 +249,7 @@ fn refused(refusal: &Refusal) -> Status {
         Refusal::TooManyGroups { .. } => (Code::ResourceExhausted, "LIMIT"),
         _ => (Code::FailedPrecondition, "PRECONDITION"),
     };
-    status(code, &refusal.to_string(), word, v1::Outcome::NotExecuted)
+    status(code, &refusal.to_string(), name, v1::Outcome::NotExecuted)
 }
 
 fn unanswered(error: &GroupClientError) -> Status {
@@ -427,8 +427,8 @@ impl Shardmaster for ShardmasterService {
     async fn members(&self, _: Request<v1::MembersRequest>) -> Result<Response<v1::MembersResponse>, Status> {
         // An older release wouldn't understand the question, but it may not be the one that leads the shardmaster.
         let too_old = self.too_old_for(Formats::PLACEMENT);
-        let patience = if too_old.is_some() { Duration::ZERO } else { PATIENCE };
-        let layout = match (self.groups.query(Query::Layout, patience).await, too_old) {
+        let time_limit = if too_old.is_some() { Duration::ZERO } else { LEADER_TIMEOUT };
+        let layout = match (self.groups.query(Query::Layout, time_limit).await, too_old) {
             (Ok(Answer::Layout(layout)), _) => layout,
             (Ok(_), _) => return Err(mismatched()),
             (Err(GroupClientError::NotExecuted(_) | GroupClientError::Unknown(_)), Some(old)) => {

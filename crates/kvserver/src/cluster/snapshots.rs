@@ -1,4 +1,4 @@
-//! Takes consistent cuts: sends the messages that a [`Coordinator`] asks for. Any node can do it.
+//! Takes cluster snapshots: sends the messages that a [`Coordinator`] asks for. Any node can do it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,13 +17,13 @@ use tokio::time::timeout;
 
 use crate::groups::client::{GroupClient, GroupClientError};
 
-/// A cut that all its groups keep.
-pub(crate) struct Cut {
+/// A cluster snapshot that all its groups keep.
+pub(crate) struct ClusterSnapshot {
     pub(crate) id: ClusterSnapshotId,
     pub(crate) groups: BTreeSet<GroupRef>,
 }
 
-/// The reason why there is no cut.
+/// The reason why there is no snapshot.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ClusterSnapshotError {
     #[error(transparent)]
@@ -43,12 +43,14 @@ pub(crate) async fn take(
     client: &Arc<GroupClient>,
     hold_ms: u64,
     watch: bool,
-) -> Result<Cut, ClusterSnapshotError> {
-    let cut =
-        Cut { id: ClusterSnapshotId(client.context.env.rng().random()), groups: participants(client).await? };
+) -> Result<ClusterSnapshot, ClusterSnapshotError> {
+    let snapshot = ClusterSnapshot {
+        id: ClusterSnapshotId(client.context.env.rng().random()),
+        groups: participants(client).await?,
+    };
     // These reads also find the leaders. So no group is closed in vain while another one is down.
     let mut counts = BTreeMap::new();
-    for at in &cut.groups {
+    for at in &snapshot.groups {
         let answer = client.query_store(*at, Query::CutCount).await;
         let Answer::CutCount(count) = answer.map_err(|error| ClusterSnapshotError::NoGroup(*at, error))?
         else {
@@ -56,16 +58,21 @@ pub(crate) async fn take(
         };
         counts.insert(*at, count);
     }
-    let coordinator = Coordinator::new(cut.id, counts, hold_ms, watch);
+    let coordinator = Coordinator::new(snapshot.id, counts, hold_ms, watch);
     // The replies to `Open` may take another while.
     let taken = timeout(Duration::from_millis(2 * hold_ms), drive(client, coordinator)).await;
-    taken.unwrap_or(Err(ClusterSnapshotError::Timeout(hold_ms))).inspect_err(|_| release(client, &cut))?;
-    Ok(cut)
+    taken
+        .unwrap_or(Err(ClusterSnapshotError::Timeout(hold_ms)))
+        .inspect_err(|_| release(client, &snapshot))?;
+    Ok(snapshot)
 }
 
-/// Drops a cut in the background. A group that doesn't get the command drops it by itself later.
-pub(crate) fn release(client: &Arc<GroupClient>, cut: &Cut) {
-    send_all(client, cut.groups.iter().map(|at| (*at, ClusterSnapshotCommand::Release(cut.id))).collect());
+/// Drops a snapshot in the background. A group that doesn't get the command drops it by itself later.
+pub(crate) fn release(client: &Arc<GroupClient>, snapshot: &ClusterSnapshot) {
+    send_all(
+        client,
+        snapshot.groups.iter().map(|at| (*at, ClusterSnapshotCommand::Release(snapshot.id))).collect(),
+    );
 }
 
 async fn drive(client: &Arc<GroupClient>, mut coordinator: Coordinator) -> Result<(), ClusterSnapshotError> {

@@ -75,7 +75,9 @@ impl Responder {
         };
         let results: Vec<Result<(), Rejected>> = calls.writes.into_iter().map(&mut take).collect();
         let replies = context.node.ask_all(admitted).await.unwrap_or_default();
-        logged.into_iter().for_each(|point| self.crash.reached(point));
+        for point in logged {
+            self.crash.reached(point);
+        }
         let mut granted = Granted::default();
         let mut replies =
             attempts.into_iter().zip(replies).map(|(attempt, reply)| granted.weigh(attempt, reply));
@@ -113,11 +115,11 @@ fn admit(context: &NodeContext, call: v1::GroupCall) -> Result<(GroupId, Call<Ma
         }
         Some(Kind::Read(query)) => {
             let query = machine::Query::decode(group, &query).ok_or(Rejected::Invalid("not a query"))?;
-            // A cut never changes, so any replica may answer.
-            let is_in_cut = matches!(query, machine::Query::Store(Query::InCut(..)));
+            // A cluster snapshot never changes, so any replica may answer.
+            let is_in_snapshot = matches!(query, machine::Query::Store(Query::InCut(..)));
             Call::Read {
                 query,
-                consistency: if is_in_cut { ReadConsistency::Stale } else { ReadConsistency::Lease },
+                consistency: if is_in_snapshot { ReadConsistency::Stale } else { ReadConsistency::Lease },
             }
         }
         None => return Err(Rejected::Invalid("neither a write nor a read")),

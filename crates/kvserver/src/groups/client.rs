@@ -153,17 +153,17 @@ impl GroupClient {
     // -------------------------------------------------------------------------------------- calls to a group
 
     /// Submits a command to the shardmaster's log. The command is executed once, even if it is sent several
-    /// times. Retries until `patience` is over, and at least a few times.
+    /// times. Retries until `time_limit` is over, and at least a few times.
     ///
     /// # Errors
     /// [`GroupClientError`].
     pub(crate) async fn submit(
         &self,
         command: shardmaster::command::Command,
-        patience: Duration,
+        time_limit: Duration,
     ) -> Result<shardmaster::command::Reply, GroupClientError> {
         let request = shardmaster::command::Request { id: self.next_id(), command };
-        match self.write(MASTER, request.encode(), patience).await? {
+        match self.write(MASTER, request.encode(), time_limit).await? {
             Some(machine::Reply::Master(reply)) => Ok(reply),
             Some(machine::Reply::Store(_)) | None => Err(GroupClientError::Unknown(unreadable())),
         }
@@ -176,9 +176,9 @@ impl GroupClient {
     pub(crate) async fn query(
         &self,
         query: shardmaster::query::Query,
-        patience: Duration,
+        time_limit: Duration,
     ) -> Result<shardmaster::query::Answer, GroupClientError> {
-        match self.read(MASTER, &machine::Query::Master(query), patience).await? {
+        match self.read(MASTER, &machine::Query::Master(query), time_limit).await? {
             Some(machine::Answer::Master(answer)) => Ok(answer),
             _ => Err(GroupClientError::NotExecuted(unreadable())),
         }
@@ -241,12 +241,13 @@ impl GroupClient {
         }
     }
 
-    /// Reads a cut from any replica that has it, if possible from the one on this node. The answer is
-    /// [`ClusterSnapshotAnswer::Gone`] if the group was removed, or if a majority answers and no replica has the cut.
+    /// Reads a snapshot from any replica that has it, if possible from the one on this node. The answer is
+    /// [`ClusterSnapshotAnswer::Gone`] if the group was removed, or if a majority answers and no replica has the
+    /// snapshot.
     ///
     /// # Errors
     /// [`GroupClientError::NotExecuted`].
-    pub(crate) async fn read_cut(
+    pub(crate) async fn read_snapshot(
         &self,
         to: GroupRef,
         id: ClusterSnapshotId,
@@ -284,9 +285,9 @@ impl GroupClient {
         &self,
         to: GroupRef,
         request: Vec<u8>,
-        patience: Duration,
+        time_limit: Duration,
     ) -> Result<Option<machine::Reply>, GroupClientError> {
-        let answers = self.call(to, &GroupCall::One(Kind::Write(request.into())), patience).await?;
+        let answers = self.call(to, &GroupCall::One(Kind::Write(request.into())), time_limit).await?;
         Ok(answers.into_iter().next().and_then(|answer| reply_in(to.group, answer)))
     }
 
@@ -294,9 +295,9 @@ impl GroupClient {
         &self,
         to: GroupRef,
         query: &machine::Query,
-        patience: Duration,
+        time_limit: Duration,
     ) -> Result<Option<machine::Answer>, GroupClientError> {
-        let answers = self.call(to, &GroupCall::One(Kind::Read(query.encode().into())), patience).await?;
+        let answers = self.call(to, &GroupCall::One(Kind::Read(query.encode().into())), time_limit).await?;
         Ok(found_in(to.group, answers))
     }
 
@@ -305,9 +306,9 @@ impl GroupClient {
         &self,
         to: GroupRef,
         call: &GroupCall,
-        patience: Duration,
+        time_limit: Duration,
     ) -> Result<Vec<v1::GroupAnswer>, GroupClientError> {
-        let until = Instant::now() + patience;
+        let until = Instant::now() + time_limit;
         let mut search = self.search(to);
         let tries_min = TRIES.max(search.member_count() + 1);
         let (mut may_be_executed, mut why) = (false, format!("{to} isn't known here"));
@@ -429,10 +430,7 @@ impl GroupClient {
         let context = &*self.context;
         let (group, generation, from) = (to.group.0, to.generation.0, context.directory.node.0);
         let cluster = cluster_bytes(context.node.cluster());
-        let mut remote = match node == context.directory.node {
-            true => None,
-            false => Some(self.reach(node).await?),
-        };
+        let mut remote = if node == context.directory.node { None } else { Some(self.reach(node).await?) };
         let (expected, answers) = match call {
             GroupCall::One(kind) => {
                 let call = v1::GroupCall { group, generation, from, cluster, kind: Some(kind.clone()) };
@@ -455,9 +453,12 @@ impl GroupClient {
                 (writes.len(), answers)
             }
         };
-        Some(answers.and_then(|answers| match answers.len() == expected {
-            true => Ok(answers),
-            false => Err(Status::internal("the number of answers doesn't match the number of requests")),
+        Some(answers.and_then(|answers| {
+            if answers.len() == expected {
+                Ok(answers)
+            } else {
+                Err(Status::internal("the number of answers doesn't match the number of requests"))
+            }
         }))
     }
 
@@ -466,7 +467,7 @@ impl GroupClient {
     /// Returns a client for the groups on another node, after the delay of injected faults. Returns `None` if
     /// injected faults cut the link, or if the node's address is unknown.
     pub(crate) async fn reach(&self, node: NodeId) -> Option<GroupsClient<Channel>> {
-        if self.context.is_cut(node) {
+        if self.context.is_partitioned_from(node) {
             return None;
         }
         let client = self.groups_on(node)?;
@@ -568,11 +569,15 @@ impl GroupClient {
             }
             let request = self.request(message.duty.command.clone()).encode().into();
             match self.queues.lock().entry(to).or_default().push(message, request) {
-                Ok(()) => drop(there.insert(to)),
+                Ok(()) => {
+                    there.insert(to);
+                }
                 Err(message) => unsent.push((message, None)),
             }
         }
-        there.into_iter().for_each(|to| self.send_queue(to, take));
+        for to in there {
+            self.send_queue(to, take);
+        }
         self.submit_here(here, take);
         take(unsent);
     }
@@ -858,9 +863,13 @@ mod tests {
     #[test]
     fn a_call_takes_what_waits_in_order_up_to_its_bounds() {
         let mut queue = Queue::default();
-        (0..3).for_each(|n| queue.push(message(n), vec![0; CALL_BYTES / 2].into()).unwrap());
+        for n in 0..3 {
+            queue.push(message(n), vec![0; CALL_BYTES / 2].into()).unwrap();
+        }
         let small = (3..).take(CALL_MESSAGES + 1);
-        small.for_each(|n| queue.push(message(n), Bytes::new()).unwrap());
+        for n in small {
+            queue.push(message(n), Bytes::new()).unwrap();
+        }
         let batches: Vec<_> = std::iter::from_fn(|| queue.next_batch()).collect();
         let sizes: Vec<usize> = batches.iter().map(|(_, requests)| requests.len()).collect();
         assert_eq!(sizes, [2, CALL_MESSAGES, 2]);
@@ -875,7 +884,9 @@ mod tests {
         queue.push(message(1), vec![0; QUEUE_BYTES + 1].into()).unwrap();
         assert_eq!(queue.push(message(2), vec![0].into()).as_ref().map_err(number), Err(2));
         assert_eq!(queue.next_batch().map(|(messages, _)| number(&messages[0])), Some(1));
-        (0..QUEUE_MESSAGES as u64).for_each(|n| queue.push(message(n), Bytes::new()).unwrap());
+        for n in 0..QUEUE_MESSAGES as u64 {
+            queue.push(message(n), Bytes::new()).unwrap();
+        }
         assert!(queue.push(message(0), Bytes::new()).is_err());
     }
 

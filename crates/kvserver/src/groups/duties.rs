@@ -35,14 +35,14 @@ use crate::lifecycle::Phase;
 use crate::node::context::NodeContext;
 
 /// Minimum time between two reads of a group's duties, unless a move continues.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A message without an answer, or with the answer of a wrong group, is sent again after this time. The time
 /// doubles with each retry, up to [`LATER`].
 const RETRY: Duration = Duration::from_millis(60);
 /// How long it may take until an answer is applied from the group's own log. If the duty still exists
 /// afterwards, the answer was lost.
 const LOGGED: Duration = Duration::from_millis(250);
-/// Delay before a duty that isn't urgent is performed, and before a group that was told to wait sends its
+/// Delay before a duty that isn't urgent is performed, and before a group that got the answer `Waiting` sends its
 /// message again.
 const LATER: Duration = Duration::from_millis(500);
 
@@ -124,14 +124,14 @@ impl Duties {
 
     /// Performs all duties, until the process stops.
     pub(crate) async fn run(self: Arc<Duties>) {
-        let mut news = self.context.node.news();
+        let mut updates = self.context.node.updates();
         let mut next = HashMap::new();
         while self.context.lifecycle.phase() == Phase::Serving {
-            news.mark_unchanged();
-            let owes_nothing = self.look(&mut next).await;
+            updates.mark_unchanged();
+            let is_idle = self.poll(&mut next).await;
             // After a notification and after the timeout, the duties are read again.
-            let _woken = timeout(LOOK, self.wake.notified()).await;
-            if owes_nothing && news.changed().await.is_err() {
+            let _woken = timeout(POLL_INTERVAL, self.wake.notified()).await;
+            if is_idle && updates.changed().await.is_err() {
                 return;
             }
         }
@@ -141,7 +141,7 @@ impl Duties {
     ///
     /// `next` contains the time at which the transaction duties of each group are read again. Reading copies
     /// all of them, so it is postponed until a message has to be sent again.
-    async fn look(self: &Arc<Duties>, next: &mut HashMap<GroupId, Instant>) -> bool {
+    async fn poll(self: &Arc<Duties>, next: &mut HashMap<GroupId, Instant>) -> bool {
         let began = Instant::now();
         let led = self.context.led();
         next.retain(|group, _| led.contains(group));
@@ -223,10 +223,10 @@ impl Duties {
     }
 
     /// Sends the messages that are due.
-    fn send_due(self: &Arc<Duties>, owed: Vec<(GroupId, TxnDuty)>, now: Instant) {
+    fn send_due(self: &Arc<Duties>, pending: Vec<(GroupId, TxnDuty)>, now: Instant) {
         let mut tasks = self.tasks.lock();
         let mut messages = Vec::new();
-        for (by, duty) in owed {
+        for (by, duty) in pending {
             let first = if duty.urgent { now } else { now + LATER };
             if start_if_due(&mut tasks, task_of(by, &duty), first, now) {
                 messages.push(OutboundMessage { by, duty });
@@ -236,7 +236,9 @@ impl Duties {
         if messages.is_empty() {
             return;
         }
-        messages.iter().for_each(|message| self.crash.reached(Point::owed(&message.duty.command)));
+        for message in &messages {
+            self.crash.reached(Point::before_send(&message.duty.command));
+        }
         let duties = self.clone();
         let take: TakeAnswers = Arc::new(move |answered| duties.take_answers(answered));
         self.groups.send(messages, &take);
@@ -254,7 +256,7 @@ impl Duties {
                 state.due = Some(now + pause);
             }
             let Some(answer) = answer else { continue };
-            self.crash.reached(Point::heard(&duty.command, &answer));
+            self.crash.reached(Point::after_response(&duty.command, &answer));
             commands.extend(duty.take(answer).map(|command| (by, command)));
         }
         drop(tasks);
@@ -276,14 +278,14 @@ impl Duties {
     /// Returns commands that abort attempts whose votes take too long, and commands that drop aborted
     /// attempts whose participants can't be notified. If a participant's group is down, they are returned
     /// without waiting for the timeout.
-    fn expired(&self, owed: &[(GroupId, TxnDuty)], now: Instant) -> Vec<(GroupId, TxnCommand)> {
+    fn expired(&self, pending: &[(GroupId, TxnDuty)], now: Instant) -> Vec<(GroupId, TxnCommand)> {
         let table = self.context.directory.table();
         let is_down =
             |duty: &TxnDuty| table.owner(duty.to).is_some_and(|owner| self.groups.is_down(owner.group, now));
         let mut tasks = self.tasks.lock();
         let mut aborted = BTreeSet::new();
         let mut expired = Vec::new();
-        for (by, duty) in owed {
+        for (by, duty) in pending {
             let Some(state) = tasks.get_mut(&task_of(*by, duty)) else { continue };
             let lately = state.expired.is_some_and(|last| now - last < LOGGED);
             if lately || (now - state.since < self.prepare_timeout && !is_down(duty)) {
@@ -312,20 +314,20 @@ impl Duties {
         read: &[GroupId],
         next: &mut HashMap<GroupId, Instant>,
     ) {
-        let (soon, late) = (began + LOOK, began + LOGGED);
+        let (soon, late) = (began + POLL_INTERVAL, began + LOGGED);
         let mut due: HashMap<GroupId, Instant> = HashMap::new();
         self.tasks.lock().retain(|task, state| {
-            let is_owed = state.seen >= began;
+            let is_pending = state.seen >= began;
             let (by, was_read) = match task {
                 Task::Order(..) => (SHARDMASTER, true),
                 Task::Pull(by, ..) => (*by, true),
                 Task::Message { by, .. } => (*by, read.contains(by)),
             };
-            if is_owed && read.contains(&by) && matches!(task, Task::Message { .. }) {
+            if is_pending && read.contains(&by) && matches!(task, Task::Message { .. }) {
                 let due = due.entry(by).or_insert(late);
                 *due = (*due).min(state.due.unwrap_or(late));
             }
-            state.due.is_none() || (led.contains(&by) && (is_owed || !was_read))
+            state.due.is_none() || (led.contains(&by) && (is_pending || !was_read))
         });
         next.extend(read.iter().map(|group| (*group, due.get(group).map_or(soon, |due| (*due).max(soon)))));
     }

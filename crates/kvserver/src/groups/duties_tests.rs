@@ -21,7 +21,7 @@ const THERE: ShardId = ShardId(200);
 
 type Logged = Arc<Mutex<Vec<(GroupId, TxnCommand)>>>;
 /// The answer of a group to a command.
-type Says = Box<dyn Fn(GroupId, &TxnCommand) -> Option<TxnAnswer> + Send>;
+type Respond = Box<dyn Fn(GroupId, &TxnCommand) -> Option<TxnAnswer> + Send>;
 
 struct Rig {
     node: Arc<FakeNode>,
@@ -29,25 +29,25 @@ struct Rig {
     /// Commands that the groups have logged.
     logged: Logged,
     /// Duties of the groups.
-    owed: Arc<Mutex<Vec<(GroupId, TxnDuty)>>>,
+    pending: Arc<Mutex<Vec<(GroupId, TxnDuty)>>>,
 }
 
-/// Creates the node. `says` returns the answer of a group; `None` means that the group refuses the call.
-fn rig(says: impl Fn(GroupId, &TxnCommand) -> Option<TxnAnswer> + Send + 'static) -> Rig {
+/// Creates the node. `respond` returns the answer of a group; `None` means that the group refuses the call.
+fn rig(respond: impl Fn(GroupId, &TxnCommand) -> Option<TxnAnswer> + Send + 'static) -> Rig {
     let node = Arc::new(FakeNode::default());
     *node.leader.lock() = Some(NodeId(1));
     let parts = FakeNode::parts(&node, |_| {});
     let serving = Serving { prepare_timeout_us: 2_000_000, ..Config::example().serving };
     let duties = Duties::new(parts.groups, parts.crash, &serving);
-    let (logged, owed): (Logged, Arc<Mutex<Vec<_>>>) = Default::default();
-    let (log, owes, says) = (logged.clone(), owed.clone(), Box::new(says) as Says);
+    let (logged, pending): (Logged, Arc<Mutex<Vec<_>>>) = Default::default();
+    let (log, source, respond) = (logged.clone(), pending.clone(), Box::new(respond) as Respond);
     *node.respond.lock() = Some(Box::new(move |(group, call, _)| match call {
         Call::Write { request, .. } => {
             let GroupCommand::Txn(command) = GroupRequest::decode(request).unwrap().command else {
                 panic!("not about a transaction")
             };
             log.lock().push((*group, command.clone()));
-            match says(*group, &command) {
+            match respond(*group, &command) {
                 Some(answer) => CallResult::Reply(machine::Reply::Store(Reply::Between(Box::new(answer)))),
                 None => {
                     let reason = RefusedReason::NotLeader;
@@ -60,11 +60,11 @@ fn rig(says: impl Fn(GroupId, &TxnCommand) -> Option<TxnAnswer> + Send + 'static
         }
         Call::Read { .. } => {
             let of = |(by, duty): &(GroupId, TxnDuty)| (by == group).then(|| duty.clone());
-            let duties = owes.lock().iter().filter_map(of).collect();
+            let duties = source.lock().iter().filter_map(of).collect();
             CallResult::Found(machine::Answer::Store(Answer::TxnDuties(duties)))
         }
     }));
-    Rig { node, duties, logged, owed }
+    Rig { node, duties, logged, pending }
 }
 
 impl Rig {
@@ -73,16 +73,18 @@ impl Rig {
     }
 
     /// Reads the duties of all groups, even if they aren't scheduled to be read now.
-    async fn look(&self) {
-        self.duties.look(&mut HashMap::new()).await;
+    async fn poll(&self) {
+        self.duties.poll(&mut HashMap::new()).await;
     }
 
     /// Simulates that this time has passed since everything that is remembered.
     fn pass(&self, time: Duration) {
         for state in self.duties.tasks.lock().values_mut() {
             let earlier = |at: Instant| at.checked_sub(time).unwrap();
-            (state.since, state.seen) = (earlier(state.since), earlier(state.seen));
-            (state.due, state.expired) = (state.due.map(earlier), state.expired.map(earlier));
+            state.since = earlier(state.since);
+            state.seen = earlier(state.seen);
+            state.due = state.due.map(earlier);
+            state.expired = state.expired.map(earlier);
         }
     }
 }
@@ -121,26 +123,26 @@ async fn a_duty_goes_out_at_once_and_what_its_answer_says_into_the_own_log() {
 }
 
 #[tokio::test]
-async fn what_is_owed_still_is_sent_again_but_not_while_it_may_be_in_the_own_log() {
+async fn a_pending_duty_is_sent_again_but_not_while_it_may_be_in_the_own_log() {
     let rig = rig(|_, command| matches!(command, TxnCommand::Decide { .. }).then_some(TxnAnswer::Done));
     let decide = TxnCommand::Decide { attempt: attempt(1), shard: THERE, decision: Decision::Abort };
     let acked = TxnCommand::Acked { attempt: attempt(1), shard: THERE };
-    *rig.owed.lock() = vec![(HOME, duty(prepare(1))), (HOME, duty(decide.clone()))];
-    rig.look().await;
+    *rig.pending.lock() = vec![(HOME, duty(prepare(1))), (HOME, duty(decide.clone()))];
+    rig.poll().await;
     assert_eq!(rig.take_logged(), [(OTHER, prepare(1)), (OTHER, decide.clone()), (HOME, acked.clone())]);
-    rig.look().await;
+    rig.poll().await;
     assert_eq!(rig.take_logged(), []);
     rig.pass(RETRY);
-    rig.look().await;
+    rig.poll().await;
     assert_eq!(rig.take_logged(), [(OTHER, prepare(1))], "it wasn't answered; the other was");
     rig.pass(LOGGED);
-    rig.look().await;
+    rig.poll().await;
     assert_eq!(rig.take_logged(), [(OTHER, prepare(1)), (OTHER, decide), (HOME, acked)]);
     rig.pass(2 * RETRY);
-    rig.look().await;
+    rig.poll().await;
     assert_eq!(rig.take_logged(), [], "the longer in vain, the later");
-    rig.owed.lock().clear();
-    rig.look().await;
+    rig.pending.lock().clear();
+    rig.poll().await;
     assert!(rig.duties.tasks.lock().is_empty(), "nothing is remembered of what isn't owed");
 }
 
@@ -152,14 +154,14 @@ async fn a_question_waits_and_who_has_to_wait_is_not_asked_at_once() {
     });
     let vote = TxnCommand::Vote { attempt: attempt(1), shard: THERE, grant: grant() };
     let question = TxnDuty { urgent: false, ..duty(vote.clone()) };
-    *rig.owed.lock() = vec![(OTHER, question), (HOME, duty(prepare(2)))];
-    rig.look().await;
+    *rig.pending.lock() = vec![(OTHER, question), (HOME, duty(prepare(2)))];
+    rig.poll().await;
     assert_eq!(rig.take_logged(), [(OTHER, prepare(2))]);
     rig.pass(Duration::from_millis(400));
-    rig.look().await;
+    rig.poll().await;
     assert_eq!(rig.take_logged(), []);
     rig.pass(Duration::from_millis(150));
-    rig.look().await;
+    rig.poll().await;
     assert_eq!(rig.take_logged(), [(OTHER, prepare(2)), (HOME, vote.clone())]);
     // A late vote is sent at once, even though the query for the decision was sent a moment ago.
     rig.duties.send_due(vec![(OTHER, duty(vote.clone()))], Instant::now());
@@ -170,30 +172,30 @@ async fn a_question_waits_and_who_has_to_wait_is_not_asked_at_once() {
 async fn an_attempt_without_votes_is_given_up_in_the_own_log() {
     let rig = rig(|_, _| None);
     let second = TxnCommand::Prepare { attempt: attempt(1), shard: ShardId(201), keys: Vec::new() };
-    *rig.owed.lock() = vec![(HOME, duty(prepare(1))), (HOME, duty(second.clone()))];
+    *rig.pending.lock() = vec![(HOME, duty(prepare(1))), (HOME, duty(second.clone()))];
     let expire = || (HOME, TxnCommand::Expire { attempt: attempt(1) });
-    rig.look().await;
+    rig.poll().await;
     rig.pass(Duration::from_millis(1900));
-    rig.look().await;
+    rig.poll().await;
     assert!(!rig.take_logged().contains(&expire()));
     rig.pass(Duration::from_millis(100));
-    rig.look().await;
+    rig.poll().await;
     let logged = rig.take_logged();
     assert_eq!(logged.iter().filter(|entry| **entry == expire()).count(), 1, "{logged:?}");
-    rig.look().await;
+    rig.poll().await;
     assert_eq!(rig.take_logged(), []);
     rig.pass(LOGGED);
-    rig.look().await;
+    rig.poll().await;
     assert!(rig.take_logged().contains(&expire()), "it got lost");
 }
 
 #[tokio::test]
-async fn an_abort_that_cannot_be_told_is_forgotten() {
+async fn an_abort_that_cannot_be_delivered_is_forgotten() {
     let rig = rig(|_, _| None);
     let abort = TxnCommand::Decide { attempt: attempt(1), shard: THERE, decision: Decision::Abort };
     let commit = Decision::Commit { lock: 4, writes: Vec::new() };
     let commit = TxnCommand::Decide { attempt: attempt(2), shard: THERE, decision: commit };
-    *rig.owed.lock() = vec![(HOME, duty(abort)), (HOME, duty(commit))];
+    *rig.pending.lock() = vec![(HOME, duty(abort)), (HOME, duty(commit))];
     let forgotten = (HOME, TxnCommand::Acked { attempt: attempt(1), shard: THERE });
     let acked = |logged: Vec<(GroupId, TxnCommand)>| {
         logged
@@ -201,12 +203,12 @@ async fn an_abort_that_cannot_be_told_is_forgotten() {
             .filter(|(_, command)| matches!(command, TxnCommand::Acked { .. }))
             .collect::<Vec<_>>()
     };
-    rig.look().await;
+    rig.poll().await;
     rig.pass(Duration::from_millis(1900));
-    rig.look().await;
+    rig.poll().await;
     assert_eq!(acked(rig.take_logged()), []);
     rig.pass(Duration::from_millis(100));
-    rig.look().await;
+    rig.poll().await;
     assert_eq!(acked(rig.take_logged()), [forgotten], "a commit is told for ever");
 }
 
@@ -214,7 +216,7 @@ async fn an_abort_that_cannot_be_told_is_forgotten() {
 async fn nobody_waits_for_a_group_that_does_not_answer() {
     let rig = rig(|_, _| None);
     let abort = TxnCommand::Decide { attempt: attempt(2), shard: THERE, decision: Decision::Abort };
-    *rig.owed.lock() = vec![(HOME, duty(prepare(1))), (HOME, duty(abort))];
+    *rig.pending.lock() = vec![(HOME, duty(prepare(1))), (HOME, duty(abort))];
     let (context, groups) = (&rig.duties.context, &rig.duties.groups);
     let get = |key: &[u8]| TxnOp::Get { key: key.to_vec() };
     let key = |group: GroupId| {
@@ -235,15 +237,15 @@ async fn nobody_waits_for_a_group_that_does_not_answer() {
         admit_write(256, codec::encode(&request).into()).ok().unwrap().call
     };
     let (here, both) = (call(vec![get(&key(HOME))]), call(vec![get(&key(HOME)), get(&key(OTHER))]));
-    rig.look().await;
+    rig.poll().await;
     let there = context.directory.table().owner(THERE).unwrap().group;
     groups.reachability.asked(there, Instant::now());
-    rig.look().await;
+    rig.poll().await;
     assert_eq!(groups.unreachable(&both), None, "it may be electing a leader");
     rig.take_logged();
     groups.reachability.answered(there);
     groups.reachability.asked(there, Instant::now().checked_sub(Duration::from_secs(1)).unwrap());
-    rig.look().await;
+    rig.poll().await;
     let expire = TxnCommand::Expire { attempt: attempt(1) };
     let forget = TxnCommand::Acked { attempt: attempt(2), shard: THERE };
     assert_eq!(rig.take_logged(), [(HOME, expire), (HOME, forget)]);
@@ -261,42 +263,42 @@ async fn a_refused_prepare_ends_the_attempt_and_a_shard_on_its_way_is_asked_agai
         TxnCommand::Prepare { .. } => Some(TxnAnswer::Later),
         _ => Some(TxnAnswer::Done),
     });
-    *rig.owed.lock() = vec![(HOME, duty(prepare(1))), (HOME, duty(prepare(2)))];
+    *rig.pending.lock() = vec![(HOME, duty(prepare(1))), (HOME, duty(prepare(2)))];
     let refuse = TxnCommand::Refuse { attempt: attempt(1), shard: THERE, conflict: Conflict::Older };
-    rig.look().await;
+    rig.poll().await;
     assert_eq!(rig.take_logged(), [(OTHER, prepare(1)), (OTHER, prepare(2)), (HOME, refuse)]);
     rig.pass(RETRY);
-    rig.look().await;
+    rig.poll().await;
     assert_eq!(rig.take_logged(), [(OTHER, prepare(2))]);
 }
 
 #[tokio::test]
 async fn who_does_not_lead_does_nothing_and_remembers_nothing() {
     let rig = rig(|_, _| None);
-    *rig.owed.lock() = vec![(HOME, duty(prepare(1)))];
-    rig.look().await;
+    *rig.pending.lock() = vec![(HOME, duty(prepare(1)))];
+    rig.poll().await;
     assert_eq!(rig.take_logged(), [(OTHER, prepare(1))]);
     *rig.node.leader.lock() = Some(NodeId(2));
     rig.pass(RETRY);
-    rig.look().await;
+    rig.poll().await;
     assert_eq!(rig.take_logged(), []);
     assert!(rig.duties.tasks.lock().is_empty());
 }
 
 #[tokio::test]
-async fn a_group_that_owes_is_looked_at_when_something_is_to_be_sent_again() {
+async fn a_group_with_duties_is_polled_when_a_resend_is_due() {
     let rig = rig(|_, command| match command {
         TxnCommand::Prepare { attempt, .. } => (attempt.number == 1).then(|| TxnAnswer::Granted(grant())),
         _ => Some(TxnAnswer::Done),
     });
-    *rig.owed.lock() = vec![(HOME, duty(prepare(1)))];
+    *rig.pending.lock() = vec![(HOME, duty(prepare(1)))];
     let (began, mut next) = (Instant::now(), HashMap::new());
-    rig.duties.look(&mut next).await;
+    rig.duties.poll(&mut next).await;
     assert!(next[&HOME] >= began + LOGGED, "nothing to do before");
     assert!(next[&OTHER] < began + LOGGED, "it owes nothing: that is read in no time");
-    rig.owed.lock().push((HOME, duty(prepare(2))));
+    rig.pending.lock().push((HOME, duty(prepare(2))));
     next.remove(&HOME);
-    rig.duties.look(&mut next).await;
+    rig.duties.poll(&mut next).await;
     assert!(next[&HOME] < began + LOGGED, "one wasn't answered");
 }
 
@@ -311,18 +313,18 @@ async fn groups_that_owe_nothing_are_asked_again_only_when_there_is_news() {
     }));
     *rig.node.leader.lock() = Some(NodeId(2));
     let running = tokio::spawn(rig.duties.clone().run());
-    tokio::time::sleep(3 * LOOK).await;
+    tokio::time::sleep(3 * POLL_INTERVAL).await;
     assert_eq!(*asked.lock(), 0, "another node leads");
     *rig.node.leader.lock() = Some(NodeId(1));
     for all in [4, 8] {
-        rig.node.news.send_replace(());
-        let heard = async {
+        rig.node.updates.send_replace(());
+        let notified = async {
             while *asked.lock() < all {
                 tokio::task::yield_now().await;
             }
         };
-        timeout(Duration::from_secs(10), heard).await.expect("news is looked at");
-        tokio::time::sleep(3 * LOOK).await;
+        timeout(Duration::from_secs(10), notified).await.expect("news is looked at");
+        tokio::time::sleep(3 * POLL_INTERVAL).await;
         assert_eq!(*asked.lock(), all, "each of two groups once, about moves and about transactions");
     }
     running.abort();

@@ -16,7 +16,7 @@ pub(crate) enum Point {
     /// Coordinator: a Decide is due, but hasn't been sent yet.
     Decided,
     /// Coordinator: a Decide was acknowledged, but the acknowledgement isn't logged yet.
-    Told,
+    Acknowledged,
     /// Participant: a Prepare has arrived, but isn't logged yet.
     PrepareReceived,
     /// Participant: a Prepare is logged, but hasn't been answered yet.
@@ -31,7 +31,7 @@ const POINTS: [Point; 8] = [
     Point::Begun,
     Point::Prepared,
     Point::Decided,
-    Point::Told,
+    Point::Acknowledged,
     Point::PrepareReceived,
     Point::PrepareLogged,
     Point::DecideReceived,
@@ -45,7 +45,7 @@ impl Point {
             Point::Begun => "begun",
             Point::Prepared => "prepared",
             Point::Decided => "decided",
-            Point::Told => "told",
+            Point::Acknowledged => "told",
             Point::PrepareReceived => "prepare-received",
             Point::PrepareLogged => "prepare-logged",
             Point::DecideReceived => "decide-received",
@@ -58,7 +58,7 @@ impl Point {
     }
 
     /// Returns the step of a group that is about to send this command.
-    pub(crate) fn owed(command: &TxnCommand) -> Option<Point> {
+    pub(crate) fn before_send(command: &TxnCommand) -> Option<Point> {
         match command {
             TxnCommand::Prepare { .. } => Some(Point::Begun),
             TxnCommand::Decide { .. } => Some(Point::Decided),
@@ -67,10 +67,10 @@ impl Point {
     }
 
     /// Returns the step of a group that has received this answer to a command.
-    pub(crate) fn heard(command: &TxnCommand, answer: &TxnAnswer) -> Option<Point> {
+    pub(crate) fn after_response(command: &TxnCommand, answer: &TxnAnswer) -> Option<Point> {
         match (command, answer) {
             (TxnCommand::Prepare { .. }, TxnAnswer::Granted(_)) => Some(Point::Prepared),
-            (TxnCommand::Decide { .. }, TxnAnswer::Done) => Some(Point::Told),
+            (TxnCommand::Decide { .. }, TxnAnswer::Done) => Some(Point::Acknowledged),
             _ => None,
         }
     }
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn it_ends_where_it_was_told_to_and_nowhere_else() {
+    fn the_process_ends_only_at_the_chosen_step() {
         let crash = Crash::default();
         assert_eq!(crash.get(), None);
         crash.reached(Some(Point::Begun));

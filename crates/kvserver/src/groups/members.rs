@@ -25,7 +25,7 @@ const TRY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Number of nodes that are asked in search of the leader.
 const TRIES: u32 = 8;
 
-/// Why a group's members can't change now. Nothing was changed.
+/// The reason why a group's members can't change now. Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Unchanged {
     /// No node that leads the group was found.

@@ -48,7 +48,9 @@ impl LoadReporter {
     /// stops meanwhile. The members of the groups in `unsaved` have changed: a checkpoint must contain them soon.
     pub(crate) async fn report(&self, unsaved: &[u32]) -> Option<v1::LoadResponse> {
         let context = &*self.context;
-        unsaved.iter().for_each(|group| context.node.save_members(GroupId(*group)));
+        for group in unsaved {
+            context.node.save_members(GroupId(*group));
+        }
         let status = context.status().await?;
         let mut copies = Vec::new();
         for replica in &status.replicas {

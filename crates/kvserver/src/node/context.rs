@@ -46,7 +46,7 @@ impl NodeContext {
         self.log_time.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn hear_log_time(&self, time: u64) {
+    pub(crate) fn raise_log_time(&self, time: u64) {
         if time > self.log_time() {
             self.log_time.fetch_max(time, Ordering::Relaxed);
         }
@@ -67,7 +67,7 @@ impl NodeContext {
     pub(crate) async fn ask(&self, group: GroupId, call: Call<Machine>) -> Option<CallResult<Machine>> {
         let (result, log_time) = self.node.ask(group, call).await?;
         if group != SHARDMASTER {
-            self.hear_log_time(log_time);
+            self.raise_log_time(log_time);
         }
         Some(result)
     }
@@ -83,7 +83,9 @@ impl NodeContext {
     /// Returns the node's status; `None` if the node has stopped or doesn't answer in time.
     pub(crate) async fn status(&self) -> Option<NodeStatus> {
         let status = tokio::time::timeout(ASK_TIMEOUT, self.node.status()).await.ok().flatten()?;
-        status.replicas.iter().for_each(|replica| self.hear_log_time(replica.log_time));
+        for replica in &status.replicas {
+            self.raise_log_time(replica.log_time);
+        }
         Some(status)
     }
 
@@ -103,7 +105,7 @@ impl NodeContext {
     }
 
     /// Whether an injected fault cuts the link to `node`.
-    pub(crate) fn is_cut(&self, node: NodeId) -> bool {
+    pub(crate) fn is_partitioned_from(&self, node: NodeId) -> bool {
         let faults = self.node.faults();
         faults.drop_from.contains(&node) || faults.drop_to.contains(&node)
     }

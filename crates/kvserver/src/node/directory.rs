@@ -166,10 +166,11 @@ impl Directory {
             (NodeId(entry.id), at)
         };
         let nodes = config.nodes.iter().map(node);
-        let table = match config.joins {
+        let table = if config.joins {
             // Only the shardmaster knows the shards of an existing cluster.
-            true => Table::configured(0, 0, nodes),
-            false => Table::configured(config.shards, config.groups, nodes),
+            Table::configured(0, 0, nodes)
+        } else {
+            Table::configured(config.shards, config.groups, nodes)
         };
         let own = NodeId(config.node);
         let founders = table.nodes.keys().copied().filter(|node| !config.joins || *node != own).collect();

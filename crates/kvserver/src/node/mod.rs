@@ -46,7 +46,7 @@ pub(crate) trait Node: Send + Sync {
     }
 
     /// Changes when a state or a leader changes.
-    fn news(&self) -> watch::Receiver<()> {
+    fn updates(&self) -> watch::Receiver<()> {
         self.handle().news()
     }
 

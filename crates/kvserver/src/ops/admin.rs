@@ -378,7 +378,7 @@ impl Admin for Administration {
         _: Request<v1::TransactionsRequest>,
     ) -> Result<Response<v1::TransactionsResponse>, Status> {
         let own = Some(self.context.directory.node);
-        let mut told = v1::TransactionsResponse::default();
+        let mut response = v1::TransactionsResponse::default();
         let status = self.context.status_or_unavailable().await?;
         for replica in status.replicas {
             let group = replica.group;
@@ -387,13 +387,13 @@ impl Admin for Administration {
             }
             let found = self.context.read(group, machine::Query::Store(Query::Txns)).await;
             let Some(machine::Answer::Store(Answer::Txns(txns))) = found else { continue };
-            told.groups.push(group.0);
+            response.groups.push(group.0);
             // The group measures time by its log, which doesn't advance while the group is idle.
             let age = |txn: TxnStatus| TxnStatus { since_ms: txn.since_ms + replica.idle_ms, ..txn };
-            told.transactions.extend(txns.into_iter().map(|txn| transaction(group, age(txn))));
+            response.transactions.extend(txns.into_iter().map(|txn| transaction(group, age(txn))));
         }
-        told.transactions.truncate(fitting(&told.transactions, LIST_BYTES_MAX));
-        Ok(Response::new(told))
+        response.transactions.truncate(fitting(&response.transactions, LIST_BYTES_MAX));
+        Ok(Response::new(response))
     }
 
     async fn activity(
@@ -428,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn the_status_tells_what_the_node_knows() {
+    fn the_status_shows_the_state_of_the_node() {
         let (_, admin) = service(false);
         let status = run(admin.status(Request::new(v1::StatusRequest {}))).unwrap().into_inner();
         assert_eq!((status.node, status.boot, status.condition.as_str()), (1, 7, "ok"));
@@ -451,17 +451,17 @@ mod tests {
         let (_, refused) = service(false);
         let status = run(refused.set_faults(Request::new(faults()))).unwrap_err();
         assert_eq!(status.code(), Code::PermissionDenied);
-        let told = run(refused.get_faults(Request::new(v1::FaultsRequest {}))).unwrap().into_inner();
-        assert!(!told.enabled);
+        let response = run(refused.get_faults(Request::new(v1::FaultsRequest {}))).unwrap().into_inner();
+        assert!(!response.enabled);
 
         let (node, admin) = service(true);
-        let told = run(admin.set_faults(Request::new(faults()))).unwrap().into_inner();
-        assert!(told.enabled && told.deaf_to == [2] && told.crash_at.is_empty());
+        let response = run(admin.set_faults(Request::new(faults()))).unwrap().into_inner();
+        assert!(response.enabled && response.deaf_to == [2] && response.crash_at.is_empty());
         let crashing = v1::Faults { crash_at: "prepare-logged".to_string(), ..faults() };
-        let told = run(admin.set_faults(Request::new(crashing))).unwrap().into_inner();
-        assert_eq!(told.crash_at, "prepare-logged");
-        let told = run(admin.set_faults(Request::new(faults()))).unwrap().into_inner();
-        assert!(told.crash_at.is_empty(), "it is set anew, like the others");
+        let response = run(admin.set_faults(Request::new(crashing))).unwrap().into_inner();
+        assert_eq!(response.crash_at, "prepare-logged");
+        let response = run(admin.set_faults(Request::new(faults()))).unwrap().into_inner();
+        assert!(response.crash_at.is_empty(), "it is set anew, like the others");
         assert_eq!(Node::faults(&*node).loss_percent, 10);
         for wrong in [
             v1::Faults { loss_percent: 101, ..faults() },
@@ -474,7 +474,7 @@ mod tests {
     }
 
     #[test]
-    fn transactions_of_the_groups_led_here_are_told() {
+    fn transactions_of_the_groups_led_here_are_listed() {
         let (node, admin) = service(false);
         let age = Age { sent_at: LogTime(1), client: ClientId(0xab), sequence: Sequence(9) };
         let attempt = Attempt { home: ShardId(3), number: 5, age };
@@ -493,9 +493,9 @@ mod tests {
         let ask = || run(admin.transactions(Request::new(v1::TransactionsRequest {}))).unwrap().into_inner();
         assert_eq!(ask(), v1::TransactionsResponse::default(), "another node leads");
         *node.leader.lock() = Some(NodeId(1));
-        let told = ask();
-        assert_eq!((told.groups, told.transactions.len()), (vec![1, 2], 1));
-        let txn = &told.transactions[0];
+        let response = ask();
+        assert_eq!((response.groups, response.transactions.len()), (vec![1, 2], 1));
+        let txn = &response.transactions[0];
         assert_eq!((txn.group, txn.shard, txn.home, txn.attempt), (2, 200, 3, 5));
         assert_eq!((txn.state.as_str(), txn.since_ms, txn.sequence), ("prepared", 100, 9));
         assert_eq!((txn.client.as_ref(), &*txn.keys), (&0xab_u128.to_be_bytes()[..], &["k".into()][..]));

@@ -196,7 +196,7 @@ mod tests {
     use crate::config::Config;
     use crate::fake::{FakeNode, line, run};
     use crate::ports::http::serve;
-    use crate::ports::listener::{PortListener, Speaks};
+    use crate::ports::listener::{PortListener, Protocol};
 
     fn with_port<T>(node: Arc<FakeNode>, test: impl AsyncFnOnce(std::net::SocketAddr) -> T) -> T {
         run(async {
@@ -207,7 +207,7 @@ mod tests {
             let probe = ReadinessProbe::new(parts.context.clone(), &config, None);
             let hosts = AllowedHosts::of(&config, address.ip());
             let pages = router(parts.context.clone(), probe, parts.metrics(), Tokens::default(), hosts);
-            let server = tokio::spawn(serve(PortListener::new(listener, Speaks::Http, parts.ports), pages));
+            let server = tokio::spawn(serve(PortListener::new(listener, Protocol::Http, parts.ports), pages));
             let result = test(address).await;
             server.abort();
             result
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn events_are_told_as_they_happen() {
+    fn events_are_sent_as_they_happen() {
         let node = Arc::new(FakeNode::default());
         with_port(node.clone(), async |address| {
             let mut stream = TcpStream::connect(address).await.unwrap();

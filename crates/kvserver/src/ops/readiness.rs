@@ -20,7 +20,7 @@ use crate::node::directory::GroupEntry;
 use crate::ports::certificate::Validity;
 
 /// How often readiness is checked.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Names in the health service. The empty name stands for the whole process.
 const SERVICES: [&str; 4] =
@@ -132,13 +132,13 @@ impl ReadinessProbe {
     }
 
     /// Updates the health service until the process stops.
-    pub(crate) async fn keep_told(self, health: HealthReporter) {
+    pub(crate) async fn publish(self, health: HealthReporter) {
         let mut before: Option<Readiness> = None;
         loop {
             let status = self.context.status().await;
             let now = self.readiness(status.as_ref());
             if before.as_ref() != Some(&now) {
-                tell(&health, now.is_ready()).await;
+                set_health(&health, now.is_ready()).await;
                 tracing::info!(ready = now.is_ready(), reasons = now.reasons().join("; "), "readiness");
                 before = Some(now);
             }
@@ -147,7 +147,7 @@ impl ReadinessProbe {
             }
             tokio::select! {
                 biased;
-                () = tokio::time::sleep(LOOK) => {}
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
                 () = self.context.lifecycle.reached(Phase::Draining) => {}
             }
         }
@@ -155,7 +155,7 @@ impl ReadinessProbe {
 }
 
 /// Sets the health of all services. It is called before the first connection is accepted.
-pub(crate) async fn tell(health: &HealthReporter, ready: bool) {
+pub(crate) async fn set_health(health: &HealthReporter, ready: bool) {
     let status = if ready { ServingStatus::Serving } else { ServingStatus::NotServing };
     for service in SERVICES {
         health.set_service_status(service, status).await;
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn every_reason_is_told() {
+    fn every_reason_is_listed() {
         let reasons = reasons_of(|node, _| {
             *node.health.lock() = (Health::NotVoting, "disk failed");
             *node.leader.lock() = None;

@@ -13,7 +13,7 @@ use wire::v1;
 use crate::lifecycle::Phase;
 use crate::node::context::{NodeContext, cluster_bytes};
 
-/// Which lines a reader wants. By default all.
+/// The lines that a reader wants. By default all.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Wanted {
     /// Only those of this group.
@@ -146,7 +146,7 @@ mod tests {
     use crate::fake::{FakeNode, line, run};
 
     #[test]
-    fn only_wanted_lines_are_told() {
+    fn only_wanted_lines_are_sent() {
         let node = Arc::new(FakeNode::default());
         let wanted = Wanted { group: Some(GroupId(1)), without_routine: true, ..Wanted::default() };
         let mut tracing = Tracing::new(FakeNode::parts(&node, |_| {}).context, wanted);
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_reader_is_told_what_it_lost() {
+    fn a_slow_reader_gets_the_number_of_lost_lines() {
         let node = Arc::new(FakeNode::default());
         let context = FakeNode::parts(&node, |_| {}).context;
         let mut tracing = Tracing::new(context.clone(), Wanted::default());

@@ -268,7 +268,9 @@ mod tests {
     fn passed(bytes: &[u8]) -> (Vec<u8>, bool) {
         let mut results = [1, 2, 7, 4096].map(|size| {
             let (mut filter, mut bytes) = (AuthorityFilter::new(), bytes.to_vec());
-            bytes.chunks_mut(size).for_each(|piece| filter.pass(piece));
+            for piece in bytes.chunks_mut(size) {
+                filter.pass(piece);
+            }
             (bytes, filter.is_done())
         });
         assert!(results.iter().all(|result| *result == results[0]));

@@ -23,7 +23,7 @@ use crate::ports::middleware::{GrpcService, Middleware, ResponseFuture};
 /// Memory limit of the node, as a multiple of the limit of one connection.
 const CONNECTIONS: usize = 2;
 /// How often an answer that waits for memory checks for clients that read nothing.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum size of the part of an answer that is handed to a connection at once, in bytes.
 const SLICE_BYTES: usize = 64 << 10;
 
@@ -83,7 +83,7 @@ impl Backlog {
             tokio::select! {
                 biased;
                 held = &mut of_node => break held,
-                () = tokio::time::sleep(LOOK) => {
+                () = tokio::time::sleep(POLL_INTERVAL) => {
                     if self.connections.close_stalled() {
                         tracing::info!("closed the connection of a client that didn't read its replies, because other clients need the memory");
                     }
@@ -193,9 +193,10 @@ pub(crate) fn keep_room(
     is_stream: bool,
 ) -> Response<Body> {
     let held = response.extensions_mut().remove::<BacklogPermit>();
-    match held.is_some() || is_stream {
-        true => response.map(|body| Body::new(Slices::new(body, connection, held))),
-        false => response,
+    if held.is_some() || is_stream {
+        response.map(|body| Body::new(Slices::new(body, connection, held)))
+    } else {
+        response
     }
 }
 
@@ -243,7 +244,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_stands_still_is_cut_off_when_others_wait() {
+    async fn a_stalled_connection_is_closed_when_others_wait() {
         let connections = Arc::new(Connections::new(9, MIB));
         let backlog = Backlog::new(MIB, connections.clone());
         let open = || connections.enter().unwrap().connection;
@@ -265,16 +266,16 @@ mod tests {
         let bytes: Vec<u8> = (0..3 * SLICE_BYTES + 5).map(|n| n as u8).collect();
         let body = Body::new(Whole(Some(bytes.clone().into())));
         let mut slices = Slices::new(body, None, None);
-        let mut heard = Vec::new();
+        let mut received = Vec::new();
         let mut lengths = Vec::new();
         while let Poll::Ready(Some(Ok(frame))) =
             Pin::new(&mut slices).poll_frame(&mut TaskContext::from_waker(Waker::noop()))
         {
             let data = frame.into_data().unwrap();
             lengths.push(data.len());
-            heard.extend_from_slice(&data);
+            received.extend_from_slice(&data);
         }
-        assert!(heard == bytes && slices.is_end_stream());
+        assert!(received == bytes && slices.is_end_stream());
         assert_eq!(lengths, [SLICE_BYTES, SLICE_BYTES, SLICE_BYTES, 5]);
     }
 

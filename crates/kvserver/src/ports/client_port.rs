@@ -100,7 +100,9 @@ impl<U: GrpcService> Service<Request<Body>> for ClientPortService<U> {
         let is_stream = (self.services.is_stream)(request.uri().path());
         let (answer, turn) = match over {
             Some(max) => {
-                connection.iter().for_each(|connection| connection.close_soon());
+                if let Some(connection) = &connection {
+                    connection.close_soon();
+                }
                 (refuse(status_over(max)), None)
             }
             None => self.answer(request, connection.as_ref().filter(|_| !is_stream)),

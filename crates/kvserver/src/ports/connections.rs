@@ -311,7 +311,9 @@ mod tests {
         let over: Vec<_> = std::iter::from_fn(|| connections.enter()).collect();
         assert_eq!(over.len(), TURNED_AWAY_MAX);
         assert!(over.iter().all(|entered| entered.connection.over() == Some(1)));
-        over.iter().for_each(|entered| connections.leave(&entered.connection));
+        for entered in over.iter() {
+            connections.leave(&entered.connection);
+        }
         assert!(connections.enter().is_some());
     }
 

@@ -29,7 +29,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// The protocol of a port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Speaks {
+pub(crate) enum Protocol {
     /// HTTP/2, for clients. Received bytes may only be answers to pings, so the code that handles calls
     /// reports which connections are in use.
     Grpc,
@@ -41,17 +41,17 @@ pub(crate) enum Speaks {
 pub(crate) struct PortListener {
     listener: TcpListener,
     connections: Arc<Connections>,
-    speaks: Speaks,
+    protocol: Protocol,
     context: Arc<PortContext>,
 }
 
 impl PortListener {
-    pub(crate) fn new(listener: TcpListener, speaks: Speaks, context: Arc<PortContext>) -> PortListener {
-        let connections = match speaks {
-            Speaks::Grpc => context.connections.clone(),
-            Speaks::Http => Arc::new(context.connections.as_many()),
+    pub(crate) fn new(listener: TcpListener, protocol: Protocol, context: Arc<PortContext>) -> PortListener {
+        let connections = match protocol {
+            Protocol::Grpc => context.connections.clone(),
+            Protocol::Http => Arc::new(context.connections.as_many()),
         };
-        PortListener { listener, connections, speaks, context }
+        PortListener { listener, connections, protocol, context }
     }
 
     /// Returns the next connection. If all connections are in use, a client gets a connection on which its
@@ -72,13 +72,13 @@ impl PortListener {
             }
             let Some(Entered { connection, made_room }) = entered else { continue };
             let place = ConnectionSlot { connection, among: self.connections.clone() };
-            if self.speaks == Speaks::Http && place.connection.over().is_some() {
+            if self.protocol == Protocol::Http && place.connection.over().is_some() {
                 continue;
             }
             self.context.closed.idle.fetch_add(u64::from(made_room), Ordering::Relaxed);
             // If the connection is gone already, reading it will fail.
             let _gone = stream.set_nodelay(true);
-            return LimitedConnection::new(stream, place, self.speaks, self.context.clone());
+            return LimitedConnection::new(stream, place, self.protocol, self.context.clone());
         }
     }
 }
@@ -99,27 +99,27 @@ impl Drop for ConnectionSlot {
 pub(crate) struct LimitedConnection {
     stream: TcpStream,
     place: ConnectionSlot,
-    speaks: Speaks,
+    protocol: Protocol,
     context: Arc<PortContext>,
     /// Timer for the greeting; `None` once the greeting has arrived.
     silence: Option<Pin<Box<Sleep>>>,
-    heard: usize,
+    received_bytes: usize,
     /// Whether received bytes count as greeting. The bytes of the TLS handshake don't.
     listens: AtomicBool,
     /// Repairs the authority of calls; `None` once it is known that the client needs no repair.
     authority: Option<AuthorityFilter>,
-    cut: Pin<Box<dyn Future<Output = ()> + Send>>,
+    closing: Pin<Box<dyn Future<Output = ()> + Send>>,
 }
 
 impl LimitedConnection {
     fn new(
         stream: TcpStream,
         place: ConnectionSlot,
-        speaks: Speaks,
+        protocol: Protocol,
         context: Arc<PortContext>,
     ) -> LimitedConnection {
         let (watched, connection) = (context.clone(), place.connection.clone());
-        let cut = Box::pin(async move {
+        let closing = Box::pin(async move {
             tokio::select! {
                 biased;
                 () = watched.lifecycle.reached(Phase::Aborted) => {}
@@ -129,13 +129,13 @@ impl LimitedConnection {
         LimitedConnection {
             stream,
             place,
-            speaks,
+            protocol,
             context,
             silence: Some(Box::pin(sleep(SILENCE))),
-            heard: 0,
+            received_bytes: 0,
             listens: AtomicBool::new(true),
-            authority: (speaks == Speaks::Grpc).then(AuthorityFilter::new),
-            cut,
+            authority: (protocol == Protocol::Grpc).then(AuthorityFilter::new),
+            closing,
         }
     }
 
@@ -155,16 +155,16 @@ impl LimitedConnection {
 
     /// Records the use of an HTTP/1 connection.
     fn use_it(&self, bytes: usize) {
-        if self.speaks == Speaks::Http && bytes > 0 {
+        if self.protocol == Protocol::Http && bytes > 0 {
             self.place.connection.used();
         }
     }
 
-    fn hear(&mut self, bytes: usize) {
+    fn on_received(&mut self, bytes: usize) {
         self.use_it(bytes);
         if self.silence.is_some() && self.listens.load(Ordering::Relaxed) {
-            self.heard += bytes;
-            if self.heard >= GREETING_BYTES {
+            self.received_bytes += bytes;
+            if self.received_bytes >= GREETING_BYTES {
                 self.silence = None;
             }
         }
@@ -181,7 +181,7 @@ impl AsyncRead for LimitedConnection {
         match Pin::new(&mut self.stream).poll_read(cx, buffer) {
             Poll::Ready(result) => {
                 let bytes = buffer.filled().len() - before;
-                self.hear(bytes);
+                self.on_received(bytes);
                 if let Some(authority) = &mut self.authority {
                     authority.pass(&mut buffer.filled_mut()[before..]);
                     self.authority.take_if(|authority| authority.is_done());
@@ -189,9 +189,9 @@ impl AsyncRead for LimitedConnection {
                 Poll::Ready(result)
             }
             Poll::Pending if self.is_silent(cx) => Poll::Ready(Err(io::ErrorKind::TimedOut.into())),
-            Poll::Pending if self.cut.as_mut().poll(cx).is_ready() => {
+            Poll::Pending if self.closing.as_mut().poll(cx).is_ready() => {
                 // Polling a future after its end would panic.
-                self.cut = Box::pin(std::future::pending());
+                self.closing = Box::pin(std::future::pending());
                 Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()))
             }
             Poll::Pending => Poll::Pending,
@@ -256,35 +256,35 @@ mod tests {
 
     use super::*;
 
-    async fn door(connections: usize) -> (PortListener, SocketAddr, Arc<PortContext>) {
+    async fn port(connections: usize) -> (PortListener, SocketAddr, Arc<PortContext>) {
         let context = Arc::new(PortContext::new(Arc::default(), connections, 1 << 20));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        (PortListener::new(listener, Speaks::Http, context.clone()), address, context)
+        (PortListener::new(listener, Protocol::Http, context.clone()), address, context)
     }
 
     #[tokio::test]
     async fn a_connection_over_the_limit_is_closed_and_its_place_comes_back() {
-        let (door, address, context) = door(1).await;
+        let (port, address, context) = port(1).await;
         let mut first = TcpStream::connect(address).await.unwrap();
-        let guarded = door.next().await;
+        let guarded = port.next().await;
         let mut second = TcpStream::connect(address).await.unwrap();
-        let over = tokio::time::timeout(Duration::from_millis(100), door.next()).await;
+        let over = tokio::time::timeout(Duration::from_millis(100), port.next()).await;
         assert!(over.is_err(), "no second place");
         assert_eq!(second.read(&mut [0; 1]).await.unwrap_or(0), 0, "closed");
         assert_eq!(context.closed.refused.load(Ordering::Relaxed), 1);
         drop(guarded);
         let _third = TcpStream::connect(address).await.unwrap();
-        let mut third = door.next().await;
+        let mut third = port.next().await;
         drop(first.shutdown().await);
         drop(third.shutdown().await);
     }
 
     #[tokio::test]
     async fn the_end_of_the_process_cuts_a_connection_that_waits() {
-        let (door, address, context) = door(1).await;
+        let (port, address, context) = port(1).await;
         let _client = TcpStream::connect(address).await.unwrap();
-        let mut guarded = door.next().await;
+        let mut guarded = port.next().await;
         let end = async {
             tokio::task::yield_now().await;
             context.lifecycle.enter(Phase::Aborted);

@@ -33,7 +33,7 @@ use crate::config::Config;
 use crate::lifecycle::Phase;
 use crate::ports::client_port::{ClientPortService, Services};
 use crate::ports::context::PortContext;
-use crate::ports::listener::{PortListener, Speaks};
+use crate::ports::listener::{PortListener, Protocol};
 use crate::ports::middleware::GrpcService;
 use crate::ports::security::Security;
 
@@ -76,7 +76,7 @@ pub(crate) struct Bound {
 pub(crate) enum Ports {
     Tcp {
         /// The task that accepts the connections of clients.
-        doorkeeper: AbortHandle,
+        acceptor: AbortHandle,
         /// The task that serves these connections.
         grpc: JoinHandle<()>,
         /// The task that serves the HTTP port.
@@ -104,12 +104,12 @@ impl Bound {
     ) -> Result<Ports, PortError> {
         let Security { tls, tokens, .. } = security;
         let (connections, incoming) = tokio::sync::mpsc::channel(1);
-        let client = PortListener::new(self.client.0, Speaks::Grpc, context.clone());
+        let client = PortListener::new(self.client.0, Protocol::Grpc, context.clone());
         let encrypted = tls.is_some();
         let server = server(tls, services.streams_max + CONNECTION_CALLS)?;
         services.all = services.all.prepare();
         let front = ClientPortService { tokens, services };
-        let doorkeeper = tokio::spawn(async move {
+        let acceptor = tokio::spawn(async move {
             loop {
                 let connection = client.next().await;
                 let connection = if encrypted { connection.before_tls() } else { connection };
@@ -129,9 +129,9 @@ impl Bound {
         });
         let failed = |error| listen_error("listen.http", &self.http.1.to_string(), error);
         let listener = TcpListener::from_std(self.http.0).map_err(failed)?;
-        let http = PortListener::new(listener, Speaks::Http, context.clone());
+        let http = PortListener::new(listener, Protocol::Http, context.clone());
         let http = tokio::spawn(http::serve(http, pages));
-        Ok(Ports::Tcp { doorkeeper: doorkeeper.abort_handle(), grpc, http: http.abort_handle() })
+        Ok(Ports::Tcp { acceptor: acceptor.abort_handle(), grpc, http: http.abort_handle() })
     }
 }
 
@@ -149,9 +149,9 @@ impl Ports {
     }
 
     /// Stops accepting connections of clients.
-    pub(crate) fn close_door(&self) {
+    pub(crate) fn stop_accepting(&self) {
         match self {
-            Ports::Tcp { doorkeeper, .. } => doorkeeper.abort(),
+            Ports::Tcp { acceptor, .. } => acceptor.abort(),
             Ports::Simulated(_) => {}
         }
     }
@@ -169,10 +169,10 @@ impl Ports {
     }
 
     /// Closes all connections.
-    pub(crate) fn cut(&mut self) {
+    pub(crate) fn abort(&mut self) {
         match self {
-            Ports::Tcp { doorkeeper, grpc, http } => {
-                doorkeeper.abort();
+            Ports::Tcp { acceptor, grpc, http } => {
+                acceptor.abort();
                 grpc.abort();
                 http.abort();
             }

@@ -45,10 +45,11 @@ impl Security {
     pub(crate) fn load(config: &Config) -> Result<Security, Wrong> {
         let security = load_tls(config)?;
         let file = &config.auth.token_file;
-        let tokens = match is_set(file) {
-            true => Tokens::parse(&textfile::read_lossy(file).map_err(in_file("auth.token_file", file))?)
-                .map_err(|reason| wrong("auth.token_file", format!("{}{reason}", file.display())))?,
-            false => Tokens::default(),
+        let tokens = if is_set(file) {
+            Tokens::parse(&textfile::read_lossy(file).map_err(in_file("auth.token_file", file))?)
+                .map_err(|reason| wrong("auth.token_file", format!("{}{reason}", file.display())))?
+        } else {
+            Tokens::default()
         };
         Ok(Security { tokens, ..security })
     }

@@ -45,9 +45,13 @@ mod tests {
     fn the_percentile_is_that_of_the_samples() {
         let latencies = Latencies::default();
         assert_eq!(latencies.p99_us(), 0);
-        (1..=200).for_each(|us| latencies.add(Duration::from_micros(us)));
+        for us in 1..=200 {
+            latencies.add(Duration::from_micros(us));
+        }
         assert_eq!(latencies.p99_us(), 198);
-        (0..SAMPLES).for_each(|_| latencies.add(Duration::from_micros(7)));
+        for _ in 0..SAMPLES {
+            latencies.add(Duration::from_micros(7));
+        }
         assert_eq!(latencies.p99_us(), 7);
     }
 }

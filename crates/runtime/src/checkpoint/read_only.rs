@@ -91,8 +91,5 @@ fn find_chunks(dir: &Path, current: &Current) -> Result<Records, CheckpointError
         used += length;
         offset += length as u64;
     }
-    match (offset, crc) == (expected.length, expected.crc) {
-        true => Ok(Records(chunks)),
-        false => Err(corrupt()),
-    }
+    if (offset, crc) == (expected.length, expected.crc) { Ok(Records(chunks)) } else { Err(corrupt()) }
 }

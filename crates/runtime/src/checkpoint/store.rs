@@ -1,4 +1,4 @@
-//! How the pages of a checkpoint are stored: as records in one file, with the location of each chunk of
+//! Stores the pages of a checkpoint as records in one file, with the location of each chunk of
 //! records in an embedded store.
 //!
 //! **Records**: a page is split into pieces, each with a checksum over its key and bytes.

@@ -305,9 +305,10 @@ impl<const FULL_AFTER: usize, const FLIP: usize> PageStore for Faulty<FULL_AFTER
 
     fn put(&mut self, record: Record) -> Result<(), StoreError> {
         self.records += 1;
-        match self.records > FULL_AFTER {
-            true => Err(StoreError::new(io::Error::from(ErrorKind::StorageFull))),
-            false => self.sled.put(record),
+        if self.records > FULL_AFTER {
+            Err(StoreError::new(io::Error::from(ErrorKind::StorageFull)))
+        } else {
+            self.sled.put(record)
         }
     }
 

@@ -70,7 +70,9 @@ impl Drill {
         // The power may fail. Records of a failed commit aren't reported durable, so the error itself can be
         // ignored.
         let hooks = Hooks { waker: Box::new(|| {}), on_fatal: Box::new(|_| {}) };
-        self.groups.values_mut().for_each(|known| known.found.clear());
+        for known in self.groups.values_mut() {
+            known.found.clear();
+        }
         let mut on_record = |record: Record<'_>| {
             let (Some(known), Some(slot)) = (self.groups.get_mut(&record.group), record.slot) else { return };
             if record.bytes == bytes(record.group, slot.0) {
@@ -97,7 +99,8 @@ impl Drill {
                     "P6: of {group}, s{released}..s{durable} was durable; s{first}..s{end}, {found} in all, is there"
                 ));
             }
-            (known.appended, known.durable) = (end, end);
+            known.appended = end;
+            known.durable = end;
         }
         Ok(())
     }
@@ -108,7 +111,9 @@ impl Drill {
             let group = ids[self.rng.random_range(0..ids.len())];
             let Some(known) = self.groups.get_mut(&group) else { return };
             match self.rng.random_range(0..8) {
-                0 => drop(log.mark()),
+                0 => {
+                    log.mark();
+                }
                 1 => {
                     known.released =
                         known.released.max(known.durable.saturating_sub(self.rng.random_range(0..5)));

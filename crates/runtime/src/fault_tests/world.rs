@@ -108,7 +108,9 @@ impl World {
         let life = hosted.life;
         let Output { sends, writes, after_sync, chosen, .. } =
             hosted.replica.step(MonotonicTime::default(), input);
-        writes.into_iter().for_each(|write| hosted.durable.replay(write));
+        for write in writes {
+            hosted.durable.replay(write);
+        }
         self.under_way.extend(sends.into_iter().chain(after_sync).map(|envelope| (life, envelope)));
         for (slot, entry) in chosen {
             self.apply(node, life, slot, entry)?;

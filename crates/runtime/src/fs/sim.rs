@@ -37,7 +37,7 @@ struct Shared {
     syncs_released: Condvar,
 }
 
-/// What a crash does to unsynced data.
+/// The effect of a crash on unsynced data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Loss {
     /// Each unsynced sector and name may or may not survive, depending on the seed. Sometimes nearly all

@@ -50,7 +50,7 @@ const CRC_AT: usize = SECTOR_BYTES - 4;
 pub(super) struct Predecessor {
     /// Number of the previous segment, 0 if there is none.
     pub(super) number: u64,
-    /// Where its last frame ends. Later bytes are ignored.
+    /// The end of its last frame. Later bytes are ignored.
     pub(super) end: u64,
     /// The last frame before this segment.
     pub(super) last_frame: u64,
@@ -93,7 +93,7 @@ pub(super) enum FirstSector {
 pub(super) struct SegmentFile {
     pub(super) number: u64,
     pub(super) salt: u64,
-    /// Where its last frame ends.
+    /// The end of its last frame.
     pub(super) end: u64,
     pub(super) length: u64,
 }

@@ -88,7 +88,7 @@ pub enum Room {
     None,
 }
 
-/// Tells which groups keep the oldest segment from being deleted.
+/// Names the groups that keep the oldest segment from being deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pinned {
     /// These groups have records in the segment that weren't released.
@@ -280,10 +280,12 @@ impl Log {
         while self.shared.options.threads && covered > self.durable() && !queue.failed {
             self.shared.published.wait(&mut queue);
         }
-        match covered <= self.durable() {
-            true => Committed::Durable(covered),
-            false if queue.failed => Committed::Failed,
-            false => outcome,
+        if covered <= self.durable() {
+            Committed::Durable(covered)
+        } else if queue.failed {
+            Committed::Failed
+        } else {
+            outcome
         }
     }
 
@@ -400,7 +402,7 @@ impl Log {
         self.shared.queue.lock().failed
     }
 
-    /// Tells the log that a durable checkpoint covers all slots of the group below `durable_end`, so its
+    /// Records that a durable checkpoint covers all slots of the group below `durable_end`, so its
     /// records below that slot are no longer needed. For a group or generation that was removed from this
     /// node, pass `Slot(u64::MAX)`. The released end never moves back.
     pub fn release(&mut self, group: GroupId, generation: Generation, durable_end: Slot) {
@@ -408,7 +410,7 @@ impl Log {
         self.trim();
     }
 
-    /// Tells the log that no committed record of the group is needed any more, because its replica was removed
+    /// Records that no committed record of the group is needed any more, because its replica was removed
     /// from this node. Records that follow are needed again, whatever their slots.
     pub fn forget(&mut self, group: GroupId, generation: Generation) {
         self.segments.forget((group, generation));
@@ -423,7 +425,7 @@ impl Log {
         Some(Pinned { groups, since: SegmentNo(self.segments.newest()) })
     }
 
-    /// Tells the log that all live records of the group in segments before `since` were appended again after
+    /// Records that all live records of the group in segments before `since` were appended again after
     /// [`Log::pinned`] returned `since`. The old records may be deleted as soon as the new ones are durable.
     pub fn reappended(&mut self, group: GroupId, generation: Generation, since: SegmentNo) {
         self.segments.reappended((group, generation), since.0);
@@ -659,7 +661,7 @@ pub enum LogError {
         segment: u64,
         /// Offset in the segment's file, in bytes.
         offset: u64,
-        /// What is wrong.
+        /// A description of the problem.
         reason: Reason,
     },
     /// The segment belongs to another log or to an older copy of this one, or the file isn't a segment.
@@ -667,7 +669,7 @@ pub enum LogError {
     Foreign {
         /// Number of the segment.
         segment: u64,
-        /// How this was detected.
+        /// The evidence for it.
         reason: Reason,
     },
     /// A segment was written by another version of the program.
@@ -688,7 +690,7 @@ pub enum LogError {
     Thread(io::Error),
 }
 
-/// What is wrong with a segment.
+/// The damage in a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Reason {

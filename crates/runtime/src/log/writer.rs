@@ -122,7 +122,9 @@ impl Shared {
                         (self.hooks.waker)();
                     }
                 }
-                Next::Sleep(Some(at)) => drop(timeout_at(at, self.task.notified()).await),
+                Next::Sleep(Some(at)) => {
+                    let _woken = timeout_at(at, self.task.notified()).await;
+                }
                 Next::Sleep(None) => self.task.notified().await,
                 Next::Stop => return,
             }
@@ -294,7 +296,7 @@ pub(super) struct Job {
     spare: Option<Spare>,
 }
 
-/// What the log thread does next.
+/// The next action of the log thread.
 #[expect(clippy::large_enum_variant, reason = "one is moved for each frame, and boxing it would allocate")]
 enum Next {
     Write(Job),
@@ -687,7 +689,9 @@ impl Writer {
             let at = offset + self.sectors.len() as u64;
             put_sectors(&mut self.sectors, salt, at, place, piece);
             written = file.write_at(&self.sectors, offset);
-            (offset, place, rest) = (offset + self.sectors.len() as u64, SectorKind::Later, later);
+            offset += self.sectors.len() as u64;
+            place = SectorKind::Later;
+            rest = later;
             self.sectors.clear();
         }
         // Removes the filler, so that the frame can be written again.

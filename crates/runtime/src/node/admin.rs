@@ -140,7 +140,7 @@ impl<S: StateMachine> Node<S> {
 
     /// A present or desired member that isn't known to read changes of members. One that is to leave and isn't
     /// connected doesn't count, so that a node that is gone can be replaced. After the first change, all members are
-    /// known to read them, also those that this node has never heard.
+    /// known to read them, also those that have never connected to this node.
     fn member_below(&self, index: usize, desired: &DesiredMembers) -> Option<NodeId> {
         let (membership, wanted) = (self.hosted[index].replica.membership(), desired.nodes());
         let is_up = |node: NodeId| self.link_to(node).is_some_and(Link::is_connected);
@@ -190,12 +190,16 @@ impl<S: StateMachine> Node<S> {
     pub(crate) fn end(mut self) {
         self.network.write_memory(&self.options.data_dir);
         let calls = self.inbox.calls.lock().take();
-        calls.into_iter().flatten().for_each(|call| self.take_call(call));
+        for call in calls.into_iter().flatten() {
+            self.take_call(call);
+        }
         for hosted in &mut self.hosted {
             hosted.dismiss(RefusedReason::Stopping);
         }
         self.network.stopping.send_replace(true);
-        self.links.iter().for_each(Link::close);
+        for link in &self.links {
+            link.close();
+        }
         let waiting = self.stopping.take().map_or(Vec::new(), |shutdown| shutdown.waiting);
         let inbox = self.inbox.clone();
         // The log and the directory lock are released once everything is dropped and a running checkpoint has

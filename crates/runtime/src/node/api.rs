@@ -84,7 +84,7 @@ pub enum CallResult<S: StateMachine> {
     Refused(Refused),
 }
 
-/// Why this node didn't answer a call.
+/// The reason why this node didn't answer a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Refused {
     /// The reason.
@@ -95,7 +95,7 @@ pub struct Refused {
     pub outcome_unknown: bool,
 }
 
-/// Why a call was refused.
+/// The reason why a call was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RefusedReason {
     /// This replica isn't the leader. There may be none.
@@ -221,7 +221,7 @@ pub struct ReplicaStatus {
     pub state_bytes: u64,
     /// The part of it that can be dropped, in bytes. 0 while a node runs a release that can't do that.
     pub reclaimable_bytes: u64,
-    /// How much the state may still grow until a voter reaches its memory limit, in bytes; `None` if no voter
+    /// Room for the state until a voter reaches its memory limit, in bytes; `None` if no voter
     /// has a limit.
     pub room_bytes: Option<u64>,
     /// Log time, in ms.
@@ -350,7 +350,7 @@ pub(crate) struct Shared {
     pub(crate) trace: Trace,
     pub(crate) leaders: Mutex<Vec<(GroupInstance, Option<NodeId>)>>,
     /// Notified when a state or `leaders` changed.
-    pub(crate) news: watch::Sender<()>,
+    pub(crate) updates: watch::Sender<()>,
     pub(crate) identity: (NodeId, Incarnation),
     pub(crate) genesis: watch::Sender<Option<Arc<Genesis>>>,
     pub(crate) faults: Mutex<LinkFaults>,
@@ -424,7 +424,7 @@ impl<S: StateMachine> Handle<S> {
 
     /// Notifies when a state on this node changed, or when a group's known leader changed.
     pub fn news(&self) -> watch::Receiver<()> {
-        self.shared.news.subscribe()
+        self.shared.updates.subscribe()
     }
 
     /// The groups that have a replica on this node, with their generations.
@@ -566,7 +566,7 @@ impl<S: StateMachine> Handle<S> {
         self.shared.network.memory.lock().is_older(peer)
     }
 
-    /// The log entry formats that `peer` can read. Only the oldest ones if it was never heard.
+    /// The log entry formats that `peer` can read. Only the oldest ones if it has never connected.
     pub fn formats_of(&self, peer: NodeId) -> Formats {
         self.shared.network.formats_of(peer)
     }
@@ -651,8 +651,9 @@ impl<S: StateMachine> Inbox<S> {
         }
         drop(calls);
         let refused = Refused { reason: RefusedReason::Stopping, leader: None, outcome_unknown: false };
-        submitted
-            .for_each(|Submitted { number, sink, .. }| sink.answer(number, CallResult::Refused(refused), 0));
+        for Submitted { number, sink, .. } in submitted {
+            sink.answer(number, CallResult::Refused(refused), 0);
+        }
     }
 
     /// Lets the node do this in its next turn, unless it has ended.

@@ -69,7 +69,7 @@ pub(crate) struct MemoryUse {
 /// The free space of all voters of a group.
 #[derive(Clone, Copy)]
 struct OfVoters {
-    /// How much the state may grow on the voter with the least free memory, in bytes.
+    /// Room for the state on the voter with the least free memory, in bytes.
     least: u64,
     /// Whether the voters without a full disk are no quorum.
     most_disks_are_full: bool,
@@ -82,7 +82,7 @@ impl MemoryUse {
     }
 }
 
-/// How much of the memory or the disk is left.
+/// The fill level of the memory or the disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum Level {
     #[default]
@@ -300,7 +300,7 @@ impl<S: StateMachine> Node<S> {
         Ok(())
     }
 
-    /// How much the state of a group may still grow: the free memory of the voter with the least, minus the
+    /// Returns the room for the state of a group: the free memory of the voter with the least, minus the
     /// requests in progress. `None` without a limit.
     pub(crate) fn room_bytes(&self, index: usize) -> Option<u64> {
         let OfVoters { least, .. } = self.ask_voters(index);
@@ -421,7 +421,8 @@ impl<S: StateMachine> Node<S> {
         self.volume.spare_bytes = free.saturating_sub(needed);
         let is_stuck = free < needed && !self.checkpoints.is_writing;
         if is_stuck != std::mem::replace(&mut self.volume.is_stuck, is_stuck) {
-            (self.volume.fetch, self.volume.fetch_wait_us) = (now.plus(FETCH_US), FETCH_US);
+            self.volume.fetch = now.plus(FETCH_US);
+            self.volume.fetch_wait_us = FETCH_US;
         }
         let segment_bytes = self.options.bounds.segment_bytes;
         let level = self.volume.level.next_of_disk(free, needed, segment_bytes);
@@ -450,7 +451,8 @@ impl<S: StateMachine> Node<S> {
         self.volume.due = self.env().now().plus(MEASURE_US);
         // If the free space can't be measured, a failing write will show that the disk is full.
         let space = self.env().fs().space(&self.options.data_dir).unwrap_or(Space::UNLIMITED);
-        (self.volume.free_bytes, self.volume.log_bytes) = (space.free_bytes, self.log.disk_bytes());
+        self.volume.free_bytes = space.free_bytes;
+        self.volume.log_bytes = self.log.disk_bytes();
     }
 
     /// Logs that the disk is full, and later that it has room again. Short changes in between aren't logged.

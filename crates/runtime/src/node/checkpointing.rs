@@ -23,7 +23,7 @@ const PINNED_SEGMENTS: usize = 8;
 /// physical sectors, so short frames need much more space on disk than they contain.
 const DISK_PER_LOG: u64 = 4;
 
-/// Which part of the log the latest checkpoint covers.
+/// The part of the log that the latest checkpoint covers.
 pub(crate) struct Checkpoints {
     pub(crate) is_writing: bool,
     /// Whether another checkpoint must follow the current one.
@@ -264,7 +264,7 @@ impl<S: StateMachine> Node<S> {
         let old = hosted.install(machine, now);
         self.env().drop_in_background(old);
         Counters::add(&self.shared.counters.snapshots, 1);
-        self.shared.news.send_replace(());
+        self.shared.updates.send_replace(());
         self.step(index, Input::Installed(end, membership));
         self.begin_checkpoint();
     }

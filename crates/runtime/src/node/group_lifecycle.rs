@@ -31,7 +31,7 @@ use crate::node::group_replica::GroupReplica;
 use crate::peers::outbound::{AddressSource, Link};
 use crate::record::{Departure, GroupInstance, HostedInstance, Joining, LogRecord, Replayed, ReplayedGroup};
 
-/// Where the result of such a request goes.
+/// Receives the result of such a request.
 type HostAnswer = oneshot::Sender<Result<(), HostError>>;
 
 /// A request to add or remove a replica. It takes effect once this log frame is durable.
@@ -350,7 +350,7 @@ impl<S: StateMachine> Node<S> {
         for (node, incarnation) in &membership.members.directories {
             self.admit(*node, *incarnation);
         }
-        self.shared.news.send_replace(());
+        self.shared.updates.send_replace(());
     }
 
     /// Sets identities and addresses of peers.
@@ -365,7 +365,9 @@ impl<S: StateMachine> Node<S> {
     /// Disconnects from a node that is gone for good.
     pub(crate) fn remove_peer(&mut self, peer: NodeId) {
         self.network.addresses.forget(peer);
-        self.links.extract_if(.., |link| link.peer == peer).for_each(|link| link.close());
+        for link in self.links.extract_if(.., |link| link.peer == peer) {
+            link.close();
+        }
     }
 
     /// Accepts a node as a peer, unless its id belongs to another data directory. Returns whether it is one.
@@ -379,7 +381,9 @@ impl<S: StateMachine> Node<S> {
                 return false;
             }
             Some(_) => {}
-            None => drop(self.network.later.lock().insert(node, incarnation)),
+            None => {
+                self.network.later.lock().insert(node, incarnation);
+            }
         }
         if self.link_to(node).is_none() {
             let link = Link::new(node);

@@ -23,7 +23,7 @@ use crate::env::Env;
 use crate::node::api::{
     CallResult, Counters, LogView, Refused, RefusedReason, ReplicaStatus, Sink, SlotView,
 };
-use crate::node::queue::{CutBatch, Queue};
+use crate::node::queue::{Queue, QueuedBatch};
 use crate::options::Bounds;
 use crate::record::{GroupInstance, LogRecord};
 
@@ -241,7 +241,7 @@ impl<S: StateMachine> GroupReplica<S> {
     /// Builds a batch of about `bytes_max` bytes or less from the queue, and assigns its log time. Its
     /// callers then wait for their replies. The batch is empty if the queue is. Returns `None` if this
     /// replica doesn't lead.
-    pub(crate) fn cut_batch(
+    pub(crate) fn next_batch(
         &mut self,
         bytes_max: usize,
         bounds: &Bounds,
@@ -251,8 +251,8 @@ impl<S: StateMachine> GroupReplica<S> {
         let (ballot, slot) = (self.replica.leading()?, self.replica.next_slot()?);
         let needs_clock = self.needs_clock();
         let wait = |id, caller| self.waiters.wait(id, slot, caller);
-        let cut = self.queue.cut((ballot, slot), bytes_max, bounds, wait);
-        let CutBatch { mut batch, sent_at } = cut.unwrap_or_default();
+        let built = self.queue.take_batch((ballot, slot), bytes_max, bounds, wait);
+        let QueuedBatch { mut batch, sent_at } = built.unwrap_or_default();
         if needs_clock {
             batch.tick(self.clock.read(ballot, now));
         }
@@ -465,7 +465,9 @@ impl<S: StateMachine> GroupReplica<S> {
             waiting.into_iter().partition(|read| self.machine.is_blocked(&read.query, true));
         self.blocked = blocked;
         let answered = free.len() as u64;
-        free.into_iter().for_each(|read| self.answer(read));
+        for read in free {
+            self.answer(read);
+        }
         answered
     }
 
@@ -562,9 +564,11 @@ impl<S: StateMachine> GroupReplica<S> {
         let (_, reads) = self.rounds.swap_remove(at);
         match needs {
             Some(needs) => self.unapplied.push((needs, reads)),
-            None => reads
-                .into_iter()
-                .for_each(|read| self.refuse(&read.caller, RefusedReason::NotLeader, leader, false)),
+            None => {
+                for read in reads {
+                    self.refuse(&read.caller, RefusedReason::NotLeader, leader, false);
+                }
+            }
         }
     }
 
@@ -649,10 +653,7 @@ impl<C> Waiters<C> {
         let mut gone = Vec::new();
         for (id, RequestCallers { first, more }) in of {
             for (slot, caller) in std::iter::once(first).chain(more) {
-                match slots.contains(&slot) {
-                    true => gone.push(caller),
-                    false => self.wait(id, slot, caller),
-                }
+                if slots.contains(&slot) { gone.push(caller) } else { self.wait(id, slot, caller) }
             }
         }
         gone
@@ -692,7 +693,9 @@ impl Timers {
     /// Lets a timer expire now if it would expire by `end`.
     pub(crate) fn hasten(&mut self, timer: Timer, end: MonotonicTime, now: MonotonicTime) {
         let set = self.0.iter_mut().find(|(set, due)| *set == timer && *due <= end);
-        set.into_iter().for_each(|(_, due)| *due = now);
+        if let Some((_, due)) = set {
+            *due = now;
+        }
     }
 
     /// The earliest expiry time.
@@ -779,7 +782,7 @@ mod tests {
         queue(hosted, lost, number, Formats::BASE);
         let slot = hosted.replica.next_slot().unwrap();
         let (batch, _) =
-            hosted.cut_batch(usize::MAX, &Bounds::default(), LogTime(0), MonotonicTime(0)).unwrap();
+            hosted.next_batch(usize::MAX, &Bounds::default(), LogTime(0), MonotonicTime(0)).unwrap();
         let _sent = hosted.replica.step(MonotonicTime(0), Input::Propose(batch.clone()));
         (slot, Entry::Batch(batch))
     }
@@ -865,7 +868,7 @@ mod tests {
             let now = at(round * 100);
             let time = hosted.time(now);
             assert!(hosted.may_read_clock());
-            let (batch, _) = hosted.cut_batch(usize::MAX, &Bounds::default(), time, now).unwrap();
+            let (batch, _) = hosted.next_batch(usize::MAX, &Bounds::default(), time, now).unwrap();
             let chosen = react(&mut hosted, Input::Propose(batch));
             // The disk takes nearly all the time.
             hosted.apply(&chosen, now.plus(99_000));
@@ -882,7 +885,7 @@ mod tests {
         queue(&mut hosted, &lost, 1, Formats::BASE);
         assert!(hosted.may_read_clock());
         let now = MonotonicTime(0);
-        let (batch, _) = hosted.cut_batch(usize::MAX, &Bounds::default(), LogTime(0), now).unwrap();
+        let (batch, _) = hosted.next_batch(usize::MAX, &Bounds::default(), LogTime(0), now).unwrap();
         assert_eq!(batch.0[0], 1, "every release can read the batch");
         let Output { sends, after_sync, .. } = hosted.replica.step(now, Input::Propose(batch));
         queue(&mut hosted, &lost, 2, Formats::BASE);
@@ -907,8 +910,8 @@ mod tests {
         for (sequence, caller) in [(1, 'a'), (2, 'x'), (1, 'b'), (1, 'c')] {
             waiters.wait(id(sequence), NOW, caller);
         }
-        let told = [1, 1, 2, 2, 1].map(|sequence| waiters.next(&id(sequence), NOW));
-        assert_eq!(told, [Some('a'), Some('b'), Some('x'), None, Some('c')]);
+        let replies = [1, 1, 2, 2, 1].map(|sequence| waiters.next(&id(sequence), NOW));
+        assert_eq!(replies, [Some('a'), Some('b'), Some('x'), None, Some('c')]);
         assert!(waiters.is_empty());
     }
 
@@ -917,14 +920,16 @@ mod tests {
         let mut waiters = Waiters::default();
         waiters.wait(id(1), Slot(5), 'a');
         waiters.wait(id(1), Slot(7), 'b');
-        let told = [4, 5, 6, 9].map(|slot| waiters.next(&id(1), Slot(slot)));
-        assert_eq!(told, [None, Some('a'), None, Some('b')]);
+        let replies = [4, 5, 6, 9].map(|slot| waiters.next(&id(1), Slot(slot)));
+        assert_eq!(replies, [None, Some('a'), None, Some('b')]);
     }
 
     #[test]
     fn those_of_some_slots_are_let_go_and_nobody_is_forgotten() {
         let mut waiters = Waiters::default();
-        (0..6).for_each(|caller| waiters.wait(id(caller % 2), Slot(caller), caller));
+        for caller in 0..6 {
+            waiters.wait(id(caller % 2), Slot(caller), caller);
+        }
         assert_eq!(waiters.take(Slot(2)..Slot(5)), [2, 4, 3]);
         assert_eq!(waiters.take(..), [0, 1, 5]);
         assert!(waiters.is_empty());

@@ -112,7 +112,7 @@ pub(crate) struct Node<S: StateMachine> {
     events: SlotEvents,
     /// Chooses what readers of a sample of the trace get.
     sampler: Sampler,
-    /// Why this node doesn't vote any more.
+    /// The reason why this node doesn't vote any more.
     stop_reason: Option<String>,
     /// Whether network faults are injected.
     faulty: bool,
@@ -207,8 +207,8 @@ impl<S: StateMachine> Node<S> {
             match arrival {
                 Arrival::Envelope { instance, envelope } => {
                     let Some(index) = self.index_of_instance(instance) else { continue };
-                    if let Some(said) = vouched_for(&envelope.message) {
-                        self.network.memory.lock().vouch(envelope.from, instance, said);
+                    if let Some(claim) = vouched_for(&envelope.message) {
+                        self.network.memory.lock().vouch(envelope.from, instance, claim);
                     }
                     if self.has_no_room_for(&envelope.message) {
                         self.drop_for_lack_of_room(index, envelope.from);
@@ -219,9 +219,11 @@ impl<S: StateMachine> Node<S> {
                 Arrival::Digest { from, instance, applied_end, hash } => {
                     self.compare_digest(from, instance, applied_end, hash);
                 }
-                Arrival::Holds { from, instance, said, votes } => self.on_votes(from, instance, said, votes),
-                Arrival::Remembered { from, instance, said } => {
-                    self.on_remembered_votes(from, instance, said)
+                Arrival::Holds { from, instance, claim, votes } => {
+                    self.on_votes(from, instance, claim, votes)
+                }
+                Arrival::Remembered { from, instance, claim } => {
+                    self.on_remembered_votes(from, instance, claim)
                 }
                 Arrival::Grants { from, boot, held_us } => self.on_lease(from, boot, held_us),
             }
@@ -268,10 +270,12 @@ impl<S: StateMachine> Node<S> {
             self.after_sync.push_back(AfterSync { frame: NEXT_COMMIT, replica: instance, items: after_sync });
         }
         if !chosen.is_empty() {
-            chosen.iter().for_each(|(slot, _)| self.note(group, *slot, SlotEventKind::Applied));
+            for (slot, _) in &chosen {
+                self.note(group, *slot, SlotEventKind::Applied);
+            }
             Counters::add(&self.shared.counters.applied, chosen.len() as u64);
             let reads = self.hosted[index].apply(&chosen, now);
-            self.shared.news.send_replace(());
+            self.shared.updates.send_replace(());
             Counters::add(&self.shared.counters.quorum_reads, reads);
             self.observe(|observer, me| {
                 let GroupReplica { instance, machine, .. } = &self.hosted[index];
@@ -533,7 +537,9 @@ impl<S: StateMachine> Node<S> {
         // early. Each peer then gets one message for all groups, and sends one answer.
         if self.hosted.iter().any(|hosted| hosted.timers.fires_by(Timer::Heartbeat, now)) {
             let soon = now.plus(self.options.limits.heartbeat_us / 2);
-            self.hosted.iter_mut().for_each(|hosted| hosted.timers.hasten(Timer::Heartbeat, soon, now));
+            for hosted in &mut self.hosted {
+                hosted.timers.hasten(Timer::Heartbeat, soon, now);
+            }
         }
         for index in 0..self.hosted.len() {
             while let Some(timer) = self.hosted[index].timers.expired(now) {
@@ -582,8 +588,8 @@ impl<S: StateMachine> Node<S> {
 
     fn propose_batch(&mut self, index: usize, bytes_max: usize, now: MonotonicTime) {
         let time = self.log_time();
-        let cut = self.hosted[index].cut_batch(bytes_max, &self.options.bounds, time, now);
-        let Some((batch, requests)) = cut else { return };
+        let built = self.hosted[index].next_batch(bytes_max, &self.options.bounds, time, now);
+        let Some((batch, requests)) = built else { return };
         Counters::add(&self.shared.counters.batches, 1);
         Counters::add(&self.shared.counters.requests, requests as u64);
         self.step(index, Input::Propose(batch));
@@ -615,9 +621,13 @@ impl<S: StateMachine> Node<S> {
         let frame = self.log.commit(|| state_records(genesis, instances, hosted));
         let newest = self.log.newest();
         let new = self.watched.iter_mut().rev().take_while(|made| made.frame == NEXT_COMMIT);
-        new.for_each(|made| made.frame = newest);
+        for made in new {
+            made.frame = newest;
+        }
         let new = self.after_sync.iter_mut().rev().take_while(|waiting| waiting.frame == NEXT_COMMIT);
-        new.for_each(|waiting| waiting.frame = frame);
+        for waiting in new {
+            waiting.frame = frame;
+        }
         frame
     }
 
@@ -626,7 +636,7 @@ impl<S: StateMachine> Node<S> {
         let mut published = self.shared.leaders.lock();
         if !leaders.clone().eq(published.iter().copied()) {
             *published = leaders.collect();
-            self.shared.news.send_replace(());
+            self.shared.updates.send_replace(());
         }
     }
 
@@ -678,7 +688,9 @@ impl<S: StateMachine> Node<S> {
         if let Some(reason) = forgot.filter(|_| self.stop_reason.is_none()) {
             self.stop_voting(reason);
             // Peers must not take this start for one of the original data directory.
-            self.links.iter().for_each(Link::close);
+            for link in &self.links {
+                link.close();
+            }
         }
     }
 

@@ -79,7 +79,7 @@ const PIECES_MAX: usize = 16;
 
 /// A batch built from the queue.
 #[derive(Default)]
-pub(crate) struct CutBatch {
+pub(crate) struct QueuedBatch {
     pub(crate) batch: BatchBuilder,
     /// The highest client timestamp of its requests.
     pub(crate) sent_at: u64,
@@ -126,20 +126,20 @@ impl<C> Queue<C> {
     /// caller of each request that this batch completes to `wait`. Returns `None` if the queue is empty.
     /// Pieces proposed at an earlier ballot may be lost, so after a ballot change a partly sent request
     /// starts over.
-    pub(crate) fn cut(
+    pub(crate) fn take_batch(
         &mut self,
         (ballot, slot): (Ballot, Slot),
         bytes_max: usize,
         bounds: &Bounds,
         mut wait: impl FnMut(RequestId, C),
-    ) -> Option<CutBatch> {
+    ) -> Option<QueuedBatch> {
         if self.is_empty() {
             return None;
         }
         let batch_bytes = bounds.batch_bytes.min(bytes_max);
         let is_alone = self.short.is_empty() && self.lately == 0;
         self.lately = if self.short.is_empty() { self.lately.saturating_sub(1) } else { LATELY_BATCHES };
-        let mut cut = CutBatch { batch: BatchBuilder::default(), sent_at: 0 };
+        let mut built = QueuedBatch { batch: BatchBuilder::default(), sent_at: 0 };
 
         let piece_bytes = if is_alone { usize::MAX } else { bounds.piece_bytes.max(self.bytes / PIECES_MAX) };
         let (first, from) = match self.sent {
@@ -148,37 +148,40 @@ impl<C> Queue<C> {
         };
         if let Some(Queued { request, sent_at, flags, .. }) = self.long.front() {
             let to = end_of_piece(request.len(), from, piece_bytes);
-            cut.sent_at = *sent_at;
-            match to - from == request.len() {
-                true => cut.batch.push(request),
-                false => cut.batch = BatchBuilder::with_piece(ballot, first, request, from..to),
+            built.sent_at = *sent_at;
+            if to - from == request.len() {
+                built.batch.push(request)
+            } else {
+                built.batch = BatchBuilder::with_piece(ballot, first, request, from..to)
             }
-            cut.batch.need(flags.formats);
+            built.batch.need(flags.formats);
             self.sent = (ballot, first, to);
             if to == request.len() {
                 self.sent.2 = 0;
                 self.bytes -= request.len();
-                self.long.pop_front().into_iter().for_each(|done| wait(done.id, done.caller));
+                if let Some(done) = self.long.pop_front() {
+                    wait(done.id, done.caller);
+                }
             }
         }
 
         // Apart from the long request, half of a batch is available for others, or more if the next short one
         // needs it.
         let next = self.short.front().map_or(0, |next| next.request.len() + 4);
-        let bytes_max = (cut.batch.len() + next.max(batch_bytes / 2)).max(batch_bytes);
+        let bytes_max = (built.batch.len() + next.max(batch_bytes / 2)).max(batch_bytes);
         let whole = if is_alone { &mut self.long } else { &mut self.short };
         while let Some(next) = whole.front() {
-            if !cut.batch.is_empty() && cut.batch.len() + next.request.len() + 4 > bytes_max {
+            if !built.batch.is_empty() && built.batch.len() + next.request.len() + 4 > bytes_max {
                 break;
             }
             let Some(next) = whole.pop_front() else { break };
             self.bytes -= next.request.len();
-            cut.sent_at = cut.sent_at.max(next.sent_at);
-            cut.batch.push(&next.request);
-            cut.batch.need(next.flags.formats);
+            built.sent_at = built.sent_at.max(next.sent_at);
+            built.batch.push(&next.request);
+            built.batch.need(next.flags.formats);
             wait(next.id, next.caller);
         }
-        Some(cut)
+        Some(built)
     }
 
     /// Removes the writes that may grow the state and returns their callers. None of these writes was
@@ -206,9 +209,10 @@ impl<C> Queue<C> {
 /// The end of a piece that begins at `from`. The last piece may be up to half longer than the others, because
 /// a batch isn't worth it for a few bytes.
 fn end_of_piece(request_bytes: usize, from: usize, piece_bytes: usize) -> usize {
-    match request_bytes - from <= piece_bytes.saturating_add(piece_bytes / 2) {
-        true => request_bytes,
-        false => from + piece_bytes,
+    if request_bytes - from <= piece_bytes.saturating_add(piece_bytes / 2) {
+        request_bytes
+    } else {
+        from + piece_bytes
     }
 }
 
@@ -247,7 +251,8 @@ mod tests {
 
     fn cut(queue: &mut Queue<u8>, ballot: Ballot) -> Option<Seen> {
         let mut waiting = Vec::new();
-        let cut = queue.cut((ballot, Slot(9)), usize::MAX, &bounds(), |_, caller| waiting.push(caller))?;
+        let cut =
+            queue.take_batch((ballot, Slot(9)), usize::MAX, &bounds(), |_, caller| waiting.push(caller))?;
         let batch = cut.batch.finish(LogTime(0));
         let piece = Piece::split(&batch);
         let others = piece.map_or_else(|| batch.clone(), |piece| piece.without());
@@ -304,7 +309,9 @@ mod tests {
         }
         for caller in [2, 3] {
             let mut waiting = Vec::new();
-            queue.cut((BALLOT, Slot(9)), usize::MAX, &bounds, |_, caller| waiting.push(caller)).unwrap();
+            queue
+                .take_batch((BALLOT, Slot(9)), usize::MAX, &bounds, |_, caller| waiting.push(caller))
+                .unwrap();
             assert_eq!(waiting, [caller]);
         }
     }
@@ -317,7 +324,7 @@ mod tests {
         let mut batches = 0;
         while !queue.long.is_empty() {
             assert!(queue.push(queued(2, 5), &bounds).is_ok());
-            let cut = queue.cut((BALLOT, Slot(9)), usize::MAX, &bounds, |_, _| {}).unwrap();
+            let cut = queue.take_batch((BALLOT, Slot(9)), usize::MAX, &bounds, |_, _| {}).unwrap();
             assert!(cut.batch.requests() > 0, "the short one goes with it");
             batches += 1;
         }
@@ -346,7 +353,7 @@ mod tests {
             in_flight.map(|in_flight| {
                 let bytes_max =
                     ProposalBudget::new(queue.bytes(), in_flight, &bounds).take(queue.bytes()).unwrap();
-                let cut = queue.cut((BALLOT, Slot(9)), bytes_max, &bounds, |_, _| {});
+                let cut = queue.take_batch((BALLOT, Slot(9)), bytes_max, &bounds, |_, _| {});
                 cut.map_or(0, |cut| cut.batch.requests())
             })
         };

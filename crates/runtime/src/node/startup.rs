@@ -45,7 +45,7 @@ const GENESIS_POLL: Duration = Duration::from_millis(20);
 /// Number of lines by which a reader of the trace may fall behind.
 const TRACE_LINES: usize = 16_384;
 
-/// Why a node couldn't start.
+/// The reason why a node couldn't start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The options are inconsistent.
@@ -71,7 +71,7 @@ pub enum StartError {
     Listen {
         /// The address of the peer port.
         address: String,
-        /// Why binding failed.
+        /// The reason why binding failed.
         reason: String,
     },
 }
@@ -122,7 +122,9 @@ pub async fn start_with<S: StateMachine>(
         Network::new(env.clone(), myself(&options, &identity), options.limits.clone(), memory, wake);
     let network = Arc::new(network);
     let peers = options.nodes.iter().filter(|node| node.id != options.node);
-    peers.clone().for_each(|peer| network.addresses.learn(peer.id, AddressSource::Configuration, &peer.peer));
+    for peer in peers.clone() {
+        network.addresses.learn(peer.id, AddressSource::Configuration, &peer.peer);
+    }
     let mut links: Vec<Link> = peers.map(|peer| Link::new(peer.id)).collect();
     let joined = joined::load(&*env.fs(), &options.data_dir);
     for Peer { node, incarnation, address } in joined.iter().filter(|peer| peer.node != options.node) {
@@ -136,7 +138,7 @@ pub async fn start_with<S: StateMachine>(
         counters: Default::default(),
         trace: Trace::new(TRACE_LINES),
         leaders: Default::default(),
-        news: Default::default(),
+        updates: Default::default(),
         identity: (options.node, identity.incarnation()),
         genesis: Default::default(),
         faults: Default::default(),
@@ -403,11 +405,12 @@ async fn seek(options: &NodeOptions, me: (NodeId, Incarnation)) -> Result<Genesi
 /// all. In the latter case the node joined later.
 fn adopt(bytes: &[u8], me: (NodeId, Incarnation)) -> Result<Genesis, String> {
     let genesis = Genesis::decode(bytes)?;
-    match genesis.admits(me.0, me.1) {
-        true => Ok(genesis),
-        false => Err(format!(
+    if genesis.admits(me.0, me.1) {
+        Ok(genesis)
+    } else {
+        Err(format!(
             "{} voted with another data directory, which is gone; a wiped node can only rejoin under a new node id",
             me.0
-        )),
+        ))
     }
 }

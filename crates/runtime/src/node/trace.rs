@@ -27,7 +27,7 @@ pub struct TraceLine {
     pub group: GroupId,
     /// This node.
     pub node: NodeId,
-    /// What the event is about.
+    /// The subject of the event.
     pub topic: Topic,
     /// The event.
     pub event: Arc<Event>,
@@ -157,7 +157,9 @@ mod tests {
     fn sampler(second: u64, applied: u64) -> Sampler {
         let mut sampler = Sampler::default();
         sampler.on_time(second * 1_000_000);
-        (0..applied).for_each(|_| sampler.on_applied());
+        for _ in 0..applied {
+            sampler.on_applied();
+        }
         sampler
     }
 
@@ -176,7 +178,9 @@ mod tests {
         assert_eq!(sampler.divisor, 32);
         sampler.on_time(9_000_000);
         assert_eq!(sampler.divisor, 1, "nothing was applied for a second");
-        (0..3 * max).for_each(|_| sampler.on_applied());
+        for _ in 0..3 * max {
+            sampler.on_applied();
+        }
         sampler.on_time(12_000_000);
         assert_eq!(sampler.divisor, 1, "the node was idle for more than a second");
     }
@@ -184,11 +188,11 @@ mod tests {
     #[test]
     fn nodes_with_different_loads_have_common_slots() {
         let (busy, calm) = (sampler(7, 18 * COMPLETE_SLOTS), sampler(7, 3 * COMPLETE_SLOTS));
-        let told = |sampler: Sampler| {
+        let sampled = |sampler: Sampler| {
             (0..1000).filter(move |slot| sampler.includes(Topic::Slot(Slot(*slot)))).collect::<Vec<_>>()
         };
-        assert_eq!((told(busy).len(), told(calm).len()), (4, 32));
-        assert!(told(busy).iter().all(|slot| told(calm).contains(slot)));
+        assert_eq!((sampled(busy).len(), sampled(calm).len()), (4, 32));
+        assert!(sampled(busy).iter().all(|slot| sampled(calm).contains(slot)));
         assert!(busy.includes(Topic::Other) && !busy.includes(Topic::Heartbeat));
     }
 

@@ -1,5 +1,5 @@
-//! What peers and this node know about each other: the votes on this node's disk, the duration of the leases
-//! that peers grant, and the hashes of the states. Votes and leases survive a restart.
+//! The knowledge that this node and its peers have of each other: the votes on this node's disk, the duration of
+//! the leases that peers grant, and the hashes of the states. Votes and leases survive a restart.
 
 use std::collections::BTreeSet;
 
@@ -14,24 +14,24 @@ use crate::hosting::Peer;
 use crate::node::Node;
 use crate::node::group_replica::{DIGEST_SLOTS, Grants, GroupReplica};
 use crate::peers::memory::Vouched;
-use crate::peers::{granted_us, heard_promise, joined, vouched_for};
+use crate::peers::{encode_promise, granted_us, joined, vouched_for};
 use crate::record::GroupInstance;
 
 /// Minimum interval between writes of the file with data about peers, in µs.
 const WRITE_US: u64 = 5_000_000;
 /// Minimum interval between reports to peers about new votes on this node's disk, in µs.
-const TELL_US: u64 = 100_000;
+const REPORT_US: u64 = 100_000;
 
-/// What the node has heard from its peers, and still has to tell them.
+/// The reports that the node has received from its peers, and those that it has yet to send.
 #[derive(Default)]
 pub(crate) struct Witness {
     pub(crate) grants: Grants,
     /// The nodes that joined later, as last written to disk.
     pub(crate) joined: Vec<Peer>,
     /// Replicas with new durable votes that weren't reported to peers yet.
-    untold: BTreeSet<GroupInstance>,
+    unreported: BTreeSet<GroupInstance>,
     /// When the next report may be sent.
-    tell_due: MonotonicTime,
+    report_due: MonotonicTime,
     /// When the file with data about peers may be written again.
     write_due: MonotonicTime,
 }
@@ -52,12 +52,12 @@ impl<S: StateMachine> Node<S> {
     /// Records the votes and promises that these messages confirm. They are durable.
     pub(crate) fn record_votes(&mut self, instance: GroupInstance, envelopes: &[Envelope<Payload>]) {
         let mut held = self.network.held.lock();
-        for said in envelopes.iter().filter_map(|envelope| vouched_for(&envelope.message)) {
+        for claim in envelopes.iter().filter_map(|envelope| vouched_for(&envelope.message)) {
             let known = held.entry(instance).or_default();
-            let highest = known.with(said);
+            let highest = known.with(claim);
             if *known != highest {
                 *known = highest;
-                self.witness.untold.insert(instance);
+                self.witness.unreported.insert(instance);
             }
         }
     }
@@ -72,41 +72,44 @@ impl<S: StateMachine> Node<S> {
         }
     }
 
-    pub(crate) fn on_votes(&self, from: NodeId, instance: GroupInstance, said: Vouched, votes: bool) {
+    pub(crate) fn on_votes(&self, from: NodeId, instance: GroupInstance, claim: Vouched, votes: bool) {
         let mut memory = self.network.memory.lock();
-        match votes {
-            _ if !self.instances.is_hosted(instance) => {}
-            true => memory.vouch(from, instance, said),
-            false => memory.remember(from, instance, said),
+        if !self.instances.is_hosted(instance) {
+            return;
+        }
+        if votes {
+            memory.vouch(from, instance, claim);
+        } else {
+            memory.remember(from, instance, claim);
         }
     }
 
     /// Reports new durable votes and promises to all peers. Otherwise no other node would know the leader's
     /// own votes, and only the leader would know those of a follower.
     pub(crate) fn report_votes(&mut self) {
-        if self.witness.untold.is_empty() || self.env().now() < self.witness.tell_due {
+        if self.witness.unreported.is_empty() || self.env().now() < self.witness.report_due {
             return;
         }
-        self.witness.tell_due = self.env().now().plus(TELL_US);
-        let untold = std::mem::take(&mut self.witness.untold);
+        self.witness.report_due = self.env().now().plus(REPORT_US);
+        let unreported = std::mem::take(&mut self.witness.unreported);
         let held = self.network.held.lock();
-        let news = held.iter().filter(|(instance, _)| untold.contains(instance));
-        let words: Vec<v1::HeardPromise> = news.map(heard_promise).collect();
+        let new_votes = held.iter().filter(|(instance, _)| unreported.contains(instance));
+        let promises: Vec<v1::HeardPromise> = new_votes.map(encode_promise).collect();
         drop(held);
         for link in &self.links {
             if !self.faulty || self.fault_towards(link.peer).is_some() {
-                link.control.report_votes(&words);
+                link.control.report_votes(&promises);
             }
         }
     }
 
     /// Compares what a peer remembers about this node's votes with this node's disk. Votes are durable before
     /// they are sent. If one is missing here, the data directory is an older copy.
-    pub(crate) fn on_remembered_votes(&mut self, from: NodeId, instance: GroupInstance, said: Vouched) {
+    pub(crate) fn on_remembered_votes(&mut self, from: NodeId, instance: GroupInstance, claim: Vouched) {
         if self.stop_reason.is_some() {
             return;
         }
-        let (group, ballot, slot) = (instance.0, said.promised, said.accepted);
+        let (group, ballot, slot) = (instance.0, claim.promised, claim.accepted);
         // This node has left the group, and perhaps joined it again. Its votes of before are gone, but not its
         // promise.
         let departure = self.instances.departure(instance);

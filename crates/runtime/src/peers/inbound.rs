@@ -19,7 +19,7 @@ use wire::v1::peer_server::Peer;
 
 use crate::peers::memory::{Start, Vouched};
 use crate::peers::snapshot::SnapshotSource;
-use crate::peers::{Network, Refused, read_promise};
+use crate::peers::{Network, Refused, decode_promise};
 use crate::record::GroupInstance;
 
 /// Readers of links pause while more than this waits to be handled by the node, in bytes.
@@ -53,14 +53,14 @@ pub(crate) enum Arrival {
     Holds {
         from: NodeId,
         instance: GroupInstance,
-        said: Vouched,
+        claim: Vouched,
         votes: bool,
     },
     /// Votes of this node that a peer remembers.
     Remembered {
         from: NodeId,
         instance: GroupInstance,
-        said: Vouched,
+        claim: Vouched,
     },
     /// How long a peer's lease grants last: its acknowledgement counts for this number of µs after the
     /// heartbeat was sent. Reported when the peer opens a stream.
@@ -218,7 +218,7 @@ pub(crate) fn take(network: &Arc<Network>, peer: NodeId, frame: v1::PeerFrame) -
         (faults.loss_percent, faults.doubled_percent, faults.shuffled_percent)
     };
     let held: Vec<Arrival> = held_by(peer, &frame, true).collect();
-    network.rooms.heard(peer, frame.room);
+    network.rooms.record(peer, frame.room);
     let (mut arrivals, mut late) = (Vec::with_capacity(frame.envelopes.len()), Vec::new());
     let mut bytes = 0;
     let frame_bytes: usize = frame.envelopes.iter().map(|envelope| envelope.message.len()).sum();
@@ -264,8 +264,8 @@ pub(crate) fn take(network: &Arc<Network>, peer: NodeId, frame: v1::PeerFrame) -
 /// The durable votes of the sender that a frame reports.
 fn held_by(from: NodeId, frame: &v1::PeerFrame, votes: bool) -> impl Iterator<Item = Arrival> {
     frame.holds.iter().map(move |holds| {
-        let (instance, said) = read_promise(holds);
-        Arrival::Holds { from, instance, said, votes }
+        let (instance, claim) = decode_promise(holds);
+        Arrival::Holds { from, instance, claim, votes }
     })
 }
 

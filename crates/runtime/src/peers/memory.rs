@@ -1,4 +1,4 @@
-//! What a node remembers about its peers' data directories, to detect older copies.
+//! The record that a node keeps of its peers' data directories, to detect older copies.
 //!
 //! With each start a node sends a start number (boot) and a random number. If two starts have the same boot
 //! but different random numbers, two copies of one directory were started. Peers also remember the highest
@@ -46,9 +46,9 @@ impl Vouched {
     }
 }
 
-/// What a peer has reported about itself.
+/// A peer's reports about itself.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Heard {
+pub(crate) struct PeerRecord {
     node: NodeId,
     /// The last recorded start.
     pub(crate) start: Start,
@@ -61,10 +61,10 @@ struct Record {
     lease_us: u64,
     /// The log entry formats that peers can read, as last reported.
     formats: BTreeMap<NodeId, u8>,
-    heard: Vec<Heard>,
+    peers: Vec<PeerRecord>,
 }
 
-/// What this node remembers about its peers.
+/// The record that this node keeps of its peers.
 #[derive(Debug, Default)]
 pub(crate) struct Memory {
     record: Record,
@@ -102,9 +102,9 @@ impl Memory {
         self.record.lease_us = lease_us;
     }
 
-    /// What `node` has reported about itself.
-    pub(crate) fn of(&self, node: NodeId) -> Option<&Heard> {
-        self.record.heard.iter().find(|heard| heard.node == node)
+    /// The reports of `node` about itself.
+    pub(crate) fn of(&self, node: NodeId) -> Option<&PeerRecord> {
+        self.record.peers.iter().find(|peer| peer.node == node)
     }
 
     /// The log entry formats that a peer can read, as last reported. Only the oldest ones if it hasn't
@@ -140,7 +140,7 @@ impl Memory {
     /// Handles the end of a connection. If its start was never recorded, restores the one before and returns
     /// true: the start may have been that of a copy.
     pub(crate) fn take_leave(&mut self, node: NodeId, start: Start) -> bool {
-        let known = self.of(node).map(|heard| heard.start);
+        let known = self.of(node).map(|peer| peer.start);
         let never_counted = self.greeted(node) == Some(start) && known != Some(start);
         if never_counted {
             match known {
@@ -170,33 +170,33 @@ impl Memory {
     /// Records a start, if the node hasn't been admitted with another one since.
     pub(crate) fn settle(&mut self, node: NodeId, start: Start) {
         if self.greeted(node) == Some(start) {
-            let is_new = std::mem::replace(&mut self.heard(node).start, start) != start;
+            let is_new = std::mem::replace(&mut self.entry(node).start, start) != start;
             self.is_new |= is_new;
         }
     }
 
-    fn heard(&mut self, node: NodeId) -> &mut Heard {
-        let heard = &mut self.record.heard;
-        let at = heard.iter().position(|heard| heard.node == node).unwrap_or_else(|| {
-            heard.push(Heard { node, start: Start::default(), vouched: BTreeMap::new() });
-            heard.len() - 1
+    fn entry(&mut self, node: NodeId) -> &mut PeerRecord {
+        let peers = &mut self.record.peers;
+        let at = peers.iter().position(|peer| peer.node == node).unwrap_or_else(|| {
+            peers.push(PeerRecord { node, start: Start::default(), vouched: BTreeMap::new() });
+            peers.len() - 1
         });
-        &mut heard[at]
+        &mut peers[at]
     }
 
     /// Records durable votes that `node` reported with a vote of its present process. This also records its
     /// start.
-    pub(crate) fn vouch(&mut self, node: NodeId, instance: GroupInstance, said: Vouched) {
+    pub(crate) fn vouch(&mut self, node: NodeId, instance: GroupInstance, claim: Vouched) {
         if let Some(start) = self.greeted(node) {
             self.settle(node, start);
-            self.remember(node, instance, said);
+            self.remember(node, instance, claim);
         }
     }
 
     /// Records durable votes of `node`.
-    pub(crate) fn remember(&mut self, node: NodeId, instance: GroupInstance, said: Vouched) {
-        let known = self.heard(node).vouched.entry(instance).or_default();
-        let highest = known.with(said);
+    pub(crate) fn remember(&mut self, node: NodeId, instance: GroupInstance, claim: Vouched) {
+        let known = self.entry(node).vouched.entry(instance).or_default();
+        let highest = known.with(claim);
         let is_new = *known != highest;
         *known = highest;
         self.is_new |= is_new;
@@ -204,8 +204,8 @@ impl Memory {
 
     /// Removes the data of a group that has no replica here any more.
     pub(crate) fn forget(&mut self, group: GroupId) {
-        for heard in &mut self.record.heard {
-            heard.vouched.retain(|instance, _| instance.0 != group);
+        for peer in &mut self.record.peers {
+            peer.vouched.retain(|instance, _| instance.0 != group);
         }
         self.is_new = true;
     }
@@ -221,7 +221,7 @@ impl Memory {
     }
 
     /// The new content for [`write`], if anything changed since the last call.
-    pub(crate) fn news(&mut self) -> Option<Vec<u8>> {
+    pub(crate) fn take_unsaved(&mut self) -> Option<Vec<u8>> {
         self.has_new_formats = false;
         std::mem::take(&mut self.is_new).then(|| codec::encode(&self.record))
     }
@@ -231,7 +231,7 @@ impl Memory {
 pub(crate) fn reported_ends(fs: &dyn Fs, dir: &Path) -> BTreeMap<GroupInstance, Slot> {
     let record = SEAL.load::<Record>(fs, dir).ok().flatten().unwrap_or_default();
     let mut ends: BTreeMap<GroupInstance, Slot> = BTreeMap::new();
-    for (instance, vouched) in record.heard.iter().flat_map(|heard| &heard.vouched) {
+    for (instance, vouched) in record.peers.iter().flat_map(|peer| &peer.vouched) {
         let end = ends.entry(*instance).or_default();
         *end = vouched.accepted.next().max(*end);
     }
@@ -239,8 +239,8 @@ pub(crate) fn reported_ends(fs: &dyn Fs, dir: &Path) -> BTreeMap<GroupInstance, 
 }
 
 /// Replaces the file. Returns whether this succeeded.
-pub(crate) fn write(fs: &dyn Fs, dir: &Path, news: &[u8]) -> bool {
-    let done = SEAL.replace(fs, dir, news);
+pub(crate) fn write(fs: &dyn Fs, dir: &Path, content: &[u8]) -> bool {
+    let done = SEAL.replace(fs, dir, content);
     if let Err(error) = &done {
         // The old file still exists, and the next write may succeed.
         tracing::warn!(%error, "failed to save the peer records");
@@ -274,19 +274,19 @@ mod tests {
         let fs = disk();
         let mut memory = open(&fs, 300);
         let start = Start { boot: 7, number: 77 };
-        let said = Vouched { promised: Ballot { round: 4, node: PEER }, accepted: Slot(9) };
+        let claim = Vouched { promised: Ballot { round: 4, node: PEER }, accepted: Slot(9) };
         assert!(memory.set_formats(PEER, Formats(1)) && !memory.set_formats(PEER, Formats(1)));
-        memory.vouch(PEER, LIFE, said);
+        memory.vouch(PEER, LIFE, claim);
         assert_eq!(memory.of(PEER), None, "who wasn't admitted isn't known");
         memory.greet(PEER, start);
-        memory.vouch(PEER, LIFE, said);
-        memory.vouch(PEER, LIFE, Vouched { accepted: Slot(8), ..said });
-        assert!(write(&fs, Path::new(DIR), &memory.news().unwrap()));
-        memory.vouch(PEER, LIFE, said);
-        assert_eq!(memory.news(), None, "nothing of it is new");
+        memory.vouch(PEER, LIFE, claim);
+        memory.vouch(PEER, LIFE, Vouched { accepted: Slot(8), ..claim });
+        assert!(write(&fs, Path::new(DIR), &memory.take_unsaved().unwrap()));
+        memory.vouch(PEER, LIFE, claim);
+        assert_eq!(memory.take_unsaved(), None, "nothing of it is new");
         let memory = open(&fs.crash(Loss::All), 300);
-        let heard = memory.of(PEER).unwrap();
-        assert_eq!((heard.start, heard.vouched[&LIFE]), (start, said));
+        let peer = memory.of(PEER).unwrap();
+        assert_eq!((peer.start, peer.vouched[&LIFE]), (start, claim));
         assert_eq!(memory.formats_of(PEER), Formats(1));
     }
 
@@ -318,7 +318,7 @@ mod tests {
         let mut memory = open(&fs, 300);
         assert_eq!(memory.lease_us(), 5000, "the process between may have ended at once");
         memory.set_lease_us(300);
-        assert!(write(&fs, Path::new(DIR), &memory.news().unwrap()));
+        assert!(write(&fs, Path::new(DIR), &memory.take_unsaved().unwrap()));
         assert_eq!(open(&fs, 300).lease_us(), 300);
     }
 

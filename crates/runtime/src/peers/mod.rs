@@ -48,7 +48,7 @@ pub(crate) struct Network {
     pub(crate) addresses: PeerAddresses,
     pub(crate) arrivals: Arrivals,
     pub(crate) faults: Mutex<LinkFaults>,
-    /// What this node remembers about its peers.
+    /// The record that this node keeps of its peers.
     pub(crate) memory: Mutex<Memory>,
     /// Locked while the file is written.
     pub(crate) memory_file: Mutex<()>,
@@ -92,7 +92,7 @@ pub struct LinkFaults {
     pub slow: Vec<(NodeId, u32)>,
 }
 
-/// Why a hello was rejected.
+/// The reason why a hello was rejected.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Refused {
     /// The hello is for another node, or the sender doesn't belong to this cluster.
@@ -141,7 +141,7 @@ impl Network {
     pub(crate) fn hello(&self, peer: Option<NodeId>) -> v1::PeerHello {
         let genesis = self.genesis.lock();
         let memory = self.memory.lock();
-        let heard = peer.and_then(|peer| memory.of(peer));
+        let remembered = peer.and_then(|peer| memory.of(peer));
         let other =
             |(node, formats): (&NodeId, &u8)| v1::PeerFormats { node: node.0, formats: (*formats).into() };
         v1::PeerHello {
@@ -151,12 +151,12 @@ impl Network {
             incarnation: self.myself.incarnation.0,
             boot: self.myself.start.boot,
             genesis: bytes::Bytes::new(),
-            heard_boot: heard.map_or(0, |h| h.start.boot),
-            heard: heard.map_or(Vec::new(), |h| h.vouched.iter().map(heard_promise).collect()),
+            heard_boot: remembered.map_or(0, |h| h.start.boot),
+            heard: remembered.map_or(Vec::new(), |h| h.vouched.iter().map(encode_promise).collect()),
             address: self.myself.address.clone(),
             to: peer.map_or(0, |peer| peer.0),
             start: self.myself.start.number,
-            heard_start: heard.map(|h| h.start.number),
+            heard_start: remembered.map(|h| h.start.number),
             lease_us: Some(granted_us(&self.limits)),
             drift_ppm: self.limits.drift_ppm,
             formats: self.myself.formats.0.into(),
@@ -170,7 +170,7 @@ impl Network {
     }
 
     /// Records the formats that a peer can read.
-    pub(crate) fn heard_formats(&self, node: NodeId, formats: u32) {
+    pub(crate) fn record_formats(&self, node: NodeId, formats: u32) {
         let formats = Formats(u8::try_from(formats).unwrap_or(u8::MAX));
         if self.memory.lock().set_formats(node, formats) {
             tracing::info!(%node, formats = formats.0, "the peer reported the log formats that it can read");
@@ -182,13 +182,13 @@ impl Network {
         self.memory.lock().formats().contains_key(&node)
     }
 
-    /// Takes a peer's word for the formats of nodes that this one has never heard. Otherwise a new node would refuse
+    /// Adopts a peer's report of the formats of nodes that have never connected here. Otherwise a new node would refuse
     /// new kinds of entries for as long as one of them is down.
-    pub(crate) fn heard_of_others(&self, hello: &v1::PeerHello) {
+    pub(crate) fn adopt_formats_of_others(&self, hello: &v1::PeerHello) {
         for other in &hello.others {
             let node = NodeId(other.node);
             if node != self.myself.node && self.incarnation_of(node).is_some() && !self.knows_formats(node) {
-                self.heard_formats(node, other.formats);
+                self.record_formats(node, other.formats);
             }
         }
     }
@@ -214,21 +214,21 @@ impl Network {
     pub(crate) fn admit(&self, hello: &v1::PeerHello) -> Result<NodeId, Refused> {
         let node = NodeId(hello.node);
         self.recognise(hello).map_err(Refused::Stranger)?;
-        self.heard_formats(node, hello.formats);
-        let said = Start { boot: hello.boot, number: hello.start };
+        self.record_formats(node, hello.formats);
+        let claim = Start { boot: hello.boot, number: hello.start };
         let mut memory = self.memory.lock();
-        if let Some(known) = memory.of(node).map(|heard| heard.start) {
-            let (boot, known_boot) = (said.boot, known.boot);
+        if let Some(known) = memory.of(node).map(|known| known.start) {
+            let (boot, known_boot) = (claim.boot, known.boot);
             if known_boot > boot {
                 let why = format!("says boot {boot}, but boot {known_boot} was here");
                 return Err(Refused::Copy { node, why });
             }
-            if known_boot == boot && known.number != said.number {
+            if known_boot == boot && known.number != claim.number {
                 let why = format!("says boot {boot}, but another process with that boot was here");
                 return Err(Refused::Copy { node, why });
             }
         }
-        memory.greet(node, said);
+        memory.greet(node, claim);
         Ok(node)
     }
 
@@ -275,11 +275,10 @@ impl Network {
 
     fn check_directory(&self, node: NodeId, hello: &v1::PeerHello) -> Result<(), String> {
         let is_other = self.incarnation_of(node).is_some_and(|known| known.0 != hello.incarnation);
-        match is_other && !mutants::is_on(Mutant::WipedNodeVotes) {
-            true => {
-                Err(format!("{node} has a different data directory from the one that votes under this id"))
-            }
-            false => Ok(()),
+        if is_other && !mutants::is_on(Mutant::WipedNodeVotes) {
+            Err(format!("{node} has a different data directory from the one that votes under this id"))
+        } else {
+            Ok(())
         }
     }
 
@@ -297,13 +296,13 @@ impl Network {
             tracing::warn!(%peer, theirs_ms, ours_ms, "timing.lease differs between nodes: the shorter one applies");
         }
         if hello.to == self.myself.node.0 {
-            self.hear_of_myself(hello);
+            self.check_own_start(hello);
         }
     }
 
     /// Checks what the peer remembers about this node. `hello` must be addressed to this node. If the peer
     /// remembers more than this node does, this data directory is an older copy.
-    pub(crate) fn hear_of_myself(&self, hello: &v1::PeerHello) {
+    pub(crate) fn check_own_start(&self, hello: &v1::PeerHello) {
         let peer = NodeId(hello.node);
         let (heard, mine) = (hello.heard_boot, self.myself.start);
         if heard > mine.boot {
@@ -315,8 +314,8 @@ impl Network {
             self.report_copy(&format!("{peer} heard boot {heard} of this node from another process"));
         }
         let promises = hello.heard.iter().map(|heard| {
-            let (instance, said) = read_promise(heard);
-            Arrival::Remembered { from: peer, instance, said }
+            let (instance, claim) = decode_promise(heard);
+            Arrival::Remembered { from: peer, instance, claim }
         });
         self.arrivals.extend(promises.collect(), 0);
     }
@@ -324,9 +323,9 @@ impl Network {
     /// Writes new data about peers to the data directory, for the next process.
     pub(crate) fn write_memory(&self, dir: &Path) {
         let _one_at_a_time = self.memory_file.lock();
-        let news = self.memory.lock().news();
-        if let Some(news) = news
-            && !memory::write(&*self.env.fs(), dir, &news)
+        let content = self.memory.lock().take_unsaved();
+        if let Some(content) = content
+            && !memory::write(&*self.env.fs(), dir, &content)
         {
             self.memory.lock().keep_news();
         }
@@ -344,20 +343,20 @@ impl Network {
 }
 
 /// Decodes the votes of one replica.
-pub(crate) fn read_promise(heard: &v1::HeardPromise) -> (GroupInstance, Vouched) {
+pub(crate) fn decode_promise(heard: &v1::HeardPromise) -> (GroupInstance, Vouched) {
     let instance = (GroupId(heard.group), Generation(heard.generation));
     let promised = Ballot { round: heard.round, node: NodeId(heard.node) };
     (instance, Vouched { promised, accepted: Slot(heard.accepted) })
 }
 
 /// Encodes the votes of one replica.
-pub(crate) fn heard_promise(((group, generation), said): (&GroupInstance, &Vouched)) -> v1::HeardPromise {
+pub(crate) fn encode_promise(((group, generation), claim): (&GroupInstance, &Vouched)) -> v1::HeardPromise {
     v1::HeardPromise {
         group: group.0,
         generation: generation.0,
-        round: said.promised.round,
-        node: said.promised.node.0,
-        accepted: said.accepted.0,
+        round: claim.promised.round,
+        node: claim.promised.node.0,
+        accepted: claim.accepted.0,
     }
 }
 
@@ -427,17 +426,21 @@ impl Rooms {
     }
 
     /// The free space as reported to peers.
-    pub(crate) fn told(&self) -> v1::PeerRoom {
+    pub(crate) fn encode_own(&self) -> v1::PeerRoom {
         let (memory, disk_full) = self.own();
         v1::PeerRoom { memory: (memory != UNLIMITED).then_some(memory), disk_full }
     }
 
     /// Records the free space of a peer. `None` comes from releases that don't report it.
-    pub(crate) fn heard(&self, peer: NodeId, room: Option<v1::PeerRoom>) {
+    pub(crate) fn record(&self, peer: NodeId, room: Option<v1::PeerRoom>) {
         let mut peers = self.peers.lock();
         match room {
-            Some(room) => drop(peers.insert(peer, (room.memory.unwrap_or(UNLIMITED), room.disk_full))),
-            None => drop(peers.remove(&peer)),
+            Some(room) => {
+                peers.insert(peer, (room.memory.unwrap_or(UNLIMITED), room.disk_full));
+            }
+            None => {
+                peers.remove(&peer);
+            }
         }
     }
 
@@ -496,16 +499,16 @@ mod tests {
     #[test]
     fn who_remembers_more_of_this_node_than_it_does_itself_is_believed() {
         let network = network();
-        let hears = |heard_boot, heard_start| {
-            network.hear_of_myself(&v1::PeerHello { heard_boot, heard_start, ..hello(5, 55) });
+        let check = |heard_boot, heard_start| {
+            network.check_own_start(&v1::PeerHello { heard_boot, heard_start, ..hello(5, 55) });
             proof(&network)
         };
         assert_eq!(
-            [hears(0, None), hears(2, Some(1)), hears(3, Some(33)), hears(3, None)],
+            [check(0, None), check(2, Some(1)), check(3, Some(33)), check(3, None)],
             [const { None }; 4]
         );
-        assert!(hears(4, Some(44)).unwrap().contains("n2 heard boot 4 of this node, which is at boot 3"));
-        assert!(hears(3, Some(34)).unwrap().contains("from another process"));
+        assert!(check(4, Some(44)).unwrap().contains("n2 heard boot 4 of this node, which is at boot 3"));
+        assert!(check(3, Some(34)).unwrap().contains("from another process"));
     }
 
     #[test]
@@ -528,11 +531,11 @@ mod tests {
         let network = network();
         let others = [2, 99].map(|node| v1::PeerFormats { node, formats: 4 }).to_vec();
         let hello = v1::PeerHello { others, ..v1::PeerHello::default() };
-        network.heard_of_others(&hello);
+        network.adopt_formats_of_others(&hello);
         assert_eq!(network.formats_of(NodeId(2)), Formats(4));
         assert!(!network.knows_formats(NodeId(99)), "it isn't a node of this cluster");
-        network.heard_formats(NodeId(2), 0);
-        network.heard_of_others(&hello);
+        network.record_formats(NodeId(2), 0);
+        network.adopt_formats_of_others(&hello);
         assert_eq!(network.formats_of(NodeId(2)), Formats::BASE);
     }
 
@@ -552,13 +555,13 @@ mod tests {
     #[test]
     fn the_smallest_room_of_connected_voters_counts() {
         let rooms = Rooms::default();
-        assert_eq!((rooms.told(), rooms.least(|_| true)), (v1::PeerRoom::default(), UNLIMITED));
+        assert_eq!((rooms.encode_own(), rooms.least(|_| true)), (v1::PeerRoom::default(), UNLIMITED));
         rooms.set_own(7, false);
         let (large, full) = (Rooms::default(), Rooms::default());
         large.set_own(100, true);
         full.set_own(0, true);
-        rooms.heard(NodeId(2), Some(large.told()));
-        rooms.heard(NodeId(3), Some(full.told()));
+        rooms.record(NodeId(2), Some(large.encode_own()));
+        rooms.record(NodeId(3), Some(full.encode_own()));
         assert_eq!((rooms.least(|_| true), rooms.full_disks(|_| true)), (0, 2));
         let voters = |peer| peer != NodeId(3);
         assert_eq!(
@@ -568,7 +571,7 @@ mod tests {
         );
         rooms.forget(NodeId(3));
         assert_eq!(rooms.least(|_| true), 100, "node 3 is gone");
-        rooms.heard(NodeId(2), None);
+        rooms.record(NodeId(2), None);
         assert_eq!((rooms.least(|_| true), rooms.full_disks(|_| true)), (UNLIMITED, 0), "an older release");
     }
 }

@@ -24,7 +24,7 @@ use wire::v1;
 use wire::v1::peer_client::PeerClient;
 
 use crate::env::Env;
-use crate::peers::{Network, Rooms, heard_promise};
+use crate::peers::{Network, Rooms, encode_promise};
 
 /// The two streams to one peer.
 pub(crate) struct Link {
@@ -163,7 +163,7 @@ pub(crate) const IDENTIFY_FIRST: Duration = Duration::from_secs(1);
 pub(crate) const IDENTIFY_LAST: Duration = Duration::from_secs(8);
 const RETRY_FIRST: Duration = Duration::from_millis(10);
 const RETRY_LAST: Duration = Duration::from_millis(200);
-/// Pause between two questions about the formats of a peer that was never heard.
+/// Pause between two questions about the formats of a peer that has never connected.
 const ASK_OTHERS: Duration = Duration::from_millis(500);
 /// A warning is logged when a peer has been unreachable for this time.
 const WARN_AFTER: Duration = Duration::from_secs(10);
@@ -183,7 +183,7 @@ impl Stream for Frames {
             Some(first) => Poll::Ready(Some(first)),
             None => self.outbox.poll_frame(context),
         }
-        .map(|frame| frame.map(|frame| v1::PeerFrame { room: Some(self.rooms.told()), ..frame }))
+        .map(|frame| frame.map(|frame| v1::PeerFrame { room: Some(self.rooms.encode_own()), ..frame }))
     }
 }
 
@@ -232,8 +232,8 @@ pub(crate) async fn find(network: &Network, peer: NodeId, within: Duration) -> R
         let found = match identify(&network.env, &address, within).await {
             Ok((client, hello)) => network.is_peer(peer, &hello).map(|()| {
                 // The formats must be known before messages are sent.
-                network.heard_formats(peer, hello.formats);
-                network.heard_of_others(&hello);
+                network.record_formats(peer, hello.formats);
+                network.adopt_formats_of_others(&hello);
                 Found { client, boot: hello.boot }
             }),
             Err(reason) => Err(reason),
@@ -308,7 +308,7 @@ async fn keep_sending(network: Arc<Network>, peer: NodeId, outbox: Arc<Outbox>, 
 async fn send(network: &Network, peer: NodeId, found: Found, outbox: &Arc<Outbox>) -> Result<(), String> {
     let Found { mut client, boot } = found;
     outbox.set_connected(true);
-    let holds = network.held.lock().iter().map(heard_promise).collect();
+    let holds = network.held.lock().iter().map(encode_promise).collect();
     let first = v1::PeerFrame { hello: Some(network.hello(Some(peer))), holds, ..v1::PeerFrame::default() };
     let frames = Frames { first: Some(first), outbox: outbox.clone(), rooms: network.rooms.clone() };
     let answers = client.connect(frames).await;
@@ -321,8 +321,8 @@ async fn send(network: &Network, peer: NodeId, found: Found, outbox: &Arc<Outbox
         };
         let Some(hello) = answer.map_err(|e| e.message().to_string())? else { return Ok(()) };
         network.is_peer(peer, &hello)?;
-        network.heard_formats(peer, hello.formats);
-        network.hear_of_myself(&hello);
+        network.record_formats(peer, hello.formats);
+        network.check_own_start(&hello);
     }
 }
 

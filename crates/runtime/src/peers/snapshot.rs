@@ -45,7 +45,9 @@ pub(crate) fn send_state<S: StateMachine>(
         });
         let (send, chunks) = mpsc::channel(made.len());
         // The channel has capacity for all of them.
-        made.into_iter().for_each(|chunk| drop(send.try_send(Ok(chunk))));
+        for chunk in made {
+            drop(send.try_send(Ok(chunk)));
+        }
         return chunks;
     }
     let (send, chunks) = mpsc::channel(CHUNKS_AHEAD);

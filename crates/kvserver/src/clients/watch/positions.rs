@@ -20,7 +20,7 @@ use crate::clients::feeds::{Feeds, LEADERLESS, OLD_RELEASE, RETRY_MAX, RETRY_MIN
 use crate::refusal::{old_release, status_of};
 
 /// How long to wait for transactions that have locked watched keys. It takes longer only if a coordinator is down.
-const TXN_PATIENCE: Duration = Duration::from_secs(1);
+const TXN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The present versions of shards. Their groups record all later changes.
 #[derive(Default)]
@@ -45,7 +45,7 @@ pub(crate) struct Locator {
     pub(crate) previous: bool,
 }
 
-/// Why a shard has no position.
+/// The reason why a shard has no position.
 enum Failure {
     /// Its group doesn't answer.
     Down(Status),
@@ -102,7 +102,7 @@ impl Locator {
                 let Some(unwatched) = self.read_versions(owner, shards, &mut versions).await? else {
                     continue;
                 };
-                // Nodes that have just started may not have heard each other yet.
+                // Nodes that have just started may not have connected to each other yet.
                 if let Some(old) = self.feeds.begin_recording(unwatched).await
                     && began.elapsed() >= OLD_RELEASE
                 {
@@ -128,13 +128,15 @@ impl Locator {
         let shards = shards.into_iter().map(|shard| (shard, None)).collect();
         let (keys, previous) = (self.keys.clone(), self.previous);
         let query = Query::Changes { shards, keys, previous, keys_only: None };
-        let Answer::Changes(news) = self.ask(owner, query).await? else {
+        let Answer::Changes(by_shard) = self.ask(owner, query).await? else {
             return Err(Failure::Refused(not_ready()));
         };
         let mut unwatched = None;
-        for (shard, news) in news {
-            match news {
-                ShardChanges::Changes { through, .. } => drop(versions.insert(shard, through)),
+        for (shard, shard_changes) in by_shard {
+            match shard_changes {
+                ShardChanges::Changes { through, .. } => {
+                    versions.insert(shard, through);
+                }
                 ShardChanges::Unwatched => unwatched = Some(shard),
                 ShardChanges::Elsewhere(owner) => self.feeds.note_owner(shard, owner),
                 ShardChanges::Gap | ShardChanges::Behind => {}
@@ -148,7 +150,7 @@ impl Locator {
     async fn await_transactions(&self, owner: GroupRef) -> Result<(), Failure> {
         let mut pending = self.prepared(owner).await?;
         let (began, mut pause) = (Instant::now(), RETRY_MIN);
-        while !pending.is_empty() && began.elapsed() < TXN_PATIENCE {
+        while !pending.is_empty() && began.elapsed() < TXN_TIMEOUT {
             sleep(pause).await;
             pause = (pause * 2).min(RETRY_MAX);
             pending = &pending & &self.prepared(owner).await?;

@@ -116,7 +116,8 @@ impl Owner {
             })
             .max();
         assert!(promised.unwrap_or(0) >= self.promised_durably, "P1: a promise went with its segment");
-        (self.appended, self.covered) = (end, end);
+        self.appended = end;
+        self.covered = end;
         self.promised = promised.unwrap_or(0);
         self.commit_ends = self.commit_ends.range(..=end).copied().collect();
     }
@@ -150,7 +151,8 @@ fn a_crash_at_every_operation_loses_nothing_that_was_durable() {
         let (operations, _) = lives(seed, None, Loss::Random);
         for nth in 1..=operations {
             let (_, owner) = lives(seed, Some(nth), Loss::Random);
-            (recycled, torn) = (recycled + owner.recycled, torn + owner.torn);
+            recycled += owner.recycled;
+            torn += owner.torn;
         }
         points += operations;
     }
@@ -181,7 +183,8 @@ fn many_lives_that_each_end_in_a_crash_lose_nothing() {
             owner.live(&fs, 15, &mut rng);
             fs = fs.crash(*[Loss::Random, Loss::Random, Loss::Nothing].get(rng.random_range(0..3)).unwrap());
         }
-        (recycled, torn) = (recycled + owner.recycled, torn + owner.torn);
+        recycled += owner.recycled;
+        torn += owner.torn;
     }
     println!("{recycled} crashes in recycled segments, {torn} torn frames there");
     assert!(recycled >= 50 && torn >= 5, "{recycled}, {torn}");

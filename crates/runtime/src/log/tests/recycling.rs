@@ -261,12 +261,13 @@ fn spares_of_the_life_before_are_taken_over_and_a_bad_one_goes_with_those_after_
     // Either one flipped bit, or a sector that remains from an even older segment.
     for stale in [false, true] {
         let fs = fs.fork(0);
-        fs.edit(&segment(spare), |bytes| match stale {
-            false => bytes[3000] ^= 1,
-            true => {
+        fs.edit(&segment(spare), |bytes| {
+            if stale {
                 let mut sector = Vec::new();
                 put_sector(&mut sector, 99, 4096, SectorKind::First, b"SynF");
                 bytes[4096..4608].copy_from_slice(&sector);
+            } else {
+                bytes[3000] ^= 1
             }
         });
         let mut log = open(&fs).log;

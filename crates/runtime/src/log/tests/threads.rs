@@ -7,7 +7,7 @@ use super::*;
 use crate::fs::sim::Loss;
 
 /// Timeout, much longer than any step of these tests takes.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A log with threads, a receiver for its wake-ups, and its fatal errors.
 fn open_threaded(fs: &SimFs, idle: Duration) -> (Log, Receiver<()>, Arc<Mutex<Vec<String>>>) {
@@ -22,7 +22,7 @@ fn open_threaded(fs: &SimFs, idle: Duration) -> (Log, Receiver<()>, Arc<Mutex<Ve
 
 fn wait_durable(log: &Log, woken: &Receiver<()>, frame: FrameNo) {
     while log.durable() < frame {
-        woken.recv_timeout(PATIENCE).expect("the waker is called after each advance");
+        woken.recv_timeout(TIMEOUT).expect("the waker is called after each advance");
     }
 }
 
