@@ -21,7 +21,7 @@ pub struct Named {
     pub name: &'static str,
     /// Describes the model in one line.
     pub about: &'static str,
-    /// What the model consists of, with its bounds.
+    /// The kind of the model, with its bounds.
     pub kind: Kind,
     /// Number of states. If it differs, the behaviour of the shipped code has changed: find out why before
     /// you change the number.

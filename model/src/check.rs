@@ -10,7 +10,7 @@ use stateright::{Checker, Expectation, HasDiscoveries, Model};
 use crate::search::{Search, World};
 use crate::steps::{Panics, record_panics};
 
-/// How often a search is checked for panics and against its time limit.
+/// Interval between checks of a search for panics and against its time limit.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Options of a search.

@@ -14,7 +14,7 @@ use crate::replicas::{self, Replicas};
 use crate::txn::{self, Commit};
 use crate::watch::{self, Watch};
 
-/// What a model consists of, with its bounds.
+/// The kind of a model, with its bounds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// Replicas of one group.
@@ -33,7 +33,7 @@ pub enum Kind {
     Handoff(handoff::bounds::Bounds),
     /// Two groups and transactions over them.
     Commit(txn::bounds::Bounds),
-    /// Two groups, and consistent cuts of them.
+    /// Two groups, and cluster snapshots of them.
     Cut(cut::bounds::Bounds),
     /// Naive replication.
     Naive(pair::Bounds),

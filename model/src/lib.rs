@@ -1,4 +1,4 @@
-//! Models of the shipped code, whose states a model checker visits one and all.
+//! Models of the shipped code. A model checker visits all their states.
 //!
 //! - [`replicas`] has the replicas of one group, and [`lease`] the same with clocks;
 //! - [`once`] has one group and its clients, and [`claims`] the same with a lock;
@@ -6,7 +6,7 @@
 //! - [`watch`] has a client that follows the changes of a shard;
 //! - [`handoff`] has two groups and the shardmaster, while a shard moves;
 //! - [`txn`] has two groups and transactions over them;
-//! - [`cut`] has two groups, of which a consistent cut is taken;
+//! - [`cut`] has two groups, of which a cluster snapshot is taken;
 //! - [`pair`] has the two small protocols of the crate `replication`, which aren't shipped.
 //!
 //! Each is a [`search::World`], which says what a state is and what can happen in it, and has a file with its

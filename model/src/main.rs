@@ -42,7 +42,7 @@ enum Command {
     Explore {
         /// A name from `list`.
         name: String,
-        /// Where to listen.
+        /// The address to listen on.
         #[arg(long, default_value = "127.0.0.1:3000")]
         address: SocketAddr,
     },
@@ -55,7 +55,7 @@ struct Mutants {
     /// The bugs; all of them if none is named.
     #[arg(value_parser = scripted::mutants::named)]
     names: Vec<Mutant>,
-    /// How to tell.
+    /// The output format.
     #[arg(short, long, default_value = "text")]
     output: Format,
     /// Goes on to the layers after the first that catches a bug.

@@ -1,4 +1,4 @@
-//! What groups must hold and answer: a plain map that executes one request after the other.
+//! The expected contents and answers of groups: a plain map that executes one request after the other.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +22,7 @@ pub fn words(values: &Values) -> String {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reference {
     shards: u16,
-    /// What the keys hold.
+    /// The values of the keys.
     pub values: Values,
     revisions: BTreeMap<ShardId, u64>,
 }

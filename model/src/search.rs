@@ -1,4 +1,4 @@
-//! What a model consists of, and how the model checker walks it.
+//! The interface of a model, and its adapter to the model checker.
 
 use std::fmt;
 use std::hash::Hash;
@@ -12,11 +12,11 @@ use crate::steps::{Checked, Panics};
 
 /// A model: shipped code, and everything that may happen to it within bounds.
 pub trait World: Send + Sync + Sized + 'static {
-    /// What keeps the model finite.
+    /// The bounds that keep the model finite.
     type Bounds: Clone;
     /// A state. `Debug` prints it as lines for people: a trace consists of the lines that change.
     type State: Clone + PartialEq + Hash + fmt::Debug + Send + Sync;
-    /// Something that happens.
+    /// An action of the model.
     type Action: Clone + PartialEq + fmt::Debug + Send + Sync;
 
     /// The model within these bounds.
@@ -25,7 +25,7 @@ pub trait World: Send + Sync + Sized + 'static {
     /// The first state.
     fn start(&self) -> Self::State;
 
-    /// Everything that can happen in a state.
+    /// All actions that are possible in a state.
     fn actions(&self, state: &Self::State, actions: &mut Vec<Self::Action>);
 
     /// The state after an action; `None` if the action changes nothing or leaves the bounds.
@@ -45,8 +45,8 @@ pub trait World: Send + Sync + Sized + 'static {
     /// Describes an action in one line.
     fn describe(&self, action: &Self::Action) -> String;
 
-    /// What must hold in every state, and what must be possible: without the latter, a model in which nothing
-    /// happens would pass.
+    /// The properties that must hold in every state, and those that must be reachable: without the latter, a
+    /// model in which nothing happens would pass.
     fn properties(&self) -> Vec<Property<Search<Self>>>;
 
     /// Number of different steps of the shipped code taken.
@@ -81,7 +81,7 @@ pub struct Search<W: World> {
     /// The model.
     pub world: W,
     properties: Vec<Property<Search<W>>>,
-    /// Whether each property is decided. `None` in the browser, where each state is judged by itself.
+    /// Whether each property is decided. `None` in the browser, where each state is checked by itself.
     decided: Option<Vec<AtomicBool>>,
     /// Set to end the search: from then on nothing happens in any state.
     pub stop: AtomicBool,

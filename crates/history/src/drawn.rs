@@ -1,8 +1,8 @@
 //! Generates random histories that are valid: each operation takes effect at one moment between its call and
 //! its answer.
 //!
-//! The effects of operations are implemented a second time here, on a plain map. The judge is tested against
-//! this implementation, and against histories whose results were changed afterwards.
+//! The effects of operations are implemented a second time here, on a plain map. The checker is tested
+//! against this implementation, and against histories whose results were changed afterwards.
 
 use std::collections::BTreeMap;
 

@@ -9,7 +9,7 @@
 //! sequential specification (`spec`) is a plain map, independent of the store's implementation. It has no
 //! versions, so a condition on the version of an existing value may hold or not.
 //!
-//! For an invalid history, the judge reports the smallest window of operations that has no valid order
+//! For an invalid history, the checker reports the smallest window of operations that has no valid order
 //! (`window`).
 
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! What an operation needs of a value before it, and what is known of the value that it leaves. If no
+//! The preconditions of an operation on a value, and the value that it leaves, as far as it is known. If no
 //! remaining operation can meet a need, the current order is wrong, and the search notices it long before
 //! that operation's turn.
 

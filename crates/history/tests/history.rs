@@ -1,5 +1,5 @@
-//! Tests the judge with valid histories and with modified ones, and compares it with a judge that tries every
-//! order.
+//! Tests the checker with valid histories and with modified ones, and compares it with a checker that tries
+//! every order.
 
 use history::drawn::{self, Kind, Map, Shape};
 use history::prng::Prng;

@@ -1,7 +1,7 @@
 //! The state machine of a shard group: applies the entries of its log, and answers queries.
 //!
 //! `apply` is total and deterministic (P5): any bytes give the same typed result on every replica, and all
-//! limits that it uses are part of the replicated state. A request is judged and executed in the same step
+//! limits that it uses are part of the replicated state. A request is checked and executed in the same step
 //! (P9). A refused request leaves no trace.
 
 use std::ops::ControlFlow;
@@ -24,7 +24,7 @@ use crate::store::Store;
 use crate::txn::{Parked, Step, TxnDuty};
 use crate::{backup, cluster_snapshot, expiry, handoff, scan, snapshot, txn, watch};
 
-/// How often the store checks for requests that have waited too long for a lock, in ms of log time.
+/// Interval between checks for requests that have waited too long for a lock, in ms of log time.
 const EXPIRE_EVERY_MS: u64 = 100;
 /// Maximum size of a state for which nothing is prefetched, in bytes. It is mostly in the processor's cache
 /// anyway.
@@ -41,7 +41,7 @@ impl Store {
         }
     }
 
-    /// The answer to a query that was weighed before. The group may have closed since.
+    /// The answer to a query whose value was too large at first. The group may have closed since.
     pub(crate) fn query_again(&self, query: &Query) -> Answer {
         match query {
             Query::Get { shard, key } => self
@@ -221,7 +221,7 @@ fn expire_waiters(store: &mut Store, step: &mut Step<'_>) {
     }
 }
 
-/// Prefetches the keys of the next requests in a batch, and the histories that will record their changes.
+/// Prefetches the keys of the next requests in a batch, and the changelogs that will record their changes.
 fn prefetch_requests<'a>(store: &Store, requests: impl Iterator<Item = Result<&'a [u8], BatchError>>) {
     let requests = requests.filter_map(|bytes| Request::read(bytes.ok()?).ok());
     let keys = requests.filter_map(|request| Some((request.shard, *request.op.raw_key()?)));
@@ -405,7 +405,7 @@ impl StateMachine for Store {
             | Query::TxnDuties
             | Query::Txns
             | Query::Activity => false,
-            // What a transaction is about to write comes as a later change.
+            // The pending writes of a transaction come as later changes.
             Query::Changes { .. } | Query::State { .. } => false,
             Query::CutCount | Query::InCut(..) => false,
         }

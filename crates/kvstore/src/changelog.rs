@@ -1,8 +1,8 @@
-//! The history of a watched shard: its recent changes, for clients that follow them.
+//! The changelog of a watched shard: its recent changes, for clients that follow them.
 //!
-//! Each change of a key raises the revision of its shard by one, and becomes the next entry of the history. So a
-//! history has no holes, and whoever has seen all changes through some version finds the next ones (P11), on any
-//! replica, after a restart, and after a move. Nothing is sent when a change is applied.
+//! Each change of a key raises the revision of its shard by one, and becomes the next entry of the changelog.
+//! So a changelog has no holes, and a client that has seen all changes through some version finds the next
+//! ones (P11), on any replica, after a restart, and after a move. Nothing is sent when a change is applied.
 
 mod block;
 mod filter;
@@ -35,7 +35,7 @@ pub struct Change {
     pub key: Vec<u8>,
     /// Revision of the shard after the change. For a new value, this is its version.
     pub version: u64,
-    /// What happened to the key.
+    /// The kind of the change.
     pub kind: ChangeKind,
     /// Version and value before the change, if the key existed and previous values are recorded.
     pub previous: Option<(u64, Arc<[u8]>)>,
@@ -52,7 +52,7 @@ impl Change {
     }
 }
 
-/// What happened to a key.
+/// The kind of a change of a key.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
 pub enum ChangeKind {
     /// It has a new value.
@@ -76,7 +76,7 @@ pub(crate) struct Changelog {
     full: Vector<Arc<Block>>,
     /// The newest changes.
     open: Block,
-    /// The led time at which the history ends, in ms.
+    /// The led time at which the changelog ends, in ms.
     until_ms: u64,
     /// Changes after this version are recorded with the previous value of their key. `None` if none are.
     previous_after: Option<u64>,
@@ -86,7 +86,7 @@ pub(crate) struct Changelog {
     scalars_hash: u128,
 }
 
-/// Where the blocks end isn't part of the state: it differs after a restart.
+/// The boundaries of the blocks aren't part of the state: they differ after a restart.
 impl PartialEq for Changelog {
     fn eq(&self, other: &Changelog) -> bool {
         let scalars = |it: &Changelog| (it.floor, it.until_ms, it.previous_after, it.digest());
@@ -103,7 +103,7 @@ pub(crate) struct Recorded<'a> {
     kind: RecordedKind,
     value: &'a [u8],
     previous: Option<(u64, &'a [u8])>,
-    /// The same change, if the history has it in this form.
+    /// The same change, if the changelog has it in this form.
     shared: Option<&'a Change>,
 }
 
@@ -166,7 +166,7 @@ impl<'a> Recorded<'a> {
 }
 
 impl Changelog {
-    /// An empty history that begins after this version.
+    /// An empty changelog that begins after this version.
     pub(crate) fn new(shard: ShardId, floor: u64) -> Changelog {
         let (full, until_ms, previous_after, digest, scalars_hash) = Default::default();
         let open = Block::new(floor);
@@ -200,18 +200,18 @@ impl Changelog {
         self.previous_after
     }
 
-    /// Keeps the history until a led time, and records previous values from now on if that is wanted.
+    /// Keeps the changelog until a led time, and records previous values from now on if that is wanted.
     pub(crate) fn keep(&mut self, until_ms: u64, previous: bool) {
         self.set_scalars(self.until_ms.max(until_ms), self.previous_after.or(previous.then(|| self.end())));
     }
 
-    /// Sets what isn't a change, for a copy or a snapshot.
+    /// Sets all fields except the changes, for a copy or a snapshot.
     pub(crate) fn set_scalars(&mut self, until_ms: u64, previous_after: Option<u64>) {
         (self.until_ms, self.previous_after) = (until_ms, previous_after);
         self.hash_scalars();
     }
 
-    /// Prefetches the fields of the history.
+    /// Prefetches the fields of the changelog.
     pub(crate) fn prefetch(&self) {
         prefetch_index(slice::from_ref(&self.digest), 0);
         prefetch_index(slice::from_ref(&self.previous_after), 0);
@@ -231,7 +231,7 @@ impl Changelog {
         self.open.prefetch_end();
     }
 
-    /// Adds the change with this version. If it isn't the next one, the history begins anew with it.
+    /// Adds the change with this version. If it isn't the next one, the changelog begins anew with it.
     pub(crate) fn push(&mut self, version: u64, key: &[u8], kind: ChangeKind, previous: Option<Previous>) {
         self.record(version, &Recorded::new(key, &kind, previous.as_ref()));
     }
@@ -325,14 +325,14 @@ impl Changelog {
         self.digest.history_bytes
     }
 
-    /// Hash and size of the history.
+    /// Hash and size of the changelog.
     pub(crate) fn digest(&self) -> StateDigest {
         let mut digest = self.digest;
         digest.add(self.scalars_hash, 0);
         digest
     }
 
-    /// The history with its digest recomputed from scratch.
+    /// The changelog with its digest recomputed from scratch.
     pub(crate) fn recomputed(&self) -> Changelog {
         let mut again = Changelog::new(self.shard, self.floor);
         for (version, change) in self.changes() {

@@ -276,7 +276,7 @@ pub enum Reply {
         /// Whether the key exists.
         exists: bool,
     },
-    /// To a command about a cut.
+    /// To a command about a cluster snapshot.
     Cut(ClusterSnapshotReply),
     /// To a command of a restore.
     Restore(Box<RestoreReply>),

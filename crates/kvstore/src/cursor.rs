@@ -1,5 +1,5 @@
-//! Where a watching client stands: the version that it has seen of each shard. Nodes and the client library
-//! exchange it as bytes, and users may keep these bytes.
+//! The position of a watching client: the version that it has seen of each shard. Nodes and the client
+//! library exchange it as bytes, and users may keep these bytes.
 //!
 //! Release 0.2.0 reads only a cluster and a map of versions, and ignores versions of shards that don't exist. So
 //! everything else is stored in that map, under numbers that no shard has.

@@ -35,9 +35,9 @@ pub(crate) enum Table {
     Parked = 10,
     /// The led time of the group, and the shard time of its copies.
     Time = 11,
-    /// The histories of watched shards.
+    /// The changelogs of watched shards.
     Changelog = 12,
-    /// The cuts of the group, and the backup that it was restored from.
+    /// The cluster snapshots of the group, and the backup that it was restored from.
     Cuts = 13,
 }
 
@@ -75,7 +75,7 @@ pub(crate) struct StateDigest {
     pub(crate) hash: u128,
     /// Approximate memory of the records, in bytes.
     pub(crate) bytes: u64,
-    /// The part of it that histories take, in bytes.
+    /// The part of it that changelogs take, in bytes.
     pub(crate) history_bytes: u64,
     /// The part of it that transactions and waiting requests take, in bytes.
     pub(crate) txn_bytes: u64,

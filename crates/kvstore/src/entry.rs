@@ -44,12 +44,12 @@ pub enum GroupCommand {
         /// Whether to record previous values, too.
         previous: bool,
     },
-    /// From a node that takes a cut, or whose client reads one.
+    /// From a node that takes a cluster snapshot, or whose client reads one.
     Cut(ClusterSnapshotCommand),
     /// From a node whose client restores a backup.
     Restore(RestoreCommand),
-    /// From a node that lacks memory or disk space for the histories: drops the changes of each of these shards through
-    /// a version, in whatever copy the group holds.
+    /// From a node that lacks memory or disk space for the changelogs: drops the changes of each of these
+    /// shards through a version, in whatever copy the group holds.
     TrimHistories(Vec<(ShardId, u64)>),
 }
 

@@ -17,7 +17,7 @@ use crate::query::ExpiringKey;
 use crate::shard::Shard;
 use crate::store::Store;
 
-/// How long the leader waits before the next empty batch if expired keys can't be removed yet, in ms.
+/// Delay before the leader's next empty batch if expired keys can't be removed yet, in ms.
 const RETRY_MS: u64 = 100;
 /// Maximum number of keys in a sample, and maximum size of a value in it.
 const SAMPLE_KEYS: usize = 8;

@@ -6,7 +6,7 @@
 //! - `limits`: the replicated limits and the maximum sizes.
 //! - `key`, `btree`: keys, their shards, and the ordered map of a shard.
 //! - `digest`: the incremental state hash.
-//! - `cursor`: where a watching client stands.
+//! - `cursor`: the position of a watching client.
 //! - `history`: the recent changes of a watched shard.
 //! - `txn::language`, `txn::messages`: the transactions that clients send, and the messages of two-phase
 //!   commit.
@@ -15,13 +15,13 @@
 //! - `handoff::messages`: the messages that move a shard between groups.
 //! - `entry`: the log entries that don't come from clients.
 //! - `query`: reads and their answers.
-//! - `resync`: which changes a watcher needs after it has read a shard page by page.
+//! - `resync`: the changes that a watcher needs after it has read a shard page by page.
 //! - `shard`: one shard with its data, sessions and transactions.
-//! - `handoff::slot`: what a group holds of one shard, and the phases of a move.
+//! - `handoff::slot`: a group's state for one shard, and the phases of a move.
 //! - `store`: the state of a group, with a slot for each shard.
 //! - `txn::commit`, `handoff::apply`: apply the commands of transactions and of moves to a store.
 //! - `expiry`: removes expired keys.
-//! - `watch`: turns the histories of shards on and off, and answers reads of changes.
+//! - `watch`: turns the changelogs of shards on and off, and answers reads of changes.
 //! - `cut`: the state of all groups at one moment.
 //! - `backup`: the contents of a backup, and how groups load them.
 //! - `scan`, `snapshot`: answer reads of keys, and convert a store to pages and back.

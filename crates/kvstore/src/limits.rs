@@ -30,22 +30,23 @@ pub const TTL_MS_MAX: u64 = 10 * 365 * 24 * 3_600_000;
 /// Maximum number of expired keys that one batch removes, so that requests needn't wait for long while many
 /// keys expire at once. `apply` uses it, so it is the same in all releases.
 pub(crate) const EXPIRED_MAX: usize = 1024;
-/// Maximum memory of all histories of a group, in bytes. `apply` uses it, so it is the same in all releases.
+/// Maximum memory of all changelogs of a group, in bytes. `apply` uses it, so it is the same in all releases.
 pub const HISTORY_BYTES_MAX: u64 = 64 << 20;
-/// How long a shard stays watched after the last command to watch it, in ms of led time. `apply` uses it, so it is
-/// the same in all releases.
+/// Time for which a shard stays watched after the last command to watch it, in ms of led time. `apply` uses
+/// it, so it is the same in all releases.
 pub const HISTORY_KEEP_MS: u64 = 600_000;
-/// Maximum time for which a group stays closed for a cut, in ms of led time. `apply` uses it, so it is the same in
-/// all releases.
-pub const CUT_HOLD_MS_MAX: u64 = 2_400;
-/// How long a group keeps a new cut until the first command to keep it, in ms of led time. It is short, because the
-/// client may never learn of the cut. `apply` uses it, so it is the same in all releases.
-pub const CUT_FIRST_KEEP_MS: u64 = 5_000;
-/// How long a group keeps a cut after the last command to keep it, in ms of led time. `apply` uses it, so it is the
-/// same in all releases.
-pub const CUT_KEEP_MS: u64 = 60_000;
-/// Maximum number of cuts that a group keeps. Each may come to take as much memory as the state. `apply` uses it, so
+/// Maximum time for which a group stays closed for a cluster snapshot, in ms of led time. `apply` uses it, so
 /// it is the same in all releases.
+pub const CUT_HOLD_MS_MAX: u64 = 2_400;
+/// Time for which a group keeps a new cluster snapshot until the first command to keep it, in ms of led time.
+/// It is short, because the client may never learn of the cluster snapshot. `apply` uses it, so it is the
+/// same in all releases.
+pub const CUT_FIRST_KEEP_MS: u64 = 5_000;
+/// Time for which a group keeps a cluster snapshot after the last command to keep it, in ms of led time.
+/// `apply` uses it, so it is the same in all releases.
+pub const CUT_KEEP_MS: u64 = 60_000;
+/// Maximum number of cluster snapshots that a group keeps. Each may come to take as much memory as the state.
+/// `apply` uses it, so it is the same in all releases.
 pub const CUTS_MAX: usize = 2;
 /// Memory for one recorded outcome, in bytes.
 pub(crate) const OUTCOME_BYTES: usize = 56;
@@ -53,10 +54,12 @@ pub(crate) const OUTCOME_BYTES: usize = 56;
 /// Limits that are part of the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
 pub struct Limits {
-    /// How long a shard remembers a request after its stamp, in ms of log time. Older requests are refused.
+    /// Time for which a shard remembers a request after its stamp, in ms of log time. Older requests are
+    /// refused.
     pub session_ttl_ms: u64,
-    /// How far a request's stamp may be ahead of the log time, in ms. Well below the TTL, because a client
-    /// with a wrong clock can advance the log time by this much and so age the sessions of other clients.
+    /// Maximum time by which a request's stamp may be ahead of the log time, in ms. Well below the TTL,
+    /// because a client with a wrong clock can advance the log time by this much and so age the sessions of
+    /// other clients.
     pub ahead_max_ms: u64,
     /// Maximum number of clients that a shard remembers. Above it, new clients are refused as busy.
     pub sessions_per_shard: u64,
@@ -88,7 +91,8 @@ pub struct Limits {
     pub parked_per_shard: u64,
     /// Maximum total size of these waiting requests, in bytes. One request may always wait.
     pub parked_bytes_per_shard: u64,
-    /// How long a request waits for locked keys, in ms of log time, before it is refused as busy.
+    /// Maximum time for which a request waits for locked keys before it is refused as busy, in ms of log
+    /// time.
     pub parked_ms: u64,
 }
 

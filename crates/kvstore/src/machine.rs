@@ -48,7 +48,7 @@ pub enum Query {
     /// A query for a store on this node, from its leader: the number of bytes in the votes that an attempt
     /// has received.
     ReadSoFar(Attempt),
-    /// A query for a store on this node: which changes its histories contain.
+    /// A query for a store on this node: which changes its changelogs contain.
     Histories,
 }
 

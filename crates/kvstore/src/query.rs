@@ -50,7 +50,7 @@ pub enum Query {
         shard: ShardId,
         /// Epoch of the move.
         epoch: Epoch,
-        /// How far the destination has staged the copy.
+        /// The position up to which the destination has staged the copy.
         at: Position,
     },
     /// The chunks that this group must pull from other groups.
@@ -97,11 +97,11 @@ pub enum Query {
         /// The last key seen. The page begins after it.
         after: Option<Vec<u8>>,
     },
-    /// How often the group was closed for a cut.
+    /// Number of times that the group was closed for a cluster snapshot.
     CutCount,
-    /// Reads the group's part of a cut.
+    /// Reads the group's part of a cluster snapshot.
     InCut(ClusterSnapshotId, Box<ClusterSnapshotQuery>),
-    /// A sample of what clients have going on in this group, for display.
+    /// A sample of the group's expiring keys and its cluster snapshots, for display.
     Activity,
 }
 
@@ -221,7 +221,7 @@ pub enum Answer {
     Activity {
         /// A few keys that expire, beginning with the next one.
         expiring: Vec<ExpiringKey>,
-        /// The cuts that the group keeps.
+        /// The cluster snapshots that the group keeps.
         cuts: Vec<ClusterSnapshotId>,
     },
 }
@@ -239,7 +239,7 @@ pub struct ExpiringKey {
     pub value: Vec<u8>,
 }
 
-/// What happened in a watched shard.
+/// The result of reading the changes of a watched shard.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum ShardChanges {
     /// All changes of the requested keys after the requested version.
@@ -294,7 +294,7 @@ pub struct Duty {
     pub epoch: Epoch,
     /// The source group.
     pub from: GroupRef,
-    /// How far the copy is staged.
+    /// The position up to which the copy is staged.
     pub at: Position,
     /// Whether to send `Start` first, because nothing is staged yet.
     pub start: bool,

@@ -1,4 +1,4 @@
-//! Which changes a watcher needs after it has read a shard page by page (P11).
+//! Selects the changes that a watcher needs after it has read a shard page by page (P11).
 //!
 //! Each page belongs to another revision of the shard. The watcher needs the changes from the oldest page on, except
 //! for those that the page of their key already contained.

@@ -118,7 +118,7 @@ impl Head {
     }
 }
 
-/// The limits and the times under which a request is judged.
+/// The limits and the times under which a request is checked.
 #[derive(Clone, Copy)]
 pub(crate) struct Context<'a> {
     pub(crate) limits: &'a Limits,
@@ -326,7 +326,7 @@ impl From<SessionRow> for Row {
 }
 
 impl Sessions {
-    /// Judges a request and, if it may take effect, executes and records it. Also returns whether it was
+    /// Checks a request and, if it may take effect, executes and records it. Also returns whether it was
     /// executed.
     pub(crate) fn once(
         &mut self,
@@ -378,7 +378,7 @@ impl Sessions {
         self.rows.get(&head.client).is_some_and(|row| row.known(head).is_some())
     }
 
-    /// Records the reply to a request that was judged in an earlier step, even if a limit has been reached
+    /// Records the reply to a request that was checked in an earlier step, even if a limit has been reached
     /// since.
     pub(crate) fn record(
         &mut self,

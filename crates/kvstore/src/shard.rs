@@ -163,8 +163,8 @@ impl Shard {
         history.keep(until_ms, previous);
     }
 
-    /// Completes the history of a copy that begins to serve. It goes on if the source has one, which begins after
-    /// the version `floor`.
+    /// Completes the changelog of a copy that begins to serve. It goes on if the source has one, which begins
+    /// after the version `floor`.
     pub(crate) fn finish_history(&mut self, source: Option<(u64, Option<u64>)>, until_ms: u64) {
         let revision = self.data.revision;
         let staged = self.data.history.take();
@@ -179,14 +179,14 @@ impl Shard {
         self.data.history = Some(history);
     }
 
-    /// Like [`Changelog::forget`], if there is a history.
+    /// Like [`Changelog::forget`], if there is a changelog.
     pub(crate) fn forget_changes(&mut self, through: u64, free_bytes: u64) {
         if let Some(history) = &mut self.data.history {
             history.forget(through, free_bytes);
         }
     }
 
-    /// Ends the history. Returns it, because freeing it may take long.
+    /// Ends the changelog. Returns it, because freeing it may take long.
     pub(crate) fn take_history(&mut self) -> Option<Box<Changelog>> {
         self.data.history.take()
     }
@@ -287,7 +287,7 @@ impl Shard {
         self.digest
     }
 
-    /// The digest with that of the history.
+    /// The digest with that of the changelog.
     pub(crate) fn digest_with_history(&self) -> StateDigest {
         let mut digest = self.digest;
         if let Some(history) = &self.data.history {
@@ -381,14 +381,14 @@ impl Data {
         Reply::Written { length: bytes.len() as u64, version }
     }
 
-    /// The present value of a key, if the history records previous values.
+    /// The present value of a key, if the changelog records previous values.
     fn previous(&self, key: &[u8]) -> Option<Previous> {
         self.history.as_ref()?.previous_after()?;
         let value = self.pairs.get(key)?;
         Some((value.version(), value.as_bytes().into()))
     }
 
-    /// Adds the change that made the present revision to the history, if there is one.
+    /// Adds the change that made the present revision to the changelog, if there is one.
     fn record(&mut self, key: &[u8], previous: Option<Previous>, kind: impl FnOnce(&Pairs) -> ChangeKind) {
         if let Some(history) = &mut self.history {
             history.push(self.revision, key, kind(&self.pairs), previous);

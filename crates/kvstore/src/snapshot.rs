@@ -1,11 +1,12 @@
 //! Converts the state to pages of about 4 KiB and back, for checkpoints and for replicas that lag behind.
 //!
 //! The pages are in ascending order of their keys. The first one is a header (format version, scalars, state
-//! hash). If the group has ever had keys that expire, its times follow, and likewise its cuts. Then come, for each shard that the
-//! group ever held, its slot and, if there is a copy, the copy's scalars, its pairs in key order, its session
-//! rows in client order, its dirty index in the order of changes, its transactions in the order of their numbers,
-//! and its history if it is watched. Restoring recomputes all hashes, and refuses pages whose state hash differs from the header's. So
-//! lost, duplicate and damaged pages are detected (P5).
+//! hash). If the group has ever had keys that expire, its times follow, and likewise its cluster snapshots.
+//! Then come, for each shard that the group ever held, its slot and, if there is a copy, the copy's scalars,
+//! its pairs in key order, its session rows in client order, its dirty index in the order of changes, its
+//! transactions in the order of their numbers, and its changelog if it is watched. Restoring recomputes all
+//! hashes, and refuses pages whose state hash differs from the header's. So lost, duplicate and damaged pages
+//! are detected (P5).
 
 use std::collections::BTreeMap;
 use std::iter::{self, Peekable};
@@ -36,9 +37,9 @@ use crate::txn::{Lock, Parked, Record, Txns};
 const FIRST_VERSION: u16 = 3;
 /// Version of the page format with times.
 const TIMES_VERSION: u16 = 4;
-/// Version of the page format with the histories of watched shards.
+/// Version of the page format with the changelogs of watched shards.
 const HISTORIES_VERSION: u16 = 5;
-/// Version of the page format with cuts and restores.
+/// Version of the page format with cluster snapshots and restores.
 const SNAPSHOT_VERSION: u16 = 6;
 /// Maximum size of the records in a page, in bytes. A page may always hold one record.
 const PAGE_BYTES: usize = 4 << 10;
@@ -77,7 +78,7 @@ enum PageKey {
     Changelog(ShardId, u32),
 }
 
-/// The first page of a history. Its changes follow.
+/// The first page of a changelog. Its changes follow.
 #[derive(Encode, Decode)]
 struct HistoryScalars {
     floor: u64,
@@ -170,7 +171,7 @@ pub(crate) fn into_pages(store: Store, put: &mut dyn FnMut(Page) -> ControlFlow<
     }
 }
 
-/// The header, and the times and cuts if there are any.
+/// The header, and the times and cluster snapshots if there are any.
 fn first_pages(store: &Store) -> impl Iterator<Item = Page> + use<> {
     let offset = |(id, slot): (ShardId, &ShardSlot)| Some((id, slot.copy.as_ref()?.shard.offset_ms()));
     let offsets_ms = store.slots().filter_map(offset).filter(|(_, offset_ms)| *offset_ms != 0).collect();
@@ -474,7 +475,7 @@ impl Building {
         Ok(())
     }
 
-    /// Adds a change to the history. Returns whether it is the next one.
+    /// Adds a change to the changelog. Returns whether it is the next one.
     fn take_past_change(&mut self, change: Change) -> bool {
         let Some(history) = &mut self.data.history else { return false };
         let Change { key, version, kind, previous } = change;

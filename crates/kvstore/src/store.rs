@@ -50,7 +50,7 @@ pub struct ShardStatus {
 pub struct Store {
     pub(crate) limits: Arc<Limits>,
     pub(crate) log_time: LogTime,
-    /// How long the group has had a leader. Keys expire by it.
+    /// Total time for which the group has had a leader. Keys expire by it.
     pub(crate) led_time: LedTime,
     /// The next key that expires in each served shard: the led time in ms, and the shard. Derived from the
     /// slots.
@@ -60,7 +60,7 @@ pub struct Store {
     pub(crate) unreadable: u64,
     /// Whether the group has left the cluster and accepts no shards any more.
     pub(crate) retired: bool,
-    /// The cuts that the group keeps.
+    /// The cluster snapshots that the group keeps.
     pub(crate) cuts: Cuts<Store>,
     /// The backup from which the group was restored, or is being restored.
     pub(crate) origin: Option<Origin>,
@@ -165,12 +165,12 @@ impl Store {
         self.watched.iter().copied()
     }
 
-    /// The history of a shard, if the shard is served and watched.
+    /// The changelog of a shard, if the shard is served and watched.
     pub(crate) fn history(&self, shard: ShardId) -> Option<&Changelog> {
         self.shard(shard).ok()?.data().history.as_deref()
     }
 
-    /// Memory of all histories, in bytes.
+    /// Memory of all changelogs, in bytes.
     pub(crate) fn history_bytes(&self) -> u64 {
         self.digest.history_bytes
     }
@@ -180,8 +180,9 @@ impl Store {
         self.digest.txn_bytes
     }
 
-    /// Drops the oldest changes of a watched shard, to free this many bytes. `apply` does it when the histories have too
-    /// much memory. Only models and scripts may call it from outside, since it changes the replicated state.
+    /// Drops the oldest changes of a watched shard, to free this many bytes. `apply` does it when the
+    /// changelogs have too much memory. Only models and scripts may call it from outside, since it changes
+    /// the replicated state.
     pub fn forget_changes(&mut self, shard: ShardId, free_bytes: u64) {
         self.change(shard, |slot| slot.forget_changes(0, free_bytes));
     }
@@ -250,7 +251,8 @@ impl Store {
         self.busy.is_empty()
     }
 
-    /// Whether the group is closed for a cut. Nothing that happened after the cut may then leave the group (P14).
+    /// Whether the group is closed for a cluster snapshot. Nothing that happened after the cluster snapshot
+    /// may then leave the group (P14).
     pub fn is_closed(&self) -> bool {
         self.cuts.closed().is_some()
     }
@@ -260,13 +262,13 @@ impl Store {
         self.is_closed() && !mutants::is_on(Mutant::DutiesWhileClosed)
     }
 
-    /// The state at a cut, if this replica has it.
+    /// The state at a cluster snapshot, if this replica has it.
     pub fn cut_state(&self, id: ClusterSnapshotId) -> Option<&Store> {
         self.cuts.state(id)
     }
 
-    /// The newest state that reads may see without waiting: that of the cut while the group is closed. `None` if this
-    /// replica doesn't have it.
+    /// The newest state that reads may see without waiting: that of the cluster snapshot while the group is
+    /// closed. `None` if this replica doesn't have it.
     pub fn visible(&self) -> Option<&Store> {
         self.cuts.closed().map_or(Some(self), |id| self.cut_state(id))
     }
@@ -458,7 +460,8 @@ impl Store {
         led_time.wrapping_add(cuts).wrapping_add(self.first_scalars_hash())
     }
 
-    /// The cuts and the origin, encoded. `None` if there never were any, as in releases that don't know them.
+    /// The cluster snapshots and the origin, encoded. `None` if there never were any, as in releases that
+    /// don't know them.
     pub(crate) fn cuts_record(&self) -> Option<Vec<u8>> {
         let is_used = self.origin.is_some() || *self.cuts.table() != ClusterSnapshotTable::default();
         is_used.then(|| codec::encode(&(self.cuts.table(), self.origin)))

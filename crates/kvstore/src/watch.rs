@@ -1,8 +1,8 @@
-//! Watched shards: turns their histories on and off, keeps all of them within the memory of the group, and answers
-//! reads of changes.
+//! Watched shards: turns their changelogs on and off, keeps all of them within the memory of the group, and
+//! answers reads of changes.
 //!
-//! A node whose clients watch a shard logs a command before it answers them, and repeats it while they watch. So a
-//! shard that nobody watches has no history, and costs nothing.
+//! A node whose clients watch a shard logs a command before it answers them, and repeats it while they watch.
+//! So a shard that nobody watches has no changelog, and costs nothing.
 
 use std::ops::Range;
 
@@ -16,9 +16,9 @@ use crate::query::{Answer, CHANGES_BYTES_MAX, Change, ChangeKind, KeyFilter, Sha
 use crate::shard::Shard;
 use crate::store::Store;
 
-/// How often the store checks for histories that have ended, in ms of led time.
+/// Interval between checks for changelogs that have ended, in ms of led time.
 const CHECK_EVERY_MS: u64 = 1_000;
-/// How much memory is freed at once when the histories have too much, in bytes.
+/// Amount of memory that is freed at once when the changelogs exceed their limit, in bytes.
 const FREED_BYTES: u64 = 64 << 10;
 
 /// Records the changes of these shards from now on, as far as they are served here.
@@ -29,7 +29,8 @@ pub(crate) fn begin(store: &mut Store, shards: &[ShardId], previous: bool) {
     }
 }
 
-/// Ends the histories of shards that nobody has watched for a while. `before_ms` is the led time before this batch.
+/// Ends the changelogs of shards that nobody has watched for a while. `before_ms` is the led time before this
+/// batch.
 pub(crate) fn end_histories(store: &mut Store, before_ms: u64) {
     let now_ms = store.led_time.ms;
     if before_ms / CHECK_EVERY_MS == now_ms / CHECK_EVERY_MS {
@@ -43,7 +44,7 @@ pub(crate) fn end_histories(store: &mut Store, before_ms: u64) {
     }
 }
 
-/// Drops the oldest changes of the longest histories, until all of them fit into the memory for histories.
+/// Drops the oldest changes of the longest changelogs, until all of them fit into the memory for changelogs.
 pub(crate) fn free_memory(store: &mut Store) {
     while store.history_bytes() > HISTORY_BYTES_MAX {
         let bytes = store.slots().map(|(id, slot)| (slot.history().map_or(0, Changelog::history_bytes), id));
@@ -111,7 +112,7 @@ pub(crate) fn changes(
     Answer::Changes(all)
 }
 
-/// Reads the changes after a version, if the history has them all.
+/// Reads the changes after a version, if the changelog has them all.
 fn news_of(
     shard: &Shard,
     after: Option<u64>,

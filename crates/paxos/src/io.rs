@@ -121,7 +121,7 @@ impl<C> Write<C> {
     }
 }
 
-/// How far a group is on its way to the desired members.
+/// The progress of a group towards its desired members.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum MembersProgress {
     /// The group has the desired members.
@@ -180,7 +180,7 @@ pub enum Reply<C> {
     Members {
         /// The present membership.
         membership: Arc<Membership>,
-        /// What is left to do.
+        /// The progress towards the desired members.
         progress: MembersProgress,
     },
 }

@@ -33,8 +33,8 @@ pub struct Limits {
     pub pre_vote: bool,
     /// Whether leaders hold leases.
     pub leases: bool,
-    /// How long a follower rejects other candidates after a message from its leader, and how long the lease
-    /// it grants lasts, in µs.
+    /// Duration of the lease that a follower grants, in µs. A follower rejects other candidates for this time
+    /// after a message from its leader.
     pub lease_us: u64,
     /// Maximum clock drift between two nodes, in parts per million. Leases rely on it.
     pub drift_ppm: u64,
@@ -46,9 +46,9 @@ pub struct Limits {
     pub election_min_us: u64,
     /// Maximum time without a leader after which a follower holds a pre-vote, in µs.
     pub election_max_us: u64,
-    /// How long a replica waits for an answer before it resends a message, in µs.
+    /// Time without an answer after which a replica resends a message, in µs.
     pub resend_us: u64,
-    /// How long a follower waits for Accepts in transit before it requests missing slots, in µs.
+    /// Time for which a follower waits for Accepts in transit before it requests missing slots, in µs.
     pub catch_up_us: u64,
     /// A leader whose own vote isn't durable after this time transfers leadership, in µs.
     pub disk_stall_us: u64,
@@ -122,7 +122,7 @@ impl Limits {
         }
     }
 
-    /// How long a lease holds after the leader sent the acknowledged heartbeat, in µs of the leader's clock:
+    /// Duration of a lease after the leader sent the acknowledged heartbeat, in µs of the leader's clock:
     /// `lease * (1 - rho) / (1 + rho)`. The leader's lease thus expires before the follower's grant does,
     /// even if the leader's clock is slow by `rho` and the follower's is fast by `rho`.
     pub fn lease_held_us(&self) -> u64 {

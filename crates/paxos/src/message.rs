@@ -107,7 +107,7 @@ impl<C: Command> Entry<C> {
     }
 }
 
-/// What an acceptor reports about a slot in its promise.
+/// An acceptor's report about a slot in its promise.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
 pub enum Known<C> {
     /// The acceptor's latest vote: the ballot and the entry.

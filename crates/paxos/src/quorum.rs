@@ -138,7 +138,7 @@ impl Voters {
         &self.0
     }
 
-    /// How many of the voters in `able` can fail before they are no quorum any more. Negative if they are none
+    /// Number of voters in `able` that can fail before they are no quorum any more. Negative if they are none
     /// now.
     fn spare(&self, able: &NodeSet) -> isize {
         self.iter().filter(|node| able.contains(*node)).count() as isize - self.quorum_size() as isize
@@ -261,8 +261,8 @@ impl Membership {
         (*after == self.since && is_one_voter && members.are_valid()).then(next)
     }
 
-    /// What `leader` has to do next, so that the group gets the desired members. `able` are the members that
-    /// answer and have nearly everything applied, including the leader.
+    /// The next step of `leader` towards the desired members. `able` are the members that answer and have
+    /// nearly everything applied, including the leader.
     ///
     /// New members are standbys first, so that they don't count before they have the state. Then the voters
     /// change one by one. Of the possible changes, the best one leaves most able voters beyond a quorum. So a

@@ -1,5 +1,5 @@
-//! What remains of a group's log if a majority of its replicas is lost for good: the entries that a new leader
-//! would adopt if the remaining replicas were all there are.
+//! Recovers the rest of a group's log if a majority of its replicas is lost for good: the entries that a new
+//! leader would adopt if the remaining replicas were all there are.
 //!
 //! Entries that only the lost replicas had are missing, and entries that were never acknowledged may be
 //! adopted. So the result may be copied to a new cluster, but the group itself must never continue from it.

@@ -97,7 +97,7 @@ impl fmt::Display for Detail {
     }
 }
 
-/// What an event is about. It is known before the event is described, so that events without a reader cost
+/// The subject of an event. It is known before the event is described, so that events without a reader cost
 /// nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Topic {

@@ -31,7 +31,7 @@ pub use members::Dismissal;
 use members::Left;
 use reads::Reading;
 
-/// How random timer delays are chosen.
+/// The source of random timer delays.
 #[derive(Clone, Debug)]
 pub enum Jitter {
     /// Nodes with lower numbers get shorter delays, so that scripts always have the same output.

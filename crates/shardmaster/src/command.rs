@@ -130,7 +130,7 @@ impl Command {
     }
 }
 
-/// What automatic rebalancing evens out.
+/// The quantity that automatic rebalancing evens out.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub enum Measure {
     /// No automatic rebalancing: only Join, Leave, Move and Swap change the assignment.
@@ -145,7 +145,7 @@ pub enum Measure {
 /// The policy for automatic rebalancing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct Policy {
-    /// What is evened out.
+    /// The quantity that is evened out.
     pub measure: Measure,
     /// Maximum load of the busiest group above the mean, in percent; 1 to 1000.
     pub tolerance_percent: u32,

@@ -53,14 +53,14 @@ impl GroupMembers {
         self.wants(node) || self.present.contains(node)
     }
 
-    /// The data directory of a member.
+    /// The incarnation of a member's data directory.
     pub(crate) fn directory(&self, node: NodeId) -> Option<Incarnation> {
         let desired = self.desired.iter().find(|member| member.node == node).map(|member| member.incarnation);
         desired.or_else(|| self.present.members.directories.get(&node).copied())
     }
 }
 
-/// What the shardmaster knows about the places of replicas.
+/// The placement of replicas, as far as the shardmaster knows it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
 pub struct Layout {
     /// The members of all groups, by ascending id.

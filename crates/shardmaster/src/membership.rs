@@ -44,7 +44,7 @@ impl Master {
         self.former.values().filter(|former| former.is_replaced).map(|former| former.member.node)
     }
 
-    /// What the placement of replicas needs to know.
+    /// The input for the placement of replicas.
     pub fn layout(&self) -> Layout {
         let groups = self.members();
         // An operator has named the nodes of each group that isn't one of the cluster's first.

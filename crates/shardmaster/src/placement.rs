@@ -34,7 +34,7 @@ pub struct Cluster {
 pub struct Node {
     /// Whether it answers and can vote.
     pub is_up: bool,
-    /// For how long neither the planner nor the leader of any group has heard it; `None` if one hears it now.
+    /// Time since the planner or the leader of any group last reached it; `None` if one reaches it now.
     pub silent_for: Option<Duration>,
     /// Whether it is drained for maintenance. Then it gets no replicas and keeps those that it has.
     pub is_drained: bool,
@@ -66,9 +66,9 @@ pub struct Group {
 /// When the cluster changes members by itself. `None` means never.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Policy {
-    /// How long a node must be silent until others get its replicas.
+    /// Time for which a node must be silent until others get its replicas.
     pub replace_after: Option<Duration>,
-    /// How long the same nodes must be up until groups grow and replicas are spread.
+    /// Time for which the same nodes must be up until groups grow and replicas are spread.
     pub spread_after: Option<Duration>,
 }
 
@@ -112,7 +112,7 @@ pub enum Obstacle {
     Down(NodeId),
 }
 
-/// Work that waits, and the reason.
+/// A pending change, with the reason why it waits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Waiting {
     /// The replacement of a silent node.
@@ -121,12 +121,12 @@ pub enum Waiting {
     Spreading(Obstacle),
 }
 
-/// What to do next.
+/// The result of planning.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
     /// The change to make now.
     pub change: Option<Change>,
-    /// What has to wait.
+    /// The pending changes.
     pub waiting: Vec<Waiting>,
 }
 

@@ -36,7 +36,7 @@ pub enum Refusal {
     /// The node has never registered.
     #[error("node {} hasn't registered: start it, or check its id", .0.0)]
     UnknownNode(NodeId),
-    /// Join: the group already already exists with different members.
+    /// Join: the group already exists with different members.
     #[error("group {} already exists with different members", .0.0)]
     GroupExists(GroupId),
     /// Join: the group is leaving, and has the order to accept no more shards.

@@ -51,7 +51,7 @@ fn everything_arrives(net: &mut Net<Machine>) {
     }
 }
 
-/// What a message means. Questions to the view service and its answers aren't told.
+/// Describes a message in words. Questions to the view service and its answers are left out.
 fn in_words(Envelope { from, to, message }: &Envelope<Message>) -> Option<String> {
     Some(match message {
         Message::Request(_) => format!("{from} sends its request to {to}."),

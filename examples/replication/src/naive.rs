@@ -19,7 +19,7 @@ pub enum Answer {
     AfterCopying,
 }
 
-/// What clients and the two servers say.
+/// A message between clients and the two servers.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Message {
     /// From a client to the primary.

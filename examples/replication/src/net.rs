@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 
-/// What a node or client is called, such as `n1` or `c1`.
+/// The name of a node or client, such as `n1` or `c1`.
 pub type Name = &'static str;
 
 /// Messages, each with its receiver.
@@ -14,7 +14,7 @@ pub type Outbox<M> = Vec<(Name, M)>;
 /// A server is a value with one function: a message comes in, messages go out. It has no threads, clocks or
 /// sockets.
 pub trait Node {
-    /// What these nodes say to each other and to clients.
+    /// A message between these nodes, or between a node and a client.
     type Message: Clone + Debug;
 
     /// Takes a message, and returns what the node sends because of it.
@@ -24,11 +24,11 @@ pub trait Node {
 /// A message that was sent.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Envelope<M> {
-    /// Who sent it.
+    /// The sender.
     pub from: Name,
-    /// Who is to receive it.
+    /// The receiver.
     pub to: Name,
-    /// What it says.
+    /// The content.
     pub message: M,
 }
 
@@ -52,7 +52,8 @@ impl<N: Node> Net<N> {
         self.queue.push(Envelope { from, to, message });
     }
 
-    /// Something happens at a node, and what it sends is queued. A node that is down does nothing.
+    /// Runs an event at a node, and queues the messages that the node sends. A node that is down does
+    /// nothing.
     pub fn step(&mut self, name: Name, event: impl FnOnce(&mut N) -> Outbox<N::Message>) {
         let sent = self.nodes.get_mut(name).map(event).unwrap_or_default();
         for (to, message) in sent {

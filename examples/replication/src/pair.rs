@@ -15,10 +15,10 @@ use crate::net::{Name, Net, Node, Outbox};
 use crate::store::{Reply, Request, Store};
 use crate::view::{View, ViewService};
 
-/// What the view service is called.
+/// The name of the view service.
 pub const VIEWS: Name = "views";
 
-/// What clients, servers and the view service say.
+/// A message between clients, servers and the view service.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Message {
     /// From a client to the primary.
@@ -64,7 +64,7 @@ pub enum Message {
 /// A server: primary, backup, or neither.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Server {
-    /// What it is called.
+    /// Its name.
     pub name: Name,
     /// The newest view it knows.
     pub view: View,
@@ -214,7 +214,8 @@ impl Net<Machine> {
         });
     }
 
-    /// The view service hasn't heard from a server for too long. It may be dead, or its pings were lost.
+    /// The view service has received no ping from a server for too long. It may be dead, or its pings were
+    /// lost.
     pub fn silence(&mut self, server: Name) {
         self.step(VIEWS, |machine| {
             if let Machine::Views(views) = machine {

@@ -6,7 +6,7 @@ use std::fmt;
 
 use crate::net::Name;
 
-/// What a client may ask for.
+/// An operation of a client.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Op {
     /// Read a key.
@@ -18,11 +18,11 @@ pub enum Op {
 /// An operation with its identity. A client that gets no reply sends the same request again.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Request {
-    /// Who asks.
+    /// The client.
     pub client: Name,
     /// The client numbers its requests 1, 2, 3. It sends the next one only after the reply to this one.
     pub sequence: u64,
-    /// What it asks for.
+    /// The operation.
     pub op: Op,
 }
 

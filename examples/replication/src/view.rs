@@ -9,14 +9,14 @@ use std::fmt;
 
 use crate::net::Name;
 
-/// Who is primary, and who is backup. For each number there is one view only.
+/// An assignment of the roles of primary and backup. For each number there is one view only.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct View {
     /// Views are numbered 1, 2, 3. The number 0 means that a server knows no view yet.
     pub number: u64,
-    /// Who answers clients.
+    /// The server that answers clients.
     pub primary: Name,
-    /// Who has the same data; none if no other server is alive.
+    /// The server that has the same data; none if no other server is alive.
     pub backup: Option<Name>,
 }
 
@@ -46,7 +46,7 @@ impl ViewService {
         self.view
     }
 
-    /// A server hasn't said anything for too long.
+    /// A server has sent no ping for too long.
     pub fn on_silence(&mut self, server: Name) {
         self.alive.remove(server);
         self.advance();

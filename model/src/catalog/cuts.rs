@@ -1,4 +1,4 @@
-//! The models of consistent cuts.
+//! The models of cluster snapshots.
 
 use crate::catalog::Named;
 use crate::cut::bounds::Bounds;
@@ -40,7 +40,7 @@ pub(super) fn all() -> Vec<Named> {
     ]
 }
 
-/// One cut, and a write and a read at each group.
+/// One cluster snapshot, and a write and a read at each group.
 pub fn cut() -> Bounds {
     let ops = &[Append(0), Append(1), Get(0), Get(1)];
     Bounds { ops, cuts: 1, timeouts: true, late: 0, joins: false, moves: None }

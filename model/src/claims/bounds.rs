@@ -1,4 +1,4 @@
-//! What keeps the model finite.
+//! The bounds of the model of locks.
 
 use kvstore::command::ShardId;
 use kvstore::limits::Limits;
@@ -14,7 +14,7 @@ pub const LOCK: &str = "lock";
 pub const REPORT: &str = "report";
 /// Number of clients.
 pub const HOLDERS: usize = 2;
-/// How long a claim lives without a renewal, in ms.
+/// Lifetime of a claim without a renewal, in ms.
 pub const TTL: u64 = 3;
 /// The age of the last renewal at which a holder stops, in ms. The rest covers a clock that jumps by 1 ms.
 pub const LOST: u64 = 2;
@@ -28,7 +28,7 @@ pub struct Bounds {
     pub last_time: u64,
     /// Whether a client that was paused goes on with a claim that is over.
     pub pauses: bool,
-    /// How far the clock of a leader may jump, once, in ms.
+    /// Maximum size of the only jump of a leader's clock, in ms.
     pub jump: u64,
     /// A seeded bug.
     pub bug: Option<Bug>,

@@ -28,7 +28,7 @@ use crate::steps::{Checked, Panics, Steps};
 pub mod bounds;
 pub mod properties;
 
-/// What a client asks for. The numbers are tokens.
+/// A request of a client. The numbers are tokens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Call {
     /// To have the lock.
@@ -41,7 +41,7 @@ pub enum Call {
     Write(u64),
 }
 
-/// Something that happens.
+/// An action of the model.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     /// A client sends a request for the first time, and waits for no earlier one.
@@ -91,7 +91,7 @@ impl Client {
     }
 }
 
-/// The state of the group, with what is read off it.
+/// The state of the group, with values derived from it.
 #[derive(Debug)]
 pub struct Group {
     store: Store,
@@ -199,7 +199,7 @@ impl Claims {
         Ok(done.0.clone())
     }
 
-    /// What a client does with an answer.
+    /// Updates a client after an answer.
     fn hear(&self, client: &mut Client, call: Call, sent: u64, now: u64, reply: &Reply) {
         let since = if self.bounds.bug == Some(Bug::CountsFromAnswer) { now } else { sent };
         client.waits = false;

@@ -1,4 +1,4 @@
-//! What keeps the models of cuts finite, and what clients do.
+//! The bounds of the models of cluster snapshots, and the operations of clients.
 
 use kvstore::command::{Request, ShardId};
 use kvstore::limits::Limits;
@@ -8,10 +8,11 @@ use crate::txn::bounds::{SHARDS, append_to, single, transaction};
 
 /// The keys, by shard.
 pub const KEYS: [&str; SHARDS as usize] = ["d", "a"];
-/// How long a group stays closed at most, in ms.
+/// Maximum time for which a group stays closed, in ms.
 pub const HOLD_MS: u64 = 1;
 
-/// What a client asks for. A write appends its own number, so a value tells which writes it has, and their order.
+/// An operation of a client. A write appends its own number, so a value tells which writes it has, and their
+/// order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Operation {
     /// Appends to the key of a shard.
@@ -44,7 +45,7 @@ impl Operation {
     }
 }
 
-/// What the operation with this number appends.
+/// The digit that the operation with this number appends.
 pub(super) fn digit(number: usize) -> u8 {
     b'0' + number as u8
 }
@@ -52,7 +53,7 @@ pub(super) fn digit(number: usize) -> u8 {
 /// The size of a model.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bounds {
-    /// What clients ask for, each at any time.
+    /// The operations of clients. Each may begin at any time.
     pub ops: &'static [Operation],
     /// Number of coordinators. Each tries once.
     pub cuts: usize,

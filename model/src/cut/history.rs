@@ -1,5 +1,6 @@
-//! What clients saw, and whether a cut is one moment of it (P14). The check knows nothing of how a cut is taken: it
-//! looks for an order of the operations in which the cut is one more read, of all keys.
+//! Checks that a cluster snapshot is one moment of the history that clients saw (P14). The check knows
+//! nothing of how a cluster snapshot is taken: it looks for an order of the operations in which the cluster
+//! snapshot is one more read, of all keys.
 
 use crate::cut::bounds::{KEYS, Operation, digit};
 
@@ -23,17 +24,18 @@ pub(super) fn answered(calls: &[Call]) -> Set {
     calls.iter().enumerate().filter(|(_, call)| call.answer.is_some()).map(|(number, _)| 1 << number).sum()
 }
 
-/// The operations of clients, and a cut that has just ended.
+/// The operations of clients, and a cluster snapshot that has just ended.
 pub(super) struct History<'a> {
     pub(super) ops: &'a [Operation],
     pub(super) calls: &'a [Call],
-    /// The operations that were answered when the cut began.
+    /// The operations that were answered when the cluster snapshot began.
     pub(super) before_cut: Set,
     pub(super) cut: &'a Values,
 }
 
 impl History<'_> {
-    /// Whether one order explains the cut and all answers. Operations without an answer may be left out.
+    /// Whether one order explains the cluster snapshot and all answers. Operations without an answer may be
+    /// left out.
     pub(super) fn is_linearizable(&self) -> bool {
         self.goes_on(0, &Values::default(), false)
     }

@@ -1,4 +1,5 @@
-//! The steps of one group, and what leaves the group in each. The shipped `Store` decides what a closed group keeps back.
+//! The states and steps of one group, with the messages that each step sends. The shipped `Store` decides
+//! what a closed group keeps back.
 //!
 //! A reply that is kept back is lost, as if the leader had changed. Every request may arrive again, also right after
 //! the group has opened, so this includes a leader that sends the reply then.
@@ -25,7 +26,7 @@ use crate::hashed::{Hashed, Shared, hash_of};
 use crate::memo::Memo;
 use crate::steps::{Checked, Panics, Steps};
 
-/// Something that reaches a group.
+/// An input of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Input {
     /// The operation of a client, by its number.
@@ -45,7 +46,7 @@ pub enum Input {
 /// An input, and the index of its group.
 pub type Message = Shared<(usize, Input)>;
 
-/// The state of a group, with what is read off it.
+/// The state of a group, with values derived from it.
 #[derive(Debug)]
 pub struct Group {
     pub(super) store: Store,
@@ -55,7 +56,7 @@ pub struct Group {
     pub(super) is_undecided: bool,
 }
 
-/// What leaves a group in a step.
+/// The messages and answers that a group sends in a step.
 #[derive(Debug, Default)]
 pub(super) struct Output {
     pub(super) sent: Vec<Message>,
@@ -74,7 +75,7 @@ pub(super) struct Machines {
     groups: Memo<Checked<Shared<Group>>>,
 }
 
-/// The id that a coordinator gives to its cut.
+/// The id that a coordinator gives to its cluster snapshot.
 pub(super) fn cut_id(coordinator: usize) -> ClusterSnapshotId {
     ClusterSnapshotId(coordinator as u128)
 }
@@ -100,7 +101,8 @@ impl Machines {
                 }
             }
             let due = store.due();
-            // What became due in a closed group isn't part of its state. The duties after the opening replace it.
+            // The messages that became due in a closed group aren't part of its state. The duties after the
+            // opening replace it.
             if store.is_closed() || !before.store.is_closed() {
                 out.sent.extend(due.into_iter().flat_map(|duty| self.addressed(duty.command)));
             }

@@ -1,8 +1,10 @@
-//! Consistent cuts of two groups, while clients write and read, a transaction commits, a group joins and a shard moves.
+//! Cluster snapshots of two groups, while clients write and read, a transaction commits, a group joins and a
+//! shard moves.
 //!
-//! The groups are [applied states](crate::groups), and the coordinators are the shipped ones. The network keeps every
-//! message that was ever due. An operation begins when it first has an effect, and ends when its answer leaves the
-//! group. No client can see it take less time, so a cut that fits this history fits every slower one.
+//! The groups are [applied states](crate::groups), and the coordinators are the shipped ones. The network
+//! keeps every message that was ever due. An operation begins when it first has an effect, and ends when its
+//! answer leaves the group. No client can see it take less time, so a cluster snapshot that fits this history
+//! fits every slower one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -40,10 +42,10 @@ pub mod properties;
 /// More rounds of messages, and more empty batches, than the groups need to come to rest.
 const ROUNDS_MAX: usize = 100;
 
-/// Something that happens.
+/// An action of the model.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Something reaches a group.
+    /// An input reaches a group.
     Deliver(Message),
     /// A command of a coordinator reaches a group, and the reply is lost.
     DeliverUnanswered(Message),
@@ -55,7 +57,7 @@ pub enum Action {
     Join,
 }
 
-/// One attempt to take a cut.
+/// One attempt to take a cluster snapshot.
 #[derive(Clone, PartialEq, Hash)]
 struct Attempt {
     coordinator: Coordinator,
@@ -79,7 +81,7 @@ pub struct State {
 }
 
 impl State {
-    /// Reads a cut.
+    /// Reads a cluster snapshot.
     fn entries(&self, number: usize) -> Result<Vec<Entry>, String> {
         let stores =
             (0..self.attempts[number].groups).map(|at| (group(at), &self.groups[at].store)).collect();
@@ -152,7 +154,7 @@ impl Cut {
         self.act(state, number)
     }
 
-    /// Tells a coordinator something, and does what it then asks for.
+    /// Passes an event to a coordinator, and carries out its next action.
     fn coordinate(
         &self,
         state: &mut State,
@@ -185,7 +187,7 @@ impl Cut {
         Ok(())
     }
 
-    /// Checks a cut that has just been completed.
+    /// Checks a cluster snapshot that has just been completed.
     fn judge(&self, state: &State, number: usize) -> Checked<()> {
         let entries = state.entries(number)?;
         let cut = KEYS.map(|key| {
@@ -213,7 +215,7 @@ impl Cut {
         Some(Hashed::new((1 - from, Input::Handoff(HandoffCommand::Order(order)))))
     }
 
-    /// Lets time pass until the groups have dropped their cuts.
+    /// Lets time pass until the groups have dropped their cluster snapshots.
     fn wait(&self, mut groups: [Shared<Group>; GROUPS]) -> Checked<[Shared<Group>; GROUPS]> {
         for _ in 0..ROUNDS_MAX {
             let wakes = (0..GROUPS).find_map(|at| {
@@ -228,7 +230,7 @@ impl Cut {
         if groups.iter().any(keeps) { Err("a group keeps a cut forever".into()) } else { Ok(groups) }
     }
 
-    /// Delivers what the groups owe, and the operations of clients, until nothing is left.
+    /// Delivers the pending messages of the groups, and the operations of clients, until none is left.
     fn come_to_rest(&self, mut groups: [Shared<Group>; GROUPS]) -> Checked<()> {
         let mut answered = BTreeSet::new();
         for _ in 0..ROUNDS_MAX {

@@ -1,4 +1,4 @@
-//! The properties of cuts, as predicates over one state.
+//! The properties of cluster snapshots, as predicates over one state.
 
 use kvstore::cluster_snapshot::{Action, ClusterSnapshotFailure, Entry};
 use kvstore::query::CopyPhase;
@@ -11,7 +11,7 @@ use crate::search::{Reached, Search, World};
 
 /// The shipped code asserts and checks itself; a restored snapshot equals the state that it was taken from.
 pub const P0: &str = "P0, P5: no assertion fails, hash and snapshot are those of the state";
-/// In the step that completes a cut.
+/// In the step that completes a cluster snapshot.
 pub const P14: &str = "P14: a cut that counts is one moment of what clients saw";
 /// From every state.
 pub const COMPLETES: &str = "completes: without coordinators, all groups open, answer, and drop their cuts";
@@ -76,12 +76,12 @@ fn action(state: &State, number: usize) -> Option<Action> {
     state.attempts.get(number).map(|attempt| attempt.coordinator.action())
 }
 
-/// The keys of the first cut, if it counts.
+/// The keys of the first cluster snapshot, if it counts.
 fn entries(state: &State) -> Option<Vec<Entry>> {
     (action(state, 0)? == Action::Done).then(|| state.entries(0).ok())?
 }
 
-/// The phases of all copies in the first cut, if it counts.
+/// The phases of all copies in the first cluster snapshot, if it counts.
 fn phases(state: &State) -> Vec<CopyPhase> {
     let groups = state.groups.iter().filter(|_| action(state, 0) == Some(Action::Done));
     let clones = groups.filter_map(|group| group.store.cut_state(cut_id(0)));

@@ -1,4 +1,4 @@
-//! What keeps the model finite, and what clients do.
+//! The bounds of the model of expiry, and the requests of clients.
 
 use kvstore::command::{Request, ShardId};
 use kvstore::limits::Limits;
@@ -14,7 +14,7 @@ pub const TTL: u64 = 2;
 /// The size of a model.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bounds {
-    /// What clients ask for. Each request may arrive any number of times.
+    /// The requests of clients. Each request may arrive any number of times.
     pub requests: Vec<Request>,
     /// When time ends, in ms.
     pub last_time: u64,
@@ -24,7 +24,7 @@ pub struct Bounds {
     pub locks: bool,
     /// Whether the shard moves to the other group.
     pub moves: bool,
-    /// How long the other group had a leader before, in ms.
+    /// The initial led time of the other group, in ms.
     pub ahead: u64,
 }
 

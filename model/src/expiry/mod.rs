@@ -34,7 +34,7 @@ const EPOCH: Epoch = Epoch(2);
 /// More messages than a move takes.
 const MESSAGES_MAX: usize = 100;
 
-/// Something that happens.
+/// An action of the model.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     /// A millisecond passes.
@@ -65,18 +65,18 @@ pub struct Leader {
     pub unread: u64,
 }
 
-/// What is to be known of the key.
+/// The expected state of the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Expected {
     /// The version of the value.
     pub version: u64,
     /// When its time began.
     pub since: u64,
-    /// What leaders have counted since then, in ms.
+    /// The time that leaders have counted since then, in ms.
     pub counted: u64,
 }
 
-/// The state of a group, with what is read off it.
+/// The state of a group, with values derived from it.
 #[derive(Debug)]
 pub struct Group {
     store: Store,
@@ -202,7 +202,7 @@ impl Expiry {
         Ok(())
     }
 
-    /// What a request changes, if it is executed now for the first time.
+    /// Updates the expected state of the key, if a request is executed now for the first time.
     fn judge(&self, state: &mut State, n: usize, reply: Option<&Reply>) -> Checked<()> {
         if std::mem::replace(&mut state.executed[n], true) {
             return Ok(());

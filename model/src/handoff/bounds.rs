@@ -1,4 +1,4 @@
-//! What keeps the models finite, and what differs between them.
+//! The bounds of the models of handoff.
 
 use kvstore::command::{Reply, Request, ShardId};
 use kvstore::limits::Limits;
@@ -17,9 +17,9 @@ pub const OPS_MAX: usize = 3;
 /// The size of a model.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bounds {
-    /// What is written before the search begins.
+    /// The writes before the search begins.
     pub before: Vec<Request>,
-    /// What clients write. A request may arrive at either group, at any time and any number of times, once
+    /// The writes of clients. A request may arrive at either group, at any time and any number of times, once
     /// the client has the answers that it acknowledges.
     pub ops: Vec<Request>,
     /// The operator's orders: the index of the group to which the shard moves.

@@ -1,5 +1,4 @@
-//! The groups and the shardmaster: the shipped state machines, with what is read off each state, and their
-//! steps.
+//! The states and steps of the groups and the shardmaster, which are the shipped state machines.
 
 use std::fmt;
 use std::hash::Hash;
@@ -31,14 +30,14 @@ pub enum Message {
     Command {
         /// Index of the group.
         to: usize,
-        /// What it applies.
+        /// The command.
         command: HandoffCommand,
     },
     /// To the shardmaster.
     Report {
         /// Index of the group.
         from: usize,
-        /// What it reports.
+        /// The report.
         report: Report,
     },
 }
@@ -53,7 +52,7 @@ pub struct Group {
     /// The digest of a copy that serves or served.
     pub digest: Option<u128>,
     duties: Vec<Duty>,
-    /// The messages that it owes, except pulls.
+    /// The messages that its duties require, except pulls.
     pub sends: Vec<Shared<Message>>,
     /// A rule that the state breaks by itself.
     pub fault: Option<Arc<str>>,
@@ -66,7 +65,7 @@ pub struct Shardmaster {
     pub master: Master,
     /// The owner of the shard.
     pub owner: Option<Owner>,
-    /// The messages that it owes.
+    /// The messages that its duties require.
     pub sends: Vec<Shared<Message>>,
     /// A rule that the state breaks by itself.
     pub fault: Option<Arc<str>>,
@@ -162,7 +161,7 @@ impl Machines {
         })
     }
 
-    /// What is sent to a group, unless a bug prevents it.
+    /// The message with a command for a group, unless a bug suppresses it.
     fn send(&self, to: usize, mut command: HandoffCommand) -> Option<Shared<Message>> {
         match (self.bounds.bug, &mut command) {
             (Some(Bug::SessionsLost), HandoffCommand::Chunk(chunk)) => {
@@ -270,7 +269,7 @@ impl Machines {
         })
     }
 
-    /// What the destination `to` gets if it pulls now.
+    /// The chunk that the destination `to` gets if it pulls now.
     pub fn pull(&self, to: usize, groups: &[Shared<Group>]) -> Option<Shared<Message>> {
         let (destination, source) = (&groups[to], &groups[1 - to]);
         let duty = destination.duties.first()?;

@@ -32,7 +32,7 @@ pub mod replays;
 /// Many times the number of rounds that a move takes.
 const ROUNDS_MAX: usize = 100;
 
-/// Something that happens.
+/// An action of the model.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// A message arrives.
@@ -71,7 +71,7 @@ pub struct Handoff {
     pub bounds: Bounds,
     /// The groups and the shardmaster.
     pub machines: Machines,
-    /// Everything that the shard may hold.
+    /// All valid contents of the shard.
     pub replays: Replays,
     completions: Memo<Checked<()>>,
     networks: Networks<Message>,
@@ -111,7 +111,7 @@ impl Handoff {
         Ok(())
     }
 
-    /// Everyone does once what it owes.
+    /// The groups and the shardmaster carry out each of their duties once.
     fn round(&self, state: &mut State) -> Checked<()> {
         let deliver = |state: &mut State, message: &Shared<Message>| -> Checked<()> {
             let report = self.deliver(state, message)?;
@@ -131,7 +131,7 @@ impl Handoff {
         Ok(())
     }
 
-    /// Checks a state in which nobody owes anything.
+    /// Checks a state without pending duties.
     fn check_rest(&self, state: &State) -> Checked<()> {
         if !state.master.master.is_at_rest() {
             return Err("a move never ends".into());
@@ -226,8 +226,8 @@ impl World for Handoff {
         Ok(Some(next))
     }
 
-    /// Does what the shipped code owes, round after round. The messages in the network don't matter for this,
-    /// so it is done once for each state of the groups and the shardmaster.
+    /// Carries out the duties of the shipped code, round after round. The messages in the network don't
+    /// matter for this, so it is done once for each state of the groups and the shardmaster.
     fn completes(&self, state: &State) -> Checked<()> {
         let mut state = state.clone();
         let mut passed = Vec::new();

@@ -17,14 +17,14 @@ use crate::search::{Reached, Search, World};
 
 /// The shipped code's own rules.
 pub const P0: &str = "P0, P5: no assertion fails, each state holds its invariants and survives a snapshot";
-/// Two that serve would both take writes.
+/// Two groups that serve the shard would both accept writes.
 pub const P8: &str = "P8: at most one copy serves, and an epoch belongs to one group";
-/// What an answer says was done once, and isn't lost.
+/// An answered request was executed once, and isn't lost.
 pub const P9: &str =
     "P9: the newest copy is a replay of its session table, and whatever was answered is in it";
 /// The digest never had to stop anything.
 pub const SEALED: &str = "no copy differs from its seal";
-/// The shardmaster believes only what is so.
+/// The owner that the shardmaster names has activated its copy.
 pub const OWNER: &str = "who owns the shard for the shardmaster has activated it";
 /// No state is a dead end.
 pub const COMPLETES: &str = "from here, without losses, all moves end and all operations are answered";
@@ -86,7 +86,7 @@ fn has_fault(state: &Reached<State>) -> bool {
         || state.groups.iter().any(|group| group.fault.is_some())
 }
 
-/// Who ever served which epoch: each activation was reported in the step that did it.
+/// All epochs that were ever served, with their groups: each activation was reported in the step that did it.
 fn activated(state: &State) -> BTreeSet<(Epoch, usize)> {
     let moved = state.network.iter().filter_map(|message| match message.value {
         Message::Report { from, report: Report::Moved { epoch, .. } } => Some((epoch, from)),
@@ -139,7 +139,8 @@ fn replies<'a>(model: &'a Handoff, state: &'a State, at: usize) -> impl Iterator
     (0..model.bounds.ops.len()).filter_map(move |n| Some((n, done(n)?.reply.clone()?)))
 }
 
-/// What the source executed before it froze is answered at the destination, and changes nothing there.
+/// Whether a request that the source executed before it froze is answered at the destination, and changes
+/// nothing there.
 fn retry_is_answered(model: &Handoff, state: &State) -> bool {
     let Some(to) = (0..GROUPS).find(|at| state.groups[*at].phase() == Some(CopyPhase::Serving)) else {
         return false;

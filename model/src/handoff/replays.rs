@@ -1,4 +1,4 @@
-//! Everything that the shard may hold.
+//! Computes all valid contents of the shard.
 
 use std::collections::HashMap;
 

@@ -1,4 +1,4 @@
-//! What keeps the models of leases finite, and how their clocks run.
+//! The bounds of the models of leases, and the rates of their clocks.
 
 use std::sync::Arc;
 
@@ -10,15 +10,15 @@ use paxos::replica::Config;
 use crate::bugs::Bug;
 use crate::replicas::bounds::{Changes, REPLICAS, voters};
 
-/// What an exact clock counts in one tick of true time.
+/// Number of units that an exact clock counts in one tick of true time.
 pub const RIGHT: u64 = 12;
-/// What the slowest clock within the drift bound of one third counts in a tick.
+/// Number of units that the slowest clock within the drift bound of one third counts in a tick.
 pub const SLOW: u64 = 8;
-/// What the fastest clock within the drift bound counts in a tick.
+/// Number of units that the fastest clock within the drift bound counts in a tick.
 pub const FAST: u64 = 16;
-/// How long a follower is sticky by its own clock: two ticks if this is the fastest clock, four if it is the
-/// slowest. The leader counts half of it, which is two ticks of the slowest clock. So both can end at the
-/// same instant.
+/// Time for which a follower is sticky by its own clock: two ticks if this is the fastest clock, four if it
+/// is the slowest. The leader counts half of it, which is two ticks of the slowest clock. So both can end at
+/// the same instant.
 pub const LEASE: u64 = 2 * FAST;
 /// The drift bound that the replicas are configured with.
 pub const DRIFT_PPM: u64 = 333_333;
@@ -31,7 +31,7 @@ pub const FREEZE: u8 = 21;
 pub struct Bounds {
     /// Ticks after which true time ends.
     pub ticks: u8,
-    /// What each clock may count in a tick.
+    /// The possible rates of each clock, in units per tick.
     pub rates: [&'static [u64]; REPLICAS],
     /// Maximum number of ballots that each node prepares, restarts included. Node 1 begins with one.
     pub campaigns: [u8; REPLICAS],

@@ -31,7 +31,7 @@ pub mod bounds;
 pub mod node;
 pub mod properties;
 
-/// Something that happens.
+/// An action of the model.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// An event at one node.

@@ -1,8 +1,9 @@
 //! One node of the models of leases: the shipped replica, its disk, and its clock.
 //!
-//! A step is on disk at once, and what a replica says to itself arrives in the same event: a slow disk has
-//! models of its own, and no lease depends on it. A pre-vote is always answered with yes. That is more than
-//! what can happen, and safe: a pre-vote keeps others from being disturbed, and no property relies on it.
+//! A step is on disk at once, and the messages of a replica to itself arrive in the same event: a slow disk
+//! has models of its own, and no lease depends on it. A pre-vote is always answered with yes. That is more
+//! than what can happen, and safe: a pre-vote keeps others from being disturbed, and no property relies on
+//! it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -23,7 +24,7 @@ use crate::steps::Checked;
 /// The timers that a lease relies on: if they fire early, they break it.
 const BY_THE_CLOCK: [Timer; 2] = [Timer::LeaderSilent, Timer::RestartWait];
 
-/// Something that happens to a node.
+/// An event at a node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Event {
     /// A message arrives.
@@ -36,7 +37,7 @@ pub enum Event {
     Read,
     /// The operator wants another leader.
     Transfer(NodeId),
-    /// The leader is asked for other members. It has just heard from all of them.
+    /// The leader is asked for other members. All of them have just answered it.
     Change,
     /// The process dies and restarts.
     Crash,
@@ -44,7 +45,7 @@ pub enum Event {
     Tick(u64),
 }
 
-/// How much of the bounds a node has used.
+/// The part of the bounds that a node has used.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Spent {
     campaigns: u8,
@@ -63,24 +64,24 @@ pub struct Node {
     /// The replica in memory.
     pub replica: Replica<u8>,
     durable: Durable<u8>,
-    /// What its clock shows.
+    /// The reading of its clock.
     pub clock: u64,
     /// When the timers that a lease relies on fire, by that clock.
     due: BTreeMap<Timer, u64>,
-    /// What was chosen here when the read arrived: only with [`Bug::NoBarrier`].
+    /// End of the chosen slots when the read arrived: only with [`Bug::NoBarrier`].
     chosen_before: Slot,
     /// A read waits for its round.
     reads: bool,
     /// A read was answered after its round.
     pub answered: bool,
-    /// How much of the bounds it has used.
+    /// The part of the bounds that it has used.
     pub spent: Spent,
 }
 
-/// What an event does outside the node.
+/// The effects of an event outside the node.
 #[derive(Debug, Default)]
 pub struct Effects {
-    /// What leaves the node.
+    /// The messages that the node sends.
     pub sent: Vec<Shared<Envelope<u8>>>,
     /// The waiting read is answered from any state that has applied everything below this slot.
     pub needs: Option<Slot>,
@@ -211,7 +212,7 @@ impl Node {
         self.reads = false;
     }
 
-    /// Steps on `first`, and on what the replica says to itself because of it.
+    /// Steps on `first`, and on the resulting messages of the replica to itself.
     fn step(&mut self, bounds: &Bounds, first: Input<u8>) -> Checked<Effects> {
         let mut effects = Effects::default();
         let mut inputs = VecDeque::from([first]);
@@ -281,7 +282,7 @@ impl Node {
     }
 }
 
-/// Applies the bugs in what a replica says.
+/// Applies the bugs in the messages of a replica.
 fn spoil(bug: Option<Bug>, input: &Input<u8>, message: &mut Message<u8>) {
     match (bug, &mut *message, input) {
         (Some(Bug::AlwaysReleased), Message::Prepare { released, .. }, _) => {
@@ -296,7 +297,7 @@ fn spoil(bug: Option<Bug>, input: &Input<u8>, message: &mut Message<u8>) {
     }
 }
 
-/// What the sender receives at once: its own messages, and a yes to its pre-vote.
+/// The messages that the sender receives at once: its own, and a yes to its pre-vote.
 fn answered_here(envelope: &Envelope<u8>) -> Option<Envelope<u8>> {
     if envelope.to == envelope.from {
         return Some(envelope.clone());

@@ -19,12 +19,12 @@ use crate::search::World;
 use crate::txn::{self, Commit};
 use crate::watch::Watch;
 
-/// What a layer noticed.
+/// A violation that a layer found.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Found {
     /// The violated property, or what else is wrong.
     pub what: String,
-    /// How much of the layer had run by then, in its units.
+    /// The amount of the layer that had run by then, in its units.
     pub after: u64,
 }
 
@@ -36,7 +36,7 @@ pub type At<'a> = &'a mut dyn FnMut(&str, u64);
 pub struct Layer {
     /// The name on the command line.
     pub name: &'static str,
-    /// What its size is counted in.
+    /// The unit of its size.
     pub unit: &'static str,
     /// Describes the layer in one line.
     pub about: &'static str,

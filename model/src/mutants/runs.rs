@@ -20,7 +20,7 @@ const LIMIT: Duration = Duration::from_secs(1200);
 pub struct Caught {
     /// The layer.
     pub layer: &'static Layer,
-    /// What it noticed.
+    /// The violation that it found.
     pub found: Found,
 }
 

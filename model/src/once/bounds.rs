@@ -1,4 +1,4 @@
-//! What keeps the model finite, and what clients do.
+//! The bounds of the model of exactly once, and the requests of clients.
 
 use kvstore::command::{Request, ShardId};
 use kvstore::limits::Limits;
@@ -12,15 +12,15 @@ pub const SHARD: ShardId = ShardId(0);
 pub const KEY: &str = "a";
 /// Maximum number of requests.
 pub const OPS_MAX: usize = 4;
-/// How long a request is remembered after its stamp, in ms.
+/// Time for which a request is remembered after its stamp, in ms.
 pub const TTL: u64 = 2;
-/// How far a stamp may be ahead of the log time, in ms.
+/// Maximum time by which a stamp may be ahead of the log time, in ms.
 pub const AHEAD: u64 = 1;
 
 /// The size of a model.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bounds {
-    /// What clients ask for. Each client sends its requests in this order, without waiting for answers.
+    /// The requests of clients. Each client sends its requests in this order, without waiting for answers.
     pub ops: Vec<Request>,
     /// The last log time.
     pub last_time: u64,

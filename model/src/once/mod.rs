@@ -34,7 +34,7 @@ pub mod properties;
 /// Above all sequences of the requests.
 const LAST: u64 = 1_000;
 
-/// Something that happens.
+/// An action of the model.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// A client sends a request for the first time, stamped with the highest log time that it has seen.
@@ -59,7 +59,7 @@ pub enum Action {
     Restore,
 }
 
-/// What a request carries besides its operation, the same in every try.
+/// The fields of a request besides its operation. They are the same in every try.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Stamp {
     /// The highest log time that the client had seen.
@@ -71,7 +71,7 @@ pub struct Stamp {
 /// A request that was sent.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Sent {
-    /// What it carries in every try.
+    /// Its stamp.
     pub stamp: Stamp,
     /// The answer that the client received.
     pub heard: Option<Arc<Reply>>,
@@ -87,7 +87,7 @@ impl Sent {
     }
 }
 
-/// The state of the group, with what is read off it.
+/// The state of the group, with values derived from it.
 #[derive(Debug)]
 pub struct Group {
     store: Store,
@@ -183,7 +183,7 @@ impl Once {
         all.filter_map(|(op, sent)| Some((op.sequence, sent.as_ref()?)))
     }
 
-    /// What a request acknowledges if it is sent now.
+    /// The `ack_through` of a request that is sent now.
     fn ack_through(&self, state: &State, client: ClientId, sequence: Sequence) -> Sequence {
         let open = self.of(state, client).filter(|(_, sent)| sent.waits());
         Sequence(open.map(|(sequence, _)| sequence).min().unwrap_or(sequence).0 - 1)
@@ -295,7 +295,7 @@ impl World for Once {
             let earlier = self.bounds.ops[..n].iter().filter(|other| other.client == op.client).count();
             let own: Vec<&Sent> = self.of(state, op.client).map(|(_, sent)| sent).collect();
             if own.len() == earlier && self.has_room(state, op) {
-                // What a client has seen only grows.
+                // The highest log time that a client has seen only grows.
                 let from = own.last().map_or(0, |sent| sent.stamp.sent_at.0);
                 let times = (from..=self.bounds.last_time).map(LogTime);
                 actions.extend(times.map(|sent_at| Action::Send { op: n, sent_at }));

@@ -41,7 +41,7 @@ pub struct Bounds {
     pub bug: Option<Bug>,
 }
 
-/// Something that happens.
+/// An action of the model.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action<M> {
     /// A message arrives.
@@ -88,7 +88,7 @@ pub trait Protocol:
     /// A server is noticed to be alive, or taken for dead. Returns the node that this changes.
     fn notice(bounds: &Bounds, nodes: &Nodes<Self>, server: Name, is_alive: bool) -> Option<(Name, Self)>;
 
-    /// What every server is told if it asks.
+    /// The message that every server gets if it asks.
     fn announce(_nodes: &Nodes<Self>) -> Outbox<Self::Message> {
         vec![]
     }
@@ -101,7 +101,7 @@ pub trait Protocol:
     /// The data of each server that could answer a request now.
     fn answering(nodes: &Nodes<Self>) -> Vec<&Store>;
 
-    /// What must hold, and what must be possible.
+    /// The properties that must always hold, and those that must be reachable.
     fn properties() -> Vec<Property<Search<Replication<Self>>>>;
 }
 

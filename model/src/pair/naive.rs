@@ -13,7 +13,7 @@ pub type Naive = Replication<Server>;
 
 /// In every state: the operator takes care of it.
 pub const ONE: &str = "P8: at most one server can answer";
-/// What must be possible.
+/// Must be reachable.
 pub const LOST: &str = "P6 doesn't hold: an acknowledged write is lost";
 
 impl Protocol for Server {

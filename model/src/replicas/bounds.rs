@@ -1,4 +1,4 @@
-//! What keeps the models of replicas finite, and what differs between them.
+//! The bounds of the models of replicas.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::bugs::Bug;
 /// Number of replicas.
 pub const REPLICAS: usize = 3;
 
-/// Something that happens before the search begins.
+/// An event before the search begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Before {
     /// A timer fires.
@@ -72,7 +72,7 @@ pub struct Bounds {
     pub checkpoints: u8,
     /// The members, and how they may change.
     pub changes: Changes,
-    /// What happens before the search begins, and to which node.
+    /// The events before the search begins, each with its node.
     pub before: &'static [(usize, Before)],
     /// Timers that may fire at any time, besides Election.
     pub timers: &'static [Timer],

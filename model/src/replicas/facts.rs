@@ -1,5 +1,5 @@
-//! What the messages that replicas ever sent say about P2, P3 and P4. It depends on nothing else, so it is
-//! computed once for each set of messages.
+//! Derives facts about P2, P3 and P4 from all messages that replicas ever sent. They depend on nothing else,
+//! so they are computed once for each set of messages.
 //!
 //! A ballot's voters are the members at its beginning: those that the entries chosen below the candidate's
 //! `chosen_end` have made.
@@ -13,7 +13,7 @@ use paxos::quorum::{Membership, NodeSet};
 use crate::hashed::Shared;
 use crate::replicas::bounds::next_membership;
 
-/// What the messages say.
+/// The facts that follow from a set of messages.
 #[derive(Debug, Default)]
 pub struct Facts {
     /// Per slot, what a quorum said to have accepted at one ballot, in order of ballots.
@@ -38,7 +38,7 @@ pub struct Facts {
     pub two_chosen: bool,
 }
 
-/// What a promise says about votes.
+/// The votes that a promise reports.
 struct Promised<'a> {
     by: NodeId,
     ballot: Ballot,

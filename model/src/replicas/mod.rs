@@ -30,7 +30,7 @@ pub struct State {
     pub nodes: [Shared<Node>; REPLICAS],
     /// All messages ever sent.
     pub network: Arc<Network<Envelope<u8>>>,
-    /// What the messages say.
+    /// The facts that follow from the messages.
     pub facts: Shared<Facts>,
     /// Crashes so far.
     pub crashes: u8,
@@ -120,7 +120,7 @@ impl Replicas {
 impl World for Replicas {
     type Bounds = Bounds;
     type State = State;
-    /// What happens, and the index of the node.
+    /// An event, and the index of its node.
     type Action = (usize, Event);
 
     fn new(bounds: Bounds, panics: &Arc<Panics>) -> Replicas {

@@ -21,7 +21,7 @@ use crate::hashed::{Hashed, Shared};
 use crate::replicas::bounds::{Bounds, REPLICAS};
 use crate::steps::Checked;
 
-/// Something that happens to a node.
+/// An event at a node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Event {
     /// A message arrives.
@@ -40,9 +40,9 @@ pub enum Event {
     Trim,
     /// A snapshot of another node arrives: everything that was applied there.
     Install(Arc<[Entry<u8>]>),
-    /// The leader is asked for other members. It has just heard from all of them.
+    /// The leader is asked for other members. All of them have just answered it.
     Change,
-    /// The node hears that it isn't one of these members any more, and drops everything but its promise.
+    /// The node learns that it isn't one of these members any more, and drops everything but its promise.
     Leave(Arc<Membership>),
     /// The node gets a replica, since the chosen membership names it.
     Join(Arc<Membership>),
@@ -67,7 +67,7 @@ impl Waiting {
 pub struct Node {
     /// The replica in memory.
     pub replica: Replica<u8>,
-    /// What a crash would leave.
+    /// The state that survives a crash.
     pub durable: Durable<u8>,
     waiting: Vec<Waiting>,
     /// The state machine: every entry applied, from [`FIRST_SLOT`] on.
@@ -84,10 +84,10 @@ pub struct Node {
     proposals: u8,
     checkpoints: u8,
     changes: u8,
-    /// How often it has left or joined.
+    /// Number of times that it has left or joined.
     pub moves: u8,
-    /// The ballots at which this node could dismiss others, with its membership then. They may hear it at any
-    /// later time. Empty unless nodes may leave.
+    /// The ballots at which this node could dismiss others, with its membership then. They may receive the
+    /// dismissal at any later time. Empty unless nodes may leave.
     dismissals: BTreeMap<Ballot, Arc<Membership>>,
 }
 
@@ -164,8 +164,8 @@ impl Node {
         }
     }
 
-    /// The events by which the node leaves or joins the group. It may hear of any membership that was ever chosen.
-    /// It leaves only once a quorum of the others knows that membership.
+    /// The events by which the node leaves or joins the group. It may learn of any membership that was ever
+    /// chosen. It leaves only once a quorum of the others knows that membership.
     pub fn moves<'a, I: Iterator<Item = &'a Node>>(
         &self,
         bounds: &Bounds,
@@ -246,7 +246,7 @@ impl Node {
         Ok((node != *self || !sent.is_empty()).then_some((node, sent)))
     }
 
-    /// Takes a step. Returns what leaves at once; `None` if the step leaves the bounds.
+    /// Takes a step. Returns the messages that are sent at once; `None` if the step leaves the bounds.
     fn step(&mut self, bounds: &Bounds, input: Input<u8>) -> Checked<Option<Vec<Envelope<u8>>>> {
         let (id, before) = (self.replica.node(), self.replica.role_name());
         let written = self.written();
@@ -293,7 +293,7 @@ impl Node {
         Ok(Some(self.carry_out(bounds, out)))
     }
 
-    /// What the driver does with the output of a step. Returns what leaves at once.
+    /// Carries out the output of a step, as a driver does. Returns the messages that are sent at once.
     fn carry_out(&mut self, bounds: &Bounds, out: Output<u8>) -> Vec<Envelope<u8>> {
         for (slot, entry) in out.chosen {
             assert_eq!(slot, end_of(&self.applied), "P5: entries are handed out in order, each once");
@@ -404,7 +404,7 @@ impl Node {
         self.recover(bounds, recovered)
     }
 
-    /// What the disk will hold once nothing waits.
+    /// The content of the disk after all waiting steps are synced.
     fn written(&self) -> Durable<u8> {
         let mut durable = self.durable.clone();
         for write in self.waiting.iter().flat_map(|step| &step.writes) {
@@ -434,8 +434,8 @@ pub(crate) fn started(config: Arc<Config>, membership: Arc<Membership>) -> Repli
     replica
 }
 
-/// Takes a step of a replica, and checks it (P0 to P5). `written` is what the disk will hold once nothing
-/// waits.
+/// Takes a step of a replica, and checks it (P0 to P5). `written` is the content of the disk after all
+/// waiting steps are synced.
 pub(crate) fn step(
     replica: &mut Replica<u8>,
     written: Durable<u8>,

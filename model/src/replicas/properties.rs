@@ -15,7 +15,7 @@ use crate::search::{Reached, Search};
 
 /// The shipped replica asserts and its own monitors agree (P0 to P5).
 pub const P0: &str = "P0-P5: no assertion fails, writes replay to the replica";
-/// What a node confirmed is on its disk.
+/// The promises that a node confirmed are on its disk.
 pub const P1: &str = "P1: no promise is taken back, on disk either";
 /// A promise reports every vote below it.
 pub const P2: &str = "P2: nothing is accepted below a promise";

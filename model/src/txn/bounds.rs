@@ -1,4 +1,4 @@
-//! What keeps the models finite, and what differs between them.
+//! The bounds of the models of transactions.
 
 use kvstore::command::{Op, Request, ShardId};
 use kvstore::key::shard_of;
@@ -61,13 +61,13 @@ pub fn only_reads(request: &Request) -> bool {
 /// The size of a model.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bounds {
-    /// What clients ask for, each at any time.
+    /// The requests of clients. Each may arrive at any time.
     pub ops: Vec<Request>,
-    /// How often each request may have an effect, through a retry or a duplicate.
+    /// Maximum number of times that each request has an effect, through a retry or a duplicate.
     pub tries: [u8; OPS_MAX],
     /// Maximum number of attempts that are given up because they take too long.
     pub expires: u8,
-    /// Whether a leader may forget an aborted attempt before all participants have heard of it.
+    /// Whether a leader may forget an aborted attempt before all participants have learnt of it.
     pub forgets: bool,
     /// Maximum number of Prepares that lock keys for an attempt that is already over. Each such lock has a
     /// new number, so without this bound there would be infinitely many states.

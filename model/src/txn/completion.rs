@@ -1,5 +1,5 @@
-//! What a state leads to: whether everything ends as it should if nothing is lost from here on, and what the
-//! keys hold as far as it is decided, installed or not.
+//! Continues a state without losses. This shows whether everything ends as it should, and gives the values of
+//! the keys after all decided transactions are installed.
 
 use kvstore::command::{Reply, ShardId};
 use kvstore::handoff::CopyPhase;
@@ -52,7 +52,7 @@ impl<'a> Run<'a> {
         Ok(done.follow.clone())
     }
 
-    /// Everyone does once what it owes, and logs the answer. A move continues.
+    /// Each group carries out each of its duties once, and logs the answer. A move continues.
     fn round(&mut self) -> Checked<()> {
         for at in 0..GROUPS {
             for message in &self.groups[at].clone().sends {
@@ -144,7 +144,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// What the keys hold, with what is decided and not yet installed on top.
+    /// The values of the keys, including writes that are decided and not yet installed.
     pub(super) fn decided(mut self) -> Checked<Values> {
         self.go_on()?;
         let mut values = self.values()?;

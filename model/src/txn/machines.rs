@@ -1,4 +1,4 @@
-//! The groups: the shipped state machine, with what is read off each state, and its steps.
+//! The states and steps of the groups, which are the shipped state machine.
 
 use std::hash::Hash;
 use std::sync::Arc;
@@ -35,11 +35,11 @@ pub struct Group {
     pub copies: Vec<CopyStatus>,
     /// Transactions under way.
     pub txns: Vec<TxnStatus>,
-    /// The messages that it owes.
+    /// The messages that its duties require.
     pub sends: Vec<Message>,
-    /// What its leader logs if it owes something for too long.
+    /// The commands that its leader logs if a duty takes too long.
     pub expires: Vec<Message>,
-    /// What its leader logs if it can't tell a participant of an abort.
+    /// The commands that its leader logs if it can't inform a participant of an abort.
     pub forgets: Vec<Message>,
     /// For each key, what a read finds here, unless it waits or the shard isn't served here.
     pub reads: Vec<Option<Found>>,
@@ -54,9 +54,9 @@ pub struct Done {
     pub group: Shared<Group>,
     /// The answers to clients, by the index of the request.
     pub replies: Vec<(usize, Reply)>,
-    /// What the leader that sent the message logs after the answer.
+    /// The command that the leader that sent the message logs after the answer.
     pub follow: Option<Message>,
-    /// What became owed in this step.
+    /// The messages that became due in this step.
     pub due: Vec<Message>,
 }
 
@@ -259,7 +259,7 @@ fn query(key: &[u8]) -> Query {
     Query::Get { shard: shard_of_key(key), key: key.to_vec() }
 }
 
-/// What is at a key, even if it is locked; `None` if its shard isn't served here.
+/// The value of a key, even if it is locked; `None` if its shard isn't served here.
 pub(crate) fn find(store: &Store, key: &[u8]) -> Option<Found> {
     match store.query(&query(key)) {
         Answer::Value(found) => Some(found),
@@ -279,7 +279,7 @@ fn own_answer(replies: &Replies) -> Option<TxnAnswer> {
     })
 }
 
-/// The lock that an attempt holds, according to what is owed for it.
+/// The lock that an attempt holds, according to the pending messages about it.
 fn lock_of<'a>(owed: impl IntoIterator<Item = &'a TxnCommand>, of: &Attempt, at: ShardId) -> Option<u64> {
     owed.into_iter().find_map(|command| match command {
         TxnCommand::Vote { attempt, shard, grant } if (attempt, *shard) == (of, at) => Some(grant.lock),

@@ -34,7 +34,7 @@ mod moves;
 pub mod properties;
 pub mod replays;
 
-/// Something that happens.
+/// An action of the model.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// A message arrives, or a leader logs a command of its own.
@@ -66,7 +66,7 @@ pub struct State {
     pub groups: Groups,
     /// All messages ever sent.
     pub network: Arc<Network<TxnCommand>>,
-    /// How often each request had an effect.
+    /// Number of times that each request had an effect.
     pub tries: [u8; OPS_MAX],
     /// Number of attempts that took too long.
     pub expires: u8,
@@ -86,7 +86,7 @@ pub struct Commit {
     pub bounds: Bounds,
     /// The groups.
     pub machines: Machines,
-    /// Everything that clients may see.
+    /// All valid results of the requests.
     pub replays: Replays,
     completions: Memo<Checked<Arc<Vec<Option<Reply>>>>>,
     decided: Memo<Checked<Arc<Values>>>,
@@ -94,12 +94,12 @@ pub struct Commit {
 }
 
 impl Commit {
-    /// What the keys hold as far as it is decided.
+    /// The values of the keys after all decided transactions.
     pub fn decided(&self, groups: &Groups) -> Checked<Arc<Values>> {
         self.decided.get_or(hash_of(groups), || Run::new(self, groups).decided().map(Arc::new))
     }
 
-    /// Everything that a leader sends before its log has it: only with [`Bug::CommitsEarly`].
+    /// The messages that a leader sends before its log has them: only with [`Bug::CommitsEarly`].
     fn early(&self, state: &State, done: &Done) -> Checked<Vec<Message>> {
         let (Some(Bug::CommitsEarly), Some(vote)) = (self.bounds.bug, &done.follow) else {
             return Ok(Vec::new());
@@ -239,8 +239,8 @@ impl World for Commit {
         Ok(Some(next))
     }
 
-    /// Does what the shipped code owes, and compares the answers. The messages in the network don't matter
-    /// for this, so it is done once for each state of the groups.
+    /// Carries out the duties of the shipped code, and compares the answers. The messages in the network
+    /// don't matter for this, so it is done once for each state of the groups.
     fn completes(&self, state: &State) -> Checked<()> {
         let rest = || Run::new(self, &state.groups).complete().map(Arc::new);
         let last = self.completions.get_or(hash_of(&state.groups), rest)?;

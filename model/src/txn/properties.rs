@@ -13,12 +13,12 @@ use crate::txn::{Commit, State};
 
 /// The shipped code's own rules.
 pub const P0: &str = "P0, P5: no assertion fails, each state holds its invariants and survives a snapshot";
-/// Two that serve would both vote.
+/// Two groups that serve a shard would both vote.
 pub const P8: &str = "P8: at most one copy of a shard serves";
 /// All or nothing, once, in an order.
 pub const SERIAL: &str =
     "P9: what is decided is an order of whole operations, with the answers that were heard";
-/// Whoever reads sees no half of a transaction.
+/// A read never sees half of a transaction.
 pub const READS: &str = "a read that needn't wait finds what is decided";
 /// No state is a dead end.
 pub const COMPLETES: &str =

@@ -1,4 +1,4 @@
-//! Everything that clients may see: the operations, executed one after the other on plain maps.
+//! Computes all valid results of the operations, by executing them one after the other on plain maps.
 
 use std::sync::Arc;
 

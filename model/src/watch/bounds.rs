@@ -1,4 +1,4 @@
-//! What keeps the model finite, and what clients write.
+//! The bounds of the model of watches, and the writes of clients.
 
 use kvstore::command::{Op, ShardId};
 use kvstore::limits::Limits;
@@ -13,7 +13,7 @@ pub const KEYS: [&str; 2] = ["a", "b"];
 /// large shard.
 const VALUE_BYTES: usize = CHANGES_BYTES_MAX / 2 + 1;
 
-/// What a client does to a key.
+/// A write of a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Write {
     /// It writes a value that consists of the version that it will get.
@@ -61,7 +61,7 @@ impl Scope {
 pub struct Bounds {
     /// The writes of each key, in order. Those of different keys come in any order.
     pub writes: [&'static [Write]; KEYS.len()],
-    /// Maximum number of changes in the history.
+    /// Maximum number of changes in the changelog.
     pub kept: u64,
     /// Whether the shard moves to the other group.
     pub moves: bool,

@@ -36,7 +36,7 @@ pub mod watcher;
 /// More steps than a move takes, and more questions than a watcher needs.
 const STEPS_MAX: usize = 30;
 
-/// Something that happens.
+/// An action of the model.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// The next write of a key is applied.
@@ -51,12 +51,12 @@ pub enum Action {
     Ask(Shared<Replica>),
 }
 
-/// The state of a group, with what it answers.
+/// The state of a group, with its responses to watch queries.
 #[derive(Debug)]
 pub struct Group {
     store: Store,
     replica: Shared<Replica>,
-    /// How far the history is copied, while the shard moves here.
+    /// The version up to which the changelog is copied, while the shard moves here.
     copied: Option<u64>,
 }
 
@@ -69,7 +69,8 @@ pub struct State {
     log: Vec<(usize, Write)>,
     /// The version after which the owner must have all changes, once it records them.
     floor: Option<u64>,
-    /// Whether the source dropped a change before the move had copied it. The move may then leave the history behind.
+    /// Whether the source dropped a change before the move had copied it. The move may then leave the
+    /// changelog behind.
     outrun: bool,
     watcher: Option<Watcher>,
 }
@@ -124,7 +125,7 @@ impl Watch {
         Ok(())
     }
 
-    /// Applies the next write of a key. If the history is full, its oldest change is dropped.
+    /// Applies the next write of a key. If the changelog is full, its oldest change is dropped.
     fn write(&self, state: &mut State, key: usize) -> Checked<()> {
         let next = self.bounds.writes[key].get(writes_of(&state.log, key).count() - 1);
         let (Some(at), Some(&write)) = (state.owner(), next) else { return Ok(()) };

@@ -63,7 +63,7 @@ fn is_p11(state: &Reached<State>) -> bool {
     state.fault.as_ref().is_some_and(|fault| fault.starts_with("P11"))
 }
 
-/// What the owner's newest state would answer the watcher.
+/// The response of the owner's newest state to the watcher's next query.
 fn next_answer(state: &State) -> Option<&Changes> {
     state.watcher.as_ref()?.changes_at(&state.groups[state.owner()?].replica)
 }

@@ -1,5 +1,5 @@
-//! A replica as a watcher sees it: what one state of the shipped `Store` answers to all that a watcher can ask. States
-//! that answer the same are the same replica, so that there are few of them.
+//! The responses of one state of the shipped `Store` to every watch query. States with equal responses count
+//! as one replica, so that there are few of them.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ pub(super) struct Page {
     pub(super) end: bool,
 }
 
-/// The answers of a replica. Those that tell the watcher to ask again, or elsewhere, are left out.
+/// The responses of a replica. Those that make the watcher retry or redirect it are left out.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Replica {
     /// The revision of the shard, if it is served.

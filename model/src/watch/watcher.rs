@@ -10,7 +10,7 @@ use crate::watch::replica::{Changes, Page, Replica, index};
 /// All writes so far, each with its key. The first one has version 1.
 pub type Log = [(usize, Write)];
 
-/// What a watcher does next.
+/// The phase of a watcher, which determines its next query.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Phase {
     /// It asks where the shard stands.
@@ -27,7 +27,7 @@ pub enum Phase {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Watcher {
     scope: Scope,
-    /// What it does next.
+    /// Its phase.
     pub phase: Phase,
     /// For each key, the version of the last write that the client knows of.
     known: [u64; KEYS.len()],

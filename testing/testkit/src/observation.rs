@@ -116,11 +116,11 @@ pub enum Observation<'a> {
         /// The length of the jump.
         by: Duration,
     },
-    /// Something happened to the watch of a client.
+    /// An event of a client's watch.
     Watched {
         /// The number of the client in the plan.
         client: u32,
-        /// What happened.
+        /// The event.
         what: Watched<'a>,
     },
     /// Derived: an entry is chosen. A quorum's votes for it are durable, and all earlier slots are chosen.

@@ -20,7 +20,7 @@ use crate::checkers::Checkers;
 use crate::figures::Figures;
 use crate::observation::{At, Observation};
 
-/// What to do with the trace.
+/// The destination of the trace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trace {
     /// Don't write a trace.

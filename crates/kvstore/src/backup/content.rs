@@ -1,4 +1,4 @@
-//! What a backup contains, and in which order. These types are stored in backup files.
+//! The contents of a backup, and their order. These types are stored in backup files.
 
 use bincode::{Decode, Encode};
 use paxos::ids::{ClientId, GroupId, LogTime};
@@ -18,11 +18,11 @@ const VERSIONS_PER_MINUTE: u64 = 1 << 27;
 pub struct Header {
     /// Id of the cluster that the backup comes from.
     pub cluster: u128,
-    /// The cut, which also identifies the backup.
+    /// The cluster snapshot, which also identifies the backup.
     pub id: ClusterSnapshotId,
     /// When the backup was begun, in seconds since 1970.
     pub created_s: u64,
-    /// The groups that took part in the cut.
+    /// The groups that took part in the cluster snapshot.
     pub groups: Vec<GroupRef>,
     /// The group of each shard, indexed by shard.
     pub owners: Vec<GroupId>,
@@ -33,7 +33,7 @@ pub struct Header {
 }
 
 impl Header {
-    /// The header for the backup of a cut.
+    /// The header for the backup of a cluster snapshot.
     pub fn new(
         cluster: u128,
         id: ClusterSnapshotId,

@@ -1,4 +1,4 @@
-//! Turns the pages of a cut into the parts of a backup.
+//! Turns the pages of a cluster snapshot into the parts of a backup.
 
 use shardmaster::ids::GroupRef;
 
@@ -10,7 +10,7 @@ use crate::session::SessionRow;
 /// Maximum size of a session row in a backup, in bytes. A part must fit into one log entry.
 const ROW_BYTES_MAX: usize = 15 << 20;
 
-/// Reads a cut shard by shard: first the keys, then the session rows.
+/// Reads a cluster snapshot shard by shard: first the keys, then the session rows.
 #[derive(Clone, Debug)]
 pub struct Export {
     position: Position,

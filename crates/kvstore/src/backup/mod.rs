@@ -1,4 +1,5 @@
-//! Backups: the contents of a [cut](crate::cluster_snapshot), shard by shard, and how a new cluster loads them.
+//! Backups: the contents of a [cluster snapshot](crate::cluster_snapshot), shard by shard, and how a new
+//! cluster loads them.
 //!
 //! A backup is a [`Header`] followed by [`Part`]s. It has the keys with their versions and remaining times, and the
 //! session tables, so a write that is retried in the restored cluster still takes effect only once.

@@ -1,5 +1,5 @@
-//! Consecutive changes of a history, packed together. Recording a small change allocates nothing, and dropping a whole
-//! block reads none of its changes.
+//! Consecutive changes of a changelog, packed together. Recording a small change allocates nothing, and
+//! dropping a whole block reads none of its changes.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -40,7 +40,7 @@ pub(super) struct Block {
 #[derive(Clone, Copy, Debug, Default)]
 struct Entry {
     key: Fingerprint,
-    /// Where the change ends in `packed`. A large change takes no space there.
+    /// End of the change in `packed`. A large change takes no space there.
     end: u16,
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bincode::{Decode, Encode};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// A short hash of a key. Histories keep one for each change.
+/// A short hash of a key. Changelogs keep one for each change.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Fingerprint(u16);
 

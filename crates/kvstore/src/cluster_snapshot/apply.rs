@@ -1,4 +1,4 @@
-//! Applies commands about cuts to a store, and drops cuts whose time is over.
+//! Applies commands about cluster snapshots to a store, and drops cluster snapshots whose time is over.
 
 use paxos::mutants::{self, Mutant};
 use shardmaster::ids::ShardId;
@@ -9,7 +9,7 @@ use crate::cluster_snapshot::{
 use crate::store::Store;
 use crate::watch;
 
-/// Applies a command about a cut.
+/// Applies a command about a cluster snapshot.
 pub(crate) fn apply(store: &mut Store, command: ClusterSnapshotCommand) -> ClusterSnapshotReply {
     let now_ms = store.led_time.ms;
     match command {
@@ -29,8 +29,8 @@ pub(crate) fn apply(store: &mut Store, command: ClusterSnapshotCommand) -> Clust
     }
 }
 
-/// Drops the cuts whose time is over. So a group opens itself if the coordinator fails, and frees the memory of a
-/// cut whose reader has gone.
+/// Drops the cluster snapshots whose time is over. So a group opens itself if the coordinator fails, and
+/// frees the memory of a cluster snapshot whose reader has gone.
 pub(crate) fn end_overdue(store: &mut Store) {
     while let Some((deadline, id)) = store.cuts.next_deadline()
         && deadline <= store.led_time.ms
@@ -49,7 +49,7 @@ fn close(store: &mut Store, id: ClusterSnapshotId, hold_ms: u64, watch: bool) ->
         watch::begin(store, &shards, false);
     }
     let mut state = store.clone();
-    // Otherwise each cut would keep the memory of the one before it.
+    // Otherwise each cluster snapshot would keep the memory of the one before it.
     state.cuts = Cuts::new(ClusterSnapshotTable::default());
     store.cuts.close(id, state, store.led_time.ms, hold_ms);
     ClusterSnapshotReply::Closed

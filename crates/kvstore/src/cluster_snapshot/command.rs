@@ -1,10 +1,10 @@
-//! The log entries that take a cut, and their replies. Each may arrive late or several times.
+//! The log entries that take a cluster snapshot, and their replies. Each may arrive late or several times.
 
 use std::fmt;
 
 use bincode::{Decode, Encode};
 
-/// Identifies a cut. The coordinator chooses it at random.
+/// Identifies a cluster snapshot. The coordinator chooses it at random.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct ClusterSnapshotId(pub u128);
 
@@ -15,40 +15,41 @@ impl fmt::Display for ClusterSnapshotId {
     }
 }
 
-/// A command about a cut.
+/// A command about a cluster snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub enum ClusterSnapshotCommand {
     /// Keeps a clone of the state, and closes the group.
     Close {
-        /// The cut.
+        /// The cluster snapshot.
         id: ClusterSnapshotId,
-        /// How often the group was closed before. With another number the command has no effect, so a late
-        /// duplicate can't give the same id to a newer state.
+        /// Number of times that the group was closed before. With another number the command has no effect,
+        /// so a late duplicate can't give the same id to a newer state.
         after: u64,
-        /// How long the group stays closed at most, in ms of led time.
+        /// Maximum time for which the group stays closed, in ms of led time.
         hold_ms: u64,
-        /// Whether to record all changes from here on, so that a watch can continue from the cut.
+        /// Whether to record all changes from here on, so that a watch can continue from the cluster
+        /// snapshot.
         watch: bool,
     },
     /// Opens the group, and keeps the clone for [`CUT_FIRST_KEEP_MS`](crate::limits::CUT_FIRST_KEEP_MS).
     Open(ClusterSnapshotId),
     /// Keeps the clone for another [`CUT_KEEP_MS`](crate::limits::CUT_KEEP_MS).
     Keep(ClusterSnapshotId),
-    /// Drops the clone. Opens the group if it is closed for this cut.
+    /// Drops the clone. Opens the group if it is closed for this cluster snapshot.
     Release(ClusterSnapshotId),
 }
 
 /// The reply to a [`ClusterSnapshotCommand`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub enum ClusterSnapshotReply {
-    /// To `Close`: the group has a clone for this cut.
+    /// To `Close`: the group has a clone for this cluster snapshot.
     Closed,
-    /// To `Close`: another cut came first.
+    /// To `Close`: another cluster snapshot came first.
     Busy,
-    /// To `Close`: the group keeps [`CUTS_MAX`](crate::limits::CUTS_MAX) cuts already.
+    /// To `Close`: the group keeps [`CUTS_MAX`](crate::limits::CUTS_MAX) cluster snapshots already.
     Full,
     /// To `Open` and `Keep`: the group was closed until the first `Open`, and keeps the clone.
     Kept,
-    /// The group doesn't have this cut.
+    /// The group doesn't have this cluster snapshot.
     Gone,
 }

@@ -1,5 +1,5 @@
-//! Decides when groups are closed and opened, and whether the cut is consistent. The caller sends the messages. If
-//! it fails, nobody takes over: the groups open themselves.
+//! Decides when groups are closed and opened, and whether the cluster snapshot is consistent. The caller
+//! sends the messages. If it fails, nobody takes over: the groups open themselves.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,13 +9,13 @@ use shardmaster::ids::GroupRef;
 
 use crate::cluster_snapshot::{ClusterSnapshotCommand, ClusterSnapshotId, ClusterSnapshotReply};
 
-/// One attempt to take a cut.
+/// One attempt to take a cluster snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Coordinator {
     id: ClusterSnapshotId,
     hold_ms: u64,
     watch: bool,
-    /// The groups, each with the number of its earlier cuts.
+    /// The groups, each with the number of its earlier cluster snapshots.
     groups: BTreeMap<GroupRef, u64>,
     phase: Phase,
 }
@@ -31,16 +31,17 @@ enum Phase {
     Failed(ClusterSnapshotFailure),
 }
 
-/// What the caller of a [`Coordinator`] must do next.
+/// The next task of the caller of a [`Coordinator`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Log these commands, and pass the replies to [`Coordinator::on_reply`].
     Send(Vec<(GroupRef, ClusterSnapshotCommand)>),
     /// Read the groups from the shardmaster, linearizably, and pass them to [`Coordinator::on_groups`].
     ReadGroups,
-    /// The cut is consistent, and can be read.
+    /// The cluster snapshot is consistent, and can be read.
     Done,
-    /// The cut must not be read. [`ClusterSnapshotCommand::Release`] opens the groups that are still closed.
+    /// The cluster snapshot must not be read. [`ClusterSnapshotCommand::Release`] opens the groups that are
+    /// still closed.
     Failed(ClusterSnapshotFailure),
 }
 
@@ -50,7 +51,7 @@ pub enum ClusterSnapshotFailure {
     /// Another coordinator closed the group first.
     #[error("group {} is taking another snapshot", .0.group.0)]
     Busy(GroupRef),
-    /// The group keeps the maximum number of cuts.
+    /// The group keeps the maximum number of cluster snapshots.
     #[error(
         "group {} already keeps two snapshots; each is released when it has been read, or a minute after its reader has disappeared",
         .0.group.0
@@ -65,7 +66,7 @@ pub enum ClusterSnapshotFailure {
 }
 
 impl Coordinator {
-    /// The groups that may hold shards, and so take part in a cut.
+    /// The groups that may hold shards, and so take part in a cluster snapshot.
     pub fn participants<'a>(groups: impl IntoIterator<Item = &'a Group>) -> BTreeSet<GroupRef> {
         let may_hold_shards = |group: &&Group| match group.state {
             GroupState::Active | GroupState::Leaving => true,

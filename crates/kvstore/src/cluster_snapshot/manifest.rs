@@ -1,4 +1,5 @@
-//! Combines the groups' parts of a cut: chooses one copy of each shard, and completes committed transactions.
+//! Combines the groups' parts of a cluster snapshot: chooses one copy of each shard, and completes committed
+//! transactions.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -10,7 +11,7 @@ use shardmaster::ids::{GroupRef, ShardId};
 use crate::cluster_snapshot::{Commit, CopySummary, Entry, Summary};
 use crate::txn::Expiry;
 
-/// Where each shard of a cut is, and which committed writes its copy lacks.
+/// The copy of each shard in a cluster snapshot, and the committed writes that this copy lacks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Manifest {
     /// The copy with the highest epoch, indexed by shard.

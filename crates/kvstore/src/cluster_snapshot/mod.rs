@@ -1,4 +1,5 @@
-//! Consistent cuts: the state of all groups at one moment (P14). Users know them as snapshots of the cluster.
+//! Cluster snapshots: the state of all groups at one moment (P14). In the literature, such a state is a
+//! *consistent cut*.
 //!
 //! Groups have no common clock, so messages establish the moment:
 //!

@@ -1,4 +1,5 @@
-//! Reads of a group's part of a cut, and their answers. That part never changes, so any replica that has it may answer.
+//! Reads of a group's part of a cluster snapshot, and their answers. That part never changes, so any replica
+//! that has it may answer.
 
 use bincode::{Decode, Encode};
 use paxos::ids::{ClientId, LogTime};
@@ -7,7 +8,7 @@ use shardmaster::ids::{Epoch, ShardId};
 use crate::session::SessionRow;
 use crate::txn::Decision;
 
-/// A read of a group's part of a cut.
+/// A read of a group's part of a cluster snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum ClusterSnapshotQuery {
     /// The copies of shards.
@@ -48,11 +49,11 @@ pub enum ClusterSnapshotAnswer {
     Entries(Vec<Entry>, bool),
     /// A page of session rows.
     Sessions(Vec<(ClientId, SessionRow)>, bool),
-    /// This replica doesn't have the cut. Another one may.
+    /// This replica doesn't have the cluster snapshot. Another one may.
     Gone,
 }
 
-/// What a group held at a cut.
+/// A summary of a group's part of a cluster snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Summary {
     /// The group's log time.
@@ -61,7 +62,7 @@ pub struct Summary {
     pub copies: Vec<CopySummary>,
 }
 
-/// A copy of a shard at a cut.
+/// A copy of a shard at a cluster snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct CopySummary {
     /// The shard.

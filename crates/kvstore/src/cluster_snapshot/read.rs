@@ -1,4 +1,4 @@
-//! Answers reads of a group's part of a cut.
+//! Answers reads of a group's part of a cluster snapshot.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;

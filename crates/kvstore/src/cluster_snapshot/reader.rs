@@ -1,4 +1,5 @@
-//! Merges the keys of a cut from all groups into key order. It holds at most one page of each group.
+//! Merges the keys of a cluster snapshot from all groups into key order. It holds at most one page of each
+//! group.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -7,8 +8,8 @@ use shardmaster::ids::{GroupRef, ShardId};
 use crate::cluster_snapshot::{ClusterSnapshotQuery, Entry, Manifest};
 use crate::key::{has_prefix, shard_of, shard_of_prefix};
 
-/// A scan of a cut. Answer each [request](Reader::request) with [`Reader::add`]; when there is none, call
-/// [`Reader::take`].
+/// A scan of a cluster snapshot. Answer each [request](Reader::request) with [`Reader::add`]; when there is
+/// none, call [`Reader::take`].
 #[derive(Clone, Debug)]
 pub struct Reader {
     prefix: Vec<u8>,

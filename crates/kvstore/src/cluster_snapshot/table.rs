@@ -1,4 +1,4 @@
-//! The cuts that a group keeps, and whether it is closed.
+//! The cluster snapshots that a group keeps, and whether it is closed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,15 +11,15 @@ use crate::limits::{CUT_FIRST_KEEP_MS, CUT_HOLD_MS_MAX, CUT_KEEP_MS, CUTS_MAX};
 /// The replicated part of [`Cuts`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct ClusterSnapshotTable {
-    /// How often the group was closed.
+    /// Number of times that the group was closed.
     count: u64,
-    /// The cut for which the group is closed.
+    /// The cluster snapshot for which the group is closed.
     closed: Option<ClusterSnapshotId>,
-    /// All cuts, each with the led time at which it is dropped, in ms.
+    /// All cluster snapshots, each with the led time at which it is dropped, in ms.
     deadlines: BTreeMap<ClusterSnapshotId, u64>,
 }
 
-/// The cuts of a group, with their states of type `S`.
+/// The cluster snapshots of a group, with their states of type `S`.
 #[derive(Clone)]
 pub(crate) struct Cuts<S> {
     table: ClusterSnapshotTable,
@@ -80,7 +80,7 @@ impl<S> Cuts<S> {
         self.keep_until(id, now_ms.saturating_add(CUT_KEEP_MS))
     }
 
-    /// Postpones the deadline of a cut, unless the group is still closed for it.
+    /// Postpones the deadline of a cluster snapshot, unless the group is still closed for it.
     fn keep_until(&mut self, id: ClusterSnapshotId, until_ms: u64) -> ClusterSnapshotReply {
         match self.table.deadlines.get_mut(&id) {
             Some(deadline) if self.table.closed != Some(id) => {
@@ -91,14 +91,14 @@ impl<S> Cuts<S> {
         }
     }
 
-    /// Drops a cut. Returns its state, because freeing it may take long.
+    /// Drops a cluster snapshot. Returns its state, because freeing it may take long.
     pub(crate) fn release(&mut self, id: ClusterSnapshotId) -> Option<Arc<S>> {
         self.table.closed.take_if(|closed| *closed == id);
         self.table.deadlines.remove(&id);
         self.states.remove(&id)
     }
 
-    /// The earliest deadline, and its cut.
+    /// The earliest deadline, and its cluster snapshot.
     pub(crate) fn next_deadline(&self) -> Option<(u64, ClusterSnapshotId)> {
         self.table.deadlines.iter().map(|(id, deadline)| (*deadline, *id)).min()
     }

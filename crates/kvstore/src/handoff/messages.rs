@@ -49,7 +49,7 @@ impl HandoffCommand {
     }
 }
 
-/// How far the destination has staged a copy.
+/// The position up to which the destination has staged a copy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Encode, Decode)]
 pub struct Position {
     /// Position in the tables.
@@ -147,7 +147,7 @@ impl Chunk {
         }
     }
 
-    /// What the source says about its history: its floor, and the version after which it has previous values.
+    /// The floor of the source's changelog, and the version after which it has previous values.
     pub(crate) fn history(&self) -> Option<(u64, Option<u64>)> {
         self.items.iter().rev().take(2).find_map(|item| match item {
             Item::Changelog { floor, previous_after } => Some((*floor, *previous_after)),
@@ -198,9 +198,10 @@ pub enum Item {
     /// The shard time of the source at the time of the pull, in ms. Only at the end of the last chunk, and only
     /// if a key of the shard expires.
     ShardTime(u64),
-    /// A change in the history of a watched shard.
+    /// A change in the changelog of a watched shard.
     Change(Change),
-    /// The history of the source. Only in the last chunk, after all changes, and only if the shard is watched.
+    /// The changelog of the source. Only in the last chunk, after all changes, and only if the shard is
+    /// watched.
     Changelog {
         /// The version before the first change.
         floor: u64,

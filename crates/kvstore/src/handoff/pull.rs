@@ -55,7 +55,7 @@ pub(crate) fn pull(
         CopyPosition::Keys(_) | CopyPosition::Sessions(_) => {
             (data.pairs.len() + copy.shard.sessions().rows.len()) as u64
         }
-        // The chunk is full of history, so the copy mustn't freeze yet, however few changes are left.
+        // The chunk is full of changelog, so the copy mustn't freeze yet, however few changes are left.
         CopyPosition::Changelog(version) if version < data.revision => {
             limits.handoff_freeze_lag.saturating_add(data.revision - version)
         }
@@ -106,8 +106,8 @@ impl Filling {
             let after = if let CopyPosition::Changelog(version) = at.base { version } else { 0 };
             let version = self.history(history, after, dirty);
             base = CopyPosition::Changelog(version);
-            // The history comes first. So after all changed items through some number are staged, all changes of
-            // keys until then are staged, too.
+            // The changelog comes first. So after all changed items through some number are staged, all
+            // changes of keys until then are staged, too.
             if version < history.end() {
                 return Position { base, staged };
             }
@@ -117,8 +117,8 @@ impl Filling {
 
     /// Adds the changes of keys after a version. Returns the version of the last one that is covered.
     fn history(&mut self, history: &Changelog, after: u64, dirty: &Dirty) -> u64 {
-        // A full history drops its oldest changes all the time, and those are copied first. So being overtaken is
-        // normal, unless the move has already seen as many changes as the history holds.
+        // A full changelog drops its oldest changes all the time, and those are copied first. So being
+        // overtaken is normal, unless the move has already seen as many changes as the changelog holds.
         let is_overtaken = (1..history.floor()).contains(&after);
         let is_hopeless = is_overtaken && dirty.changes() >= history.end() - history.floor();
         if is_hopeless || mutants::is_on(Mutant::HistoryNotMoved) {

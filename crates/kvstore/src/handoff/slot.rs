@@ -1,4 +1,4 @@
-//! What a group holds of one shard: a fence, the owner to which the shard went, and at most one copy in one
+//! A group's state for one shard: a fence, the owner to which the shard went, and at most one copy in one
 //! phase.
 //!
 //! The fence is the highest epoch that the group ever staged, owned or refused. It is kept forever. Creating
@@ -98,7 +98,7 @@ pub(crate) struct Frozen {
 pub(crate) struct Staging {
     pub(crate) from: GroupRef,
     pub(crate) at: Position,
-    /// How often the staged copy differed from its seal.
+    /// Number of times that the staged copy differed from its seal.
     pub(crate) mismatches: u64,
     /// Number of completed passes over the dirty index.
     pub(crate) rounds: u64,
@@ -347,12 +347,12 @@ impl ShardSlot {
         self.serving().is_ok_and(|shard| shard.data().history.is_some())
     }
 
-    /// The history of the copy, in any phase.
+    /// The changelog of the copy, in any phase.
     pub(crate) fn history(&self) -> Option<&Changelog> {
         self.copy.as_ref()?.shard.data().history.as_deref()
     }
 
-    /// Like [`Changelog::forget`], if the copy has a history.
+    /// Like [`Changelog::forget`], if the copy has a changelog.
     pub(crate) fn forget_changes(&mut self, through: u64, free_bytes: u64) {
         if let Some(copy) = &mut self.copy {
             Arc::make_mut(&mut copy.shard).forget_changes(through, free_bytes);

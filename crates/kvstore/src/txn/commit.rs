@@ -29,7 +29,7 @@ use crate::txn::{
 
 /// Keys by shard.
 type Parts = BTreeMap<ShardId, Vec<(Vec<u8>, Access)>>;
-/// What a transaction changes in one shard, in ascending order of keys.
+/// The changes of a transaction in one shard, in ascending order of keys.
 #[derive(Default)]
 pub(crate) struct Changes {
     /// New values, `None` to remove a key.

@@ -303,7 +303,7 @@ pub struct TxnStatus {
     pub shard: ShardId,
     /// The state of the transaction there.
     pub state: TxnState,
-    /// How long the shard has known the attempt, in ms of log time.
+    /// Time since the shard learnt of the attempt, in ms of log time.
     pub since_ms: u64,
     /// For a coordinator: the participants that haven't voted, or haven't acknowledged the decision.
     pub waits_for: Vec<ShardId>,

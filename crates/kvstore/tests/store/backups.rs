@@ -1,4 +1,4 @@
-//! Reads cuts page by page, and restores them in another group.
+//! Reads cluster snapshots page by page, and restores them in another group.
 
 use kvstore::backup::{Export, Header, Part, Position, RestoreCommand, RestoreRefusal, RestoreReply};
 use kvstore::cluster_snapshot::{
@@ -32,7 +32,7 @@ fn close(id: u128, after: u64) -> ClusterSnapshotCommand {
     ClusterSnapshotCommand::Close { id: ClusterSnapshotId(id), after, hold_ms: 300, watch: false }
 }
 
-/// A cut of groups, which are numbered from 0.
+/// A cluster snapshot of groups, which are numbered from 0.
 struct Cut {
     stores: Vec<Store>,
     manifest: Manifest,

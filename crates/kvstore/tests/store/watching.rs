@@ -1,5 +1,6 @@
-//! Histories of watched shards (P11): whoever has seen all changes through a version finds the next ones, each
-//! once and in order, on any replica and in any group that serves the shard, or learns that they are gone.
+//! Changelogs of watched shards (P11): a client that has seen all changes through a version finds the next
+//! ones, each once and in order, on any replica and in any group that serves the shard, or learns that they
+//! are gone.
 
 use std::collections::BTreeMap;
 
@@ -301,7 +302,8 @@ fn a_history_moves_with_its_shard_however_long_it_is() {
     );
 }
 
-/// Writes values of which a chunk holds six. If the history `is_full`, each one displaces the oldest change.
+/// Writes values of which a chunk holds six. If the changelog `is_full`, each one displaces the oldest
+/// change.
 fn put_large(moving: &mut Moving, count: usize, is_full: bool) {
     for _ in 0..count {
         moving.here().ask(0, Op::Put { key: key(0, 0), value: vec![b'x'; 10_000] });

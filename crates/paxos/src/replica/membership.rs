@@ -103,9 +103,9 @@ impl<C: Command> Replica<C> {
         leader.flat_map(|leader| leader.heard.iter().chain(leader.heard_before.iter())).collect()
     }
 
-    /// Whether the node may drop this replica, because a leader has dismissed it at `ballot`. The statement may
-    /// be old, and the node may have become a member again since. In this case the next leaders rely on its
-    /// votes and its patience, but they have higher ballots, which it has promised.
+    /// Whether the node may drop this replica, because a leader has dismissed it at `ballot`. The statement
+    /// may be old, and the node may have become a member again since. In this case the next leaders rely on
+    /// its votes and the leases that it granted, but they have higher ballots, which it has promised.
     ///
     /// Returns the promise, which the node has to keep, for [`Recovered::joining`](super::Recovered::joining).
     ///

@@ -22,7 +22,7 @@ impl Formats {
     pub const DRAINED_NODES: Formats = Formats(1);
     /// Adds keys that expire, and the [`Tick`](crate::rsm::led_time::Tick) at the end of a batch.
     pub const EXPIRY: Formats = Formats(2);
-    /// Adds the histories of watched shards.
+    /// Adds the changelogs of watched shards.
     pub const HISTORIES: Formats = Formats(3);
     /// Adds changes of the members of groups.
     pub const MEMBERS: Formats = Formats(4);
@@ -30,7 +30,7 @@ impl Formats {
     pub const PLACEMENT: Formats = Formats(5);
     /// Adds snapshots of the whole cluster, and restores of backups.
     pub const SNAPSHOTS: Formats = Formats(5);
-    /// Adds the command that trims the histories of watched shards.
+    /// Adds the command that trims the changelogs of watched shards.
     pub const HISTORY_TRIMS: Formats = Formats(6);
     /// The newest formats that this release can read.
     pub const NEWEST: Formats = Formats::HISTORY_TRIMS;

@@ -11,7 +11,7 @@ use paxos::trace;
 use super::Group;
 use crate::disk::Disk;
 
-/// What a node keeps of the replica that it dropped last.
+/// The state that a node keeps of the replica that it dropped last.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Left {
     /// The promise.

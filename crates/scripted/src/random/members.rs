@@ -68,7 +68,8 @@ impl Run {
         }
     }
 
-    /// The time until a node hears that it joins or leaves. Sometimes the members have changed again by then.
+    /// The time until a node learns that it joins or leaves. Sometimes the members have changed again by
+    /// then.
     fn delay_of_orders(&mut self) -> u64 {
         let most = if !self.calm && self.prng.chance(300) { 2_000_000 } else { 10_000 };
         self.prng.below(most)

@@ -23,17 +23,17 @@ pub(super) enum Event {
     Restart(NodeId),
     Client,
     Fault,
-    /// Somebody looks after the members.
+    /// The leader is asked for the next change of the members.
     Members,
-    /// A node hears that it is a member, and gets a replica.
+    /// A node learns that it is a member, and gets a replica.
     Join(NodeId, Arc<Membership>),
-    /// A node hears that it isn't a member any more.
+    /// A node learns that it isn't a member any more.
     Leave(Dismissal),
 }
 
 const ENTRY_BYTES_MAX: u64 = 12;
 
-/// What to do with the trace.
+/// The destination of the trace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Trace {
     Off,

@@ -1,4 +1,5 @@
-//! Reads a cut from the stores that keep it, and restores it into a new store. A client does the same over the network.
+//! Reads a cluster snapshot from the stores that keep it, and restores it into a new store. A client does the
+//! same over the network.
 
 use std::collections::BTreeMap;
 
@@ -11,9 +12,9 @@ use kvstore::store::Store;
 use paxos::rsm::state_machine::StateMachine;
 use shardmaster::ids::GroupRef;
 
-/// A cut that its coordinator has completed.
+/// A cluster snapshot that its coordinator has completed.
 pub struct KeptCut<'a> {
-    /// The id of the cut.
+    /// The id of the cluster snapshot.
     pub id: ClusterSnapshotId,
     /// Number of shards in the cluster.
     pub shards: u16,
@@ -22,10 +23,10 @@ pub struct KeptCut<'a> {
 }
 
 impl KeptCut<'_> {
-    /// All keys of the cut, in order.
+    /// All keys of the cluster snapshot, in order.
     ///
     /// # Errors
-    /// The cut can't be read, which violates P14.
+    /// The cluster snapshot can't be read, which violates P14.
     pub fn entries(&self) -> Result<Vec<Entry>, String> {
         let manifest = self.manifest()?;
         let (mut reader, mut all) = (Reader::of_prefix(&manifest, &[], false), Vec::new());
@@ -41,7 +42,7 @@ impl KeptCut<'_> {
         }
     }
 
-    /// The commands that restore a backup of the cut, `now_s` seconds after 1970.
+    /// The commands that restore a backup of the cluster snapshot, `now_s` seconds after 1970.
     pub(super) fn restore_commands(&self, now_s: u64) -> Result<Vec<RestoreCommand>, String> {
         let (manifest, backup) = (self.manifest()?, self.id);
         let header = Header::new(0, backup, self.stores.keys().copied().collect(), &manifest, now_s);

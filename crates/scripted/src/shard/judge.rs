@@ -6,10 +6,11 @@
 //! grow, and each has one owner. P9: a request takes effect once. A retry gets the first answer. The owner of
 //! a shard holds the same values as a plain map that runs each executed request. The last owner keeps its
 //! copy until another group serves the shard, and a staged copy never differs from its seal. P10: at rest,
-//! there are no locks, no pending duties and no waiting requests. P12: no key expires early. P14: a cut is one
-//! moment of what clients saw.
+//! there are no locks, no pending duties and no waiting requests. P12: no key expires early. P14: a cluster
+//! snapshot is one moment of what clients saw.
 //!
-//! The judge also checks the invariants of the shardmaster, the state hashes (P5), and that fences only grow.
+//! The checker also checks the invariants of the shardmaster, the state hashes (P5), and that fences only
+//! grow.
 
 use std::collections::BTreeMap;
 
@@ -37,7 +38,7 @@ pub(super) struct Judge {
     revisions: BTreeMap<ShardId, u64>,
     fences: BTreeMap<(GroupRef, ShardId), Epoch>,
     master: Option<Master>,
-    /// What has happened since the last cut began.
+    /// The steps since the last cluster snapshot began.
     moments: Option<Moments>,
     /// Whether a message was damaged. A staged copy may then differ from its seal.
     pub(super) damaged: bool,
@@ -53,12 +54,12 @@ impl Judge {
         self.reference.now_ms = now_ms;
     }
 
-    /// A cut begins.
+    /// A cluster snapshot begins.
     pub(super) fn begin_cut(&mut self) {
         self.moments = Some(Moments::new(self.reference.values()));
     }
 
-    /// Whether the last cut may have these values.
+    /// Whether the last cluster snapshot may have these values.
     pub(super) fn is_moment(&self, values: &Values) -> bool {
         self.moments.as_ref().is_some_and(|moments| moments.contains(values))
     }

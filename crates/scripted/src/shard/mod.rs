@@ -5,7 +5,7 @@
 //! - `clients` has the sessions of clients, which repeat their requests;
 //! - `judge` checks P7 to P10 after every step, against a plain map (`reference`);
 //! - `follower` is a second replica of a group, which applies the log later;
-//! - [`cut`] reads and restores a cut, and `moments` checks it (P14);
+//! - [`cut`] reads and restores a cluster snapshot, and `moments` checks it (P14);
 //! - [`script`] is the language of the golden scripts; `text`, `language`, `message` and `view` have its
 //!   words;
 //! - [`random`] generates whole scripts from a seed.

@@ -1,7 +1,8 @@
-//! The values that a cut may have (P14).
+//! The values that a cluster snapshot may have (P14).
 //!
-//! A cut has everything that was executed before it began, and some of the later steps, each as a whole. With a step
-//! it has all earlier steps that wrote one of the same keys, and all that clients had heard of by then.
+//! A cluster snapshot has everything that was executed before it began, and some of the later steps, each as
+//! a whole. With a step it has all earlier steps that wrote one of the same keys, and all that clients had
+//! received answers for by then.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +11,7 @@ use paxos::rsm::state_machine::RequestId;
 /// Keys with their values.
 pub(super) type Values = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// What has happened since a cut began.
+/// The steps since a cluster snapshot began.
 #[derive(Debug)]
 pub(super) struct Moments {
     first: Values,
@@ -25,7 +26,7 @@ struct Step {
     is_acknowledged: bool,
     /// The new values; `None` removes a key.
     writes: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
-    /// The steps that a cut must have if it has this one.
+    /// The steps that a cluster snapshot must have if it has this one.
     needs: BTreeSet<usize>,
 }
 
@@ -54,7 +55,7 @@ impl Moments {
         self.steps.iter_mut().for_each(|step| step.is_acknowledged |= step.request == Some(request));
     }
 
-    /// Whether a cut may have these values.
+    /// Whether a cluster snapshot may have these values.
     pub(super) fn contains(&self, values: &Values) -> bool {
         let mut moments = vec![(BTreeSet::new(), self.first.clone())];
         for (at, step) in self.steps.iter().enumerate() {

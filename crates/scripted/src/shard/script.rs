@@ -225,7 +225,7 @@ fn follower(world: &mut World, words: &[&str]) -> Result<(), String> {
     }
 }
 
-/// Runs the commands of the coordinator of a cut.
+/// Runs the commands of the coordinator of a cluster snapshot.
 fn cut(world: &mut World, words: &[&str]) -> Result<(), String> {
     match words {
         [_, "begin"] => world.begin_cut(),

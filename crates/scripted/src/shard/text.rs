@@ -59,7 +59,7 @@ pub(crate) fn lossy(value: &[u8]) -> String {
     String::from_utf8_lossy(value).into_owned()
 }
 
-/// How far a destination has staged its copy.
+/// The position up to which a destination has staged its copy.
 pub(crate) fn position(at: &Position) -> String {
     match &at.base {
         CopyPosition::Keys(None) => "start".to_string(),

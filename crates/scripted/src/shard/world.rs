@@ -60,7 +60,7 @@ pub(super) struct Group {
     end: Slot,
     /// Whether it has a leader and a majority.
     pub(super) up: bool,
-    /// How far its clock is behind, in ms.
+    /// Time by which its clock is behind, in ms.
     pub(super) behind_ms: u64,
     /// The ballot of its leader, and the clock with which the leader counts led time.
     ballot: Ballot,
@@ -69,7 +69,7 @@ pub(super) struct Group {
     paused: Option<(Store, Vec<Message>)>,
     /// Another replica, if the script has started one.
     follower: Option<Follower>,
-    /// The replies that its leader keeps while the group is closed for a cut.
+    /// The replies that its leader keeps while the group is closed for a cluster snapshot.
     withheld: Vec<(Request, Reply)>,
 }
 
@@ -91,7 +91,7 @@ pub(super) struct World {
     /// Reads that wait for locks, with their groups.
     reads: Vec<(GroupRef, Reading)>,
     judge: Judge,
-    /// The last cut that was begun.
+    /// The last cluster snapshot that was begun.
     cut: Option<cuts::Cut>,
     pub(super) clock_ms: u64,
     sequence: u64,

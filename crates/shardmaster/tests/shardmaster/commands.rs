@@ -1,4 +1,5 @@
-//! What each command does, and why it is refused: judged on the latest ShardMap, answered once.
+//! Tests the effect and the refusals of each command. A command is checked against the latest ShardMap, and
+//! answered once.
 
 use crate::common::{come_to_rest, command, info, master, member, run, work};
 use paxos::ids::{ClientId, GroupId, Incarnation, LogTime, NodeId, Sequence, Slot};

@@ -61,7 +61,7 @@ pub(crate) fn command(master: &mut Master, command: &Command) -> Reply {
     reply
 }
 
-/// What a group may report for an order. The first report is that it was carried out.
+/// The possible reports of a group for an order. The first report is that it was carried out.
 pub(crate) fn reports(order: Order) -> Vec<Report> {
     match order {
         Order::Greet => vec![Report::Active],

@@ -1,4 +1,4 @@
-//! Hostile bytes for what stands in the shardmaster's log, what it is asked, and its snapshots.
+//! Fuzz tests for the shardmaster's log entries, queries and snapshots.
 
 use crate::common::{command, info, reports, work};
 use bincode::{Decode, Encode};
@@ -56,7 +56,7 @@ fn request(command: Command) -> Request {
     Request { id: RequestId { client: ClientId(1 << 90), sequence: Sequence(300) }, command }
 }
 
-/// Whatever decodes is what its own encoding decodes to.
+/// Checks that a decoded value survives encoding and decoding.
 fn again<T: Encode + Decode<()> + PartialEq + std::fmt::Debug>(bytes: &[u8]) -> Verdict {
     let decoded = codec::decode::<T>(bytes);
     if let Ok(value) = &decoded {
@@ -180,7 +180,8 @@ fn fuzz_snapshots() {
     });
 }
 
-/// Pages whose header names the hash that they have; `None` if they are refused for something else.
+/// Restores pages after writing their actual state hash into the header; `None` if they are refused for
+/// another reason.
 fn forged(mut pages: Vec<Page>) -> Option<Master> {
     let why = match crate::common::master(8, 3).restore(&mut pages.clone().into_iter()) {
         Ok(master) => return Some(master),
@@ -194,7 +195,8 @@ fn forged(mut pages: Vec<Page>) -> Option<Master> {
     crate::common::master(8, 3).restore(&mut pages.into_iter()).ok()
 }
 
-/// Not damage, but somebody's work: a state that no log leads to, but keeps all that is checked, goes on.
+/// A forged snapshot contains a state that no log leads to. If it passes all checks, the shardmaster must
+/// work with it.
 #[test]
 fn fuzz_forged_snapshots() {
     let mut master = crate::common::master(8, 3);

@@ -1,4 +1,4 @@
-//! Which replicas the cluster moves by itself, and why it waits.
+//! Tests the automatic placement of replicas, and the reasons why changes wait.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -43,7 +43,7 @@ fn members(cluster: &Cluster) -> String {
     cluster.groups.iter().map(of).collect::<Vec<_>>().join(" ")
 }
 
-/// Carries out all changes, and returns what waits then.
+/// Carries out all changes, and returns those that are still pending.
 fn settle(cluster: &mut Cluster, policy: &Policy) -> String {
     for _ in 0..200 {
         let plan = cluster.plan(policy);
@@ -109,7 +109,7 @@ fn a_lost_node_is_replaced_unless_that_could_do_harm() {
         (|it| node(it, 4).zone = "a".into(), "125 125", ""),
         (|it| node(it, 4).room_bytes = 0, "125 125", ""),
         (|it| silence(it, 3, 1), "123 123", "its replacement is due in 9 min"),
-        // The leader of a group still hears it.
+        // The leader of a group still reaches it.
         (|it| node(it, 3).silent_for = None, "123 123", ""),
         (|it| node(it, 3).is_drained = true, "123 123", "it is drained"),
         (|it| it.groups[0].has_leader = false, "123 124", "the shardmaster's group has no leader"),

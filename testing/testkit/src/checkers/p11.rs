@@ -1,8 +1,8 @@
 //! P11: a watcher gets each change of its keys once and in order.
 //!
-//! The changes of a shard come from its history after each chosen entry. They must lead from the pairs before the entry
-//! to those after it. No run is long enough to fill a history or to outlast it, so a gap is a violation, and so is a
-//! resync of a watcher that has a position in all its shards.
+//! The changes of a shard come from its changelog after each chosen entry. They must lead from the pairs
+//! before the entry to those after it. No run is long enough to fill a changelog or to outlast it, so a gap
+//! is a violation, and so is a resync of a watcher that has a position in all its shards.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ pub struct P11 {
     watchers: BTreeMap<u32, Watcher>,
 }
 
-/// What the chosen entries did to a shard since it was first watched.
+/// The changes of a shard since it was first watched, according to the chosen entries.
 struct ShardLog {
     first: Pairs,
     changes: Vec<WatchEvent>,

@@ -75,7 +75,7 @@ pub struct Log {
 pub struct Event {
     /// Its time, in ms since the cluster was ready.
     pub at_ms: u64,
-    /// What happens.
+    /// The action.
     pub what: What,
     /// Duration of a fault, in ms. Without it, the fault lasts until the calm.
     pub lasts_ms: Option<u64>,
@@ -90,7 +90,7 @@ pub enum Who {
     Leader(u32),
 }
 
-/// The kinds of events.
+/// The action of an event.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum What {
     /// Nodes crash. Unsynced data may be lost or torn. They restart when the fault ends.
@@ -206,7 +206,7 @@ pub enum Step {
     Backup,
 }
 
-/// What a client watches.
+/// The options of a client's watch.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Watching {
     /// The keys.

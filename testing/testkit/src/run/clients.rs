@@ -18,7 +18,7 @@ use super::watchers::Watchers;
 use crate::observation::Called;
 use crate::plan::{Plan, Step};
 
-/// How much longer than intended a key may exist if there is no fault, in µs.
+/// Maximum time for which a key may outlive its time to live if there is no fault, in µs.
 const LATE_US_MAX: u64 = 10_000_000;
 /// Time between two reads of a key that expires.
 const LOOK: Duration = Duration::from_millis(20);

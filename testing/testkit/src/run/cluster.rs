@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 use crate::observer::Watch;
 use crate::plan::{Plan, What};
 
-/// How long a new cluster may take until it serves.
+/// Maximum time until a new cluster serves.
 const READY_WITHIN: Duration = Duration::from_secs(20);
 /// Small, so that some requests are sent in pieces and others aren't.
 const PIECE_BYTES: usize = 24;

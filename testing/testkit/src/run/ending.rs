@@ -15,7 +15,7 @@ use crate::observer::Watch;
 
 /// Maximum time from the last fault to an answer, and from the last operation to rest (P10).
 const BOUND: Duration = Duration::from_secs(10);
-/// How long the clients may take to finish.
+/// Maximum time until the clients have finished.
 const WORK: Duration = Duration::from_secs(300);
 /// If no entry was chosen for this time, all nodes know of the last one.
 const QUIET: Duration = Duration::from_millis(500);

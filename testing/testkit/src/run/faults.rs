@@ -16,11 +16,11 @@ use super::cluster::Cluster;
 use crate::observation::Observation;
 use crate::plan::{Event, Network, Plan, What, Who};
 
-/// Interval between two looks at the nodes.
+/// Interval between checks for nodes that have ended.
 const LOOK: Duration = Duration::from_millis(20);
-/// How long a node that ended by itself or couldn't start stays down.
+/// Time for which a node stays down if it ended by itself or couldn't start.
 pub(super) const REVIVES_AFTER: Duration = Duration::from_millis(300);
-/// How long the nodes may take to serve after the last fault.
+/// Maximum time from the last fault until the nodes serve.
 const SERVE_WITHIN: Duration = Duration::from_secs(10);
 /// Reasons why a node may end although no fault in force ends it. It reached a step of a transaction before
 /// it was notified that this fault was healed; a sync failed late; or its disk was full.
@@ -28,7 +28,7 @@ const EXPECTED: [&str; 3] = ["told to end", "injected EIO", "no storage space"];
 /// The faults of the whole network have lower numbers than this. They last until the calm.
 const FIRST_EVENT: u64 = 3;
 
-/// How long a node may take to notice that its disk is an older copy. All other nodes are up and can tell it.
+/// Maximum time until a node notices that its disk is an older copy. All other nodes are up and can tell it.
 const NOTICED_WITHIN: Duration = Duration::from_secs(3);
 const ASK_PAUSE: Duration = Duration::from_millis(100);
 /// After this time without a fault, the other nodes have received all earlier messages of a node.

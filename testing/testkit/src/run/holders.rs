@@ -13,9 +13,10 @@ use super::cluster::Cluster;
 
 /// The shortest time to live that the client library allows.
 const TTL: Duration = Duration::from_secs(9);
-/// How long a client waits for a lock. By then, the faults are over, and all other clients have had it.
+/// Maximum time for which a client waits for a lock. By then, the faults are over, and all other clients have
+/// had it.
 const WAIT: Duration = Duration::from_secs(120);
-/// How often a paused client tries to write when it goes on.
+/// Number of times that a paused client tries to write when it continues.
 const TRIES: u32 = 5;
 
 /// The last holder of each lock, as the holders see it.

@@ -44,7 +44,7 @@ pub fn replay(which: &str) -> String {
 pub struct Options {
     /// Adds a property that never holds.
     pub canary: bool,
-    /// What to do with the trace.
+    /// The destination of the trace.
     pub trace: Trace,
 }
 

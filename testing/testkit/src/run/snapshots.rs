@@ -17,7 +17,8 @@ use tokio::time::sleep;
 
 use super::cluster::Cluster;
 
-/// How long attempts may fail without a fault, in µs. Snapshots that couldn't be released must end first.
+/// Maximum time for which attempts may fail without a fault, in µs. Snapshots that couldn't be released must
+/// end first.
 const FAILS_US_MAX: u64 = (CUT_KEEP_MS + 20_000) * 1_000;
 /// Timeout of each call. It is independent of the plan's, because a snapshot needs many round trips.
 const TIMEOUT: Duration = Duration::from_secs(5);

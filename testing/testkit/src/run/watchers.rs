@@ -16,9 +16,9 @@ use super::cluster::Cluster;
 use crate::observation::{Observation, Watched};
 use crate::plan::Watching;
 
-/// How long a client takes to handle an event. So it may be stopped in the middle of a response.
+/// Time that a client takes to handle an event. So it may be stopped in the middle of a response.
 const HANDLING: Duration = Duration::from_millis(2);
-/// How often a client saves its cursor while there are no events.
+/// Interval at which a client saves its cursor while there are no events.
 const SAVE_EVERY: Duration = Duration::from_millis(500);
 
 /// The watch of each client.

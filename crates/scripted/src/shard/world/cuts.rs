@@ -1,4 +1,5 @@
-//! Takes a cut with the shipped coordinator, one message at a time, and keeps back the replies of closed groups (P14).
+//! Takes a cluster snapshot with the shipped coordinator, one message at a time, and keeps back the replies
+//! of closed groups (P14).
 
 use std::collections::BTreeMap;
 
@@ -17,11 +18,11 @@ use crate::shard::follower::Follower;
 use crate::shard::moments::Values;
 use crate::shard::{language, text};
 
-/// How long a group stays closed at most, in ms.
+/// Maximum time for which a group stays closed, in ms.
 const HOLD_MS: u64 = 300;
 const NO_CUT: &str = "no cut has begun";
 
-/// An attempt to take a cut.
+/// An attempt to take a cluster snapshot.
 pub(super) struct Cut {
     id: ClusterSnapshotId,
     coordinator: Coordinator,
@@ -70,9 +71,9 @@ impl World {
         Ok(())
     }
 
-    /// Runs the coordinator to its end. Then the cut is read and checked, or released.
+    /// Runs the coordinator to its end. Then the cluster snapshot is read and checked, or released.
     pub(in crate::shard) fn finish_cut(&mut self) -> Result<(), String> {
-        // Close, look, open, and read.
+        // Close the groups, list them again, open them, and read.
         for _ in 0..4 {
             let Cut { id, coordinator, closes } = self.cut.as_ref().ok_or(NO_CUT)?;
             match coordinator.action() {
@@ -95,7 +96,7 @@ impl World {
         Ok(())
     }
 
-    /// Restores the cut into a new cluster of one group.
+    /// Restores the cluster snapshot into a new cluster of one group.
     pub(in crate::shard) fn restore_cut(&mut self) -> Result<(), String> {
         let restored = self.restored(&self.kept_cut()?);
         let verdict = restored.map(|lines| self.lines.extend(lines));
@@ -152,7 +153,8 @@ impl World {
         Ok(())
     }
 
-    /// Finds a replica of each group that has the cut. One that began from a later snapshot doesn't.
+    /// Finds a replica of each group that has the cluster snapshot. One that began from a later snapshot
+    /// doesn't.
     fn kept_cut(&self) -> Result<KeptCut<'_>, String> {
         let done = self.cut.as_ref().filter(|cut| cut.coordinator.action() == Action::Done);
         let Cut { id, closes, .. } = done.ok_or("no cut is complete")?;
@@ -181,8 +183,8 @@ impl World {
         }
     }
 
-    /// The shards of a restored cluster, as lines. It must have the keys of the cut (P14), and go on above all versions
-    /// of this cluster (P13).
+    /// The shards of a restored cluster, as lines. It must have the keys of the cluster snapshot (P14), and
+    /// go on above all versions of this cluster (P13).
     fn restored(&self, cut: &KeptCut<'_>) -> Result<Vec<String>, String> {
         let shards: Vec<ShardId> = (0..cut.shards).map(ShardId).collect();
         let store = Store::awaiting_backup(self.limits.clone(), cut.shards, &shards);

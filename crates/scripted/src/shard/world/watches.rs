@@ -68,7 +68,7 @@ impl World {
         Ok(())
     }
 
-    /// Drops the oldest change of a shard, as a group does whose histories are full.
+    /// Drops the oldest change of a shard, as a group does whose changelogs are full.
     pub(in crate::shard) fn trim(&mut self, shard: ShardId, at: Option<GroupId>) -> Result<(), String> {
         let at = self.asked(shard, at)?;
         let group = self.groups.get_mut(&at).filter(|group| group.follower.is_none());
