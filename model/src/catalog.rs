@@ -11,7 +11,7 @@ use crate::replicas::bounds::{Before, Bounds, FIXED};
 use crate::txn::bounds::{append_to, get, single, transaction};
 use crate::{claims, expiry, handoff, lease, once, pair, txn, watch};
 
-pub mod cuts;
+pub mod cluster_snapshots;
 pub mod members;
 
 /// A model of the catalog.
@@ -35,7 +35,7 @@ const UNHEEDED: &[&str] = &["Heartbeat", "HeartbeatAck", "Preempted"];
 
 /// All models.
 pub fn all() -> Vec<Named> {
-    [basic(), members::all(), cuts::all()].concat()
+    [basic(), members::all(), cluster_snapshots::all()].concat()
 }
 
 /// The models that have no module of their own.

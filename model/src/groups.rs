@@ -125,13 +125,13 @@ pub(crate) fn hash_of_store(at: usize, store: &Store) -> u64 {
 pub(crate) fn write<'a, R: fmt::Debug>(
     f: &mut fmt::Formatter<'_>,
     stores: impl Iterator<Item = &'a Store>,
-    heard: &[Option<R>],
+    received: &[Option<R>],
 ) -> fmt::Result {
     for (at, store) in stores.enumerate() {
         view::lines(&view::group(store)).try_for_each(|line| writeln!(f, "{} {line}", group(at).group))?;
     }
-    for (n, heard) in heard.iter().enumerate() {
-        heard.as_ref().map_or(Ok(()), |reply| writeln!(f, "operation {n} was answered {reply:?}"))?;
+    for (n, received) in received.iter().enumerate() {
+        received.as_ref().map_or(Ok(()), |reply| writeln!(f, "operation {n} was answered {reply:?}"))?;
     }
     Ok(())
 }
@@ -142,8 +142,8 @@ pub(crate) fn check(empty: Store, store: &Store) -> Checked<()> {
         return Err("P5: the incremental hash of a store isn't that of its state".into());
     }
     let restored = empty.restore(&mut store.pages()).map_err(|error| error.to_string())?;
-    let owes = |store: &Store| (store.duties(), store.txn_duties());
-    match restored == *store && owes(&restored) == owes(store) {
+    let duties = |store: &Store| (store.duties(), store.txn_duties());
+    match restored == *store && duties(&restored) == duties(store) {
         true => Ok(()),
         false => Err("a store that is restored from its snapshot is another one".into()),
     }

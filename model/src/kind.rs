@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use crate::check::{self, Options, Outcome};
 use crate::claims::{self, Claims};
-use crate::cut::{self, Cut};
+use crate::cluster_snapshot::{self, ClusterSnapshot};
 use crate::expiry::{self, Expiry};
 use crate::handoff::{self, Handoff};
 use crate::lease::{self, Lease};
@@ -34,7 +34,7 @@ pub enum Kind {
     /// Two groups and transactions over them.
     Commit(txn::bounds::Bounds),
     /// Two groups, and cluster snapshots of them.
-    Cut(cut::bounds::Bounds),
+    ClusterSnapshot(cluster_snapshot::bounds::Bounds),
     /// Naive replication.
     Naive(pair::Bounds),
     /// Primary and backup.
@@ -53,7 +53,7 @@ impl Kind {
             Kind::Watch(bounds) => check::run::<Watch>(bounds, options),
             Kind::Handoff(bounds) => check::run::<Handoff>(bounds, options),
             Kind::Commit(bounds) => check::run::<Commit>(bounds, options),
-            Kind::Cut(bounds) => check::run::<Cut>(bounds, options),
+            Kind::ClusterSnapshot(bounds) => check::run::<ClusterSnapshot>(bounds, options),
             Kind::Naive(bounds) => check::run::<Naive>(bounds, options),
             Kind::Backup(bounds) => check::run::<Backup>(bounds, options),
         }
@@ -70,7 +70,7 @@ impl Kind {
             Kind::Watch(bounds) => check::explore::<Watch>(bounds, address),
             Kind::Handoff(bounds) => check::explore::<Handoff>(bounds, address),
             Kind::Commit(bounds) => check::explore::<Commit>(bounds, address),
-            Kind::Cut(bounds) => check::explore::<Cut>(bounds, address),
+            Kind::ClusterSnapshot(bounds) => check::explore::<ClusterSnapshot>(bounds, address),
             Kind::Naive(bounds) => check::explore::<Naive>(bounds, address),
             Kind::Backup(bounds) => check::explore::<Backup>(bounds, address),
         }
@@ -87,7 +87,7 @@ impl Kind {
             | Kind::Watch(_)
             | Kind::Handoff(_)
             | Kind::Commit(_)
-            | Kind::Cut(_)
+            | Kind::ClusterSnapshot(_)
             | Kind::Naive(_)
             | Kind::Backup(_) => None,
         }

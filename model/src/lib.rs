@@ -6,7 +6,7 @@
 //! - [`watch`] has a client that follows the changes of a shard;
 //! - [`handoff`] has two groups and the shardmaster, while a shard moves;
 //! - [`txn`] has two groups and transactions over them;
-//! - [`cut`] has two groups, of which a cluster snapshot is taken;
+//! - [`cluster_snapshot`] has two groups, of which a cluster snapshot is taken;
 //! - [`pair`] has the two small protocols of the crate `replication`, which aren't shipped.
 //!
 //! Each is a [`search::World`], which says what a state is and what can happen in it, and has a file with its
@@ -22,7 +22,7 @@ pub mod bugs;
 pub mod catalog;
 pub mod check;
 pub mod claims;
-pub mod cut;
+pub mod cluster_snapshot;
 pub mod expiry;
 pub mod groups;
 pub mod handoff;

@@ -10,7 +10,7 @@ use kvstore::txn::{Txn, TxnOp, TxnReply, TxnResult};
 pub type Values = BTreeMap<Vec<u8>, (Vec<u8>, u64)>;
 
 /// The values as text.
-pub fn words(values: &Values) -> String {
+pub fn format_values(values: &Values) -> String {
     let text = String::from_utf8_lossy;
     let one = |(key, (value, version)): (&Vec<u8>, &(Vec<u8>, u64))| {
         format!("{}={} v{version}", text(key), text(value))

@@ -61,6 +61,14 @@ pub struct Reached<S> {
     pub fault: Option<Arc<str>>,
 }
 
+impl<S> Reached<S> {
+    /// Whether the step after this state violates the property with this id. Like assertions, faults begin
+    /// with the id.
+    pub fn violates(&self, property: &str) -> bool {
+        self.fault.as_ref().is_some_and(|fault| fault.starts_with(property))
+    }
+}
+
 impl<S> Deref for Reached<S> {
     type Target = S;
 
@@ -120,7 +128,7 @@ impl<W: World> Search<W> {
 
 /// The condition of property `N`, until it is decided. Only the first state counts that decides it: breadth
 /// first, this is one with a shortest path.
-fn judge<W: World, const N: usize>(search: &Search<W>, state: &Reached<W::State>) -> bool {
+fn condition<W: World, const N: usize>(search: &Search<W>, state: &Reached<W::State>) -> bool {
     let Property { expectation, condition, .. } = &search.properties[N];
     let always = *expectation == Expectation::Always;
     let decides = || condition(search, state) != always;
@@ -131,8 +139,8 @@ fn judge<W: World, const N: usize>(search: &Search<W>, state: &Reached<W::State>
     is_first != always
 }
 
-macro_rules! judges {
-    ($($n:literal)*) => { [$(judge::<W, $n>),*] };
+macro_rules! conditions {
+    ($($n:literal)*) => { [$(condition::<W, $n>),*] };
 }
 
 impl<W: World> Model for Search<W> {
@@ -166,9 +174,9 @@ impl<W: World> Model for Search<W> {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        let judges = judges![0 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 19 20 21 22 23];
-        assert!(self.properties.len() <= judges.len(), "there are more properties than judges");
-        let all = self.properties.iter().zip(judges);
+        let conditions = conditions![0 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 19 20 21 22 23];
+        assert!(self.properties.len() <= conditions.len(), "there are more properties than conditions");
+        let all = self.properties.iter().zip(conditions);
         all.map(|(Property { expectation, name, .. }, condition)| Property {
             expectation: expectation.clone(),
             name,

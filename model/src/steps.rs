@@ -96,8 +96,8 @@ pub fn record_panics() {
                 others(info);
                 return;
             };
-            let said = info.payload_as_str().unwrap_or("an assertion");
-            let line: Vec<&str> = said.split_whitespace().collect();
+            let message = info.payload_as_str().unwrap_or("an assertion");
+            let line: Vec<&str> = message.split_whitespace().collect();
             panics.open().insert(step, line.join(" ").into());
             while cfg!(not(panic = "unwind")) {
                 std::thread::park();

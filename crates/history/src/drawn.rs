@@ -46,7 +46,7 @@ pub struct Shape {
 }
 
 /// A call in flight, with its result once it took effect.
-struct Flying {
+struct InFlight {
     invoked: u64,
     txn: Txn,
     outcome: Option<Outcome>,
@@ -59,25 +59,25 @@ pub fn history(prng: &mut Prng, shape: Shape) -> History {
         map.extend((0..shape.keys).map(|n| (key(n), b"100".to_vec())));
     }
     let mut history = History { initial: map.clone(), operations: Vec::new() };
-    let mut flying: Vec<Option<Flying>> = (0..shape.clients).map(|_| None).collect();
+    let mut flying: Vec<Option<InFlight>> = (0..shape.clients).map(|_| None).collect();
     let (mut called, mut now) = (0, 0);
     while called < shape.operations || flying.iter().any(Option::is_some) {
         let client = usize::try_from(prng.below(shape.clients as u64)).unwrap_or(0);
         now += 1;
         match &mut flying[client] {
             empty @ None if called < shape.operations => {
-                *empty = Some(Flying { invoked: now, txn: draw(prng, shape, called), outcome: None });
+                *empty = Some(InFlight { invoked: now, txn: draw(prng, shape, called), outcome: None });
                 called += 1;
             }
             None => {}
-            Some(Flying { txn, outcome: outcome @ None, .. }) => {
+            Some(InFlight { txn, outcome: outcome @ None, .. }) => {
                 // An operation that is never answered may have no effect.
                 let lost = shape.unknown > 0 && prng.chance(shape.unknown);
                 let ran = if lost && prng.chance(500) { Outcome::Unknown } else { run(&mut map, txn) };
                 *outcome = Some(if lost { Outcome::Unknown } else { ran });
             }
             done => {
-                let Some(Flying { invoked, txn, outcome: Some(outcome) }) = done.take() else { continue };
+                let Some(InFlight { invoked, txn, outcome: Some(outcome) }) = done.take() else { continue };
                 let returned = if outcome == Outcome::Unknown { u64::MAX } else { now };
                 history.operations.push(Operation { client: client as u64, invoked, returned, txn, outcome });
             }

@@ -438,13 +438,13 @@ impl<'p, 'a> Search<'p, 'a> {
         let (mut read, mut written) = (vec![false; self.part.keys.len()], vec![false; self.part.keys.len()]);
         let mut near = vec![(due, usize::MAX)];
         let mut far: Vec<usize> = waiting.iter().copied().filter(|op| *op != due).collect();
-        let mut looked = 0;
-        while looked < near.len() {
-            for (op, _) in &near[looked..] {
+        let mut visited = 0;
+        while visited < near.len() {
+            for (op, _) in &near[visited..] {
                 ops[*op].reads.iter().for_each(|key| read[*key] = true);
                 ops[*op].writes.iter().for_each(|key| written[*key] = true);
             }
-            looked = near.len();
+            visited = near.len();
             far.retain(|op| {
                 let is_near = ops[*op].reads.iter().any(|key| written[*key])
                     || ops[*op].writes.iter().any(|key| read[*key] || written[*key]);

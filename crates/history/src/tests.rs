@@ -280,8 +280,8 @@ fn balances_are_explained_although_most_transfers_were_never_answered() {
     let shape = Shape { kind: Kind::Bank, operations: 100, clients: 5, keys: 2, values: 0, unknown: 600 };
     for seed in 0..40 {
         let drawn = drawn::history(&mut Prng::new(seed), shape);
-        let judged = check_within(&drawn, 50_000).ordered();
-        assert!(judged.is_ok(), "seed {seed}: {judged:?}");
+        let verdict = check_within(&drawn, 50_000).ordered();
+        assert!(verdict.is_ok(), "seed {seed}: {verdict:?}");
     }
 }
 

@@ -25,24 +25,24 @@ const SHOWN: usize = 40;
 /// Finds the window of a part whose search found no order.
 pub(super) fn smallest(history: &History, part: &Part<'_>, stuck: &Search<'_, '_>) -> Window {
     let end = stuck.stuck_at();
-    let narrow = cut(part, end, stuck.bottleneck(end.operation.invoked));
+    let narrow = slice(part, end, stuck.bottleneck(end.operation.invoked));
     // Operations in flight when the last one was called may already be fixed by earlier results. These
     // results belong to the explanation, so the window starts earlier if it doesn't get too large.
     let began = narrow.in_flight.iter().map(|op| op.operation.invoked).min();
-    let wide = began.map(|began| cut(part, end, stuck.bottleneck(began)));
+    let wide = began.map(|began| slice(part, end, stuck.bottleneck(began)));
     let chosen = wide.filter(|wide| wide.part.ops.len() <= WIDE).unwrap_or(narrow);
     let (window, blamed) = blame(chosen.part);
-    tell(history, &window, &blamed)
+    explain(history, &window, &blamed)
 }
 
 /// A part of a history, from a point to the end of an operation.
-struct Cut<'p, 'a> {
+struct Slice<'p, 'a> {
     part: Part<'a>,
     /// Operations that were done at the starting point but not answered before the last operation was called.
     in_flight: Vec<&'p Op<'a>>,
 }
 
-fn cut<'p, 'a>(part: &'p Part<'a>, end: &Op<'_>, (boundary, point): (usize, Point)) -> Cut<'p, 'a> {
+fn slice<'p, 'a>(part: &'p Part<'a>, end: &Op<'_>, (boundary, point): (usize, Point)) -> Slice<'p, 'a> {
     let mut to_there = Search::until(part, boundary, point);
     let reached = to_there.run() == End::Stopped;
     let initial = if reached { to_there.values().to_vec() } else { part.initial.clone() };
@@ -53,7 +53,7 @@ fn cut<'p, 'a>(part: &'p Part<'a>, end: &Op<'_>, (boundary, point): (usize, Poin
     let late = |op: &Op<'_>| op.returned.is_none_or(|returned| returned >= end.operation.invoked);
     let in_flight = part.ops.iter().enumerate().filter(|(n, op)| is_done(*n) && late(op));
     let in_flight = in_flight.map(|(_, op)| op).collect();
-    Cut { part: Part { initial, ops, ..part.clone() }, in_flight }
+    Slice { part: Part { initial, ops, ..part.clone() }, in_flight }
 }
 
 /// Frees operations that don't contribute, larger runs first. Returns the resulting part, with a flag for
@@ -79,7 +79,7 @@ fn blame(mut part: Part<'_>) -> (Part<'_>, Vec<bool>) {
 }
 
 /// Collects the operations that contribute, and those that may have written the same keys.
-fn tell(history: &History, part: &Part<'_>, blamed: &[bool]) -> Window {
+fn explain(history: &History, part: &Part<'_>, blamed: &[bool]) -> Window {
     let to_blame = || part.ops.iter().zip(blamed).filter(|(_, blamed)| **blamed).map(|(op, _)| op);
     let keys: BTreeSet<usize> =
         to_blame().flat_map(|op| op.reads.iter().chain(&op.writes)).copied().collect();
@@ -196,7 +196,7 @@ fn optional(value: Option<&[u8]>) -> String {
 
 /// Formats bytes as text. Of long values it shows the end, since appended data is there.
 fn text(bytes: &[u8]) -> String {
-    let cut = bytes.len().saturating_sub(SHOWN);
-    let shown = String::from_utf8_lossy(&bytes[cut..]).escape_debug().to_string();
-    if cut == 0 { shown } else { format!("({cut} bytes)…{shown}") }
+    let skipped = bytes.len().saturating_sub(SHOWN);
+    let shown = String::from_utf8_lossy(&bytes[skipped..]).escape_debug().to_string();
+    if skipped == 0 { shown } else { format!("({skipped} bytes)…{shown}") }
 }

@@ -34,7 +34,7 @@ const PREFETCHED: usize = 64;
 
 impl Store {
     /// The answer to a query. If the query reads a large value, returns only the size of the value.
-    pub(crate) fn weigh(&self, query: &Query) -> Result<Answer, usize> {
+    pub(crate) fn query_size_limited(&self, query: &Query) -> Result<Answer, usize> {
         match query {
             Query::Get { shard, key } => scan::get_up_to(LARGE_BYTES, self, *shard, key),
             _ => Ok(self.query(query)),
@@ -87,7 +87,7 @@ impl Store {
         }
         if view.tick.is_some() {
             expiry::remove_expired(self);
-            watch::end_histories(self, led_ms_before);
+            watch::end_changelogs(self, led_ms_before);
             cluster_snapshot::end_overdue(self);
         }
     }
@@ -103,7 +103,7 @@ fn apply_entry(store: &mut Store, bytes: &[u8], formats: Formats, reply: &mut dy
         apply_request(store, bytes, formats, &mut step);
     }
     settle(store, &mut step);
-    if store.history_bytes() > HISTORY_BYTES_MAX {
+    if store.changelog_bytes() > HISTORY_BYTES_MAX {
         watch::free_memory(store);
     }
 }
@@ -173,7 +173,7 @@ fn apply_to_locked(
     step: &Step<'_>,
 ) -> Result<Option<Reply>, NotServing> {
     let context = Context { limits: &store.limits, log_time: store.log_time, led_ms: store.led_time.ms };
-    let answer = store.shard(request.shard)?.sessions().judge(head, request.op.is_recorded(), &context);
+    let answer = store.shard(request.shard)?.sessions().check(head, request.op.is_recorded(), &context);
     match answer {
         Some(answer) => Ok(Some(answer)),
         None => txn::park(store, request.shard, bytes, step),
@@ -189,7 +189,7 @@ fn settle(store: &mut Store, step: &mut Step<'_>) {
             store.open(shard, |open| open.change_txns(|id, txns, digest| txns.grant_next(id, digest)))
         {
             store.last_batch.grant(shard, lock);
-            txn::tell_grant(store, shard, lock, step);
+            txn::deliver_grant(store, shard, lock, step);
         }
         let parked = store.open(shard, |open| open.change_txns(|id, txns, digest| txns.unpark(id, digest)));
         for parked in parked.unwrap_or_default() {
@@ -225,14 +225,14 @@ fn expire_waiters(store: &mut Store, step: &mut Step<'_>) {
 fn prefetch_requests<'a>(store: &Store, requests: impl Iterator<Item = Result<&'a [u8], BatchError>>) {
     let requests = requests.filter_map(|bytes| Request::read(bytes.ok()?).ok());
     let keys = requests.filter_map(|request| Some((request.shard, *request.op.raw_key()?)));
-    let (is_watched, mut histories) = (store.history_bytes() > 0, Vec::new());
+    let (is_watched, mut changelogs) = (store.changelog_bytes() > 0, Vec::new());
     let keys = keys.inspect(|(id, _)| {
         if is_watched {
-            histories.extend(store.history(*id).inspect(|history| history.prefetch()));
+            changelogs.extend(store.changelog(*id).inspect(|changelog| changelog.prefetch()));
         }
     });
     prefetch_keys(store, keys);
-    histories.iter().for_each(|history| history.prefetch_end());
+    changelogs.iter().for_each(|changelog| changelog.prefetch_end());
 }
 
 /// Prefetches the keys of the next queries.
@@ -299,9 +299,10 @@ impl StateMachine for Store {
                 })
             }
             Query::Duties => Answer::Duties(self.duties()),
-            Query::Activity => {
-                Answer::Activity { expiring: expiry::sample(self), cuts: self.cuts.ids().collect() }
-            }
+            Query::Activity => Answer::Activity {
+                expiring: expiry::sample(self),
+                cuts: self.cluster_snapshots.ids().collect(),
+            },
             Query::Copies => Answer::Copies(self.copies()),
             Query::TxnDuties => Answer::TxnDuties(self.txn_duties()),
             Query::Txns => Answer::Txns(self.txns()),
@@ -315,7 +316,7 @@ impl StateMachine for Store {
                 Some(state) => scan::state(state, *shard, keys, after.as_deref()),
                 None => Answer::Awaiting { shard: *shard },
             },
-            Query::CutCount => Answer::CutCount(self.cuts.count()),
+            Query::CutCount => Answer::CutCount(self.cluster_snapshots.count()),
             Query::InCut(id, query) => {
                 cluster_snapshot::read(self, *id, query).map_or(Answer::Invalid, Answer::InCut)
             }
@@ -345,7 +346,7 @@ impl StateMachine for Store {
     }
 
     fn reclaimable_bytes(&self) -> u64 {
-        self.history_bytes()
+        self.changelog_bytes()
     }
 
     fn in_progress_bytes(&self) -> u64 {
@@ -353,8 +354,11 @@ impl StateMachine for Store {
     }
 
     fn wakes_in_ms(&self) -> Option<u64> {
-        let cut = self.cuts.next_deadline().map(|(deadline, _)| deadline.saturating_sub(self.led_time.ms));
-        expiry::wakes_in_ms(self).into_iter().chain(cut).min()
+        let snapshot_ends = self
+            .cluster_snapshots
+            .next_deadline()
+            .map(|(deadline, _)| deadline.saturating_sub(self.led_time.ms));
+        expiry::wakes_in_ms(self).into_iter().chain(snapshot_ends).min()
     }
 
     fn counts_time(&self) -> bool {

@@ -170,10 +170,10 @@ impl Changelog {
     pub(crate) fn new(shard: ShardId, floor: u64) -> Changelog {
         let (full, until_ms, previous_after, digest, scalars_hash) = Default::default();
         let open = Block::new(floor);
-        let mut history =
+        let mut changelog =
             Changelog { shard, floor, full, open, until_ms, previous_after, digest, scalars_hash };
-        history.hash_scalars();
-        history
+        changelog.hash_scalars();
+        changelog
     }
 
     fn hash_scalars(&mut self) {
@@ -246,7 +246,7 @@ impl Changelog {
         }
         let (hash, bytes) = (change.hash(self.shard, version), change.bytes());
         self.digest.add(hash, bytes);
-        self.digest.history_bytes += bytes as u64;
+        self.digest.changelog_bytes += bytes as u64;
         if let Some(full) = self.open.push(change, hash) {
             self.full.push_back(Arc::new(full));
         }
@@ -254,7 +254,7 @@ impl Changelog {
 
     /// Drops the oldest changes: those through this version, and more if that frees less than `free_bytes`.
     pub(crate) fn forget(&mut self, through: u64, free_bytes: u64) {
-        self.raise_floor(through, self.digest.history_bytes.saturating_sub(free_bytes));
+        self.raise_floor(through, self.digest.changelog_bytes.saturating_sub(free_bytes));
         self.hash_scalars();
     }
 
@@ -262,21 +262,22 @@ impl Changelog {
         loop {
             let oldest = self.full.front().map_or(&self.open, Arc::as_ref);
             let (hash, bytes) = oldest.total();
-            let is_all_due = oldest.end() <= through || self.digest.history_bytes >= bytes_max + bytes as u64;
+            let is_all_due =
+                oldest.end() <= through || self.digest.changelog_bytes >= bytes_max + bytes as u64;
             if oldest.floor == self.floor && is_all_due {
                 // Drops the block without reading its changes, which are unlikely to be cached.
                 self.floor = oldest.end();
                 self.digest.remove(hash, bytes);
-                self.digest.history_bytes -= bytes as u64;
+                self.digest.changelog_bytes -= bytes as u64;
             }
             for (version, change) in oldest.after(self.floor, None) {
-                if self.floor >= through && self.digest.history_bytes <= bytes_max {
+                if self.floor >= through && self.digest.changelog_bytes <= bytes_max {
                     return;
                 }
                 self.floor = version;
                 let hash = oldest.stored_hash(version).unwrap_or_else(|| change.hash(self.shard, version));
                 self.digest.remove(hash, change.bytes());
-                self.digest.history_bytes -= change.bytes() as u64;
+                self.digest.changelog_bytes -= change.bytes() as u64;
             }
             if self.full.pop_front().is_none() {
                 break;
@@ -321,8 +322,8 @@ impl Changelog {
     }
 
     /// The memory that all changes count for, in bytes.
-    pub(crate) fn history_bytes(&self) -> u64 {
-        self.digest.history_bytes
+    pub(crate) fn changelog_bytes(&self) -> u64 {
+        self.digest.changelog_bytes
     }
 
     /// Hash and size of the changelog.
@@ -349,18 +350,18 @@ mod tests {
 
     const SHARD: ShardId = ShardId(3);
 
-    fn history(floor: u64, count: u64) -> Changelog {
-        let mut history = Changelog::new(SHARD, floor);
+    fn changelog(floor: u64, count: u64) -> Changelog {
+        let mut changelog = Changelog::new(SHARD, floor);
         for version in floor + 1..=floor + count {
             let value = format!("{version:04}").into_bytes().into();
-            history.push(version, b"key", ChangeKind::Put(value), None);
+            changelog.push(version, b"key", ChangeKind::Put(value), None);
         }
-        history
+        changelog
     }
 
-    fn versions_after(history: &Changelog, version: u64) -> Vec<u64> {
+    fn versions_after(changelog: &Changelog, version: u64) -> Vec<u64> {
         let mut found = Vec::new();
-        history.visit_after(version, |version, change| {
+        changelog.visit_after(version, |version, change| {
             let value = format!("{version:04}").into_bytes().into();
             assert_eq!(change.to_change(version).kind, ChangeKind::Put(value));
             found.push(version);
@@ -371,53 +372,53 @@ mod tests {
 
     #[test]
     fn each_change_is_found_by_its_version() {
-        let mut history = history(10, 200);
-        assert_eq!((history.floor(), history.end()), (10, 210));
-        assert_eq!(versions_after(&history, 10), (11..=210).collect::<Vec<_>>());
-        history.forget(150, 0);
-        assert_eq!(versions_after(&history, 207), [208, 209, 210]);
-        assert_eq!(versions_after(&history, 210), []);
-        assert_eq!((history.floor(), history.end()), (150, 210));
-        assert_eq!(history, history.recomputed());
+        let mut changelog = changelog(10, 200);
+        assert_eq!((changelog.floor(), changelog.end()), (10, 210));
+        assert_eq!(versions_after(&changelog, 10), (11..=210).collect::<Vec<_>>());
+        changelog.forget(150, 0);
+        assert_eq!(versions_after(&changelog, 207), [208, 209, 210]);
+        assert_eq!(versions_after(&changelog, 210), []);
+        assert_eq!((changelog.floor(), changelog.end()), (150, 210));
+        assert_eq!(changelog, changelog.recomputed());
     }
 
     #[test]
     fn the_oldest_changes_go_first_and_free_what_they_took() {
-        let mut history = history(0, 100);
-        let before = history.digest();
-        history.forget(0, before.history_bytes / 2);
-        let after = history.digest();
-        assert_eq!(history.floor(), 50);
-        assert!(after.history_bytes <= before.history_bytes / 2 && after.bytes == after.history_bytes);
-        history.forget(0, u64::MAX);
-        assert_eq!((history.floor(), history.digest().history_bytes), (100, 0));
+        let mut changelog = changelog(0, 100);
+        let before = changelog.digest();
+        changelog.forget(0, before.changelog_bytes / 2);
+        let after = changelog.digest();
+        assert_eq!(changelog.floor(), 50);
+        assert!(after.changelog_bytes <= before.changelog_bytes / 2 && after.bytes == after.changelog_bytes);
+        changelog.forget(0, u64::MAX);
+        assert_eq!((changelog.floor(), changelog.digest().changelog_bytes), (100, 0));
     }
 
     #[test]
     fn dropping_whole_blocks_ends_at_the_same_change_as_dropping_one_by_one() {
-        let whole = history(0, 300);
-        let change_bytes = whole.history_bytes() / 300;
+        let whole = changelog(0, 300);
+        let change_bytes = whole.changelog_bytes() / 300;
         for count in 0..=300 {
             for (through, free_bytes) in
                 [(count, 0), (0, count * change_bytes), (0, (count * change_bytes).saturating_sub(1))]
             {
-                let mut history = whole.clone();
-                history.forget(through, free_bytes);
-                assert_eq!(history.floor(), count);
-                assert_eq!(history.digest(), history.recomputed().digest());
+                let mut changelog = whole.clone();
+                changelog.forget(through, free_bytes);
+                assert_eq!(changelog.floor(), count);
+                assert_eq!(changelog.digest(), changelog.recomputed().digest());
             }
         }
     }
 
     #[test]
     fn a_filter_finds_the_changes_of_its_keys_in_blocks_with_the_most_changes() {
-        let mut history = Changelog::new(SHARD, 0);
+        let mut changelog = Changelog::new(SHARD, 0);
         for version in 1..=300 {
-            history.push(version, &[(version % 7) as u8], ChangeKind::Deleted, None);
+            changelog.push(version, &[(version % 7) as u8], ChangeKind::Deleted, None);
         }
         let filter = KeyFilter::of([&[0][..]]);
         for after in 0..=300 {
-            let found = history.changes_after(after, Some(&filter)).map(|(version, _)| version);
+            let found = changelog.changes_after(after, Some(&filter)).map(|(version, _)| version);
             assert!(found.eq((after + 1..=300).filter(|version| version % 7 == 0)), "after {after}");
         }
     }
@@ -437,30 +438,30 @@ mod tests {
                 previous,
             }
         };
-        let (all, mut history): (Vec<Change>, _) =
+        let (all, mut changelog): (Vec<Change>, _) =
             ((1..=120).map(change).collect(), Changelog::new(SHARD, 0));
         for Change { key, version, kind, previous } in all.clone() {
-            history.push(version, &key, kind, previous);
+            changelog.push(version, &key, kind, previous);
         }
-        let whole = history.clone();
+        let whole = changelog.clone();
         for floor in 0..=120 {
-            history.forget(floor, 0);
-            for changes in [history.changes_after(0, None), whole.changes_after(floor, None)] {
+            changelog.forget(floor, 0);
+            for changes in [changelog.changes_after(0, None), whole.changes_after(floor, None)] {
                 assert!(
                     changes.map(|(version, it)| it.to_change(version)).eq(all[floor as usize..].to_vec())
                 );
             }
-            assert!(history == history.recomputed());
+            assert!(changelog == changelog.recomputed());
         }
-        history.forget(200, 0);
-        assert_eq!((history.floor(), history.end(), history.history_bytes()), (200, 200, 0));
+        changelog.forget(200, 0);
+        assert_eq!((changelog.floor(), changelog.end(), changelog.changelog_bytes()), (200, 200, 0));
     }
 
     #[test]
-    fn a_change_that_isnt_the_next_one_begins_a_new_history() {
-        let mut history = history(0, 5);
-        history.push(9, b"key", ChangeKind::Deleted, None);
-        assert_eq!((history.floor(), history.end()), (8, 9));
-        assert_eq!(history, history.recomputed());
+    fn a_change_that_isnt_the_next_one_begins_a_new_changelog() {
+        let mut changelog = changelog(0, 5);
+        changelog.push(9, b"key", ChangeKind::Deleted, None);
+        assert_eq!((changelog.floor(), changelog.end()), (8, 9));
+        assert_eq!(changelog, changelog.recomputed());
     }
 }

@@ -38,7 +38,7 @@ pub(crate) enum Table {
     /// The changelogs of watched shards.
     Changelog = 12,
     /// The cluster snapshots of the group, and the backup that it was restored from.
-    Cuts = 13,
+    ClusterSnapshots = 13,
 }
 
 impl Table {
@@ -76,7 +76,7 @@ pub(crate) struct StateDigest {
     /// Approximate memory of the records, in bytes.
     pub(crate) bytes: u64,
     /// The part of it that changelogs take, in bytes.
-    pub(crate) history_bytes: u64,
+    pub(crate) changelog_bytes: u64,
     /// The part of it that transactions and waiting requests take, in bytes.
     pub(crate) txn_bytes: u64,
 }
@@ -110,8 +110,8 @@ impl StateDigest {
     pub(crate) fn replace(&mut self, before: StateDigest, after: StateDigest) {
         self.hash = self.hash.wrapping_sub(before.hash).wrapping_add(after.hash);
         self.bytes = self.bytes.wrapping_sub(before.bytes).wrapping_add(after.bytes);
-        self.history_bytes =
-            self.history_bytes.wrapping_sub(before.history_bytes).wrapping_add(after.history_bytes);
+        self.changelog_bytes =
+            self.changelog_bytes.wrapping_sub(before.changelog_bytes).wrapping_add(after.changelog_bytes);
         self.txn_bytes = self.txn_bytes.wrapping_sub(before.txn_bytes).wrapping_add(after.txn_bytes);
     }
 }

@@ -7,7 +7,7 @@
 //! - `key`, `btree`: keys, their shards, and the ordered map of a shard.
 //! - `digest`: the incremental state hash.
 //! - `cursor`: the position of a watching client.
-//! - `history`: the recent changes of a watched shard.
+//! - `changelog`: the recent changes of a watched shard.
 //! - `txn::language`, `txn::messages`: the transactions that clients send, and the messages of two-phase
 //!   commit.
 //! - `command`: the write requests of clients, and the replies.
@@ -22,7 +22,7 @@
 //! - `txn::commit`, `handoff::apply`: apply the commands of transactions and of moves to a store.
 //! - `expiry`: removes expired keys.
 //! - `watch`: turns the changelogs of shards on and off, and answers reads of changes.
-//! - `cut`: the state of all groups at one moment.
+//! - `cluster_snapshot`: the state of all groups at one moment.
 //! - `backup`: the contents of a backup, and how groups load them.
 //! - `scan`, `snapshot`: answer reads of keys, and convert a store to pages and back.
 //! - `apply`: applies the log entries of a shard group.

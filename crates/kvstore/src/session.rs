@@ -339,7 +339,7 @@ impl Sessions {
     ) -> (Reply, bool) {
         let clients = self.rows.len() as u64;
         let mut row = self.rows.get_mut(&head.client);
-        if let Some(answer) = judge(row.as_deref().map(Arc::as_ref), head, recorded, context, clients) {
+        if let Some(answer) = check(row.as_deref().map(Arc::as_ref), head, recorded, context, clients) {
             return (answer, false);
         }
         let reply = execute(digest);
@@ -367,9 +367,9 @@ impl Sessions {
 
     /// The reply to a request that may not take effect now, because it was acknowledged or executed before,
     /// or is refused. `None` if it may take effect.
-    pub(crate) fn judge(&self, head: &Head, recorded: bool, context: &Context<'_>) -> Option<Reply> {
+    pub(crate) fn check(&self, head: &Head, recorded: bool, context: &Context<'_>) -> Option<Reply> {
         let row = self.rows.get(&head.client).map(AsRef::as_ref);
-        judge(row, head, recorded, context, self.rows.len() as u64)
+        check(row, head, recorded, context, self.rows.len() as u64)
     }
 
     /// Whether this request must no longer take effect, because the client has given it up or used its
@@ -471,7 +471,7 @@ impl Sessions {
 
 /// Checks the rules in this order: acknowledged, executed before, expired, from the future, no room. `None`
 /// if the request may take effect.
-fn judge(
+fn check(
     row: Option<&Row>,
     head: &Head,
     recorded: bool,

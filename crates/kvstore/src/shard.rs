@@ -42,7 +42,7 @@ pub(crate) struct Data {
     pub(crate) revision: u64,
     /// The recent changes, while somebody watches the shard. They aren't part of what a move compares, because
     /// each group drops the oldest ones when it needs the memory.
-    pub(crate) history: Option<Box<Changelog>>,
+    pub(crate) changelog: Option<Box<Changelog>>,
 }
 
 /// The items that a request changed.
@@ -100,11 +100,11 @@ impl Shard {
 
     /// Executes a request at most once (P9), and drops a few expired sessions.
     pub(crate) fn apply(&mut self, request: &Request<&[u8]>, head: &Head, context: &Context<'_>) -> Reply {
-        self.apply_and_tell(request, head, context).0
+        self.apply_tracked(request, head, context).0
     }
 
     /// Like [`Shard::apply`], but also returns the changed items, at most [`CHANGES_MAX`].
-    pub(crate) fn apply_and_tell(
+    pub(crate) fn apply_tracked(
         &mut self,
         request: &Request<&[u8]>,
         head: &Head,
@@ -144,7 +144,7 @@ impl Shard {
             }
             Item::Change(Change { key, version, kind, previous }) => {
                 let begin = || Box::new(Changelog::new(*id, version.saturating_sub(1)));
-                data.history.get_or_insert_with(begin).push(version, &key, kind, previous);
+                data.changelog.get_or_insert_with(begin).push(version, &key, kind, previous);
             }
             // The copy as a whole takes them.
             Item::ShardTime(_) | Item::Changelog { .. } => {}
@@ -159,36 +159,37 @@ impl Shard {
     /// Records changes until a led time, and previous values if they are wanted.
     pub(crate) fn watch(&mut self, until_ms: u64, previous: bool) {
         let revision = self.data.revision;
-        let history = self.data.history.get_or_insert_with(|| Box::new(Changelog::new(self.id, revision)));
-        history.keep(until_ms, previous);
+        let changelog =
+            self.data.changelog.get_or_insert_with(|| Box::new(Changelog::new(self.id, revision)));
+        changelog.keep(until_ms, previous);
     }
 
     /// Completes the changelog of a copy that begins to serve. It goes on if the source has one, which begins
     /// after the version `floor`.
-    pub(crate) fn finish_history(&mut self, source: Option<(u64, Option<u64>)>, until_ms: u64) {
+    pub(crate) fn finish_changelog(&mut self, source: Option<(u64, Option<u64>)>, until_ms: u64) {
         let revision = self.data.revision;
-        let staged = self.data.history.take();
+        let staged = self.data.changelog.take();
         let Some((floor, previous_after)) = source else { return };
-        let mut history = staged.unwrap_or_else(|| Box::new(Changelog::new(self.id, revision)));
-        history.forget(floor.min(revision), 0);
-        if history.end() != revision {
+        let mut changelog = staged.unwrap_or_else(|| Box::new(Changelog::new(self.id, revision)));
+        changelog.forget(floor.min(revision), 0);
+        if changelog.end() != revision {
             // Changes are missing, so nobody can go on from an earlier version.
-            history = Box::new(Changelog::new(self.id, revision));
+            changelog = Box::new(Changelog::new(self.id, revision));
         }
-        history.set_scalars(until_ms, previous_after);
-        self.data.history = Some(history);
+        changelog.set_scalars(until_ms, previous_after);
+        self.data.changelog = Some(changelog);
     }
 
     /// Like [`Changelog::forget`], if there is a changelog.
     pub(crate) fn forget_changes(&mut self, through: u64, free_bytes: u64) {
-        if let Some(history) = &mut self.data.history {
-            history.forget(through, free_bytes);
+        if let Some(changelog) = &mut self.data.changelog {
+            changelog.forget(through, free_bytes);
         }
     }
 
     /// Ends the changelog. Returns it, because freeing it may take long.
-    pub(crate) fn take_history(&mut self) -> Option<Box<Changelog>> {
-        self.data.history.take()
+    pub(crate) fn take_changelog(&mut self) -> Option<Box<Changelog>> {
+        self.data.changelog.take()
     }
 
     /// Sets a key for a committed transaction, or removes it. Returns whether anything changed.
@@ -288,10 +289,10 @@ impl Shard {
     }
 
     /// The digest with that of the changelog.
-    pub(crate) fn digest_with_history(&self) -> StateDigest {
+    pub(crate) fn digest_with_changelog(&self) -> StateDigest {
         let mut digest = self.digest;
-        if let Some(history) = &self.data.history {
-            digest.replace(StateDigest::default(), history.digest());
+        if let Some(changelog) = &self.data.changelog {
+            digest.replace(StateDigest::default(), changelog.digest());
         }
         digest
     }
@@ -375,23 +376,23 @@ impl Data {
         self.revision += 1;
         let (version, previous) = (self.revision, self.previous(key));
         self.change(id, key, digest, |slot| slot.set_until(version, deadline, bytes));
-        if let Some(history) = &mut self.history {
-            history.record(version, &Recorded::put(key, bytes, previous.as_ref()));
+        if let Some(changelog) = &mut self.changelog {
+            changelog.record(version, &Recorded::put(key, bytes, previous.as_ref()));
         }
         Reply::Written { length: bytes.len() as u64, version }
     }
 
     /// The present value of a key, if the changelog records previous values.
     fn previous(&self, key: &[u8]) -> Option<Previous> {
-        self.history.as_ref()?.previous_after()?;
+        self.changelog.as_ref()?.previous_after()?;
         let value = self.pairs.get(key)?;
         Some((value.version(), value.as_bytes().into()))
     }
 
     /// Adds the change that made the present revision to the changelog, if there is one.
     fn record(&mut self, key: &[u8], previous: Option<Previous>, kind: impl FnOnce(&Pairs) -> ChangeKind) {
-        if let Some(history) = &mut self.history {
-            history.push(self.revision, key, kind(&self.pairs), previous);
+        if let Some(changelog) = &mut self.changelog {
+            changelog.push(self.revision, key, kind(&self.pairs), previous);
         }
     }
 

@@ -24,7 +24,7 @@ use shardmaster::ids::ShardId;
 
 use crate::btree::{Pairs, are_parts};
 use crate::changelog::{Change, Changelog};
-use crate::cluster_snapshot::Cuts;
+use crate::cluster_snapshot::ClusterSnapshots;
 use crate::handoff::{Copy, Dirty, DirtyItem, DirtyRecord, ShardSlot, SlotRecord};
 use crate::key::shard_of;
 use crate::limits::{KEY_BYTES_MAX, Limits, VALUE_BYTES_MAX};
@@ -38,7 +38,7 @@ const FIRST_VERSION: u16 = 3;
 /// Version of the page format with times.
 const TIMES_VERSION: u16 = 4;
 /// Version of the page format with the changelogs of watched shards.
-const HISTORIES_VERSION: u16 = 5;
+const CHANGELOGS_VERSION: u16 = 5;
 /// Version of the page format with cluster snapshots and restores.
 const SNAPSHOT_VERSION: u16 = 6;
 /// Maximum size of the records in a page, in bytes. A page may always hold one record.
@@ -67,7 +67,7 @@ struct Times {
 enum PageKey {
     Header,
     Times,
-    Cuts,
+    ClusterSnapshots,
     Slot(ShardId),
     Data(ShardId, u32),
     Sessions(ShardId, u32),
@@ -80,7 +80,7 @@ enum PageKey {
 
 /// The first page of a changelog. Its changes follow.
 #[derive(Encode, Decode)]
-struct HistoryScalars {
+struct ChangelogScalars {
     floor: u64,
     until_ms: u64,
     previous_after: Option<u64>,
@@ -116,7 +116,7 @@ impl PageKey {
         let (shard, table, index) = match self {
             PageKey::Header => return vec![0],
             PageKey::Times => return vec![0, 1],
-            PageKey::Cuts => return vec![0, 2],
+            PageKey::ClusterSnapshots => return vec![0, 2],
             PageKey::Slot(shard) => (shard, 0, 0),
             PageKey::Data(shard, index) => (shard, 1, index),
             PageKey::Sessions(shard, index) => (shard, 2, index),
@@ -133,7 +133,7 @@ impl PageKey {
         match *bytes {
             [0] => Some(PageKey::Header),
             [0, 1] => Some(PageKey::Times),
-            [0, 2] => Some(PageKey::Cuts),
+            [0, 2] => Some(PageKey::ClusterSnapshots),
             [1, s0, s1, table, i0, i1, i2, i3] => {
                 let shard = ShardId(u16::from_be_bytes([s0, s1]));
                 let index = u32::from_be_bytes([i0, i1, i2, i3]);
@@ -177,18 +177,19 @@ fn first_pages(store: &Store) -> impl Iterator<Item = Page> + use<> {
     let offsets_ms = store.slots().filter_map(offset).filter(|(_, offset_ms)| *offset_ms != 0).collect();
     let times = Times { led_time: store.led_time, offsets_ms };
     let has_times = times != Times::default();
-    let has_history = |(_, slot): (ShardId, &ShardSlot)| {
-        slot.copy.as_ref().is_some_and(|copy| copy.shard.data().history.is_some())
+    let has_changelog = |(_, slot): (ShardId, &ShardSlot)| {
+        slot.copy.as_ref().is_some_and(|copy| copy.shard.data().changelog.is_some())
     };
-    let cuts = store.cuts_record().map(|body| Page { key: PageKey::Cuts.encode(), body });
-    let version = match store.slots().any(has_history) {
-        _ if cuts.is_some() => SNAPSHOT_VERSION,
-        true => HISTORIES_VERSION,
+    let cluster_snapshots =
+        store.cluster_snapshots_record().map(|body| Page { key: PageKey::ClusterSnapshots.encode(), body });
+    let version = match store.slots().any(has_changelog) {
+        _ if cluster_snapshots.is_some() => SNAPSHOT_VERSION,
+        true => CHANGELOGS_VERSION,
         false if has_times => TIMES_VERSION,
         false => FIRST_VERSION,
     };
     let header = header_page(store, version);
-    iter::once(header).chain(has_times.then(|| page(PageKey::Times, &times))).chain(cuts)
+    iter::once(header).chain(has_times.then(|| page(PageKey::Times, &times))).chain(cluster_snapshots)
 }
 
 fn header_page(store: &Store, version: u16) -> Page {
@@ -228,13 +229,14 @@ fn copy_pages(id: ShardId, copy: &Copy) -> impl Iterator<Item = Page> + '_ {
         .chain((0..).zip(sessions).map(move |(index, rows)| page(PageKey::Sessions(id, index), &rows)))
         .chain((0..).zip(dirty).map(move |(index, changes)| page(PageKey::Dirty(id, index), &changes)))
         .chain(txn_pages(id, copy.shard.txns()))
-        .chain(copy.shard.data().history.iter().flat_map(move |history| history_pages(id, history)))
+        .chain(copy.shard.data().changelog.iter().flat_map(move |changelog| changelog_pages(id, changelog)))
 }
 
-fn history_pages(id: ShardId, history: &Changelog) -> impl Iterator<Item = Page> + '_ {
-    let (floor, until_ms, previous_after) = (history.floor(), history.until_ms(), history.previous_after());
-    let scalars = HistoryScalars { floor, until_ms, previous_after };
-    let changes = history.changes().map(|(version, change)| change.to_change(version));
+fn changelog_pages(id: ShardId, changelog: &Changelog) -> impl Iterator<Item = Page> + '_ {
+    let (floor, until_ms, previous_after) =
+        (changelog.floor(), changelog.until_ms(), changelog.previous_after());
+    let scalars = ChangelogScalars { floor, until_ms, previous_after };
+    let changes = changelog.changes().map(|(version, change)| change.to_change(version));
     let changes = packed(changes, |change| change.bytes() + 16);
     iter::once(page(PageKey::Changelog(id, 0), &scalars))
         .chain((1..).zip(changes).map(move |(index, changes)| page(PageKey::Changelog(id, index), &changes)))
@@ -311,7 +313,7 @@ pub(crate) fn restore(empty: Store, pages: &mut dyn Iterator<Item = Page>) -> Re
     let header = read_header(&empty, &first.body)?;
     let mut store = Store::new(header.limits, header.shards, &[]);
     let mut last = first.key;
-    let mut shard: Option<Building> = None;
+    let mut shard: Option<SlotBuilder> = None;
     let mut offsets_ms = BTreeMap::new();
     for page in pages {
         let key = PageKey::decode(&page.key).ok_or_else(|| refused("unknown kind of page"))?;
@@ -322,13 +324,13 @@ pub(crate) fn restore(empty: Store, pages: &mut dyn Iterator<Item = Page>) -> Re
         if key == PageKey::Times {
             let times: Times = codec::decode(&page.body).map_err(malformed(key))?;
             (store.led_time, offsets_ms) = (times.led_time, times.offsets_ms);
-        } else if key == PageKey::Cuts {
+        } else if key == PageKey::ClusterSnapshots {
             let (table, origin) = codec::decode(&page.body).map_err(malformed(key))?;
-            (store.cuts, store.origin) = (Cuts::new(table), origin);
+            (store.cluster_snapshots, store.origin) = (ClusterSnapshots::new(table), origin);
         } else if let PageKey::Slot(id) = key {
             finish(&mut store, shard.take())?;
             let body: SlotPage = codec::decode(&page.body).map_err(malformed(key))?;
-            let building = Building::new(id, body, offsets_ms.remove(&id).unwrap_or(0));
+            let building = SlotBuilder::new(id, body, offsets_ms.remove(&id).unwrap_or(0));
             shard = Some(building.ok_or_else(|| refused(format!("{key:?}: no whole copy")))?);
         } else {
             let building = shard.as_mut().ok_or_else(|| refused(format!("{key:?} without a shard")))?;
@@ -360,7 +362,7 @@ fn read_header(empty: &Store, body: &[u8]) -> Result<Header, RestoreError> {
     Ok(header)
 }
 
-fn finish(store: &mut Store, building: Option<Building>) -> Result<(), RestoreError> {
+fn finish(store: &mut Store, building: Option<SlotBuilder>) -> Result<(), RestoreError> {
     let Some(building) = building else { return Ok(()) };
     let id = building.id;
     match store.change(id, |slot| *slot = building.finish()) {
@@ -370,7 +372,7 @@ fn finish(store: &mut Store, building: Option<Building>) -> Result<(), RestoreEr
 }
 
 /// A slot that is being restored from its pages.
-struct Building {
+struct SlotBuilder {
     id: ShardId,
     slot: SlotRecord,
     offset_ms: i64,
@@ -380,10 +382,10 @@ struct Building {
     txns: Txns,
 }
 
-impl Building {
+impl SlotBuilder {
     /// Returns `None` if there are scalars without a copy or a copy without scalars, or if a counter is too
     /// high.
-    fn new(id: ShardId, page: SlotPage, offset_ms: i64) -> Option<Building> {
+    fn new(id: ShardId, page: SlotPage, offset_ms: i64) -> Option<SlotBuilder> {
         let SlotPage { slot, scalars } = page;
         if slot.copy.is_some() != scalars.is_some() {
             return None;
@@ -396,11 +398,11 @@ impl Building {
         if revision.max(tickets).max(changes.unwrap_or(0)) > COUNT_MAX {
             return None;
         }
-        Some(Building {
+        Some(SlotBuilder {
             id,
             slot,
             offset_ms,
-            data: Data { pairs: Pairs::default(), revision, history: None },
+            data: Data { pairs: Pairs::default(), revision, changelog: None },
             sessions: Sessions { rows: OrdMap::new(), sweep },
             dirty: Dirty::with_changes(changes.unwrap_or(0)),
             txns: Txns::with_tickets(tickets),
@@ -440,10 +442,10 @@ impl Building {
             }
             PageKey::Changelog(id, 0) if id == self.id => {
                 let scalars = codec::decode(body).map_err(malformed(key))?;
-                let HistoryScalars { floor, until_ms, previous_after } = scalars;
-                let mut history = Box::new(Changelog::new(self.id, floor));
-                history.set_scalars(until_ms, previous_after);
-                self.data.history = Some(history);
+                let ChangelogScalars { floor, until_ms, previous_after } = scalars;
+                let mut changelog = Box::new(Changelog::new(self.id, floor));
+                changelog.set_scalars(until_ms, previous_after);
+                self.data.changelog = Some(changelog);
                 in_place(floor <= COUNT_MAX, key)
             }
             PageKey::Changelog(id, _) if id == self.id => {
@@ -452,7 +454,7 @@ impl Building {
             }
             PageKey::Header
             | PageKey::Times
-            | PageKey::Cuts
+            | PageKey::ClusterSnapshots
             | PageKey::Slot(_)
             | PageKey::Data(..)
             | PageKey::Sessions(..)
@@ -477,11 +479,11 @@ impl Building {
 
     /// Adds a change to the changelog. Returns whether it is the next one.
     fn take_past_change(&mut self, change: Change) -> bool {
-        let Some(history) = &mut self.data.history else { return false };
+        let Some(changelog) = &mut self.data.changelog else { return false };
         let Change { key, version, kind, previous } = change;
-        let is_next = version == history.end().saturating_add(1) && version <= COUNT_MAX;
+        let is_next = version == changelog.end().saturating_add(1) && version <= COUNT_MAX;
         if is_next {
-            history.push(version, &key, kind, previous);
+            changelog.push(version, &key, kind, previous);
         }
         is_next
     }
@@ -505,7 +507,7 @@ impl Building {
     }
 
     fn finish(self) -> ShardSlot {
-        let Building { id, slot, offset_ms, data, sessions, dirty, txns } = self;
+        let SlotBuilder { id, slot, offset_ms, data, sessions, dirty, txns } = self;
         let mut shard = Shard::from_parts(id, data, sessions, txns);
         shard.set_offset_ms(offset_ms);
         let copy = slot.copy.map(|copy| Copy {

@@ -17,7 +17,7 @@ use shardmaster::ids::{Epoch, ShardId};
 
 use crate::backup::Origin;
 use crate::changelog::Changelog;
-use crate::cluster_snapshot::{ClusterSnapshotId, ClusterSnapshotTable, Cuts};
+use crate::cluster_snapshot::{ClusterSnapshotId, ClusterSnapshotTable, ClusterSnapshots};
 use crate::command::{Reply, Request};
 use crate::digest::{StateDigest, Table, hash_bytes, hash_numbers};
 use crate::handoff::{Discarded, NotServing, Open, ShardSlot};
@@ -61,7 +61,7 @@ pub struct Store {
     /// Whether the group has left the cluster and accepts no shards any more.
     pub(crate) retired: bool,
     /// The cluster snapshots that the group keeps.
-    pub(crate) cuts: Cuts<Store>,
+    pub(crate) cluster_snapshots: ClusterSnapshots<Store>,
     /// The backup from which the group was restored, or is being restored.
     pub(crate) origin: Option<Origin>,
     /// The slots, indexed by shard.
@@ -93,7 +93,7 @@ impl Store {
             expires_at: Arc::default(),
             unreadable: 0,
             retired: false,
-            cuts: Cuts::new(ClusterSnapshotTable::default()),
+            cluster_snapshots: ClusterSnapshots::new(ClusterSnapshotTable::default()),
             origin: None,
             slots: Arc::new(vec![ShardSlot::default(); usize::from(shards)]),
             staging: Arc::default(),
@@ -166,13 +166,13 @@ impl Store {
     }
 
     /// The changelog of a shard, if the shard is served and watched.
-    pub(crate) fn history(&self, shard: ShardId) -> Option<&Changelog> {
-        self.shard(shard).ok()?.data().history.as_deref()
+    pub(crate) fn changelog(&self, shard: ShardId) -> Option<&Changelog> {
+        self.shard(shard).ok()?.data().changelog.as_deref()
     }
 
     /// Memory of all changelogs, in bytes.
-    pub(crate) fn history_bytes(&self) -> u64 {
-        self.digest.history_bytes
+    pub(crate) fn changelog_bytes(&self) -> u64 {
+        self.digest.changelog_bytes
     }
 
     /// Memory of all transactions and waiting requests, in bytes.
@@ -254,7 +254,7 @@ impl Store {
     /// Whether the group is closed for a cluster snapshot. Nothing that happened after the cluster snapshot
     /// may then leave the group (P14).
     pub fn is_closed(&self) -> bool {
-        self.cuts.closed().is_some()
+        self.cluster_snapshots.closed().is_some()
     }
 
     /// Whether the messages to other groups have to wait.
@@ -263,14 +263,14 @@ impl Store {
     }
 
     /// The state at a cluster snapshot, if this replica has it.
-    pub fn cut_state(&self, id: ClusterSnapshotId) -> Option<&Store> {
-        self.cuts.state(id)
+    pub fn cluster_snapshot_state(&self, id: ClusterSnapshotId) -> Option<&Store> {
+        self.cluster_snapshots.state(id)
     }
 
     /// The newest state that reads may see without waiting: that of the cluster snapshot while the group is
     /// closed. `None` if this replica doesn't have it.
     pub fn visible(&self) -> Option<&Store> {
-        self.cuts.closed().map_or(Some(self), |id| self.cut_state(id))
+        self.cluster_snapshots.closed().map_or(Some(self), |id| self.cluster_snapshot_state(id))
     }
 
     /// Whether the group accepts no shards any more.
@@ -456,15 +456,18 @@ impl Store {
                 hash_numbers(Table::Time, ShardId(0), numbers)
             }
         };
-        let cuts = self.cuts_record().map_or(0, |record| hash_bytes(Table::Cuts, ShardId(0), &record));
-        led_time.wrapping_add(cuts).wrapping_add(self.first_scalars_hash())
+        let cluster_snapshots = self
+            .cluster_snapshots_record()
+            .map_or(0, |record| hash_bytes(Table::ClusterSnapshots, ShardId(0), &record));
+        led_time.wrapping_add(cluster_snapshots).wrapping_add(self.first_scalars_hash())
     }
 
     /// The cluster snapshots and the origin, encoded. `None` if there never were any, as in releases that
     /// don't know them.
-    pub(crate) fn cuts_record(&self) -> Option<Vec<u8>> {
-        let is_used = self.origin.is_some() || *self.cuts.table() != ClusterSnapshotTable::default();
-        is_used.then(|| codec::encode(&(self.cuts.table(), self.origin)))
+    pub(crate) fn cluster_snapshots_record(&self) -> Option<Vec<u8>> {
+        let is_used =
+            self.origin.is_some() || *self.cluster_snapshots.table() != ClusterSnapshotTable::default();
+        is_used.then(|| codec::encode(&(self.cluster_snapshots.table(), self.origin)))
     }
 
     fn first_scalars_hash(&self) -> u128 {

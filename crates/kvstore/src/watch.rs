@@ -31,25 +31,26 @@ pub(crate) fn begin(store: &mut Store, shards: &[ShardId], previous: bool) {
 
 /// Ends the changelogs of shards that nobody has watched for a while. `before_ms` is the led time before this
 /// batch.
-pub(crate) fn end_histories(store: &mut Store, before_ms: u64) {
+pub(crate) fn end_changelogs(store: &mut Store, before_ms: u64) {
     let now_ms = store.led_time.ms;
     if before_ms / CHECK_EVERY_MS == now_ms / CHECK_EVERY_MS {
         return;
     }
-    let until_ms = |shard: &ShardId| store.history(*shard).map_or(u64::MAX, Changelog::until_ms);
+    let until_ms = |shard: &ShardId| store.changelog(*shard).map_or(u64::MAX, Changelog::until_ms);
     let ended: Vec<ShardId> = store.watched().filter(|shard| until_ms(shard) <= now_ms).collect();
     for shard in ended {
-        let history = store.change(shard, |slot| slot.take_history()).flatten();
-        store.discarded.put(history);
+        let changelog = store.change(shard, |slot| slot.take_changelog()).flatten();
+        store.discarded.put(changelog);
     }
 }
 
 /// Drops the oldest changes of the longest changelogs, until all of them fit into the memory for changelogs.
 pub(crate) fn free_memory(store: &mut Store) {
-    while store.history_bytes() > HISTORY_BYTES_MAX {
-        let bytes = store.slots().map(|(id, slot)| (slot.history().map_or(0, Changelog::history_bytes), id));
+    while store.changelog_bytes() > HISTORY_BYTES_MAX {
+        let bytes =
+            store.slots().map(|(id, slot)| (slot.changelog().map_or(0, Changelog::changelog_bytes), id));
         let Some((_, longest)) = bytes.max() else { return };
-        let excess = store.history_bytes() - HISTORY_BYTES_MAX;
+        let excess = store.changelog_bytes() - HISTORY_BYTES_MAX;
         store.forget_changes(longest, excess.saturating_add(FREED_BYTES));
     }
 }
@@ -57,9 +58,9 @@ pub(crate) fn free_memory(store: &mut Store) {
 /// Drops the changes of each shard through a version. A late or repeated command drops nothing newer.
 pub(crate) fn trim(store: &mut Store, through: &[(ShardId, u64)]) {
     for (shard, through) in through.iter().take(usize::from(store.shard_count())) {
-        let Some(history) = store.slot(*shard).and_then(ShardSlot::history) else { continue };
-        let through = history.end().min(*through);
-        if through > history.floor() {
+        let Some(changelog) = store.slot(*shard).and_then(ShardSlot::changelog) else { continue };
+        let through = changelog.end().min(*through);
+        if through > changelog.floor() {
             store.change(*shard, |slot| slot.forget_changes(through, 0));
         }
     }
@@ -67,8 +68,8 @@ pub(crate) fn trim(store: &mut Store, through: &[(ShardId, u64)]) {
 
 /// For each copy with recorded changes: the version before the first of them, and that of the last.
 pub(crate) fn spans(store: &Store) -> Vec<(ShardId, Range<u64>)> {
-    let histories = store.slots().filter_map(|(id, slot)| Some((id, slot.history()?)));
-    histories.map(|(id, it)| (id, it.floor()..it.end())).filter(|(_, span)| !span.is_empty()).collect()
+    let changelogs = store.slots().filter_map(|(id, slot)| Some((id, slot.changelog()?)));
+    changelogs.map(|(id, it)| (id, it.floor()..it.end())).filter(|(_, span)| !span.is_empty()).collect()
 }
 
 /// The changes of several shards, each after its version. If there isn't room for all of them, later shards are cut
@@ -85,14 +86,14 @@ pub(crate) fn changes(
     }
     if keys_only.is_some() {
         // A filtered read visits all watched shards and finds little in each, so cache misses would dominate it.
-        let histories = || shards.iter().filter_map(|(id, _)| store.history(*id));
-        histories().for_each(Changelog::prefetch);
-        histories().for_each(Changelog::prefetch_newest);
+        let changelogs = || shards.iter().filter_map(|(id, _)| store.changelog(*id));
+        changelogs().for_each(Changelog::prefetch);
+        changelogs().for_each(Changelog::prefetch_newest);
     }
     let (mut all, mut room) = (Vec::with_capacity(shards.len()), Some(CHANGES_BYTES_MAX));
     for (id, after) in shards {
-        let news = match store.shard(*id) {
-            Ok(shard) => news_of(shard, *after, previous, |version| {
+        let read = match store.shard(*id) {
+            Ok(shard) => changes_of(shard, *after, previous, |version| {
                 let mut found = Found { keys, keys_only, changes: Vec::new(), through: version, room };
                 found.read(shard);
                 room = found.room;
@@ -104,7 +105,7 @@ pub(crate) fn changes(
             Err(NotServing::Gone(owner)) => ShardChanges::Elsewhere(owner),
             Err(NotServing::Awaiting) => ShardChanges::Elsewhere(None),
         };
-        all.push((*id, news));
+        all.push((*id, read));
         if room.is_none() {
             break;
         }
@@ -113,7 +114,7 @@ pub(crate) fn changes(
 }
 
 /// Reads the changes after a version, if the changelog has them all.
-fn news_of(
+fn changes_of(
     shard: &Shard,
     after: Option<u64>,
     previous: bool,
@@ -124,10 +125,10 @@ fn news_of(
     if after > revision {
         return ShardChanges::Behind;
     }
-    let Some(history) = &shard.data().history else { return ShardChanges::Unwatched };
-    let reaches_back = match (previous, history.previous_after()) {
-        (false, _) => after >= history.floor(),
-        (true, Some(previous_after)) => after >= history.floor().max(previous_after),
+    let Some(changelog) = &shard.data().changelog else { return ShardChanges::Unwatched };
+    let reaches_back = match (previous, changelog.previous_after()) {
+        (false, _) => after >= changelog.floor(),
+        (true, Some(previous_after)) => after >= changelog.floor().max(previous_after),
         (true, None) => return ShardChanges::Unwatched,
     };
     if reaches_back || mutants::is_on(Mutant::GapPassedOver) { read(after) } else { ShardChanges::Gap }
@@ -145,8 +146,8 @@ struct Found<'a> {
 
 impl Found<'_> {
     fn read(&mut self, shard: &Shard) {
-        let Some(history) = &shard.data().history else { return };
-        for (version, recorded) in history.changes_after(self.through, self.keys_only) {
+        let Some(changelog) = &shard.data().changelog else { return };
+        for (version, recorded) in changelog.changes_after(self.through, self.keys_only) {
             if !self.keys.contains(recorded.key()) {
                 continue;
             }
@@ -165,7 +166,7 @@ impl Found<'_> {
             }
             self.changes.push(change);
         }
-        self.through = self.through.max(history.end());
+        self.through = self.through.max(changelog.end());
     }
 
     /// Takes the space for a change, if there is enough. The first change always fits.

@@ -316,11 +316,11 @@ mod tests {
         /// Runs a step and checks it.
         fn step(&mut self, input: Input<u8>) -> Option<&'static str> {
             let out = self.replica.step(MonotonicTime(0), input.clone());
-            self.told(&input, &out)
+            self.check_step(&input, &out)
         }
 
         /// Checks a step that the replica didn't run, as if it had this input and output.
-        fn told(&mut self, input: &Input<u8>, out: &Output<u8>) -> Option<&'static str> {
+        fn check_step(&mut self, input: &Input<u8>, out: &Output<u8>) -> Option<&'static str> {
             self.monitor.violated(input, &self.replica, out).map(|violation| violation.property)
         }
 
@@ -367,11 +367,19 @@ mod tests {
         assert_eq!(watched.step(receive(accept(theirs, 8))), None);
         for (asked, voted) in [((theirs, 8), (theirs, 9)), ((theirs, 8), (ballot(4, OTHER), 8))] {
             let input = receive(accept(asked.0, asked.1));
-            assert_eq!(Watched::new().told(&input, &vote(voted.0, voted.1)), Some("P3"));
+            assert_eq!(Watched::new().check_step(&input, &vote(voted.0, voted.1)), Some("P3"));
         }
-        assert_eq!(Watched::new().told(&Input::Start, &vote(theirs, 8)), Some("P3"), "learnt in another way");
+        assert_eq!(
+            Watched::new().check_step(&Input::Start, &vote(theirs, 8)),
+            Some("P3"),
+            "learnt in another way"
+        );
         let own = vote(ballot(1, ME), 8);
-        assert_eq!(Watched::new().told(&Input::Propose(8), &own), Some("P3"), "proposed to nobody else");
+        assert_eq!(
+            Watched::new().check_step(&Input::Propose(8), &own),
+            Some("P3"),
+            "proposed to nobody else"
+        );
     }
 
     #[test]
@@ -380,9 +388,9 @@ mod tests {
         let mut watched = Watched::new();
         assert_eq!(watched.step(receive(accept(theirs, 8))), None);
         watched.recover(FIRST_SLOT, FIRST_SLOT.next());
-        assert_eq!(watched.told(&Input::Expired(Timer::LeaderSilent), &Output::default()), Some("P0"));
+        assert_eq!(watched.check_step(&Input::Expired(Timer::LeaderSilent), &Output::default()), Some("P0"));
         watched.recover(FIRST_SLOT.next(), FIRST_SLOT.next());
-        assert_eq!(watched.told(&Input::Expired(Timer::LeaderSilent), &Output::default()), None);
+        assert_eq!(watched.check_step(&Input::Expired(Timer::LeaderSilent), &Output::default()), None);
     }
 
     #[test]
@@ -402,7 +410,7 @@ mod tests {
     fn what_is_learnt_and_dropped_before_it_is_applied_is_noticed() {
         let mut watched = Watched::new();
         let writes = vec![Write::Chosen { slot: FIRST_SLOT, entry: Entry::Batch(8) }];
-        assert_eq!(watched.told(&Input::Start, &Output { writes, ..Output::default() }), Some("P0"));
+        assert_eq!(watched.check_step(&Input::Start, &Output { writes, ..Output::default() }), Some("P0"));
     }
 
     #[test]
@@ -412,9 +420,9 @@ mod tests {
         let end = FIRST_SLOT.next();
         let mut watched = Watched::new();
         assert_eq!(watched.step(Input::Installed(end, Some(snapshot.clone()))), None);
-        assert_eq!(watched.told(&Input::Installed(end, None), &Output::default()), Some("P4"));
+        assert_eq!(watched.check_step(&Input::Installed(end, None), &Output::default()), Some("P4"));
         assert_eq!(
-            Watched::new().told(&Input::Installed(end, Some(snapshot)), &Output::default()),
+            Watched::new().check_step(&Input::Installed(end, Some(snapshot)), &Output::default()),
             Some("P4")
         );
     }
@@ -428,10 +436,10 @@ mod tests {
         let deposed = |refusals: &[Input<u8>], last: &Input<u8>| {
             let mut watched = Watched::leading();
             for input in refusals {
-                assert_eq!(watched.told(input, &Output::default()), None);
+                assert_eq!(watched.check_step(input, &Output::default()), None);
             }
             watched.recover(FIRST_SLOT, FIRST_SLOT);
-            watched.told(last, &Output::default())
+            watched.check_step(last, &Output::default())
         };
         let (of_this, of_another) = (refusal(ballot(1, ME)), refusal(ballot(0, ME)));
         let heartbeat = Input::Expired(Timer::Heartbeat);

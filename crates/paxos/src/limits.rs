@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_ends_before_the_followers_patience() {
+    fn a_lease_ends_before_the_grants_of_followers() {
         let limits = Limits { drift_ppm: 50_000, ..Limits::default() };
         assert!(limits.lease_held_us() < limits.lease_us * 91 / 100);
     }

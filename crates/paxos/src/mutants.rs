@@ -109,7 +109,7 @@ seeded! {
     27 LogTimeLeftBehind "log-time-left-behind" in "crates/kvstore/src/handoff/apply.rs":
         "The destination keeps its own log time." against "P9: what expired at the source is expired";
     28 GenerationIgnored "generation-ignored" in "crates/runtime/src/record.rs":
-        "What was said in an earlier life of a group is heard in its present one." against "P1, P4: a group is a number and a generation";
+        "A group accepts messages from an earlier generation of itself." against "P1, P4: a group is a number and a generation";
     29 CaughtUpIsVote "caught-up-is-vote" in "crates/paxos/src/replica/learner.rs":
         "An entry learnt from another replica is stored as a vote." against "P3: what is learnt is Chosen, never a vote";
     30 VoteTrimmed "vote-trimmed" in "crates/runtime/src/log/trim.rs":
@@ -161,15 +161,15 @@ seeded! {
     53 ResyncFromNewestPage "resync-from-newest-page" in "crates/kvstore/src/resync.rs":
         "After a resync, a watcher gets only the changes after its newest page." against "P11: each page is brought up to date";
     54 RepliesWhileClosed "replies-while-closed" in "crates/kvstore/src/apply.rs":
-        "A group that is closed for a cut answers writes." against "P14: no client learns of a write after the cut until all groups are closed";
+        "A group that is closed for a cluster snapshot answers writes." against "P14: no client learns of a write after the snapshot until all groups are closed";
     55 DutiesWhileClosed "duties-while-closed" in "crates/kvstore/src/store.rs":
-        "A group that is closed for a cut sends messages to other groups." against "P14: no group learns of a step after the cut until all groups are closed";
+        "A group that is closed for a cluster snapshot sends messages to other groups." against "P14: no group learns of a step after the snapshot until all groups are closed";
     56 NoSecondLook "no-second-look" in "crates/kvstore/src/cluster_snapshot/coordinator.rs":
-        "A cut counts although a group has joined meanwhile." against "P14: a cut includes every group that may serve a shard";
+        "A cluster snapshot counts although a group has joined meanwhile." against "P14: a cluster snapshot includes every group that may serve a shard";
     57 ReopenedCounts "reopened-counts" in "crates/kvstore/src/cluster_snapshot/apply.rs":
-        "A cut counts although a group has opened by itself." against "P14: all groups were closed at one moment";
+        "A cluster snapshot counts although a group has opened by itself." against "P14: all groups were closed at one moment";
     58 HalvesLeftOut "halves-left-out" in "crates/kvstore/src/cluster_snapshot/manifest.rs":
-        "A cut lacks the writes that were decided but not installed yet." against "P14: a cut has all of a transaction or nothing";
+        "A cluster snapshot lacks the writes that were decided but not installed yet." against "P14: a cluster snapshot has all of a transaction or nothing";
     59 RevisionRestored "revision-restored" in "crates/kvstore/src/backup/content.rs":
         "A restored shard goes on at the revision in the backup." against "P13: versions and tokens are never used twice";
     60 DroppedUnsettled "dropped-unsettled" in "crates/kvserver/src/cluster/hosting.rs":

@@ -104,6 +104,20 @@ enum Role<C> {
     Leader(Leader<C>),
 }
 
+/// The role of a replica, without the state that belongs to the role.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum RoleKind {
+    /// Neither candidate nor leader.
+    Follower,
+    /// Holds a pre-vote.
+    PreCandidate,
+    /// Runs phase 1.
+    Candidate,
+    /// Runs phase 2.
+    Leader,
+}
+
 /// One replica. It is always acceptor and learner, and sometimes candidate or leader.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Replica<C: Command> {
@@ -121,13 +135,13 @@ pub struct Replica<C: Command> {
     keep_end: Slot,
     role: Role<C>,
     /// The ballot of the leader that this replica follows. Other candidates are rejected.
-    heard: Option<Ballot>,
+    followed: Option<Ballot>,
     /// A lease granted before a restart may still be valid.
     restart_wait: bool,
     /// The highest ballot seen in a rejection. The next own ballot must be above it.
-    seen: Ballot,
+    highest_rejection: Ballot,
     /// The newest commit notice, while this replica is behind it.
-    told: Option<CommitNotice>,
+    commit_notice: Option<CommitNotice>,
     /// Whether the CatchUp timer is set.
     asking: bool,
     /// An own vote that wasn't durable in time. The replica doesn't run for leader until it is.
@@ -177,10 +191,10 @@ impl<C: Command> Replica<C> {
             applied_end: state_end,
             keep_end: Slot::default(),
             role: Role::Follower,
-            heard: None,
+            followed: None,
             restart_wait: waits,
-            seen: Ballot::ZERO,
-            told: None,
+            highest_rejection: Ballot::ZERO,
+            commit_notice: None,
             asking: false,
             disk_wait: None,
             deferred: false,
@@ -226,7 +240,7 @@ impl<C: Command> Replica<C> {
 
     fn on_receive(&mut self, now: MonotonicTime, envelope: Envelope<C>, out: &mut Output<C>) {
         let Envelope { from, to, message } = envelope;
-        if to != self.node() || !(self.membership.contains(from) || self.hears_outsider(&message)) {
+        if to != self.node() || !(self.membership.contains(from) || self.accepts_from_outsider(&message)) {
             return;
         }
         match message {
@@ -277,7 +291,7 @@ impl<C: Command> Replica<C> {
     fn on_expired(&mut self, now: MonotonicTime, timer: Timer, out: &mut Output<C>) {
         match timer {
             Timer::Election => self.on_election_due(out),
-            Timer::LeaderSilent => self.heard = None,
+            Timer::LeaderSilent => self.followed = None,
             Timer::Heartbeat => self.on_heartbeat_due(now, out),
             Timer::CheckQuorum => self.on_check_quorum(out),
             Timer::Resend => self.on_resend(out),
@@ -388,13 +402,23 @@ impl<C: Command> Replica<C> {
         self.applied_end
     }
 
-    /// `leader`, `candidate`, `canvassing` or `follower`.
-    pub fn role_name(&self) -> &'static str {
+    /// The current role.
+    pub fn role_kind(&self) -> RoleKind {
         match &self.role {
-            Role::Follower => "follower",
-            Role::PreCandidate(_) => "canvassing",
-            Role::Candidate(_) => "candidate",
-            Role::Leader(_) => "leader",
+            Role::Follower => RoleKind::Follower,
+            Role::PreCandidate(_) => RoleKind::PreCandidate,
+            Role::Candidate(_) => RoleKind::Candidate,
+            Role::Leader(_) => RoleKind::Leader,
+        }
+    }
+
+    /// The name of the current role, for display: `leader`, `candidate`, `canvassing` or `follower`.
+    pub fn role_name(&self) -> &'static str {
+        match self.role_kind() {
+            RoleKind::Follower => "follower",
+            RoleKind::PreCandidate => "canvassing",
+            RoleKind::Candidate => "candidate",
+            RoleKind::Leader => "leader",
         }
     }
 
@@ -412,7 +436,7 @@ impl<C: Command> Replica<C> {
     pub fn leader_hint(&self) -> Option<NodeId> {
         match &self.role {
             Role::Leader(leader) => Some(leader.ballot.node),
-            Role::Follower | Role::PreCandidate(_) | Role::Candidate(_) => self.heard.map(|b| b.node),
+            Role::Follower | Role::PreCandidate(_) | Role::Candidate(_) => self.followed.map(|b| b.node),
         }
     }
 

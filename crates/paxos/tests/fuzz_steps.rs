@@ -18,7 +18,7 @@ use paxos::io::{Input, Output, Reply, Timer};
 use paxos::limits::Limits;
 use paxos::message::{Entry, Envelope, Known, Message, Payload};
 use paxos::quorum::{DesiredMembers, Voters};
-use paxos::replica::{Config, FIRST_SLOT, Replica};
+use paxos::replica::{Config, FIRST_SLOT, Replica, RoleKind};
 
 const TIMERS: [Timer; 9] = [
     Timer::Election,
@@ -58,16 +58,16 @@ impl World {
 
     /// Returns false if the replica panicked with the id of a property. The history then ends.
     fn step(&mut self, at: usize, input: Input<Payload>) -> bool {
-        let said = format!("{input:?}");
+        let shown = format!("{input:?}");
         let replica = &mut self.replicas[at];
         let now = self.now;
         let (bytes, done) = fuzz::memory(|| catch_unwind(AssertUnwindSafe(|| replica.step(now, input))));
-        assert!(bytes <= STEP_BYTES_MAX, "{bytes} bytes of memory for {said}");
+        assert!(bytes <= STEP_BYTES_MAX, "{bytes} bytes of memory for {shown}");
         let out: Output<Payload> = match done {
             Ok(out) => out,
             Err(panic) => {
                 let why = panic.downcast_ref::<String>().cloned().unwrap_or_default();
-                assert!(names_a_property(&why), "{why}: {said}");
+                assert!(names_a_property(&why), "{why}: {shown}");
                 return false;
             }
         };
@@ -178,8 +178,8 @@ fn a_promise_that_reports_a_slot_far_ahead_is_not_taken() {
     let receive = |slot| Input::Receive(Envelope { from: NodeId(2), to: NodeId(1), message: promise(slot) });
     for slot in [50_331_639, u64::MAX] {
         assert!(world.step(0, receive(slot)));
-        assert_eq!(world.replicas[0].role_name(), "candidate");
+        assert_eq!(world.replicas[0].role_kind(), RoleKind::Candidate);
     }
     assert!(world.step(0, receive(1000)));
-    assert_eq!(world.replicas[0].role_name(), "leader");
+    assert_eq!(world.replicas[0].role_kind(), RoleKind::Leader);
 }

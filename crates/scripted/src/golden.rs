@@ -54,11 +54,11 @@ pub trait Language: Default {
         if quiet {
             words.remove(0);
         }
-        let mut said = Vec::new();
-        let outcome = self.command(&words, &mut said);
+        let mut output = Vec::new();
+        let outcome = self.command(&words, &mut output);
         // The trace comes first, because the command's own output describes the state after it.
         let mut lines = self.trace();
-        lines.append(&mut said);
+        lines.append(&mut output);
         if quiet {
             lines.clear();
         }

@@ -18,9 +18,9 @@ use paxos::quorum::{Membership, Voters};
 use paxos::replica::{Config, Recovered};
 use paxos::trace;
 
+use crate::checker::{self, GroupChecker};
 use crate::command::{State, Text};
 use crate::disk::Disk;
-use crate::judge::{self, Judge};
 use crate::prng::Prng;
 
 mod checks;
@@ -86,7 +86,7 @@ pub struct Group {
     /// The nodes.
     pub nodes: BTreeMap<NodeId, Node>,
     /// The checker of the whole history.
-    pub judge: Judge,
+    pub checker: GroupChecker,
     /// True time in µs. Nodes can't see it.
     pub now: u64,
     /// Messages that were sent since the last collection.
@@ -121,7 +121,7 @@ impl Group {
         };
         Group {
             nodes: (1..=nodes).map(NodeId).map(node).collect(),
-            judge: Judge::new(first.clone()),
+            checker: GroupChecker::new(first.clone()),
             now: 0,
             outbox: Vec::new(),
             fetches: Vec::new(),
@@ -174,7 +174,7 @@ impl Group {
         self.nodes.keys().filter_map(leading).max().map(|(_, id)| id)
     }
 
-    fn say(&mut self, line: impl FnOnce() -> String) {
+    fn trace_line(&mut self, line: impl FnOnce() -> String) {
         if self.tracing {
             self.lines.push(line());
         }
@@ -199,7 +199,7 @@ impl Group {
         let (durable, state) = (recovered.durable.clone(), node.disk.checkpoint().clone());
         let replica = Replica::recover(node.config.clone(), recovered);
         let monitor = Monitor::new(&replica, durable);
-        self.judge.state(id, &state)?;
+        self.checker.state(id, &state)?;
         self.node_mut(id).life = Some(ReplicaLifetime {
             recovered_bytes: replica.log().bytes(),
             replica,
@@ -229,7 +229,7 @@ impl Group {
     /// The first violated property.
     pub fn step(&mut self, id: NodeId, input: Input<Text>) -> Result<(), Violation> {
         let now = self.clock(id);
-        self.say(|| format!("{id} {}", trace::input(&input)));
+        self.trace_line(|| format!("{id} {}", trace::input(&input)));
         let Some(life) = &mut self.node_mut(id).life else { return Ok(()) };
         let led = life.replica.leading().is_some();
         let out = life.replica.step(now, input.clone());
@@ -243,14 +243,14 @@ impl Group {
             return Err(violation);
         }
         if out.writes.iter().any(|write| matches!(write, Write::Promised(ballot) if ballot.node == id)) {
-            self.judge.prepares(promised, chosen_end);
+            self.checker.prepares(promised, chosen_end);
         }
-        self.obey(id, out, led)?;
-        self.judge_all()
+        self.carry_out(id, out, led)?;
+        self.check_all()
     }
 
     /// Carries out the output of a step. `led` says whether the replica led before it.
-    fn obey(&mut self, id: NodeId, out: Output<Text>, led: bool) -> Result<(), Violation> {
+    fn carry_out(&mut self, id: NodeId, out: Output<Text>, led: bool) -> Result<(), Violation> {
         let life = (id, self.node(id).lives);
         self.send(life, out.sends)?;
         for arm in out.timers {
@@ -264,9 +264,9 @@ impl Group {
         self.run_reads()
     }
 
-    fn send(&mut self, life: judge::NodeLifetime, envelopes: Vec<Envelope<Text>>) -> Result<(), Violation> {
+    fn send(&mut self, life: checker::NodeLifetime, envelopes: Vec<Envelope<Text>>) -> Result<(), Violation> {
         for envelope in envelopes {
-            self.judge.sent(life, &envelope)?;
+            self.checker.sent(life, &envelope)?;
             self.outbox.push(envelope);
         }
         Ok(())
@@ -328,17 +328,17 @@ impl Group {
 
     fn apply(&mut self, id: NodeId, chosen: &[(Slot, Entry<Text>)], led: bool) -> Result<(), Violation> {
         for (slot, entry) in chosen {
-            self.judge.applied(id, *slot, entry)?;
+            self.checker.applied(id, *slot, entry)?;
             let Some(life) = &mut self.node_mut(id).life else { return Ok(()) };
             life.state.apply(*slot, entry);
             // The leader answers its clients, even if its ballot ends in this step.
             let answers = led || life.replica.leading().is_some();
             let known = life.state.membership.clone();
             if matches!(entry, Entry::Membership(_)) {
-                self.judge.members(id, slot.next(), &known)?;
+                self.checker.members(id, slot.next(), &known)?;
             }
             if answers {
-                self.judge.acknowledge(slot.next());
+                self.checker.acknowledge(slot.next());
             }
         }
         Ok(())
@@ -366,8 +366,8 @@ impl Group {
     fn durable(&mut self, id: NodeId, writes: &[Write<Text>]) -> Result<(), Violation> {
         for write in writes {
             match write {
-                Write::Accepted { slot, ballot, entry } => self.judge.voted(id, *slot, *ballot, entry)?,
-                Write::Chosen { slot, entry } => self.judge.applied(id, *slot, entry)?,
+                Write::Accepted { slot, ballot, entry } => self.checker.voted(id, *slot, *ballot, entry)?,
+                Write::Chosen { slot, entry } => self.checker.applied(id, *slot, entry)?,
                 Write::Promised(_) | Write::ChosenEnd(_) | Write::Installed(_) => {}
             }
         }
@@ -407,7 +407,7 @@ impl Group {
             Some(life) if !life.replica.state_lost() => life.state.clone(),
             Some(_) | None => return Ok(None),
         };
-        self.judge.state(fetch.from, &snapshot)?;
+        self.checker.state(fetch.from, &snapshot)?;
         Ok(Some(snapshot))
     }
 

@@ -14,11 +14,11 @@
 //! machine that applies an entry.
 
 pub mod budget;
+pub mod checker;
 pub mod command;
 pub mod disk;
 pub mod golden;
 pub mod group;
-pub mod judge;
 pub mod mutants;
 pub mod net;
 pub mod queue;

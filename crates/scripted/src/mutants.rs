@@ -43,7 +43,7 @@ mod tests {
     fn a_name_that_is_none_is_answered_with_all_that_are() {
         for mutant in Mutant::ALL {
             assert_eq!(named(mutant.name()), Ok(*mutant));
-            assert!(named("no-such-bug").is_err_and(|said| said.contains(mutant.name())));
+            assert!(named("no-such-bug").is_err_and(|error| error.contains(mutant.name())));
         }
     }
 }

@@ -70,12 +70,12 @@ impl Net {
         self.cuts.clear();
     }
 
-    /// Delivers the messages that `meant` selects, in order. Returns their number.
+    /// Delivers the messages that `selector` selects, in order. Returns their number.
     ///
     /// # Errors
     /// The first violated property.
-    pub fn deliver(&mut self, meant: impl FnMut(&Envelope<Text>) -> bool) -> Result<usize, Violation> {
-        let taken = self.queue.take(meant);
+    pub fn deliver(&mut self, selector: impl FnMut(&Envelope<Text>) -> bool) -> Result<usize, Violation> {
+        let taken = self.queue.take(selector);
         let count = taken.len();
         for envelope in taken {
             self.carry(envelope)?;

@@ -16,23 +16,23 @@ impl<M> Default for Queue<M> {
 }
 
 impl<M: Clone> Queue<M> {
-    /// Removes the messages that `meant` selects, and returns them in order.
-    pub fn take(&mut self, mut meant: impl FnMut(&M) -> bool) -> Vec<M> {
-        self.messages.extract_if(.., |message| meant(message)).collect()
+    /// Removes the messages that `selector` selects, and returns them in order.
+    pub fn take(&mut self, mut selector: impl FnMut(&M) -> bool) -> Vec<M> {
+        self.messages.extract_if(.., |message| selector(message)).collect()
     }
 
     /// Holds messages back. Returns their number.
-    pub fn hold(&mut self, meant: impl FnMut(&M) -> bool) -> usize {
-        let taken = self.take(meant);
+    pub fn hold(&mut self, selector: impl FnMut(&M) -> bool) -> usize {
+        let taken = self.take(selector);
         let count = taken.len();
         self.held.extend(taken);
         count
     }
 
     /// Holds back copies of messages. Returns their number.
-    pub fn copy(&mut self, mut meant: impl FnMut(&M) -> bool) -> usize {
+    pub fn copy(&mut self, mut selector: impl FnMut(&M) -> bool) -> usize {
         let held = self.held.len();
-        self.held.extend(self.messages.iter().filter(|message| meant(message)).cloned());
+        self.held.extend(self.messages.iter().filter(|message| selector(message)).cloned());
         self.held.len() - held
     }
 

@@ -120,11 +120,11 @@ impl Clients {
                 }
             }
             [verb @ ("deliver" | "drop" | "repeat"), link, kind] => {
-                let is_meant = |sent: &Envelope<N::Message>| {
+                let is_selected = |sent: &Envelope<N::Message>| {
                     format!("{}->{}", sent.from, sent.to) == *link
                         && format!("{:?}", sent.message).starts_with(kind)
                 };
-                let n = net.queue.iter().position(is_meant).ok_or("no such message is queued")?;
+                let n = net.queue.iter().position(is_selected).ok_or("no such message is queued")?;
                 match *verb {
                     "deliver" => arrives(net, n, lines),
                     "drop" => net.drop(n),

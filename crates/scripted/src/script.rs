@@ -122,9 +122,9 @@ impl Language for Script {
             }
             ["leave", id] => {
                 let id = up(net, id)?;
-                let said = self.dismissals.iter().position(|dismissal| dismissal.node == id);
-                let said = said.ok_or(format!("{id} isn't dismissed"))?;
-                net.group.leave(self.dismissals.remove(said))?;
+                let index = self.dismissals.iter().position(|dismissal| dismissal.node == id);
+                let index = index.ok_or(format!("{id} isn't dismissed"))?;
+                net.group.leave(self.dismissals.remove(index))?;
             }
             ["room", id, bytes] => net.group.step(up(net, id)?, Input::HoldBytes(number(bytes)?))?,
             ["take", id] => {
@@ -203,10 +203,10 @@ impl Script {
 /// Runs the commands about messages.
 fn network(net: &mut Net, words: &[&str], lines: &mut Vec<String>) -> Result<(), ScriptError> {
     match words {
-        ["deliver", which @ ..] => nothing(net.deliver(meant(which)?)?, lines),
-        ["drop", which @ ..] => nothing(net.queue.take(meant(which)?).len(), lines),
-        ["copy", which @ ..] => nothing(net.queue.copy(meant(which)?), lines),
-        ["hold", which @ ..] => nothing(net.queue.hold(meant(which)?), lines),
+        ["deliver", which @ ..] => nothing(net.deliver(selector(which)?)?, lines),
+        ["drop", which @ ..] => nothing(net.queue.take(selector(which)?).len(), lines),
+        ["copy", which @ ..] => nothing(net.queue.copy(selector(which)?), lines),
+        ["hold", which @ ..] => nothing(net.queue.hold(selector(which)?), lines),
         ["release"] => net.queue.release(),
         ["reverse"] => net.queue.messages.reverse(),
         ["stabilize"] => net.stabilize()?,
@@ -256,7 +256,7 @@ fn propose(net: &mut Net, id: &str, name: &str, bytes: u64) -> Result<(), Script
 }
 
 /// Returns a filter for messages that match all these words.
-fn meant(words: &[&str]) -> Result<impl FnMut(&Envelope<Text>) -> bool, String> {
+fn selector(words: &[&str]) -> Result<impl FnMut(&Envelope<Text>) -> bool, String> {
     let (mut link, mut kind, mut slot, mut left) = (None, None, None, usize::MAX);
     for word in words {
         if let Some(most) = word.strip_prefix("first=") {

@@ -131,7 +131,7 @@ impl Master {
         if let Some(group) = self.groups.values().find(|group| group.members.iter().any(was_other)) {
             return Err(Refusal::OtherIncarnation { node: info.node, group: group.at.group });
         }
-        self.check_directory(info)?;
+        self.check_incarnation(info)?;
         let max = self.limits.nodes_max;
         if !self.nodes.contains_key(&info.node) && self.nodes.len() as u64 >= max {
             return Err(Refusal::TooManyNodes { max });

@@ -54,7 +54,7 @@ impl GroupMembers {
     }
 
     /// The incarnation of a member's data directory.
-    pub(crate) fn directory(&self, node: NodeId) -> Option<Incarnation> {
+    pub(crate) fn incarnation(&self, node: NodeId) -> Option<Incarnation> {
         let desired = self.desired.iter().find(|member| member.node == node).map(|member| member.incarnation);
         desired.or_else(|| self.present.members.directories.get(&node).copied())
     }

@@ -159,10 +159,11 @@ impl Master {
     /// A node that has registered, or is or was a member, with its data directory.
     fn known(&self, node: NodeId) -> Result<Member, Refusal> {
         let registered = self.nodes.get(&node).map(|info| info.incarnation);
-        let directory =
-            registered.or_else(|| self.members().iter().find_map(|members| members.directory(node)));
-        let directory = directory.or_else(|| self.former.get(&node).map(|former| former.member.incarnation));
-        Ok(Member { node, incarnation: directory.ok_or(Refusal::UnknownNode(node))? })
+        let incarnation =
+            registered.or_else(|| self.members().iter().find_map(|members| members.incarnation(node)));
+        let incarnation =
+            incarnation.or_else(|| self.former.get(&node).map(|former| former.member.incarnation));
+        Ok(Member { node, incarnation: incarnation.ok_or(Refusal::UnknownNode(node))? })
     }
 
     fn remove_node(&mut self, member: Member) {
@@ -187,17 +188,17 @@ impl Master {
     /// Handles the report of a group's leader.
     pub(crate) fn on_members(&mut self, at: GroupRef, present: &Membership, saved: bool) {
         let Some(known) = self.members.get(&at.group).filter(|known| known.at == at) else { return };
-        let is_news = (present.since, saved) > (known.present.since, known.saved);
+        let is_newer = (present.since, saved) > (known.present.since, known.saved);
         let is_possible = present.since > Slot(0)
             && present.members.desired <= known.number
             && !present.voters().is_empty();
-        if !is_news || !is_possible {
+        if !is_newer || !is_possible {
             return;
         }
         let member = |node: NodeId| {
             let listed = present.members.directories.get(&node).copied();
             let former = || self.former.get(&node).map(|former| former.member.incarnation);
-            let incarnation = listed.or_else(|| known.directory(node)).or_else(former).unwrap_or_default();
+            let incarnation = listed.or_else(|| known.incarnation(node)).or_else(former).unwrap_or_default();
             Member { node, incarnation }
         };
         let voters: Vec<Member> = present.voters().iter().map(member).collect();
@@ -225,14 +226,14 @@ impl Master {
 
     /// Checks that a node that registers isn't gone, and that its id never belonged to a member with another data
     /// directory.
-    pub(crate) fn check_directory(&self, info: &NodeInfo) -> Result<(), Refusal> {
+    pub(crate) fn check_incarnation(&self, info: &NodeInfo) -> Result<(), Refusal> {
         let is_gone = self.nodes.get(&info.node).is_some_and(NodeInfo::is_gone);
         let former = self.former.get(&info.node);
         if is_gone || former.is_some_and(|former| former.member.incarnation != info.incarnation) {
             return Err(Refusal::Former(info.node));
         }
         let is_other = |members: &&GroupMembers| {
-            members.directory(info.node).is_some_and(|known| known != info.incarnation)
+            members.incarnation(info.node).is_some_and(|known| known != info.incarnation)
         };
         match self.members.values().find(is_other) {
             Some(members) => Err(Refusal::OtherIncarnation { node: info.node, group: members.at.group }),

@@ -58,7 +58,7 @@ pub enum Action {
         /// Index of the request.
         call: usize,
         /// Whether the answer reaches the client.
-        heard: bool,
+        received: bool,
     },
     /// A millisecond passes, and the leader counts this many.
     Pass(u64),
@@ -200,7 +200,7 @@ impl Claims {
     }
 
     /// Updates a client after an answer.
-    fn hear(&self, client: &mut Client, call: Call, sent: u64, now: u64, reply: &Reply) {
+    fn on_answer(&self, client: &mut Client, call: Call, sent: u64, now: u64, reply: &Reply) {
         let since = if self.bounds.bug == Some(Bug::CountsFromAnswer) { now } else { sent };
         client.waits = false;
         match (call, reply) {
@@ -250,9 +250,9 @@ impl World for Claims {
                 }
             }
             for call in 0..client.sent.len() {
-                actions.push(Action::Arrive { by, call, heard: false });
+                actions.push(Action::Arrive { by, call, received: false });
                 if client.waits && call + 1 == client.sent.len() {
-                    actions.push(Action::Arrive { by, call, heard: true });
+                    actions.push(Action::Arrive { by, call, received: true });
                 }
             }
         }
@@ -274,15 +274,15 @@ impl World for Claims {
                     client.claim = None;
                 }
             }
-            Action::Arrive { by, call: n, heard } => {
+            Action::Arrive { by, call: n, received } => {
                 let (call, sent) = state.clients[by].sent[n];
                 let done = self.arrive(&state.group, by, n, call)?;
                 next.group = done.0.clone();
                 if next.group.report < state.group.report {
                     return Err(format!("P13: token {} writes after a higher one", next.group.report).into());
                 }
-                if heard && is_answer(&done.1) {
-                    self.hear(&mut next.clients[by], call, sent, state.now, &done.1);
+                if received && is_answer(&done.1) {
+                    self.on_answer(&mut next.clients[by], call, sent, state.now, &done.1);
                 }
             }
             Action::Pass(ms) => {
@@ -311,8 +311,8 @@ impl World for Claims {
     fn describe(&self, action: &Action) -> String {
         match action {
             Action::Send { by, call } => format!("c{} sends {call:?}", by + 2),
-            Action::Arrive { by, call, heard } => {
-                let lost = if *heard { "" } else { ", and its answer is lost" };
+            Action::Arrive { by, call, received } => {
+                let lost = if *received { "" } else { ", and its answer is lost" };
                 format!("c{} #{} arrives{lost}", by + 2, call + 1)
             }
             Action::Pass(ms) => format!("1 ms passes, and the leader counts {ms}"),
@@ -338,14 +338,14 @@ impl fmt::Debug for State {
         let Group { token, report, .. } = &self.group.value;
         writeln!(f, "at {} ms: the lock has token {token:?}, the report is of {report}", self.now)?;
         for (client, number) in self.clients.iter().zip(2..) {
-            let words = match (client.claim, client.held(self.now)) {
+            let text = match (client.claim, client.held(self.now)) {
                 (None, _) => "has no lock".to_string(),
                 (Some(claim), Some(_)) => {
                     format!("has the lock, token {}, since {}", claim.token, claim.since)
                 }
                 (Some(claim), None) => format!("had the lock, token {}", claim.token),
             };
-            writeln!(f, "c{number} {words}")?;
+            writeln!(f, "c{number} {text}")?;
         }
         Ok(())
     }

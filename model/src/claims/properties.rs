@@ -56,7 +56,7 @@ pub(super) fn all(bounds: &Bounds) -> Vec<P> {
 }
 
 fn is_p13(state: &Reached<State>) -> bool {
-    state.fault.as_ref().is_some_and(|fault| fault.starts_with("P13"))
+    state.violates("P13")
 }
 
 /// Whether a client believes that it has the lock, while another one has it.

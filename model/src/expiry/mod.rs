@@ -203,7 +203,7 @@ impl Expiry {
     }
 
     /// Updates the expected state of the key, if a request is executed now for the first time.
-    fn judge(&self, state: &mut State, n: usize, reply: Option<&Reply>) -> Checked<()> {
+    fn update_expected(&self, state: &mut State, n: usize, reply: Option<&Reply>) -> Checked<()> {
         if std::mem::replace(&mut state.executed[n], true) {
             return Ok(());
         }
@@ -291,7 +291,7 @@ impl World for Expiry {
             Action::Batch => drop(self.log(&mut next, at, None)?),
             Action::Arrive(n) => {
                 let reply = self.log(&mut next, at, Some(&codec::encode(&self.bounds.requests[n])))?;
-                self.judge(&mut next, n, reply.as_ref())?;
+                self.update_expected(&mut next, n, reply.as_ref())?;
             }
             Action::Elect { late } => self.elect(&mut next, late)?,
             Action::Lock => {

@@ -46,7 +46,7 @@ pub(super) fn all(bounds: &Bounds) -> Vec<P> {
 }
 
 fn is_p12(state: &Reached<State>) -> bool {
-    state.fault.as_ref().is_some_and(|fault| fault.starts_with("P12"))
+    state.violates("P12")
 }
 
 /// Whether the key is there, and its time, as counted and as passed, is as wanted.

@@ -56,10 +56,10 @@ impl Bounds {
     }
 
     /// Whether the client has the answers that it acknowledges with a request.
-    pub fn is_issued(&self, request: &Request, heard: &[Option<Reply>]) -> bool {
+    pub fn is_issued(&self, request: &Request, received: &[Option<Reply>]) -> bool {
         let acknowledged =
             |other: &Request| other.client == request.client && other.sequence <= request.ack_through;
-        self.ops.iter().zip(heard).all(|(other, heard)| heard.is_some() || !acknowledged(other))
+        self.ops.iter().zip(received).all(|(other, received)| received.is_some() || !acknowledged(other))
     }
 }
 

@@ -181,7 +181,7 @@ impl Machines {
     pub fn deliver(&self, at: usize, group: &Shared<Group>, message: &Shared<Message>) -> Checked<Arc<Done>> {
         self.entry(at, group, message, |store| {
             let Message::Command { command, .. } = &message.value else { return (None, None) };
-            let taken = self.spoil_command(at, store, command.clone());
+            let taken = self.inject_command_bugs(at, store, command.clone());
             let report = match (self.bounds.bug, command, apply(store, taken).report) {
                 (Some(Bug::MovedTooEarly), HandoffCommand::Order(Order::Stage { shard, epoch, .. }), _) => {
                     Some(Report::Moved { shard: *shard, epoch: *epoch })
@@ -193,7 +193,12 @@ impl Machines {
     }
 
     /// Applies the bugs in how a group understands a command.
-    fn spoil_command(&self, at: usize, store: &mut Store, mut command: HandoffCommand) -> HandoffCommand {
+    fn inject_command_bugs(
+        &self,
+        at: usize,
+        store: &mut Store,
+        mut command: HandoffCommand,
+    ) -> HandoffCommand {
         let Some(copy) = store.copies().pop() else { return command };
         match (self.bounds.bug, &mut command) {
             (Some(Bug::NoExpectedPosition), HandoffCommand::Chunk(chunk)) => {

@@ -62,7 +62,7 @@ pub struct State {
     /// Number of the operator's orders that have arrived.
     pub moves: usize,
     /// The answer to each request.
-    pub heard: [Option<Reply>; OPS_MAX],
+    pub received: [Option<Reply>; OPS_MAX],
 }
 
 /// The model.
@@ -95,17 +95,17 @@ impl Handoff {
     }
 
     /// The client receives the answer in the step that gives it. For all others, later would be the same.
-    fn hear(&self, next: &mut State, op: usize, done: &Done) -> Checked<()> {
+    fn on_answer(&self, next: &mut State, op: usize, done: &Done) -> Checked<()> {
         let Some(reply) = &done.reply else { return Ok(()) };
         let counts = is_answer(reply) || self.bounds.bug == Some(Bug::RefusalsAreAnswers);
-        match &next.heard[op] {
-            Some(heard) if is_answer(reply) && heard != reply => {
-                return Err(format!("P9: operation {op} is answered {heard:?}, then {reply:?}").into());
+        match &next.received[op] {
+            Some(received) if is_answer(reply) && received != reply => {
+                return Err(format!("P9: operation {op} is answered {received:?}, then {reply:?}").into());
             }
             None if is_known(reply) => {
                 return Err(format!("P9: operation {op} counts as answered and isn't").into());
             }
-            None if counts => next.heard[op] = Some(reply.clone()),
+            None if counts => next.received[op] = Some(reply.clone()),
             Some(_) | None => {}
         }
         Ok(())
@@ -183,14 +183,14 @@ impl World for Handoff {
             groups: std::array::from_fn(|at| self.machines.group(at, self.bounds.store(at))),
             network: Arc::default(),
             moves: 0,
-            heard: [const { None }; OPS_MAX],
+            received: [const { None }; OPS_MAX],
         }
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
         actions.extend(state.network.iter().cloned().map(Action::Deliver));
         let ops = self.bounds.ops.iter().enumerate();
-        let issued = ops.filter(|(_, request)| self.bounds.is_issued(request, &state.heard));
+        let issued = ops.filter(|(_, request)| self.bounds.is_issued(request, &state.received));
         actions.extend(issued.flat_map(|(op, _)| (0..GROUPS).map(move |to| Action::Request { op, to })));
         if self.bounds.ages {
             actions.extend((0..GROUPS).map(Action::Age));
@@ -208,7 +208,7 @@ impl World for Handoff {
             Action::Request { op, to } => {
                 let done = self.machines.request(*to, &next.groups[*to], *op)?;
                 next.groups[*to] = done.group.clone();
-                self.hear(&mut next, *op, &done)?;
+                self.on_answer(&mut next, *op, &done)?;
             }
             Action::Operate(n) => {
                 let command = Command::Move { shards: vec![SHARD], to: group(self.bounds.moves[*n]).group };
@@ -220,8 +220,8 @@ impl World for Handoff {
             }
         }
         let chunks = [0, 1].map(|to| self.machines.pull(to, &next.groups));
-        let owed = [&next.master.sends, &next.groups[0].sends, &next.groups[1].sends];
-        let sent = report.iter().chain(owed.into_iter().flatten()).chain(chunks.iter().flatten());
+        let pending = [&next.master.sends, &next.groups[0].sends, &next.groups[1].sends];
+        let sent = report.iter().chain(pending.into_iter().flatten()).chain(chunks.iter().flatten());
         next.network = self.networks.send(&state.network, sent);
         Ok(Some(next))
     }
@@ -284,7 +284,7 @@ impl fmt::Debug for State {
         for line in view::lines(&view::master(&self.master.master)) {
             writeln!(f, "m {line}")?;
         }
-        groups::write(f, self.groups.iter().map(|group| &group.store), &self.heard)?;
+        groups::write(f, self.groups.iter().map(|group| &group.store), &self.received)?;
         self.network.iter().try_for_each(|message| writeln!(f, "sent: {}", message.value))?;
         write!(f, "{} orders of the operator", self.moves)
     }

@@ -74,7 +74,7 @@ pub(super) fn all(bounds: &Bounds) -> Vec<P> {
         all.push(P::sometimes("a retry is refused as too old at the destination", |model, state| {
             let refusal = Reply::Refused(Refusal::SessionExpired);
             state.groups[1].serves()
-                && replies(model, state, 1).any(|(n, reply)| state.heard[n].is_some() && reply == refusal)
+                && replies(model, state, 1).any(|(n, reply)| state.received[n].is_some() && reply == refusal)
         }));
     }
     all
@@ -114,7 +114,7 @@ fn holds_what_was_answered(model: &Handoff, state: &State) -> bool {
     let digest = newest(state).and_then(|group| group.digest);
     digest.is_some_and(|digest| {
         model.replays.of(digest).any(|replies| {
-            state.heard.iter().zip(replies).all(|(heard, done)| heard.is_none() || heard == done)
+            state.received.iter().zip(replies).all(|(received, done)| received.is_none() || received == done)
         })
     })
 }

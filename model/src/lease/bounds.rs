@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_ends_with_the_patience_it_relies_on() {
+    fn a_lease_ends_with_the_grant_it_relies_on() {
         // The slowest leader and the fastest follower, in ticks.
         assert_eq!((limits().lease_held_us() / SLOW, limits().lease_held_us() % SLOW), (2, 0));
         assert_eq!((LEASE / FAST, LEASE % FAST), (2, 0));

@@ -98,8 +98,8 @@ impl Lease {
     /// Delivers all messages of a kind that were sent to a node.
     fn deliver(&self, state: &mut State, at: usize, what: &str) -> Checked<()> {
         let network = state.network.clone();
-        let mut meant = sent_to(&network, at).filter(|sent| kind(&sent.message) == what).cloned();
-        meant.try_for_each(|message| self.happens(state, at, &Event::Deliver(message)))
+        let mut selector = sent_to(&network, at).filter(|sent| kind(&sent.message) == what).cloned();
+        selector.try_for_each(|message| self.happens(state, at, &Event::Deliver(message)))
     }
 
     /// Elects node 1.

@@ -226,7 +226,7 @@ impl Node {
             let (mut out, checked) = step(&mut self.replica, self.durable.clone(), now, &input);
             checked?;
             for envelope in out.sends.iter_mut().chain(&mut out.after_sync) {
-                spoil(bounds.bug, &input, &mut envelope.message);
+                inject_bugs(bounds.bug, &input, &mut envelope.message);
             }
             let own = |write: &Write<u8>| matches!(write, Write::Promised(ballot) if ballot.node == me);
             self.spent.campaigns += u8::from(out.writes.iter().any(own));
@@ -247,8 +247,9 @@ impl Node {
     fn set(&mut self, bounds: &Bounds, timer: TimerUpdate) {
         match timer {
             TimerUpdate::Set(timer, Delay::Exactly(units)) if BY_THE_CLOCK.contains(&timer) => {
-                let impatient = bounds.bug == Some(Bug::ImpatientFollower) && timer == Timer::LeaderSilent;
-                self.due.insert(timer, self.clock + if impatient { units / 2 } else { units });
+                let times_out_early =
+                    bounds.bug == Some(Bug::ImpatientFollower) && timer == Timer::LeaderSilent;
+                self.due.insert(timer, self.clock + if times_out_early { units / 2 } else { units });
             }
             TimerUpdate::Set(..) => {}
             TimerUpdate::Cancel(timer) => drop(self.due.remove(&timer)),
@@ -283,13 +284,13 @@ impl Node {
 }
 
 /// Applies the bugs in the messages of a replica.
-fn spoil(bug: Option<Bug>, input: &Input<u8>, message: &mut Message<u8>) {
+fn inject_bugs(bug: Option<Bug>, input: &Input<u8>, message: &mut Message<u8>) {
     match (bug, &mut *message, input) {
         (Some(Bug::AlwaysReleased), Message::Prepare { released, .. }, _) => {
             *released = Some(Ballot { round: 1, node: NodeId(1) });
         }
-        (Some(Bug::RefusalRenews), Message::Preempted { .. }, Input::Receive(heard)) => {
-            if let Message::Heartbeat { ballot, chosen_end, round, sent_at, .. } = heard.message {
+        (Some(Bug::RefusalRenews), Message::Preempted { .. }, Input::Receive(received)) => {
+            if let Message::Heartbeat { ballot, chosen_end, round, sent_at, .. } = received.message {
                 *message = Message::HeartbeatAck { ballot, round, sent_at, chosen_end };
             }
         }

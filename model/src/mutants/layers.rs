@@ -56,7 +56,7 @@ pub const LAYERS: &[Layer] = &[
     Layer {
         name: "scripts",
         unit: "scripts",
-        about: "the golden scripts of consensus and of shards, as far as they judge properties",
+        about: "the golden scripts of consensus and of shards, as far as they check properties",
         run: scripts,
     },
     Layer { name: "watch", unit: "states", about: "a small model of a watch, exhausted", run: watches },
@@ -75,7 +75,7 @@ pub const LAYERS: &[Layer] = &[
     Layer {
         name: "lives",
         unit: "seeds",
-        about: "a group is dropped and made again, and one node hears of it late",
+        about: "a group is dropped and made again, and one node learns of it late",
         run: |at| seeds(FAULT_TEST_SEEDS, at, runtime::fault_tests::lives),
     },
     Layer { name: "commit", unit: "states", about: "small models of transactions, exhausted", run: commits },
@@ -165,17 +165,17 @@ fn folder(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/golden").join(name)
 }
 
-/// Runs every script. `judge` compares the recorded output with the present one, and returns what is wrong.
-fn each_script(at: At<'_>, judge: impl Fn(&str, &str) -> Option<String>) -> Result<u64, Found> {
-    let first = each_of::<script::Script>("consensus", 0, at, &judge)?;
-    each_of::<shard::script::Script>("shard", first, at, &judge)
+/// Runs every script. `compare` compares the recorded output with the present one, and returns what is wrong.
+fn each_script(at: At<'_>, compare: impl Fn(&str, &str) -> Option<String>) -> Result<u64, Found> {
+    let first = each_of::<script::Script>("consensus", 0, at, &compare)?;
+    each_of::<shard::script::Script>("shard", first, at, &compare)
 }
 
 fn each_of<L: Language>(
     of: &str,
     mut before: u64,
     at: At<'_>,
-    judge: &impl Fn(&str, &str) -> Option<String>,
+    compare: &impl Fn(&str, &str) -> Option<String>,
 ) -> Result<u64, Found> {
     let unread = |error: std::io::Error| Found { what: format!("scripts of {of}: {error}"), after: 0 };
     for path in golden::scripts(&folder(of)).map_err(unread)? {
@@ -183,7 +183,7 @@ fn each_of<L: Language>(
         at(&name, before);
         before += 1;
         let recorded = std::fs::read_to_string(&path).map_err(unread)?;
-        if let Some(wrong) = judge(&recorded, &golden::replay::<L>(&recorded)) {
+        if let Some(wrong) = compare(&recorded, &golden::replay::<L>(&recorded)) {
             return Err(Found { what: format!("{name}: {wrong}"), after: before });
         }
     }
@@ -293,15 +293,15 @@ fn search<W: World>(name: &str, bounds: W::Bounds, states: &mut u64, at: At<'_>)
     *states += outcome.states as u64;
     let found = |what: &str| Found { what: format!("{name}: {what}"), after: *states };
     match outcome.failed() {
-        Some(property) => Err(found(&said(&outcome, property))),
+        Some(property) => Err(found(&last_fault(&outcome, property))),
         None if !outcome.exhausted => Err(found("its states don't come to an end")),
         None => Ok(()),
     }
 }
 
 /// The last fault in the counterexample, or else the violated property.
-fn said(outcome: &Outcome, property: &str) -> String {
+fn last_fault(outcome: &Outcome, property: &str) -> String {
     let last = outcome.counterexample.as_ref().and_then(|lines| lines.last());
-    let assertion = last.and_then(|line| line.split_once("!! ")).map(|(_, said)| said);
+    let assertion = last.and_then(|line| line.split_once("!! ")).map(|(_, message)| message);
     assertion.unwrap_or(property).to_string()
 }

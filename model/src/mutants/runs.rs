@@ -54,11 +54,11 @@ pub fn run_here(layer: &Layer, mutant: Option<Mutant>) -> Result<()> {
     let _on = mutant.map(switch_on);
     thread::spawn(|| {
         thread::sleep(LIMIT);
-        say(&json!({ "stuck": LIMIT.as_secs() }));
+        report_line(&json!({ "stuck": LIMIT.as_secs() }));
         std::process::exit(1);
     });
-    let outcome = (layer.run)(&mut |part, after| say(&json!({ "at": part, "after": after })));
-    say(&match outcome {
+    let outcome = (layer.run)(&mut |part, after| report_line(&json!({ "at": part, "after": after })));
+    report_line(&match outcome {
         Ok(all) => json!({ "passed": all }),
         Err(Found { what, after }) => json!({ "found": what, "after": after }),
     });
@@ -66,7 +66,7 @@ pub fn run_here(layer: &Layer, mutant: Option<Mutant>) -> Result<()> {
 }
 
 /// Writes a line for the process that started this one. If that process has ended, nobody needs the line.
-fn say(line: &Value) {
+fn report_line(line: &Value) {
     let mut out = io::stdout().lock();
     let _gone = writeln!(out, "{line}").and_then(|()| out.flush());
 }
@@ -81,8 +81,8 @@ fn run(layer: &'static Layer, mutant: Option<Mutant>) -> Result<Outcome> {
 }
 
 fn outcome(output: &Output) -> Result<Outcome> {
-    let said = String::from_utf8_lossy(&output.stdout);
-    let lines: Vec<Value> = said.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
+    let text = String::from_utf8_lossy(&output.stdout);
+    let lines: Vec<Value> = text.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
     let number = |line: &Value, name: &str| line[name].as_u64();
     let text = |line: &Value, name: &str| line[name].as_str().map(str::to_string);
     let Some(last) = lines.last() else {
@@ -107,11 +107,11 @@ fn outcome(output: &Output) -> Result<Outcome> {
 /// The text of the assertion that ended a process.
 fn assertion(stderr: &str) -> Result<String> {
     let lines = stderr.lines().skip_while(|line| !line.contains("panicked at")).skip(1);
-    let said: Vec<&str> = lines.take_while(|line| !line.starts_with("note:")).map(str::trim).collect();
-    if said.is_empty() {
+    let text: Vec<&str> = lines.take_while(|line| !line.starts_with("note:")).map(str::trim).collect();
+    if text.is_empty() {
         bail!("it ended without a word: {stderr}");
     }
-    Ok(said.join(" "))
+    Ok(text.join(" "))
 }
 
 fn row(mutant: Option<Mutant>, every_layer: bool) -> Result<Row> {
@@ -131,7 +131,7 @@ fn row(mutant: Option<Mutant>, every_layer: bool) -> Result<Row> {
     Ok(Row { mutant, caught, passed, time: began.elapsed() })
 }
 
-/// Runs all layers without a bug, then with each of these bugs, `processes` at a time. Calls `told` with each
+/// Runs all layers without a bug, then with each of these bugs, `processes` at a time. Calls `on_row` with each
 /// result, in this order.
 ///
 /// # Errors
@@ -140,7 +140,7 @@ pub fn all(
     mutants: &[Mutant],
     every_layer: bool,
     processes: usize,
-    mut told: impl FnMut(&Row) -> Result<()>,
+    mut on_row: impl FnMut(&Row) -> Result<()>,
 ) -> Result<Vec<Row>> {
     let wanted: Vec<Option<Mutant>> = [None].into_iter().chain(mutants.iter().copied().map(Some)).collect();
     let next = AtomicUsize::new(0);
@@ -167,7 +167,7 @@ pub fn all(
                 early.push(receiver.recv()?);
             };
             let row: Row = row?;
-            told(&row)?;
+            on_row(&row)?;
             rows.push(row);
         }
         Ok(rows)

@@ -49,7 +49,7 @@ pub enum Action {
         /// Index of the request.
         op: usize,
         /// Whether the answer reaches the client.
-        heard: bool,
+        received: bool,
     },
     /// A client stops waiting for an answer.
     GiveUp(usize),
@@ -74,7 +74,7 @@ pub struct Sent {
     /// Its stamp.
     pub stamp: Stamp,
     /// The answer that the client received.
-    pub heard: Option<Arc<Reply>>,
+    pub received: Option<Arc<Reply>>,
     /// The client no longer waits.
     pub given_up: bool,
     /// The answer of the first execution, whether or not the client received it.
@@ -83,7 +83,7 @@ pub struct Sent {
 
 impl Sent {
     fn waits(&self) -> bool {
-        self.heard.is_none() && !self.given_up
+        self.received.is_none() && !self.given_up
     }
 }
 
@@ -213,7 +213,7 @@ impl Once {
     }
 
     /// Checks that this is the answer to give, and that the state is what it should be.
-    fn judge(&self, before: &State, n: usize, (after, reply): &(Shared<Group>, Reply)) -> Checked<()> {
+    fn check_answer(&self, before: &State, n: usize, (after, reply): &(Shared<Group>, Reply)) -> Checked<()> {
         let (op, group) = (&self.bounds.ops[n], &before.group);
         let Some(sent) = &before.sent[n] else { return Ok(()) };
         let changes = group.key_value != after.key_value;
@@ -285,9 +285,9 @@ impl World for Once {
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
         for (n, op) in self.bounds.ops.iter().enumerate() {
             if let Some(sent) = &state.sent[n] {
-                actions.push(Action::Arrive { op: n, heard: false });
+                actions.push(Action::Arrive { op: n, received: false });
                 if sent.waits() {
-                    actions.push(Action::Arrive { op: n, heard: true });
+                    actions.push(Action::Arrive { op: n, received: true });
                     actions.extend(self.bounds.gives_up.then_some(Action::GiveUp(n)));
                 }
                 continue;
@@ -314,7 +314,7 @@ impl World for Once {
                 let op = &self.bounds.ops[*n];
                 let ack_through = self.ack_through(state, op.client, op.sequence);
                 let stamp = Stamp { sent_at: *sent_at, ack_through };
-                next.sent[*n] = Some(Sent { stamp, heard: None, given_up: false, executed: None });
+                next.sent[*n] = Some(Sent { stamp, received: None, given_up: false, executed: None });
             }
             Action::GiveUp(op) => next.sent[*op].iter_mut().for_each(|sent| sent.given_up = true),
             Action::Tick | Action::Restore => {
@@ -330,14 +330,14 @@ impl World for Once {
                 })?;
                 next.group = done.0.clone();
             }
-            Action::Arrive { op, heard } => {
+            Action::Arrive { op, received } => {
                 let Some(sent) = &mut next.sent[*op] else { return Ok(None) };
                 let done = self.arrive(&state.group, *op, sent.stamp)?;
-                self.judge(state, *op, &done)?;
+                self.check_answer(state, *op, &done)?;
                 let answer = is_answer(&done.1).then(|| Arc::new(done.1.clone()));
                 sent.executed = sent.executed.take().or(answer.clone());
-                if *heard && !sent.given_up {
-                    sent.heard = sent.heard.take().or(answer);
+                if *received && !sent.given_up {
+                    sent.received = sent.received.take().or(answer);
                 }
                 next.group = done.0.clone();
             }
@@ -355,7 +355,9 @@ impl World for Once {
         for _ in 0..2 {
             for op in waiting(&state) {
                 // A fault on the way is one of another property.
-                let Ok(next) = self.after(&state, &Action::Arrive { op, heard: true }) else { return Ok(()) };
+                let Ok(next) = self.after(&state, &Action::Arrive { op, received: true }) else {
+                    return Ok(());
+                };
                 state = next.unwrap_or(state);
             }
             self.acknowledge(&mut state);
@@ -379,8 +381,8 @@ impl World for Once {
         };
         match action {
             Action::Send { op, sent_at } => format!("{} is sent, stamped {sent_at}", name(op)),
-            Action::Arrive { op, heard: true } => format!("{} arrives", name(op)),
-            Action::Arrive { op, heard: false } => format!("{} arrives, and its answer is lost", name(op)),
+            Action::Arrive { op, received: true } => format!("{} arrives", name(op)),
+            Action::Arrive { op, received: false } => format!("{} arrives, and its answer is lost", name(op)),
             Action::GiveUp(op) => format!("{} is given up", name(op)),
             Action::Tick => "time passes".to_string(),
             Action::Restore => "the next leader continues from a snapshot".to_string(),

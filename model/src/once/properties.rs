@@ -30,7 +30,9 @@ pub(super) fn all(bounds: &Bounds) -> Vec<P> {
         P::always(ONCE, |model, state| written_once(model, state)),
         P::always(COMPLETES, |model, state| model.completes(state).is_ok()),
         P::sometimes("an answer that was lost is given again", |model, state| {
-            would(model, state, |sent, reply| sent.heard.is_none() && sent.executed.as_deref() == Some(reply))
+            would(model, state, |sent, reply| {
+                sent.received.is_none() && sent.executed.as_deref() == Some(reply)
+            })
         }),
         P::sometimes("what was executed is too old to be asked for again", |model, state| {
             would(model, state, |sent, reply| {
@@ -66,7 +68,7 @@ pub(super) fn all(bounds: &Bounds) -> Vec<P> {
 }
 
 fn has_wrong_answer(state: &Reached<State>) -> bool {
-    state.fault.as_ref().is_some_and(|fault| fault.starts_with("P9"))
+    state.violates("P9")
 }
 
 fn refuses(reply: &Reply, refusal: Refusal) -> bool {

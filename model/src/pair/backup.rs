@@ -84,20 +84,20 @@ impl Protocol for Machine {
             P::always(KEPT, |_, state| state.is_kept()),
             P::always(IN_ORDER, |_, state| {
                 // Each request appends its number, so the replies are 1, 12 and so on.
-                let all: String = (1..=state.heard.len()).map(|n| n.to_string()).collect();
-                (1..).zip(&state.heard).all(|(length, heard)| *heard == all[..length])
+                let all: String = (1..=state.received.len()).map(|n| n.to_string()).collect();
+                (1..).zip(&state.received).all(|(length, received)| *received == all[..length])
             }),
             P::always(ONE, |_, state| Machine::answering(&state.nodes).len() <= 1),
             P::sometimes("the backup of a dead primary takes over, and answers", |_, state| {
                 let can_answer = !Machine::answering(&state.nodes).is_empty();
-                can_answer && !state.nodes.contains_key("n1") && !state.heard.is_empty()
+                can_answer && !state.nodes.contains_key("n1") && !state.received.is_empty()
             }),
             P::sometimes("a dead end: a server has all data, but may not take over", |_, state| {
                 let is_stuck = views(&state.nodes).is_some_and(|views| {
                     !views.acknowledged && !state.nodes.contains_key(views.view.primary)
                 });
                 let mut servers = state.nodes.values().filter_map(|node| server(node));
-                is_stuck && !state.heard.is_empty() && servers.any(|server| state.is_in(&server.store))
+                is_stuck && !state.received.is_empty() && servers.any(|server| state.is_in(&server.store))
             }),
         ]
     }

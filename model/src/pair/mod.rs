@@ -67,7 +67,7 @@ pub struct State<N: Protocol> {
     /// The messages that may still change something, ascending by hash.
     pub sent: Vec<Sent<N::Message>>,
     /// The replies that the client received.
-    pub heard: Vec<String>,
+    pub received: Vec<String>,
     /// Number of crashes.
     pub crashes: usize,
 }
@@ -113,7 +113,7 @@ impl<N: Protocol> State<N> {
 
     /// Whether a store has all acknowledged writes.
     fn is_in(&self, store: &Store) -> bool {
-        self.heard.last().is_none_or(|heard| store.get(KEY).starts_with(heard.as_str()))
+        self.received.last().is_none_or(|received| store.get(KEY).starts_with(received.as_str()))
     }
 }
 
@@ -144,7 +144,7 @@ impl<N: Protocol> Replication<N> {
 
     /// Leaves out the messages that can't change anything any more.
     fn settle(&self, mut state: State<N>) -> State<N> {
-        let State { nodes, sent, heard, .. } = &mut state;
+        let State { nodes, sent, received, .. } = &mut state;
         sent.retain(|sent| match nodes.get(sent.to) {
             // A node should ignore what belongs to an old view. Whether it does is what the model is to show.
             Some(node) if node.is_over(&sent.message) => {
@@ -152,7 +152,7 @@ impl<N: Protocol> Replication<N> {
             }
             // Pings are no messages here, see `Action::Notice`.
             Some(_) => SERVERS.contains(&sent.to),
-            None => N::reply(&sent.message).is_some_and(|reply| reply.sequence > heard.len() as u64),
+            None => N::reply(&sent.message).is_some_and(|reply| reply.sequence > received.len() as u64),
         });
         sent.sort_unstable_by_key(|sent| sent.hash);
         sent.dedup();
@@ -180,7 +180,7 @@ impl<N: Protocol> World for Replication<N> {
     fn start(&self) -> State<N> {
         let nodes = N::start().nodes.into_iter().map(|(name, node)| (name, Hashed::new(node))).collect();
         let sent = [self.ask(1), envelopes(VIEWS, N::announce(&nodes))].concat();
-        self.settle(State { nodes, sent, heard: vec![], crashes: 0 })
+        self.settle(State { nodes, sent, received: vec![], crashes: 0 })
     }
 
     fn actions(&self, state: &State<N>, actions: &mut Vec<Self::Action>) {
@@ -202,7 +202,7 @@ impl<N: Protocol> World for Replication<N> {
                     next.sent.extend(done.1.iter().cloned());
                 }
                 (None, Some(reply)) => {
-                    next.heard.push(reply.value.clone());
+                    next.received.push(reply.value.clone());
                     next.sent.extend(self.ask(reply.sequence + 1));
                 }
                 (None, None) => return Ok(None),
@@ -251,6 +251,6 @@ impl<N: Protocol> fmt::Debug for State<N> {
         for sent in &self.sent {
             writeln!(f, "-> {} {:?}", sent.to, sent.message)?;
         }
-        write!(f, "the client received {:?}", self.heard)
+        write!(f, "the client received {:?}", self.received)
     }
 }

@@ -55,8 +55,8 @@ impl Replicas {
             Before::Expired(timer) => vec![Event::Expired(timer)],
             Before::Propose => vec![Event::Propose],
             Before::Deliver(what) => {
-                let meant = sent_to(&state.network, at).filter(|sent| kind(&sent.message) == what);
-                meant.cloned().map(Event::Deliver).collect()
+                let selector = sent_to(&state.network, at).filter(|sent| kind(&sent.message) == what);
+                selector.cloned().map(Event::Deliver).collect()
             }
             Before::Change => vec![Event::Change],
             Before::Lose => return self.with(state, Arc::default()),

@@ -14,7 +14,7 @@ use paxos::invariants::Monitor;
 use paxos::io::{Input, Output, Reply, Timer, Write};
 use paxos::message::{Entry, Envelope, Message};
 use paxos::quorum::Membership;
-use paxos::replica::{Config, FIRST_SLOT, Recovered};
+use paxos::replica::{Config, FIRST_SLOT, Recovered, RoleKind};
 
 use crate::bugs::Bug;
 use crate::hashed::{Hashed, Shared};
@@ -248,14 +248,14 @@ impl Node {
 
     /// Takes a step. Returns the messages that are sent at once; `None` if the step leaves the bounds.
     fn step(&mut self, bounds: &Bounds, input: Input<u8>) -> Checked<Option<Vec<Envelope<u8>>>> {
-        let (id, before) = (self.replica.node(), self.replica.role_name());
+        let (id, before) = (self.replica.node(), self.replica.role_kind());
         let written = self.written();
         let (mut out, checked) = step(&mut self.replica, written, MonotonicTime::default(), &input);
-        let after = self.replica.role_name();
+        let after = self.replica.role_kind();
         let own_ballot = |write: &Write<u8>| matches!(write, Write::Promised(ballot) if ballot.node == id);
-        let canvasses = after == "canvassing" && matches!(input, Input::Expired(Timer::Election));
-        let prepares = after == "candidate" && out.writes.iter().any(own_ballot);
-        self.campaigns += u8::from(canvasses || (before != "canvassing" && prepares));
+        let canvasses = after == RoleKind::PreCandidate && matches!(input, Input::Expired(Timer::Election));
+        let prepares = after == RoleKind::Candidate && out.writes.iter().any(own_ballot);
+        self.campaigns += u8::from(canvasses || (before != RoleKind::PreCandidate && prepares));
         let beyond =
             |write: &Write<u8>| matches!(write, Write::Accepted { slot, .. } if *slot > bounds.last_slot);
         if self.campaigns > bounds.campaigns[self.index()] || out.writes.iter().any(beyond) {

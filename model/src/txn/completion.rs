@@ -6,7 +6,7 @@ use kvstore::handoff::CopyPhase;
 use kvstore::txn::{Decision, TxnCommand};
 
 use crate::groups::{GROUPS, is_answer};
-use crate::reference::{Values, words};
+use crate::reference::{Values, format_values};
 use crate::steps::Checked;
 use crate::txn::bounds::{SHARDS, only_reads, shard_of_key};
 use crate::txn::machines::{Done, Groups, Message, find};
@@ -19,13 +19,13 @@ const ROUNDS_MAX: usize = 50;
 pub(super) struct Run<'a> {
     model: &'a Commit,
     groups: Groups,
-    heard: Vec<Option<Reply>>,
+    received: Vec<Option<Reply>>,
 }
 
 impl<'a> Run<'a> {
     /// A run from a state of the groups.
     pub(super) fn new(model: &'a Commit, groups: &Groups) -> Run<'a> {
-        Run { model, groups: groups.clone(), heard: vec![None; model.bounds.ops.len()] }
+        Run { model, groups: groups.clone(), received: vec![None; model.bounds.ops.len()] }
     }
 
     fn server(&self, shard: ShardId) -> Option<usize> {
@@ -36,7 +36,7 @@ impl<'a> Run<'a> {
         self.groups[at] = done.group.clone();
         for (n, reply) in &done.replies {
             if is_answer(reply) {
-                self.heard[*n] = Some(reply.clone());
+                self.received[*n] = Some(reply.clone());
             } else if !is_retried(reply) {
                 return Err(format!("operation {n} is refused permanently: {reply:?}").into());
             }
@@ -61,13 +61,13 @@ impl<'a> Run<'a> {
                 }
             }
         }
-        self.go_on()
+        self.advance_move()
     }
 
-    fn go_on(&mut self) -> Checked<()> {
+    fn advance_move(&mut self) -> Checked<()> {
         for shard in (0..SHARDS).map(ShardId) {
             if self.groups.iter().any(|group| group.phase(shard) == Some(CopyPhase::Staging)) {
-                self.groups = self.model.machines.go_on(&self.groups, shard)?;
+                self.groups = self.model.machines.advance_move(&self.groups, shard)?;
             }
         }
         Ok(())
@@ -75,13 +75,13 @@ impl<'a> Run<'a> {
 
     /// The client asks until it has an answer.
     fn ask(&mut self, n: usize) -> Checked<()> {
-        self.heard[n] = None;
+        self.received[n] = None;
         for _ in 0..ROUNDS_MAX {
             if let Some(to) = self.server(self.model.bounds.ops[n].shard) {
                 let done = self.model.machines.request(to, &self.groups[to], n)?;
                 self.take(to, &done)?;
             }
-            if self.heard[n].is_some() {
+            if self.received[n].is_some() {
                 return Ok(());
             }
             self.round()?;
@@ -131,14 +131,14 @@ impl<'a> Run<'a> {
         let values = self.values()?;
         let explained = self.model.replays.of(&values).any(|replay| {
             ops.iter().enumerate().all(|(n, op)| match only_reads(op) {
-                true => self.heard[n] == Some(replay.next(op)),
-                false => self.heard[n] == replay.replies[n],
+                true => self.received[n] == Some(replay.next(op)),
+                false => self.received[n] == replay.replies[n],
             })
         });
         match explained {
-            true => Ok(self.heard),
+            true => Ok(self.received),
             false => {
-                let (values, answers) = (words(&values), self.heard);
+                let (values, answers) = (format_values(&values), self.received);
                 Err(format!("no order explains {values} with the answers {answers:?}").into())
             }
         }
@@ -146,7 +146,7 @@ impl<'a> Run<'a> {
 
     /// The values of the keys, including writes that are decided and not yet installed.
     pub(super) fn decided(mut self) -> Checked<Values> {
-        self.go_on()?;
+        self.advance_move()?;
         let mut values = self.values()?;
         for message in self.groups.iter().flat_map(|group| &group.sends) {
             let TxnCommand::Decide { attempt, shard, decision: Decision::Commit { lock, writes } } =

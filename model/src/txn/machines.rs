@@ -122,15 +122,15 @@ impl Machines {
     pub fn deliver(&self, at: usize, group: &Shared<Group>, message: &Message) -> Checked<Arc<Done>> {
         self.entry(at, group, message, |store| {
             let command = &message.value;
-            let replies = enter_txn(store, self.spoil_command(store, command));
-            let answer = own_answer(&replies).map(|answer| self.spoil_answer(store, command, answer));
+            let replies = enter_txn(store, self.inject_command_bugs(store, command));
+            let answer = own_answer(&replies).map(|answer| self.inject_answer_bugs(store, command, answer));
             let duty = TxnDuty { to: command.to(), urgent: true, command: command.clone() };
             (replies, answer.and_then(|answer| duty.take(answer)))
         })
     }
 
     /// Applies the bugs in how a group understands a message.
-    fn spoil_command(&self, store: &Store, command: &TxnCommand) -> TxnCommand {
+    fn inject_command_bugs(&self, store: &Store, command: &TxnCommand) -> TxnCommand {
         let mut taken = command.clone();
         match (self.bounds.bug, &mut taken) {
             (
@@ -161,7 +161,7 @@ impl Machines {
     }
 
     /// Applies the bugs in how a group answers a message.
-    fn spoil_answer(&self, store: &Store, command: &TxnCommand, answer: TxnAnswer) -> TxnAnswer {
+    fn inject_answer_bugs(&self, store: &Store, command: &TxnCommand, answer: TxnAnswer) -> TxnAnswer {
         let is_stranger = matches!(answer, TxnAnswer::WrongGroup(_) | TxnAnswer::Later);
         match (self.bounds.bug, command, answer) {
             (Some(Bug::StrangerAcknowledges), TxnCommand::Decide { .. }, _) if is_stranger => TxnAnswer::Done,
@@ -226,12 +226,12 @@ impl Machines {
     }
 
     /// A move begins or continues, as far as it can.
-    pub fn go_on(&self, groups: &Groups, shard: ShardId) -> Checked<Groups> {
+    pub fn advance_move(&self, groups: &Groups, shard: ShardId) -> Checked<Groups> {
         self.both(groups, ("moves", shard), |stores| {
             if self.bounds.bug == Some(Bug::RecordLeftBehind) {
                 forget_decisions(&mut stores[first_owner(shard)], |attempt| attempt.home == shard);
             }
-            moves::go_on(stores, shard);
+            moves::advance_move(stores, shard);
         })
     }
 
@@ -280,8 +280,8 @@ fn own_answer(replies: &Replies) -> Option<TxnAnswer> {
 }
 
 /// The lock that an attempt holds, according to the pending messages about it.
-fn lock_of<'a>(owed: impl IntoIterator<Item = &'a TxnCommand>, of: &Attempt, at: ShardId) -> Option<u64> {
-    owed.into_iter().find_map(|command| match command {
+fn lock_of<'a>(pending: impl IntoIterator<Item = &'a TxnCommand>, of: &Attempt, at: ShardId) -> Option<u64> {
+    pending.into_iter().find_map(|command| match command {
         TxnCommand::Vote { attempt, shard, grant } if (attempt, *shard) == (of, at) => Some(grant.lock),
         _ => None,
     })

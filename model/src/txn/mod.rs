@@ -77,7 +77,7 @@ pub struct State {
     /// The move was cancelled.
     pub cancelled: bool,
     /// The answer to each request.
-    pub heard: [Option<Arc<Reply>>; OPS_MAX],
+    pub received: [Option<Arc<Reply>>; OPS_MAX],
 }
 
 /// The model.
@@ -119,7 +119,7 @@ impl Commit {
                 }
                 continue;
             }
-            let heard = &mut next.heard[*op];
+            let received = &mut next.received[*op];
             if only_reads(&self.bounds.ops[*op]) {
                 // Others that waited may have continued in the same step, before it and after it.
                 let (first, last) = (self.decided(&before)?, self.decided(&next.groups)?);
@@ -127,10 +127,10 @@ impl Commit {
                 if !self.replays.between(&first, &last).any(found) {
                     return Err(format!("P9: operation {op} reads {reply:?}, which isn't there").into());
                 }
-            } else if let Some(heard) = heard.as_ref().filter(|heard| ***heard != *reply) {
-                return Err(format!("P9: operation {op} is answered {heard:?}, then {reply:?}").into());
+            } else if let Some(received) = received.as_ref().filter(|received| ***received != *reply) {
+                return Err(format!("P9: operation {op} is answered {received:?}, then {reply:?}").into());
             }
-            heard.get_or_insert_with(|| Arc::new(reply.clone()));
+            received.get_or_insert_with(|| Arc::new(reply.clone()));
         }
         Ok(())
     }
@@ -166,7 +166,7 @@ impl World for Commit {
             late: 0,
             moves: None,
             cancelled: false,
-            heard: [const { None }; OPS_MAX],
+            received: [const { None }; OPS_MAX],
         }
     }
 
@@ -222,7 +222,7 @@ impl World for Commit {
                 sent.clone_from(&done.due);
             }
             Action::Move(shard) => {
-                next.groups = self.machines.go_on(&state.groups, *shard)?;
+                next.groups = self.machines.advance_move(&state.groups, *shard)?;
                 next.moves = Some(*shard);
             }
             Action::Cancel(shard) => {
@@ -234,8 +234,8 @@ impl World for Commit {
         if next.late > self.bounds.late {
             return Ok(None);
         }
-        let owed = next.groups.iter().flat_map(|group| &group.sends);
-        next.network = self.networks.send(&state.network, sent.iter().chain(owed));
+        let pending = next.groups.iter().flat_map(|group| &group.sends);
+        next.network = self.networks.send(&state.network, sent.iter().chain(pending));
         Ok(Some(next))
     }
 
@@ -244,9 +244,10 @@ impl World for Commit {
     fn completes(&self, state: &State) -> Checked<()> {
         let rest = || Run::new(self, &state.groups).complete().map(Arc::new);
         let last = self.completions.get_or(hash_of(&state.groups), rest)?;
-        for (n, (heard, last)) in state.heard.iter().zip(last.iter()).enumerate() {
-            if heard.is_some() && heard.as_deref() != last.as_ref() && !only_reads(&self.bounds.ops[n]) {
-                return Err(format!("operation {n} was answered {heard:?}, then {last:?}").into());
+        for (n, (received, last)) in state.received.iter().zip(last.iter()).enumerate() {
+            if received.is_some() && received.as_deref() != last.as_ref() && !only_reads(&self.bounds.ops[n])
+            {
+                return Err(format!("operation {n} was answered {received:?}, then {last:?}").into());
             }
         }
         Ok(())
@@ -255,7 +256,7 @@ impl World for Commit {
     fn describe(&self, action: &Action) -> String {
         let name = |at: usize| group(at).group;
         match action {
-            Action::Deliver { message, to } => format!("{} <- {}", name(*to), words(message)),
+            Action::Deliver { message, to } => format!("{} <- {}", name(*to), format_command(message)),
             Action::Request { op, to } => {
                 let request = &self.bounds.ops[*op];
                 format!("{} <- operation {op}: {}", name(*to), language::request(&request.op, SHARDS))
@@ -293,15 +294,15 @@ fn is_retried(reply: &Reply) -> bool {
 }
 
 /// A command in the words of golden scripts.
-pub(crate) fn words(command: &TxnCommand) -> String {
+pub(crate) fn format_command(command: &TxnCommand) -> String {
     let body = Body::Txn(TxnDuty { to: command.to(), urgent: true, command: command.clone() });
     message::Message { from: Party::Master, to: Party::Master, body }.to_string()
 }
 
 impl fmt::Debug for State {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        groups::write(f, self.groups.iter().map(|group| &group.store), &self.heard)?;
-        self.network.iter().try_for_each(|message| writeln!(f, "sent: {}", words(message)))?;
+        groups::write(f, self.groups.iter().map(|group| &group.store), &self.received)?;
+        self.network.iter().try_for_each(|message| writeln!(f, "sent: {}", format_command(message)))?;
         write!(f, "tries {:?}, {} too long, {} too late", self.tries, self.expires, self.late)
     }
 }

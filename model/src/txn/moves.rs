@@ -18,7 +18,7 @@ const EPOCH: Epoch = Epoch(2);
 const MESSAGES_MAX: usize = 100;
 
 /// Moves a shard away from its first owner, as far as possible.
-pub(super) fn go_on(stores: &mut [Store; GROUPS], shard: ShardId) {
+pub(super) fn advance_move(stores: &mut [Store; GROUPS], shard: ShardId) {
     let from = first_owner(shard);
     let to = 1 - from;
     let order = |order| HandoffCommand::Order(order);

@@ -63,8 +63,8 @@ pub(super) fn all(bounds: &Bounds) -> Vec<P> {
     if bounds.ops.iter().any(|op| !matches!(op.op, Op::Txn(_))) {
         all.push(P::sometimes("a write waits for a transaction", |model, state| {
             // It had an effect and no answer.
-            let mut ops = model.bounds.ops.iter().zip(state.tries).zip(&state.heard);
-            ops.any(|((op, tries), heard)| !matches!(op.op, Op::Txn(_)) && tries > 0 && heard.is_none())
+            let mut ops = model.bounds.ops.iter().zip(state.tries).zip(&state.received);
+            ops.any(|((op, tries), received)| !matches!(op.op, Op::Txn(_)) && tries > 0 && received.is_none())
         }));
     }
     if bounds.strays() {
@@ -94,12 +94,12 @@ pub(super) fn all(bounds: &Bounds) -> Vec<P> {
 }
 
 fn all_answered(model: &Commit, state: &State) -> bool {
-    state.heard.iter().flatten().count() == model.bounds.ops.len()
+    state.received.iter().flatten().count() == model.bounds.ops.len()
 }
 
 fn is_serial(model: &Commit, state: &State) -> bool {
     let explains =
-        |values: &_| model.replays.of(values).any(|replay| replay.explains(&model.bounds, &state.heard));
+        |values: &_| model.replays.of(values).any(|replay| replay.explains(&model.bounds, &state.received));
     model.decided(&state.groups).is_ok_and(|values| explains(&values))
 }
 

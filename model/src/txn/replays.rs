@@ -29,10 +29,10 @@ impl Replay {
 
     /// Whether every operation has the reply that its client received. Replies of operations that only read
     /// aren't kept.
-    pub fn explains(&self, bounds: &Bounds, heard: &[Option<Arc<Reply>>]) -> bool {
-        let mut all = bounds.ops.iter().zip(&self.replies).zip(heard);
-        all.all(|((op, reply), heard)| {
-            only_reads(op) || heard.is_none() || heard.as_deref() == reply.as_ref()
+    pub fn explains(&self, bounds: &Bounds, received: &[Option<Arc<Reply>>]) -> bool {
+        let mut all = bounds.ops.iter().zip(&self.replies).zip(received);
+        all.all(|((op, reply), received)| {
+            only_reads(op) || received.is_none() || received.as_deref() == reply.as_ref()
         })
     }
 }

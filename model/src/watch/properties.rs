@@ -60,7 +60,7 @@ pub(super) fn all(bounds: &Bounds) -> Vec<P> {
 }
 
 fn is_p11(state: &Reached<State>) -> bool {
-    state.fault.as_ref().is_some_and(|fault| fault.starts_with("P11"))
+    state.violates("P11")
 }
 
 /// The response of the owner's newest state to the watcher's next query.

@@ -68,8 +68,8 @@ pub(super) fn index(key: &[u8]) -> usize {
 fn changes(store: &Store, scope: Scope, after: Option<u64>) -> Option<Changes> {
     let query =
         Query::Changes { shards: vec![(SHARD, after)], keys: scope.keys(), previous: false, keys_only: None };
-    let Answer::Changes(mut news) = store.query(&query) else { return None };
-    match news.pop()?.1 {
+    let Answer::Changes(mut shards) = store.query(&query) else { return None };
+    match shards.pop()?.1 {
         ShardChanges::Changes { through, mut changes, .. } => {
             for change in &mut changes {
                 if let ChangeKind::Put(value) = &mut change.kind {

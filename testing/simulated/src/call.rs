@@ -25,15 +25,15 @@ pub(crate) async fn dial(
     net: Arc<Net>,
     place: Endpoint,
     address: String,
-    patience: Timeouts,
+    timeouts: Timeouts,
 ) -> Result<Channel, StdError> {
-    let to = Some(connect(&net, &place, &address, patience.connect).await?.number);
-    Ok(Channel::instead(Arc::new(Connection { net, place, address, to, patience })))
+    let to = Some(connect(&net, &place, &address, timeouts.connect).await?.number);
+    Ok(Channel::instead(Arc::new(Connection { net, place, address, to, timeouts })))
 }
 
 /// A channel that connects separately for each call.
-pub(crate) fn dial_lazily(net: Arc<Net>, place: Endpoint, address: String, patience: Timeouts) -> Channel {
-    Channel::instead(Arc::new(Connection { net, place, address, to: None, patience }))
+pub(crate) fn dial_lazily(net: Arc<Net>, place: Endpoint, address: String, timeouts: Timeouts) -> Channel {
+    Channel::instead(Arc::new(Connection { net, place, address, to: None, timeouts }))
 }
 
 /// Runs `work` with a timeout. The error after a timeout contains `what`.
@@ -81,14 +81,14 @@ struct Connection {
     address: String,
     /// The listener that the connection was made to. `None` if the channel connects for each call.
     to: Option<u64>,
-    patience: Timeouts,
+    timeouts: Timeouts,
 }
 
 impl Carry for Connection {
     fn carry(&self, request: http::Request<Body>) -> BoxFuture<http::Response<Body>, StdError> {
-        let Connection { net, place, address, to, patience } = self;
-        let call = call(net.clone(), place.clone(), address.clone(), *to, patience.connect, request);
-        Box::pin(with_timeout(patience.call, || "no answer".to_string(), call))
+        let Connection { net, place, address, to, timeouts } = self;
+        let call = call(net.clone(), place.clone(), address.clone(), *to, timeouts.connect, request);
+        Box::pin(with_timeout(timeouts.call, || "no answer".to_string(), call))
     }
 }
 

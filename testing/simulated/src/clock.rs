@@ -12,22 +12,22 @@ pub(crate) struct Clock {
     /// True time of the last adjustment.
     since: Instant,
     /// Reading at that time, in µs.
-    said: u64,
+    reading_us: u64,
     /// Deviation from true time in parts per million. Positive if the clock is too fast, negative if it is
     /// too slow.
     drift_ppm: i32,
 }
 
 impl Clock {
-    pub(crate) fn new(said: u64) -> Clock {
-        Clock { since: Instant::now(), said, drift_ppm: 0 }
+    pub(crate) fn new(reading_us: u64) -> Clock {
+        Clock { since: Instant::now(), reading_us, drift_ppm: 0 }
     }
 
     /// The current reading, in µs.
     pub(crate) fn now(&self) -> u64 {
         let elapsed = i128::try_from(self.since.elapsed().as_micros()).unwrap_or(i128::MAX);
         let own = elapsed * (MILLION + i128::from(self.drift_ppm)) / MILLION;
-        self.said + u64::try_from(own.max(0)).unwrap_or(u64::MAX)
+        self.reading_us + u64::try_from(own.max(0)).unwrap_or(u64::MAX)
     }
 
     /// True time until the clock has advanced by `us`.
@@ -39,11 +39,11 @@ impl Clock {
 
     /// Sets the deviation from true time, in parts per million.
     pub(crate) fn drift(&mut self, ppm: i32) {
-        *self = Clock { drift_ppm: ppm.max(-999_999), ..Clock { said: self.now(), ..Clock::new(0) } };
+        *self = Clock { drift_ppm: ppm.max(-999_999), ..Clock { reading_us: self.now(), ..Clock::new(0) } };
     }
 
     pub(crate) fn jump(&mut self, by: Duration) {
-        self.said += u64::try_from(by.as_micros()).unwrap_or(u64::MAX);
+        self.reading_us += u64::try_from(by.as_micros()).unwrap_or(u64::MAX);
     }
 
     /// Restarts at zero, as after a reboot of the machine.

@@ -20,4 +20,4 @@ mod world;
 pub use machine::Machine;
 pub use net::{Outside, Traffic};
 pub use trace::Trace;
-pub use world::{NotHere, World, WorldOptions};
+pub use world::{UnsuitableRuntime, World, WorldOptions};

@@ -32,7 +32,7 @@ const RAN_US: u64 = 100_000_000_000;
 const WORK_MS: u64 = 40;
 /// When a machine crashes, background work may get as far as one of its next disk operations. This is the
 /// maximum number of them.
-const CUT_OPERATIONS: u64 = 8;
+const CRASH_OPERATIONS_MAX: u64 = 8;
 
 /// A simulated machine. Clones are cheap and refer to the same machine.
 #[derive(Clone)]
@@ -47,7 +47,7 @@ struct Host {
     sync: (Duration, Duration),
     observer: Option<Arc<dyn Observer>>,
     /// Wakes syncs after the disk was stalled.
-    goes_on: Notify,
+    disk_resumed: Notify,
     state: Mutex<Inner>,
 }
 
@@ -85,7 +85,7 @@ impl Machine {
                 began,
                 sync,
                 observer,
-                goes_on: Notify::new(),
+                disk_resumed: Notify::new(),
                 state: Mutex::new(state),
             }),
         }
@@ -200,7 +200,7 @@ impl Machine {
     /// While the disk is stalled, no sync completes.
     pub fn stall_disk(&self, stalled: bool) {
         self.host.state.lock().stalled = stalled;
-        self.host.goes_on.notify_waiters();
+        self.host.disk_resumed.notify_waiters();
     }
 
     /// Sets the deviation of the machine's clock from true time, in parts per million. The clock is too fast
@@ -226,12 +226,12 @@ impl Host {
         self.net.died(self.id);
         let mut state = self.state.lock();
         let works = std::mem::take(&mut state.works);
-        let cut_at = state.rng.random_range(1..=CUT_OPERATIONS);
+        let crash_at = state.rng.random_range(1..=CRASH_OPERATIONS_MAX);
         let (is_under_way, reboots) = (state.rng.random_bool(0.5), state.rng.random_bool(0.5));
         let fs = state.fs.clone();
         drop(state);
         if is_under_way {
-            fs.power_off_at(cut_at);
+            fs.power_off_at(crash_at);
             works.into_values().for_each(|work| work());
         }
         let mut state = self.state.lock();
@@ -257,8 +257,8 @@ impl Alive {
 }
 
 impl Dial for Alive {
-    fn dial(&self, address: &str, patience: Timeouts) -> BoxFuture<Channel, StdError> {
-        Box::pin(dial(self.host.net.clone(), self.place(), address.to_string(), patience))
+    fn dial(&self, address: &str, timeouts: Timeouts) -> BoxFuture<Channel, StdError> {
+        Box::pin(dial(self.host.net.clone(), self.place(), address.to_string(), timeouts))
     }
 }
 
@@ -331,11 +331,11 @@ impl InPlaceOf for Alive {
         Box::pin(async move {
             sleep_until(until).await;
             loop {
-                let goes_on = host.goes_on.notified();
+                let disk_resumed = host.disk_resumed.notified();
                 if !host.state.lock().stalled {
                     return;
                 }
-                goes_on.await;
+                disk_resumed.await;
             }
         })
     }
@@ -346,8 +346,8 @@ impl InPlaceOf for Alive {
         Ok(Listening::new(Unlisten { net, address: address.to_string(), number }))
     }
 
-    fn dial_lazily(&self, address: &str, patience: Timeouts) -> Channel {
-        dial_lazily(self.host.net.clone(), self.place(), address.to_string(), patience)
+    fn dial_lazily(&self, address: &str, timeouts: Timeouts) -> Channel {
+        dial_lazily(self.host.net.clone(), self.place(), address.to_string(), timeouts)
     }
 
     fn end(&self, why: &str) {
@@ -405,7 +405,8 @@ mod tests {
         let work = |alive: &Arc<dyn InPlaceOf>| {
             let (done, fs) = (done.clone(), alive.fs());
             alive.work(Box::new(move || {
-                let whole = (0..2 * CUT_OPERATIONS).all(|n| fs.create(Path::new(&format!("/{n}"))).is_ok());
+                let whole =
+                    (0..2 * CRASH_OPERATIONS_MAX).all(|n| fs.create(Path::new(&format!("/{n}"))).is_ok());
                 done.fetch_add(1 + 100 * u32::from(whole), Ordering::Relaxed);
             }));
         };

@@ -187,7 +187,7 @@ impl Net {
         self.state.lock().links.entry((from, to)).or_default().clogged = clogged;
         if !clogged {
             let free = |pipe: &Pipe| (pipe.from.machine, pipe.to.machine) == (from, to);
-            self.pipes(free).iter().for_each(|pipe| pipe.look_again());
+            self.pipes(free).iter().for_each(|pipe| pipe.wake_reader());
         }
         self.changed.notify_waiters();
     }
@@ -230,7 +230,7 @@ pub struct Outside {
 }
 
 impl Dial for Outside {
-    fn dial(&self, address: &str, patience: Timeouts) -> BoxFuture<Channel, StdError> {
-        Box::pin(dial(self.net.clone(), Endpoint::outside(), address.to_string(), patience))
+    fn dial(&self, address: &str, timeouts: Timeouts) -> BoxFuture<Channel, StdError> {
+        Box::pin(dial(self.net.clone(), Endpoint::outside(), address.to_string(), timeouts))
     }
 }

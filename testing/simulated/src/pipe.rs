@@ -147,7 +147,7 @@ impl Pipe {
     }
 
     /// Wakes the reader after its link was unblocked.
-    pub(crate) fn look_again(&self) {
+    pub(crate) fn wake_reader(&self) {
         let reader = self.state.lock().reader.take();
         wake(reader);
     }

@@ -29,7 +29,7 @@ impl Trace {
         self.shared.text.lock().clone()
     }
 
-    fn say(&self, node: NodeId, life: GroupInstance, what: std::fmt::Arguments<'_>) {
+    fn record(&self, node: NodeId, life: GroupInstance, what: std::fmt::Arguments<'_>) {
         let at = self.shared.began.get_or_init(Instant::now).elapsed().as_micros();
         // Writing to a string can't fail.
         let _infallible = writeln!(self.shared.text.lock(), "{at} {node} {}.{} {what}", life.0, life.1.0);
@@ -38,7 +38,7 @@ impl Trace {
 
 impl Observer for Trace {
     fn recovered(&self, node: NodeId, life: GroupInstance, replica: &Replica<Payload>, restarted: bool) {
-        self.say(node, life, format_args!("recovered, restarted: {restarted}, {replica:?}"));
+        self.record(node, life, format_args!("recovered, restarted: {restarted}, {replica:?}"));
     }
 
     fn stepped(
@@ -50,15 +50,15 @@ impl Observer for Trace {
         _replica: &Replica<Payload>,
         output: &Output<Payload>,
     ) {
-        self.say(node, life, format_args!("at {} {input:?} gives {output:?}", now.0));
+        self.record(node, life, format_args!("at {} {input:?} gives {output:?}", now.0));
     }
 
     fn durable(&self, node: NodeId, life: GroupInstance, writes: &[Write<Payload>]) {
-        self.say(node, life, format_args!("durable {writes:?}"));
+        self.record(node, life, format_args!("durable {writes:?}"));
     }
 
     fn released(&self, node: NodeId, life: GroupInstance, envelopes: &[Envelope<Payload>]) {
-        self.say(node, life, format_args!("released {envelopes:?}"));
+        self.record(node, life, format_args!("released {envelopes:?}"));
     }
 
     fn applied(
@@ -69,6 +69,10 @@ impl Observer for Trace {
         entries: &[(Slot, Entry<Payload>)],
         state_hash: u128,
     ) {
-        self.say(node, life, format_args!("applied {} from {first}, state {state_hash:032x}", entries.len()));
+        self.record(
+            node,
+            life,
+            format_args!("applied {} from {first}, state {state_hash:032x}", entries.len()),
+        );
     }
 }

@@ -38,25 +38,25 @@ impl WorldOptions {
 
 /// Reasons why a world can't be created in this runtime.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NotHere {
+pub enum UnsuitableRuntime {
     /// There is no tokio runtime.
     NoRuntime,
     /// The runtime has several threads, so the order of execution isn't deterministic.
     ManyThreads,
 }
 
-impl std::fmt::Display for NotHere {
+impl std::fmt::Display for UnsuitableRuntime {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
-            NotHere::NoRuntime => "a simulation needs a runtime of tokio",
-            NotHere::ManyThreads => {
+            UnsuitableRuntime::NoRuntime => "a simulation needs a runtime of tokio",
+            UnsuitableRuntime::ManyThreads => {
                 "a simulation needs a runtime of tokio with one thread (flavor = \"current_thread\")"
             }
         })
     }
 }
 
-impl std::error::Error for NotHere {}
+impl std::error::Error for UnsuitableRuntime {}
 
 /// A simulated world. Clones are cheap and refer to the same world.
 #[derive(Clone)]
@@ -76,11 +76,11 @@ impl World {
     /// only when all tasks are idle.
     ///
     /// # Errors
-    /// [`NotHere`].
-    pub async fn new(options: WorldOptions) -> Result<World, NotHere> {
-        let runtime = Handle::try_current().map_err(|_| NotHere::NoRuntime)?;
+    /// [`UnsuitableRuntime`].
+    pub async fn new(options: WorldOptions) -> Result<World, UnsuitableRuntime> {
+        let runtime = Handle::try_current().map_err(|_| UnsuitableRuntime::NoRuntime)?;
         if runtime.runtime_flavor() != RuntimeFlavor::CurrentThread {
-            return Err(NotHere::ManyThreads);
+            return Err(UnsuitableRuntime::ManyThreads);
         }
         pause_time().await;
         let mut rng = SmallRng::seed_from_u64(options.seed);
@@ -183,6 +183,6 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn where_several_threads_run_there_is_no_world() {
-        assert_eq!(World::new(WorldOptions::new(1)).await.err(), Some(NotHere::ManyThreads));
+        assert_eq!(World::new(WorldOptions::new(1)).await.err(), Some(UnsuitableRuntime::ManyThreads));
     }
 }

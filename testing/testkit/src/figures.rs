@@ -60,7 +60,8 @@ pub struct Figures {
     /// Number of checked events of watches.
     pub watch_events: u64,
     /// Number of snapshots of the whole cluster that were read.
-    pub cuts: u64,
+    #[serde(rename = "cuts")]
+    pub cluster_snapshots: u64,
     /// Number of those with a transaction that was committed, but not yet installed everywhere.
     pub completed: u64,
     /// Number of backups that were restored and compared.
@@ -98,7 +99,7 @@ impl Figures {
         self.watches += other.watches;
         self.resumed += other.resumed;
         self.watch_events += other.watch_events;
-        self.cuts += other.cuts;
+        self.cluster_snapshots += other.cluster_snapshots;
         self.completed += other.completed;
         self.restores += other.restores;
         self.violations += other.violations;
@@ -119,7 +120,7 @@ impl fmt::Display for Figures {
         let Figures { operations, unknown, transactions, .. } = self;
         writeln!(
             f,
-            "{operations} operations judged, {transactions} of them transactions, {unknown} of unknown outcome"
+            "{operations} operations checked, {transactions} of them transactions, {unknown} of unknown outcome"
         )?;
         let Figures { member_changes, jumps, expired, locks, fenced, .. } = self;
         writeln!(f, "{member_changes} changes of members, {jumps} clock jumps, {expired} keys expired")?;
@@ -129,10 +130,10 @@ impl fmt::Display for Figures {
             f,
             "{watches} watches, {resumed} of them resumed from a cursor, {watch_events} events checked"
         )?;
-        let Figures { cuts, completed, restores, .. } = self;
+        let Figures { cluster_snapshots, completed, restores, .. } = self;
         writeln!(
             f,
-            "{cuts} snapshots of the cluster, {completed} of them in the middle of a commit, {restores} restores"
+            "{cluster_snapshots} snapshots of the cluster, {completed} of them in the middle of a commit, {restores} restores"
         )?;
         write!(f, "{} violations", self.violations)
     }

@@ -321,13 +321,13 @@ fn make_smaller(arguments: &Arguments, plan: &Plan) -> Result<u8> {
     let smallest = minimize(plan, fails_alike);
     let report = run(&smallest.plan, &options);
     let detail = report.violation.map(|violation| violation.detail).unwrap_or_default();
-    let said = detail.lines().next().unwrap_or_default();
-    let text = format!("# {}: {said}\n{}", violation.property, smallest.plan);
+    let message = detail.lines().next().unwrap_or_default();
+    let text = format!("# {}: {message}\n{}", violation.property, smallest.plan);
     std::fs::write(&arguments.to, text).with_context(|| arguments.to.display().to_string())?;
     let (before, after) = (plan.parts(), smallest.plan.parts());
     writeln!(
         io::stdout(),
-        "{}: {said}\n{after} of {before} events and steps are left after {} runs: {}",
+        "{}: {message}\n{after} of {before} events and steps are left after {} runs: {}",
         violation.property,
         smallest.tried,
         arguments.to.display()

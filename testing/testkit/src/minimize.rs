@@ -40,18 +40,18 @@ pub fn minimize(plan: &Plan, mut still_fails: impl FnMut(&Plan) -> bool) -> Mini
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::{Step, What, draw};
+    use crate::plan::{Action, Step, draw};
 
     /// A plan "fails" here if a crash follows an append, and nothing was healed before.
     fn loses_an_append(plan: &Plan) -> bool {
         let appends = plan.clients.values().flatten().filter(|step| matches!(step, Step::Append(_))).count();
         let mut healed = false;
-        let crashes = plan.events.iter().filter(|event| match event.what {
-            What::Heal => {
+        let crashes = plan.events.iter().filter(|event| match event.action {
+            Action::Heal => {
                 healed = true;
                 false
             }
-            What::Crash(_) => !healed,
+            Action::Crash(_) => !healed,
             _ => false,
         });
         appends >= 2 && crashes.count() >= 1

@@ -208,7 +208,7 @@ pub struct Ending {
     /// The final values of all keys that the clients used.
     pub contents: BTreeMap<Vec<u8>, Vec<u8>>,
     /// The calls of all clients.
-    pub calls: Vec<Called>,
+    pub calls: Vec<CallRecord>,
     /// The groups at the end.
     pub groups: BTreeSet<GroupRef>,
     /// When the last fault ended, in µs.
@@ -223,13 +223,13 @@ pub struct Ending {
 
 /// A call of a client.
 #[derive(Clone, Debug)]
-pub struct Called {
+pub struct CallRecord {
     /// The client and the operation.
     pub what: String,
     /// Start of the call, in µs.
     pub invoked_us: u64,
     /// Timeout of the call, in µs.
-    pub patience_us: u64,
+    pub timeout_us: u64,
     /// Time of the answer, in µs.
     pub returned_us: Option<u64>,
     /// The error, if it failed.

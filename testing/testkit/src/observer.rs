@@ -32,7 +32,7 @@ pub enum Trace {
 }
 
 /// The observer of all nodes of a run.
-pub struct Watch {
+pub struct RunObserver {
     state: Mutex<State>,
 }
 
@@ -50,9 +50,9 @@ struct State {
     lines: VecDeque<String>,
 }
 
-impl Watch {
+impl RunObserver {
     /// Creates an observer. The times in the trace are relative to this call.
-    pub fn new(checkers: Checkers, trace: Trace) -> Watch {
+    pub fn new(checkers: Checkers, trace: Trace) -> RunObserver {
         let state = State {
             began: Instant::now(),
             checkers,
@@ -64,7 +64,7 @@ impl Watch {
             trace,
             lines: VecDeque::new(),
         };
-        Watch { state: Mutex::new(state) }
+        RunObserver { state: Mutex::new(state) }
     }
 
     /// Handles an event that isn't reported by a node.
@@ -73,8 +73,8 @@ impl Watch {
     }
 
     /// Adds a line to the trace.
-    pub fn say(&self, line: impl FnOnce() -> String) {
-        self.state.lock().say(line);
+    pub fn trace_line(&self, line: impl FnOnce() -> String) {
+        self.state.lock().trace_line(line);
     }
 
     /// The first violation, if there is one.
@@ -100,8 +100,8 @@ impl Watch {
     }
 
     /// Describes something that is still in progress according to the logs.
-    pub fn unrest(&self) -> Option<String> {
-        self.state.lock().checkers.unrest()
+    pub fn pending_work(&self) -> Option<String> {
+        self.state.lock().checkers.pending_work()
     }
 
     /// Whether the watch of a client hasn't reported all changes yet.
@@ -137,7 +137,7 @@ impl Watch {
 impl State {
     fn violated(&mut self, violation: Violation) {
         if self.violation.is_none() {
-            self.say(|| format!("---- {violation}"));
+            self.trace_line(|| format!("---- {violation}"));
             self.violation = Some(violation);
         }
     }
@@ -155,7 +155,7 @@ impl State {
         }
     }
 
-    fn say(&mut self, line: impl FnOnce() -> String) {
+    fn trace_line(&mut self, line: impl FnOnce() -> String) {
         let room = match self.trace {
             Trace::Off => return,
             Trace::Keep(lines) => Some(lines),
@@ -185,7 +185,7 @@ impl State {
             Some(ballot) => {
                 if self.leading.insert(at, ballot) != Some(ballot) {
                     self.figures.elections += 1;
-                    self.say(|| format!("{at} leads at {ballot}"));
+                    self.trace_line(|| format!("{at} leads at {ballot}"));
                 }
             }
             None => drop(self.leading.remove(&at)),
@@ -204,12 +204,12 @@ fn at(node: NodeId, (group, generation): GroupInstance) -> At {
     At { node, group: GroupRef { group, generation } }
 }
 
-impl Observer for Watch {
+impl Observer for RunObserver {
     fn recovered(&self, node: NodeId, life: GroupInstance, replica: &Replica<Payload>, restarted: bool) {
         let (mut state, at) = (self.state.lock(), at(node, life));
         (0, at.node, replica).hash(&mut state.hash);
         state.leading.remove(&at);
-        state.say(|| {
+        state.trace_line(|| {
             let (promised, end) = (replica.promised(), replica.applied_end());
             let word = if restarted { "comes back" } else { "begins" };
             format!("{at} {word}: promised={promised} applied_end={end}")
@@ -221,19 +221,19 @@ impl Observer for Watch {
         let (mut state, at) = (self.state.lock(), at(node, life));
         (5, at.node).hash(&mut state.hash);
         state.leading.remove(&at);
-        state.say(|| format!("{at} has left the group"));
+        state.trace_line(|| format!("{at} has left the group"));
         state.observe(&Observation::Left { at, since });
     }
 
     fn checkpointed(&self, node: NodeId, life: GroupInstance, end: Slot) {
         let (mut state, at) = (self.state.lock(), at(node, life));
-        state.say(|| format!("{at} checkpoint at {end}"));
+        state.trace_line(|| format!("{at} checkpoint at {end}"));
         state.observe(&Observation::Checkpointed { at, end });
     }
 
     fn stopped_voting(&self, node: NodeId, reason: &str) {
         let mut state = self.state.lock();
-        state.say(|| format!("{node} stops voting: {reason}"));
+        state.trace_line(|| format!("{node} stops voting: {reason}"));
         state.observe(&Observation::StoppedVoting { node, reason });
     }
 
@@ -258,9 +258,9 @@ impl Observer for Watch {
             _ => {}
         }
         if state.trace != Trace::Off {
-            state.say(|| format!("{at} {}", trace::input(input)));
+            state.trace_line(|| format!("{at} {}", trace::input(input)));
             for line in trace::output(out, false) {
-                state.say(|| format!("{at}   {line}"));
+                state.trace_line(|| format!("{at}   {line}"));
             }
         }
         state.left(at, &out.sends);
@@ -271,7 +271,7 @@ impl Observer for Watch {
     fn durable(&self, node: NodeId, life: GroupInstance, writes: &[Write<Payload>]) {
         let (mut state, at) = (self.state.lock(), at(node, life));
         (2, at.node, writes).hash(&mut state.hash);
-        state.say(|| format!("{at} {} writes durable", writes.len()));
+        state.trace_line(|| format!("{at} {} writes durable", writes.len()));
         state.observe(&Observation::Durable { at, writes });
     }
 

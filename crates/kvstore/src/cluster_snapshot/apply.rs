@@ -4,7 +4,7 @@ use paxos::mutants::{self, Mutant};
 use shardmaster::ids::ShardId;
 
 use crate::cluster_snapshot::{
-    ClusterSnapshotCommand, ClusterSnapshotId, ClusterSnapshotReply, ClusterSnapshotTable, Cuts,
+    ClusterSnapshotCommand, ClusterSnapshotId, ClusterSnapshotReply, ClusterSnapshotTable, ClusterSnapshots,
 };
 use crate::store::Store;
 use crate::watch;
@@ -14,14 +14,14 @@ pub(crate) fn apply(store: &mut Store, command: ClusterSnapshotCommand) -> Clust
     let now_ms = store.led_time.ms;
     match command {
         ClusterSnapshotCommand::Close { id, after, hold_ms, watch } => {
-            store.cuts.judge_close(id, after).unwrap_or_else(|| close(store, id, hold_ms, watch))
+            store.cluster_snapshots.check_close(id, after).unwrap_or_else(|| close(store, id, hold_ms, watch))
         }
         ClusterSnapshotCommand::Open(id) => {
             // Waiting reads are only checked again after something was unlocked.
             store.last_batch.unlock();
-            store.cuts.open(id, now_ms)
+            store.cluster_snapshots.open(id, now_ms)
         }
-        ClusterSnapshotCommand::Keep(id) => store.cuts.keep(id, now_ms),
+        ClusterSnapshotCommand::Keep(id) => store.cluster_snapshots.keep(id, now_ms),
         ClusterSnapshotCommand::Release(id) => {
             release(store, id);
             ClusterSnapshotReply::Gone
@@ -32,10 +32,10 @@ pub(crate) fn apply(store: &mut Store, command: ClusterSnapshotCommand) -> Clust
 /// Drops the cluster snapshots whose time is over. So a group opens itself if the coordinator fails, and
 /// frees the memory of a cluster snapshot whose reader has gone.
 pub(crate) fn end_overdue(store: &mut Store) {
-    while let Some((deadline, id)) = store.cuts.next_deadline()
+    while let Some((deadline, id)) = store.cluster_snapshots.next_deadline()
         && deadline <= store.led_time.ms
     {
-        if mutants::is_on(Mutant::ReopenedCounts) && store.cuts.closed() == Some(id) {
+        if mutants::is_on(Mutant::ReopenedCounts) && store.cluster_snapshots.closed() == Some(id) {
             apply(store, ClusterSnapshotCommand::Open(id));
             continue;
         }
@@ -50,13 +50,13 @@ fn close(store: &mut Store, id: ClusterSnapshotId, hold_ms: u64, watch: bool) ->
     }
     let mut state = store.clone();
     // Otherwise each cluster snapshot would keep the memory of the one before it.
-    state.cuts = Cuts::new(ClusterSnapshotTable::default());
-    store.cuts.close(id, state, store.led_time.ms, hold_ms);
+    state.cluster_snapshots = ClusterSnapshots::new(ClusterSnapshotTable::default());
+    store.cluster_snapshots.close(id, state, store.led_time.ms, hold_ms);
     ClusterSnapshotReply::Closed
 }
 
 fn release(store: &mut Store, id: ClusterSnapshotId) {
     store.last_batch.unlock();
-    let state = store.cuts.release(id);
+    let state = store.cluster_snapshots.release(id);
     store.discarded.put(state);
 }

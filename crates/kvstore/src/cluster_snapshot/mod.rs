@@ -31,4 +31,4 @@ pub use reader::Reader;
 
 pub(crate) use apply::{apply, end_overdue};
 pub(crate) use read::read;
-pub(crate) use table::{ClusterSnapshotTable, Cuts};
+pub(crate) use table::{ClusterSnapshotTable, ClusterSnapshots};

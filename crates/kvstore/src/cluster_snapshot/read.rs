@@ -22,7 +22,7 @@ pub(crate) fn read(
     id: ClusterSnapshotId,
     query: &ClusterSnapshotQuery,
 ) -> Option<ClusterSnapshotAnswer> {
-    let Some(state) = store.cut_state(id) else { return Some(ClusterSnapshotAnswer::Gone) };
+    let Some(state) = store.cluster_snapshot_state(id) else { return Some(ClusterSnapshotAnswer::Gone) };
     match query {
         ClusterSnapshotQuery::Summary => Some(summary(state)),
         ClusterSnapshotQuery::Commits { after } => Some(commits(state, *after)),

@@ -8,7 +8,7 @@ use bincode::{Decode, Encode};
 use crate::cluster_snapshot::command::{ClusterSnapshotId, ClusterSnapshotReply};
 use crate::limits::{CUT_FIRST_KEEP_MS, CUT_HOLD_MS_MAX, CUT_KEEP_MS, CUTS_MAX};
 
-/// The replicated part of [`Cuts`].
+/// The replicated part of [`ClusterSnapshots`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct ClusterSnapshotTable {
     /// Number of times that the group was closed.
@@ -21,15 +21,15 @@ pub(crate) struct ClusterSnapshotTable {
 
 /// The cluster snapshots of a group, with their states of type `S`.
 #[derive(Clone)]
-pub(crate) struct Cuts<S> {
+pub(crate) struct ClusterSnapshots<S> {
     table: ClusterSnapshotTable,
     /// Not part of the replicated state. A replica that starts from a later checkpoint doesn't have them.
     states: BTreeMap<ClusterSnapshotId, Arc<S>>,
 }
 
-impl<S> Cuts<S> {
-    pub(crate) fn new(table: ClusterSnapshotTable) -> Cuts<S> {
-        Cuts { table, states: BTreeMap::new() }
+impl<S> ClusterSnapshots<S> {
+    pub(crate) fn new(table: ClusterSnapshotTable) -> ClusterSnapshots<S> {
+        ClusterSnapshots { table, states: BTreeMap::new() }
     }
 
     pub(crate) fn table(&self) -> &ClusterSnapshotTable {
@@ -53,7 +53,7 @@ impl<S> Cuts<S> {
     }
 
     /// The reply to a `Close` that has no effect. `None` if the group may close.
-    pub(crate) fn judge_close(&self, id: ClusterSnapshotId, after: u64) -> Option<ClusterSnapshotReply> {
+    pub(crate) fn check_close(&self, id: ClusterSnapshotId, after: u64) -> Option<ClusterSnapshotReply> {
         let ClusterSnapshotTable { count, closed, deadlines } = &self.table;
         if deadlines.contains_key(&id) {
             Some(ClusterSnapshotReply::Closed)
@@ -104,10 +104,10 @@ impl<S> Cuts<S> {
     }
 }
 
-impl<S> PartialEq for Cuts<S> {
-    fn eq(&self, other: &Cuts<S>) -> bool {
+impl<S> PartialEq for ClusterSnapshots<S> {
+    fn eq(&self, other: &ClusterSnapshots<S>) -> bool {
         self.table == other.table
     }
 }
 
-impl<S> Eq for Cuts<S> {}
+impl<S> Eq for ClusterSnapshots<S> {}

@@ -131,8 +131,8 @@ impl Chunk {
 
     /// The formats that a release must support to read the chunk.
     fn formats(&self) -> Formats {
-        let of_history = |base: &CopyPosition| matches!(base, CopyPosition::Changelog(_));
-        if of_history(&self.from.base) || of_history(&self.to.base) {
+        let of_changelog = |base: &CopyPosition| matches!(base, CopyPosition::Changelog(_));
+        if of_changelog(&self.from.base) || of_changelog(&self.to.base) {
             return Formats::HISTORIES;
         }
         if self.shard_ms().is_some() { Formats::EXPIRY } else { Formats::BASE }
@@ -148,7 +148,7 @@ impl Chunk {
     }
 
     /// The floor of the source's changelog, and the version after which it has previous values.
-    pub(crate) fn history(&self) -> Option<(u64, Option<u64>)> {
+    pub(crate) fn changelog(&self) -> Option<(u64, Option<u64>)> {
         self.items.iter().rev().take(2).find_map(|item| match item {
             Item::Changelog { floor, previous_after } => Some((*floor, *previous_after)),
             _ => None,

@@ -44,7 +44,7 @@ pub(crate) fn pull(
         Phase::Frozen(frozen) => Some(Box::new(frozen.seal.clone())),
         Phase::Serving | Phase::Moving(_) | Phase::Staging(_) => None,
     };
-    let mut filling = Filling {
+    let mut filling = ChunkBuilder {
         items: Vec::new(),
         room: usize::try_from(limits.handoff_chunk_bytes).unwrap_or(usize::MAX),
     };
@@ -64,12 +64,12 @@ pub(crate) fn pull(
     let (from, items, changes_end) = (at.clone(), filling.items, dirty.changes());
     let mut chunk = Chunk { shard, epoch, from, to, items, left, changes_end, seal };
     if chunk.is_last() {
-        let history = data.history.as_ref();
-        let history = history.map(|history| Item::Changelog {
-            floor: history.floor(),
-            previous_after: history.previous_after(),
+        let changelog = data.changelog.as_ref();
+        let changelog = changelog.map(|changelog| Item::Changelog {
+            floor: changelog.floor(),
+            previous_after: changelog.previous_after(),
         });
-        chunk.items.extend(history);
+        chunk.items.extend(changelog);
         let expires = copy.shard.expires_at().is_some();
         chunk.items.extend(expires.then(|| Item::ShardTime(copy.shard.time_ms(led_ms))));
     }
@@ -77,12 +77,12 @@ pub(crate) fn pull(
 }
 
 /// A chunk under construction.
-struct Filling {
+struct ChunkBuilder {
     items: Vec<Item>,
     room: usize,
 }
 
-impl Filling {
+impl ChunkBuilder {
     /// Adds items until the chunk is full. Returns the position after them.
     fn fill(&mut self, shard: &Shard, dirty: &Dirty, at: &Position) -> Position {
         let staged = at.staged;
@@ -102,13 +102,13 @@ impl Filling {
             return Position { base: CopyPosition::Sessions(last), staged };
         }
         let mut base = CopyPosition::Done;
-        if let Some(history) = &shard.data().history {
+        if let Some(changelog) = &shard.data().changelog {
             let after = if let CopyPosition::Changelog(version) = at.base { version } else { 0 };
-            let version = self.history(history, after, dirty);
+            let version = self.changelog(changelog, after, dirty);
             base = CopyPosition::Changelog(version);
             // The changelog comes first. So after all changed items through some number are staged, all
             // changes of keys until then are staged, too.
-            if version < history.end() {
+            if version < changelog.end() {
                 return Position { base, staged };
             }
         }
@@ -116,17 +116,17 @@ impl Filling {
     }
 
     /// Adds the changes of keys after a version. Returns the version of the last one that is covered.
-    fn history(&mut self, history: &Changelog, after: u64, dirty: &Dirty) -> u64 {
+    fn changelog(&mut self, changelog: &Changelog, after: u64, dirty: &Dirty) -> u64 {
         // A full changelog drops its oldest changes all the time, and those are copied first. So being
         // overtaken is normal, unless the move has already seen as many changes as the changelog holds.
-        let is_overtaken = (1..history.floor()).contains(&after);
-        let is_hopeless = is_overtaken && dirty.changes() >= history.end() - history.floor();
+        let is_overtaken = (1..changelog.floor()).contains(&after);
+        let is_hopeless = is_overtaken && dirty.changes() >= changelog.end() - changelog.floor();
         if is_hopeless || mutants::is_on(Mutant::HistoryNotMoved) {
             // Changes are dropped faster than they are copied. The rest is skipped, so that the move ends.
-            return history.end();
+            return changelog.end();
         }
-        let mut last = after.max(history.floor());
-        history.visit_after(last, |version, change| {
+        let mut last = after.max(changelog.floor());
+        changelog.visit_after(last, |version, change| {
             if !self.push(ITEM_BYTES + change.bytes(), || Item::Change(change.to_change(version))) {
                 return ControlFlow::Break(());
             }

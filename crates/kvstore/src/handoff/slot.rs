@@ -344,12 +344,12 @@ impl ShardSlot {
 
     /// Whether the copy serves and records its changes.
     pub(crate) fn is_watched(&self) -> bool {
-        self.serving().is_ok_and(|shard| shard.data().history.is_some())
+        self.serving().is_ok_and(|shard| shard.data().changelog.is_some())
     }
 
     /// The changelog of the copy, in any phase.
-    pub(crate) fn history(&self) -> Option<&Changelog> {
-        self.copy.as_ref()?.shard.data().history.as_deref()
+    pub(crate) fn changelog(&self) -> Option<&Changelog> {
+        self.copy.as_ref()?.shard.data().changelog.as_deref()
     }
 
     /// Like [`Changelog::forget`], if the copy has a changelog.
@@ -360,8 +360,8 @@ impl ShardSlot {
     }
 
     /// Stops recording changes. Returns those that were recorded.
-    pub(crate) fn take_history(&mut self) -> Option<Box<Changelog>> {
-        Arc::make_mut(&mut self.copy.as_mut()?.shard).take_history()
+    pub(crate) fn take_changelog(&mut self) -> Option<Box<Changelog>> {
+        Arc::make_mut(&mut self.copy.as_mut()?.shard).take_changelog()
     }
 
     /// Whether the copy waits for its transactions to end before it freezes.
@@ -387,7 +387,7 @@ impl ShardSlot {
             let dirty = copy.phase.dirty().map(|dirty| dirty.recomputed(shard.id()));
             let txns = shard.txns().recomputed(shard.id());
             let (mut data, sessions) = (shard.data().clone(), shard.sessions().clone());
-            data.history = data.history.map(|history| Box::new(history.recomputed()));
+            data.changelog = data.changelog.map(|changelog| Box::new(changelog.recomputed()));
             let mut again = Shard::from_parts(shard.id(), data, sessions, txns);
             again.set_offset_ms(shard.offset_ms());
             let phase = copy.phase.record().into_phase(dirty.unwrap_or_default());
@@ -414,7 +414,7 @@ impl ShardSlot {
             digest.add(hash_bytes(Table::Slot, shard, &codec::encode(&record)), 0);
         }
         if let Some(copy) = &self.copy {
-            digest.replace(StateDigest::default(), copy.shard.digest_with_history());
+            digest.replace(StateDigest::default(), copy.shard.digest_with_changelog());
             if copy.shard.offset_ms() != 0 {
                 let offset_ms = copy.shard.offset_ms().cast_unsigned();
                 digest.add(hash_numbers(Table::Time, shard, [offset_ms]), 0);
@@ -494,9 +494,9 @@ impl ShardSlot {
             && may_write(phase)
         {
             let shard = Arc::make_mut(shard);
-            let before = shard.digest_with_history();
+            let before = shard.digest_with_changelog();
             let reply = shard.apply(request, head, context);
-            digest.replace(before, shard.digest_with_history());
+            digest.replace(before, shard.digest_with_changelog());
             return Ok(reply);
         }
         self.serving()?;
@@ -522,7 +522,7 @@ impl ShardSlot {
             }
             return Ok(busy);
         }
-        let (reply, changed) = Arc::make_mut(shard).apply_and_tell(request, head, context);
+        let (reply, changed) = Arc::make_mut(shard).apply_tracked(request, head, context);
         let key = request.op.key().filter(|_| changed.key).map(|key| DirtyItem::Key(Key::from(key)));
         let row = changed.row.then_some(request.client);
         let rows = changed.swept.into_iter().flatten().chain(row).map(DirtyItem::Row);
@@ -582,7 +582,7 @@ impl ShardSlot {
             return HandoffReply { applied: changed, report: None };
         }
         let lag_max = limits.handoff_freeze_lag;
-        let left = match shard.data().history {
+        let left = match shard.data().changelog {
             None => moving.dirty.left(staged, lag_max),
             // Each change of an item has to be sent, not only the latest.
             Some(_) => moving.dirty.changes().saturating_sub(staged),
@@ -701,11 +701,11 @@ impl ShardSlot {
         }
         if epoch <= self.fence {
             // A copy that has stopped staging is abandoned, and this is reported to the shardmaster.
-            let goes_on = |copy: &Copy| match &copy.phase {
+            let is_progressing = |copy: &Copy| match &copy.phase {
                 Phase::Staging(staging) => copy.epoch == epoch && staging.mismatches < MISMATCHES_MAX,
                 Phase::Serving | Phase::Moving(_) | Phase::Frozen(_) => false,
             };
-            return match self.copy.as_ref().is_some_and(goes_on) {
+            return match self.copy.as_ref().is_some_and(is_progressing) {
                 true => (HandoffReply::NOTHING, None),
                 false => self.abandon(shard, epoch),
             };
@@ -765,7 +765,7 @@ impl ShardSlot {
             return nothing;
         }
         let copy = Arc::make_mut(shard);
-        let history = chunk.history();
+        let changelog = chunk.changelog();
         if let Some(shard_ms) = chunk.shard_ms()
             && !mutants::is_on(Mutant::ShardTimeLeftBehind)
         {
@@ -781,7 +781,7 @@ impl ShardSlot {
         };
         copy.set_scalars(seal.revision, sweep(seal), seal.tickets);
         if copy.digest().hash == seal.digest {
-            copy.finish_history(history, led_ms.saturating_add(HISTORY_KEEP_MS));
+            copy.finish_changelog(changelog, led_ms.saturating_add(HISTORY_KEEP_MS));
             *phase = Phase::Serving;
             let report = Report::Moved { shard: id, epoch };
             return (HandoffReply::applied(Some(report)), Some(seal.log_time), None);
@@ -837,11 +837,11 @@ impl Staging {
     fn advance(&mut self, chunk: &Chunk) {
         let changes_end = chunk.changes_end;
         if chunk.to.base.has_tables() {
-            let is_only_history =
+            let is_only_changelog =
                 matches!(chunk.to.base, CopyPosition::Changelog(_)) && chunk.to.staged == self.at.staged;
             if !self.at.base.has_tables() {
                 self.round_end = changes_end;
-            } else if chunk.to.staged >= self.round_end && !is_only_history {
+            } else if chunk.to.staged >= self.round_end && !is_only_changelog {
                 self.rounds = self.rounds.saturating_add(1);
                 self.round_end = changes_end;
             }

@@ -21,7 +21,7 @@ use crate::session::{Context, Head};
 use crate::store::Store;
 use crate::txn::evaluate::{Bounds, Evaluated, evaluate};
 use crate::txn::locks::Prepared;
-use crate::txn::record::{Asked, RecordState, Undecided};
+use crate::txn::record::{ParticipantVote, RecordState, Undecided};
 use crate::txn::{
     Access, Age, Attempt, Conflict, Decision, Expiry, PreparedVote, Record, Step, Txn, TxnAnswer, TxnCommand,
     TxnDuty, TxnError,
@@ -85,7 +85,7 @@ pub(crate) fn apply_txn(
     }
     let limits = store.limits.clone();
     let context = Context { limits: &limits, log_time: store.log_time, led_ms: store.led_time.ms };
-    if let Some(answer) = shard.sessions().judge(head, !txn.is_read_only(), &context) {
+    if let Some(answer) = shard.sessions().check(head, !txn.is_read_only(), &context) {
         return Ok(Some(answer));
     }
     let parts = txn.parts(store.shard_count());
@@ -193,7 +193,7 @@ fn begin(
     store.open(home, |open| open.change_txns(|_, txns, _| txns.set_tickets(number)))?;
     let (mut votes, mut remote, mut refused) = (BTreeMap::new(), Vec::new(), None);
     for (shard, keys) in parts {
-        let mut asked = Asked::new(keys.len());
+        let mut asked = ParticipantVote::new(keys.len());
         if store.shard(shard).is_err() {
             let command = TxnCommand::Prepare { attempt, shard, keys };
             remote.push(TxnDuty { to: shard, urgent: true, command });
@@ -329,15 +329,16 @@ fn fail(store: &mut Store, attempt: &Attempt, op: u32, error: TxnError, step: &m
 }
 
 /// Aborts an undecided attempt. It leaves no trace in the session table, so the transaction may be retried.
-/// `told` says whether other groups may know of the attempt.
-fn give_up(store: &mut Store, attempt: &Attempt, why: Conflict, told: bool, step: &mut Step<'_>) {
+/// `is_announced` says whether other groups may know of the attempt.
+fn give_up(store: &mut Store, attempt: &Attempt, why: Conflict, is_announced: bool, step: &mut Step<'_>) {
     let Some(record) = store.record_of(attempt) else { return };
     let RecordState::Undecided(undecided) = &record.state else { return };
     if why == Conflict::TooLarge {
         return fail(store, attempt, 0, TxnError::TooLarge, step);
     }
-    let hears = |shard: &&ShardId| told || store.shard(**shard).is_ok();
-    let decisions = undecided.votes.keys().filter(hears).map(|shard| (*shard, Decision::Abort)).collect();
+    let needs_decision = |shard: &&ShardId| is_announced || store.shard(**shard).is_ok();
+    let decisions =
+        undecided.votes.keys().filter(needs_decision).map(|shard| (*shard, Decision::Abort)).collect();
     end(store, attempt, decisions, &Reply::Refused(Refusal::Conflict(why)), step);
 }
 
@@ -365,7 +366,7 @@ fn end(
         apply_decision(store, attempt, shard, decision, step);
     }
     (0..attached).for_each(|_| step.reply(id, reply.clone()));
-    step.look_at(attempt.home);
+    step.mark_unlocked(attempt.home);
 }
 
 /// Handles a participant's acknowledgement of the decision. The last one removes the record.
@@ -431,7 +432,7 @@ pub(crate) fn apply_between(
     command: TxnCommand,
     step: &mut Step<'_>,
 ) -> Option<TxnAnswer> {
-    if !makes_sense(store, &command) {
+    if !is_well_formed(store, &command) {
         return None;
     }
     Some(match command {
@@ -452,7 +453,7 @@ pub(crate) fn apply_between(
 
 /// Whether the keys are in order, in their shard and within the limits. Anything else must not get into the
 /// tables of a shard.
-fn makes_sense(store: &Store, command: &TxnCommand) -> bool {
+fn is_well_formed(store: &Store, command: &TxnCommand) -> bool {
     let shards = store.shard_count();
     let fits = |shard: ShardId, key: &[u8]| key.len() <= KEY_BYTES_MAX && shard_of(key, shards) == shard;
     match command {
@@ -518,7 +519,7 @@ fn prepare(
     };
     if !dropped.is_empty() {
         // Other transactions may have waited behind the dropped ones.
-        step.look_at(shard);
+        step.mark_unlocked(shard);
     }
     dropped.iter().for_each(|younger| drop_waiter(store, younger, shard, Conflict::Older, step));
     match prepared {
@@ -557,7 +558,7 @@ fn apply_decision(
         let _served = install(store, shard, &changes);
     }
     let _served = store.open(shard, |open| open.change_txns(|_, txns, digest| txns.unlock(lock, digest)));
-    step.look_at(shard);
+    step.mark_unlocked(shard);
     TxnAnswer::Done
 }
 
@@ -576,7 +577,7 @@ fn install(store: &mut Store, shard: ShardId, changes: &Changes) -> Result<(), N
 
 /// Delivers the vote for a lock that was granted after waiting. If another group serves the home shard, the
 /// vote is queued as a message.
-pub(crate) fn tell_grant(store: &mut Store, shard: ShardId, number: u64, step: &mut Step<'_>) {
+pub(crate) fn deliver_grant(store: &mut Store, shard: ShardId, number: u64, step: &mut Step<'_>) {
     let Some(grant) = store.grant(shard, number) else { return };
     let Some(attempt) =
         store.shard(shard).ok().and_then(|tables| tables.txns().locks().get(number)).map(|lock| lock.attempt)
@@ -609,7 +610,7 @@ pub(crate) fn refuse_waiters(store: &mut Store, shard: ShardId, step: &mut Step<
             drop_waiter(store, &attempt, shard, Conflict::Moving, step);
         }
     }
-    step.look_at(shard);
+    step.mark_unlocked(shard);
 }
 
 /// Aborts the attempt of a dropped waiter. If another group serves the home shard, a message to it is queued.

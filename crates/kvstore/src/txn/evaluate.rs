@@ -56,7 +56,7 @@ pub(crate) fn evaluate<'a>(
     let held = txn.compares.iter().all(|compare| holds(compare, lookup(&compare.key)));
     let held = held || (mutants::is_on(Mutant::UnlockWithoutToken) && is_release(txn));
     let branch = if held { &txn.then } else { &txn.otherwise };
-    let mut run = Run { lookup, bounds, overlay: BTreeMap::new(), written: 0, told: 0 };
+    let mut run = Run { lookup, bounds, overlay: BTreeMap::new(), written: 0, returned: 0 };
     let results = branch.iter().zip(0_u32..).map(|(op, index)| run.step(op).map_err(|error| (index, error)));
     let results = results.collect::<Result<Vec<TxnResult>, _>>()?;
     let mut expiries = BTreeMap::new();
@@ -133,7 +133,7 @@ struct Run<'t, F> {
     /// Size of the values in the overlay, in bytes.
     written: u64,
     /// Size of the values in the results, in bytes.
-    told: u64,
+    returned: u64,
 }
 
 impl<'t, 'a, F: Fn(&[u8]) -> Option<(&'a [u8], u64)>> Run<'t, F> {
@@ -182,11 +182,11 @@ impl<'t, 'a, F: Fn(&[u8]) -> Option<(&'a [u8], u64)>> Run<'t, F> {
     }
 
     fn get(&mut self, key: &[u8]) -> Result<TxnResult, TxnError> {
-        let told = self.told + self.present(key).map_or(0, |(value, _)| size(value));
-        if told > self.bounds.txn_bytes_max {
+        let returned = self.returned + self.present(key).map_or(0, |(value, _)| size(value));
+        if returned > self.bounds.txn_bytes_max {
             return Err(TxnError::TooLarge);
         }
-        self.told = told;
+        self.returned = returned;
         Ok(TxnResult::Value(self.present(key).map(|(value, version)| (value.to_vec(), version))))
     }
 

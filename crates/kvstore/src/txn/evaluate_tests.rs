@@ -166,9 +166,9 @@ fn the_bounds_hold_to_the_byte() {
     let read = then(vec![get("a"), get("b")]);
     assert_eq!(within(&read, 5, 10), Ok(()));
     assert_eq!(within(&read, 5, 9), too_large(0), "what it reads counts as a whole");
-    let told = then(vec![get("a"), get("a"), get("a")]);
-    assert_eq!(within(&told, 5, 15), Ok(()));
-    assert_eq!(within(&told, 5, 14), too_large(2));
+    let returned = then(vec![get("a"), get("a"), get("a")]);
+    assert_eq!(within(&returned, 5, 15), Ok(()));
+    assert_eq!(within(&returned, 5, 14), too_large(2));
     let written = then(vec![put("x", "123"), put("y", "12"), put("x", "12")]);
     assert_eq!(within(&written, 3, 5), Ok(()));
     assert_eq!(within(&written, 3, 4), too_large(1));
@@ -281,16 +281,16 @@ fn naive(txn: &Txn, bounds: &Bounds, before: &State) -> Result<(TxnReply, State)
             }
         };
         results.push(result);
-        let told = results.iter().map(|result| match result {
+        let returned = results.iter().map(|result| match result {
             TxnResult::Value(Some((value, _))) => value.len(),
             _ => 0,
         });
         touched.sort();
         touched.dedup();
         let written = touched.iter().filter_map(|key| state.get(key)).map(|(value, _)| value.len());
-        let (told, written) = (told.sum::<usize>() as u64, written.sum::<usize>() as u64);
+        let (returned, written) = (returned.sum::<usize>() as u64, written.sum::<usize>() as u64);
         if length.is_some_and(|length| length as u64 > bounds.value_bytes_max)
-            || told > bounds.txn_bytes_max
+            || returned > bounds.txn_bytes_max
             || written > bounds.txn_bytes_max
         {
             return Err(fail(TxnError::TooLarge));

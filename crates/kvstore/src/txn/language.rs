@@ -103,7 +103,7 @@ pub enum FirstCondition {
 }
 
 /// Common interface of the types of conditions.
-pub trait Asks {
+pub trait AnyCondition {
     /// Size of the value to compare with, in bytes. 0 if the condition contains none.
     fn value_bytes(&self) -> usize;
 
@@ -113,7 +113,7 @@ pub trait Asks {
     }
 }
 
-impl Asks for Condition {
+impl AnyCondition for Condition {
     fn value_bytes(&self) -> usize {
         match self {
             Condition::Value(_, value) => value.len(),
@@ -127,7 +127,7 @@ impl Asks for Condition {
     }
 }
 
-impl Asks for FirstCondition {
+impl AnyCondition for FirstCondition {
     fn value_bytes(&self) -> usize {
         match self {
             FirstCondition::Value(_, value) => value.len(),
@@ -335,7 +335,7 @@ impl Txn {
     }
 }
 
-impl<C: Asks> Txn<C> {
+impl<C: AnyCondition> Txn<C> {
     /// The keys of the transaction in ascending order, each with its use in both branches.
     pub fn accesses(&self) -> BTreeMap<&[u8], Access> {
         let mut keys: BTreeMap<&[u8], Access> = BTreeMap::new();

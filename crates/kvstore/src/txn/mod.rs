@@ -19,15 +19,15 @@ mod step;
 mod table;
 
 pub use language::{
-    Access, Asks, Compare, Condition, FirstCondition, InvalidTxn, Relation, Txn, TxnError, TxnOp, TxnReply,
-    TxnResult,
+    Access, AnyCondition, Compare, Condition, FirstCondition, InvalidTxn, Relation, Txn, TxnError, TxnOp,
+    TxnReply, TxnResult,
 };
 pub use messages::{
     Age, Attempt, Conflict, Decision, Expiry, PreparedVote, TxnAnswer, TxnCommand, TxnDuty, TxnState,
     TxnStatus,
 };
 
-pub(crate) use commit::{apply_between, apply_txn, park, refuse_waiters, tell_grant};
+pub(crate) use commit::{apply_between, apply_txn, deliver_grant, park, refuse_waiters};
 pub(crate) use ephemeral::{Due, LastBatch};
 pub(crate) use foresee::foresee;
 pub(crate) use hashed::Hashed;

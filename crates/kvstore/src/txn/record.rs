@@ -38,12 +38,12 @@ pub(crate) struct Undecided {
     pub(crate) attached: u32,
     pub(crate) txn: Arc<Txn>,
     /// The votes, by participant.
-    pub(crate) votes: BTreeMap<ShardId, Asked>,
+    pub(crate) votes: BTreeMap<ShardId, ParticipantVote>,
 }
 
 /// The vote of one participant.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Asked {
+pub(crate) struct ParticipantVote {
     /// Number of keys that the participant must lock.
     pub(crate) keys: u32,
     /// `None` until the vote arrives.
@@ -97,9 +97,9 @@ impl Record {
     }
 }
 
-impl Asked {
-    pub(crate) fn new(keys: usize) -> Asked {
-        Asked { keys: u32::try_from(keys).unwrap_or(u32::MAX), grant: None }
+impl ParticipantVote {
+    pub(crate) fn new(keys: usize) -> ParticipantVote {
+        ParticipantVote { keys: u32::try_from(keys).unwrap_or(u32::MAX), grant: None }
     }
 
     /// Whether this is the missing vote of the participant.

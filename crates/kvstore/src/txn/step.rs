@@ -27,7 +27,7 @@ impl<'a> Step<'a> {
     }
 
     /// Marks a shard in which something ended that others may have waited for.
-    pub(crate) fn look_at(&mut self, shard: ShardId) {
+    pub(crate) fn mark_unlocked(&mut self, shard: ShardId) {
         self.agenda.insert(shard);
     }
 

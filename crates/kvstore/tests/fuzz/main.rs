@@ -21,7 +21,7 @@ use paxos::ids::{GroupId, LogTime};
 use paxos::rsm::batch::BatchBuilder;
 use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::{Page, RequestId, StateMachine};
-use seeds::{CUT, begin_restore, entries, groups, limits, requests, served};
+use seeds::{SNAPSHOT, begin_restore, entries, groups, limits, requests, served};
 
 /// Checks that a decoded value survives encoding and decoding.
 fn again<T: Encode + Decode<()> + PartialEq + std::fmt::Debug>(bytes: &[u8]) -> Verdict {
@@ -126,13 +126,13 @@ fn fuzz_queries() {
         after: None,
         keys_only: false,
     };
-    let in_cut = [
+    let in_snapshot = [
         ClusterSnapshotQuery::Summary,
         ClusterSnapshotQuery::Commits { after: None },
         entries,
         ClusterSnapshotQuery::Sessions { shard, after: None },
     ];
-    queries.extend(in_cut.map(|query| Query::InCut(CUT, query.into())));
+    queries.extend(in_snapshot.map(|query| Query::InCut(SNAPSHOT, query.into())));
     queries.push(Query::CutCount);
     queries.extend(groups().iter().flat_map(Store::duties).map(|duty| duty.pull()));
     let stores = [groups(), vec![served]].concat();

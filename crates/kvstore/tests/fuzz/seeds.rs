@@ -20,9 +20,9 @@ use shardmaster::orders::Order;
 
 use crate::common::{SHARDS, apply_bytes, batch_of, between_groups, key, request, store};
 
-pub(crate) const CUT: ClusterSnapshotId = ClusterSnapshotId(5);
+pub(crate) const SNAPSHOT: ClusterSnapshotId = ClusterSnapshotId(5);
 const CLOSE: ClusterSnapshotCommand =
-    ClusterSnapshotCommand::Close { id: CUT, after: 0, hold_ms: 300, watch: false };
+    ClusterSnapshotCommand::Close { id: SNAPSHOT, after: 0, hold_ms: 300, watch: false };
 
 pub(crate) fn limits() -> Limits {
     Limits {
@@ -117,25 +117,27 @@ pub(crate) fn entries() -> Vec<Vec<u8>> {
     let chunk = Chunk { shard, epoch, from, to, items, left: 2, changes_end: 9, seal: None };
     entries.push(between_groups(HandoffCommand::Chunk(chunk.into())));
     entries.push(between_groups(watch()));
-    let cuts = [
+    let cluster_snapshots = [
         CLOSE,
-        ClusterSnapshotCommand::Open(CUT),
-        ClusterSnapshotCommand::Keep(CUT),
-        ClusterSnapshotCommand::Release(CUT),
+        ClusterSnapshotCommand::Open(SNAPSHOT),
+        ClusterSnapshotCommand::Keep(SNAPSHOT),
+        ClusterSnapshotCommand::Release(SNAPSHOT),
     ];
-    entries.extend(cuts.map(|command| between_groups(GroupCommand::Cut(command))));
+    entries.extend(cluster_snapshots.map(|command| between_groups(GroupCommand::Cut(command))));
     let entry = Entry { key: key(0, 1), value: b"v".to_vec(), version: 3, ttl_ms: Some(300) };
     let part = Part { entries: vec![entry], last: true, ..Part::default() };
     entries.push(begin_restore());
-    entries
-        .push(between_groups(GroupCommand::Restore(RestoreCommand::Load { backup: CUT, part: part.into() })));
+    entries.push(between_groups(GroupCommand::Restore(RestoreCommand::Load {
+        backup: SNAPSHOT,
+        part: part.into(),
+    })));
     entries.extend(groups().iter().flat_map(Store::txn_duties).map(|duty| between_groups(duty.command)));
     entries
 }
 
 pub(crate) fn begin_restore() -> Vec<u8> {
     between_groups(GroupCommand::Restore(RestoreCommand::Begin {
-        backup: CUT,
+        backup: SNAPSHOT,
         revision: 9,
         log_time: LogTime(5),
     }))
@@ -177,7 +179,7 @@ pub(crate) fn groups() -> Vec<Store> {
     let duties = stores[0].txn_duties();
     duties.into_iter().for_each(|duty| log(&mut stores[1], between_groups(duty.command)));
     let mut batch = BatchBuilder::default();
-    for command in [CLOSE, ClusterSnapshotCommand::Open(CUT)] {
+    for command in [CLOSE, ClusterSnapshotCommand::Open(SNAPSHOT)] {
         batch.push(&between_groups(GroupCommand::Cut(command)));
     }
     batch.need(Formats::NEWEST);

@@ -33,7 +33,7 @@ fn close(id: u128, after: u64) -> ClusterSnapshotCommand {
 }
 
 /// A cluster snapshot of groups, which are numbered from 0.
-struct Cut {
+struct Snapshot {
     stores: Vec<Store>,
     manifest: Manifest,
 }
@@ -45,8 +45,8 @@ fn read(stores: &[Store], at: GroupRef, query: ClusterSnapshotQuery) -> ClusterS
     }
 }
 
-impl Cut {
-    fn of(groups: &mut [Group]) -> Cut {
+impl Snapshot {
+    fn of(groups: &mut [Group]) -> Snapshot {
         groups
             .iter_mut()
             .for_each(|group| assert_eq!(command(group, close(1, 0)), ClusterSnapshotReply::Closed));
@@ -69,7 +69,7 @@ impl Cut {
         }
         let mut manifest = Manifest::new(SHARDS, summaries).unwrap();
         manifest.add_commits(commits);
-        Cut { stores, manifest }
+        Snapshot { stores, manifest }
     }
 
     fn scan(&self) -> Vec<Entry> {
@@ -147,19 +147,21 @@ fn pending_writes_are_applied_wherever_pages_end_and_a_backup_continues_after_an
     let mut expected: Vec<_> = (1..6).map(|n| (key(0, n), 1)).chain([(key(2, 8), 1)]).collect();
     expected.extend([1, 3, 6, 7, 9, 11].map(|n| (key(2, n), 2)));
     expected.sort();
-    let brief =
-        |cut: &Cut| cut.scan().into_iter().map(|entry| (entry.key, entry.value[0])).collect::<Vec<_>>();
-    let cut = Cut::of(&mut [home, other]);
-    assert_eq!(brief(&cut), expected);
+    let brief = |snapshot: &Snapshot| {
+        snapshot.scan().into_iter().map(|entry| (entry.key, entry.value[0])).collect::<Vec<_>>()
+    };
+    let snapshot = Snapshot::of(&mut [home, other]);
+    assert_eq!(brief(&snapshot), expected);
 
-    let (parts, header) = (cut.parts(Position::default()), Header::new(1, ID, Vec::new(), &cut.manifest, 0));
+    let (parts, header) =
+        (snapshot.parts(Position::default()), Header::new(1, ID, Vec::new(), &snapshot.manifest, 0));
     let mut position = Position::default();
     for (at, part) in parts.iter().enumerate() {
         assert!(position.accepts(&header, part) && part.entries.len() <= 2);
         position.advance(part);
         let mut restored = waiting();
-        load(&mut restored, &[&parts[..=at], &cut.parts(position.clone())].concat());
-        assert_eq!(brief(&Cut::of(&mut [restored])), expected);
+        load(&mut restored, &[&parts[..=at], &snapshot.parts(position.clone())].concat());
+        assert_eq!(brief(&Snapshot::of(&mut [restored])), expected);
     }
     assert!(position.is_end(&header));
 }
@@ -170,7 +172,7 @@ fn a_restored_shard_remembers_requests_and_ignores_late_parts() {
     old.ask(0, Op::PutFor { key: b"brief".to_vec(), value: Vec::new(), ttl_ms: 1_000 });
     let retried = [codec::encode(&request(9, 1, 0, 0, incr("n", 1)))];
     let reply = old.log(400, &retried);
-    let parts = Cut::of(&mut [old]).parts(Position::default());
+    let parts = Snapshot::of(&mut [old]).parts(Position::default());
     assert_eq!(new.log(0, &retried), [Reply::Refused(Refusal::Awaiting)]);
     assert!(new.store.duties().is_empty());
     new.pass(2_000);
@@ -198,7 +200,7 @@ fn a_session_with_huge_replies_fits_into_a_log_entry_and_repeats_no_request() {
     let op = txn(vec![TxnOp::Get { key: key(0, 0) }, TxnOp::Incr { key: key(0, 1), by: 1 }]);
     let requests = [1, 2, 3].map(|sequence| codec::encode(&request(9, sequence, 0, 0, op.clone())));
     let replies = old.log(0, &requests);
-    let parts = Cut::of(&mut [old]).parts(Position::default());
+    let parts = Snapshot::of(&mut [old]).parts(Position::default());
     assert!(parts.iter().all(|part| codec::encode(part).len() < 2 * VALUE_BYTES_MAX));
     load(&mut new, &parts);
     let again = new.log(0, &requests);
@@ -206,7 +208,7 @@ fn a_session_with_huge_replies_fits_into_a_log_entry_and_repeats_no_request() {
 }
 
 #[test]
-fn a_group_keeps_two_cuts_for_a_while_and_an_id_never_names_a_second_state() {
+fn a_group_keeps_two_cluster_snapshots_for_a_while_and_an_id_never_names_a_second_state() {
     let mut group = Group::whole();
     for id in [1, 2] {
         assert_eq!(command(&mut group, close(id.into(), id - 1)), ClusterSnapshotReply::Closed);
@@ -217,7 +219,8 @@ fn a_group_keeps_two_cuts_for_a_while_and_an_id_never_names_a_second_state() {
     }
     assert_eq!(command(&mut group, close(3, 2)), ClusterSnapshotReply::Full);
     command(&mut group, ClusterSnapshotCommand::Keep(ClusterSnapshotId(2)));
-    let kept = |group: &Group| [1, 2].map(|id| group.store.cut_state(ClusterSnapshotId(id)).is_some());
+    let kept =
+        |group: &Group| [1, 2].map(|id| group.store.cluster_snapshot_state(ClusterSnapshotId(id)).is_some());
     (0..59).for_each(|_| group.pass(1_000));
     assert_eq!(kept(&group), [false, true]);
     group.ask(1_000, put("a", "1"));

@@ -28,7 +28,7 @@ fn any_op() -> impl Strategy<Value = Op> {
 }
 
 /// Requests of a few clients in order, with the log times at which they are applied.
-fn any_history(length: usize) -> impl Strategy<Value = Vec<(u64, Request)>> {
+fn any_requests(length: usize) -> impl Strategy<Value = Vec<(u64, Request)>> {
     let step = (any_op(), 1_u128..6, 0_u64..4, 0_u64..8, any::<bool>());
     proptest::collection::vec(step, 0..length).prop_map(|steps| {
         let mut time = 0;
@@ -64,7 +64,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn a_restored_state_is_the_state_and_goes_on_alike(before in any_history(60), after in any_history(30)) {
+    fn a_restored_state_is_the_state_and_goes_on_alike(before in any_requests(60), after in any_requests(30)) {
         let mut original = store(small_limits());
         play(&mut original, &before);
         let mut restored = restore(small_limits(), pages(&original)).unwrap();
@@ -77,7 +77,7 @@ proptest! {
     }
 
     #[test]
-    fn a_clone_keeps_what_it_was(before in any_history(60), after in any_history(30)) {
+    fn a_clone_keeps_what_it_was(before in any_requests(60), after in any_requests(30)) {
         let mut original = store(small_limits());
         play(&mut original, &before);
         let (clone, snapshot) = (original.clone(), pages(&original));
@@ -88,7 +88,7 @@ proptest! {
 
     #[test]
     fn damaged_pages_are_refused(
-        history in any_history(60),
+        history in any_requests(60),
         which in any::<prop::sample::Index>(),
         at in any::<prop::sample::Index>(),
         bit in 0..8,

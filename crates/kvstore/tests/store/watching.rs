@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use kvstore::command::{Op, Refusal, Reply, ShardId};
 use kvstore::entry::GroupCommand;
-use kvstore::handoff::HandoffCommand;
+use kvstore::handoff::{CopyPhase, HandoffCommand};
 use kvstore::key::shard_of;
 use kvstore::limits::{HISTORY_BYTES_MAX, HISTORY_KEEP_MS, Limits};
 use kvstore::query::{Answer, Change, ChangeKind, KeyFilter, Query, ShardChanges, WatchedKeys};
@@ -31,16 +31,22 @@ fn everything() -> WatchedKeys {
     WatchedKeys::Prefix(Vec::new())
 }
 
-fn news(store: &Store, shard: ShardId, after: u64, keys: WatchedKeys, previous: bool) -> ShardChanges {
+fn read_changes(
+    store: &Store,
+    shard: ShardId,
+    after: u64,
+    keys: WatchedKeys,
+    previous: bool,
+) -> ShardChanges {
     let query = Query::Changes { shards: vec![(shard, Some(after))], keys, previous, keys_only: None };
     match store.query(&query) {
-        Answer::Changes(mut news) => news.pop().unwrap().1,
+        Answer::Changes(mut shards) => shards.pop().unwrap().1,
         other => panic!("{other:?}"),
     }
 }
 
 fn changes(store: &Store, shard: ShardId, after: u64) -> Vec<Change> {
-    match news(store, shard, after, everything(), false) {
+    match read_changes(store, shard, after, everything(), false) {
         ShardChanges::Changes { changes, .. } => changes,
         other => panic!("{other:?}"),
     }
@@ -81,7 +87,8 @@ fn each_change_of_a_key_is_recorded_once_with_its_version() {
     let put = |value: &str| ChangeKind::Put(value.as_bytes().into());
     let kinds =
         [put("before2"), put("3"), put("4"), ChangeKind::Deleted, put("1"), put("17"), ChangeKind::Expired];
-    let ShardChanges::Changes { through, changes, .. } = news(&group.store, shard, 1, everything(), true)
+    let ShardChanges::Changes { through, changes, .. } =
+        read_changes(&group.store, shard, 1, everything(), true)
     else {
         panic!()
     };
@@ -104,7 +111,7 @@ fn only_watched_keys_are_answered_and_the_answer_says_what_it_covers() {
         group.ask(0, Op::Put { key: mine.clone(), value: b"1".to_vec() });
         group.ask(0, Op::Put { key: other.clone(), value: b"1".to_vec() });
     }
-    let versions = |keys| match news(&group.store, ShardId(0), 2, keys, false) {
+    let versions = |keys| match read_changes(&group.store, ShardId(0), 2, keys, false) {
         ShardChanges::Changes { through, changes, .. } => {
             (through, changes.iter().map(|c| c.version).collect::<Vec<_>>())
         }
@@ -118,7 +125,8 @@ fn only_watched_keys_are_answered_and_the_answer_says_what_it_covers() {
 #[test]
 fn a_reader_learns_why_there_are_no_changes() {
     let (mut group, (key, shard)) = (Group::whole(), one());
-    let ask = |group: &Group, after, previous| news(&group.store, shard, after, everything(), previous);
+    let ask =
+        |group: &Group, after, previous| read_changes(&group.store, shard, after, everything(), previous);
     group.ask(0, append(&key, "1"));
     assert_eq!(ask(&group, 1, false), ShardChanges::Unwatched);
     watch(&mut group, false);
@@ -138,7 +146,7 @@ fn a_reader_learns_why_there_are_no_changes() {
 }
 
 #[test]
-fn a_history_ends_when_nobody_watches_any_more() {
+fn a_changelog_ends_when_nobody_watches_any_more() {
     let (mut group, (key, shard)) = (Group::whole(), one());
     assert!(!group.store.counts_time());
     watch(&mut group, false);
@@ -150,12 +158,12 @@ fn a_history_ends_when_nobody_watches_any_more() {
     group.ask(0, append(&key, "1"));
     assert_eq!(changes(&group.store, shard, 0).len(), 1);
     seconds(&mut group, 2);
-    assert_eq!(news(&group.store, shard, 1, everything(), false), ShardChanges::Unwatched);
+    assert_eq!(read_changes(&group.store, shard, 1, everything(), false), ShardChanges::Unwatched);
     assert!(!group.store.counts_time());
 }
 
 #[test]
-fn the_longest_history_gives_way_when_there_is_too_much() {
+fn the_longest_changelog_gives_way_when_there_is_too_much() {
     let mut group = Group::whole();
     watch(&mut group, false);
     let put = |shard, bytes| Op::Put { key: key(shard, 0), value: vec![b'x'; bytes] };
@@ -163,8 +171,8 @@ fn the_longest_history_gives_way_when_there_is_too_much() {
     let before = group.store.state_bytes();
     let count = 2 * HISTORY_BYTES_MAX / (1 << 20);
     (0..count).for_each(|_| drop(group.ask(0, put(2, 1 << 20))));
-    assert!(group.store.state_bytes() <= before + HISTORY_BYTES_MAX + (1 << 20), "values and histories");
-    assert_eq!(news(&group.store, ShardId(2), 0, everything(), false), ShardChanges::Gap);
+    assert!(group.store.state_bytes() <= before + HISTORY_BYTES_MAX + (1 << 20), "values and changelogs");
+    assert_eq!(read_changes(&group.store, ShardId(2), 0, everything(), false), ShardChanges::Gap);
     assert_eq!(changes(&group.store, ShardId(2), count - 1).len(), 1);
     assert_eq!(changes(&group.store, ShardId(1), 0).len(), 10);
 }
@@ -179,7 +187,7 @@ fn an_answer_has_a_bound_and_the_next_one_goes_on() {
     let (mut after, mut answers) = (0, Vec::new());
     while after < 5 {
         let ShardChanges::Changes { through, changes, .. } =
-            news(&group.store, shard, after, everything(), false)
+            read_changes(&group.store, shard, after, everything(), false)
         else {
             panic!("all are there")
         };
@@ -202,8 +210,10 @@ fn a_filtered_answer_covers_the_other_keys_also_if_it_is_cut_off() {
         let (shards, keys_only) = (vec![(shard, Some(after))], Some(filter.clone()));
         let answer =
             group.store.query(&Query::Changes { shards, keys: everything(), previous: false, keys_only });
-        let Answer::Changes(news) = answer else { panic!("{answer:?}") };
-        let [(_, ShardChanges::Changes { through, changes, more })] = &news[..] else { panic!("{news:?}") };
+        let Answer::Changes(shards) = answer else { panic!("{answer:?}") };
+        let [(_, ShardChanges::Changes { through, changes, more })] = &shards[..] else {
+            panic!("{shards:?}")
+        };
         (changes.iter().map(|change| change.version).collect::<Vec<_>>(), *through, *more)
     };
     assert_eq!(read(0), ((1..130).step_by(2).collect(), 130, true));
@@ -211,7 +221,7 @@ fn a_filtered_answer_covers_the_other_keys_also_if_it_is_cut_off() {
 }
 
 #[test]
-fn releases_without_histories_read_everything_until_a_shard_is_watched() {
+fn releases_without_changelogs_read_everything_until_a_shard_is_watched() {
     let mut old = store(Limits::default());
     let watch = between_groups(GroupCommand::Watch { shards: vec![ShardId(0)], previous: false });
     let refused = apply_bytes(&mut old, &batch_of(0, std::slice::from_ref(&watch)));
@@ -273,7 +283,7 @@ impl Moving {
 }
 
 #[test]
-fn a_history_moves_with_its_shard_however_long_it_is() {
+fn a_changelog_moves_with_its_shard_however_long_it_is() {
     let mut moving = Moving::new();
     watch(moving.here(), true);
     let put = |bytes| Op::Put { key: key(0, 0), value: vec![b'x'; bytes] };
@@ -284,7 +294,7 @@ fn a_history_moves_with_its_shard_however_long_it_is() {
         while !moving.copy() {
             chunks += 1;
             assert!(chunks < 100, "the move goes on");
-            if !moving.here().store.copies().iter().any(|copy| copy.phase.word() == "frozen") {
+            if !moving.here().store.copies().iter().any(|copy| copy.phase == CopyPhase::Frozen) {
                 moving.here().ask(0, put(100));
             }
         }
@@ -293,7 +303,8 @@ fn a_history_moves_with_its_shard_however_long_it_is() {
     let found = changes(&moving.here().store, ShardId(0), 0);
     let versions: Vec<u64> = found.iter().map(|change| change.version).collect();
     assert!(versions.len() > 50 && versions.iter().copied().eq(1..=versions.len() as u64), "{versions:?}");
-    let ShardChanges::Changes { changes, .. } = news(&moving.here().store, ShardId(0), 1, everything(), true)
+    let ShardChanges::Changes { changes, .. } =
+        read_changes(&moving.here().store, ShardId(0), 1, everything(), true)
     else {
         panic!("previous values move, too")
     };
@@ -312,7 +323,7 @@ fn put_large(moving: &mut Moving, count: usize, is_full: bool) {
 }
 
 #[test]
-fn a_history_that_drops_changes_during_a_move_keeps_the_others() {
+fn a_changelog_that_drops_changes_during_a_move_keeps_the_others() {
     let mut moving = Moving::new();
     watch(moving.here(), false);
     put_large(&mut moving, 60, false);
@@ -395,7 +406,7 @@ proptest! {
                 }
                 Step::Copy if is_moving => is_moving = !moving.copy(),
                 Step::Begin | Step::Copy => {}
-                Step::Read => match news(&moving.here().store, ShardId(0), after, everything(), false) {
+                Step::Read => match read_changes(&moving.here().store, ShardId(0), after, everything(), false) {
                     ShardChanges::Changes { through, changes, .. } => {
                         for Change { key, version, kind, .. } in changes {
                             prop_assert_eq!(version, after + 1);
@@ -438,11 +449,11 @@ fn a_trim_drops_the_changes_through_its_version_and_no_others() {
         let command = GroupCommand::TrimHistories(vec![(shard, through), (ShardId(SHARDS), 1)]);
         assert_eq!(group.log(0, &[between_groups(command)]), [Reply::Acked]);
         let is_gap =
-            |after: &u64| news(&group.store, shard, *after, everything(), false) == ShardChanges::Gap;
+            |after: &u64| read_changes(&group.store, shard, *after, everything(), false) == ShardChanges::Gap;
         (0..=5).filter(is_gap).count()
     };
     assert_eq!([3, 3, 1, u64::MAX].map(&mut trim), [3, 3, 3, 5]);
     assert_eq!(group.store.reclaimable_bytes(), 0);
     group.ask(0, append(&key, "x"));
-    assert_eq!(changes(&group.store, shard, 5).len(), 1, "the history goes on");
+    assert_eq!(changes(&group.store, shard, 5).len(), 1, "the changelog goes on");
 }

@@ -38,7 +38,7 @@ impl<C: Command> Replica<C> {
         let is_free = ballot >= self.promised && !self.is_sticky_against(from, released);
         if !is_free || !self.can_report(chosen_end) || !self.knows_members(chosen_end) {
             self.preempt(from, ballot, out);
-            self.tell_members(from, ballot, chosen_end, out);
+            self.report_new_members(from, ballot, chosen_end, out);
             return;
         }
         if ballot > self.promised {
@@ -62,7 +62,13 @@ impl<C: Command> Replica<C> {
     }
 
     /// Tells a candidate that there are other members by now, so that it asks for the entries that it lacks.
-    pub(super) fn tell_members(&self, to: NodeId, ballot: Ballot, chosen_end: Slot, out: &mut Output<C>) {
+    pub(super) fn report_new_members(
+        &self,
+        to: NodeId,
+        ballot: Ballot,
+        chosen_end: Slot,
+        out: &mut Output<C>,
+    ) {
         if !self.knows_members(chosen_end) {
             let (slot, chosen_end) = (self.membership.since, self.chosen_end);
             out.send(self.node(), to, Message::AlreadyChosen { ballot, slot, chosen_end });
@@ -118,7 +124,7 @@ impl<C: Command> Replica<C> {
         } else if self.has_room_for(slot) {
             self.accept(from, ballot, slot, entry, out);
         }
-        self.learn_told(from, ballot, chosen_end, out);
+        self.learn_chosen_end(from, ballot, chosen_end, out);
     }
 
     /// Whether another entry is known to be chosen at this slot. In this case the replica learnt the entry
@@ -169,7 +175,7 @@ impl<C: Command> Replica<C> {
         }
         self.follow_leader(ballot, out);
         self.keep_end = self.keep_end.max(beat.keep_end);
-        self.learn_told(from, ballot, beat.chosen_end, out);
+        self.learn_chosen_end(from, ballot, beat.chosen_end, out);
         // This acknowledgement needn't wait for the disk: it says that no higher ballot is promised now, and
         // the wait after a restart covers the lease that it grants.
         let (round, sent_at) = (beat.round, beat.sent_at);
@@ -195,7 +201,7 @@ impl<C: Command> Replica<C> {
         out.arm(Timer::Election, Delay::Between(min, max));
         if limits.pre_vote {
             out.arm(Timer::LeaderSilent, Delay::Exactly(lease));
-            self.heard = Some(ballot);
+            self.followed = Some(ballot);
         }
     }
 
@@ -215,7 +221,7 @@ impl<C: Command> Replica<C> {
     }
 
     fn preempt(&self, to: NodeId, ballot: Ballot, out: &mut Output<C>) {
-        let leader = self.leading().or(self.heard);
+        let leader = self.leading().or(self.followed);
         out.send(self.node(), to, Message::Preempted { ballot, promised: self.promised, leader });
     }
 
@@ -226,14 +232,14 @@ impl<C: Command> Replica<C> {
             return false;
         }
         let leads = self.leading().is_some_and(|ballot| ballot.node != from && released != Some(ballot));
-        let hears = self.heard.is_some_and(|ballot| ballot.node != from && released != Some(ballot));
-        leads || hears || self.restart_wait
+        let has_leader = self.followed.is_some_and(|ballot| ballot.node != from && released != Some(ballot));
+        leads || has_leader || self.restart_wait
     }
 
     /// Records a ballot from a rejection.
-    pub(super) fn see(&mut self, promised: Ballot) {
+    pub(super) fn note_rejection(&mut self, promised: Ballot) {
         if !self.exceeds_round_limit(promised) {
-            self.seen = self.seen.max(promised);
+            self.highest_rejection = self.highest_rejection.max(promised);
         }
     }
 

@@ -186,7 +186,7 @@ impl<C: Command> Replica<C> {
     }
 
     fn start_pre_vote(&mut self, out: &mut Output<C>) {
-        let ballot = self.promised.max(self.seen).next(self.node());
+        let ballot = self.promised.max(self.highest_rejection).next(self.node());
         if !self.limits().pre_vote {
             self.prepare(ballot, None, out);
             return;
@@ -202,8 +202,8 @@ impl<C: Command> Replica<C> {
             out.send(self.node(), to, Message::PreVote { ballot, chosen_end: self.chosen_end });
         }
         // A pre-vote disturbs no other replica, so a failed one is repeated soon.
-        let patience = self.limits().election_min_us / 4;
-        out.arm(Timer::Election, Delay::Between(patience, 2 * patience));
+        let retry_us = self.limits().election_min_us / 4;
+        out.arm(Timer::Election, Delay::Between(retry_us, 2 * retry_us));
     }
 
     pub(super) fn on_pre_vote(
@@ -219,12 +219,12 @@ impl<C: Command> Replica<C> {
             ballot,
             granted,
             promised: self.promised,
-            leader: self.leading().or(self.heard),
+            leader: self.leading().or(self.followed),
             chosen_end: self.chosen_end,
             compacted_end: self.log.compacted_end(),
         };
         out.send(self.node(), from, message);
-        self.tell_members(from, ballot, chosen_end, out);
+        self.report_new_members(from, ballot, chosen_end, out);
     }
 
     pub(super) fn on_pre_vote_response(
@@ -241,7 +241,7 @@ impl<C: Command> Replica<C> {
             return;
         }
         if !granted {
-            self.see(promised);
+            self.note_rejection(promised);
             return;
         }
         if compacted_end > self.chosen_end && !self.deferred {

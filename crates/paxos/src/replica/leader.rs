@@ -53,9 +53,9 @@ pub(super) struct Leader<C> {
     /// Slots below were already in flight when the resend timer last expired.
     resend_end: Slot,
     /// Members that answered at this ballot since the last quorum check.
-    pub(super) heard: NodeSet,
+    pub(super) responded: NodeSet,
     /// Members that answered between the two last quorum checks.
-    pub(super) heard_before: NodeSet,
+    pub(super) responded_before: NodeSet,
     /// The slot of a proposed or adopted change of the members. Nothing is proposed above it, and the ballot
     /// ends once it is chosen.
     pub(super) change: Option<Slot>,
@@ -88,8 +88,8 @@ impl<C: Command> Leader<C> {
             in_flight_bytes: 0,
             own_unsynced: BTreeMap::new(),
             resend_end: Slot::default(),
-            heard: NodeSet::default(),
-            heard_before: NodeSet::default(),
+            responded: NodeSet::default(),
+            responded_before: NodeSet::default(),
             acks: BTreeMap::new(),
             round: 0,
             reads: Vec::new(),
@@ -111,7 +111,7 @@ impl<C: Command> Leader<C> {
 
     /// Whether this ballot answers no reads, because it has adopted a change of the members. The next members
     /// may have decided on later slots already, and acknowledged them (P7).
-    pub(super) fn is_blind(&self) -> bool {
+    pub(super) fn blocks_reads(&self) -> bool {
         let bug = mutants::is_on(Mutant::ReadsBesideChange);
         !bug && self.change.is_some_and(|slot| slot < self.barrier_end)
     }
@@ -140,7 +140,7 @@ impl<C: Command> Leader<C> {
         if from == me {
             self.own_unsynced.remove(&slot);
         } else {
-            self.heard.insert(from);
+            self.responded.insert(from);
         }
         let proposal = self.in_flight.get_mut(&slot)?;
         let counts_again = mutants::is_on(Mutant::DuplicateVotes) && proposal.votes.contains(from);
@@ -189,7 +189,7 @@ impl<C: Command> Leader<C> {
     pub(super) fn able(&self, config: &Config, membership: &Membership, chosen_end: Slot) -> NodeSet {
         let near = Slot(chosen_end.0.saturating_sub(config.limits.accept_ahead_slots / 2));
         let is_able = |node: &NodeId| {
-            let answers = self.heard.contains(*node) || self.heard_before.contains(*node);
+            let answers = self.responded.contains(*node) || self.responded_before.contains(*node);
             let applied = self.acks.get(node).map(|ack| ack.chosen_end);
             answers && applied.is_some_and(|end| end > membership.since && end >= near)
         };
@@ -206,13 +206,13 @@ impl<C: Command> Replica<C> {
         elected: Elected<C>,
         out: &mut Output<C>,
     ) {
-        self.heard = None;
+        self.followed = None;
         self.deferred = false;
         let reads = self.kept_reads();
         let (ahead, chosen_end) = (elected.ahead, elected.chosen_end);
         self.role = Role::Leader(Leader::new(ballot, elected));
         // Commit notices of earlier leaders are useless now, since these leaders may be gone.
-        self.told = None;
+        self.commit_notice = None;
         out.cancel(Timer::Election);
         out.cancel(Timer::LeaderSilent);
         out.cancel(Timer::Resend);
@@ -294,7 +294,7 @@ impl<C: Command> Replica<C> {
         while let Some((slot, entry)) = self.next_adopted() {
             self.propose(slot, entry, out);
         }
-        self.go_on_transferring(out);
+        self.continue_transfer(out);
         if let Role::Leader(leader) = &self.role {
             if leader.in_flight.is_empty() {
                 out.cancel(Timer::Resend);
@@ -367,7 +367,7 @@ impl<C: Command> Replica<C> {
         if leader.ballot != ballot || from == self.config.me {
             return;
         }
-        leader.heard.insert(from);
+        leader.responded.insert(from);
         let held = leader.acks.entry(from).or_default();
         held.round = held.round.max(ack.round);
         held.sent_at = held.sent_at.max(ack.sent_at);
@@ -378,13 +378,13 @@ impl<C: Command> Replica<C> {
     pub(super) fn on_check_quorum(&mut self, out: &mut Output<C>) {
         let me = self.node();
         let Role::Leader(leader) = &mut self.role else { return };
-        let mut heard = std::mem::take(&mut leader.heard);
-        heard.insert(me);
-        leader.heard_before.clone_from(&heard);
+        let mut responded = std::mem::take(&mut leader.responded);
+        responded.insert(me);
+        leader.responded_before.clone_from(&responded);
         let (ahead, end) = leader.ahead;
-        if !self.membership.is_quorum(&heard) {
+        if !self.membership.is_quorum(&responded) {
             self.follow(out);
-        } else if self.chosen_end < end && !heard.contains(ahead) {
+        } else if self.chosen_end < end && !responded.contains(ahead) {
             // The replica that knows these slots to be chosen doesn't answer any more. The votes of the
             // answering quorum contain the same entries, so phase 1 at a new ballot finds them.
             self.prepare_again(out);
@@ -401,19 +401,19 @@ impl<C: Command> Replica<C> {
         &mut self,
         ballot: Ballot,
         promised: Ballot,
-        leader_heard: Option<Ballot>,
+        voter_follows: Option<Ballot>,
         out: &mut Output<C>,
     ) {
         if self.exceeds_round_limit(promised) {
             return;
         }
-        self.see(promised);
+        self.note_rejection(promised);
         let Role::Leader(leader) = &mut self.role else { return };
         let is_late = leader.ballot != ballot && !mutants::is_on(Mutant::LateRejection);
         if is_late || promised <= ballot {
             return;
         }
-        if leader_heard.is_some_and(|heard| heard > ballot) {
+        if voter_follows.is_some_and(|other| other > ballot) {
             self.follow(out);
             return;
         }
@@ -428,7 +428,7 @@ impl<C: Command> Replica<C> {
     }
 
     pub(super) fn prepare_again(&mut self, out: &mut Output<C>) {
-        let ballot = self.promised.max(self.seen).next(self.node());
+        let ballot = self.promised.max(self.highest_rejection).next(self.node());
         self.prepare(ballot, None, out);
     }
 }

@@ -25,14 +25,14 @@ pub(super) struct CommitNotice {
 
 impl<C: Command> Replica<C> {
     /// Handles a leader's `chosen_end` from an Accept or a heartbeat.
-    pub(super) fn learn_told(&mut self, by: NodeId, ballot: Ballot, end: Slot, out: &mut Output<C>) {
+    pub(super) fn learn_chosen_end(&mut self, by: NodeId, ballot: Ballot, end: Slot, out: &mut Output<C>) {
         if end > self.chosen_end {
-            self.tell(CommitNotice { ballot, end, by });
+            self.record_notice(CommitNotice { ballot, end, by });
         }
-        let Some(told) = self.told else { return };
-        while self.chosen_end < told.end {
+        let Some(notice) = self.commit_notice else { return };
+        while self.chosen_end < notice.end {
             let Some((voted_at, entry)) = self.log.vote(self.chosen_end) else { break };
-            if *voted_at != told.ballot {
+            if *voted_at != notice.ballot {
                 break;
             }
             let entry = entry.clone();
@@ -45,7 +45,7 @@ impl<C: Command> Replica<C> {
     /// Requests entries immediately from a replica that is ahead, because they can't be inferred from votes.
     pub(super) fn on_ahead(&mut self, by: NodeId, end: Slot, out: &mut Output<C>) {
         if end > self.chosen_end {
-            self.tell(CommitNotice { ballot: Ballot::ZERO, end, by });
+            self.record_notice(CommitNotice { ballot: Ballot::ZERO, end, by });
             self.ask(by, out);
         }
     }
@@ -58,9 +58,12 @@ impl<C: Command> Replica<C> {
         }
     }
 
-    fn tell(&mut self, news: CommitNotice) {
-        if self.told.is_none_or(|told| (told.ballot, told.end) < (news.ballot, news.end)) {
-            self.told = Some(news);
+    fn record_notice(&mut self, received: CommitNotice) {
+        if self
+            .commit_notice
+            .is_none_or(|notice| (notice.ballot, notice.end) < (received.ballot, received.end))
+        {
+            self.commit_notice = Some(received);
         }
     }
 
@@ -86,14 +89,14 @@ impl<C: Command> Replica<C> {
     /// Starts a timer for missing slots. Their Accepts may still be in transit, so the request is sent a
     /// little later.
     fn request_missing_slots(&mut self, out: &mut Output<C>) {
-        match self.told {
-            Some(told) if told.end > self.chosen_end && self.asking => {}
-            Some(told) if told.end > self.chosen_end => {
+        match self.commit_notice {
+            Some(notice) if notice.end > self.chosen_end && self.asking => {}
+            Some(notice) if notice.end > self.chosen_end => {
                 self.asking = true;
                 out.arm(Timer::CatchUp, Delay::Exactly(self.limits().catch_up_us));
             }
             Some(_) => {
-                self.told = None;
+                self.commit_notice = None;
                 if self.asking && !self.state_lost() {
                     self.asking = false;
                     out.cancel(Timer::CatchUp);
@@ -109,12 +112,12 @@ impl<C: Command> Replica<C> {
             self.request_snapshot(out);
             return;
         }
-        match self.told {
-            Some(told) if told.end > self.chosen_end => {
-                self.ask(told.by, out);
+        match self.commit_notice {
+            Some(notice) if notice.end > self.chosen_end => {
+                self.ask(notice.by, out);
                 // The node may be down or unreachable. If it doesn't answer, the next request goes to the
                 // next node.
-                self.told = Some(CommitNotice { by: self.next_other(told.by), ..told });
+                self.commit_notice = Some(CommitNotice { by: self.next_other(notice.by), ..notice });
             }
             Some(_) | None => {}
         }
@@ -230,7 +233,7 @@ impl<C: Command> Replica<C> {
     /// only a snapshot can restore the state. The members that this replica knows may all be gone, so it asks
     /// its leader, too.
     pub(super) fn request_snapshot(&mut self, out: &mut Output<C>) {
-        let leader = self.heard.map(|ballot| ballot.node).filter(|node| !self.membership.contains(*node));
+        let leader = self.followed.map(|ballot| ballot.node).filter(|node| !self.membership.contains(*node));
         for to in self.others().into_iter().chain(leader) {
             out.send(self.node(), to, Message::CatchUp { from: self.chosen_end, held: Vec::new() });
         }

@@ -27,7 +27,7 @@ use crate::quorum::{DesiredMembers, Membership, MembershipChange, NodeSet, Plan}
 impl<C: Command> Replica<C> {
     /// Whether a message counts although its sender isn't a member here. The sender may know a later
     /// membership, or may have to learn that it was removed.
-    pub(super) fn hears_outsider(&self, message: &Message<C>) -> bool {
+    pub(super) fn accepts_from_outsider(&self, message: &Message<C>) -> bool {
         match message {
             Message::PreVote { chosen_end, .. }
             | Message::Prepare { chosen_end, .. }
@@ -55,8 +55,9 @@ impl<C: Command> Replica<C> {
     pub(super) fn on_change_chosen(&mut self, slot: Slot, change: &MembershipChange) {
         // A replica that lost its state may not know all earlier changes. If this one was proposed for a later
         // membership than the known one, it is the best that the replica can know.
-        let is_news = self.state_lost() && change.after > self.membership.since && change.members.are_valid();
-        let next = match is_news {
+        let is_newer =
+            self.state_lost() && change.after > self.membership.since && change.members.are_valid();
+        let next = match is_newer {
             true => Some(Membership { since: slot, members: change.members.clone() }),
             false => self.membership.next(slot, change),
         };
@@ -100,7 +101,7 @@ impl<C: Command> Replica<C> {
     /// The members that have answered this leader recently. None if this replica doesn't lead.
     pub fn members_heard(&self) -> NodeSet {
         let leader = self.leader().into_iter();
-        leader.flat_map(|leader| leader.heard.iter().chain(leader.heard_before.iter())).collect()
+        leader.flat_map(|leader| leader.responded.iter().chain(leader.responded_before.iter())).collect()
     }
 
     /// Whether the node may drop this replica, because a leader has dismissed it at `ballot`. The statement
@@ -116,7 +117,7 @@ impl<C: Command> Replica<C> {
         if self.promised <= ballot || mutants::is_on(Mutant::DismissedLate) {
             return Ok(self.promised);
         }
-        let message = Message::Preempted { ballot, promised: self.promised, leader: self.heard };
+        let message = Message::Preempted { ballot, promised: self.promised, leader: self.followed };
         Err(Envelope { from: self.node(), to: ballot.node, message })
     }
 

@@ -44,7 +44,7 @@ impl<C: Command> Replica<C> {
     /// Answers the reads whose round a quorum has acknowledged at this ballot.
     pub(super) fn confirm_reads(&mut self, out: &mut Output<C>) {
         let Role::Leader(leader) = &mut self.role else { return };
-        if leader.reads.is_empty() || leader.is_blind() {
+        if leader.reads.is_empty() || leader.blocks_reads() {
             return;
         }
         let round_of = |node: NodeId| match node == self.config.me {
@@ -63,7 +63,7 @@ impl<C: Command> Replica<C> {
 
     /// Refuses the waiting reads of a leader that gives up its role.
     pub(super) fn refuse_reads(&mut self, out: &mut Output<C>) {
-        let leader = self.heard.map(|b| b.node);
+        let leader = self.followed.map(|b| b.node);
         let mut reads = self.kept_reads();
         if let Role::Leader(deposed) = &mut self.role {
             reads.extend(std::mem::take(&mut deposed.reads).into_iter().map(|read| read.id));

@@ -36,7 +36,7 @@ impl<C: Command> Replica<C> {
     }
 
     /// Releases the lease and notifies the target, once all proposals are chosen and the target knows them.
-    pub(super) fn go_on_transferring(&mut self, out: &mut Output<C>) {
+    pub(super) fn continue_transfer(&mut self, out: &mut Output<C>) {
         let chosen_end = self.chosen_end;
         let Role::Leader(leader) = &mut self.role else { return };
         let quiet = leader.is_quiet();
@@ -57,11 +57,11 @@ impl<C: Command> Replica<C> {
 
     pub(super) fn on_transfer(&mut self, released: Ballot, out: &mut Output<C>) {
         // A delayed message: there already is another leader.
-        let stale = self.promised > released || self.heard.is_some_and(|heard| heard != released);
+        let stale = self.promised > released || self.followed.is_some_and(|followed| followed != released);
         let is_voter = self.voters().contains(self.node());
         let able = is_voter && self.disk_wait.is_none() && !self.restart_wait && !self.state_lost();
         if !stale && able && self.role == Role::Follower {
-            let ballot = self.promised.max(self.seen).next(self.node());
+            let ballot = self.promised.max(self.highest_rejection).next(self.node());
             self.prepare(ballot, Some(released), out);
         }
     }

@@ -6,7 +6,7 @@ use paxos::invariants::{self, Violation};
 use super::Group;
 
 impl Group {
-    pub(super) fn judge_all(&self) -> Result<(), Violation> {
+    pub(super) fn check_all(&self) -> Result<(), Violation> {
         let lives = || self.nodes.values().filter_map(|node| node.life.as_ref());
         if let Some(violation) = invariants::violated(lives().map(|life| &life.replica)) {
             return Err(violation);
@@ -23,11 +23,11 @@ impl Group {
                 return Err(Violation { property: "P4", detail });
             }
         }
-        self.judge_leases()
+        self.check_leases()
     }
 
     /// Checks that there is no leader with a higher ballot while a lease is valid (P7).
-    fn judge_leases(&self) -> Result<(), Violation> {
+    fn check_leases(&self) -> Result<(), Violation> {
         let Some(newest) = self.leader().and_then(|id| self.replica(id)?.leading()) else { return Ok(()) };
         for id in self.nodes.keys() {
             let Some(replica) = self.replica(*id) else { continue };

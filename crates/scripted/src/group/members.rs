@@ -80,7 +80,7 @@ impl Group {
         let Some(replica) = self.replica(id) else { return Ok(false) };
         match replica.leave(ballot) {
             Ok(promised) => {
-                self.say(|| format!("{id} leaves, promised={promised}"));
+                self.trace_line(|| format!("{id} leaves, promised={promised}"));
                 let node = self.node_mut(id);
                 node.left = Left { promised, since };
                 node.disk = Disk::new(node.disk.first().clone());
@@ -90,7 +90,9 @@ impl Group {
                 Ok(true)
             }
             Err(answer) => {
-                self.say(|| format!("{id} stays\n  -> {} {}", answer.to, trace::message(&answer.message)));
+                self.trace_line(|| {
+                    format!("{id} stays\n  -> {} {}", answer.to, trace::message(&answer.message))
+                });
                 let life = (id, self.node(id).lives);
                 self.send(life, vec![answer])?;
                 Ok(false)

@@ -27,7 +27,7 @@ impl Group {
     pub fn read(&mut self, node: NodeId) -> Result<(), Violation> {
         self.reads_begun += 1;
         let id = ReadId(self.reads_begun);
-        let reading = Reading { node, floor: self.judge.acknowledged_end(), needs: None };
+        let reading = Reading { node, floor: self.checker.acknowledged_end(), needs: None };
         self.reads.insert(id, reading);
         self.step(node, Input::Read(id))
     }
@@ -42,8 +42,8 @@ impl Group {
         if life.replica.lease_until().is_none_or(|until| self.clock(node) >= until) {
             return Ok(None);
         }
-        let floor = self.judge.acknowledged_end();
-        self.judge.read(node, floor, state.end)?;
+        let floor = self.checker.acknowledged_end();
+        self.checker.read(node, floor, state.end)?;
         self.reads_answered += 1;
         Ok(Some(state))
     }
@@ -62,7 +62,7 @@ impl Group {
         for (id, read, end) in ready {
             self.reads.remove(&id);
             self.reads_answered += 1;
-            self.judge.read(read.node, read.floor, end)?;
+            self.checker.read(read.node, read.floor, end)?;
             if self.tracing {
                 let value = self.node(read.node).life.as_ref().map(|life| life.state.summary());
                 self.lines.push(format!("  read r{} = {}", id.0, value.unwrap_or_default()));

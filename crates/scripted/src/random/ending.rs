@@ -46,21 +46,21 @@ impl Run {
         }
         self.propose_on(leader.0)?;
         self.run_until(self.group.now + 4 * timeout)?;
-        self.judge_decided(leader.0)
+        self.check_decided(leader.0)
     }
 
     /// Checks that all proposals are decided, and that all nodes connected to the leader know.
-    fn judge_decided(&mut self, leader: NodeId) -> Result<(), Violation> {
+    fn check_decided(&mut self, leader: NodeId) -> Result<(), Violation> {
         self.events.retain(|_, event| !matches!(event, Event::Client));
         self.run_until(self.group.now + 4 * self.plan.limits.election_max_us)?;
         let end = self.group.replica(leader).map(|r| (r.applied_end(), r.in_flight()));
         let Some((end, 0)) = end else {
             return p10("proposals of the last leader are undecided");
         };
-        if self.group.judge.chosen().last_key_value().is_none_or(|(slot, _)| slot.next() != end) {
+        if self.group.checker.chosen().last_key_value().is_none_or(|(slot, _)| slot.next() != end) {
             return p10("the last leader hasn't applied all that is chosen");
         }
-        if self.group.judge.acknowledged_end() != end {
+        if self.group.checker.acknowledged_end() != end {
             return p10("what was proposed after the faults wasn't chosen");
         }
         // A node that receives no messages from the leader can't learn the chosen entries. A node whose

@@ -21,7 +21,7 @@ impl Run {
             Some(leader) if self.prng.chance(400) => leader,
             Some(_) | None => *self.prng.pick(&nodes),
         };
-        self.say(|_| format!("---- {fault:?} {node}"));
+        self.trace_line(|_| format!("---- {fault:?} {node}"));
         match fault {
             Fault::Crash => self.crash(node),
             Fault::CrashAll => nodes.into_iter().try_for_each(|node| self.crash(node)),
@@ -170,7 +170,7 @@ impl Run {
         if self.plan.ending == Ending::Partial && !in_need {
             self.cut_partially();
         }
-        self.say(|run| format!("---- calm, down {down:?}, cut {:?}", run.cuts));
+        self.trace_line(|run| format!("---- calm, down {down:?}, cut {:?}", run.cuts));
         for node in &down {
             self.group.crash(*node, 0)?;
         }

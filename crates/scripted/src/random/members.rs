@@ -19,7 +19,7 @@ impl Run {
         let number = self.desired.as_ref().map_or(1, |desired| desired.number() + 1);
         let directories = members.iter().map(|node| (*node, Incarnation(u64::from(node.0))));
         let desired = DesiredMembers::new(number, directories);
-        self.say(|_| format!("---- members {members:?}, request {number}"));
+        self.trace_line(|_| format!("---- members {members:?}, request {number}"));
         if self.desired.is_none() {
             self.at(1_000, Event::Members);
         }

@@ -100,7 +100,7 @@ impl Run {
             trace,
             tail: std::collections::VecDeque::new(),
         };
-        run.say(|run| format!("{:?}", run.plan));
+        run.trace_line(|run| format!("{:?}", run.plan));
         run
     }
 
@@ -108,10 +108,10 @@ impl Run {
     pub(super) fn figures(&self) -> Figures {
         Figures {
             virtual_us: self.group.now,
-            chosen: self.group.judge.chosen().len() as u64,
+            chosen: self.group.checker.chosen().len() as u64,
             elections: self.ballots.len() as u64,
             reads: self.group.reads_answered,
-            changes: self.group.judge.changes() as u64,
+            changes: self.group.checker.changes() as u64,
             ..self.figures
         }
     }
@@ -131,7 +131,7 @@ impl Run {
     }
 
     /// Adds a line to the trace.
-    pub(super) fn say(&mut self, line: impl FnOnce(&Run) -> String) {
+    pub(super) fn trace_line(&mut self, line: impl FnOnce(&Run) -> String) {
         if self.trace != Trace::Off {
             let line = line(self);
             self.group.lines.push(line);
@@ -179,12 +179,12 @@ impl Run {
             }
             self.collect();
             self.flush_trace();
-            self.judge_memory()?;
+            self.check_memory()?;
         }
     }
 
     /// Checks that the logs in memory stay within a small multiple of their configured size.
-    fn judge_memory(&self) -> Result<(), Violation> {
+    fn check_memory(&self) -> Result<(), Violation> {
         let limits = &self.plan.limits;
         let window = limits.window_bytes.min(limits.window_slots * ENTRY_BYTES_MAX);
         for (id, life) in self.group.nodes.iter().filter_map(|(id, node)| Some((id, node.life.as_ref()?))) {

@@ -20,7 +20,7 @@ struct Client {
     /// The requests without a final answer.
     open: BTreeSet<u64>,
     /// The highest log time in an answer.
-    heard: LogTime,
+    newest_log_time: LogTime,
 }
 
 /// All clients of a world.
@@ -34,7 +34,8 @@ pub(super) struct Clients {
 impl Clients {
     /// Creates a client's next request. A new client takes its first time stamp from the clock.
     pub(super) fn request(&mut self, id: ClientId, op: Op, shards: u16, now: LogTime) -> Request {
-        let client = self.all.entry(id).or_insert_with(|| Client { heard: now, ..Client::default() });
+        let client =
+            self.all.entry(id).or_insert_with(|| Client { newest_log_time: now, ..Client::default() });
         let sequence = client.requests.len() as u64 + 1;
         let first_key = match &op {
             Op::Txn(txn) => txn.first_key(),
@@ -46,7 +47,7 @@ impl Clients {
             client: id,
             sequence: Sequence(sequence),
             ack_through: Sequence(oldest.copied().unwrap_or(sequence) - 1),
-            sent_at: client.heard,
+            sent_at: client.newest_log_time,
             shard,
             op,
         };
@@ -100,9 +101,9 @@ impl Clients {
     }
 
     /// A client gets an answer that a group gave at a log time.
-    pub(super) fn hear(&mut self, request: &Request, reply: &Reply, log_time: LogTime) {
+    pub(super) fn on_answer(&mut self, request: &Request, reply: &Reply, log_time: LogTime) {
         let client = self.all.entry(request.client).or_default();
-        client.heard = client.heard.max(log_time);
+        client.newest_log_time = client.newest_log_time.max(log_time);
         if is_final(reply) {
             client.open.remove(&request.sequence.0);
         }

@@ -3,17 +3,17 @@
 //! - `world` runs the shipped [`Master`](shardmaster::master::Master), a shipped
 //!   [`Store`](kvstore::store::Store) for each group, and a network that loses, repeats and delays messages;
 //! - `clients` has the sessions of clients, which repeat their requests;
-//! - `judge` checks P7 to P10 after every step, against a plain map (`reference`);
+//! - `checker` checks P7 to P10 after every step, against a plain map (`reference`);
 //! - `follower` is a second replica of a group, which applies the log later;
-//! - [`cut`] reads and restores a cluster snapshot, and `moments` checks it (P14);
+//! - [`cluster_snapshot`] reads and restores a cluster snapshot, and `moments` checks it (P14);
 //! - [`script`] is the language of the golden scripts; `text`, `language`, `message` and `view` have its
 //!   words;
 //! - [`random`] generates whole scripts from a seed.
 
+mod checker;
 mod clients;
-pub mod cut;
+pub mod cluster_snapshot;
 mod follower;
-mod judge;
 pub mod language;
 pub mod message;
 mod moments;

@@ -165,11 +165,11 @@ impl Reference {
                 held != Some(false) && fails(&txn.then) || held != Some(true) && fails(&txn.otherwise)
             }
             Reply::Txn(reply) => {
-                let TxnReply { held: told, results } = &**reply;
-                let ops = if *told { &txn.then } else { &txn.otherwise };
+                let TxnReply { held: reported, results } = &**reply;
+                let ops = if *reported { &txn.then } else { &txn.otherwise };
                 let Ok((expected, writes)) = self.branch(ops) else { return false };
                 let fits = expected.len() == results.len()
-                    && held.is_none_or(|held| held == *told)
+                    && held.is_none_or(|held| held == *reported)
                     && ops.iter().zip(expected.iter().zip(results)).all(|(op, pair)| self.is_same(op, pair));
                 for (key, value) in writes {
                     // The writes of earlier transactions to this key are installed: otherwise it would still
@@ -184,7 +184,7 @@ impl Reference {
                 }
                 for compare in &txn.compares {
                     if let Condition::ThenExpires { held, ttl_ms } = compare.condition
-                        && held == *told
+                        && held == *reported
                     {
                         self.expire(&compare.key, ttl_ms);
                     }
@@ -346,7 +346,7 @@ mod tests {
         Pair { key: key.to_vec(), value: value.to_vec(), version }
     }
 
-    fn told() -> Reference {
+    fn filled() -> Reference {
         let mut reference = Reference::default();
         let op = Op::Put { key: b"x".to_vec(), value: b"1".to_vec() };
         assert!(reference.execute(&op, &Reply::Written { length: 1, version: 3 }));
@@ -357,23 +357,24 @@ mod tests {
     fn a_wrong_answer_to_a_transaction_is_noticed() {
         let answers = |length, value: &[u8], version| {
             let read = TxnResult::Value(Some((value.to_vec(), version)));
-            told().decide(&put(b"k", b"v"), &ran(vec![TxnResult::Written { length }, read]))
+            filled().decide(&put(b"k", b"v"), &ran(vec![TxnResult::Written { length }, read]))
         };
         assert!(answers(1, b"1", 3));
         assert!(!answers(2, b"1", 3) && !answers(1, b"2", 3), "length, value");
         assert!(!answers(1, b"1", 2), "a version that was another one before");
-        let failed = |txn: Txn| told().decide(&txn, &Reply::TxnFailed { op: 0, error: TxnError::NotANumber });
+        let failed =
+            |txn: Txn| filled().decide(&txn, &Reply::TxnFailed { op: 0, error: TxnError::NotANumber });
         let incr = TxnOp::Incr { key: b"x".to_vec(), by: i64::MAX };
         assert!(failed(Txn { then: vec![incr], ..Txn::default() }));
         assert!(!failed(put(b"k", b"v")), "nothing in it can fail");
         let compares = vec![Compare { key: b"x".to_vec(), condition: Condition::Present(false) }];
-        assert!(!told().decide(&Txn { compares, ..Txn::default() }, &ran(Vec::new())), "the other branch");
+        assert!(!filled().decide(&Txn { compares, ..Txn::default() }, &ran(Vec::new())), "the other branch");
     }
 
     #[test]
     fn what_is_decided_is_there_once_it_is_unlocked() {
         let decided = || {
-            let mut reference = told();
+            let mut reference = filled();
             let read = TxnResult::Value(Some((b"1".to_vec(), 3)));
             assert!(reference.decide(&put(b"k", b"v"), &ran(vec![TxnResult::Written { length: 1 }, read])));
             reference

@@ -157,12 +157,12 @@ fn run(world: &mut World, words: &[&str]) -> Result<(), String> {
             return world.changes(ShardId(number(shard)?), number(version)?, None, true);
         }
         ["follower", ..] => return follower(world, words),
-        ["cut", ..] => return cut(world, words),
+        ["cut", ..] => return cluster_snapshot(world, words),
         [words @ .., "at", group] => return ask(world, words, Some(text::group_id(group)?)),
         ["deliver" | "drop" | "copy" | "hold" | "damage" | "redirect", ..] => return network(world, words),
         ["duties"] => {
-            let owed = world.duties();
-            world.lines.extend(owed.iter().map(|message| format!("{} {message}", message.link())));
+            let pending = world.duties();
+            world.lines.extend(pending.iter().map(|message| format!("{} {message}", message.link())));
         }
         ["send"] => world.send(None),
         ["send", which] => world.send(Some(party(world, which)?)),
@@ -226,14 +226,14 @@ fn follower(world: &mut World, words: &[&str]) -> Result<(), String> {
 }
 
 /// Runs the commands of the coordinator of a cluster snapshot.
-fn cut(world: &mut World, words: &[&str]) -> Result<(), String> {
+fn cluster_snapshot(world: &mut World, words: &[&str]) -> Result<(), String> {
     match words {
-        [_, "begin"] => world.begin_cut(),
-        [_, "to", which] => world.send_cut(group(world, which)?),
+        [_, "begin"] => world.begin_cluster_snapshot(),
+        [_, "to", which] => world.send_snapshot_command(group(world, which)?),
         [_, "again", which] => world.repeat_close(group(world, which)?),
-        [_, "look"] => world.look_again(),
-        [_, "finish"] => world.finish_cut(),
-        [_, "restore"] => world.restore_cut(),
+        [_, "look"] => world.read_groups_again(),
+        [_, "finish"] => world.finish_cluster_snapshot(),
+        [_, "restore"] => world.restore_cluster_snapshot(),
         _ => Err(unknown(words)),
     }
 }
@@ -323,14 +323,14 @@ fn network(world: &mut World, words: &[&str]) -> Result<(), String> {
         [verb, which @ ..] => (*verb, which, None),
         [] => return Err(unknown(words)),
     };
-    let meant = meant(which)?;
+    let selector = selector(which)?;
     let count = match (verb, to) {
-        ("deliver", _) => world.deliver(meant),
-        ("drop", _) => world.net.take(meant).len(),
-        ("copy", _) => world.net.copy(meant),
-        ("hold", _) => world.net.hold(meant),
-        ("damage", _) => world.damage(meant),
-        (_, Some(to)) => world.redirect(to, meant),
+        ("deliver", _) => world.deliver(selector),
+        ("drop", _) => world.net.take(selector).len(),
+        ("copy", _) => world.net.copy(selector),
+        ("hold", _) => world.net.hold(selector),
+        ("damage", _) => world.damage(selector),
+        (_, Some(to)) => world.redirect(to, selector),
         (_, None) => return Err("to whom?".to_string()),
     };
     if count == 0 { Err("no such message is under way".to_string()) } else { Ok(()) }
@@ -370,7 +370,7 @@ fn party(world: &World, word: &str) -> Result<Party, String> {
 }
 
 /// Returns a filter for messages that match all these words.
-fn meant(words: &[&str]) -> Result<impl FnMut(&Message) -> bool, String> {
+fn selector(words: &[&str]) -> Result<impl FnMut(&Message) -> bool, String> {
     let (mut link, mut kind, mut shard, mut client, mut left) = (None, None, None, None, usize::MAX);
     for word in words {
         if let Some(most) = word.strip_prefix("first=") {

@@ -92,13 +92,13 @@ pub(crate) fn item(item: &Item) -> String {
 }
 
 /// `a=x v3, b gone v4`, or why there are no changes.
-pub(crate) fn news(news: &ShardChanges) -> String {
+pub(crate) fn shard_changes(shard_changes: &ShardChanges) -> String {
     let change = |change: &Change| match &change.kind {
         ChangeKind::Put(value) => format!("{}={} v{}", name(&change.key), lossy(value), change.version),
         ChangeKind::Deleted => format!("{} gone v{}", name(&change.key), change.version),
         ChangeKind::Expired => format!("{} expired v{}", name(&change.key), change.version),
     };
-    match news {
+    match shard_changes {
         ShardChanges::Changes { changes, .. } if changes.is_empty() => "nothing".to_string(),
         ShardChanges::Changes { changes, .. } => changes.iter().map(change).collect::<Vec<_>>().join(", "),
         ShardChanges::Gap => "some changes are gone".to_string(),

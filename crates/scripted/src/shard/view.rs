@@ -141,8 +141,8 @@ pub(crate) fn stepped(before: &View, after: &View) -> Vec<String> {
     };
     let is_copy = |name: &String| name.split(' ').count() == 2;
     let same = |name: &String| is_copy(name) && before.get(name).map(phase) == after.get(name).map(phase);
-    let told = |view: &View| -> View {
+    let without_figures = |view: &View| -> View {
         view.iter().filter(|(name, _)| !same(name)).map(|(n, t)| (n.clone(), t.clone())).collect()
     };
-    changed(&told(before), &told(after))
+    changed(&without_figures(before), &without_figures(after))
 }

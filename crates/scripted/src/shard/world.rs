@@ -22,13 +22,13 @@ use shardmaster::ids::GroupRef;
 use shardmaster::master::Master;
 
 use crate::queue::Queue;
+use crate::shard::checker::ShardChecker;
 use crate::shard::clients::{Clients, Reading};
 use crate::shard::follower::Follower;
-use crate::shard::judge::Judge;
 use crate::shard::message::{Body, Message, Party};
 use crate::shard::{language, text, view};
 
-mod cuts;
+mod cluster_snapshots;
 mod watches;
 
 /// The client id of all requests that don't come from clients.
@@ -90,9 +90,9 @@ pub(super) struct World {
     pub(super) clients: Clients,
     /// Reads that wait for locks, with their groups.
     reads: Vec<(GroupRef, Reading)>,
-    judge: Judge,
+    checker: ShardChecker,
     /// The last cluster snapshot that was begun.
-    cut: Option<cuts::Cut>,
+    cluster_snapshot: Option<cluster_snapshots::SnapshotAttempt>,
     pub(super) clock_ms: u64,
     sequence: u64,
     /// The trace since it was last taken.
@@ -174,8 +174,8 @@ impl World {
             given: Vec::new(),
             clients: Clients::default(),
             reads: Vec::new(),
-            judge: Judge::default(),
-            cut: None,
+            checker: ShardChecker::default(),
+            cluster_snapshot: None,
             clock_ms: 0,
             sequence: 0,
             lines: Vec::new(),
@@ -210,7 +210,7 @@ impl World {
     }
 
     /// Records the first violation.
-    fn judged(&mut self, verdict: Result<(), String>) {
+    fn record_verdict(&mut self, verdict: Result<(), String>) {
         if let Err(what) = verdict
             && (self.hostile.is_none() || what.starts_with("P5"))
         {
@@ -220,8 +220,8 @@ impl World {
 
     fn check(&mut self) {
         let stores = self.groups.iter().map(|(at, group)| (*at, &group.store));
-        let verdict = self.judge.check(&self.master, stores);
-        self.judged(verdict);
+        let verdict = self.checker.check(&self.master, stores);
+        self.record_verdict(verdict);
     }
 
     // The shardmaster.
@@ -335,7 +335,7 @@ impl World {
     fn check_unchanged(&mut self, at: GroupRef, before: &Store, what: &str) {
         let store = self.groups.get(&at).map(|group| &group.store);
         if store.is_some_and(|store| store != before && store.log_time() == before.log_time()) {
-            self.judged(Err(what.to_string()));
+            self.record_verdict(Err(what.to_string()));
         }
     }
 
@@ -358,8 +358,8 @@ impl World {
     fn answer_read(&mut self, at: GroupRef, reading: &Reading) {
         let Some(group) = self.groups.get(&at) else { return };
         let answer = group.store.query(&reading.query);
-        let verdict = self.judge.on_read(&reading.query, &answer, self.master.shard_count());
-        self.judged(verdict);
+        let verdict = self.checker.on_read(&reading.query, &answer, self.master.shard_count());
+        self.record_verdict(verdict);
         let answer = match answer {
             Answer::Value(Some((value, version))) => format!("{} v{version}", text::lossy(&value)),
             Answer::Value(None) => "absent".to_string(),
@@ -383,11 +383,11 @@ impl World {
         for (id, reply) in replies {
             let client = text::client(id.client);
             let Some(request) = self.clients.asked(id.client, Some(id.sequence)) else {
-                self.judged(Err(format!("P9: {client} has an answer and never asked")));
+                self.record_verdict(Err(format!("P9: {client} has an answer and never asked")));
                 continue;
             };
-            let verdict = self.judge.on_reply(&request, &reply);
-            self.judged(verdict);
+            let verdict = self.checker.on_reply(&request, &reply);
+            self.record_verdict(verdict);
             if self.withhold(at, &request, &reply, own == Some(id)) {
                 continue;
             }
@@ -400,8 +400,8 @@ impl World {
                 self.note(format!("  nobody waits for {client} {}: {words}", id.sequence));
             }
             if waited || own == Some(id) {
-                self.clients.hear(&request, &reply, log_time);
-                self.judge.on_heard(id);
+                self.clients.on_answer(&request, &reply, log_time);
+                self.checker.on_answer_received(id);
             }
             last = Some(id);
         }
@@ -428,7 +428,7 @@ impl World {
             let wakes = self.groups.iter().filter_map(|(at, group)| Some((group.wakes_at()?, *at)));
             let Some((wakes_at, at)) = wakes.min().filter(|(wakes_at, _)| *wakes_at <= end) else { break };
             self.clock_ms = self.clock_ms.max(wakes_at);
-            self.judge.set_time(self.clock_ms);
+            self.checker.set_time(self.clock_ms);
             let Some(group) = self.groups.get_mut(&at) else { break };
             let (keys, slot) = (group.store.keys(), group.end);
             let time = LogTime(self.clock_ms.saturating_sub(group.behind_ms));
@@ -448,7 +448,7 @@ impl World {
             self.check();
         }
         self.clock_ms = end;
-        self.judge.set_time(end);
+        self.checker.set_time(end);
     }
 
     /// Applies a command of a group, its own or another one. Returns the reply to it.
@@ -470,7 +470,7 @@ impl World {
             Some(reply) if self.withholds(at, &reply) => None,
             Some(Reply::Between(answer)) => Some(*answer),
             other => {
-                self.judged(Err(format!("P9: a command between groups is answered {other:?}")));
+                self.record_verdict(Err(format!("P9: a command between groups is answered {other:?}")));
                 None
             }
         }
@@ -480,7 +480,7 @@ impl World {
     fn act(&mut self, at: GroupRef) {
         self.send_withheld(at);
         let Some(group) = self.groups.get_mut(&at) else { return };
-        let (due, owed) = (group.store.due(), group.store.txn_duties());
+        let (due, pending) = (group.store.due(), group.store.txn_duties());
         let served: Vec<ShardId> = group.store.shards().collect();
         for duty in due {
             // If the shard froze in this step, its next owner repeats the message. And a `Refuse` may get
@@ -490,9 +490,9 @@ impl World {
                 command => command.attempt().home,
             };
             let is_courtesy = matches!(duty.command, TxnCommand::Refuse { .. });
-            if !owed.contains(&duty) && !is_courtesy && served.contains(&sender) {
+            if !pending.contains(&duty) && !is_courtesy && served.contains(&sender) {
                 let command = language::command(&duty.command);
-                self.judged(Err(format!("P10: {at} sends what its state doesn't owe: {command}")));
+                self.record_verdict(Err(format!("P10: {at} sends what its state doesn't owe: {command}")));
             }
             if let Some(message) = self.addressed(at, duty)
                 && !self.net.messages.contains(&message)
@@ -543,12 +543,12 @@ impl World {
     /// Sends the messages for pending duties that aren't in transit yet. If a party is named, sends all of
     /// its messages. Otherwise only sends urgent ones that weren't delivered before.
     pub(super) fn send(&mut self, only: Option<Party>) {
-        let mut owed = self.duties();
-        owed.retain(|message| match only {
+        let mut pending = self.duties();
+        pending.retain(|message| match only {
             Some(party) => message.from == party,
             None => message.is_urgent() && !self.given.contains(message),
         });
-        self.put(owed);
+        self.put(pending);
     }
 
     fn put(&mut self, messages: Vec<Message>) {
@@ -566,9 +566,9 @@ impl World {
         self.net.messages.push(message);
     }
 
-    /// Delivers the messages in transit that `meant` selects, in order. Returns how many.
-    pub(super) fn deliver(&mut self, meant: impl FnMut(&Message) -> bool) -> usize {
-        let messages = self.net.take(meant);
+    /// Delivers the messages in transit that `selector` selects, in order. Returns how many.
+    pub(super) fn deliver(&mut self, selector: impl FnMut(&Message) -> bool) -> usize {
+        let messages = self.net.take(selector);
         for message in &messages {
             if self.violation.is_none() {
                 self.deliver_one(message);
@@ -689,10 +689,10 @@ impl World {
     // Faults.
 
     /// Sends messages about transactions to another party. Returns how many.
-    pub(super) fn redirect(&mut self, to: Party, mut meant: impl FnMut(&Message) -> bool) -> usize {
+    pub(super) fn redirect(&mut self, to: Party, mut selector: impl FnMut(&Message) -> bool) -> usize {
         let mut count = 0;
         for message in &mut self.net.messages {
-            if matches!(message.body, Body::Txn(_)) && meant(message) {
+            if matches!(message.body, Body::Txn(_)) && selector(message) {
                 message.to = to;
                 count += 1;
             }
@@ -701,10 +701,10 @@ impl World {
     }
 
     /// Changes a byte in the first value of each selected message. Returns how many.
-    pub(super) fn damage(&mut self, mut meant: impl FnMut(&Message) -> bool) -> usize {
-        self.judge.damaged = true;
+    pub(super) fn damage(&mut self, mut selector: impl FnMut(&Message) -> bool) -> usize {
+        self.checker.damaged = true;
         let mut count = 0;
-        for message in self.net.messages.iter_mut().filter(|message| meant(message)) {
+        for message in self.net.messages.iter_mut().filter(|message| selector(message)) {
             let Body::Command(HandoffCommand::Chunk(chunk)) = &mut message.body else { continue };
             let value = chunk.items.iter_mut().find_map(|item| match item {
                 Item::Key { value: Some((_, value)), .. } => value.first_mut(),
@@ -757,7 +757,7 @@ impl World {
                 restored(empty, &group.store, derived).map(|store| group.store = store)
             }
         };
-        self.judged(verdict);
+        self.record_verdict(verdict);
         self.check();
     }
 
@@ -821,7 +821,7 @@ impl World {
         let verdict = if self.master.is_at_rest() && txns.is_empty() {
             self.note("at rest".to_string());
             let stores = self.groups.iter().map(|(at, group)| (*at, &group.store));
-            self.judge.check_rest(&self.master, stores)
+            self.checker.check_rest(&self.master, stores)
         } else {
             let all_up = self.master_up && self.groups.values().all(|group| group.up);
             let stuck = txns.first().filter(|_| all_up && self.net.held.is_empty()).cloned();
@@ -830,7 +830,7 @@ impl World {
                 Err(format!("P10: nothing goes on, and a transaction is left: {line}"))
             })
         };
-        self.judged(verdict);
+        self.record_verdict(verdict);
     }
 
     fn hashes(&self) -> (u128, Vec<u128>) {
@@ -867,7 +867,7 @@ impl World {
         let left = self.clients.open();
         let left: Vec<String> =
             left.iter().map(|r| format!("{} {}", text::client(r.client), r.sequence)).collect();
-        self.judged(Err(format!("P10: no answer for {}", left.join(", "))));
+        self.record_verdict(Err(format!("P10: no answer for {}", left.join(", "))));
         Ok(())
     }
 
@@ -875,13 +875,13 @@ impl World {
     pub(super) fn show(&mut self, only: Option<ShardId>) {
         let views = std::iter::once(("m".to_string(), view::master(&self.master)));
         let groups = self.groups.iter().map(|(at, group)| (text::group(*at), view::group(&group.store)));
-        let is_meant = |line: &String| {
+        let is_selected = |line: &String| {
             only.is_none_or(|shard| {
                 line.starts_with(&format!("{shard}:")) || line.starts_with(&format!("{shard} "))
             })
         };
         let lines = views.chain(groups).flat_map(|(party, view)| {
-            let lines = view::lines(&view).filter(is_meant);
+            let lines = view::lines(&view).filter(is_selected);
             lines.map(|line| format!("{party} {line}")).collect::<Vec<_>>()
         });
         self.lines.extend(lines.collect::<Vec<_>>());

@@ -34,8 +34,8 @@ pub(super) fn entry(name: &str) -> Entry<Payload> {
     Entry::Batch(Payload(name.as_bytes().to_vec().into()))
 }
 
-pub(super) fn property<T>(judged: &Result<T, Violation>) -> Option<&'static str> {
-    judged.as_ref().err().map(|violation| violation.property)
+pub(super) fn property<T>(verdict: &Result<T, Violation>) -> Option<&'static str> {
+    verdict.as_ref().err().map(|violation| violation.property)
 }
 
 fn config(node: u32) -> Arc<Config> {

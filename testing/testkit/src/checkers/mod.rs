@@ -126,13 +126,13 @@ impl Checkers {
     /// The first violation.
     pub fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
         self.p4.observe(seen)?;
-        self.tell(seen)?;
+        self.notify_all(seen)?;
         for (group, slot, entry) in self.p4.take_chosen() {
             self.chosen += 1;
             let is_empty = |batch: &[u8]| BatchView::new(batch).is_ok_and(|mut view| view.next().is_none());
             self.ticks += u64::from(matches!(&entry, Entry::Batch(batch) if is_empty(&batch.0)));
             self.member_changes += u64::from(matches!(entry, Entry::Membership(_)));
-            self.tell(&Observation::Chosen { group, slot, entry: &entry })?;
+            self.notify_all(&Observation::Chosen { group, slot, entry: &entry })?;
             let first = self.p4.membership(group, FIRST_SLOT);
             for derived in self.reference.apply(group, slot, &entry, &first) {
                 let seen = derived.seen();
@@ -143,10 +143,10 @@ impl Checkers {
                 {
                     self.moves += 1;
                 }
-                self.tell(&seen)?;
+                self.notify_all(&seen)?;
             }
             if let Some(store) = self.reference.store(group).cloned() {
-                self.tell(&Observation::Stored { group, store: &store })?;
+                self.notify_all(&Observation::Stored { group, store: &store })?;
             }
         }
         Ok(())
@@ -154,8 +154,8 @@ impl Checkers {
 
     /// Describes something that is still in progress according to the logs: a transaction, a move, or a
     /// replica that lacks entries.
-    pub fn unrest(&self) -> Option<String> {
-        self.reference.unrest().or_else(|| self.p6.lacks(&self.groups()))
+    pub fn pending_work(&self) -> Option<String> {
+        self.reference.pending_work().or_else(|| self.p6.lacks(&self.groups()))
     }
 
     /// Whether an open watch hasn't reported all changes yet.
@@ -174,7 +174,7 @@ impl Checkers {
         self.reference.serving()
     }
 
-    fn tell(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
+    fn notify_all(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
         self.p6.observe(seen)?;
         self.others.iter_mut().try_for_each(|checker| checker.observe(seen))?;
         self.p11.observe(seen)?;

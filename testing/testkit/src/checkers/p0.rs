@@ -130,8 +130,8 @@ mod tests {
         let mut p0 = P0::default();
         let mut found = None;
         let end = Three::run(200, &mut |seen| match changed(seen, &mut p0) {
-            Some(judged) => {
-                found = property(&judged);
+            Some(verdict) => {
+                found = property(&verdict);
                 violation("end", String::new())
             }
             None => p0.observe(seen),

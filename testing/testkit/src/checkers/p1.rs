@@ -112,7 +112,7 @@ mod tests {
         let mut p1 = P1::default();
         let message = Message::Prepare { ballot: ballot(3), chosen_end: Default::default(), released: None };
         let envelopes = [paxos::message::Envelope { from: at(1).node, to: at(2).node, message }];
-        let told = p1.observe(&Observation::Released { at: at(1), envelopes: &envelopes });
-        assert_eq!(property(&told), Some("P1"));
+        let verdict = p1.observe(&Observation::Released { at: at(1), envelopes: &envelopes });
+        assert_eq!(property(&verdict), Some("P1"));
     }
 }

@@ -7,7 +7,7 @@ use paxos::ids::NodeId;
 use paxos::invariants::Violation;
 
 use super::{Checker, violation};
-use crate::observation::{Called, Ending, Observation};
+use crate::observation::{CallRecord, Ending, Observation};
 
 /// The checker of P10.
 #[derive(Default)]
@@ -17,8 +17,8 @@ pub struct P10 {
 }
 
 /// Returns the violation of a call. There was no fault after `healed_us`.
-fn judged(call: &Called, ending: &Ending) -> Option<String> {
-    let Called { what, invoked_us, patience_us, returned_us, failed } = call;
+fn check_call(call: &CallRecord, ending: &Ending) -> Option<String> {
+    let CallRecord { what, invoked_us, timeout_us, returned_us, failed } = call;
     let Some(returned_us) = returned_us else { return Some(format!("{what} has no answer")) };
     let took_us = returned_us.saturating_sub(*invoked_us.max(&ending.healed_us));
     if took_us > ending.bound_us {
@@ -26,18 +26,18 @@ fn judged(call: &Called, ending: &Ending) -> Option<String> {
     }
     // A call with a short timeout may fail because other calls came first. The client gives up a little
     // before the timeout.
-    let is_patient = *patience_us >= ending.bound_us;
-    let had_time = 2 * (returned_us - invoked_us) < *patience_us;
+    let has_long_timeout = *timeout_us >= ending.bound_us;
+    let had_time = 2 * (returned_us - invoked_us) < *timeout_us;
     match failed {
-        Some(why) if *invoked_us >= ending.healed_us && (is_patient || had_time) => {
+        Some(why) if *invoked_us >= ending.healed_us && (has_long_timeout || had_time) => {
             Some(format!("{what} failed without a fault: {why}"))
         }
         Some(_) | None => None,
     }
 }
 
-fn judge_ending(ending: &Ending) -> Result<(), Violation> {
-    if let Some(detail) = ending.calls.iter().find_map(|call| judged(call, ending)) {
+fn check_ending(ending: &Ending) -> Result<(), Violation> {
+    if let Some(detail) = ending.calls.iter().find_map(|call| check_call(call, ending)) {
         return violation("P10", detail);
     }
     match &ending.rest {
@@ -60,7 +60,7 @@ impl Checker for P10 {
             Observation::StoppedVoting { node, reason } if !self.copied.contains(&node) => {
                 violation("P10", format!("{node} stops voting: {reason}"))
             }
-            Observation::Ended(ending) => judge_ending(ending),
+            Observation::Ended(ending) => check_ending(ending),
             _ => Ok(()),
         }
     }
@@ -71,13 +71,13 @@ mod tests {
     use super::*;
     use crate::checkers::fixture::{ending, property};
 
-    fn call(invoked_us: u64, returned_us: Option<u64>, failed: Option<&str>) -> Called {
+    fn call(invoked_us: u64, returned_us: Option<u64>, failed: Option<&str>) -> CallRecord {
         let (what, failed) = ("client 1: get a".into(), failed.map(str::to_string));
-        Called { what, invoked_us, patience_us: 200, returned_us, failed }
+        CallRecord { what, invoked_us, timeout_us: 200, returned_us, failed }
     }
 
     /// The last fault ended at 1,000 µs, and the limit is 100 µs.
-    fn ended(calls: Vec<Called>, rest: Result<u64, String>) -> Option<&'static str> {
+    fn ended(calls: Vec<CallRecord>, rest: Result<u64, String>) -> Option<&'static str> {
         let ending = Ending { calls, rest, healed_us: 1_000, idle_us: 1_000, bound_us: 100, ..ending() };
         property(&P10::default().observe(&Observation::Ended(&ending)))
     }
@@ -97,9 +97,10 @@ mod tests {
         assert_eq!(ended(vec![call(0, None, None)], Ok(1_000)), Some("P10"));
         assert_eq!(ended(vec![call(900, Some(1_101), None)], Ok(1_000)), Some("P10"));
         assert_eq!(ended(vec![call(1_000, Some(1_001), Some("refused"))], Ok(1_000)), Some("P10"));
-        let impatient = |returned_us| Called { patience_us: 50, ..call(1_060, Some(returned_us), Some("x")) };
-        assert_eq!(ended(vec![impatient(1_110)], Ok(1_000)), None);
-        assert_eq!(ended(vec![impatient(1_070)], Ok(1_000)), Some("P10"), "it had time");
+        let hurried =
+            |returned_us| CallRecord { timeout_us: 50, ..call(1_060, Some(returned_us), Some("x")) };
+        assert_eq!(ended(vec![hurried(1_110)], Ok(1_000)), None);
+        assert_eq!(ended(vec![hurried(1_070)], Ok(1_000)), Some("P10"), "it had time");
     }
 
     #[test]

@@ -87,7 +87,7 @@ impl P11 {
     fn follow(&mut self, store: &Store, shard: ShardId) -> Result<(), String> {
         let revision = store.shard_status(shard).map_or(0, |status| status.revision);
         let Some(log) = self.shards.get_mut(&shard) else {
-            if matches!(news(store, shard, None), Some(ShardChanges::Changes { .. })) {
+            if matches!(read_changes(store, shard, None), Some(ShardChanges::Changes { .. })) {
                 let first = pairs(store, shard);
                 self.shards
                     .insert(shard, ShardLog { last: first.clone(), first, changes: Vec::new(), revision });
@@ -97,15 +97,15 @@ impl P11 {
         if log.revision == revision {
             return Ok(());
         }
-        let changes = match news(store, shard, Some(log.revision)) {
+        let changes = match read_changes(store, shard, Some(log.revision)) {
             Some(ShardChanges::Changes { changes, .. }) => changes,
-            other => return Err(format!("the history of {shard} after {} is {other:?}", log.revision)),
+            other => return Err(format!("the changelog of {shard} after {} is {other:?}", log.revision)),
         };
         for Change { key, version, kind, .. } in changes {
             log.revision += 1;
             if version != log.revision {
                 return Err(format!(
-                    "the history of {shard} has version {version} instead of {}",
+                    "the changelog of {shard} has version {version} instead of {}",
                     log.revision
                 ));
             }
@@ -118,7 +118,7 @@ impl P11 {
             log.changes.push(WatchEvent { previous: apply(&mut log.last, &event), ..event });
         }
         if log.revision == revision && log.last != pairs(store, shard) {
-            return Err(format!("the history of {shard} doesn't lead to its pairs at revision {revision}"));
+            return Err(format!("the changelog of {shard} doesn't lead to its pairs at revision {revision}"));
         }
         Ok(())
     }
@@ -187,7 +187,7 @@ impl Watcher {
         self.seen = cursor.ok_or("is synced without a cursor")?.versions.clone();
         let mut expected = Pairs::new();
         for (shard, seen) in &self.seen {
-            let log = shards.get(shard).ok_or_else(|| format!("is synced, but {shard} has no history"))?;
+            let log = shards.get(shard).ok_or_else(|| format!("is synced, but {shard} has no changelog"))?;
             expected.extend(log.first.clone());
             for change in log.changes.iter().take_while(|change| change.version <= *seen) {
                 apply(&mut expected, change);
@@ -212,11 +212,11 @@ fn apply(pairs: &mut Pairs, event: &WatchEvent) -> Option<Versioned> {
     }
 }
 
-fn news(store: &Store, shard: ShardId, after: Option<u64>) -> Option<ShardChanges> {
+fn read_changes(store: &Store, shard: ShardId, after: Option<u64>) -> Option<ShardChanges> {
     let query =
         Query::Changes { shards: vec![(shard, after)], keys: ALL_KEYS, previous: false, keys_only: None };
-    let Answer::Changes(mut news) = store.query(&query) else { return None };
-    news.pop().map(|(_, news)| news)
+    let Answer::Changes(mut shards) = store.query(&query) else { return None };
+    shards.pop().map(|(_, changes)| changes)
 }
 
 fn pairs(store: &Store, shard: ShardId) -> Pairs {

@@ -6,7 +6,7 @@ use paxos::ids::Slot;
 use paxos::invariants::Violation;
 use paxos::io::Write;
 use paxos::message::{Envelope, Message, Payload};
-use scripted::judge::Judge;
+use scripted::checker::GroupChecker;
 use shardmaster::ids::GroupRef;
 
 use super::{Checker, violation};
@@ -15,13 +15,13 @@ use crate::observation::{At, Observation};
 /// The checker of P3.
 #[derive(Default)]
 pub struct P3 {
-    groups: BTreeMap<GroupRef, Judge<Payload>>,
+    groups: BTreeMap<GroupRef, GroupChecker<Payload>>,
     lives: BTreeMap<At, u64>,
 }
 
 impl P3 {
     fn sent(&mut self, at: At, envelopes: &[Envelope<Payload>]) -> Result<(), Violation> {
-        let Some(judge) = self.groups.get_mut(&at.group) else { return Ok(()) };
+        let Some(checker) = self.groups.get_mut(&at.group) else { return Ok(()) };
         let life = self.lives.get(&at).copied().unwrap_or_default();
         for envelope in envelopes {
             if let Message::Accept { ballot, .. } | Message::Prepare { ballot, .. } = &envelope.message
@@ -29,7 +29,7 @@ impl P3 {
             {
                 return violation("P3", format!("{at} proposes at {ballot}, which isn't its own"));
             }
-            judge.sent((at.node, life), envelope)?;
+            checker.sent((at.node, life), envelope)?;
         }
         Ok(())
     }
@@ -37,12 +37,12 @@ impl P3 {
     /// A vote is for the proposed entry. The vote of the leader itself is the only trace of an entry that it
     /// hasn't sent yet.
     fn voted(&mut self, at: At, writes: &[Write<Payload>]) -> Result<(), Violation> {
-        let Some(judge) = self.groups.get_mut(&at.group) else { return Ok(()) };
+        let Some(checker) = self.groups.get_mut(&at.group) else { return Ok(()) };
         for write in writes {
             if let Write::Accepted { slot, ballot, entry } = write {
                 let (slot, ballot, entry) = (*slot, *ballot, entry.clone());
                 let message = Message::Accept { ballot, slot, entry, chosen_end: Slot::default() };
-                judge.sent((ballot.node, 0), &Envelope { from: ballot.node, to: at.node, message })?;
+                checker.sent((ballot.node, 0), &Envelope { from: ballot.node, to: at.node, message })?;
             }
         }
         Ok(())
@@ -53,7 +53,7 @@ impl Checker for P3 {
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
         match *seen {
             Observation::Recovered { at, replica } => {
-                self.groups.entry(at.group).or_insert_with(|| Judge::new(replica.voters().clone()));
+                self.groups.entry(at.group).or_insert_with(|| GroupChecker::new(replica.voters().clone()));
                 *self.lives.entry(at).or_default() += 1;
                 Ok(())
             }

@@ -9,7 +9,7 @@ use paxos::io::Write;
 use paxos::message::{Entry, Payload};
 use paxos::quorum::Membership;
 use paxos::replica::FIRST_SLOT;
-use scripted::judge::Judge;
+use scripted::checker::GroupChecker;
 use shardmaster::ids::GroupRef;
 
 use super::Checker;
@@ -24,9 +24,9 @@ pub struct P4 {
 }
 
 struct Group {
-    judge: Judge<Payload>,
+    checker: GroupChecker<Payload>,
     /// End of the slots that the other checkers have got.
-    told_end: Slot,
+    reported_end: Slot,
 }
 
 impl P4 {
@@ -34,9 +34,9 @@ impl P4 {
     pub fn take_chosen(&mut self) -> Vec<(GroupRef, Slot, Entry<Payload>)> {
         let mut taken = Vec::new();
         for (at, group) in &mut self.groups {
-            while let Some(entry) = group.judge.chosen().get(&group.told_end) {
-                taken.push((*at, group.told_end, entry.clone()));
-                group.told_end = group.told_end.next();
+            while let Some(entry) = group.checker.chosen().get(&group.reported_end) {
+                taken.push((*at, group.reported_end, entry.clone()));
+                group.reported_end = group.reported_end.next();
             }
         }
         taken
@@ -44,14 +44,14 @@ impl P4 {
 
     /// Returns the membership that the chosen entries of a group below `end` have made.
     pub fn membership(&self, group: GroupRef, end: Slot) -> Membership {
-        self.groups.get(&group).map(|group| group.judge.membership(end)).unwrap_or_default()
+        self.groups.get(&group).map(|group| group.checker.membership(end)).unwrap_or_default()
     }
 
     fn wrote(&mut self, at: At, write: &Write<Payload>) -> Result<(), Violation> {
         let Some(group) = self.groups.get_mut(&at.group) else { return Ok(()) };
         match write {
-            Write::Accepted { slot, ballot, entry } => group.judge.voted(at.node, *slot, *ballot, entry),
-            Write::Chosen { slot, entry } => group.judge.applied(at.node, *slot, entry),
+            Write::Accepted { slot, ballot, entry } => group.checker.voted(at.node, *slot, *ballot, entry),
+            Write::Chosen { slot, entry } => group.checker.applied(at.node, *slot, entry),
             Write::Promised(_) | Write::ChosenEnd(_) | Write::Installed(_) => Ok(()),
         }
     }
@@ -62,18 +62,18 @@ impl Checker for P4 {
         match *seen {
             Observation::Recovered { at, replica } => {
                 let first = replica.first_membership().members.voters;
-                let group = || Group { judge: Judge::new(first), told_end: FIRST_SLOT };
+                let group = || Group { checker: GroupChecker::new(first), reported_end: FIRST_SLOT };
                 let group = self.groups.entry(at.group).or_insert_with(group);
                 // More writes may have become durable than were reported before the crash.
                 for (slot, held) in replica.log().from(FIRST_SLOT) {
                     // A copy may have an unsynced vote that the node lost in a crash, and so never sent.
                     let is_too_late =
-                        self.copied.contains(&at.node) && group.judge.chosen().contains_key(&slot);
+                        self.copied.contains(&at.node) && group.checker.chosen().contains_key(&slot);
                     if !is_too_late && let Some((ballot, entry)) = &held.vote {
-                        group.judge.voted(at.node, slot, *ballot, entry)?;
+                        group.checker.voted(at.node, slot, *ballot, entry)?;
                     }
                     if let Some(entry) = &held.chosen {
-                        group.judge.applied(at.node, slot, entry)?;
+                        group.checker.applied(at.node, slot, entry)?;
                     }
                 }
                 Ok(())
@@ -81,7 +81,7 @@ impl Checker for P4 {
             Observation::Stepped { at, replica, out, .. } => {
                 let own = |write: &Write<Payload>| matches!(write, Write::Promised(it) if it.node == at.node);
                 if let Some(group) = self.groups.get_mut(&at.group).filter(|_| out.writes.iter().any(own)) {
-                    group.judge.prepares(replica.promised(), replica.chosen_end());
+                    group.checker.prepares(replica.promised(), replica.chosen_end());
                 }
                 Ok(())
             }
@@ -92,7 +92,7 @@ impl Checker for P4 {
             Observation::Durable { at, writes } => writes.iter().try_for_each(|write| self.wrote(at, write)),
             Observation::Applied { at, entries, .. } => {
                 let Some(group) = self.groups.get_mut(&at.group) else { return Ok(()) };
-                entries.iter().try_for_each(|(slot, entry)| group.judge.applied(at.node, *slot, entry))
+                entries.iter().try_for_each(|(slot, entry)| group.checker.applied(at.node, *slot, entry))
             }
             _ => Ok(()),
         }

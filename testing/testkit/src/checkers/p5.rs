@@ -19,12 +19,12 @@ pub struct P5 {
 }
 
 impl P5 {
-    fn reached(&mut self, who: &str, group: GroupRef, end: Slot, hash: u128) -> Result<(), Violation> {
+    fn reached(&mut self, target: &str, group: GroupRef, end: Slot, hash: u128) -> Result<(), Violation> {
         let first = *self.hashes.entry((group, end)).or_insert(hash);
         if first == hash {
             return Ok(());
         }
-        violation("P5", format!("{who} has state {hash:032x} at {end}, another one has {first:032x}"))
+        violation("P5", format!("{target} has state {hash:032x} at {end}, another one has {first:032x}"))
     }
 }
 

@@ -34,7 +34,7 @@ mod tests {
     use super::*;
     use crate::checkers::fixture::{ending, property, put};
 
-    fn judged(operations: Vec<Operation>) -> Option<&'static str> {
+    fn check_operations(operations: Vec<Operation>) -> Option<&'static str> {
         let mut ending = ending();
         ending.history.operations = operations;
         property(&P7.observe(&Observation::Ended(&ending)))
@@ -43,11 +43,14 @@ mod tests {
     #[test]
     fn a_history_that_can_be_ordered_passes() {
         let read = Operation::get(2, 2, 3, b"k", Some(b"v".to_vec()));
-        assert_eq!(judged(vec![put(1, 0, 1, "k", "v"), read]), None);
+        assert_eq!(check_operations(vec![put(1, 0, 1, "k", "v"), read]), None);
     }
 
     #[test]
     fn a_stale_read_is_noticed() {
-        assert_eq!(judged(vec![put(1, 0, 1, "k", "v"), Operation::get(2, 2, 3, b"k", None)]), Some("P7"));
+        assert_eq!(
+            check_operations(vec![put(1, 0, 1, "k", "v"), Operation::get(2, 2, 3, b"k", None)]),
+            Some("P7")
+        );
     }
 }

@@ -128,7 +128,7 @@ impl Reference {
     }
 
     /// Describes a transaction or a move in progress.
-    pub(super) fn unrest(&self) -> Option<String> {
+    pub(super) fn pending_work(&self) -> Option<String> {
         self.groups.iter().find_map(|(group, Group { state, copies })| {
             if !state.machine().is_idle() {
                 return Some(format!("{group} has a transaction"));

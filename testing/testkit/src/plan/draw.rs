@@ -7,7 +7,7 @@ use scripted::prng::Prng;
 use testcluster::TXN_STEPS;
 
 use super::text::watched_keys;
-use super::{Event, Log, Network, Plan, Shape, Step, Watching, What, Who};
+use super::{Action, Event, Log, Network, Plan, Shape, Step, Target, Watching};
 
 /// Maximum deviation of a clock, in parts per million. Leases tolerate it.
 const DRIFT_PPM_MAX: u64 = 9_000;
@@ -15,18 +15,18 @@ const DRIFT_PPM_MAX: u64 = 9_000;
 const CHANGING_MEMBERS: u64 = scripted::random::CHANGING_MEMBERS;
 
 /// The kinds of events, each with the function that generates one. A plan has only some of the kinds.
-const KINDS: [fn(&mut Drawing<'_>) -> What; 20] = [
+const KINDS: [fn(&mut Drawing<'_>) -> Action; 20] = [
     // Crashes of one node, a leader, a minority, a majority and all.
     |it| it.crash(1),
-    |it| What::Crash(vec![Who::Leader(it.group())]),
+    |it| Action::Crash(vec![Target::Leader(it.group())]),
     |it| it.crash(it.minority()),
     |it| it.crash(it.minority() + 1),
     |it| it.crash(it.shape.nodes),
     |it| {
         let step = it.rng.pick(&TXN_STEPS).to_string();
-        What::CrashAt(Who::Leader(it.group().max(1)), step)
+        Action::CrashAt(Target::Leader(it.group().max(1)), step)
     },
-    |it| What::Pause(it.who()),
+    |it| Action::Pause(it.target()),
     // Cuts around one node, between two sides, and between two nodes.
     |it| it.cut(1),
     |it| {
@@ -35,37 +35,37 @@ const KINDS: [fn(&mut Drawing<'_>) -> What; 20] = [
     },
     |it| {
         let (a, b) = it.two_nodes();
-        What::Cut(vec![a], vec![b])
+        Action::Cut(vec![a], vec![b])
     },
     |it| {
         let (from, to) = it.two_nodes();
-        What::OneWay { from, to }
+        Action::OneWay { from, to }
     },
     |it| {
         let (from, to) = it.two_nodes();
-        What::Clog { from, to }
+        Action::Clog { from, to }
     },
     |it| {
         let (a, b) = it.two_nodes();
-        What::Slow { a, b, delay_ms: it.rng.between(5, 100) }
+        Action::Slow { a, b, delay_ms: it.rng.between(5, 100) }
     },
-    |it| What::Stall(it.who()),
-    |it| What::FailSync(it.who()),
-    |it| What::Fill(it.who()),
+    |it| Action::Stall(it.target()),
+    |it| Action::FailSync(it.target()),
+    |it| Action::Fill(it.target()),
     |it| {
         let ppm = i64::try_from(it.rng.between(0, 2 * DRIFT_PPM_MAX)).unwrap_or_default();
-        What::Drift(Who::Node(it.node()), ppm - i64::try_from(DRIFT_PPM_MAX).unwrap_or_default())
+        Action::Drift(Target::Node(it.node()), ppm - i64::try_from(DRIFT_PPM_MAX).unwrap_or_default())
     },
     |it| {
         let shard = u16::try_from(it.rng.below(u64::from(it.shape.shards))).unwrap_or(0);
-        What::Move { shard, to: it.group().max(1) }
+        Action::Move { shard, to: it.group().max(1) }
     },
     |it| {
         let new = u32::from(it.shape.groups) + 1;
         let group = it.group().max(1);
-        if it.rng.chance(600) { What::Join(new) } else { What::Leave(*it.rng.pick(&[new, group])) }
+        if it.rng.chance(600) { Action::Join(new) } else { Action::Leave(*it.rng.pick(&[new, group])) }
     },
-    |_| What::Heal,
+    |_| Action::Heal,
 ];
 
 /// Generates the plan of a seed.
@@ -86,7 +86,7 @@ pub fn draw(seed: u64) -> Plan {
         checkpoint_bytes: *rng.pick(&[100_000, 300_000, 64 << 20]),
     };
     let calm_ms = rng.between(2_000, 8_000);
-    let patience_ms = *rng.pick(&[1_000, 4_000, 20_000, 20_000]);
+    let timeout_ms = *rng.pick(&[1_000, 4_000, 20_000, 20_000]);
     let mut drawing = Drawing { rng, shape, calm_ms, events: Vec::new() };
     let per_mille = *drawing.rng.pick(&[0, 100, 250, 250, 400]);
     let kinds: Vec<_> = KINDS.into_iter().filter(|_| drawing.rng.chance(per_mille)).collect();
@@ -103,7 +103,7 @@ pub fn draw(seed: u64) -> Plan {
     let mut clients = clients(rng);
     clients.extend(lender(seed));
     clients.extend(holders(seed));
-    let mut plan = Plan { seed, shape, network, log, patience_ms, calm_ms, events, clients };
+    let mut plan = Plan { seed, shape, network, log, timeout_ms, calm_ms, events, clients };
     // Most later seeds also have watchers, renewals, snapshots and clocks that jump. They have a generator of their own, and
     // the seeds in `tests/fixtures/seeds.txt` keep their plans.
     if seed >= CHANGING_MEMBERS && seed % 4 != 2 {
@@ -170,7 +170,7 @@ fn add_jumps(plan: &mut Plan, rng: &mut Prng) {
     }
     let mut drawing = Drawing { rng, shape: plan.shape, calm_ms: plan.calm_ms, events: Vec::new() };
     for _ in 0..count {
-        drawing.push(|it| What::Jump(it.who(), *it.rng.pick(&[100, 1_000, 5_000, 30_000])));
+        drawing.push(|it| Action::Jump(it.target(), *it.rng.pick(&[100, 1_000, 5_000, 30_000])));
     }
     plan.events.extend(drawing.events);
     plan.events.sort_by_key(|event| event.at_ms);
@@ -187,12 +187,13 @@ fn copy(seed: u64, shape: &Shape, calm_ms: u64, changes_of_members: &[Event]) ->
         return None;
     }
     let node = u32::try_from(rng.between(1, u64::from(shape.nodes))).unwrap_or(1);
-    let is_only_member = |event: &Event| matches!(&event.what, What::Members(_, nodes) if *nodes == [node]);
+    let is_only_member =
+        |event: &Event| matches!(&event.action, Action::Members(_, nodes) if *nodes == [node]);
     if changes_of_members.iter().any(is_only_member) {
         return None;
     }
-    let what = What::Restore(Who::Node(node));
-    Some(Event { at_ms: rng.below(calm_ms), what, lasts_ms: None })
+    let action = Action::Restore(Target::Node(node));
+    Some(Event { at_ms: rng.below(calm_ms), action, lasts_ms: None })
 }
 
 /// In one run of three, another client sets keys that expire. This has a generator of its own, too.
@@ -235,8 +236,8 @@ fn changes_of_members(seed: u64, shape: &Shape, calm_ms: u64) -> Vec<Event> {
     let mut rng = Prng::new(seed.rotate_left(16) ^ 2);
     let all = shape.nodes + shape.spares;
     let mut node = |most: u32| u32::try_from(rng.between(1, u64::from(most))).unwrap_or(1);
-    let replace = What::Replace { old: node(shape.nodes), new: all };
-    let mut changes: Vec<What> = Vec::new();
+    let replace = Action::Replace { old: node(shape.nodes), new: all };
+    let mut changes: Vec<Action> = Vec::new();
     for _ in 0..node(4) {
         let group = node(u32::from(shape.groups) + 1) - 1;
         let size = if node(4) == 1 { node(all) } else { 3 };
@@ -245,12 +246,12 @@ fn changes_of_members(seed: u64, shape: &Shape, calm_ms: u64) -> Vec<Event> {
             let place = node(u32::try_from(nodes.len()).unwrap_or(1)) as usize - 1;
             nodes.remove(place);
         }
-        changes.push(What::Members(group, nodes));
+        changes.push(Action::Members(group, nodes));
     }
     if node(3) == 1 {
         changes.push(replace);
     }
-    let event = |what| Event { at_ms: rng.below(calm_ms), what, lasts_ms: None };
+    let event = |action| Event { at_ms: rng.below(calm_ms), action, lasts_ms: None };
     changes.into_iter().map(event).collect()
 }
 
@@ -281,8 +282,8 @@ impl Drawing<'_> {
     }
 
     /// Half of the faults hit a leader.
-    fn who(&mut self) -> Who {
-        if self.rng.chance(500) { Who::Leader(self.group()) } else { Who::Node(self.node()) }
+    fn target(&mut self) -> Target {
+        if self.rng.chance(500) { Target::Leader(self.group()) } else { Target::Node(self.node()) }
     }
 
     /// A group, possibly the shardmaster.
@@ -290,41 +291,41 @@ impl Drawing<'_> {
         u32::try_from(self.rng.below(u64::from(self.shape.groups) + 1)).unwrap_or(0)
     }
 
-    fn crash(&mut self, nodes: u32) -> What {
+    fn crash(&mut self, nodes: u32) -> Action {
         let nodes = self.shuffled().into_iter().take(nodes as usize);
-        What::Crash(nodes.map(Who::Node).collect())
+        Action::Crash(nodes.map(Target::Node).collect())
     }
 
     fn minority(&self) -> u32 {
         (self.shape.nodes - 1) / 2
     }
 
-    fn push(&mut self, kind: fn(&mut Drawing<'_>) -> What) {
-        let what = kind(self);
-        let lasts = match &what {
-            What::Move { .. }
-            | What::Join(_)
-            | What::Leave(_)
-            | What::Members(..)
-            | What::Replace { .. }
-            | What::Jump(..)
-            | What::Heal => None,
-            What::Drift(..) => self.rng.chance(300).then_some((500, 4_000)),
-            What::Crash(_) | What::CrashAt(..) | What::FailSync(_) => Some((10, 2_500)),
+    fn push(&mut self, kind: fn(&mut Drawing<'_>) -> Action) {
+        let action = kind(self);
+        let lasts = match &action {
+            Action::Move { .. }
+            | Action::Join(_)
+            | Action::Leave(_)
+            | Action::Members(..)
+            | Action::Replace { .. }
+            | Action::Jump(..)
+            | Action::Heal => None,
+            Action::Drift(..) => self.rng.chance(300).then_some((500, 4_000)),
+            Action::Crash(_) | Action::CrashAt(..) | Action::FailSync(_) => Some((10, 2_500)),
             // Some faults last until the calm.
             _ => self.rng.chance(850).then_some((20, 3_000)),
         };
         let lasts_ms = lasts.map(|(min, max)| self.rng.between(min, max));
         let at_ms = self.rng.below(self.calm_ms);
-        self.events.push(Event { at_ms, what, lasts_ms });
+        self.events.push(Event { at_ms, action, lasts_ms });
     }
 
-    fn cut(&mut self, side: usize) -> What {
+    fn cut(&mut self, side: usize) -> Action {
         let mut nodes = self.shuffled();
         let mut other = nodes.split_off(side);
         nodes.sort_unstable();
         other.sort_unstable();
-        What::Cut(nodes, other)
+        Action::Cut(nodes, other)
     }
 }
 
@@ -391,7 +392,7 @@ mod tests {
     #[test]
     fn seeds_have_every_kind_and_some_have_none() {
         let plans: Vec<Plan> = (0..300).map(draw).collect();
-        let word = |event: &Event| event.what.to_string().split(' ').next().unwrap_or_default().to_string();
+        let word = |event: &Event| event.action.to_string().split(' ').next().unwrap_or_default().to_string();
         let words: BTreeSet<String> = plans.iter().flat_map(|plan| plan.events.iter().map(word)).collect();
         let all = [
             "clog",
@@ -422,8 +423,8 @@ mod tests {
     fn late_seeds_change_the_members_of_groups() {
         for plan in (CHANGING_MEMBERS..).take(100).map(draw) {
             let all = plan.shape.nodes + plan.shape.spares;
-            let members = plan.events.iter().filter_map(|event| match &event.what {
-                What::Members(_, nodes) => Some(nodes),
+            let members = plan.events.iter().filter_map(|event| match &event.action {
+                Action::Members(_, nodes) => Some(nodes),
                 _ => None,
             });
             assert!(members.clone().count() > 0, "{plan}");
@@ -438,8 +439,9 @@ mod tests {
         let mut copies = 0;
         for plan in (CHANGING_MEMBERS..).take(2_000).map(draw) {
             for event in &plan.events {
-                let What::Restore(Who::Node(node)) = event.what else { continue };
-                let is_alone = |event: &Event| matches!(&event.what, What::Members(_, all) if *all == [node]);
+                let Action::Restore(Target::Node(node)) = event.action else { continue };
+                let is_alone =
+                    |event: &Event| matches!(&event.action, Action::Members(_, all) if *all == [node]);
                 assert!(!plan.events.iter().any(is_alone), "{plan}");
                 copies += 1;
             }
@@ -463,7 +465,7 @@ mod tests {
         for plan in (0..300).map(draw) {
             for event in &plan.events {
                 assert!(event.at_ms < plan.calm_ms);
-                if let What::Cut(a, b) = &event.what {
+                if let Action::Cut(a, b) = &event.action {
                     assert!(a.iter().chain(b).all(|node| (1..=plan.shape.nodes).contains(node)));
                     assert!(a.iter().all(|node| !b.contains(node)) && !a.is_empty() && !b.is_empty());
                 }

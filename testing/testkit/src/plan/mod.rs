@@ -25,7 +25,7 @@ pub struct Plan {
     /// When nodes trim their logs.
     pub log: Log,
     /// Timeout of a client's operation, over all attempts, in ms.
-    pub patience_ms: u64,
+    pub timeout_ms: u64,
     /// When all faults end, in ms. P10 applies from then on.
     pub calm_ms: u64,
     /// The events, by time.
@@ -76,14 +76,14 @@ pub struct Event {
     /// Its time, in ms since the cluster was ready.
     pub at_ms: u64,
     /// The action.
-    pub what: What,
+    pub action: Action,
     /// Duration of a fault, in ms. Without it, the fault lasts until the calm.
     pub lasts_ms: Option<u64>,
 }
 
 /// A node, either fixed or determined when the event happens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Who {
+pub enum Target {
     /// The node with this id.
     Node(u32),
     /// The current leader of this group, or node 1 if there is none.
@@ -92,11 +92,11 @@ pub enum Who {
 
 /// The action of an event.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum What {
+pub enum Action {
     /// Nodes crash. Unsynced data may be lost or torn. They restart when the fault ends.
-    Crash(Vec<Who>),
+    Crash(Vec<Target>),
     /// A node is paused while its clock keeps running.
-    Pause(Who),
+    Pause(Target),
     /// The nodes of the two sides can't communicate.
     Cut(Vec<u32>, Vec<u32>),
     /// Messages in one direction are lost.
@@ -123,18 +123,18 @@ pub enum What {
         delay_ms: u64,
     },
     /// A node ends each time it reaches this step of a transaction, and restarts.
-    CrashAt(Who, String),
+    CrashAt(Target, String),
     /// A node's disk accepts operations but completes none.
-    Stall(Who),
+    Stall(Target),
     /// The next sync of a node fails, if there is one before the fault ends. This ends the node, and it
     /// restarts.
-    FailSync(Who),
+    FailSync(Target),
     /// A node's disk is full.
-    Fill(Who),
+    Fill(Target),
     /// A node's clock is fast by this number of parts per million, or slow if it is negative.
-    Drift(Who, i64),
+    Drift(Target, i64),
     /// A node's clock jumps forward by this time, in ms. Reads by lease may then be stale.
-    Jump(Who, u64),
+    Jump(Target, u64),
     /// A shard moves to a group.
     Move {
         /// The shard.
@@ -158,7 +158,7 @@ pub enum What {
     /// All current faults end.
     Heal,
     /// A node's disk is copied now. After the last fault, the node is started from this copy.
-    Restore(Who),
+    Restore(Target),
 }
 
 /// A step of a client. Each written value is unique, so that the history shows which operation wrote it.

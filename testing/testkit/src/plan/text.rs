@@ -18,60 +18,60 @@ use std::str::FromStr;
 use kvstore::query::WatchedKeys;
 use testcluster::TXN_STEPS;
 
-use super::{Event, Log, Network, Plan, Shape, Step, Watching, What, Who};
+use super::{Action, Event, Log, Network, Plan, Shape, Step, Target, Watching};
 
 /// A syntax error in a plan.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("line {line}: {what}")]
+#[error("line {line}: {message}")]
 pub struct PlanError {
     /// Number of the line, from 1; 0 if a required line is missing.
     pub line: usize,
     /// Description of the error.
-    pub what: String,
+    pub message: String,
 }
 
 fn list<T: fmt::Display>(items: &[T]) -> String {
     items.iter().map(T::to_string).collect::<Vec<_>>().join(",")
 }
 
-impl fmt::Display for Who {
+impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Who::Node(node) => write!(f, "{node}"),
-            Who::Leader(group) => write!(f, "leader-{group}"),
+            Target::Node(node) => write!(f, "{node}"),
+            Target::Leader(group) => write!(f, "leader-{group}"),
         }
     }
 }
 
-impl fmt::Display for What {
+impl fmt::Display for Action {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            What::Crash(nodes) => write!(f, "crash {}", list(nodes)),
-            What::Pause(who) => write!(f, "pause {who}"),
-            What::Cut(a, b) => write!(f, "cut {} | {}", list(a), list(b)),
-            What::OneWay { from, to } => write!(f, "one-way {from} {to}"),
-            What::Clog { from, to } => write!(f, "clog {from} {to}"),
-            What::Slow { a, b, delay_ms } => write!(f, "slow {a} {b} {delay_ms}ms"),
-            What::CrashAt(who, step) => write!(f, "crash-at {who} {step}"),
-            What::Stall(who) => write!(f, "stall {who}"),
-            What::FailSync(who) => write!(f, "fail-sync {who}"),
-            What::Fill(who) => write!(f, "fill {who}"),
-            What::Drift(who, ppm) => write!(f, "drift {who} {ppm}ppm"),
-            What::Jump(who, ms) => write!(f, "jump {who} {ms}ms"),
-            What::Move { shard, to } => write!(f, "move {shard} {to}"),
-            What::Join(group) => write!(f, "join {group}"),
-            What::Leave(group) => write!(f, "leave {group}"),
-            What::Members(group, nodes) => write!(f, "members {group} {}", list(nodes)),
-            What::Replace { old, new } => write!(f, "replace {old} {new}"),
-            What::Heal => f.write_str("heal"),
-            What::Restore(who) => write!(f, "restore {who}"),
+            Action::Crash(nodes) => write!(f, "crash {}", list(nodes)),
+            Action::Pause(target) => write!(f, "pause {target}"),
+            Action::Cut(a, b) => write!(f, "cut {} | {}", list(a), list(b)),
+            Action::OneWay { from, to } => write!(f, "one-way {from} {to}"),
+            Action::Clog { from, to } => write!(f, "clog {from} {to}"),
+            Action::Slow { a, b, delay_ms } => write!(f, "slow {a} {b} {delay_ms}ms"),
+            Action::CrashAt(target, step) => write!(f, "crash-at {target} {step}"),
+            Action::Stall(target) => write!(f, "stall {target}"),
+            Action::FailSync(target) => write!(f, "fail-sync {target}"),
+            Action::Fill(target) => write!(f, "fill {target}"),
+            Action::Drift(target, ppm) => write!(f, "drift {target} {ppm}ppm"),
+            Action::Jump(target, ms) => write!(f, "jump {target} {ms}ms"),
+            Action::Move { shard, to } => write!(f, "move {shard} {to}"),
+            Action::Join(group) => write!(f, "join {group}"),
+            Action::Leave(group) => write!(f, "leave {group}"),
+            Action::Members(group, nodes) => write!(f, "members {group} {}", list(nodes)),
+            Action::Replace { old, new } => write!(f, "replace {old} {new}"),
+            Action::Heal => f.write_str("heal"),
+            Action::Restore(target) => write!(f, "restore {target}"),
         }
     }
 }
 
 impl fmt::Display for Event {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "at {}ms {}", self.at_ms, self.what)?;
+        write!(f, "at {}ms {}", self.at_ms, self.action)?;
         self.lasts_ms.map_or(Ok(()), |ms| write!(f, " for {ms}ms"))
     }
 }
@@ -121,7 +121,7 @@ impl fmt::Display for Plan {
         writeln!(f, "network delay={min}us..{max}us lost={lost} doubled={doubled} reordered={reordered}")?;
         let Log { keep_bytes, checkpoint_bytes } = self.log;
         writeln!(f, "log keep={keep_bytes} checkpoint={checkpoint_bytes}")?;
-        writeln!(f, "patience {}ms\ncalm {}ms", self.patience_ms, self.calm_ms)?;
+        writeln!(f, "patience {}ms\ncalm {}ms", self.timeout_ms, self.calm_ms)?;
         self.events.iter().try_for_each(|event| writeln!(f, "{event}"))?;
         for (client, steps) in &self.clients {
             steps.iter().try_for_each(|step| writeln!(f, "client {client}: {step}"))?;
@@ -190,10 +190,10 @@ fn with_unit<T: FromStr>(word: &str, unit: &str) -> Read<T> {
     number(word.strip_suffix(unit).ok_or_else(|| format!("`{word}` lacks its unit, {unit}"))?)
 }
 
-fn who(word: &str) -> Read<Who> {
+fn target(word: &str) -> Read<Target> {
     match word.strip_prefix("leader-") {
-        Some(group) => Ok(Who::Leader(number(group)?)),
-        None => Ok(Who::Node(number(word)?)),
+        Some(group) => Ok(Target::Leader(number(group)?)),
+        None => Ok(Target::Node(number(word)?)),
     }
 }
 
@@ -204,45 +204,45 @@ fn step_of_txn(word: &str) -> Read<String> {
     }
 }
 
-fn what(words: &mut Words<'_>) -> Read<What> {
+fn action(words: &mut Words<'_>) -> Read<Action> {
     Ok(match words.word()? {
-        "crash" => What::Crash(words.word()?.split(',').map(who).collect::<Read<_>>()?),
-        "pause" => What::Pause(who(words.word()?)?),
+        "crash" => Action::Crash(words.word()?.split(',').map(target).collect::<Read<_>>()?),
+        "pause" => Action::Pause(target(words.word()?)?),
         "cut" => {
             let side = |word: &str| word.split(',').map(number).collect::<Read<Vec<u32>>>();
             let a = side(words.word()?)?;
             words.exactly("|")?;
-            What::Cut(a, side(words.word()?)?)
+            Action::Cut(a, side(words.word()?)?)
         }
-        "one-way" => What::OneWay { from: words.number()?, to: words.number()? },
-        "clog" => What::Clog { from: words.number()?, to: words.number()? },
-        "slow" => What::Slow { a: words.number()?, b: words.number()?, delay_ms: words.with_unit("ms")? },
+        "one-way" => Action::OneWay { from: words.number()?, to: words.number()? },
+        "clog" => Action::Clog { from: words.number()?, to: words.number()? },
+        "slow" => Action::Slow { a: words.number()?, b: words.number()?, delay_ms: words.with_unit("ms")? },
         "crash-at" => {
-            let who = who(words.word()?)?;
-            What::CrashAt(who, step_of_txn(words.word()?)?)
+            let target = target(words.word()?)?;
+            Action::CrashAt(target, step_of_txn(words.word()?)?)
         }
-        "stall" => What::Stall(who(words.word()?)?),
-        "fail-sync" => What::FailSync(who(words.word()?)?),
-        "fill" => What::Fill(who(words.word()?)?),
-        "drift" => What::Drift(who(words.word()?)?, words.with_unit("ppm")?),
-        "jump" => What::Jump(who(words.word()?)?, words.with_unit("ms")?),
-        "move" => What::Move { shard: words.number()?, to: words.number()? },
-        "join" => What::Join(words.number()?),
-        "leave" => What::Leave(words.number()?),
+        "stall" => Action::Stall(target(words.word()?)?),
+        "fail-sync" => Action::FailSync(target(words.word()?)?),
+        "fill" => Action::Fill(target(words.word()?)?),
+        "drift" => Action::Drift(target(words.word()?)?, words.with_unit("ppm")?),
+        "jump" => Action::Jump(target(words.word()?)?, words.with_unit("ms")?),
+        "move" => Action::Move { shard: words.number()?, to: words.number()? },
+        "join" => Action::Join(words.number()?),
+        "leave" => Action::Leave(words.number()?),
         "members" => {
             let group = words.number()?;
-            What::Members(group, words.word()?.split(',').map(number).collect::<Read<_>>()?)
+            Action::Members(group, words.word()?.split(',').map(number).collect::<Read<_>>()?)
         }
-        "replace" => What::Replace { old: words.number()?, new: words.number()? },
-        "heal" => What::Heal,
-        "restore" => What::Restore(who(words.word()?)?),
+        "replace" => Action::Replace { old: words.number()?, new: words.number()? },
+        "heal" => Action::Heal,
+        "restore" => Action::Restore(target(words.word()?)?),
         other => return Err(format!("`{other}` is nothing that happens")),
     })
 }
 
 fn event(mut words: Words<'_>) -> Read<Event> {
     let at_ms = words.with_unit("ms")?;
-    let what = what(&mut words)?;
+    let action = action(&mut words)?;
     let lasts_ms = match words.words.clone().next() {
         Some(_) => {
             words.exactly("for")?;
@@ -251,7 +251,7 @@ fn event(mut words: Words<'_>) -> Read<Event> {
         None => None,
     };
     words.end()?;
-    Ok(Event { at_ms, what, lasts_ms })
+    Ok(Event { at_ms, action, lasts_ms })
 }
 
 /// A key, or a prefix followed by `*`.
@@ -327,7 +327,7 @@ struct Draft {
     shape: Option<Shape>,
     network: Option<Network>,
     log: Option<Log>,
-    patience_ms: Option<u64>,
+    timeout_ms: Option<u64>,
     calm_ms: Option<u64>,
     events: Vec<Event>,
     clients: std::collections::BTreeMap<u32, Vec<Step>>,
@@ -341,7 +341,7 @@ impl Draft {
             "cluster" => self.shape = Some(shape(words)?),
             "network" => self.network = Some(network(words)?),
             "log" => self.log = Some(log(words)?),
-            "patience" => self.patience_ms = Some(words.with_unit("ms")?),
+            "patience" => self.timeout_ms = Some(words.with_unit("ms")?),
             "calm" => self.calm_ms = Some(words.with_unit("ms")?),
             "at" => self.events.push(event(words)?),
             "client" => {
@@ -354,11 +354,11 @@ impl Draft {
     }
 
     fn finish(self) -> Option<Plan> {
-        let Draft { seed, shape, network, log, patience_ms, calm_ms, mut events, clients } = self;
+        let Draft { seed, shape, network, log, timeout_ms, calm_ms, mut events, clients } = self;
         events.sort_by_key(|event| event.at_ms);
         let (seed, shape, network) = (seed?, shape?, network?);
-        let (log, patience_ms, calm_ms) = (log?, patience_ms?, calm_ms?);
-        Some(Plan { seed, shape, network, log, patience_ms, calm_ms, events, clients })
+        let (log, timeout_ms, calm_ms) = (log?, timeout_ms?, calm_ms?);
+        Some(Plan { seed, shape, network, log, timeout_ms, calm_ms, events, clients })
     }
 }
 
@@ -368,14 +368,14 @@ impl FromStr for Plan {
     fn from_str(text: &str) -> Result<Plan, PlanError> {
         let mut draft = Draft::default();
         for (index, line) in text.lines().enumerate() {
-            let told = line.split('#').next().unwrap_or_default().trim();
-            if !told.is_empty() {
-                draft.take(told).map_err(|what| PlanError { line: index + 1, what })?;
+            let content = line.split('#').next().unwrap_or_default().trim();
+            if !content.is_empty() {
+                draft.take(content).map_err(|message| PlanError { line: index + 1, message })?;
             }
         }
         let missing =
             "`seed`, `cluster`, `network`, `log`, `patience` and `calm` must all be said".to_string();
-        draft.finish().ok_or(PlanError { line: 0, what: missing })
+        draft.finish().ok_or(PlanError { line: 0, message: missing })
     }
 }
 

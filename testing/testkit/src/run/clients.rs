@@ -15,17 +15,17 @@ use super::cluster::Cluster;
 use super::holders::Holders;
 use super::snapshots::{Backup, Snapshots};
 use super::watchers::Watchers;
-use crate::observation::Called;
+use crate::observation::CallRecord;
 use crate::plan::{Plan, Step};
 
 /// Maximum time for which a key may outlive its time to live if there is no fault, in µs.
 const LATE_US_MAX: u64 = 10_000_000;
 /// Time between two reads of a key that expires.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The calls of all clients, in order.
 #[derive(Clone, Default)]
-pub(super) struct Calls(Arc<Mutex<Vec<Called>>>);
+pub(super) struct Calls(Arc<Mutex<Vec<CallRecord>>>);
 
 /// The clients of a run.
 pub(super) struct Clients {
@@ -47,8 +47,8 @@ impl Calls {
     ) -> Option<T> {
         let number = {
             let mut calls = self.0.lock();
-            let (invoked_us, patience_us) = (cluster.now_us(), cluster.patience_us());
-            calls.push(Called { what, invoked_us, patience_us, returned_us: None, failed: None });
+            let (invoked_us, timeout_us) = (cluster.now_us(), cluster.timeout_us());
+            calls.push(CallRecord { what, invoked_us, timeout_us, returned_us: None, failed: None });
             calls.len() - 1
         };
         let answer = operation.await;
@@ -59,7 +59,7 @@ impl Calls {
         let mut calls = self.0.lock();
         calls[number].returned_us = Some(cluster.now_us());
         let called = &calls[number];
-        cluster.watch.say(|| {
+        cluster.observer.trace_line(|| {
             let us = called.returned_us.unwrap_or_default() - called.invoked_us;
             format!("{} after {} ms: {}", called.what, us / 1_000, failed.as_deref().unwrap_or("done"))
         });
@@ -67,7 +67,7 @@ impl Calls {
         answer.ok()
     }
 
-    pub(super) fn taken(&self) -> Vec<Called> {
+    pub(super) fn taken(&self) -> Vec<CallRecord> {
         self.0.lock().clone()
     }
 }
@@ -159,9 +159,9 @@ async fn until_gone(cluster: &Cluster, client: &Client, key: &str, ttl_ms: u64) 
             {
                 let lived_ms = (cluster.now_us() - began_us) / 1_000;
                 let detail = format!("{key} was to live for {ttl_ms} ms, and is there after {lived_ms} ms");
-                return cluster.watch.violated(Violation { property: "P12", detail });
+                return cluster.observer.violated(Violation { property: "P12", detail });
             }
-            Ok(Some(_)) | Err(_) => sleep(LOOK).await,
+            Ok(Some(_)) | Err(_) => sleep(POLL_INTERVAL).await,
         }
     }
 }

@@ -15,8 +15,8 @@ use testcluster::simulated_configs;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::observer::Watch;
-use crate::plan::{Plan, What};
+use crate::observer::RunObserver;
+use crate::plan::{Action, Plan};
 
 /// Maximum time until a new cluster serves.
 const READY_WITHIN: Duration = Duration::from_secs(20);
@@ -46,7 +46,7 @@ fn joining(mut config: Config, founders: u32) -> Config {
 
 /// Connects clients to the cluster, and requests changes of groups and shards.
 pub(super) struct Cluster {
-    pub(super) watch: Arc<Watch>,
+    pub(super) observer: Arc<RunObserver>,
     pub(super) access: Access,
     /// Client addresses of the nodes, by id.
     pub(super) endpoints: Vec<String>,
@@ -55,7 +55,7 @@ pub(super) struct Cluster {
     /// When all faults end, in µs.
     pub(super) calm_us: u64,
     seed: u64,
-    patience: Duration,
+    call_timeout: Duration,
     clients: AtomicU64,
     /// Whether the plan changes the members of groups.
     pub(super) changes_members: bool,
@@ -64,20 +64,20 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    pub(super) fn new(plan: &Plan, world: &World, configs: &[Config], watch: Arc<Watch>) -> Cluster {
+    pub(super) fn new(plan: &Plan, world: &World, configs: &[Config], observer: Arc<RunObserver>) -> Cluster {
         Cluster {
-            watch,
+            observer,
             access: Access { dialer: Some(Dialer(Arc::new(world.outside()))), ..Access::default() },
             endpoints: configs.iter().map(|config| config.listen.client.clone()).collect(),
             began: Instant::now(),
             calm_us: plan.calm_ms * 1_000,
             seed: plan.seed,
-            patience: Duration::from_millis(plan.patience_ms),
+            call_timeout: Duration::from_millis(plan.timeout_ms),
             clients: AtomicU64::new(0),
             changes_members: plan
                 .events
                 .iter()
-                .any(|event| matches!(event.what, What::Members(..) | What::Replace { .. })),
+                .any(|event| matches!(event.action, Action::Members(..) | Action::Replace { .. })),
             orders: Mutex::default(),
         }
     }
@@ -87,10 +87,10 @@ impl Cluster {
         let served = self.serve().await;
         if let Err(error) = &served {
             let detail = format!("a new cluster doesn't serve: {error}");
-            self.watch.violated(Violation { property: "P10", detail });
+            self.observer.violated(Violation { property: "P10", detail });
         }
         self.began = Instant::now();
-        self.watch.say(|| "---- the cluster is ready".to_string());
+        self.observer.trace_line(|| "---- the cluster is ready".to_string());
         served.ok().map(|()| Arc::new(self))
     }
 
@@ -118,13 +118,13 @@ impl Cluster {
     }
 
     /// Timeout of an operation, in µs.
-    pub(super) fn patience_us(&self) -> u64 {
-        u64::try_from(self.patience.as_micros()).unwrap_or(u64::MAX)
+    pub(super) fn timeout_us(&self) -> u64 {
+        u64::try_from(self.call_timeout.as_micros()).unwrap_or(u64::MAX)
     }
 
     /// Connects a client with its own session.
     pub(super) async fn client(&self) -> Result<Client, Error> {
-        self.client_within(self.patience).await
+        self.client_within(self.call_timeout).await
     }
 
     pub(super) async fn client_within(&self, timeout: Duration) -> Result<Client, Error> {
@@ -135,26 +135,26 @@ impl Cluster {
     }
 
     /// Requests a change from the shardmaster, in the background. The shardmaster may refuse.
-    pub(super) fn order(self: &Arc<Self>, change: &What) {
+    pub(super) fn order(self: &Arc<Self>, change: &Action) {
         let (cluster, change) = (self.clone(), change.clone());
         self.orders.lock().spawn(async move {
             let Ok(client) = cluster.client().await else { return };
             let master = client.shardmaster();
             let answer = match &change {
-                What::Join(group) => master.join(*group, &cluster.nodes(), false).await.map(drop),
-                What::Leave(group) => master.leave(*group, false).await.map(drop),
-                What::Move { shard, to } => {
+                Action::Join(group) => master.join(*group, &cluster.nodes(), false).await.map(drop),
+                Action::Leave(group) => master.leave(*group, false).await.map(drop),
+                Action::Move { shard, to } => {
                     master.move_shards(&[u32::from(*shard)], *to, false).await.map(drop)
                 }
-                What::Members(group, nodes) => {
+                Action::Members(group, nodes) => {
                     let mut others = cluster.nodes();
                     others.retain(|node| !nodes.contains(node));
                     master.change_members(*group, nodes, &others, false).await.map(drop)
                 }
-                What::Replace { old, new } => master.replace_node(*old, *new, false).await.map(drop),
+                Action::Replace { old, new } => master.replace_node(*old, *new, false).await.map(drop),
                 _ => return,
             };
-            cluster.watch.say(|| match answer {
+            cluster.observer.trace_line(|| match answer {
                 Ok(()) => format!("---- {change}: taken"),
                 Err(error) => format!("---- {change}: {error}"),
             });

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use super::clients::Clients;
 use super::cluster::Cluster;
 use crate::observation::Ending;
-use crate::observer::Watch;
+use crate::observer::RunObserver;
 
 /// Maximum time from the last fault to an answer, and from the last operation to rest (P10).
 const BOUND: Duration = Duration::from_secs(10);
@@ -19,7 +19,7 @@ const BOUND: Duration = Duration::from_secs(10);
 const WORK: Duration = Duration::from_secs(300);
 /// If no entry was chosen for this time, all nodes know of the last one.
 const QUIET: Duration = Duration::from_millis(500);
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 fn us(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
@@ -34,35 +34,35 @@ pub(super) async fn reach(cluster: &Arc<Cluster>, mut clients: Clients, healed_u
     let contents = contents(cluster, &clients).await;
     let rest = match rest {
         Ok(rest_us) => caught_up(cluster).await.map(|()| rest_us),
-        Err(unrest) => Err(unrest),
+        Err(pending_work) => Err(pending_work),
     };
     let (history, calls, groups) =
-        (clients.recorder.history(), clients.calls.taken(), cluster.watch.groups());
+        (clients.recorder.history(), clients.calls.taken(), cluster.observer.groups());
     let snapshots = clients.snapshots.reads();
     Ending { history, snapshots, contents, calls, groups, healed_us, idle_us, rest, bound_us: us(BOUND) }
 }
 
 /// Waits until nothing is in progress and returns the time, or what is still in progress.
 async fn rest(cluster: &Cluster, idle_us: u64) -> Result<u64, String> {
-    let mut quiet_since = (cluster.watch.chosen(), cluster.now_us());
+    let mut quiet_since = (cluster.observer.chosen(), cluster.now_us());
     loop {
         let now_us = cluster.now_us();
-        let chosen = cluster.watch.chosen();
+        let chosen = cluster.observer.chosen();
         if chosen != quiet_since.0 {
             quiet_since = (chosen, now_us);
         }
-        let unrest = match cluster.watch.unrest() {
-            Some(unrest) => unrest,
+        let pending_work = match cluster.observer.pending_work() {
+            Some(pending_work) => pending_work,
             None if now_us - quiet_since.1 < us(QUIET) => "entries are being chosen".to_string(),
             None => match (moves(cluster).await, members(cluster).await) {
                 (None, None) => return Ok(cluster.now_us()),
-                (Some(unrest), _) | (None, Some(unrest)) => unrest,
+                (Some(pending_work), _) | (None, Some(pending_work)) => pending_work,
             },
         };
-        if now_us > idle_us + 2 * us(BOUND) || cluster.watch.violation().is_some() {
-            return Err(unrest);
+        if now_us > idle_us + 2 * us(BOUND) || cluster.observer.violation().is_some() {
+            return Err(pending_work);
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -70,11 +70,11 @@ async fn rest(cluster: &Cluster, idle_us: u64) -> Result<u64, String> {
 /// The checker of P11 reports those that don't.
 async fn caught_up(cluster: &Cluster) -> Result<(), String> {
     let began_us = cluster.now_us();
-    while cluster.watch.unrest().is_some() || cluster.watch.watchers_lag() {
+    while cluster.observer.pending_work().is_some() || cluster.observer.watchers_lag() {
         if cluster.now_us() > began_us + us(BOUND) {
-            return cluster.watch.unrest().map_or(Ok(()), Err);
+            return cluster.observer.pending_work().map_or(Ok(()), Err);
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
@@ -83,7 +83,7 @@ async fn caught_up(cluster: &Cluster) -> Result<(), String> {
 async fn moves(cluster: &Cluster) -> Option<String> {
     let asked = async { cluster.client().await?.shardmaster().migrations().await };
     match asked.await {
-        Ok(told) => told.migrations.first().map(|it| {
+        Ok(response) => response.migrations.first().map(|it| {
             format!("shard {} from {} to {}: {} {}", it.shard, it.from, it.to, it.state, it.reason)
         }),
         Err(error) => Some(format!("the shardmaster doesn't tell: {error}")),
@@ -97,7 +97,7 @@ async fn members(cluster: &Cluster) -> Option<String> {
     }
     let asked = async { cluster.client().await?.shardmaster().members().await };
     match asked.await {
-        Ok(told) => told.groups.iter().find(|group| !group.settled).map(|group| {
+        Ok(response) => response.groups.iter().find(|group| !group.settled).map(|group| {
             let (id, voters, desired) = (group.group, &group.voters, &group.desired);
             format!("group {id} has members {voters:?} and should have {desired:?}: {}", group.progress)
         }),
@@ -121,9 +121,9 @@ async fn contents(cluster: &Arc<Cluster>, clients: &Clients) -> BTreeMap<Vec<u8>
 }
 
 /// Counts the operations.
-pub(super) fn count(ending: &Ending, watch: &Watch) {
+pub(super) fn count(ending: &Ending, observer: &RunObserver) {
     let operations = &ending.history.operations;
-    watch.count(|figures| {
+    observer.count(|figures| {
         figures.operations += operations.len() as u64;
         let keys = |it: &history::Operation| it.txn.accesses().len();
         figures.transactions += operations.iter().filter(|it| keys(it) > 1).count() as u64;

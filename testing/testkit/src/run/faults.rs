@@ -14,10 +14,10 @@ use wire::v1::StatusRequest;
 
 use super::cluster::Cluster;
 use crate::observation::Observation;
-use crate::plan::{Event, Network, Plan, What, Who};
+use crate::plan::{Action, Event, Network, Plan, Target};
 
 /// Interval between checks for nodes that have ended.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Time for which a node stays down if it ended by itself or couldn't start.
 pub(super) const REVIVES_AFTER: Duration = Duration::from_millis(300);
 /// Maximum time from the last fault until the nodes serve.
@@ -32,7 +32,7 @@ const FIRST_EVENT: u64 = 3;
 const NOTICED_WITHIN: Duration = Duration::from_secs(3);
 const ASK_PAUSE: Duration = Duration::from_millis(100);
 /// After this time without a fault, the other nodes have received all earlier messages of a node.
-const HEARD: Duration = Duration::from_secs(1);
+const DELIVERY_TIME: Duration = Duration::from_secs(1);
 /// Part of the condition of a node that has noticed that its disk is an older copy.
 const IS_OLDER: &str = "older copy";
 
@@ -71,19 +71,19 @@ impl<'a> Faults<'a> {
     /// Runs until all faults are over, or until a violation. Returns the time of the end, in µs.
     pub(super) async fn run(mut self) -> u64 {
         let mut events = self.plan.events.iter().peekable();
-        let mut next_look = Instant::now();
+        let mut next_poll = Instant::now();
         let calm_ms = self.plan.calm_ms;
-        while self.now_ms() < calm_ms && self.cluster.watch.violation().is_none() {
+        while self.now_ms() < calm_ms && self.cluster.observer.violation().is_none() {
             while let Some(event) = events.next_if(|event| event.at_ms <= self.now_ms()) {
                 self.begin(event);
             }
             let now_ms = self.now_ms();
             self.end(|number, ends_ms| ends_ms.get(&number).is_some_and(|ends_ms| *ends_ms <= now_ms));
-            self.look();
-            next_look += LOOK;
+            self.restart_ended();
+            next_poll += POLL_INTERVAL;
             let next_event = events.peek().map_or(calm_ms, |event| event.at_ms.min(calm_ms));
             let next_event = self.cluster.began + Duration::from_millis(next_event);
-            sleep_until(next_look.min(next_event)).await;
+            sleep_until(next_poll.min(next_event)).await;
         }
         self.calm_down().await;
         self.cluster.now_us()
@@ -94,43 +94,47 @@ impl<'a> Faults<'a> {
     }
 
     fn begin(&mut self, event: &Event) {
-        let Event { what, lasts_ms, .. } = event;
-        self.cluster.watch.say(|| format!("---- {event}"));
-        let node = |who: &Who| match who {
-            Who::Node(node) => *node,
-            Who::Leader(group) => self.cluster.watch.leader(*group).map_or(1, |node| node.0),
+        let Event { action, lasts_ms, .. } = event;
+        self.cluster.observer.trace_line(|| format!("---- {event}"));
+        let node = |target: &Target| match target {
+            Target::Node(node) => *node,
+            Target::Leader(group) => self.cluster.observer.leader(*group).map_or(1, |node| node.0),
         };
         let side = |nodes: &Vec<u32>| nodes.iter().copied().collect();
-        let kinds = match what {
-            What::Crash(whom) => {
+        let kinds = match action {
+            Action::Crash(whom) => {
                 whom.iter().map(node).collect::<BTreeSet<_>>().into_iter().map(FaultKind::Crash).collect()
             }
-            What::Pause(who) => vec![FaultKind::Pause(node(who))],
-            What::CrashAt(who, step) => vec![FaultKind::CrashAt(node(who), step.clone())],
-            What::FailSync(who) => vec![FaultKind::FailSync(node(who))],
-            What::Stall(who) => vec![FaultKind::StallDisk(node(who))],
-            What::Fill(who) => vec![FaultKind::FillDisk(node(who), 0)],
-            What::Drift(who, ppm) => {
-                vec![FaultKind::SkewClock(node(who), i32::try_from(*ppm).unwrap_or(0))]
+            Action::Pause(target) => vec![FaultKind::Pause(node(target))],
+            Action::CrashAt(target, step) => vec![FaultKind::CrashAt(node(target), step.clone())],
+            Action::FailSync(target) => vec![FaultKind::FailSync(node(target))],
+            Action::Stall(target) => vec![FaultKind::StallDisk(node(target))],
+            Action::Fill(target) => vec![FaultKind::FillDisk(node(target), 0)],
+            Action::Drift(target, ppm) => {
+                vec![FaultKind::SkewClock(node(target), i32::try_from(*ppm).unwrap_or(0))]
             }
-            What::Cut(a, b) => vec![FaultKind::Sever(side(a), side(b))],
-            What::OneWay { from, to } => vec![FaultKind::OneWay { from: *from, to: *to }],
-            What::Clog { from, to } => vec![FaultKind::Clog { from: *from, to: *to }],
-            What::Slow { a, b, delay_ms } => {
+            Action::Cut(a, b) => vec![FaultKind::Sever(side(a), side(b))],
+            Action::OneWay { from, to } => vec![FaultKind::OneWay { from: *from, to: *to }],
+            Action::Clog { from, to } => vec![FaultKind::Clog { from: *from, to: *to }],
+            Action::Slow { a, b, delay_ms } => {
                 vec![FaultKind::Slow { a: *a, b: *b, delay: Duration::from_millis(*delay_ms) }]
             }
-            What::Move { .. } | What::Join(_) | What::Leave(_) | What::Members(..) | What::Replace { .. } => {
-                return self.cluster.order(what);
+            Action::Move { .. }
+            | Action::Join(_)
+            | Action::Leave(_)
+            | Action::Members(..)
+            | Action::Replace { .. } => {
+                return self.cluster.order(action);
             }
-            What::Jump(who, ms) => {
+            Action::Jump(target, ms) => {
                 let by = Duration::from_millis(*ms);
-                self.world.machine(node(who)).jump_clock(by);
-                self.cluster.watch.count(|figures| figures.jumps += 1);
-                return self.cluster.watch.observe(&Observation::Jumped { by });
+                self.world.machine(node(target)).jump_clock(by);
+                self.cluster.observer.count(|figures| figures.jumps += 1);
+                return self.cluster.observer.observe(&Observation::Jumped { by });
             }
-            What::Heal => return self.end(|number, _| number >= FIRST_EVENT),
-            What::Restore(who) => {
-                let node = node(who);
+            Action::Heal => return self.end(|number, _| number >= FIRST_EVENT),
+            Action::Restore(target) => {
+                let node = node(target);
                 self.copies.insert(node, self.world.machine(node).copy_disk());
                 return;
             }
@@ -144,13 +148,13 @@ impl<'a> Faults<'a> {
         self.supervisor.follow(&self.in_force);
         for kind in kinds {
             if let FaultKind::Crash(node) = kind {
-                self.cluster.watch.observe(&Observation::Crashed { node: NodeId(node) });
+                self.cluster.observer.observe(&Observation::Crashed { node: NodeId(node) });
             }
         }
     }
 
     fn count(&self, kind: &FaultKind) {
-        self.cluster.watch.count(|figures| match kind {
+        self.cluster.observer.count(|figures| match kind {
             FaultKind::Crash(_) => figures.crashes += 1,
             FaultKind::FailSync(_) => {
                 figures.crashes += 1;
@@ -169,7 +173,7 @@ impl<'a> Faults<'a> {
         in_force.retain(|number, kind| {
             let stays = !is_over(*number, ends_ms);
             if !stays {
-                cluster.watch.say(|| format!("---- over: {kind}"));
+                cluster.observer.trace_line(|| format!("---- over: {kind}"));
             }
             stays
         });
@@ -177,21 +181,21 @@ impl<'a> Faults<'a> {
     }
 
     /// Restarts nodes that ended. A node that ended without a reason violates P10.
-    fn look(&mut self) {
+    fn restart_ended(&mut self) {
         for (node, why) in self.supervisor.look() {
-            self.cluster.watch.say(|| format!("---- node {node}: {why}"));
+            self.cluster.observer.trace_line(|| format!("---- node {node}: {why}"));
             let is_hit = |by: fn(&FaultKind) -> bool| {
                 self.in_force.values().any(|kind| by(kind) && kind.nodes() == [node])
             };
             if is_hit(|kind| matches!(kind, FaultKind::CrashAt(..))) {
-                self.cluster.watch.count(|figures| figures.crashes += 1);
+                self.cluster.observer.count(|figures| figures.crashes += 1);
             }
             let is_expected = self.supervisor.is_to_end(node)
                 || is_hit(|kind| matches!(kind, FaultKind::FillDisk(..)))
                 || EXPECTED.iter().any(|reason| why.contains(reason));
             if !is_expected {
                 let detail = format!("node {node} ended by itself: {why}");
-                self.cluster.watch.violated(Violation { property: "P10", detail });
+                self.cluster.observer.violated(Violation { property: "P10", detail });
             }
         }
     }
@@ -199,7 +203,7 @@ impl<'a> Faults<'a> {
     // ------------------------------------------------------------------------------------------ the calm
 
     async fn calm_down(&mut self) {
-        self.cluster.watch.say(|| "---- calm".to_string());
+        self.cluster.observer.trace_line(|| "---- calm".to_string());
         self.end(|_, _| true);
         self.until_all_serve().await;
         for (node, copy) in std::mem::take(&mut self.copies) {
@@ -211,23 +215,25 @@ impl<'a> Faults<'a> {
     async fn until_all_serve(&mut self) {
         let deadline = Instant::now() + SERVE_WITHIN;
         loop {
-            self.look();
+            self.restart_ended();
             if self.supervisor.unsettled().is_empty() || Instant::now() > deadline {
                 return;
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Starts a node from an older copy of its disk, as if by mistake. Either the node notices this, stops
     /// voting, and gets its newest disk back; or the copy lacks nothing, and the node continues.
     async fn start_from(&mut self, node: u32, copy: SimFs) {
-        self.cluster.watch.count(|figures| figures.copies += 1);
-        sleep(HEARD).await;
+        self.cluster.observer.count(|figures| figures.copies += 1);
+        sleep(DELIVERY_TIME).await;
         let newest = self.replace_disk(node, copy);
         if self.is_noticed(node).await {
-            self.cluster.watch.say(|| format!("---- node {node} knows that its disk is an older copy"));
-            self.cluster.watch.count(|figures| figures.noticed += 1);
+            self.cluster
+                .observer
+                .trace_line(|| format!("---- node {node} knows that its disk is an older copy"));
+            self.cluster.observer.count(|figures| figures.noticed += 1);
             self.replace_disk(node, newest);
         }
     }
@@ -235,8 +241,8 @@ impl<'a> Faults<'a> {
     fn replace_disk(&mut self, node: u32, disk: SimFs) -> SimFs {
         let machine = self.world.machine(node);
         let before = self.supervisor.crash_and(node, || machine.replace_disk(disk));
-        self.cluster.watch.observe(&Observation::Crashed { node: NodeId(node) });
-        self.cluster.watch.observe(&Observation::Replaced { node: NodeId(node) });
+        self.cluster.observer.observe(&Observation::Crashed { node: NodeId(node) });
+        self.cluster.observer.observe(&Observation::Replaced { node: NodeId(node) });
         before
     }
 

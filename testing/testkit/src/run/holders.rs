@@ -73,19 +73,19 @@ impl Holders {
             Ok(claim) => claim,
             Err(error) => {
                 let detail = format!("client {number} doesn't get {lock}: {error}");
-                return cluster.watch.violated(Violation { property: "P13", detail });
+                return cluster.observer.violated(Violation { property: "P13", detail });
             }
         };
         let token = claim.token();
-        cluster.watch.count(|figures| figures.locks += 1);
-        cluster.watch.say(|| format!("client {number} has {lock}, token {token}"));
+        cluster.observer.count(|figures| figures.locks += 1);
+        cluster.observer.trace_line(|| format!("client {number} has {lock}, token {token}"));
         if let Err(violation) = self.enter(lock, number, token) {
-            cluster.watch.violated(violation);
+            cluster.observer.violated(violation);
         }
         if !is_paused {
             let is_lost = timeout(time, claim.lost()).await.is_ok();
             self.leave(lock, token);
-            cluster.watch.say(|| {
+            cluster.observer.trace_line(|| {
                 format!(
                     "client {number} {} {lock}, token {token}",
                     if is_lost { "has lost" } else { "releases" }
@@ -105,9 +105,11 @@ impl Holders {
                 Ok(reply) if reply.held && newest > token => {
                     let detail =
                         format!("client {number} writes with token {token} of {lock}, after {newest}");
-                    return cluster.watch.violated(Violation { property: "P13", detail });
+                    return cluster.observer.violated(Violation { property: "P13", detail });
                 }
-                Ok(reply) => return cluster.watch.count(|figures| figures.fenced += u64::from(!reply.held)),
+                Ok(reply) => {
+                    return cluster.observer.count(|figures| figures.fenced += u64::from(!reply.held));
+                }
                 Err(Error { .. }) => {}
             }
         }

@@ -26,7 +26,7 @@ pub use panics::note as note_panics;
 use crate::checkers::{Canary, Checkers};
 use crate::figures::Figures;
 use crate::observation::Observation;
-use crate::observer::{Trace, Watch};
+use crate::observer::{RunObserver, Trace};
 use crate::plan::Plan;
 use clients::Clients;
 use cluster::Cluster;
@@ -83,20 +83,21 @@ pub fn run(plan: &Plan, options: &Options) -> Report {
 fn run_cluster(plan: &Plan, options: &Options, restored: Option<Backup>) -> (Report, Option<Backup>) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     let runtime = runtime.expect("a runtime without sockets needs nothing");
-    let (watch, panicked) = panics::during(plan.seed, || {
+    let (observer, panicked) = panics::during(plan.seed, || {
         runtime.block_on(async {
-            let watch = Arc::new(Watch::new(checkers(plan, options, restored.is_some()), options.trace));
-            let backup = through(plan, &watch, restored).await;
-            (watch, backup)
+            let observer =
+                Arc::new(RunObserver::new(checkers(plan, options, restored.is_some()), options.trace));
+            let backup = through(plan, &observer, restored).await;
+            (observer, backup)
         })
     });
-    let Some((watch, backup)) = watch else {
+    let Some((observer, backup)) = observer else {
         let violation = panicked.into_iter().next();
         return (Report { violation, figures: Figures::default(), hash: 0, trace: Vec::new() }, None);
     };
     // A failed assertion comes first, because other violations may follow from it.
-    let violation = panicked.into_iter().next().or_else(|| watch.violation());
-    let (mut figures, hash, trace) = watch.finish();
+    let violation = panicked.into_iter().next().or_else(|| observer.violation());
+    let (mut figures, hash, trace) = observer.finish();
     (figures.runs, figures.violations) = (1, u64::from(violation.is_some()));
     (Report { violation, figures, hash, trace }, backup)
 }
@@ -112,10 +113,10 @@ fn checkers(plan: &Plan, options: &Options, awaits_backup: bool) -> Checkers {
     checkers
 }
 
-async fn through(plan: &Plan, watch: &Arc<Watch>, restored: Option<Backup>) -> Option<Backup> {
+async fn through(plan: &Plan, observer: &Arc<RunObserver>, restored: Option<Backup>) -> Option<Backup> {
     let (min, max) = plan.network.delay_us;
     let delay = (Duration::from_micros(min), Duration::from_micros(max));
-    let options = WorldOptions { delay, observer: Some(watch.clone()), ..WorldOptions::new(plan.seed) };
+    let options = WorldOptions { delay, observer: Some(observer.clone()), ..WorldOptions::new(plan.seed) };
     let world = match World::new(options).await {
         Ok(world) => world,
         Err(not_here) => unreachable!("the runtime was made for it: {not_here}"),
@@ -123,21 +124,21 @@ async fn through(plan: &Plan, watch: &Arc<Watch>, restored: Option<Backup>) -> O
     let (mut configs, mut backup) = (cluster::configs(plan), None);
     configs.iter_mut().for_each(|config| config.awaits_backup = restored.is_some());
     let mut supervisor = Supervisor::simulated(world.clone(), configs.clone(), faults::REVIVES_AFTER);
-    if let Some(cluster) = Cluster::new(plan, &world, &configs, watch.clone()).ready().await {
+    if let Some(cluster) = Cluster::new(plan, &world, &configs, observer.clone()).ready().await {
         let mut clients = Clients::begin(plan, &cluster).await;
         if let Some(restored) = restored {
             clients.restore(restored, cluster.clone());
         }
         let snapshots = clients.snapshots.clone();
         let healed_us = Faults::new(plan, &world, &cluster, &mut supervisor).run().await;
-        if watch.violation().is_none() {
+        if observer.violation().is_none() {
             let ending = ending::reach(&cluster, clients, healed_us).await;
-            watch.observe(&Observation::Ended(&ending));
-            ending::count(&ending, watch);
+            observer.observe(&Observation::Ended(&ending));
+            ending::count(&ending, observer);
             backup = snapshots.last_backup();
         }
     }
-    watch.count(|figures| {
+    observer.count(|figures| {
         figures.simulated_ms = u64::try_from(world.elapsed().as_millis()).unwrap_or(u64::MAX)
     });
     world.end();

@@ -51,9 +51,9 @@ pub fn note() {
 
 /// Returns the message and the location of a panic.
 fn in_a_line(info: &PanicHookInfo<'_>) -> String {
-    let said: Vec<&str> = info.payload_as_str().unwrap_or("no words").lines().map(str::trim).collect();
+    let message: Vec<&str> = info.payload_as_str().unwrap_or("no words").lines().map(str::trim).collect();
     let place = info.location().map(|place| format!(", at {place}")).unwrap_or_default();
-    said.join(" ") + &place
+    message.join(" ") + &place
 }
 
 /// Calls `run`. Returns its result, unless it panicked, and all panics on this thread.

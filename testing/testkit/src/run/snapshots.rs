@@ -65,7 +65,7 @@ impl Snapshots {
             let entries = self.read(cluster, &snapshot, is_backup).await;
             snapshot.release().await;
             self.record(invoked, returned, &entries?);
-            cluster.watch.count(|figures| figures.cuts += 1);
+            cluster.observer.count(|figures| figures.cluster_snapshots += 1);
             Ok(())
         })
         .await;
@@ -82,7 +82,7 @@ impl Snapshots {
             entries.extend(page);
         }
         cluster
-            .watch
+            .observer
             .count(|figures| figures.completed += u64::from(entries.iter().any(|entry| entry.version == 0)));
         if is_backup {
             let backup = Backup::read(snapshot).await?;
@@ -148,7 +148,7 @@ impl Backup {
             snapshot.release().await;
             match self.difference(&restored?, cluster.now_us() / 1_000) {
                 Some(difference) => violated(cluster, format!("the restored cluster {difference}")),
-                None => cluster.watch.count(|figures| figures.restores += 1),
+                None => cluster.observer.count(|figures| figures.restores += 1),
             }
             Ok(())
         })
@@ -201,8 +201,8 @@ async fn retry<F: Future<Output = Result<(), Error>>>(
             Ok(client) => attempt(client).await,
             Err(error) => Err(error),
         };
-        let Err(error) = tried else { return cluster.watch.say(|| format!("{what}: done")) };
-        cluster.watch.say(|| format!("{what}: {error}"));
+        let Err(error) = tried else { return cluster.observer.trace_line(|| format!("{what}: done")) };
+        cluster.observer.trace_line(|| format!("{what}: {error}"));
         if cluster.now_us() > end_us {
             return violated(cluster, format!("{what} fails without a fault: {error}"));
         }
@@ -211,5 +211,5 @@ async fn retry<F: Future<Output = Result<(), Error>>>(
 }
 
 fn violated(cluster: &Cluster, detail: String) {
-    cluster.watch.violated(Violation { property: "P14", detail });
+    cluster.observer.violated(Violation { property: "P14", detail });
 }

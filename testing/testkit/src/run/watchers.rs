@@ -40,19 +40,19 @@ impl Watchers {
         self.0.lock().entry(number).or_default().task.spawn(async move {
             let Err(error) = watchers.follow(&cluster, number, &watching).await;
             let detail = format!("the watch of client {number} fails: {error}");
-            cluster.watch.violated(Violation { property: "P11", detail });
+            cluster.observer.violated(Violation { property: "P11", detail });
         });
     }
 
     /// Kills the watch of a client. Only its cursor remains.
     pub(super) fn stop(&self, cluster: &Cluster, number: u32) {
         self.0.lock().entry(number).or_default().task.abort_all();
-        cluster.watch.observe(&Observation::Watched { client: number, what: Watched::Stopped });
+        cluster.observer.observe(&Observation::Watched { client: number, what: Watched::Stopped });
     }
 
     async fn follow(&self, cluster: &Cluster, number: u32, watching: &Watching) -> Result<Infallible, Error> {
         let report =
-            |what: Watched<'_>| cluster.watch.observe(&Observation::Watched { client: number, what });
+            |what: Watched<'_>| cluster.observer.observe(&Observation::Watched { client: number, what });
         let saved = self.0.lock().entry(number).or_default().saved.clone();
         let saved = saved.filter(|(last, _)| last == watching).map(|(_, cursor)| WatchFrom::Cursor(cursor));
         let resumes = saved.is_some();
@@ -72,8 +72,8 @@ impl Watchers {
                 report(Watched::Incomplete);
             }
         }
-        cluster.watch.say(|| format!("client {number} watches {watching}"));
-        cluster.watch.count(|figures| {
+        cluster.observer.trace_line(|| format!("client {number} watches {watching}"));
+        cluster.observer.count(|figures| {
             figures.watches += 1;
             figures.resumed += u64::from(resumes);
         });
@@ -88,8 +88,8 @@ impl Watchers {
                 Ok(Err(_)) | Err(_) => continue,
             };
             let (kind, key, version) = (event.kind, event.key.escape_ascii(), event.version);
-            cluster.watch.say(|| format!("client {number} gets {kind:?} {key} {version}"));
-            cluster.watch.count(|figures| figures.watch_events += 1);
+            cluster.observer.trace_line(|| format!("client {number} gets {kind:?} {key} {version}"));
+            cluster.observer.count(|figures| figures.watch_events += 1);
             let cursor = watch.cursor().and_then(|cursor| Cursor::decode(&cursor.to_bytes()));
             report(Watched::Got(&event, cursor.as_ref()));
             save(watch.cursor());

@@ -40,14 +40,14 @@ impl World {
             true => (group.follower.as_ref().ok_or(NO_FOLLOWER)?.store(), text::group(at) + " follower"),
             false => (&group.store, text::group(at)),
         };
-        let Answer::Changes(news) = store.query(&query) else { return Err("no answer".to_string()) };
-        for (_, news) in news {
-            if let ShardChanges::Changes { through, changes, .. } = &news
+        let Answer::Changes(shard_changes) = store.query(&query) else { return Err("no answer".to_string()) };
+        for (_, shard_changes) in shard_changes {
+            if let ShardChanges::Changes { through, changes, .. } = &shard_changes
                 && !changes.iter().map(|change| change.version).eq(after + 1..=*through)
             {
-                self.judged(Err(format!("P11: the changes of {shard} after v{after} have holes")));
+                self.record_verdict(Err(format!("P11: the changes of {shard} after v{after} have holes")));
             }
-            self.note(format!("{name} {shard} after v{after}: {}", text::news(&news)));
+            self.note(format!("{name} {shard} after v{after}: {}", text::shard_changes(&shard_changes)));
         }
         Ok(())
     }
@@ -81,7 +81,7 @@ impl World {
     pub(in crate::shard) fn start_follower(&mut self, at: GroupRef) {
         let Some(group) = self.groups.get_mut(&at) else { return };
         let started = Follower::new(&group.store, group.end).map(|follower| group.follower = Some(follower));
-        self.judged(started);
+        self.record_verdict(started);
     }
 
     /// Lets the follower of a group take a step, which may violate a property.
@@ -94,7 +94,7 @@ impl World {
             self.groups.get_mut(&at).and_then(|group| group.follower.as_mut()).ok_or(NO_FOLLOWER)?;
         let (verdict, end) = (step(follower), follower.applied_end());
         self.note(format!("{} follower applied_end={end}", text::group(at)));
-        self.judged(verdict);
+        self.record_verdict(verdict);
         Ok(())
     }
 }

@@ -56,7 +56,7 @@ pub struct Bounds {
     /// The operations of clients. Each may begin at any time.
     pub ops: &'static [Operation],
     /// Number of coordinators. Each tries once.
-    pub cuts: usize,
+    pub coordinators: usize,
     /// Whether a closed group may open by itself.
     pub timeouts: bool,
     /// Maximum number of Prepares that lock keys for a transaction that is already decided.

@@ -13,7 +13,7 @@ use paxos::rsm::state_machine::StateMachine;
 use shardmaster::ids::GroupRef;
 
 /// A cluster snapshot that its coordinator has completed.
-pub struct KeptCut<'a> {
+pub struct KeptClusterSnapshot<'a> {
     /// The id of the cluster snapshot.
     pub id: ClusterSnapshotId,
     /// Number of shards in the cluster.
@@ -22,7 +22,7 @@ pub struct KeptCut<'a> {
     pub stores: BTreeMap<GroupRef, &'a Store>,
 }
 
-impl KeptCut<'_> {
+impl KeptClusterSnapshot<'_> {
     /// All keys of the cluster snapshot, in order.
     ///
     /// # Errors

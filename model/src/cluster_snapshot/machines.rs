@@ -20,7 +20,7 @@ use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::{RequestId, StateMachine};
 use shardmaster::orders::{Order, Report};
 
-use crate::cut::bounds::{Bounds, KEYS};
+use crate::cluster_snapshot::bounds::{Bounds, KEYS};
 use crate::groups::{check, enter_at, entry, group, hash_of_store, is_answer, tick_of};
 use crate::hashed::{Hashed, Shared, hash_of};
 use crate::memo::Memo;
@@ -32,7 +32,7 @@ pub enum Input {
     /// The operation of a client, by its number.
     Operation(usize),
     /// A command of a coordinator, with the coordinator's number.
-    Cut(usize, ClusterSnapshotCommand),
+    ClusterSnapshot(usize, ClusterSnapshotCommand),
     /// A command about a transaction.
     Txn(TxnCommand),
     /// A command about the move.
@@ -51,7 +51,7 @@ pub type Message = Shared<(usize, Input)>;
 pub struct Group {
     pub(super) store: Store,
     /// The messages that its duties ask for.
-    pub(super) owes: Vec<Message>,
+    pub(super) sends: Vec<Message>,
     /// Whether it coordinates a transaction that isn't decided.
     pub(super) is_undecided: bool,
 }
@@ -76,7 +76,7 @@ pub(super) struct Machines {
 }
 
 /// The id that a coordinator gives to its cluster snapshot.
-pub(super) fn cut_id(coordinator: usize) -> ClusterSnapshotId {
+pub(super) fn snapshot_id(coordinator: usize) -> ClusterSnapshotId {
     ClusterSnapshotId(coordinator as u128)
 }
 
@@ -142,7 +142,7 @@ impl Machines {
                 out.sent.extend(chunk.map(|chunk| Hashed::new((1 - at, Input::Handoff(chunk)))));
                 return replies;
             }
-            Input::Cut(_, command) => batch.push(&entry(GroupCommand::Cut(*command))),
+            Input::ClusterSnapshot(_, command) => batch.push(&entry(GroupCommand::Cut(*command))),
             Input::Txn(command) => batch.push(&entry(command.clone())),
             Input::Handoff(command) => batch.push(&entry(command.clone())),
             Input::Pass(ms) => step_ms = *ms,
@@ -186,19 +186,21 @@ impl Machines {
 
     fn group(&self, at: usize, store: Store) -> Checked<Shared<Group>> {
         // The state hash doesn't cover the clones.
-        let clones: Vec<_> = (0..self.bounds.cuts).map(|number| store.cut_state(cut_id(number))).collect();
+        let clones: Vec<_> = (0..self.bounds.coordinators)
+            .map(|number| store.cluster_snapshot_state(snapshot_id(number)))
+            .collect();
         let hash = hash_of(&(hash_of_store(at, &store), clones));
         self.groups.get_or(hash, || {
             check(self.bounds.store(at), &store)?;
-            let mut owes: Vec<_> =
+            let mut sends: Vec<_> =
                 store.txn_duties().into_iter().flat_map(|duty| self.addressed(duty.command)).collect();
             for duty in store.duties() {
                 let inputs =
                     duty.messages(group(at)).into_iter().map(Input::Handoff).chain([Input::Pull(duty)]);
-                owes.extend(inputs.map(|input| Hashed::new((1 - at, input))));
+                sends.extend(inputs.map(|input| Hashed::new((1 - at, input))));
             }
             let is_undecided = store.txns().iter().any(|txn| txn.state == TxnState::Undecided);
-            Ok(Arc::new(Hashed { hash, value: Group { store, owes, is_undecided } }))
+            Ok(Arc::new(Hashed { hash, value: Group { store, sends, is_undecided } }))
         })
     }
 }

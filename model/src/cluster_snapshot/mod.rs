@@ -17,15 +17,15 @@ use kvstore::query::{Answer, Query};
 use kvstore::txn::TxnCommand;
 use paxos::rsm::led_time::STEP_MS_MAX;
 use paxos::rsm::state_machine::StateMachine;
-use scripted::shard::cut::KeptCut;
+use scripted::shard::cluster_snapshot::KeptClusterSnapshot;
 use scripted::shard::message::{self, Body, Party};
 use shardmaster::ids::{Epoch, GroupRef};
 use shardmaster::orders::Order;
 use stateright::Property;
 
-use crate::cut::bounds::{Bounds, HOLD_MS, KEYS};
-use crate::cut::history::{Call, History, Set, answered};
-use crate::cut::machines::{Group, Input, Machines, Message, cut_id};
+use crate::cluster_snapshot::bounds::{Bounds, HOLD_MS, KEYS};
+use crate::cluster_snapshot::history::{Call, History, Set, answered};
+use crate::cluster_snapshot::machines::{Group, Input, Machines, Message, snapshot_id};
 use crate::groups::{self, GROUPS, group, index};
 use crate::hashed::{Hashed, Shared, hash_of};
 use crate::memo::Memo;
@@ -52,7 +52,7 @@ pub enum Action {
     /// The next coordinator asks which groups there are.
     Begin,
     /// A coordinator asks again which groups there are.
-    Look(usize),
+    ReadGroups(usize),
     /// The second group becomes active.
     Join,
 }
@@ -85,12 +85,12 @@ impl State {
     fn entries(&self, number: usize) -> Result<Vec<Entry>, String> {
         let stores =
             (0..self.attempts[number].groups).map(|at| (group(at), &self.groups[at].store)).collect();
-        KeptCut { id: cut_id(number), shards: SHARDS, stores }.entries()
+        KeptClusterSnapshot { id: snapshot_id(number), shards: SHARDS, stores }.entries()
     }
 }
 
 /// The model.
-pub struct Cut {
+pub struct ClusterSnapshot {
     /// The bounds.
     pub bounds: Bounds,
     machines: Machines,
@@ -100,14 +100,14 @@ pub struct Cut {
     completions: Memo<Checked<()>>,
 }
 
-impl Cut {
+impl ClusterSnapshot {
     /// A group takes a step. `None` if the step changes nothing or leaves the bounds.
     fn deliver(&self, state: &State, message: &Message, is_answered: bool) -> Checked<Option<State>> {
         let (at, input) = &message.value;
         let done = self.machines.step(&state.groups[*at], message)?;
         let (after, out) = &*done;
         let (changes, reply) = (*after != state.groups[*at], out.to_coordinator.filter(|_| is_answered));
-        let network = self.networks.send(&state.network, out.sent.iter().chain(&after.owes));
+        let network = self.networks.send(&state.network, out.sent.iter().chain(&after.sends));
         if !changes && network == state.network && out.answers.is_empty() && reply.is_none() {
             return Ok(None);
         }
@@ -125,7 +125,7 @@ impl Cut {
             (Input::Txn(TxnCommand::Prepare { .. }), _) => {
                 next.late += u8::from(changes && !state.groups.iter().any(|group| group.is_undecided));
             }
-            (Input::Cut(number, _), Some(reply)) => {
+            (Input::ClusterSnapshot(number, _), Some(reply)) => {
                 self.coordinate(&mut next, *number, |coordinator| coordinator.on_reply(group(*at), reply))?;
             }
             _ => {}
@@ -140,12 +140,12 @@ impl Cut {
         let mut counts = BTreeMap::new();
         for at in 0..state.active {
             let Answer::CutCount(count) = state.groups[at].store.query(&Query::CutCount) else {
-                return Err("a group doesn't tell the number of its cuts".into());
+                return Err("a group doesn't report the number of its snapshots".into());
             };
             counts.insert(group(at), count);
         }
         let number = state.attempts.len();
-        let coordinator = Coordinator::new(cut_id(number), counts, HOLD_MS, false);
+        let coordinator = Coordinator::new(snapshot_id(number), counts, HOLD_MS, false);
         state.attempts.push(Hashed::new(Attempt {
             coordinator,
             groups: state.active,
@@ -159,10 +159,10 @@ impl Cut {
         &self,
         state: &mut State,
         number: usize,
-        tell: impl FnOnce(&mut Coordinator),
+        notify: impl FnOnce(&mut Coordinator),
     ) -> Checked<()> {
         let mut attempt = state.attempts[number].value.clone();
-        tell(&mut attempt.coordinator);
+        notify(&mut attempt.coordinator);
         if attempt == state.attempts[number].value {
             return Ok(());
         }
@@ -175,36 +175,36 @@ impl Cut {
         let commands = match attempt.coordinator.action() {
             cluster_snapshot::Action::Send(commands) => commands,
             cluster_snapshot::Action::Failed(_) => (0..attempt.groups)
-                .map(|at| (group(at), ClusterSnapshotCommand::Release(cut_id(number))))
+                .map(|at| (group(at), ClusterSnapshotCommand::Release(snapshot_id(number))))
                 .collect(),
             cluster_snapshot::Action::ReadGroups => return Ok(()),
-            cluster_snapshot::Action::Done => return self.judge(state, number),
+            cluster_snapshot::Action::Done => return self.check_snapshot(state, number),
         };
-        let sent = commands
-            .into_iter()
-            .filter_map(|(to, command)| Some(Hashed::new((index(to)?, Input::Cut(number, command)))));
+        let sent = commands.into_iter().filter_map(|(to, command)| {
+            Some(Hashed::new((index(to)?, Input::ClusterSnapshot(number, command))))
+        });
         state.network = self.networks.send(&state.network, &sent.collect::<Vec<_>>());
         Ok(())
     }
 
     /// Checks a cluster snapshot that has just been completed.
-    fn judge(&self, state: &State, number: usize) -> Checked<()> {
+    fn check_snapshot(&self, state: &State, number: usize) -> Checked<()> {
         let entries = state.entries(number)?;
-        let cut = KEYS.map(|key| {
+        let snapshot = KEYS.map(|key| {
             let found = entries.iter().find(|entry| entry.key == key.as_bytes());
             found.map(|entry| entry.value.clone()).unwrap_or_default()
         });
         let history = History {
             ops: self.bounds.ops,
             calls: &state.calls,
-            before_cut: state.attempts[number].after,
-            cut: &cut,
+            before_snapshot: state.attempts[number].after,
+            snapshot: &snapshot,
         };
         if history.is_linearizable() {
             return Ok(());
         }
-        let values = cut.map(|value| value.escape_ascii().to_string());
-        Err(format!("P14: the cut has {values:?} for {KEYS:?}, which was so at no moment").into())
+        let values = snapshot.map(|value| value.escape_ascii().to_string());
+        Err(format!("P14: the snapshot has {values:?} for {KEYS:?}, which was so at no moment").into())
     }
 
     /// The shardmaster's order that begins the move.
@@ -225,16 +225,17 @@ impl Cut {
             groups[at] = self.machines.step(&groups[at], &Hashed::new(pass))?.0.clone();
         }
         let keeps = |group: &Shared<Group>| {
-            (0..self.bounds.cuts).any(|number| group.store.cut_state(cut_id(number)).is_some())
+            (0..self.bounds.coordinators)
+                .any(|number| group.store.cluster_snapshot_state(snapshot_id(number)).is_some())
         };
-        if groups.iter().any(keeps) { Err("a group keeps a cut forever".into()) } else { Ok(groups) }
+        if groups.iter().any(keeps) { Err("a group keeps a snapshot forever".into()) } else { Ok(groups) }
     }
 
     /// Delivers the pending messages of the groups, and the operations of clients, until none is left.
     fn come_to_rest(&self, mut groups: [Shared<Group>; GROUPS]) -> Checked<()> {
         let mut answered = BTreeSet::new();
         for _ in 0..ROUNDS_MAX {
-            let mut queue: Vec<Message> = groups.iter().flat_map(|group| &group.owes).cloned().collect();
+            let mut queue: Vec<Message> = groups.iter().flat_map(|group| &group.sends).cloned().collect();
             if queue.is_empty() && answered.len() == self.bounds.ops.len() {
                 return Ok(());
             }
@@ -254,16 +255,16 @@ impl Cut {
     }
 }
 
-impl World for Cut {
+impl World for ClusterSnapshot {
     type Bounds = Bounds;
     type State = State;
     type Action = Action;
 
-    fn new(bounds: Bounds, panics: &Arc<Panics>) -> Cut {
+    fn new(bounds: Bounds, panics: &Arc<Panics>) -> ClusterSnapshot {
         let operations = bounds.ops.iter().enumerate().flat_map(|(number, op)| {
             bounds.owners(op.shard()).map(move |to| Hashed::new((to, Input::Operation(number))))
         });
-        Cut {
+        ClusterSnapshot {
             operations: operations.collect(),
             machines: Machines::new(bounds.clone(), panics),
             bounds,
@@ -288,17 +289,17 @@ impl World for Cut {
         for (number, attempt) in state.attempts.iter().enumerate() {
             match attempt.coordinator.action() {
                 cluster_snapshot::Action::Send(_) => {}
-                cluster_snapshot::Action::ReadGroups => actions.push(Action::Look(number)),
+                cluster_snapshot::Action::ReadGroups => actions.push(Action::ReadGroups(number)),
                 cluster_snapshot::Action::Done | cluster_snapshot::Action::Failed(_) => ended += 1,
             }
         }
-        if ended == self.bounds.cuts {
+        if ended == self.bounds.coordinators {
             return;
         }
-        actions.extend((state.attempts.len() < self.bounds.cuts).then_some(Action::Begin));
+        actions.extend((state.attempts.len() < self.bounds.coordinators).then_some(Action::Begin));
         actions.extend((state.active < GROUPS).then_some(Action::Join));
         actions.extend(self.operations.iter().chain(state.network.iter()).cloned().map(Action::Deliver));
-        let commands = state.network.iter().filter(|message| matches!(message.1, Input::Cut(..)));
+        let commands = state.network.iter().filter(|message| matches!(message.1, Input::ClusterSnapshot(..)));
         actions.extend(commands.cloned().map(Action::DeliverUnanswered));
         let closed = (0..GROUPS).filter(|at| self.bounds.timeouts && state.groups[*at].store.is_closed());
         actions.extend(closed.map(|at| Action::Deliver(Hashed::new((at, Input::Pass(HOLD_MS))))));
@@ -312,7 +313,7 @@ impl World for Cut {
                 let mut next = state.clone();
                 self.begin(&mut next).map(|()| Some(next))
             }
-            Action::Look(number) => {
+            Action::ReadGroups(number) => {
                 let (mut next, active) =
                     (state.clone(), (0..state.active).map(group).collect::<BTreeSet<GroupRef>>());
                 self.coordinate(&mut next, *number, |coordinator| coordinator.on_groups(&active))
@@ -336,22 +337,24 @@ impl World for Cut {
             Action::Deliver(message) => (message, ""),
             Action::DeliverUnanswered(message) => (message, ", and the reply is lost"),
             Action::Begin => return "a coordinator begins".to_string(),
-            Action::Look(number) => return format!("coordinator {number} asks again which groups there are"),
+            Action::ReadGroups(number) => {
+                return format!("coordinator {number} asks again which groups there are");
+            }
             Action::Join => return "g2 becomes active".to_string(),
         };
-        let words = |body| message::Message { from: Party::Master, to: Party::Master, body }.to_string();
+        let text = |body| message::Message { from: Party::Master, to: Party::Master, body }.to_string();
         let what = match &message.1 {
             Input::Operation(number) => format!("operation {number}: {:?}", self.bounds.ops[*number]),
-            Input::Cut(_, command) => format!("{command:?}"),
-            Input::Txn(command) => txn::words(command),
-            Input::Handoff(command) => words(Body::Command(command.clone())),
-            Input::Pull(duty) => words(Body::Pull(duty.clone())),
+            Input::ClusterSnapshot(_, command) => format!("{command:?}"),
+            Input::Txn(command) => txn::format_command(command),
+            Input::Handoff(command) => text(Body::Command(command.clone())),
+            Input::Pull(duty) => text(Body::Pull(duty.clone())),
             Input::Pass(ms) => format!("an empty batch after {ms} ms"),
         };
         format!("{} <- {what}{lost}", group(message.0).group)
     }
 
-    fn properties(&self) -> Vec<Property<Search<Cut>>> {
+    fn properties(&self) -> Vec<Property<Search<ClusterSnapshot>>> {
         properties::all(&self.bounds)
     }
 

@@ -31,7 +31,7 @@ use crate::shard::text::{self, lossy};
 
 /// The observations so far.
 #[derive(Debug, Default)]
-pub(super) struct Judge {
+pub(super) struct ShardChecker {
     reference: Reference,
     replies: BTreeMap<(ClientId, Sequence), Reply>,
     served: BTreeMap<ShardId, Owner>,
@@ -48,14 +48,14 @@ fn holds(rule: bool, text: impl FnOnce() -> String) -> Result<(), String> {
     if rule { Ok(()) } else { Err(text()) }
 }
 
-impl Judge {
+impl ShardChecker {
     /// Sets the true time, in ms.
     pub(super) fn set_time(&mut self, now_ms: u64) {
         self.reference.now_ms = now_ms;
     }
 
     /// A cluster snapshot begins.
-    pub(super) fn begin_cut(&mut self) {
+    pub(super) fn begin_cluster_snapshot(&mut self) {
         self.moments = Some(Moments::new(self.reference.values()));
     }
 
@@ -70,7 +70,7 @@ impl Judge {
     }
 
     /// A client has received the answer to a request.
-    pub(super) fn on_heard(&mut self, request: RequestId) {
+    pub(super) fn on_answer_received(&mut self, request: RequestId) {
         self.moments.iter_mut().for_each(|moments| moments.acknowledge(request));
     }
 
@@ -327,54 +327,54 @@ mod tests {
         }
     }
 
-    fn judged(judge: &mut Judge, owned: [&[ShardId]; 2]) -> Result<(), String> {
+    fn check_stores(checker: &mut ShardChecker, owned: [&[ShardId]; 2]) -> Result<(), String> {
         let master = Master::new(1, &[GroupId(1), GroupId(2)], &[], vec![GroupId(1)]);
         let stores = owned.map(|owned| Store::new(Limits::default(), 1, owned));
-        judge.check(&master, (1..).map(group).zip(&stores))
+        checker.check(&master, (1..).map(group).zip(&stores))
     }
 
     #[test]
     fn two_owners_are_noticed() {
-        let both = judged(&mut Judge::default(), [&[ShardId(0)], &[ShardId(0)]]);
+        let both = check_stores(&mut ShardChecker::default(), [&[ShardId(0)], &[ShardId(0)]]);
         assert_eq!(both, Err("P8: shard 0 is served by g1.1 and g2.1".to_string()));
     }
 
     #[test]
     fn an_epoch_at_two_groups_and_a_fence_that_falls_are_noticed() {
-        let mut judge = Judge::default();
-        assert_eq!(judged(&mut judge, [&[ShardId(0)], &[]]), Ok(()));
-        let other = judged(&mut judge, [&[], &[ShardId(0)]]);
+        let mut checker = ShardChecker::default();
+        assert_eq!(check_stores(&mut checker, [&[ShardId(0)], &[]]), Ok(()));
+        let other = check_stores(&mut checker, [&[], &[ShardId(0)]]);
         assert_eq!(other, Err("P8: the fence of shard 0 at g1.1 fell from e1 to e0".to_string()));
-        let lost = judged(&mut judge, [&[], &[]]);
+        let lost = check_stores(&mut checker, [&[], &[]]);
         assert!(lost.is_err());
-        judge.fences.clear();
-        let lost = judged(&mut judge, [&[], &[]]);
+        checker.fences.clear();
+        let lost = check_stores(&mut checker, [&[], &[]]);
         assert_eq!(
             lost,
             Err("P9: g1.1 served shard 0 last, at e1, and has no copy of it any more".to_string())
         );
-        judge.fences.clear();
-        let other = judged(&mut judge, [&[], &[ShardId(0)]]);
+        checker.fences.clear();
+        let other = check_stores(&mut checker, [&[], &[ShardId(0)]]);
         assert_eq!(other, Err("P8: shard 0 is served by g2.1 at e1, after g1.1 at e1".to_string()));
     }
 
     #[test]
     fn what_is_lost_and_what_is_done_twice_is_noticed() {
-        let mut judge = Judge::default();
+        let mut checker = ShardChecker::default();
         let request = request(Op::Append { key: b"k".to_vec(), value: b"x".to_vec() });
-        assert_eq!(judge.on_reply(&request, &Reply::Written { length: 1, version: 1 }), Ok(()));
-        assert!(judge.on_reply(&request, &Reply::Written { length: 2, version: 2 }).is_err());
-        assert!(judged(&mut judge, [&[ShardId(0)], &[]]).is_err_and(|text| text.starts_with("P9: ")));
+        assert_eq!(checker.on_reply(&request, &Reply::Written { length: 1, version: 1 }), Ok(()));
+        assert!(checker.on_reply(&request, &Reply::Written { length: 2, version: 2 }).is_err());
+        assert!(check_stores(&mut checker, [&[ShardId(0)], &[]]).is_err_and(|text| text.starts_with("P9: ")));
     }
 
     #[test]
     fn an_old_read_and_a_lock_at_rest_are_noticed() {
-        let mut judge = Judge::default();
+        let mut checker = ShardChecker::default();
         let op = Op::Put { key: b"k".to_vec(), value: b"x".to_vec() };
-        assert_eq!(judge.on_reply(&request(op), &Reply::Written { length: 1, version: 1 }), Ok(()));
+        assert_eq!(checker.on_reply(&request(op), &Reply::Written { length: 1, version: 1 }), Ok(()));
         let read = Query::Get { shard: ShardId(0), key: b"k".to_vec() };
-        assert_eq!(judge.on_read(&read, &Answer::Value(Some((b"x".to_vec(), 1))), 1), Ok(()));
-        let old = judge.on_read(&read, &Answer::Value(None), 1);
+        assert_eq!(checker.on_read(&read, &Answer::Value(Some((b"x".to_vec(), 1))), 1), Ok(()));
+        let old = checker.on_read(&read, &Answer::Value(None), 1);
         assert!(old.is_err_and(|text| text.starts_with("P7: ")));
 
         let key = (0..9_u8).map(|n| vec![n]).find(|key| shard_of(key, 2) == ShardId(1)).unwrap();
@@ -386,7 +386,7 @@ mod tests {
         batch.push(&codec::encode(&begin));
         store.apply(Slot(1), &batch.finish(LogTime(0)), &mut Vec::new());
         let master = Master::new(1, &[GroupId(1)], &[], vec![GroupId(1)]);
-        let rest = Judge::default().check_rest(&master, [(group(1), &store)].into_iter());
+        let rest = ShardChecker::default().check_rest(&master, [(group(1), &store)].into_iter());
         assert_eq!(rest, Err("P10: at rest, g1.1 has a transaction".to_string()));
     }
 }

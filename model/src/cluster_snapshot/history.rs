@@ -2,7 +2,7 @@
 //! nothing of how a cluster snapshot is taken: it looks for an order of the operations in which the cluster
 //! snapshot is one more read, of all keys.
 
-use crate::cut::bounds::{KEYS, Operation, digit};
+use crate::cluster_snapshot::bounds::{KEYS, Operation, digit};
 
 /// The values of the keys, by shard. An absent key has an empty value.
 pub type Values = [Vec<u8>; KEYS.len()];
@@ -29,21 +29,21 @@ pub(super) struct History<'a> {
     pub(super) ops: &'a [Operation],
     pub(super) calls: &'a [Call],
     /// The operations that were answered when the cluster snapshot began.
-    pub(super) before_cut: Set,
-    pub(super) cut: &'a Values,
+    pub(super) before_snapshot: Set,
+    pub(super) snapshot: &'a Values,
 }
 
 impl History<'_> {
     /// Whether one order explains the cluster snapshot and all answers. Operations without an answer may be
     /// left out.
     pub(super) fn is_linearizable(&self) -> bool {
-        self.goes_on(0, &Values::default(), false)
+        self.can_continue(0, &Values::default(), false)
     }
 
-    fn goes_on(&self, done: Set, values: &Values, has_cut: bool) -> bool {
+    fn can_continue(&self, done: Set, values: &Values, has_snapshot: bool) -> bool {
         let are_done = |set: Set| set & !done == 0;
-        let has_cut = has_cut || (are_done(self.before_cut) && values == self.cut);
-        if has_cut && are_done(answered(self.calls)) {
+        let has_snapshot = has_snapshot || (are_done(self.before_snapshot) && values == self.snapshot);
+        if has_snapshot && are_done(answered(self.calls)) {
             return true;
         }
         let is_ready =
@@ -56,7 +56,7 @@ impl History<'_> {
                 Operation::Get(shard) if self.calls[number].answer.as_ref() == Some(&values[shard]) => {}
                 Operation::Get(_) => return false,
             }
-            self.goes_on(done | (1 << number), &next, has_cut)
+            self.can_continue(done | (1 << number), &next, has_snapshot)
         })
     }
 }
@@ -69,12 +69,12 @@ mod tests {
         Call { after: Some(after), answer: answer.map(Vec::from) }
     }
 
-    fn explains(ops: &[Operation], calls: &[Call], before_cut: Set, cut: [&str; 2]) -> bool {
-        History { ops, calls, before_cut, cut: &cut.map(Vec::from) }.is_linearizable()
+    fn explains(ops: &[Operation], calls: &[Call], before_snapshot: Set, snapshot: [&str; 2]) -> bool {
+        History { ops, calls, before_snapshot, snapshot: &snapshot.map(Vec::from) }.is_linearizable()
     }
 
     #[test]
-    fn a_cut_with_a_write_needs_what_was_seen_before_it() {
+    fn a_snapshot_with_a_write_needs_what_was_seen_before_it() {
         let ops = [Operation::Append(0), Operation::Get(0), Operation::Append(1)];
         let calls = |seen| [call(0, None), call(0, Some(seen)), call(0b10, Some(""))];
         assert!(explains(&ops, &calls(""), 0, ["", "2"]));
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn half_a_transaction_and_a_stale_cut_are_noticed() {
+    fn half_a_transaction_and_a_stale_snapshot_are_noticed() {
         let (ops, calls) = ([Operation::AppendBoth], [call(0, Some(""))]);
         assert!(explains(&ops, &calls, 0, ["", ""]) && explains(&ops, &calls, 1, ["0", "0"]));
         assert!(!explains(&ops, &calls, 0, ["0", ""]) && !explains(&ops, &calls, 1, ["", ""]));

@@ -13,17 +13,17 @@ use paxos::rsm::state_machine::{RequestId, StateMachine};
 use shardmaster::ids::GroupRef;
 
 use super::{AGENT, Group, World};
-use crate::shard::cut::KeptCut;
+use crate::shard::cluster_snapshot::KeptClusterSnapshot;
 use crate::shard::follower::Follower;
 use crate::shard::moments::Values;
 use crate::shard::{language, text};
 
 /// Maximum time for which a group stays closed, in ms.
 const HOLD_MS: u64 = 300;
-const NO_CUT: &str = "no cut has begun";
+const NOT_BEGUN: &str = "no cut has begun";
 
 /// An attempt to take a cluster snapshot.
-pub(super) struct Cut {
+pub(super) struct SnapshotAttempt {
     id: ClusterSnapshotId,
     coordinator: Coordinator,
     /// The groups that take part, each with the command that closes it.
@@ -31,8 +31,8 @@ pub(super) struct Cut {
 }
 
 impl World {
-    pub(in crate::shard) fn begin_cut(&mut self) -> Result<(), String> {
-        let id = ClusterSnapshotId(self.cut.as_ref().map_or(1, |last| last.id.0 + 1));
+    pub(in crate::shard) fn begin_cluster_snapshot(&mut self) -> Result<(), String> {
+        let id = ClusterSnapshotId(self.cluster_snapshot.as_ref().map_or(1, |last| last.id.0 + 1));
         let count = |at: GroupRef| match self.groups.get(&at).map(|group| group.store.query(&Query::CutCount))
         {
             Some(Answer::CutCount(count)) => Ok((at, count)),
@@ -44,63 +44,71 @@ impl World {
             return Err("there are no groups".to_string());
         };
         self.note(format!("cut {} of {}", id.0, names(closes.iter().map(|(at, _)| *at))));
-        self.cut = Some(Cut { id, coordinator, closes: closes.into_iter().collect() });
-        self.judge.begin_cut();
+        self.cluster_snapshot =
+            Some(SnapshotAttempt { id, coordinator, closes: closes.into_iter().collect() });
+        self.checker.begin_cluster_snapshot();
         Ok(())
     }
 
     /// Delivers the coordinator's next command for a group.
-    pub(in crate::shard) fn send_cut(&mut self, at: GroupRef) -> Result<(), String> {
-        let next = match self.cut.as_ref().ok_or(NO_CUT)?.coordinator.action() {
+    pub(in crate::shard) fn send_snapshot_command(&mut self, at: GroupRef) -> Result<(), String> {
+        let next = match self.cluster_snapshot.as_ref().ok_or(NOT_BEGUN)?.coordinator.action() {
             Action::Send(commands) => commands.into_iter().find(|(to, _)| *to == at),
             Action::ReadGroups | Action::Done | Action::Failed(_) => None,
         };
-        self.log_cut(at, next.ok_or("the coordinator has no command for this group")?.1)
+        self.log_snapshot_command(at, next.ok_or("the coordinator has no command for this group")?.1)
     }
 
     pub(in crate::shard) fn repeat_close(&mut self, at: GroupRef) -> Result<(), String> {
-        let close = *self.cut.as_ref().ok_or(NO_CUT)?.closes.get(&at).ok_or("the group doesn't take part")?;
-        self.log_cut(at, close)
+        let close = *self
+            .cluster_snapshot
+            .as_ref()
+            .ok_or(NOT_BEGUN)?
+            .closes
+            .get(&at)
+            .ok_or("the group doesn't take part")?;
+        self.log_snapshot_command(at, close)
     }
 
     /// The coordinator asks the shardmaster for the groups a second time.
-    pub(in crate::shard) fn look_again(&mut self) -> Result<(), String> {
+    pub(in crate::shard) fn read_groups_again(&mut self) -> Result<(), String> {
         let groups = Coordinator::participants(self.master.groups());
-        self.cut.as_mut().ok_or(NO_CUT)?.coordinator.on_groups(&groups);
+        self.cluster_snapshot.as_mut().ok_or(NOT_BEGUN)?.coordinator.on_groups(&groups);
         self.note(format!("m names {}", names(groups.into_iter())));
         Ok(())
     }
 
     /// Runs the coordinator to its end. Then the cluster snapshot is read and checked, or released.
-    pub(in crate::shard) fn finish_cut(&mut self) -> Result<(), String> {
+    pub(in crate::shard) fn finish_cluster_snapshot(&mut self) -> Result<(), String> {
         // Close the groups, list them again, open them, and read.
         for _ in 0..4 {
-            let Cut { id, coordinator, closes } = self.cut.as_ref().ok_or(NO_CUT)?;
+            let SnapshotAttempt { id, coordinator, closes } =
+                self.cluster_snapshot.as_ref().ok_or(NOT_BEGUN)?;
             match coordinator.action() {
-                Action::Send(commands) => {
-                    commands.into_iter().try_for_each(|(at, command)| self.log_cut(at, command))?
-                }
-                Action::ReadGroups => self.look_again()?,
+                Action::Send(commands) => commands
+                    .into_iter()
+                    .try_for_each(|(at, command)| self.log_snapshot_command(at, command))?,
+                Action::ReadGroups => self.read_groups_again()?,
                 Action::Done => {
-                    self.read_cut();
+                    self.read_cluster_snapshot();
                     return Ok(());
                 }
                 Action::Failed(failure) => {
                     let (release, closes) = (ClusterSnapshotCommand::Release(*id), closes.clone());
                     self.note(format!("the cut doesn't count: {failure}"));
-                    return closes.into_keys().try_for_each(|at| self.log_cut(at, release));
+                    return closes.into_keys().try_for_each(|at| self.log_snapshot_command(at, release));
                 }
             }
         }
-        self.judged(Err("P10: the coordinator of a cut comes to no end".to_string()));
+        self.record_verdict(Err("P10: the coordinator of a cut comes to no end".to_string()));
         Ok(())
     }
 
     /// Restores the cluster snapshot into a new cluster of one group.
-    pub(in crate::shard) fn restore_cut(&mut self) -> Result<(), String> {
-        let restored = self.restored(&self.kept_cut()?);
+    pub(in crate::shard) fn restore_cluster_snapshot(&mut self) -> Result<(), String> {
+        let restored = self.restored(&self.kept_cluster_snapshot()?);
         let verdict = restored.map(|lines| self.lines.extend(lines));
-        self.judged(verdict);
+        self.record_verdict(verdict);
         Ok(())
     }
 
@@ -135,19 +143,19 @@ impl World {
             if self.clients.stop_waiting(at, id_of(&request)) {
                 let (client, words) = (text::client(request.client), language::reply(&reply));
                 self.lines.push(format!("  -> {client} {} {words}", request.sequence));
-                self.clients.hear(&request, &reply, store.log_time());
-                self.judge.on_heard(id_of(&request));
+                self.clients.on_answer(&request, &reply, store.log_time());
+                self.checker.on_answer_received(id_of(&request));
             }
         }
     }
 
-    fn log_cut(&mut self, at: GroupRef, command: ClusterSnapshotCommand) -> Result<(), String> {
+    fn log_snapshot_command(&mut self, at: GroupRef, command: ClusterSnapshotCommand) -> Result<(), String> {
         let end = self.groups.get(&at).filter(|group| group.up).ok_or_else(|| format!("{at} is down"))?.end;
         let Some(Reply::Cut(reply)) = self.log(at, GroupCommand::Cut(command)) else {
             return Err("no answer".to_string());
         };
         self.note(format!("{} {end} <- {}: {reply:?}", text::group(at), text::variant(&command)));
-        self.cut.as_mut().ok_or(NO_CUT)?.coordinator.on_reply(at, reply);
+        self.cluster_snapshot.as_mut().ok_or(NOT_BEGUN)?.coordinator.on_reply(at, reply);
         self.act(at);
         self.check();
         Ok(())
@@ -155,46 +163,48 @@ impl World {
 
     /// Finds a replica of each group that has the cluster snapshot. One that began from a later snapshot
     /// doesn't.
-    fn kept_cut(&self) -> Result<KeptCut<'_>, String> {
-        let done = self.cut.as_ref().filter(|cut| cut.coordinator.action() == Action::Done);
-        let Cut { id, closes, .. } = done.ok_or("no cut is complete")?;
+    fn kept_cluster_snapshot(&self) -> Result<KeptClusterSnapshot<'_>, String> {
+        let done =
+            self.cluster_snapshot.as_ref().filter(|snapshot| snapshot.coordinator.action() == Action::Done);
+        let SnapshotAttempt { id, closes, .. } = done.ok_or("no cut is complete")?;
         let mut stores = BTreeMap::new();
         for (at, group) in self.groups.iter().filter(|(at, _)| closes.contains_key(at)) {
             let mut replicas = [&group.store].into_iter().chain(group.follower.as_ref().map(Follower::store));
-            let found = replicas.find(|store| store.cut_state(*id).is_some());
+            let found = replicas.find(|store| store.cluster_snapshot_state(*id).is_some());
             stores
                 .insert(*at, found.ok_or_else(|| format!("no replica of {} has the cut", text::group(*at)))?);
         }
-        Ok(KeptCut { id: *id, shards: self.master.shard_count(), stores })
+        Ok(KeptClusterSnapshot { id: *id, shards: self.master.shard_count(), stores })
     }
 
-    fn read_cut(&mut self) {
-        let entries = match self.kept_cut().map(|cut| cut.entries()) {
+    fn read_cluster_snapshot(&mut self) {
+        let entries = match self.kept_cluster_snapshot().map(|snapshot| snapshot.entries()) {
             Ok(Ok(entries)) => entries,
-            Ok(Err(violation)) => return self.judged(Err(violation)),
+            Ok(Err(violation)) => return self.record_verdict(Err(violation)),
             Err(gone) => return self.note(gone),
         };
         let shown: Vec<_> =
             entries.iter().map(|entry| self.pair(&entry.key, &entry.value, entry.version)).collect();
         let line = format!("the cut has [{}]", shown.join(", "));
-        match self.judge.is_moment(&values(entries)) {
+        match self.checker.is_moment(&values(entries)) {
             true => self.note(line),
-            false => self.judged(Err(format!("P14: {line}, which was so at no moment"))),
+            false => self.record_verdict(Err(format!("P14: {line}, which was so at no moment"))),
         }
     }
 
     /// The shards of a restored cluster, as lines. It must have the keys of the cluster snapshot (P14), and
     /// go on above all versions of this cluster (P13).
-    fn restored(&self, cut: &KeptCut<'_>) -> Result<Vec<String>, String> {
-        let shards: Vec<ShardId> = (0..cut.shards).map(ShardId).collect();
-        let store = Store::awaiting_backup(self.limits.clone(), cut.shards, &shards);
-        let mut group = Group { store, ..Group::new(&self.limits, cut.shards, &[]) };
-        for command in cut.restore_commands(self.clock_ms / 1000)?.into_iter().map(GroupCommand::Restore) {
+    fn restored(&self, snapshot: &KeptClusterSnapshot<'_>) -> Result<Vec<String>, String> {
+        let shards: Vec<ShardId> = (0..snapshot.shards).map(ShardId).collect();
+        let store = Store::awaiting_backup(self.limits.clone(), snapshot.shards, &shards);
+        let mut group = Group { store, ..Group::new(&self.limits, snapshot.shards, &[]) };
+        for command in snapshot.restore_commands(self.clock_ms / 1000)?.into_iter().map(GroupCommand::Restore)
+        {
             let entry = GroupRequest { client: AGENT, sequence: Sequence(group.end.0), command }.encode();
             let batch = group.batch_of(Some(&entry), LogTime(0), 0);
             group.apply(batch);
         }
-        let (mut lines, mut found, used) = (Vec::new(), Values::new(), self.judge.revision());
+        let (mut lines, mut found, used) = (Vec::new(), Values::new(), self.checker.revision());
         for shard in shards {
             let query = Query::State { shard, keys: WatchedKeys::Prefix(Vec::new()), after: None };
             let Answer::State { revision, pairs, .. } = group.store.query(&query) else {
@@ -208,7 +218,7 @@ impl World {
             lines.push(format!("restored {shard} at v{revision}: [{}]", shown.join(", ")));
             found.extend(pairs.into_iter().map(|pair| (pair.key, pair.value)));
         }
-        if found == values(cut.entries()?) {
+        if found == values(snapshot.entries()?) {
             Ok(lines)
         } else {
             Err("P14: the restored keys aren't those of the cut".to_string())

@@ -22,7 +22,7 @@ pub type NodeLifetime = (NodeId, u64);
 
 /// The checker of a group. It keeps the whole history.
 #[derive(Clone, Debug)]
-pub struct Judge<C = Text> {
+pub struct GroupChecker<C = Text> {
     first: Membership,
     chosen: BTreeMap<Slot, Entry<C>>,
     /// The chosen changes of the members.
@@ -39,10 +39,10 @@ fn violation<T>(property: &'static str, detail: String) -> Result<T, Violation> 
     Err(Violation { property, detail })
 }
 
-impl<C: Command> Judge<C> {
+impl<C: Command> GroupChecker<C> {
     /// Creates a checker with an empty history, for a group that begins with these voters.
-    pub fn new(voters: Voters) -> Judge<C> {
-        Judge {
+    pub fn new(voters: Voters) -> GroupChecker<C> {
+        GroupChecker {
             first: Membership::first(voters),
             chosen: BTreeMap::new(),
             changes: BTreeMap::new(),
@@ -208,7 +208,7 @@ impl<C: Command> Judge<C> {
     }
 }
 
-impl Judge {
+impl GroupChecker {
     /// Checks a recovered state, or one from a snapshot.
     ///
     /// # Errors
@@ -236,8 +236,8 @@ mod tests {
 
     use super::*;
 
-    fn judge() -> Judge {
-        Judge::new(Voters::new([1, 2, 3].map(NodeId)))
+    fn checker() -> GroupChecker {
+        GroupChecker::new(Voters::new([1, 2, 3].map(NodeId)))
     }
 
     fn ballot(round: u64) -> Ballot {
@@ -259,70 +259,70 @@ mod tests {
             let message = Message::Accept { ballot, slot, entry: entry(name), chosen_end: Slot(1) };
             Envelope { from: NodeId(1), to: NodeId(2), message }
         };
-        let mut judge = judge();
+        let mut checker = checker();
         let life = (NodeId(1), 1);
-        assert_eq!(property(judge.sent(life, &accept("x"))), None);
-        assert_eq!(property(judge.sent(life, &accept("y"))), Some("P3"));
+        assert_eq!(property(checker.sent(life, &accept("x"))), None);
+        assert_eq!(property(checker.sent(life, &accept("y"))), Some("P3"));
 
         let message = Message::Prepare { ballot: ballot(2), chosen_end: Slot(1), released: None };
         let prepare = Envelope { from: NodeId(1), to: NodeId(2), message };
-        assert_eq!(property(judge.sent(life, &prepare)), None);
-        assert_eq!(property(judge.sent((NodeId(1), 2), &prepare)), Some("P3"));
+        assert_eq!(property(checker.sent(life, &prepare)), None);
+        assert_eq!(property(checker.sent((NodeId(1), 2), &prepare)), Some("P3"));
     }
 
     #[test]
     fn a_quorum_of_votes_chooses_for_ever() {
-        let mut judge = judge();
-        assert_eq!(property(judge.voted(NodeId(1), Slot(1), ballot(1), &entry("x"))), None);
-        assert_eq!(property(judge.voted(NodeId(1), Slot(1), ballot(1), &entry("x"))), None);
-        assert_eq!(property(judge.applied(NodeId(1), Slot(1), &entry("x"))), Some("P4"));
-        assert_eq!(property(judge.voted(NodeId(2), Slot(1), ballot(1), &entry("x"))), None);
-        assert_eq!(property(judge.applied(NodeId(1), Slot(1), &entry("x"))), None);
-        assert_eq!(property(judge.voted(NodeId(2), Slot(1), ballot(2), &entry("y"))), None);
-        assert_eq!(property(judge.voted(NodeId(3), Slot(1), ballot(2), &entry("y"))), Some("P4"));
+        let mut checker = checker();
+        assert_eq!(property(checker.voted(NodeId(1), Slot(1), ballot(1), &entry("x"))), None);
+        assert_eq!(property(checker.voted(NodeId(1), Slot(1), ballot(1), &entry("x"))), None);
+        assert_eq!(property(checker.applied(NodeId(1), Slot(1), &entry("x"))), Some("P4"));
+        assert_eq!(property(checker.voted(NodeId(2), Slot(1), ballot(1), &entry("x"))), None);
+        assert_eq!(property(checker.applied(NodeId(1), Slot(1), &entry("x"))), None);
+        assert_eq!(property(checker.voted(NodeId(2), Slot(1), ballot(2), &entry("y"))), None);
+        assert_eq!(property(checker.voted(NodeId(3), Slot(1), ballot(2), &entry("y"))), Some("P4"));
     }
 
     #[test]
     fn the_voters_of_a_ballot_are_the_members_at_its_beginning() {
-        let mut judge = judge();
+        let mut checker = checker();
         let members = Members { voters: Voters::new([1, 2].map(NodeId)), ..Members::default() };
         let change = Entry::Membership(Arc::new(MembershipChange { after: Slot(0), members }));
         for node in [2, 3] {
-            assert_eq!(property(judge.voted(NodeId(node), Slot(1), ballot(1), &change)), None);
+            assert_eq!(property(checker.voted(NodeId(node), Slot(1), ballot(1), &change)), None);
         }
-        judge.prepares(ballot(2), Slot(1));
-        judge.prepares(ballot(3), Slot(2));
+        checker.prepares(ballot(2), Slot(1));
+        checker.prepares(ballot(3), Slot(2));
         for node in [1, 3] {
-            assert_eq!(property(judge.voted(NodeId(node), Slot(2), ballot(3), &entry("x"))), None);
+            assert_eq!(property(checker.voted(NodeId(node), Slot(2), ballot(3), &entry("x"))), None);
         }
-        assert_eq!(judge.chosen().get(&Slot(2)), None, "node 3 has no vote any more");
+        assert_eq!(checker.chosen().get(&Slot(2)), None, "node 3 has no vote any more");
         for node in [1, 3] {
-            assert_eq!(property(judge.voted(NodeId(node), Slot(2), ballot(2), &entry("y"))), None);
+            assert_eq!(property(checker.voted(NodeId(node), Slot(2), ballot(2), &entry("y"))), None);
         }
-        assert_eq!(judge.chosen().get(&Slot(2)), Some(&entry("y")), "in the ballot before, it had one");
-        assert_eq!(property(judge.voted(NodeId(2), Slot(2), ballot(3), &entry("x"))), Some("P4"));
+        assert_eq!(checker.chosen().get(&Slot(2)), Some(&entry("y")), "in the ballot before, it had one");
+        assert_eq!(property(checker.voted(NodeId(2), Slot(2), ballot(3), &entry("x"))), Some("P4"));
     }
 
     #[test]
     fn a_state_is_what_the_chosen_entries_make() {
-        let mut judge = judge();
+        let mut checker = checker();
         for node in [1, 2] {
-            assert_eq!(property(judge.voted(NodeId(node), Slot(1), ballot(1), &entry("x"))), None);
+            assert_eq!(property(checker.voted(NodeId(node), Slot(1), ballot(1), &entry("x"))), None);
         }
-        let mut state = State::new(judge.first.clone());
+        let mut state = State::new(checker.first.clone());
         state.apply(Slot(1), &entry("x"));
-        assert_eq!(property(judge.state(NodeId(3), &state)), None);
+        assert_eq!(property(checker.state(NodeId(3), &state)), None);
         state.apply(Slot(2), &entry("y"));
-        assert_eq!(property(judge.state(NodeId(3), &state)), Some("P5"));
+        assert_eq!(property(checker.state(NodeId(3), &state)), Some("P5"));
     }
 
     #[test]
     fn a_read_sees_what_was_acknowledged_before_it() {
-        let mut judge = judge();
-        judge.acknowledge(Slot(3));
-        let floor = judge.acknowledged_end();
-        assert_eq!(property(judge.read(NodeId(1), floor, Slot(5))), None);
+        let mut checker = checker();
+        checker.acknowledge(Slot(3));
+        let floor = checker.acknowledged_end();
+        assert_eq!(property(checker.read(NodeId(1), floor, Slot(5))), None);
         // Later reads must see at least what an earlier read saw.
-        assert_eq!(property(judge.read(NodeId(2), judge.acknowledged_end(), Slot(4))), Some("P7"));
+        assert_eq!(property(checker.read(NodeId(2), checker.acknowledged_end(), Slot(4))), Some("P7"));
     }
 }
