@@ -77,7 +77,9 @@ pub(crate) fn tick_of(round: u64, step_ms: Option<u64>) -> Tick {
 /// Applies a batch with this tick, and with one entry or none. Returns the last reply.
 pub(crate) fn enter_at(store: &mut Store, tick: Tick, entry: Option<&[u8]>) -> Option<Reply> {
     let mut batch = BatchBuilder::default();
-    entry.into_iter().for_each(|entry| batch.push(entry));
+    if let Some(entry) = entry {
+        batch.push(entry);
+    }
     batch.tick(tick);
     let mut last = None;
     store.apply_each(&batch.finish(LogTime(0)), |_, reply| last = Some(reply));
@@ -143,8 +145,9 @@ pub(crate) fn check(empty: Store, store: &Store) -> Checked<()> {
     }
     let restored = empty.restore(&mut store.pages()).map_err(|error| error.to_string())?;
     let duties = |store: &Store| (store.duties(), store.txn_duties());
-    match restored == *store && duties(&restored) == duties(store) {
-        true => Ok(()),
-        false => Err("a store that is restored from its snapshot is another one".into()),
+    if restored == *store && duties(&restored) == duties(store) {
+        Ok(())
+    } else {
+        Err("a store that is restored from its snapshot is another one".into())
     }
 }

@@ -92,7 +92,9 @@ impl Reference {
                 | TxnOp::Copy { .. } => continue,
             });
         }
-        writes.into_iter().for_each(|(key, value)| self.write(key, value));
+        for (key, value) in writes {
+            self.write(key, value);
+        }
         Reply::Txn(Box::new(TxnReply { held: true, results }))
     }
 }

@@ -95,9 +95,10 @@ fn draw(prng: &mut Prng, shape: Shape, number: usize) -> Txn {
         Kind::Registers => alone(step(prng, shape, number)),
         Kind::Lists => {
             let key = key(prng.below(shape.keys));
-            alone(match prng.chance(500) {
-                true => TxnOp::Get { key },
-                false => TxnOp::Append { key, value: format!("{number};").into_bytes() },
+            alone(if prng.chance(500) {
+                TxnOp::Get { key }
+            } else {
+                TxnOp::Append { key, value: format!("{number};").into_bytes() }
             })
         }
         Kind::Transactions if prng.chance(500) => alone(step(prng, shape, number)),
@@ -210,16 +211,23 @@ fn run_step(map: &mut Map, before: &Map, step: &TxnOp) -> Result<TxnResult, TxnE
             map.insert(key.clone(), value.to_string().into_bytes());
             TxnResult::Number { value }
         }
-        TxnOp::Cas { key, expected, value } => match map.get(key) == expected.as_ref() {
-            true => written(map, key, value.clone()),
-            false => return Err(TxnError::Mismatch),
-        },
+        TxnOp::Cas { key, expected, value } => {
+            if map.get(key) == expected.as_ref() {
+                written(map, key, value.clone())
+            } else {
+                return Err(TxnError::Mismatch);
+            }
+        }
         TxnOp::Copy { key, from } => {
             let found = before.get(from).cloned();
             let existed = found.is_some();
             match found {
-                Some(value) => drop(map.insert(key.clone(), value)),
-                None => drop(map.remove(key)),
+                Some(value) => {
+                    map.insert(key.clone(), value);
+                }
+                None => {
+                    map.remove(key);
+                }
             }
             TxnResult::Copied { existed }
         }

@@ -88,7 +88,8 @@ impl<'a> Op<'a> {
         if matches!(self.outcome, Outcome::Failed { .. } | Outcome::NotExecuted) {
             reads.append(&mut writes);
         }
-        (self.reads, self.writes) = (reads.into_iter().collect(), writes.into_iter().collect());
+        self.reads = reads.into_iter().collect();
+        self.writes = writes.into_iter().collect();
         (self.needs, self.makes) = self.infer();
     }
 
@@ -173,7 +174,9 @@ fn after_step<'a>(
         (TxnOp::Get { .. }, TxnResult::Value(found)) => {
             need(Need::Is(found.as_ref().map(|(value, _)| &value[..])));
         }
-        (TxnOp::Put { value, .. }, _) => drop(after.insert(step.key, Make::Is(Some(value)))),
+        (TxnOp::Put { value, .. }, _) => {
+            after.insert(step.key, Make::Is(Some(value)));
+        }
         (TxnOp::Append { value, .. }, TxnResult::Written { length }) => {
             need(Need::Length(length.saturating_sub(value.len() as u64)));
             after.insert(step.key, Make::Length(*length));

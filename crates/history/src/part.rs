@@ -53,7 +53,9 @@ pub(super) fn split(history: &History) -> Vec<Part<'_>> {
     let mut sets = Sets((0..numbers.len()).collect());
     for operation in &executed {
         let keys: Vec<usize> = operation.txn.accesses().keys().map(|key| numbers[key]).collect();
-        keys.windows(2).for_each(|pair| sets.unite(pair[0], pair[1]));
+        for pair in keys.windows(2) {
+            sets.unite(pair[0], pair[1]);
+        }
     }
     // Operations without any key form a part of their own.
     let (mut keys, mut operations) = (BTreeMap::new(), BTreeMap::new());

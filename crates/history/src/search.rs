@@ -372,9 +372,12 @@ impl<'p, 'a> Search<'p, 'a> {
                 let first = needs.partition_point(|(needed, _)| needed < key);
                 let of_key = needs[first..].iter().take_while(|(needed, _)| needed == key);
                 let grows = self.part.grows[*key];
-                of_key.clone().all(|(_, need)| match need.holds(old.as_deref()) {
-                    true => self.can_be_fulfilled(op, *key, *need),
-                    false => !grows || need.may_hold_once_grown(self.state.value(*key)),
+                of_key.clone().all(|(_, need)| {
+                    if need.holds(old.as_deref()) {
+                        self.can_be_fulfilled(op, *key, *need)
+                    } else {
+                        !grows || need.may_hold_once_grown(self.state.value(*key))
+                    }
                 })
             })
         })
@@ -435,14 +438,19 @@ impl<'p, 'a> Search<'p, 'a> {
         if self.part.keys.len() == 1 {
             return waiting.iter().map(|op| (*op, usize::MAX)).collect();
         }
-        let (mut read, mut written) = (vec![false; self.part.keys.len()], vec![false; self.part.keys.len()]);
+        let mut read = vec![false; self.part.keys.len()];
+        let mut written = vec![false; self.part.keys.len()];
         let mut near = vec![(due, usize::MAX)];
         let mut far: Vec<usize> = waiting.iter().copied().filter(|op| *op != due).collect();
         let mut visited = 0;
         while visited < near.len() {
             for (op, _) in &near[visited..] {
-                ops[*op].reads.iter().for_each(|key| read[*key] = true);
-                ops[*op].writes.iter().for_each(|key| written[*key] = true);
+                for key in &ops[*op].reads {
+                    read[*key] = true;
+                }
+                for key in &ops[*op].writes {
+                    written[*key] = true;
+                }
             }
             visited = near.len();
             far.retain(|op| {
@@ -461,7 +469,9 @@ impl<'p, 'a> Search<'p, 'a> {
         let mut front = vec![due];
         let mut rank = 0;
         while !front.is_empty() {
-            near.iter_mut().filter(|(op, _)| front.contains(op)).for_each(|(_, known)| *known = rank);
+            for (_, known) in near.iter_mut().filter(|(op, _)| front.contains(op)) {
+                *known = rank;
+            }
             rank += 1;
             let unmet: Vec<(usize, Need<'_>)> = front
                 .iter()

@@ -65,10 +65,14 @@ fn blame(mut part: Part<'_>) -> (Part<'_>, Vec<bool>) {
         for start in (0..part.ops.len()).step_by(run) {
             let these: Vec<usize> = (start..part.ops.len().min(start + run)).filter(|n| blamed[*n]).collect();
             let mut freer = part.clone();
-            these.iter().for_each(|n| freer.ops[*n] = freer.ops[*n].freed());
+            for n in these.iter() {
+                freer.ops[*n] = freer.ops[*n].freed();
+            }
             if !these.is_empty() && Search::new(&freer, STEPS_EACH).run() == End::Stuck {
                 part = freer;
-                these.iter().for_each(|n| blamed[*n] = false);
+                for n in these.iter() {
+                    blamed[*n] = false;
+                }
             }
         }
         if run == 1 {

@@ -232,7 +232,9 @@ fn prefetch_requests<'a>(store: &Store, requests: impl Iterator<Item = Result<&'
         }
     });
     prefetch_keys(store, keys);
-    changelogs.iter().for_each(|changelog| changelog.prefetch_end());
+    for changelog in &changelogs {
+        changelog.prefetch_end();
+    }
 }
 
 /// Prefetches the keys of the next queries.

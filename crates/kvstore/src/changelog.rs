@@ -207,7 +207,8 @@ impl Changelog {
 
     /// Sets all fields except the changes, for a copy or a snapshot.
     pub(crate) fn set_scalars(&mut self, until_ms: u64, previous_after: Option<u64>) {
-        (self.until_ms, self.previous_after) = (until_ms, previous_after);
+        self.until_ms = until_ms;
+        self.previous_after = previous_after;
         self.hash_scalars();
     }
 

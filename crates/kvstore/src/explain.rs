@@ -291,7 +291,9 @@ fn operation(op: &Op<&[u8]>) -> String {
 
 fn transaction(txn: &Txn) -> String {
     let keys = txn.accesses().len();
-    let (compares, then, otherwise) = (txn.compares.len(), txn.then.len(), txn.otherwise.len());
+    let compares = txn.compares.len();
+    let then = txn.then.len();
+    let otherwise = txn.otherwise.len();
     let first = quoted(txn.first_key().unwrap_or_default());
     format!("txn {first}, {keys} keys: {compares} compares, {then} then, {otherwise} else")
 }
@@ -367,7 +369,9 @@ mod tests {
 
     #[test]
     fn requests_are_described_with_their_clients_up_to_a_maximum() {
-        let (client, ack_through, sent_at) = (ClientId(9), Sequence(0), LogTime(0));
+        let client = ClientId(9);
+        let ack_through = Sequence(0);
+        let sent_at = LogTime(0);
         let request = |sequence, value: Vec<u8>| {
             let op = Op::Put { key: b"k".to_vec(), value };
             let sequence = Sequence(sequence);
@@ -462,7 +466,9 @@ mod tests {
             for key in keys {
                 let op = Op::Put { key: (*key).into(), value: vec![0; 5] };
                 let (ack_through, sent_at) = (Sequence(0), LogTime(0));
-                let (client, sequence, shard) = (ClientId(1), Sequence(1), ShardId(0));
+                let client = ClientId(1);
+                let sequence = Sequence(1);
+                let shard = ShardId(0);
                 batch.push(&codec::encode(&Request { client, sequence, ack_through, sent_at, shard, op }));
             }
             batch.finish(LogTime(42))
@@ -477,7 +483,9 @@ mod tests {
     fn commands_that_write_a_key_are_found() {
         let request = |op| {
             let (ack_through, sent_at) = (Sequence(0), LogTime(0));
-            let (client, sequence, shard) = (ClientId(1), Sequence(1), ShardId(0));
+            let client = ClientId(1);
+            let sequence = Sequence(1);
+            let shard = ShardId(0);
             codec::encode(&Request { client, sequence, ack_through, sent_at, shard, op })
         };
         let (key, value) = (|| b"k".to_vec(), || b"new".to_vec());

@@ -171,7 +171,9 @@ impl Salvage {
                 next.push(Reverse((key, value.as_bytes(), ttl_ms, at)));
             }
         };
-        (0..self.copies.len()).for_each(|at| fetch(&mut next, at));
+        for at in 0..self.copies.len() {
+            fetch(&mut next, at);
+        }
         std::iter::from_fn(move || {
             let Reverse((key, value, ttl_ms, at)) = next.pop()?;
             fetch(&mut next, at);

@@ -133,7 +133,9 @@ pub(crate) fn state(store: &Store, id: ShardId, keys: &WatchedKeys, after: Optio
         Ok(shard) => shard,
         Err(not_serving) => return not_serving.answer(id),
     };
-    let (mut pairs, mut room, mut end) = (Vec::new(), Room::new(SCAN_PAIRS_MAX), true);
+    let mut pairs = Vec::new();
+    let mut room = Room::new(SCAN_PAIRS_MAX);
+    let mut end = true;
     for found in pairs_after(shard, keys.bytes(), after).take_while(|found| keys.contains(found.key)) {
         end = room.take(&found, false);
         if !end {

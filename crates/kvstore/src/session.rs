@@ -236,9 +236,10 @@ impl Row {
             return Some(Reply::Refused(Refusal::AlreadyAcknowledged));
         }
         let outcome = self.outcomes.get(self.place(head.sequence).ok()?)?;
-        match outcome.request_hash == head.request_hash {
-            true => Some(outcome.reply.clone()),
-            false => Some(Reply::Refused(Refusal::SequenceReused)),
+        if outcome.request_hash == head.request_hash {
+            Some(outcome.reply.clone())
+        } else {
+            Some(Reply::Refused(Refusal::SequenceReused))
         }
     }
 
@@ -431,9 +432,12 @@ impl Sessions {
         context: &Context<'_>,
         digest: &mut StateDigest,
     ) -> [Option<ClientId>; SWEEP_STEPS] {
-        [(); SWEEP_STEPS].map(|()| match !self.rows.is_empty() && context.expired(self.sweep.oldest) {
-            true => self.sweep_one(shard, context, digest),
-            false => None,
+        [(); SWEEP_STEPS].map(|()| {
+            if !self.rows.is_empty() && context.expired(self.sweep.oldest) {
+                self.sweep_one(shard, context, digest)
+            } else {
+                None
+            }
         })
     }
 

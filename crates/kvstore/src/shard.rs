@@ -205,8 +205,12 @@ impl Shard {
         let before = scalars_hash(*id, data, sessions, txns);
         let revision = data.revision;
         match value {
-            Some(value) => drop(data.write(*id, key, deadline, value, digest)),
-            None => drop(data.delete(*id, key, ChangeKind::Deleted, digest)),
+            Some(value) => {
+                data.write(*id, key, deadline, value, digest);
+            }
+            None => {
+                data.delete(*id, key, ChangeKind::Deleted, digest);
+            }
         }
         digest.remove(before, 0);
         digest.add(scalars_hash(*id, data, sessions, txns), 0);
@@ -330,10 +334,12 @@ impl Data {
             Op::Delete { key } => self.delete(id, key, ChangeKind::Deleted, digest),
             Op::Cas { key, expected, value } => {
                 let present = self.pairs.get(key);
-                match present.map(Value::as_bytes) == expected {
-                    false => Reply::Mismatch { version: present.map_or(0, Value::version) },
-                    true if !fits(value.len()) => Reply::ValueTooLarge,
-                    true => self.write(id, key, None, value, digest),
+                if present.map(Value::as_bytes) != expected {
+                    Reply::Mismatch { version: present.map_or(0, Value::version) }
+                } else if !fits(value.len()) {
+                    Reply::ValueTooLarge
+                } else {
+                    self.write(id, key, None, value, digest)
                 }
             }
             Op::Incr { key, by } => {

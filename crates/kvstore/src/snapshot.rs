@@ -182,11 +182,14 @@ fn first_pages(store: &Store) -> impl Iterator<Item = Page> + use<> {
     };
     let cluster_snapshots =
         store.cluster_snapshots_record().map(|body| Page { key: PageKey::ClusterSnapshots.encode(), body });
-    let version = match store.slots().any(has_changelog) {
-        _ if cluster_snapshots.is_some() => SNAPSHOT_VERSION,
-        true => CHANGELOGS_VERSION,
-        false if has_times => TIMES_VERSION,
-        false => FIRST_VERSION,
+    let version = if cluster_snapshots.is_some() {
+        SNAPSHOT_VERSION
+    } else if store.slots().any(has_changelog) {
+        CHANGELOGS_VERSION
+    } else if has_times {
+        TIMES_VERSION
+    } else {
+        FIRST_VERSION
     };
     let header = header_page(store, version);
     iter::once(header).chain(has_times.then(|| page(PageKey::Times, &times))).chain(cluster_snapshots)
@@ -233,8 +236,9 @@ fn copy_pages(id: ShardId, copy: &Copy) -> impl Iterator<Item = Page> + '_ {
 }
 
 fn changelog_pages(id: ShardId, changelog: &Changelog) -> impl Iterator<Item = Page> + '_ {
-    let (floor, until_ms, previous_after) =
-        (changelog.floor(), changelog.until_ms(), changelog.previous_after());
+    let floor = changelog.floor();
+    let until_ms = changelog.until_ms();
+    let previous_after = changelog.previous_after();
     let scalars = ChangelogScalars { floor, until_ms, previous_after };
     let changes = changelog.changes().map(|(version, change)| change.to_change(version));
     let changes = packed(changes, |change| change.bytes() + 16);
@@ -323,10 +327,12 @@ pub(crate) fn restore(empty: Store, pages: &mut dyn Iterator<Item = Page>) -> Re
         last.clone_from(&page.key);
         if key == PageKey::Times {
             let times: Times = codec::decode(&page.body).map_err(malformed(key))?;
-            (store.led_time, offsets_ms) = (times.led_time, times.offsets_ms);
+            store.led_time = times.led_time;
+            offsets_ms = times.offsets_ms;
         } else if key == PageKey::ClusterSnapshots {
             let (table, origin) = codec::decode(&page.body).map_err(malformed(key))?;
-            (store.cluster_snapshots, store.origin) = (ClusterSnapshots::new(table), origin);
+            store.cluster_snapshots = ClusterSnapshots::new(table);
+            store.origin = origin;
         } else if let PageKey::Slot(id) = key {
             finish(&mut store, shard.take())?;
             let body: SlotPage = codec::decode(&page.body).map_err(malformed(key))?;
@@ -342,11 +348,12 @@ pub(crate) fn restore(empty: Store, pages: &mut dyn Iterator<Item = Page>) -> Re
     store.unreadable = header.unreadable;
     store.retired = header.retired;
     let (found, written) = (store.digest(), header.state_hash);
-    match found == written {
-        true => Ok(store),
-        false => Err(refused(format!(
+    if found == written {
+        Ok(store)
+    } else {
+        Err(refused(format!(
             "pages are missing or damaged: state hash {found:032x}, written as {written:032x}"
-        ))),
+        )))
     }
 }
 
@@ -490,19 +497,19 @@ impl SlotBuilder {
 
     fn take_row(&mut self, client: ClientId, row: SessionRow) -> Result<(), RestoreError> {
         let in_order = self.sessions.rows.get_max().is_none_or(|(last, _)| *last < client);
-        match in_order && row.is_ordered() {
-            true => {
-                self.sessions.rows.insert(client, Arc::new(Row::from(row)));
-                Ok(())
-            }
-            false => Err(refused(format!("a session of shard {} is out of place", self.id.0))),
+        if in_order && row.is_ordered() {
+            self.sessions.rows.insert(client, Arc::new(Row::from(row)));
+            Ok(())
+        } else {
+            Err(refused(format!("a session of shard {} is out of place", self.id.0)))
         }
     }
 
     fn take_change(&mut self, change: u64, item: DirtyRecord) -> Result<(), RestoreError> {
-        match self.dirty.restore(self.id, change, DirtyItem::from(item)) {
-            true => Ok(()),
-            false => Err(refused(format!("a change of shard {} is out of place", self.id.0))),
+        if self.dirty.restore(self.id, change, DirtyItem::from(item)) {
+            Ok(())
+        } else {
+            Err(refused(format!("a change of shard {} is out of place", self.id.0)))
         }
     }
 

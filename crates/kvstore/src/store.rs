@@ -449,12 +449,11 @@ impl Store {
     fn scalars_hash(&self) -> u128 {
         let LedTime { ms, ballot, runs } = self.led_time;
         // Releases before led time have the same hash while it hasn't begun.
-        let led_time = match self.led_time == LedTime::default() {
-            true => 0,
-            false => {
-                let numbers = [ms, ballot.round, ballot.node.0.into(), runs.into()];
-                hash_numbers(Table::Time, ShardId(0), numbers)
-            }
+        let led_time = if self.led_time == LedTime::default() {
+            0
+        } else {
+            let numbers = [ms, ballot.round, ballot.node.0.into(), runs.into()];
+            hash_numbers(Table::Time, ShardId(0), numbers)
         };
         let cluster_snapshots = self
             .cluster_snapshots_record()
@@ -559,10 +558,13 @@ fn note_expiry(
 
 /// Adds the shard to the set or removes it.
 fn note(set: &mut Arc<BTreeSet<ShardId>>, id: ShardId, holds: bool) {
-    match holds {
-        holds if holds == set.contains(&id) => {}
-        true => drop(Arc::make_mut(set).insert(id)),
-        false => drop(Arc::make_mut(set).remove(&id)),
+    if holds == set.contains(&id) {
+        return;
+    }
+    if holds {
+        Arc::make_mut(set).insert(id);
+    } else {
+        Arc::make_mut(set).remove(&id);
     }
 }
 

@@ -92,7 +92,7 @@ pub(crate) fn changes(
     }
     let (mut all, mut room) = (Vec::with_capacity(shards.len()), Some(CHANGES_BYTES_MAX));
     for (id, after) in shards {
-        let read = match store.shard(*id) {
+        let result = match store.shard(*id) {
             Ok(shard) => changes_of(shard, *after, previous, |version| {
                 let mut found = Found { keys, keys_only, changes: Vec::new(), through: version, room };
                 found.read(shard);
@@ -105,7 +105,7 @@ pub(crate) fn changes(
             Err(NotServing::Gone(owner)) => ShardChanges::Elsewhere(owner),
             Err(NotServing::Awaiting) => ShardChanges::Elsewhere(None),
         };
-        all.push((*id, read));
+        all.push((*id, result));
         if room.is_none() {
             break;
         }

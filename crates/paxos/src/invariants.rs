@@ -143,7 +143,8 @@ impl<C: Command> Monitor<C> {
         let mut from = self.chosen_end;
         if let Input::Installed(end, membership) = input {
             let first = || Arc::new(replica.first_membership());
-            (from, self.membership) = (*end, membership.clone().unwrap_or_else(first));
+            from = *end;
+            self.membership = membership.clone().unwrap_or_else(first);
         }
         let delivered =
             out.chosen.iter().filter(|(slot, _)| *slot >= from).map(|(slot, entry)| (*slot, entry));
@@ -188,7 +189,8 @@ impl<C: Command> Monitor<C> {
         if replica.chosen_end() < self.chosen_end || replica.applied_end() < self.applied_end {
             return violation("P5", format!("an end of {node} moved back"));
         }
-        (self.promised, self.chosen_end) = (replica.promised(), replica.chosen_end());
+        self.promised = replica.promised();
+        self.chosen_end = replica.chosen_end();
         self.applied_end = replica.applied_end();
         if self.durable.promised != replica.promised() {
             let written = self.durable.promised;
@@ -209,8 +211,9 @@ impl<C: Command> Monitor<C> {
     /// Checks that written votes and chosen entries stay in memory until they are applied. Other replicas may
     /// depend on them (P0).
     fn dropped(&self, replica: &Replica<C>) -> Option<Violation> {
-        let (node, log, open) =
-            (replica.node(), replica.log(), replica.applied_end().max(self.trimmed_end)..);
+        let node = replica.node();
+        let log = replica.log();
+        let open = replica.applied_end().max(self.trimmed_end)..;
         let mut votes = self.durable.votes.range(open.clone());
         if let Some((slot, (ballot, _))) = votes.find(|(slot, _)| log.vote(**slot).is_none()) {
             return violation(

@@ -147,9 +147,10 @@ impl Voters {
     /// The voters with `node` added, or removed if it is one of them.
     fn toggled(&self, node: NodeId) -> Voters {
         let mut nodes = self.0.clone();
-        match nodes.contains(node) {
-            true => nodes.remove(node),
-            false => nodes.insert(node),
+        if nodes.contains(node) {
+            nodes.remove(node);
+        } else {
+            nodes.insert(node);
         }
         Voters(nodes)
     }
@@ -484,7 +485,8 @@ mod tests {
     /// Members in the middle of a change towards request 1.
     fn towards(voters: &[u32], standbys: &[u32]) -> Membership {
         let mut membership = group(voters);
-        (membership.members.standbys, membership.members.desired) = (set(standbys), 1);
+        membership.members.standbys = set(standbys);
+        membership.members.desired = 1;
         membership
     }
 

@@ -74,9 +74,10 @@ impl<C> Recovered<C> {
     /// were lost. It neither leads nor serves before it has a snapshot.
     pub fn joining(membership: Arc<Membership>, promised: Ballot) -> Recovered<C> {
         let promised = if mutants::is_on(Mutant::PromiseLeftBehind) { Ballot::ZERO } else { promised };
-        let (trimmed_end, membership) = match mutants::is_on(Mutant::NewbornJoins) {
-            true => (FIRST_SLOT, Arc::new(Membership::first(Voters::new(membership.nodes())))),
-            false => (membership.since.next(), membership),
+        let (trimmed_end, membership) = if mutants::is_on(Mutant::NewbornJoins) {
+            (FIRST_SLOT, Arc::new(Membership::first(Voters::new(membership.nodes()))))
+        } else {
+            (membership.since.next(), membership)
         };
         Recovered {
             durable: Durable { promised, ..Durable::default() },

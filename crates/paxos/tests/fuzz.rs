@@ -18,7 +18,8 @@ fn ballot(round: u64) -> Ballot {
 /// Makes node 3 a standby.
 fn change() -> Entry<Payload> {
     let voters = Voters::new([1, 2].map(NodeId));
-    let (standbys, directories) = ([NodeId(3)].into_iter().collect(), [(NodeId(3), Incarnation(77))].into());
+    let standbys = [NodeId(3)].into_iter().collect();
+    let directories = [(NodeId(3), Incarnation(77))].into();
     let members = Members { voters, standbys, directories, desired: 4 };
     Entry::Membership(Arc::new(MembershipChange { after: Slot(250), members }))
 }
@@ -85,7 +86,9 @@ fn read(bytes: &[u8]) -> Result<(BatchView<'_>, Vec<&[u8]>), BatchError> {
 fn fuzz_batches() {
     let batch = |requests: &[&[u8]]| {
         let mut batch = BatchBuilder::default();
-        requests.iter().for_each(|request| batch.push(request));
+        for request in requests.iter() {
+            batch.push(request);
+        }
         batch.finish(LogTime(77_000))
     };
     let seeds = vec![batch(&[]), batch(&[b"one"]), batch(&[b"one", b"", b"three"])];
@@ -94,8 +97,12 @@ fn fuzz_batches() {
         if let Ok((batch, requests)) = &requests {
             let mut again = BatchBuilder::default();
             again.need(batch.formats);
-            batch.tick.iter().for_each(|tick| again.tick(*tick));
-            requests.iter().for_each(|request| again.push(request));
+            if let Some(tick) = &batch.tick {
+                again.tick(*tick);
+            }
+            for request in requests.iter() {
+                again.push(request);
+            }
             assert_eq!(again.finish(batch.time), bytes, "a batch is written in one way");
         }
         Verdict::of(&requests)

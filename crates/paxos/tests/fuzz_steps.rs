@@ -52,7 +52,9 @@ impl World {
         let config = |me| Config { me, voters: voters.clone(), limits: Limits::default() };
         let replicas = [1, 2, 3].map(|node| Replica::new(Arc::new(config(NodeId(node))))).to_vec();
         let mut world = World { replicas, net: Vec::new(), now: MonotonicTime(1) };
-        (0..3).for_each(|at| assert!(world.step(at, Input::Start)));
+        for at in 0..3 {
+            assert!(world.step(at, Input::Start));
+        }
         world
     }
 

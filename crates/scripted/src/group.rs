@@ -186,10 +186,7 @@ impl Group {
     /// The first violated property.
     pub fn start(&mut self, id: NodeId) -> Result<(), Violation> {
         let node = self.node(id);
-        match node.hosts {
-            true => self.begin(id, node.disk.recovered(node.lives > 0)),
-            false => Ok(()),
-        }
+        if node.hosts { self.begin(id, node.disk.recovered(node.lives > 0)) } else { Ok(()) }
     }
 
     fn begin(&mut self, id: NodeId, recovered: Recovered<Text>) -> Result<(), Violation> {

@@ -175,24 +175,20 @@ mod tests {
             make(&even(&places, &groups), &mut places);
             for (join, id) in steps {
                 let id = GroupId(id);
-                match join {
-                    true if !groups.contains(&id) => {
-                        groups.push(id);
-                        groups.sort_unstable();
-                        let changes = even(&places, &groups);
-                        prop_assert_eq!(changes.len(), shards / groups.len());
-                        prop_assert!(changes.iter().all(|c| c.to == id));
-                        make(&changes, &mut places);
-                    }
-                    false if groups.len() > 1 && groups.contains(&id) => {
-                        groups.retain(|g| *g != id);
-                        let leaving = places.iter().filter(|p| p.desired == id).count();
-                        let changes = even(&places, &groups);
-                        prop_assert_eq!(changes.len(), leaving);
-                        prop_assert!(changes.iter().all(|c| c.from == id));
-                        make(&changes, &mut places);
-                    }
-                    true | false => {}
+                if join && !groups.contains(&id) {
+                    groups.push(id);
+                    groups.sort_unstable();
+                    let changes = even(&places, &groups);
+                    prop_assert_eq!(changes.len(), shards / groups.len());
+                    prop_assert!(changes.iter().all(|c| c.to == id));
+                    make(&changes, &mut places);
+                } else if !join && groups.len() > 1 && groups.contains(&id) {
+                    groups.retain(|g| *g != id);
+                    let leaving = places.iter().filter(|p| p.desired == id).count();
+                    let changes = even(&places, &groups);
+                    prop_assert_eq!(changes.len(), leaving);
+                    prop_assert!(changes.iter().all(|c| c.from == id));
+                    make(&changes, &mut places);
                 }
                 let have = counts(&places, &groups);
                 prop_assert!(have.iter().max().unwrap() - have.iter().min().unwrap() <= 1);

@@ -194,7 +194,9 @@ impl Master {
         let has_changed = |members: &GroupMembers| members.present.since > Slot(0);
         let mut group = group.clone();
         if self.members.get(&group.at.group).is_some_and(has_changed) {
-            group.members.iter_mut().for_each(|member| member.incarnation = Incarnation(0));
+            for member in &mut group.members {
+                member.incarnation = Incarnation(0);
+            }
         }
         group
     }

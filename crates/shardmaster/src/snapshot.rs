@@ -249,7 +249,9 @@ fn take(master: &mut Master, page: &Page, shards: usize) -> Result<(), RestoreEr
             master.remnants.extend(records::<OrphanedCopy>(page)?.into_iter().map(placed));
         }
         Some(MEMORY) => {
-            records::<Remembered>(page)?.into_iter().for_each(|entry| master.memory.push(entry));
+            for entry in records::<Remembered>(page)? {
+                master.memory.push(entry);
+            }
         }
         Some(HISTORY) => {
             for record in records::<Record>(page)? {

@@ -243,9 +243,9 @@ impl World for Claims {
                 match client.claim.filter(|_| self.bounds.pauses || client.held(state.now).is_some()) {
                     None => send(Call::Claim),
                     Some(Claim { token, .. }) => {
-                        [Call::Renew(token), Call::Release(token), Call::Write(token)]
-                            .into_iter()
-                            .for_each(send);
+                        send(Call::Renew(token));
+                        send(Call::Release(token));
+                        send(Call::Write(token));
                     }
                 }
             }

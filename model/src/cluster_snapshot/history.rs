@@ -52,7 +52,11 @@ impl History<'_> {
             let mut next = values.clone();
             match self.ops[number] {
                 Operation::Append(shard) => next[shard].push(digit(number)),
-                Operation::AppendBoth => next.iter_mut().for_each(|value| value.push(digit(number))),
+                Operation::AppendBoth => {
+                    for value in &mut next {
+                        value.push(digit(number));
+                    }
+                }
                 Operation::Get(shard) if self.calls[number].answer.as_ref() == Some(&values[shard]) => {}
                 Operation::Get(_) => return false,
             }

@@ -102,7 +102,7 @@ impl Machines {
             }
             let due = store.due();
             // The messages that became due in a closed group aren't part of its state. The duties after the
-            // opening replace it.
+            // opening replace them.
             if store.is_closed() || !before.store.is_closed() {
                 out.sent.extend(due.into_iter().flat_map(|duty| self.addressed(duty.command)));
             }
@@ -123,7 +123,9 @@ impl Machines {
         out: &mut Output,
     ) -> Vec<(RequestId, Reply)> {
         let read = |query: Query| (!store.is_blocked(&query, false)).then(|| store.query(&query));
-        let (mut batch, mut step_ms, mut replies) = (BatchBuilder::default(), 0, Vec::new());
+        let mut batch = BatchBuilder::default();
+        let mut step_ms = 0;
+        let mut replies = Vec::new();
         match input {
             Input::Operation(number) => {
                 let op = self.bounds.ops[*number];

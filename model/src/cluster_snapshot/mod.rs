@@ -314,8 +314,8 @@ impl World for ClusterSnapshot {
                 self.begin(&mut next).map(|()| Some(next))
             }
             Action::ReadGroups(number) => {
-                let (mut next, active) =
-                    (state.clone(), (0..state.active).map(group).collect::<BTreeSet<GroupRef>>());
+                let mut next = state.clone();
+                let active = (0..state.active).map(group).collect::<BTreeSet<GroupRef>>();
                 self.coordinate(&mut next, *number, |coordinator| coordinator.on_groups(&active))
                     .map(|()| Some(next))
             }

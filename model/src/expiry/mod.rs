@@ -198,7 +198,8 @@ impl Expiry {
             enter_at(&mut stores[at], tick_of(next.round, None), None)
         })?;
         state.groups = done.0.clone();
-        (state.leaders[at], state.deposed) = (next, Some(last));
+        state.leaders[at] = next;
+        state.deposed = Some(last);
         Ok(())
     }
 
@@ -285,10 +286,14 @@ impl World for Expiry {
         match *action {
             Action::Pass => {
                 next.now += 1;
-                next.leaders.iter_mut().chain(&mut next.deposed).for_each(|leader| leader.unread += 1);
+                for leader in next.leaders.iter_mut().chain(&mut next.deposed) {
+                    leader.unread += 1;
+                }
                 return Ok(Some(next));
             }
-            Action::Batch => drop(self.log(&mut next, at, None)?),
+            Action::Batch => {
+                self.log(&mut next, at, None)?;
+            }
             Action::Arrive(n) => {
                 let reply = self.log(&mut next, at, Some(&codec::encode(&self.bounds.requests[n])))?;
                 self.update_expected(&mut next, n, reply.as_ref())?;
@@ -321,7 +326,9 @@ impl World for Expiry {
                     move_shard(stores, rounds);
                     None
                 })?;
-                (next.groups, next.owner, next.deposed) = (done.0.clone(), 1, None);
+                next.groups = done.0.clone();
+                next.owner = 1;
+                next.deposed = None;
             }
         }
         self.compare(&mut next)?;

@@ -168,7 +168,9 @@ impl Machines {
                 chunk.items.retain(|item| matches!(item, Item::Key { .. }));
             }
             (Some(Bug::TimeLeftBehind), HandoffCommand::Chunk(chunk)) => {
-                chunk.seal.iter_mut().for_each(|seal| seal.log_time = LogTime(0));
+                if let Some(seal) = &mut chunk.seal {
+                    seal.log_time = LogTime(0);
+                }
             }
             (Some(Bug::NeverFreezes), HandoffCommand::Freeze { .. })
             | (Some(Bug::NeverReleases), HandoffCommand::Order(Order::Release { .. })) => return None,

@@ -218,8 +218,9 @@ fn is_lost(state: &State, sent: &Envelope<u8>) -> bool {
 impl fmt::Debug for State {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for node in &self.nodes {
-            let (id, role, promised) =
-                (node.replica.node(), node.replica.role_name(), node.replica.promised());
+            let id = node.replica.node();
+            let role = node.replica.role_name();
+            let promised = node.replica.promised();
             let (clock, end) = (node.clock, node.replica.applied_end());
             let lease = node.lease().map_or("no lease".to_string(), |ballot| format!("lease at {ballot}"));
             writeln!(f, "{id} {role} promised={promised} applied_end={end} clock={clock} {lease}")?;

@@ -230,8 +230,12 @@ impl Node {
             }
             let own = |write: &Write<u8>| matches!(write, Write::Promised(ballot) if ballot.node == me);
             self.spent.campaigns += u8::from(out.writes.iter().any(own));
-            out.writes.drain(..).for_each(|write| self.durable.replay(write));
-            out.timers.drain(..).for_each(|timer| self.set(bounds, timer));
+            for write in out.writes.drain(..) {
+                self.durable.replay(write);
+            }
+            for timer in out.timers.drain(..) {
+                self.set(bounds, timer);
+            }
             self.take_replies(bounds, &out, &mut effects);
             for envelope in out.sends.into_iter().chain(out.after_sync) {
                 match answered_here(&envelope) {
@@ -252,7 +256,9 @@ impl Node {
                 self.due.insert(timer, self.clock + if times_out_early { units / 2 } else { units });
             }
             TimerUpdate::Set(..) => {}
-            TimerUpdate::Cancel(timer) => drop(self.due.remove(&timer)),
+            TimerUpdate::Cancel(timer) => {
+                self.due.remove(&timer);
+            }
         }
     }
 
@@ -262,7 +268,8 @@ impl Node {
                 Reply::ReadAt { needs, .. } => {
                     let unbarred = bounds.bug == Some(Bug::NoBarrier);
                     effects.needs = Some(if unbarred { self.chosen_before } else { *needs });
-                    (effects.read_over, self.answered) = (true, true);
+                    effects.read_over = true;
+                    self.answered = true;
                 }
                 Reply::ReadRefused { .. } => effects.read_over = true,
                 Reply::NotProposed { .. }

@@ -223,10 +223,13 @@ impl Once {
             let expires = group.log_time().0 > TTL;
             let counts = |group: &Group| group.status.map(|status| (status.keys, status.revision));
             let traces = (after != group && !expires) || counts(group) != counts(after);
-            return match self.may_refuse(group, sent, reply) {
-                _ if changes || traces => broken("a refusal leaves a trace"),
-                true => Ok(()),
-                false => broken("a refusal without reason"),
+            if changes || traces {
+                return broken("a refusal leaves a trace");
+            }
+            return if self.may_refuse(group, sent, reply) {
+                Ok(())
+            } else {
+                broken("a refusal without reason")
             };
         }
         // Everything up to here was acknowledged by a request that took effect.
@@ -316,7 +319,11 @@ impl World for Once {
                 let stamp = Stamp { sent_at: *sent_at, ack_through };
                 next.sent[*n] = Some(Sent { stamp, received: None, given_up: false, executed: None });
             }
-            Action::GiveUp(op) => next.sent[*op].iter_mut().for_each(|sent| sent.given_up = true),
+            Action::GiveUp(op) => {
+                if let Some(sent) = &mut next.sent[*op] {
+                    sent.given_up = true;
+                }
+            }
             Action::Tick | Action::Restore => {
                 let ticks = *action == Action::Tick;
                 let done = self.step(&state.group, ticks, |store| {
@@ -400,8 +407,8 @@ impl World for Once {
 
 impl fmt::Debug for State {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (value, rows) =
-            (String::from_utf8_lossy(&self.group.key_value), self.group.status.map(|s| s.sessions));
+        let value = String::from_utf8_lossy(&self.group.key_value);
+        let rows = self.group.status.map(|s| s.sessions);
         write!(f, "log time {}, value {value:?}, {} rows", self.group.log_time(), rows.unwrap_or_default())?;
         self.sent.iter().flatten().try_for_each(|sent| write!(f, "\n{sent:?}"))
     }

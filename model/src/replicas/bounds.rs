@@ -106,7 +106,8 @@ impl Changes {
     /// The membership with which the group begins.
     pub fn first(&self) -> Membership {
         let ids = |ids: &[u32]| ids.iter().copied().map(NodeId).collect::<Vec<_>>();
-        let (voters, standbys) = (Voters::new(ids(self.voters)), ids(self.standbys).into_iter().collect());
+        let voters = Voters::new(ids(self.voters));
+        let standbys = ids(self.standbys).into_iter().collect();
         let members = Members { voters, standbys, desired: REQUEST, ..Members::default() };
         Membership { since: Slot::default(), members }
     }
@@ -143,7 +144,8 @@ impl Bounds {
     pub fn config(&self, node: NodeId) -> Arc<Config> {
         let mut limits = Limits { pre_vote: self.pre_vote, leases: false, ..Limits::default() };
         if self.checkpoints > 0 {
-            (limits.keep_bytes_min, limits.keep_bytes_max) = (0, 0);
+            limits.keep_bytes_min = 0;
+            limits.keep_bytes_max = 0;
         }
         Arc::new(Config { me: node, voters: voters(), limits })
     }

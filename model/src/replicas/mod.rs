@@ -162,9 +162,10 @@ impl World for Replicas {
 
     fn after(&self, state: &State, (at, event): &(usize, Event)) -> Checked<Option<State>> {
         let Some(next) = self.happen(state, *at, event)? else { return Ok(None) };
-        let network = match self.bounds.prompt {
-            true => self.networks.lose(&next.network, |sent| is_unwanted_promise(&next, sent)),
-            false => next.network.clone(),
+        let network = if self.bounds.prompt {
+            self.networks.lose(&next.network, |sent| is_unwanted_promise(&next, sent))
+        } else {
+            next.network.clone()
         };
         Ok(Some(self.with(next, network)))
     }
@@ -220,8 +221,12 @@ impl fmt::Debug for State {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for node in &self.nodes {
             let (replica, durable) = (&node.replica, &node.durable);
-            let (id, role, promised) = (replica.node(), replica.role_name(), replica.promised());
-            let (end, waits, applied) = (replica.chosen_end(), node.unsynced(), end_of(&node.applied));
+            let id = replica.node();
+            let role = replica.role_name();
+            let promised = replica.promised();
+            let end = replica.chosen_end();
+            let waits = node.unsynced();
+            let applied = end_of(&node.applied);
             writeln!(
                 f,
                 "{id} {role} promised={promised} chosen_end={end} applied_end={applied} unsynced={waits}"

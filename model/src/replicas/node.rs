@@ -115,7 +115,8 @@ impl Node {
     /// The snapshots of another node that this one would install, whether they were taken now or earlier.
     pub fn snapshots<'a>(&'a self, of: &'a Node) -> impl Iterator<Item = &'a [Entry<u8>]> {
         let wanted = self.wants.filter(|(from, _)| *from == of.replica.node());
-        let (applied_end, compacted_end) = (self.replica.applied_end(), self.replica.log().compacted_end());
+        let applied_end = self.replica.applied_end();
+        let compacted_end = self.replica.log().compacted_end();
         let least = wanted.map(|(_, end)| end.max(applied_end).max(compacted_end));
         let all = (0..=of.applied.len()).map(|length| &of.applied[..length]);
         all.filter(move |applied| least.is_some_and(|least| end_of(applied) >= least))
@@ -214,7 +215,8 @@ impl Node {
                 node.step(bounds, Input::Propose(value(node.replica.node(), node.proposals)))?
             }
             Event::Install(applied) => {
-                (node.applied, node.wants) = (applied.to_vec(), None);
+                node.applied = applied.to_vec();
+                node.wants = None;
                 let membership = Arc::new(bounds.changes.after(&**applied));
                 node.step(bounds, Input::Installed(end_of(applied), Some(membership)))?
             }
@@ -241,7 +243,9 @@ impl Node {
             }
         };
         let Some(mut sent) = sent else { return Ok(None) };
-        sent.iter_mut().for_each(|envelope| simplify(&mut envelope.message));
+        for envelope in &mut sent {
+            simplify(&mut envelope.message);
+        }
         sent.retain(|envelope| !bounds.loses(&envelope.message));
         Ok((node != *self || !sent.is_empty()).then_some((node, sent)))
     }
@@ -399,8 +403,10 @@ impl Node {
 
     fn join(&mut self, bounds: &Bounds, membership: &Arc<Membership>) -> Checked<Vec<Envelope<u8>>> {
         let recovered = Recovered::joining(membership.clone(), self.durable.promised);
-        (self.away, self.moves) = (false, self.moves + 1);
-        (self.durable, self.trimmed_end) = (recovered.durable.clone(), recovered.trimmed_end);
+        self.away = false;
+        self.moves += 1;
+        self.durable = recovered.durable.clone();
+        self.trimmed_end = recovered.trimmed_end;
         self.recover(bounds, recovered)
     }
 
@@ -503,7 +509,8 @@ fn simplify(message: &mut Message<u8>) {
         *chosen_end = FIRST_SLOT;
     }
     if let Message::PreVoteResponse { granted, promised, leader, chosen_end, .. } = message {
-        (*leader, *chosen_end) = (None, Slot::default());
+        *leader = None;
+        *chosen_end = Slot::default();
         if *granted {
             *promised = Ballot::ZERO;
         }

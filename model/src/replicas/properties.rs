@@ -132,8 +132,8 @@ fn members_are_chosen(state: &State) -> bool {
 
 /// Whether a value is chosen after as many changes as one leader may propose.
 fn last_members_choose(bounds: &Bounds, state: &State) -> bool {
-    let (facts, changes) =
-        (&state.facts, bounds.changes.requests.iter().map(|requests| requests.len()).max());
+    let facts = &state.facts;
+    let changes = bounds.changes.requests.iter().map(|requests| requests.len()).max();
     let Some(last) = facts.memberships.get(changes.unwrap_or(0)) else { return false };
     let mut chosen = facts.chosen.values().flatten();
     chosen.any(|(ballot, entry)| matches!(entry, Entry::Batch(_)) && facts.members.get(ballot) == Some(last))

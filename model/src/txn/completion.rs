@@ -96,11 +96,13 @@ impl<'a> Run<'a> {
             self.round()?;
             if self.groups == before {
                 let copies: usize = self.groups.iter().map(|group| group.copies.len()).sum();
-                return match self.groups.iter().all(|group| group.store.is_idle()) {
-                    false => Err("a lock is never freed".into()),
-                    true if copies != usize::from(SHARDS) => Err("a move never ends".into()),
-                    true => Ok(()),
-                };
+                if !self.groups.iter().all(|group| group.store.is_idle()) {
+                    return Err("a lock is never freed".into());
+                }
+                if copies != usize::from(SHARDS) {
+                    return Err("a move never ends".into());
+                }
+                return Ok(());
             }
         }
         Err("it goes on forever".into())
@@ -130,17 +132,19 @@ impl<'a> Run<'a> {
         }
         let values = self.values()?;
         let explained = self.model.replays.of(&values).any(|replay| {
-            ops.iter().enumerate().all(|(n, op)| match only_reads(op) {
-                true => self.received[n] == Some(replay.next(op)),
-                false => self.received[n] == replay.replies[n],
+            ops.iter().enumerate().all(|(n, op)| {
+                if only_reads(op) {
+                    self.received[n] == Some(replay.next(op))
+                } else {
+                    self.received[n] == replay.replies[n]
+                }
             })
         });
-        match explained {
-            true => Ok(self.received),
-            false => {
-                let (values, answers) = (format_values(&values), self.received);
-                Err(format!("no order explains {values} with the answers {answers:?}").into())
-            }
+        if explained {
+            Ok(self.received)
+        } else {
+            let (values, answers) = (format_values(&values), self.received);
+            Err(format!("no order explains {values} with the answers {answers:?}").into())
         }
     }
 

@@ -141,7 +141,9 @@ impl Machines {
                 *lock = lock_of(duties.iter().map(|duty| &duty.command), attempt, *shard).unwrap_or(*lock);
             }
             (Some(Bug::WritersShare), TxnCommand::Prepare { keys, .. }) => {
-                keys.iter_mut().for_each(|(_, access)| access.writes = false);
+                for (_, access) in keys.iter_mut() {
+                    access.writes = false;
+                }
             }
             (Some(Bug::LocksOneKey), TxnCommand::Prepare { attempt, shard, keys }) => {
                 let grants = |keys: &[(Vec<u8>, Access)]| {

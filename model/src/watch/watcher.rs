@@ -123,11 +123,10 @@ impl Watcher {
         };
         let known = std::mem::replace(&mut self.known[key], version);
         let next = writes_of(log, key).find(|(next, _)| *next > known);
-        match write.is_some_and(|write| next == Some((version, write))) {
-            true => Ok(()),
-            false => {
-                Err(format!("P11: v{version} of {} isn't the next change after v{known}", KEYS[key]).into())
-            }
+        if write.is_some_and(|write| next == Some((version, write))) {
+            Ok(())
+        } else {
+            Err(format!("P11: v{version} of {} isn't the next change after v{known}", KEYS[key]).into())
         }
     }
 

@@ -4,7 +4,6 @@
 //!
 //! Bytes are written in hexadecimal. `{00*512}` is a repeated byte with its count.
 
-use std::fmt::Write;
 use std::path::PathBuf;
 use std::{env, fs};
 
@@ -107,7 +106,7 @@ pub fn hex_of(bytes: &[u8]) -> String {
     let mut text = String::new();
     for run in bytes.chunk_by(|a, b| a == b) {
         match run.len() {
-            RUN.. => drop(write!(text, "{{{:02x}*{}}}", run[0], run.len())),
+            RUN.. => text.push_str(&format!("{{{:02x}*{}}}", run[0], run.len())),
             length => text.push_str(&format!("{:02x}", run[0]).repeat(length)),
         }
     }

@@ -118,8 +118,8 @@ async fn call(
     let up = Pipe::new(net.clone(), place.clone(), there.clone());
     let down = Pipe::new(net, there.clone(), place.clone());
     let (parts, body) = request.into_parts();
-    let (request, mut response) =
-        (Reader::new(up.clone(), None), Reader::new(down.clone(), Some(up.clone())));
+    let request = Reader::new(up.clone(), None);
+    let mut response = Reader::new(down.clone(), Some(up.clone()));
     up.send(Item::Request);
     there.spawn(serve(listener, parts, request, down));
     let mut pump = Pump { body, pipe: up, is_over: false };

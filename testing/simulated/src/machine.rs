@@ -232,7 +232,9 @@ impl Host {
         drop(state);
         if is_under_way {
             fs.power_off_at(crash_at);
-            works.into_values().for_each(|work| work());
+            for work in works.into_values() {
+                work();
+            }
         }
         let mut state = self.state.lock();
         state.fs = fs.crash(Loss::Random);

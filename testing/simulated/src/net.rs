@@ -40,7 +40,9 @@ impl Endpoint {
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         match &self.life {
             Some(life) => life.spawn(Box::pin(task)),
-            None => drop(tokio::spawn(task)),
+            None => {
+                tokio::spawn(task);
+            }
         }
     }
 }
@@ -178,7 +180,9 @@ impl Net {
                 let ends = (pipe.from.machine, pipe.to.machine);
                 ends == (from, to) || ends == (to, from)
             };
-            self.pipes(broken).iter().for_each(|pipe| pipe.sever(|_| 0));
+            for pipe in self.pipes(broken) {
+                pipe.sever(|_| 0);
+            }
         }
         self.changed.notify_waiters();
     }
@@ -187,7 +191,9 @@ impl Net {
         self.state.lock().links.entry((from, to)).or_default().clogged = clogged;
         if !clogged {
             let free = |pipe: &Pipe| (pipe.from.machine, pipe.to.machine) == (from, to);
-            self.pipes(free).iter().for_each(|pipe| pipe.wake_reader());
+            for pipe in self.pipes(free) {
+                pipe.wake_reader();
+            }
         }
         self.changed.notify_waiters();
     }

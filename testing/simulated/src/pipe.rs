@@ -272,7 +272,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn what_is_sent_arrives_in_order_and_takes_its_time() {
         let (_, pipe, mut reader) = pipe(1);
-        (0..50).for_each(|byte| pipe.send(frame(byte, 1)));
+        for byte in 0..50 {
+            pipe.send(frame(byte, 1));
+        }
         pipe.end();
         let began = Instant::now();
         for byte in 0..50 {
@@ -315,7 +317,9 @@ mod tests {
         let mut arrived = std::collections::BTreeSet::new();
         for seed in 0..40 {
             let (net, pipe, mut reader) = pipe(seed);
-            (0..3).for_each(|byte| pipe.send(frame(byte, 1)));
+            for byte in 0..3 {
+                pipe.send(frame(byte, 1));
+            }
             net.died(1);
             pipe.send(frame(9, 1));
             let mut count = 0;

@@ -146,7 +146,9 @@ fn act(arguments: &Arguments) -> Result<u8> {
     let trace = if arguments.trace { Trace::Print } else { Trace::Off };
     let report = run(&plan, &Options { canary: arguments.canary, trace });
     let failures = Vec::from_iter(failure(arguments, &plan, &report, replay));
-    failures.iter().for_each(|failure| print(arguments, failure));
+    for failure in &failures {
+        print(arguments, failure);
+    }
     if arguments.output == Output::Text {
         writeln!(io::stdout(), "hash of the run: {:016x}", report.hash)?;
     }
@@ -341,7 +343,8 @@ mod tests {
 
     #[test]
     fn a_run_that_does_not_end_is_reported_with_its_seed() {
-        let (arguments, began) = (Arguments::parse_from(["sim", "--seeds", "0..9"]), Instant::now());
+        let arguments = Arguments::parse_from(["sim", "--seeds", "0..9"]);
+        let began = Instant::now();
         let running = Mutex::new(BTreeMap::from([(3, began + RUN_TIMEOUT / 2), (7, began)]));
         assert!(hung(&arguments, &running, began + RUN_TIMEOUT / 2).is_none());
         let failure = hung(&arguments, &running, began + RUN_TIMEOUT).unwrap();

@@ -188,7 +188,9 @@ impl State {
                     self.trace_line(|| format!("{at} leads at {ballot}"));
                 }
             }
-            None => drop(self.leading.remove(&at)),
+            None => {
+                self.leading.remove(&at);
+            }
         }
     }
 }

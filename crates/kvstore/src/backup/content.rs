@@ -140,15 +140,16 @@ impl Position {
     /// Moves past the next part.
     pub fn advance(&mut self, part: &Part) {
         let keys = self.keys + part.entries.len() as u64;
-        *self = match part.last {
-            true => Position { shard: ShardId(self.shard.0.saturating_add(1)), keys, ..Position::default() },
-            false => Position {
+        *self = if part.last {
+            Position { shard: ShardId(self.shard.0.saturating_add(1)), keys, ..Position::default() }
+        } else {
+            Position {
                 shard: self.shard,
                 offset: part.end(),
                 key: part.entries.last().map(|entry| entry.key.clone()).or(self.key.take()),
                 client: part.sessions.last().map(|(client, _)| *client).or(self.client),
                 keys,
-            },
+            }
         };
     }
 }

@@ -42,7 +42,9 @@ impl Export {
                 Some(runs.map(|entries| self.place(Part { entries, ..Part::default() })).collect())
             }
             (None, ClusterSnapshotAnswer::Sessions(mut sessions, last)) => {
-                sessions.iter_mut().for_each(|(_, row)| shrink(row));
+                for (_, row) in &mut sessions {
+                    shrink(row);
+                }
                 let part = self.place(Part { sessions, last, ..Part::default() });
                 if last {
                     self.keys = Reader::of_shard(manifest, self.position.shard, None);

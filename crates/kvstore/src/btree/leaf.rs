@@ -243,7 +243,9 @@ impl Leaf {
     }
 
     pub(super) fn insert(&mut self, at: usize, key: &[u8], version: u64, value: &[u8]) {
-        let (len, start, used) = (self.len(), self.start(at), self.used());
+        let len = self.len();
+        let start = self.start(at);
+        let used = self.used();
         let pair = pair_bytes(key, value);
         let block = self.own(used + pair);
         block.copy_within(TAGS + at..TAGS + len, TAGS + at + 1);
@@ -296,7 +298,9 @@ impl Leaf {
 
     /// Moves the pairs from an index on into a new leaf.
     pub(super) fn split_off(&mut self, at: usize) -> Leaf {
-        let (len, start, used) = (self.len(), self.start(at), self.used());
+        let len = self.len();
+        let start = self.start(at);
+        let used = self.used();
         let mut right = Leaf(block(PAIRS + used - start));
         right.take(self, at, len);
         self.own(used)[0] = at as u8;

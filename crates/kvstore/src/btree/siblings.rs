@@ -254,7 +254,9 @@ impl Branch {
         let right = leaf.split_off(if ascending { leaf.len() - 1 } else { leaf.middle() });
         self.insert(at + 1, Key::from(right.key(0)), right);
         if !self.deadlines.is_empty() {
-            [at, at + 1].into_iter().for_each(|part| self.update_deadline(part));
+            for part in [at, at + 1] {
+                self.update_deadline(part);
+            }
         }
         for part in [at + 1, at] {
             if self.children[part].node.is_over() {

@@ -83,9 +83,10 @@ impl Coordinator {
         hold_ms: u64,
         watch: bool,
     ) -> Coordinator {
-        let phase = match groups.is_empty() {
-            true => Phase::Checking,
-            false => Phase::Closing(groups.keys().copied().collect()),
+        let phase = if groups.is_empty() {
+            Phase::Checking
+        } else {
+            Phase::Closing(groups.keys().copied().collect())
         };
         Coordinator { id, hold_ms, watch, groups, phase }
     }
@@ -114,13 +115,17 @@ impl Coordinator {
         match &mut self.phase {
             Phase::Closing(waiting) if waiting.contains(&from) => match reply {
                 ClusterSnapshotReply::Closed if waiting.len() == 1 => self.phase = Phase::Checking,
-                ClusterSnapshotReply::Closed => drop(waiting.remove(&from)),
+                ClusterSnapshotReply::Closed => {
+                    waiting.remove(&from);
+                }
                 ClusterSnapshotReply::Busy => self.phase = Phase::Failed(ClusterSnapshotFailure::Busy(from)),
                 ClusterSnapshotReply::Full => self.phase = Phase::Failed(ClusterSnapshotFailure::Full(from)),
                 ClusterSnapshotReply::Kept | ClusterSnapshotReply::Gone => {}
             },
             Phase::Opening(waiting) if waiting.contains(&from) => match reply {
-                ClusterSnapshotReply::Kept => drop(waiting.remove(&from)),
+                ClusterSnapshotReply::Kept => {
+                    waiting.remove(&from);
+                }
                 ClusterSnapshotReply::Gone => {
                     self.phase = Phase::Failed(ClusterSnapshotFailure::TooSlow(from))
                 }

@@ -70,7 +70,8 @@ impl Reader {
     /// Adds the page that was requested from this group.
     pub fn add(&mut self, group: GroupRef, entries: Vec<Entry>, end: bool) {
         if let Some(source) = self.sources.get_mut(&group) {
-            (source.fetched, source.end) = (entries.into(), end);
+            source.fetched = entries.into();
+            source.end = end;
         }
     }
 
@@ -96,7 +97,9 @@ impl Reader {
                 && self.shard.is_none_or(|shard| shard_of(key, manifest.shards()) == shard)
         });
         if self.keys_only {
-            entries.iter_mut().for_each(|entry| entry.value.clear());
+            for entry in &mut entries {
+                entry.value.clear();
+            }
         }
         self.done = through.is_none();
         self.after = through;

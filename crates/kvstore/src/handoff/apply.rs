@@ -63,7 +63,9 @@ fn freeze(store: &mut Store, shard: ShardId, epoch: Epoch, staged: u64) -> Hando
 }
 
 fn take_chunk(store: &mut Store, chunk: Chunk) -> HandoffReply {
-    let (limits, shards, led_ms) = (store.limits.clone(), store.shard_count(), store.led_time.ms);
+    let limits = store.limits.clone();
+    let shards = store.shard_count();
+    let led_ms = store.led_time.ms;
     let taken = store.change(chunk.shard, |slot| slot.take_chunk(chunk, &limits, shards, led_ms));
     let Some((reply, log_time, dropped)) = taken else { return HandoffReply::NOTHING };
     // A request that has expired at the source must be expired here, too (P9).

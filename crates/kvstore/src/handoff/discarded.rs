@@ -25,10 +25,7 @@ impl Discarded {
 
     /// Takes all waiting values.
     pub(crate) fn take(&mut self) -> Option<Box<dyn Send>> {
-        match self.0.is_empty() {
-            true => None,
-            false => Some(Box::new(std::mem::take(&mut self.0))),
-        }
+        if self.0.is_empty() { None } else { Some(Box::new(std::mem::take(&mut self.0))) }
     }
 }
 

@@ -61,7 +61,9 @@ pub(crate) fn pull(
         }
         CopyPosition::Changelog(_) | CopyPosition::Done => 0,
     });
-    let (from, items, changes_end) = (at.clone(), filling.items, dirty.changes());
+    let from = at.clone();
+    let items = filling.items;
+    let changes_end = dirty.changes();
     let mut chunk = Chunk { shard, epoch, from, to, items, left, changes_end, seal };
     if chunk.is_last() {
         let changelog = data.changelog.as_ref();

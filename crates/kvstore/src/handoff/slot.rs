@@ -705,9 +705,10 @@ impl ShardSlot {
                 Phase::Staging(staging) => copy.epoch == epoch && staging.mismatches < MISMATCHES_MAX,
                 Phase::Serving | Phase::Moving(_) | Phase::Frozen(_) => false,
             };
-            return match self.copy.as_ref().is_some_and(is_progressing) {
-                true => (HandoffReply::NOTHING, None),
-                false => self.abandon(shard, epoch),
+            return if self.copy.as_ref().is_some_and(is_progressing) {
+                (HandoffReply::NOTHING, None)
+            } else {
+                self.abandon(shard, epoch)
             };
         }
         self.fence = epoch;
@@ -738,9 +739,10 @@ impl ShardSlot {
             return (HandoffReply::applied(Some(report)), self.copy.take());
         }
         // If another copy served here later, the copy of this move may have served before it.
-        match self.gone.is_some_and(|owner| owner.epoch >= epoch) {
-            true => (HandoffReply::NOTHING, None),
-            false => (HandoffReply::holds(report), None),
+        if self.gone.is_some_and(|owner| owner.epoch >= epoch) {
+            (HandoffReply::NOTHING, None)
+        } else {
+            (HandoffReply::holds(report), None)
         }
     }
 
@@ -948,7 +950,9 @@ mod tests {
             changes_end: 0,
         };
         let to = Position { base: CopyPosition::Done, staged: 0 };
-        let (from, items, seal) = (Position::default(), Vec::new(), Some(Box::new(seal)));
+        let from = Position::default();
+        let items = Vec::new();
+        let seal = Some(Box::new(seal));
         Chunk { shard, epoch: Epoch(2), from, to, items, left: 0, changes_end: 0, seal }
     }
 

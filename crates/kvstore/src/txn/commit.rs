@@ -171,9 +171,10 @@ fn begin(
     step: &mut Step<'_>,
 ) -> Result<Option<Reply>, NotServing> {
     let home = shard_of(txn.first_key().unwrap_or_default(), store.shard_count());
-    let busy = match parts.keys().any(|shard| store.is_draining(*shard)) {
-        true => Some(BusyReason::Moving),
-        false => (!store.shard(home)?.txns().has_room(&store.limits)).then_some(BusyReason::Transactions),
+    let busy = if parts.keys().any(|shard| store.is_draining(*shard)) {
+        Some(BusyReason::Moving)
+    } else {
+        (!store.shard(home)?.txns().has_room(&store.limits)).then_some(BusyReason::Transactions)
     };
     if let Some(busy) = busy {
         return Ok(Some(Reply::Refused(Refusal::Busy(busy))));
@@ -191,7 +192,9 @@ fn begin(
         return park(store, *shard, bytes, step);
     }
     store.open(home, |open| open.change_txns(|_, txns, _| txns.set_tickets(number)))?;
-    let (mut votes, mut remote, mut refused) = (BTreeMap::new(), Vec::new(), None);
+    let mut votes = BTreeMap::new();
+    let mut remote = Vec::new();
+    let mut refused = None;
     for (shard, keys) in parts {
         let mut asked = ParticipantVote::new(keys.len());
         if store.shard(shard).is_err() {
@@ -220,7 +223,11 @@ fn begin(
         // No other group knows of the attempt yet.
         Some(conflict) => give_up(store, &attempt, conflict, false, step),
         None if is_complete => decide(store, &attempt, step),
-        None => remote.into_iter().for_each(|duty| store.due.push(duty)),
+        None => {
+            for duty in remote {
+                store.due.push(duty);
+            }
+        }
     }
     Ok(None)
 }
@@ -303,9 +310,10 @@ fn decide(store: &mut Store, attempt: &Attempt, step: &mut Step<'_>) {
             let commit = |(shard, grant): (&ShardId, &PreparedVote)| {
                 let (lock, Changes { writes, expiries }) =
                     (grant.lock, changes.remove(shard).unwrap_or_default());
-                let decision = match expiries.is_empty() {
-                    true => Decision::Commit { lock, writes },
-                    false => Decision::Install { lock, writes, expiries },
+                let decision = if expiries.is_empty() {
+                    Decision::Commit { lock, writes }
+                } else {
+                    Decision::Install { lock, writes, expiries }
                 };
                 (*shard, decision)
             };
@@ -361,11 +369,15 @@ fn end(
     let record = Record { attempt: *attempt, since, state: RecordState::Decided { pending } };
     let due = record.duties(store.shard_count());
     set_record(store, attempt.home, attempt.number, (!is_over).then_some(record));
-    due.into_iter().for_each(|duty| store.due.push(duty));
+    for duty in due {
+        store.due.push(duty);
+    }
     for (shard, decision) in here {
         apply_decision(store, attempt, shard, decision, step);
     }
-    (0..attached).for_each(|_| step.reply(id, reply.clone()));
+    for _ in 0..attached {
+        step.reply(id, reply.clone());
+    }
     step.mark_unlocked(attempt.home);
 }
 
@@ -521,7 +533,9 @@ fn prepare(
         // Other transactions may have waited behind the dropped ones.
         step.mark_unlocked(shard);
     }
-    dropped.iter().for_each(|younger| drop_waiter(store, younger, shard, Conflict::Older, step));
+    for younger in &dropped {
+        drop_waiter(store, younger, shard, Conflict::Older, step);
+    }
     match prepared {
         Prepared::Granted(lock) => {
             if is_new {

@@ -69,9 +69,15 @@ pub(crate) fn evaluate<'a>(
     }
     for (key, ttl_ms) in txn.expiries(held).filter(|(key, _)| run.present(key).is_some()) {
         match ttl_ms {
-            Some(ttl_ms) => drop(expiries.insert(key.to_vec(), Expiry::In(ttl_ms))),
-            None if run.overlay.contains_key(key) || !expiring.contains(&key) => drop(expiries.remove(key)),
-            None => drop(expiries.insert(key.to_vec(), Expiry::Never)),
+            Some(ttl_ms) => {
+                expiries.insert(key.to_vec(), Expiry::In(ttl_ms));
+            }
+            None if run.overlay.contains_key(key) || !expiring.contains(&key) => {
+                expiries.remove(key);
+            }
+            None => {
+                expiries.insert(key.to_vec(), Expiry::Never);
+            }
         }
     }
     let writes = run.overlay.into_iter().map(|(key, value)| (key.to_vec(), value)).collect();

@@ -231,7 +231,9 @@ fn naive(txn: &Txn, bounds: &Bounds, before: &State) -> Result<(TxnReply, State)
             }
         };
     }
-    let (mut state, mut results, mut touched) = (before.clone(), Vec::new(), Vec::new());
+    let mut state = before.clone();
+    let mut results = Vec::new();
+    let mut touched = Vec::new();
     for (index, op) in if held { &txn.then } else { &txn.otherwise }.iter().enumerate() {
         let fail = |error| (u32::try_from(index).unwrap(), error);
         let there = state.get(op.key()).cloned();
@@ -288,7 +290,8 @@ fn naive(txn: &Txn, bounds: &Bounds, before: &State) -> Result<(TxnReply, State)
         touched.sort();
         touched.dedup();
         let written = touched.iter().filter_map(|key| state.get(key)).map(|(value, _)| value.len());
-        let (returned, written) = (returned.sum::<usize>() as u64, written.sum::<usize>() as u64);
+        let returned = returned.sum::<usize>() as u64;
+        let written = written.sum::<usize>() as u64;
         if length.is_some_and(|length| length as u64 > bounds.value_bytes_max)
             || returned > bounds.txn_bytes_max
             || written > bounds.txn_bytes_max

@@ -121,10 +121,10 @@ impl Locks {
 
     /// Whether a transaction without locks could use these keys now.
     pub(crate) fn allows(&self, keys: &[(Vec<u8>, Access)]) -> bool {
-        keys.iter().all(|(key, access)| match access.writes {
-            true => !self.blocks_write(key),
-            false => self.writer(key).is_none(),
-        })
+        let is_free = |(key, access): &(Vec<u8>, Access)| {
+            if access.writes { !self.blocks_write(key) } else { self.writer(key).is_none() }
+        };
+        keys.iter().all(is_free)
     }
 
     /// Locks all keys of an attempt, makes it wait, or refuses it. A new attempt gets the lock number
@@ -199,9 +199,10 @@ impl Locks {
             let left: Vec<Holder> = self.by_key.get(&key[..]).map_or(Vec::new(), |holders| {
                 holders.iter().filter(|holder| holder.lock != number).copied().collect()
             });
-            match left.is_empty() {
-                true => drop(self.by_key.remove(&key[..])),
-                false => drop(self.by_key.insert(Key::from(&key[..]), Arc::new(left))),
+            if left.is_empty() {
+                self.by_key.remove(&key[..]);
+            } else {
+                self.by_key.insert(Key::from(&key[..]), Arc::new(left));
             }
         }
         Some(lock.attempt)

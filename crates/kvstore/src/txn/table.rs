@@ -203,9 +203,15 @@ impl Txns {
 
     /// Adds the whole table to the digest.
     pub(crate) fn add_to(&self, shard: ShardId, digest: &mut StateDigest) {
-        self.records.values().for_each(|record| record.add_to(digest));
-        self.locks.all().for_each(|(_, lock)| lock.add_to(digest));
-        self.parked.iter().for_each(|(number, parked)| parked.add_to(shard, *number, digest));
+        for record in self.records.values() {
+            record.add_to(digest);
+        }
+        for (_, lock) in self.locks.all() {
+            lock.add_to(digest);
+        }
+        for (number, parked) in self.parked.iter() {
+            parked.add_to(shard, *number, digest);
+        }
     }
 
     /// The table with all hashes and derived fields recomputed.

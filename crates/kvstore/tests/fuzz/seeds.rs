@@ -172,12 +172,16 @@ pub(crate) fn groups() -> Vec<Store> {
             log(&mut stores[0], between_groups(command));
         }
         let chunk = duty.take(stores[0].query(&duty.pull()));
-        chunk.into_iter().for_each(|chunk| log(&mut stores[1], between_groups(chunk)));
+        if let Some(chunk) = chunk {
+            log(&mut stores[1], between_groups(chunk));
+        }
     }
     log(&mut stores[0], codec::encode(&request(8, 1, 0, 1, transfer(key(1, 0), key(3, 0)))));
     log(&mut stores[0], codec::encode(&request(8, 2, 0, 1, Op::Incr { key: key(1, 0), by: 1 })));
     let duties = stores[0].txn_duties();
-    duties.into_iter().for_each(|duty| log(&mut stores[1], between_groups(duty.command)));
+    for duty in duties {
+        log(&mut stores[1], between_groups(duty.command));
+    }
     let mut batch = BatchBuilder::default();
     for command in [CLOSE, ClusterSnapshotCommand::Open(SNAPSHOT)] {
         batch.push(&between_groups(GroupCommand::Cut(command)));

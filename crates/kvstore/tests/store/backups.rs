@@ -153,8 +153,8 @@ fn pending_writes_are_applied_wherever_pages_end_and_a_backup_continues_after_an
     let snapshot = Snapshot::of(&mut [home, other]);
     assert_eq!(brief(&snapshot), expected);
 
-    let (parts, header) =
-        (snapshot.parts(Position::default()), Header::new(1, ID, Vec::new(), &snapshot.manifest, 0));
+    let parts = snapshot.parts(Position::default());
+    let header = Header::new(1, ID, Vec::new(), &snapshot.manifest, 0);
     let mut position = Position::default();
     for (at, part) in parts.iter().enumerate() {
         assert!(position.accepts(&header, part) && part.entries.len() <= 2);
@@ -221,7 +221,9 @@ fn a_group_keeps_two_cluster_snapshots_for_a_while_and_an_id_never_names_a_secon
     command(&mut group, ClusterSnapshotCommand::Keep(ClusterSnapshotId(2)));
     let kept =
         |group: &Group| [1, 2].map(|id| group.store.cluster_snapshot_state(ClusterSnapshotId(id)).is_some());
-    (0..59).for_each(|_| group.pass(1_000));
+    for _ in 0..59 {
+        group.pass(1_000);
+    }
     assert_eq!(kept(&group), [false, true]);
     group.ask(1_000, put("a", "1"));
     assert_eq!(command(&mut group, close(2, 1)), ClusterSnapshotReply::Busy);

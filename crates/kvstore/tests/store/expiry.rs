@@ -55,7 +55,9 @@ impl Group {
     pub(crate) fn log(&mut self, after_ms: u64, entries: &[Vec<u8>]) -> Vec<Reply> {
         self.now_ms += after_ms;
         let mut batch = BatchBuilder::default();
-        entries.iter().for_each(|entry| batch.push(entry));
+        for entry in entries.iter() {
+            batch.push(entry);
+        }
         batch.need(Formats::NEWEST);
         batch.tick(self.clock.read(self.ballot, MonotonicTime(self.now_ms * 1000)));
         let (batch, mut replies) = (batch.finish(LogTime(0)), Vec::new());
@@ -213,7 +215,9 @@ fn a_locked_key_stays_until_its_transaction_has_ended() {
 fn a_decision_names_a_duration_and_each_group_adds_its_own_time() {
     let mut group = Group::whole();
     group.ask(0, put_for("other", 1_000_000));
-    (0..9).for_each(|_| group.pass(1_000));
+    for _ in 0..9 {
+        group.pass(1_000);
+    }
     let (shard, written) = (ShardId(2), key(2, 0));
     let age = Age { sent_at: LogTime(0), client: ClientId(5), sequence: Sequence(1) };
     let attempt = Attempt { home: ShardId(SHARDS), number: 1, age };
@@ -221,8 +225,8 @@ fn a_decision_names_a_duration_and_each_group_adds_its_own_time() {
     let TxnAnswer::Granted(vote) = group.command(TxnCommand::Prepare { attempt, shard, keys }) else {
         panic!("nobody else has locked it")
     };
-    let (writes, expiries) =
-        (vec![(written.clone(), Some(b"1".to_vec()))], vec![(written.clone(), Expiry::In(70))]);
+    let writes = vec![(written.clone(), Some(b"1".to_vec()))];
+    let expiries = vec![(written.clone(), Expiry::In(70))];
     let decision = Decision::Install { lock: vote.lock, writes, expiries };
     group.command(TxnCommand::Decide { attempt, shard, decision: decision.clone() });
     group.pass(20);
@@ -255,7 +259,9 @@ fn the_time_of_a_shard_goes_on_when_it_moves_there_and_back() {
         // Led time runs from the first batch with a tick on.
         for (group, led_ms) in [(&mut one, here), (&mut other, there)] {
             group.pass(0);
-            (0..led_ms / 1_000).for_each(|_| group.pass(1_000));
+            for _ in 0..led_ms / 1_000 {
+                group.pass(1_000);
+            }
         }
         let moved = key(0, 0);
         one.ask(0, put_for(moved.clone(), 100));

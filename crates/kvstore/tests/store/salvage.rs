@@ -110,9 +110,13 @@ fn of_several_copies_the_newest_that_served_counts() {
     between(&mut other, HandoffCommand::Order(Order::Stage { shard, epoch, from: HOME }));
     let staging = other.clone();
     while let Some(duty) = other.duties().pop() {
-        duty.messages(OTHER).into_iter().for_each(|message| drop(between(&mut home, message)));
+        for message in duty.messages(OTHER) {
+            between(&mut home, message);
+        }
         let answer = home.query(&duty.pull());
-        duty.take(answer).into_iter().for_each(|chunk| drop(between(&mut other, chunk)));
+        if let Some(chunk) = duty.take(answer) {
+            between(&mut other, chunk);
+        }
     }
     put(&mut other, 1, 0, "moved");
 

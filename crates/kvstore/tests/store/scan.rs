@@ -150,7 +150,9 @@ proptest! {
             let last = pairs.last().cloned();
             let mut pages = pages.into_iter();
             left.retain(|_| pages.next().is_some_and(|page| !page.end));
-            left.iter_mut().for_each(|cursor| cursor.after.clone_from(&last));
+            for cursor in &mut left {
+                cursor.after.clone_from(&last);
+            }
         }
         prop_assert!(rest.is_empty(), "{rest:?} are left out");
     }

@@ -169,7 +169,9 @@ fn every_bound_is_kept() {
     let too_large = Reply::TxnFailed { op: 0, error: TxnError::TooLarge };
     assert_eq!(ask(&mut store, &large), [(1, too_large)], "what it reads");
 
-    let (younger, older, shard) = (stranger(9, 1), stranger(5, 2), ShardId(0));
+    let younger = stranger(9, 1);
+    let older = stranger(5, 2);
+    let shard = ShardId(0);
     between(&mut store, prepare(younger, 0, 1));
     fill(&mut store, 3, key(0, 1));
     let both = prepare(older, 0, 2);

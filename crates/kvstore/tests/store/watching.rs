@@ -167,10 +167,14 @@ fn the_longest_changelog_gives_way_when_there_is_too_much() {
     let mut group = Group::whole();
     watch(&mut group, false);
     let put = |shard, bytes| Op::Put { key: key(shard, 0), value: vec![b'x'; bytes] };
-    (0..10).for_each(|_| drop(group.ask(0, put(1, 100))));
+    for _ in 0..10 {
+        group.ask(0, put(1, 100));
+    }
     let before = group.store.state_bytes();
     let count = 2 * HISTORY_BYTES_MAX / (1 << 20);
-    (0..count).for_each(|_| drop(group.ask(0, put(2, 1 << 20))));
+    for _ in 0..count {
+        group.ask(0, put(2, 1 << 20));
+    }
     assert!(group.store.state_bytes() <= before + HISTORY_BYTES_MAX + (1 << 20), "values and changelogs");
     assert_eq!(read_changes(&group.store, ShardId(2), 0, everything(), false), ShardChanges::Gap);
     assert_eq!(changes(&group.store, ShardId(2), count - 1).len(), 1);
@@ -243,7 +247,9 @@ struct Moving {
 impl Moving {
     fn new() -> Moving {
         let mut groups = [Group::of(&[0, 1]), Group::of(&[2, 3])];
-        groups.iter_mut().for_each(|group| group.pass(0));
+        for group in &mut groups {
+            group.pass(0);
+        }
         Moving { groups, owner: 0, epoch: Epoch(1) }
     }
 
@@ -287,7 +293,9 @@ fn a_changelog_moves_with_its_shard_however_long_it_is() {
     let mut moving = Moving::new();
     watch(moving.here(), true);
     let put = |bytes| Op::Put { key: key(0, 0), value: vec![b'x'; bytes] };
-    (0..40).for_each(|_| drop(moving.here().ask(0, put(10_000))));
+    for _ in 0..40 {
+        moving.here().ask(0, put(10_000));
+    }
     for _ in 0..2 {
         moving.begin();
         let mut chunks = 0;
@@ -412,7 +420,9 @@ proptest! {
                             prop_assert_eq!(version, after + 1);
                             after = version;
                             match kind {
-                                ChangeKind::Put(value) => drop(map.insert(key, value.to_vec())),
+                                ChangeKind::Put(value) => {
+                                    map.insert(key, value.to_vec());
+                                }
                                 ChangeKind::Deleted | ChangeKind::Expired => {
                                     prop_assert!(map.remove(&key).is_some());
                                 }

@@ -219,7 +219,9 @@ impl<C: Command> Replica<C> {
         out.arm(Timer::CheckQuorum, Delay::Exactly(self.limits().check_quorum_us));
         self.beat(now, out);
         self.on_ahead(ahead, chosen_end, out);
-        reads.into_iter().for_each(|id| self.on_read(now, id, out));
+        for id in reads {
+            self.on_read(now, id, out);
+        }
     }
 
     pub(super) fn on_propose(&mut self, batch: C, out: &mut Output<C>) {

@@ -57,9 +57,10 @@ impl<C: Command> Replica<C> {
         // membership than the known one, it is the best that the replica can know.
         let is_newer =
             self.state_lost() && change.after > self.membership.since && change.members.are_valid();
-        let next = match is_newer {
-            true => Some(Membership { since: slot, members: change.members.clone() }),
-            false => self.membership.next(slot, change),
+        let next = if is_newer {
+            Some(Membership { since: slot, members: change.members.clone() })
+        } else {
+            self.membership.next(slot, change)
         };
         if let Some(next) = next {
             self.membership = Arc::new(next);

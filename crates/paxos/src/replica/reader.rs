@@ -47,9 +47,12 @@ impl<C: Command> Replica<C> {
         if leader.reads.is_empty() || leader.blocks_reads() {
             return;
         }
-        let round_of = |node: NodeId| match node == self.config.me {
-            true => leader.round,
-            false => leader.acks.get(&node).map_or(0, |ack| ack.round),
+        let round_of = |node: NodeId| {
+            if node == self.config.me {
+                leader.round
+            } else {
+                leader.acks.get(&node).map_or(0, |ack| ack.round)
+            }
         };
         let confirmed = self.membership.voters().reached_by_quorum(round_of).unwrap_or(0);
         leader.reads.retain(|read| {
@@ -105,9 +108,12 @@ impl<C: Command> Replica<C> {
         }
         // The lease is valid as long as the grants of a quorum are. Each voter's grant lasts for `held_us`
         // from the sending of the last heartbeat that it acknowledged. The leader's own grant doesn't expire.
-        let granted_until = |node: NodeId| match node == self.config.me {
-            true => Some(MonotonicTime(u64::MAX)),
-            false => Some(leader.acks.get(&node)?.sent_at?.plus(held_us(node))),
+        let granted_until = |node: NodeId| {
+            if node == self.config.me {
+                Some(MonotonicTime(u64::MAX))
+            } else {
+                Some(leader.acks.get(&node)?.sent_at?.plus(held_us(node)))
+            }
         };
         self.membership.voters().reached_by_quorum(granted_until).flatten()
     }

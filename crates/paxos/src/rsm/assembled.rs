@@ -92,7 +92,8 @@ impl<S> BatchedStateMachine<S> {
             let mut arrived = Vec::with_capacity(room);
             arrived.extend_from_slice(&piece.header);
             arrived.extend_from_slice(&(request_bytes as u32).to_le_bytes());
-            (self.name, self.arrived) = (piece.name, Arc::new(arrived));
+            self.name = piece.name;
+            self.arrived = Arc::new(arrived);
         } else if piece.name != self.name || self.expected() != Some((request_bytes, offset)) {
             self.arrived = Arc::default();
             return Cow::Owned(piece.without());
@@ -242,13 +243,16 @@ impl<S: StateMachine> StateMachine for BatchedStateMachine<S> {
 
     fn restore(self, pages: &mut dyn Iterator<Item = Page>) -> Result<BatchedStateMachine<S>, RestoreError> {
         let mut pages = pages.peekable();
-        let (mut membership, mut name, mut arrived) = (None, Name::default(), Vec::new());
+        let mut membership = None;
+        let mut name = Name::default();
+        let mut arrived = Vec::new();
         if let Some(page) = pages.next_if(|page| page.key == PAGE_KEY) {
             let (found, request) = split_membership(&page.body)?;
             if found.is_none() || !request.is_empty() {
                 let parts = request.split_first_chunk();
                 let parts = parts.ok_or_else(|| RestoreError("a request without a name".to_string()))?;
-                (name, arrived) = (*parts.0, parts.1.to_vec());
+                name = *parts.0;
+                arrived = parts.1.to_vec();
             }
             membership = found;
         }
@@ -309,12 +313,16 @@ mod tests {
     }
 
     fn batch(mut builder: BatchBuilder, others: &[&[u8]]) -> Vec<u8> {
-        others.iter().for_each(|request| builder.push(request));
+        for request in others.iter() {
+            builder.push(request);
+        }
         builder.finish(LogTime(5))
     }
 
     fn apply(state: &mut BatchedStateMachine<Journal>, batches: &[Vec<u8>]) {
-        batches.iter().for_each(|batch| state.apply(Slot(1), batch, &mut Vec::new()));
+        for batch in batches.iter() {
+            state.apply(Slot(1), batch, &mut Vec::new());
+        }
     }
 
     const FIRST: Slot = Slot(7);
@@ -441,9 +449,13 @@ mod tests {
             }
 
             let mut pages = Vec::new();
-            match streamed {
-                true => state.clone().into_pages(&mut |page| { pages.push(page); ControlFlow::Continue(()) }),
-                false => pages.extend(state.pages()),
+            if streamed {
+                state.clone().into_pages(&mut |page| {
+                    pages.push(page);
+                    ControlFlow::Continue(())
+                });
+            } else {
+                pages.extend(state.pages());
             }
             prop_assert!(pages.is_sorted_by(|a, b| a.key < b.key));
             let mut restored = BatchedStateMachine::new(Journal::default()).restore(&mut pages.into_iter()).unwrap();

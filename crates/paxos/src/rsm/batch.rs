@@ -213,9 +213,10 @@ impl<'a> BatchView<'a> {
             return Err(BatchError::Version(*version));
         };
         let time = u64::from_le_bytes(time.try_into().map_err(|_| BatchError::Short)?);
-        let (rest, tick) = match formats >= Formats::EXPIRY {
-            true => split_tick(rest).map(|(rest, tick)| (rest, Some(tick))).ok_or(BatchError::Short)?,
-            false => (rest, None),
+        let (rest, tick) = if formats >= Formats::EXPIRY {
+            split_tick(rest).map(|(rest, tick)| (rest, Some(tick))).ok_or(BatchError::Short)?
+        } else {
+            (rest, None)
         };
         Ok(BatchView { time: LogTime(time), formats, tick, rest })
     }

@@ -93,8 +93,14 @@ impl LedTime {
             {
                 self.ms = self.ms.saturating_add(u64::from(step_ms.min(STEP_MS_MAX)));
             }
-            None if ballot > self.ballot => (self.ballot, self.runs) = (ballot, true),
-            Some(_) | None => (self.ballot, self.runs) = (self.ballot.max(ballot), false),
+            None if ballot > self.ballot => {
+                self.ballot = ballot;
+                self.runs = true;
+            }
+            Some(_) | None => {
+                self.ballot = self.ballot.max(ballot);
+                self.runs = false;
+            }
         }
     }
 }
@@ -172,7 +178,9 @@ mod tests {
     impl Group {
         fn elect(&mut self, quorum: [usize; 2]) {
             let ballot = ballot(self.leaders.len() as u64 + 1);
-            quorum.iter().for_each(|acceptor| self.promised[*acceptor] = ballot);
+            for acceptor in quorum.iter() {
+                self.promised[*acceptor] = ballot;
+            }
             let end = quorum.iter().filter_map(|of| Some(self.votes[*of].last_key_value()?.0 + 1)).max();
             let adopt = |slot| {
                 let votes = quorum.iter().filter_map(|acceptor| self.votes[*acceptor].get(&slot));

@@ -84,7 +84,8 @@ impl Group {
                 let node = self.node_mut(id);
                 node.left = Left { promised, since };
                 node.disk = Disk::new(node.disk.first().clone());
-                (node.life, node.hosts) = (None, false);
+                node.life = None;
+                node.hosts = false;
                 self.reads.retain(|_, read| read.node != id);
                 self.fetches.retain(|fetch| fetch.node != id);
                 Ok(true)

@@ -46,7 +46,9 @@ impl Run {
                 self.at(delay, Event::Join(node, membership.clone()));
             }
         }
-        leaders.into_iter().for_each(|leader| self.dismiss(leader));
+        for leader in leaders {
+            self.dismiss(leader);
+        }
         Ok(())
     }
 
@@ -54,7 +56,9 @@ impl Run {
     fn dismiss(&mut self, leader: NodeId) {
         let Some(replica) = self.group.replica(leader) else { return };
         if let Some(voters) = self.group.unsafe_voters(replica.membership()) {
-            voters.iter().for_each(|node| self.group.checkpoint(node, false));
+            for node in voters.iter() {
+                self.group.checkpoint(node, false);
+            }
             return;
         }
         for node in self.nodes() {

@@ -112,7 +112,8 @@ impl Plan {
     /// Lets the members change among five nodes. At the end all nodes run, because the group may have any
     /// members by then.
     pub(super) fn change_members(&mut self, prng: &mut Prng) {
-        (self.nodes, self.voters) = (5, *prng.pick(&[1, 2, 3, 3, 4, 5]));
+        self.nodes = 5;
+        self.voters = *prng.pick(&[1, 2, 3, 3, 4, 5]);
         self.faults.extend([Fault::Members, Fault::Members]);
         self.ending = Ending::Whole;
     }

@@ -188,8 +188,8 @@ impl Run {
         let limits = &self.plan.limits;
         let window = limits.window_bytes.min(limits.window_slots * ENTRY_BYTES_MAX);
         for (id, life) in self.group.nodes.iter().filter_map(|(id, node)| Some((id, node.life.as_ref()?))) {
-            let (bytes, bound) =
-                (life.replica.log().bytes(), 3 * limits.keep_bytes_max + window + life.recovered_bytes);
+            let bytes = life.replica.log().bytes();
+            let bound = 3 * limits.keep_bytes_max + window + life.recovered_bytes;
             if bytes > bound {
                 let detail = format!("{id} holds {bytes} B in memory, more than {bound}");
                 return Err(Violation { property: "bounds", detail });

@@ -71,7 +71,9 @@ impl ShardChecker {
 
     /// A client has received the answer to a request.
     pub(super) fn on_answer_received(&mut self, request: RequestId) {
-        self.moments.iter_mut().for_each(|moments| moments.acknowledge(request));
+        if let Some(moments) = &mut self.moments {
+            moments.acknowledge(request);
+        }
     }
 
     /// Checks the answer to a request.
@@ -82,7 +84,9 @@ impl ShardChecker {
     }
 
     fn record_step(&mut self, request: Option<RequestId>) {
-        self.moments.iter_mut().for_each(|moments| moments.record(request, self.reference.values()));
+        if let Some(moments) = &mut self.moments {
+            moments.record(request, self.reference.values());
+        }
     }
 
     fn execute(&mut self, request: &Request, reply: &Reply) -> Result<(), String> {
@@ -130,13 +134,15 @@ impl ShardChecker {
             (Query::Scan { .. }, Answer::Page(pages)) => {
                 // A page may end before a key that is locked.
                 let is_wrong = |page: &&ShardPage| {
-                    let (found, due) = (shown(&page.pairs), self.reference.shard_text(page.shard, shards));
+                    let found = shown(&page.pairs);
+                    let due = self.reference.shard_text(page.shard, shards);
                     let left = due.strip_prefix(&found[..]);
                     let is_cut = |left: &str| found.is_empty() || left.is_empty() || left.starts_with(' ');
                     !left.is_some_and(|left| if page.end { left.is_empty() } else { is_cut(left) })
                 };
                 pages.iter().find(is_wrong).map_or(Ok(()), |page| {
-                    let (found, due) = (shown(&page.pairs), self.reference.shard_text(page.shard, shards));
+                    let found = shown(&page.pairs);
+                    let due = self.reference.shard_text(page.shard, shards);
                     Err(format!("P7: a scan of {} found [{found}], it should be [{due}]", page.shard))
                 })
             }

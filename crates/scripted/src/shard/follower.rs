@@ -43,7 +43,8 @@ impl Follower {
 
     /// Goes back to the snapshot, and keeps the log.
     pub(super) fn restart(&mut self) {
-        (self.store, self.applied) = (self.snapshot.clone(), 0);
+        self.store = self.snapshot.clone();
+        self.applied = 0;
     }
 
     pub(super) fn store(&self) -> &Store {

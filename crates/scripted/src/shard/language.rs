@@ -143,9 +143,12 @@ fn operation(op: &TxnOp, shards: u16) -> String {
 }
 
 fn transaction(txn: &Txn, shards: u16) -> String {
-    let branch = |ops: &[TxnOp]| match ops.is_empty() {
-        true => "nothing".to_string(),
-        false => ops.iter().map(|op| operation(op, shards)).collect::<Vec<_>>().join(", "),
+    let branch = |ops: &[TxnOp]| {
+        if ops.is_empty() {
+            "nothing".to_string()
+        } else {
+            ops.iter().map(|op| operation(op, shards)).collect::<Vec<_>>().join(", ")
+        }
     };
     let sign =
         |relation: &Relation| RELATIONS.iter().find(|(_, r)| r == relation).map_or("", |(sign, _)| *sign);
@@ -276,9 +279,10 @@ fn granted(grant: &PreparedVote) -> String {
         Some((value, version)) => format!("{} v{}", lossy(value), version & !(1 << 63)),
         None => "-".to_string(),
     });
-    match grant.found.is_empty() {
-        true => format!(" lock {}", grant.lock),
-        false => format!(" lock {} [{}]", grant.lock, found.collect::<Vec<_>>().join(", ")),
+    if grant.found.is_empty() {
+        format!(" lock {}", grant.lock)
+    } else {
+        format!(" lock {} [{}]", grant.lock, found.collect::<Vec<_>>().join(", "))
     }
 }
 

@@ -52,7 +52,9 @@ impl Moments {
 
     /// Records that a client has received the answer to a request.
     pub(super) fn acknowledge(&mut self, request: RequestId) {
-        self.steps.iter_mut().for_each(|step| step.is_acknowledged |= step.request == Some(request));
+        for step in &mut self.steps {
+            step.is_acknowledged |= step.request == Some(request);
+        }
     }
 
     /// Whether a cluster snapshot may have these values.

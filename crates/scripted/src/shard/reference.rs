@@ -66,8 +66,12 @@ impl Reference {
 
     fn set(&mut self, key: &[u8], value: Option<Vec<u8>>) {
         match value {
-            Some(value) => drop(self.keys.insert(key.to_vec(), ReferenceValue { value, version: None })),
-            None => drop(self.keys.remove(key)),
+            Some(value) => {
+                self.keys.insert(key.to_vec(), ReferenceValue { value, version: None });
+            }
+            None => {
+                self.keys.remove(key);
+            }
         }
     }
 
@@ -84,8 +88,12 @@ impl Reference {
     /// Changes when a key expires, if it exists.
     fn expire(&mut self, key: &[u8], ttl_ms: Option<u64>) {
         match ttl_ms.filter(|_| self.keys.contains_key(key)) {
-            Some(ttl_ms) => drop(self.expires_at.insert(key.to_vec(), self.now_ms + ttl_ms)),
-            None => drop(self.expires_at.remove(key)),
+            Some(ttl_ms) => {
+                self.expires_at.insert(key.to_vec(), self.now_ms + ttl_ms);
+            }
+            None => {
+                self.expires_at.remove(key);
+            }
         }
     }
 
@@ -144,7 +152,9 @@ impl Reference {
             (Err((_, error)), Reply::NotANumber) => error == TxnError::NotANumber,
             (Err(_), _) => false,
             (Ok((results, writes)), reply) => {
-                writes.into_iter().for_each(|(key, value)| self.set(&key, value));
+                for (key, value) in writes {
+                    self.set(&key, value);
+                }
                 let (result, version) = match *reply {
                     Reply::Written { length, version } => (TxnResult::Written { length }, Some(version)),
                     Reply::Number { value, version } => (TxnResult::Number { value }, Some(version)),
@@ -208,9 +218,10 @@ impl Reference {
     /// Whether all conditions hold; `None` if that depends on an unknown version.
     fn hold(&self, compares: &[Compare]) -> Option<bool> {
         let each: Vec<Option<bool>> = compares.iter().map(|compare| self.holds(compare)).collect();
-        match each.contains(&Some(false)) {
-            true => Some(false),
-            false => each.into_iter().collect::<Option<Vec<bool>>>().map(|_| true),
+        if each.contains(&Some(false)) {
+            Some(false)
+        } else {
+            each.into_iter().collect::<Option<Vec<bool>>>().map(|_| true)
         }
     }
 

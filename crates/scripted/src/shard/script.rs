@@ -172,7 +172,11 @@ fn run(world: &mut World, words: &[&str]) -> Result<(), String> {
             world.deliver_one(&Message { from: Party::Master, to, body: Body::Command(command) });
         }
         ["round"] => world.round(),
-        ["round", count] => (0..number::<u32>(count)?).for_each(|_| world.round()),
+        ["round", count] => {
+            for _ in 0..number::<u32>(count)? {
+                world.round();
+            }
+        }
         ["settle"] => world.settle(),
         ["finish"] => return world.finish(),
         ["expire", which] => world.expire(group(world, which)?, TxnDuty::expire),

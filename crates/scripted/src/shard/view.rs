@@ -22,10 +22,8 @@ pub fn master(master: &Master) -> View {
     let mut view = View::new();
     for shard in (0..master.shard_count()).map(ShardId) {
         let (Some(owner), Some(desired)) = (master.owner(shard), master.desired(shard)) else { continue };
-        let wanted = match desired == owner.group.group {
-            true => String::new(),
-            false => format!(", to be served by {desired}"),
-        };
+        let wanted =
+            if desired == owner.group.group { String::new() } else { format!(", to be served by {desired}") };
         view.insert(
             format!("{shard}"),
             format!("served by {} since {}{wanted}", text::group(owner.group), owner.epoch),
@@ -58,7 +56,9 @@ pub fn group(store: &Store) -> View {
     for shard in (0..store.shard_count()).map(ShardId) {
         let fence = store.fence(shard);
         match copies.get(&shard) {
-            Some(copy) => drop(view.insert(shard.to_string(), copy_text(copy, fence))),
+            Some(copy) => {
+                view.insert(shard.to_string(), copy_text(copy, fence));
+            }
             None if fence > Epoch(0) => {
                 drop(view.insert(shard.to_string(), format!("not here, fence {fence}")))
             }

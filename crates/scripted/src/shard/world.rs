@@ -135,7 +135,9 @@ impl Group {
     fn batch_of(&mut self, entry: Option<&[u8]>, time: LogTime, now_ms: u64) -> Vec<u8> {
         let mut batch = BatchBuilder::default();
         let formats = entry.map_or(Formats::BASE, formats_of);
-        entry.into_iter().for_each(|entry| batch.push(entry));
+        if let Some(entry) = entry {
+            batch.push(entry);
+        }
         batch.need(formats);
         let has_begun = self.clock.last(self.ballot).is_some();
         if has_begun || formats >= Formats::EXPIRY || self.store.counts_time() {
@@ -187,7 +189,9 @@ impl World {
             world.groups.insert(at, Group::new(limits, *shards, &owned.collect::<Vec<_>>()));
         }
         for Member { node, incarnation } in (1..=NODES).map(member) {
-            let (peer, client, http) = (String::new(), String::new(), String::new());
+            let peer = String::new();
+            let client = String::new();
+            let http = String::new();
             world.apply_master(Command::Register(NodeInfo { node, incarnation, peer, client, http }));
         }
         world.master_end = Slot(1);
@@ -306,8 +310,8 @@ impl World {
         let at = self.asked(request.shard, at)?;
         let Some(group) = self.groups.get(&at) else { return Ok(()) };
         let op = language::request(&request.op, self.master.shard_count());
-        let (to, what) =
-            (text::group(at), format!("{} {} {op}", text::client(request.client), request.sequence));
+        let to = text::group(at);
+        let what = format!("{} {} {op}", text::client(request.client), request.sequence);
         if !group.up {
             self.note(format!("{to} <- {what}: down"));
             return Ok(());
@@ -505,7 +509,9 @@ impl World {
             *there == at && !group.store.is_blocked(&reading.query, true)
         };
         let free: Vec<_> = self.reads.extract_if(.., is_free).collect();
-        free.iter().for_each(|(at, reading)| self.answer_read(*at, reading));
+        for (at, reading) in &free {
+            self.answer_read(*at, reading);
+        }
     }
 
     // Duties and messages.
@@ -664,7 +670,9 @@ impl World {
         let report = reply.report;
         match report.filter(|_| !self.withholds(at, &Reply::Handoff(reply))) {
             Some(report) => {
-                let (from, to, body) = (Party::Group(at), Party::Master, Body::Report(report));
+                let from = Party::Group(at);
+                let to = Party::Master;
+                let body = Body::Report(report);
                 self.answer(Message { from, to, body });
             }
             None => self.given.push(message.clone()),
@@ -678,7 +686,8 @@ impl World {
         let mut commands: Vec<TxnCommand> = group.store.txn_duties().iter().filter_map(then).collect();
         commands.dedup();
         for command in commands {
-            let (to, end) = (text::group(at), self.groups.get(&at).map_or(Slot(0), |group| group.end));
+            let to = text::group(at);
+            let end = self.groups.get(&at).map_or(Slot(0), |group| group.end);
             self.note(format!("{to} {end} <- {to} {}", language::command(&command)));
             self.log_txn(at, command);
             self.act(at);
@@ -910,9 +919,10 @@ fn restored<S: StateMachine + PartialEq, D: PartialEq>(
     derived: impl Fn(&S) -> D,
 ) -> Result<S, String> {
     let restored = empty.restore(&mut state.pages()).map_err(|error| format!("P5: {error}"))?;
-    match restored == *state && derived(&restored) == derived(state) {
-        true => Ok(restored),
-        false => Err("P5: a restored state differs from the original".to_string()),
+    if restored == *state && derived(&restored) == derived(state) {
+        Ok(restored)
+    } else {
+        Err("P5: a restored state differs from the original".to_string())
     }
 }
 

@@ -109,7 +109,9 @@ fn a_group_that_never_began_is_gone_when_it_leaves() {
     assert!(already(master, &join(2, &[1, 2, 3])));
     assert!(!already(master, &join(3, &[4])));
     assert!(already(master, &join(3, &[4])));
-    (0..3).for_each(|_| work(master, &[3]));
+    for _ in 0..3 {
+        work(master, &[3]);
+    }
     assert!(!already(master, &leave(3)));
     assert!(master.is_at_rest());
     assert_eq!(refused(master, &leave(3)), Refusal::UnknownGroup(GroupId(3)));

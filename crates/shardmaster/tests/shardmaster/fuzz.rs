@@ -246,10 +246,7 @@ fn history(mut rng: Rng) -> u64 {
             known.push(request(Command::Report { from: duty.to, report }).encode());
         }
         let from = rng.pick(&known).clone();
-        let bytes = match rng.chance(70) {
-            true => mutate(&mut rng, &from, &seeds[0], &[], 1 << 16),
-            false => from,
-        };
+        let bytes = if rng.chance(70) { mutate(&mut rng, &from, &seeds[0], &[], 1 << 16) } else { from };
         let before = master.clone();
         time = if rng.chance(5) { rng.hostile() } else { time.saturating_add(1) };
         let mut batch = newest_batch();

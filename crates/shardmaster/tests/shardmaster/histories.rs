@@ -78,7 +78,8 @@ proptest! {
                 prop_assert!(parts.iter().max().unwrap() - parts.iter().min().unwrap() <= 1, "{:?}", parts);
             }
             let from = GroupRef { group: GroupId(group), generation: Generation(generation) };
-            let (exists, routing) = (master.groups().any(|group| group.at == from), master.routing());
+let exists = master.groups().any(|group| group.at == from);
+let routing = master.routing();
             command(&mut master, &Command::Report { from, report });
             prop_assert!(exists || master.routing() == routing, "a group that doesn't exist changes nothing");
         }

@@ -20,7 +20,9 @@ fn cluster(zones: &str, groups: &str) -> Cluster {
     };
     let group = |(id, text): (u32, &str)| {
         let desired: BTreeSet<NodeId> = text.chars().filter_map(|it| it.to_digit(10)).map(NodeId).collect();
-        let (id, voters, is_pinned) = (GroupId(id), desired.clone(), text.ends_with('!'));
+        let id = GroupId(id);
+        let voters = desired.clone();
+        let is_pinned = text.ends_with('!');
         Group { id, desired, voters, is_settled: true, is_pinned, has_leader: true, state_bytes: 100 }
     };
     Cluster {
@@ -52,7 +54,8 @@ fn settle(cluster: &mut Cluster, policy: &Policy) -> String {
         };
         cluster.begin(&change);
         let group = &mut cluster.groups[change.group.0 as usize];
-        (group.voters, group.is_settled) = (group.desired.clone(), true);
+        group.voters = group.desired.clone();
+        group.is_settled = true;
     }
     panic!("the changes don't end: {cluster:?}");
 }
@@ -139,7 +142,9 @@ fn a_lost_node_is_replaced_unless_that_could_do_harm() {
 fn a_removal_needs_room_for_all_replicas_together() {
     let mut five = cluster("-----", "123 123! 124");
     let changes = five.clone().removal(NodeId(1)).unwrap();
-    changes.iter().for_each(|change| five.begin(change));
+    for change in &changes {
+        five.begin(change);
+    }
     assert_eq!(members(&five), "235 234 245");
     assert_eq!(five.removal(NodeId(1)), Ok(Vec::new()));
 

@@ -106,7 +106,11 @@ fn carry_out(view: &mut View, plan: &Plan) {
         view.places[usize::from(shard.0)] = ShardPlacement { desired: to, actual: to };
     };
     match plan {
-        Plan::Move { shards, to } => shards.iter().for_each(|shard| put(*shard, *to)),
+        Plan::Move { shards, to } => {
+            for shard in shards.iter() {
+                put(*shard, *to);
+            }
+        }
         Plan::Swap(a, b) => {
             view.places.swap(usize::from(a.0), usize::from(b.0));
         }
@@ -133,7 +137,9 @@ proptest! {
                 prop_assert!(ended, "{}", idle);
                 break;
             }
-            let (before, wide, uneven) = (squares(&view), spread(&totals(&view, &ops)), counts(&view));
+let before = squares(&view);
+let wide = spread(&totals(&view, &ops));
+let uneven = counts(&view);
             carry_out(&mut view, &found);
             prop_assert!(squares(&view) < before);
             prop_assert!(spread(&totals(&view, &ops)) <= wide);

@@ -123,7 +123,9 @@ impl Three {
         let recovered = Recovered { durable, state_end, trimmed_end, restarted, membership };
         let replica = Replica::recover(config(node), recovered);
         see(&Observation::Recovered { at: at(node), replica: &replica })?;
-        let (unsynced, held, timers) = (Vec::new(), Vec::new(), BTreeMap::new());
+        let unsynced = Vec::new();
+        let held = Vec::new();
+        let timers = BTreeMap::new();
         self.nodes.insert(NodeId(node), Node { replica, disk, unsynced, held, timers, hash: 0 });
         self.step(NodeId(node), Input::Start, see)
     }
@@ -164,8 +166,11 @@ impl Three {
 
     fn sync(&mut self, id: NodeId, see: &mut See<'_>) -> Result<(), Violation> {
         let Some(node) = self.nodes.get_mut(&id) else { return Ok(()) };
-        let (writes, envelopes) = (std::mem::take(&mut node.unsynced), std::mem::take(&mut node.held));
-        writes.iter().for_each(|write| node.disk.replay(write.clone()));
+        let writes = std::mem::take(&mut node.unsynced);
+        let envelopes = std::mem::take(&mut node.held);
+        for write in &writes {
+            node.disk.replay(write.clone());
+        }
         see(&Observation::Durable { at: at(id.0), writes: &writes })?;
         see(&Observation::Released { at: at(id.0), envelopes: &envelopes })?;
         self.network.extend(envelopes);

@@ -165,8 +165,10 @@ impl Checkers {
 
     /// Sets the figures that follow from the logs.
     pub fn count(&self, figures: &mut Figures) {
-        (figures.chosen, figures.moves) = (self.chosen, self.moves);
-        (figures.member_changes, figures.expired) = (self.member_changes, self.p12.expired);
+        figures.chosen = self.chosen;
+        figures.moves = self.moves;
+        figures.member_changes = self.member_changes;
+        figures.expired = self.p12.expired;
     }
 
     /// The groups that serve shards, and the shardmaster's group.

@@ -38,7 +38,8 @@ impl Checker for P1 {
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
         match *seen {
             Observation::Recovered { at, replica } => {
-                let (promises, promised) = (self.replicas.entry(at).or_default(), replica.promised());
+                let promises = self.replicas.entry(at).or_default();
+                let promised = replica.promised();
                 if promised < promises.durable {
                     let detail =
                         format!("{at} comes back with {promised}, its disk had {}", promises.durable);

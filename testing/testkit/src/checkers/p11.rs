@@ -143,7 +143,8 @@ impl P11 {
             (Watched::Got(event, cursor), Some(watcher)) => match (event.kind, &mut watcher.resync) {
                 (WatchKind::Resync, Some(pairs)) => pairs.clear(),
                 (WatchKind::Resync, None) if watcher.is_incomplete => {
-                    (watcher.resync, watcher.is_incomplete) = (Some(Pairs::new()), false);
+                    watcher.resync = Some(Pairs::new());
+                    watcher.is_incomplete = false;
                 }
                 (WatchKind::Resync, None) => return Err("has to resync, but no change was dropped".into()),
                 (WatchKind::Synced, Some(_)) => watcher.on_synced(cursor, &self.shards)?,
@@ -204,11 +205,10 @@ impl Watcher {
 
 /// Applies an event, and returns the previous value of its key.
 fn apply(pairs: &mut Pairs, event: &WatchEvent) -> Option<Versioned> {
-    match matches!(event.kind, WatchKind::Put | WatchKind::Exists) {
-        true => {
-            pairs.insert(event.key.clone(), Versioned { value: event.value.clone(), version: event.version })
-        }
-        false => pairs.remove(&event.key),
+    if matches!(event.kind, WatchKind::Put | WatchKind::Exists) {
+        pairs.insert(event.key.clone(), Versioned { value: event.value.clone(), version: event.version })
+    } else {
+        pairs.remove(&event.key)
     }
 }
 

@@ -74,7 +74,9 @@ mod tests {
     fn a_vote_below_the_promise_is_noticed() {
         let vote = |round| Write::Accepted { slot: Slot(1), ballot: ballot(round), entry: entry("x") };
         let step = |writes| {
-            let (replica, input, mut p2) = (fresh(1), Input::Start, P2::default());
+            let replica = fresh(1);
+            let input = Input::Start;
+            let mut p2 = P2::default();
             let out = Output { writes, ..Output::default() };
             property(&p2.observe(&Observation::Stepped {
                 at: at(1),

@@ -106,7 +106,9 @@ mod tests {
     }
 
     fn accept(round: u64, name: &str) -> Output<Payload> {
-        let (ballot, slot, chosen_end) = (ballot(round), Slot(1), Slot(1));
+        let ballot = ballot(round);
+        let slot = Slot(1);
+        let chosen_end = Slot(1);
         sends(Message::Accept { ballot, slot, entry: entry(name), chosen_end })
     }
 

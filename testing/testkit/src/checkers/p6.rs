@@ -95,7 +95,9 @@ impl Checker for P6 {
             }
             Observation::Durable { at, writes } => {
                 let disk = self.disks.entry(at).or_default();
-                writes.iter().for_each(|write| disk.replay(write.clone()));
+                for write in writes.iter() {
+                    disk.replay(write.clone());
+                }
                 Ok(())
             }
             Observation::Stepped { at, replica, .. } => {
@@ -117,9 +119,10 @@ impl Checker for P6 {
                 disk.votes.retain(|slot, _| *slot <= since);
                 disk.chosen.retain(|slot, _| *slot <= since);
                 self.applied_end.remove(&at);
-                match self.is_saved(at.group, since) {
-                    true => Ok(()),
-                    false => violation("P6", format!("{at} leaves before a majority has saved {since}")),
+                if self.is_saved(at.group, since) {
+                    Ok(())
+                } else {
+                    violation("P6", format!("{at} leaves before a majority has saved {since}"))
                 }
             }
             Observation::Replaced { node } => {

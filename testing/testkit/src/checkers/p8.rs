@@ -188,7 +188,8 @@ mod tests {
         let answered = |turned: &[_], id, reply| {
             let (mut p8, seen) = turns(turned);
             assert_eq!(seen, None);
-            let (group, id) = (group(id), RequestId { client: ClientId(9), sequence: Sequence(1) });
+            let group = group(id);
+            let id = RequestId { client: ClientId(9), sequence: Sequence(1) };
             let seen = Observation::Answered { group, shard: SHARD, id, recorded: true, reply: &reply };
             property(&p8.observe(&seen))
         };

@@ -202,10 +202,8 @@ mod tests {
         let mut p9 = P9::default();
         let group = GroupRef { group: GroupId(1), generation: Generation(1) };
         let mut answer = |length, recorded| {
-            let (id, reply) = (
-                RequestId { client: ClientId(9), sequence: Sequence(1) },
-                Reply::Written { length, version: 1 },
-            );
+            let id = RequestId { client: ClientId(9), sequence: Sequence(1) };
+            let reply = Reply::Written { length, version: 1 };
             let seen = Observation::Answered { group, shard: ShardId(0), id, recorded, reply: &reply };
             property(&p9.observe(&seen))
         };

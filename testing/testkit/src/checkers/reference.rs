@@ -166,7 +166,9 @@ impl Reference {
                 }
             }
             Ok((_, requests)) => {
-                requests.into_iter().for_each(|request| self.note(request));
+                for request in requests {
+                    self.note(request);
+                }
                 self.apply_bytes(group, slot, &batch, derived);
             }
             Err(_) => self.apply_bytes(group, slot, &batch, derived),
@@ -270,7 +272,9 @@ mod tests {
 
     fn entry(requests: &[Vec<u8>]) -> Entry<Payload> {
         let mut batch = BatchBuilder::default();
-        requests.iter().for_each(|request| batch.push(request));
+        for request in requests.iter() {
+            batch.push(request);
+        }
         Entry::Batch(Payload(batch.finish(LogTime(5)).into()))
     }
 

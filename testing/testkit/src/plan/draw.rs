@@ -215,9 +215,10 @@ fn holders(seed: u64) -> Vec<(u32, Vec<Step>)> {
     }
     let mut step = || {
         let lock = "lock".to_string();
-        match rng.chance(250) {
-            true => Step::Nap(lock, rng.between(1, 20_000)),
-            false => Step::Hold(lock, rng.between(1, 6_000)),
+        if rng.chance(250) {
+            Step::Nap(lock, rng.between(1, 20_000))
+        } else {
+            Step::Hold(lock, rng.between(1, 6_000))
         }
     };
     (10..13).map(|client| (client, vec![step(), step()])).collect()
@@ -352,8 +353,12 @@ fn clients(rng: &mut Prng) -> BTreeMap<u32, Vec<Step>> {
 /// Some keys are only appended to, and others only incremented, because P9 can check more of them.
 fn step(rng: &mut Prng, keys: u64, transactions: u64) -> Step {
     let mut key = |kind: &str| format!("{kind}{}", rng.below(keys));
-    let (register, register_b, log) = (key("r"), key("r"), key("log"));
-    let (counter, account_a, account_b) = (key("n"), key("a"), key("b"));
+    let register = key("r");
+    let register_b = key("r");
+    let log = key("log");
+    let counter = key("n");
+    let account_a = key("a");
+    let account_b = key("b");
     let by = i64::try_from(rng.between(1, 9)).unwrap_or(1);
     if rng.chance(transactions) {
         return match rng.below(4) {

@@ -233,7 +233,9 @@ impl Plan {
             stays(number - 1)
         };
         plan.events.retain(|_| next());
-        plan.clients.values_mut().for_each(|steps| steps.retain(|_| next()));
+        for steps in plan.clients.values_mut() {
+            steps.retain(|_| next());
+        }
         plan.clients.retain(|_, steps| !steps.is_empty());
         plan
     }

@@ -198,9 +198,10 @@ fn target(word: &str) -> Read<Target> {
 }
 
 fn step_of_txn(word: &str) -> Read<String> {
-    match TXN_STEPS.contains(&word) {
-        true => Ok(word.to_string()),
-        false => Err(format!("`{word}` is none of {}", TXN_STEPS.join(", "))),
+    if TXN_STEPS.contains(&word) {
+        Ok(word.to_string())
+    } else {
+        Err(format!("`{word}` is none of {}", TXN_STEPS.join(", ")))
     }
 }
 

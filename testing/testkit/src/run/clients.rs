@@ -75,16 +75,23 @@ impl Calls {
 impl Clients {
     /// Connects all clients and starts their steps.
     pub(super) async fn begin(plan: &Plan, cluster: &Arc<Cluster>) -> Clients {
-        let (recorder, calls, mut working) = (Recorder::default(), Calls::default(), JoinSet::new());
+        let recorder = Recorder::default();
+        let calls = Calls::default();
+        let mut working = JoinSet::new();
         let (holders, watchers) = (Holders::default(), Watchers::default());
         let keys: BTreeSet<String> =
             plan.clients.values().flatten().flat_map(keys_of).map(str::to_string).collect();
         let snapshots = Snapshots::new(recorder.clone(), keys.clone());
         for (number, steps) in &plan.clients {
-            let (cluster, calls, steps, number) = (cluster.clone(), calls.clone(), steps.clone(), *number);
+            let cluster = cluster.clone();
+            let calls = calls.clone();
+            let steps = steps.clone();
+            let number = *number;
             let name = format!("client {number}: connect");
             let Some(client) = calls.call(&cluster, name, cluster.client()).await else { continue };
-            let (client, holders, watchers) = (recorder.wrap(client), holders.clone(), watchers.clone());
+            let client = recorder.wrap(client);
+            let holders = holders.clone();
+            let watchers = watchers.clone();
             let snapshots = snapshots.clone();
             working.spawn(async move {
                 for (place, step) in steps.iter().enumerate() {
@@ -105,11 +112,13 @@ impl Clients {
                         }
                         Step::Backup => snapshots.take(&cluster, Duration::ZERO, true).await,
                         Step::Hold(lock, ms) | Step::Nap(lock, ms) => {
-                            let (time, is_paused) =
-                                (Duration::from_millis(*ms), matches!(step, Step::Nap(..)));
+                            let time = Duration::from_millis(*ms);
+                            let is_paused = matches!(step, Step::Nap(..));
                             holders.hold(&cluster, (client.client(), number), lock, time, is_paused).await;
                         }
-                        _ => drop(calls.call(&cluster, what, act(&client, step, token.as_bytes())).await),
+                        _ => {
+                            calls.call(&cluster, what, act(&client, step, token.as_bytes())).await;
+                        }
                     }
                 }
             });

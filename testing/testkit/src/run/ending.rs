@@ -36,8 +36,9 @@ pub(super) async fn reach(cluster: &Arc<Cluster>, mut clients: Clients, healed_u
         Ok(rest_us) => caught_up(cluster).await.map(|()| rest_us),
         Err(pending_work) => Err(pending_work),
     };
-    let (history, calls, groups) =
-        (clients.recorder.history(), clients.calls.taken(), cluster.observer.groups());
+    let history = clients.recorder.history();
+    let calls = clients.calls.taken();
+    let groups = cluster.observer.groups();
     let snapshots = clients.snapshots.reads();
     Ending { history, snapshots, contents, calls, groups, healed_us, idle_us, rest, bound_us: us(BOUND) }
 }

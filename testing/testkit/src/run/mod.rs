@@ -74,7 +74,8 @@ pub fn run(plan: &Plan, options: &Options) -> Report {
         let (second, _) = run_cluster(&plan, options, backup);
         report.figures.add(&Figures { runs: 0, ..second.figures });
         report.trace.extend(second.trace);
-        (report.violation, report.hash) = (second.violation, report.hash ^ second.hash);
+        report.violation = second.violation;
+        report.hash ^= second.hash;
     }
     report
 }
@@ -98,7 +99,8 @@ fn run_cluster(plan: &Plan, options: &Options, restored: Option<Backup>) -> (Rep
     // A failed assertion comes first, because other violations may follow from it.
     let violation = panicked.into_iter().next().or_else(|| observer.violation());
     let (mut figures, hash, trace) = observer.finish();
-    (figures.runs, figures.violations) = (1, u64::from(violation.is_some()));
+    figures.runs = 1;
+    figures.violations = u64::from(violation.is_some());
     (Report { violation, figures, hash, trace }, backup)
 }
 
@@ -122,7 +124,9 @@ async fn through(plan: &Plan, observer: &Arc<RunObserver>, restored: Option<Back
         Err(not_here) => unreachable!("the runtime was made for it: {not_here}"),
     };
     let (mut configs, mut backup) = (cluster::configs(plan), None);
-    configs.iter_mut().for_each(|config| config.awaits_backup = restored.is_some());
+    for config in &mut configs {
+        config.awaits_backup = restored.is_some();
+    }
     let mut supervisor = Supervisor::simulated(world.clone(), configs.clone(), faults::REVIVES_AFTER);
     if let Some(cluster) = Cluster::new(plan, &world, &configs, observer.clone()).ready().await {
         let mut clients = Clients::begin(plan, &cluster).await;

@@ -36,7 +36,9 @@ impl Watchers {
     /// Starts a watch in place of the client's last one. If they are the same, it resumes from the saved cursor.
     pub(super) fn start(&self, cluster: &Arc<Cluster>, number: u32, watching: &Watching) {
         self.stop(cluster, number);
-        let (watchers, cluster, watching) = (self.clone(), cluster.clone(), watching.clone());
+        let watchers = self.clone();
+        let cluster = cluster.clone();
+        let watching = watching.clone();
         self.0.lock().entry(number).or_default().task.spawn(async move {
             let Err(error) = watchers.follow(&cluster, number, &watching).await;
             let detail = format!("the watch of client {number} fails: {error}");

@@ -65,7 +65,9 @@ pub(crate) fn between_groups(command: impl Into<GroupCommand>) -> Vec<u8> {
 /// A batch of entries.
 pub(crate) fn batch_of(time: u64, entries: &[Vec<u8>]) -> Vec<u8> {
     let mut builder = BatchBuilder::default();
-    entries.iter().for_each(|entry| builder.push(entry));
+    for entry in entries.iter() {
+        builder.push(entry);
+    }
     builder.finish(LogTime(time))
 }
 

@@ -25,7 +25,9 @@ fn draw(prng: &mut Prng, narrow: bool) -> String {
     }
     let mut one = |count: u64| prng.below(count);
     let places = if narrow { 2 } else { 4 };
-    let (shard, group, client) = (one(places), one(places) + 1, one(3) + 1);
+    let shard = one(places);
+    let group = one(places) + 1;
+    let client = one(3) + 1;
     let key = format!("{shard}/{}", ["a", "b", "c"][one(3) as usize]);
     let place = [format!("g{group}"), "m".to_string()][usize::from(one(5) == 0)].clone();
     match one(45) {
@@ -65,7 +67,9 @@ fn draw(prng: &mut Prng, narrow: bool) -> String {
 /// The first violation, with the commands that led to it.
 pub fn run(seed: u64) -> Result<(), String> {
     let mut prng = Prng::new(seed);
-    let (ttl, window, sessions) = (prng.pick(&[100, 1_000]), prng.pick(&[3, 100]), prng.pick(&[2, 100]));
+    let ttl = prng.pick(&[100, 1_000]);
+    let window = prng.pick(&[3, 100]);
+    let sessions = prng.pick(&[2, 100]);
     let settings = format!("groups=2 ttl={ttl} window={window} sessions={sessions}");
     let mut commands = vec![format!("{} {settings}", super::cluster(&mut prng))];
     let narrow = prng.chance(500);

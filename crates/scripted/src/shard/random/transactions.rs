@@ -12,7 +12,9 @@ const BANK: &str = "get 0/a, get 1/a, get 2/a, get 3/a";
 
 /// Generates a request or a read.
 fn ask(prng: &mut Prng) -> String {
-    let (one, two, three) = (prng.below(SHARDS), prng.below(SHARDS), prng.below(SHARDS));
+    let one = prng.below(SHARDS);
+    let two = prng.below(SHARDS);
+    let three = prng.below(SHARDS);
     let (client, amount) = (prng.below(4) + 1, prng.below(9) + 1);
     match prng.below(20) {
         0..=2 => format!("txn c{client}: incr {one}/a -{amount}, incr {two}/a {amount}"),
@@ -58,7 +60,9 @@ fn draw(prng: &mut Prng, terse: bool) -> String {
     if terse && prng.chance(400) {
         return step(prng);
     }
-    let (shard, group, client) = (prng.below(SHARDS), prng.below(4) + 1, prng.below(4) + 1);
+    let shard = prng.below(SHARDS);
+    let group = prng.below(4) + 1;
+    let client = prng.below(4) + 1;
     let place = if prng.chance(200) { "m".to_string() } else { format!("g{group}") };
     let first = prng.below(3) + 1;
     match prng.below(60) {
@@ -100,7 +104,9 @@ fn draw(prng: &mut Prng, terse: bool) -> String {
 /// Generates the commands of a seed.
 pub fn script(seed: u64) -> Vec<String> {
     let mut prng = Prng::new(seed);
-    let (ttl, txns, parked) = (*prng.pick(&[150, 100_000]), *prng.pick(&[2, 100]), *prng.pick(&[1, 100]));
+    let ttl = *prng.pick(&[150, 100_000]);
+    let txns = *prng.pick(&[2, 100]);
+    let parked = *prng.pick(&[1, 100]);
     let mut commands = vec![format!(
         "{} groups={} ttl={ttl} ahead=100 txns={txns} parked={parked}",
         super::cluster(&mut prng),

@@ -94,7 +94,8 @@ impl World {
                     return Ok(());
                 }
                 Action::Failed(failure) => {
-                    let (release, closes) = (ClusterSnapshotCommand::Release(*id), closes.clone());
+                    let release = ClusterSnapshotCommand::Release(*id);
+                    let closes = closes.clone();
                     self.note(format!("the cut doesn't count: {failure}"));
                     return closes.into_keys().try_for_each(|at| self.log_snapshot_command(at, release));
                 }
@@ -186,9 +187,10 @@ impl World {
         let shown: Vec<_> =
             entries.iter().map(|entry| self.pair(&entry.key, &entry.value, entry.version)).collect();
         let line = format!("the cut has [{}]", shown.join(", "));
-        match self.checker.is_moment(&values(entries)) {
-            true => self.note(line),
-            false => self.record_verdict(Err(format!("P14: {line}, which was so at no moment"))),
+        if self.checker.is_moment(&values(entries)) {
+            self.note(line);
+        } else {
+            self.record_verdict(Err(format!("P14: {line}, which was so at no moment")));
         }
     }
 
@@ -204,7 +206,9 @@ impl World {
             let batch = group.batch_of(Some(&entry), LogTime(0), 0);
             group.apply(batch);
         }
-        let (mut lines, mut found, used) = (Vec::new(), Values::new(), self.checker.revision());
+        let mut lines = Vec::new();
+        let mut found = Values::new();
+        let used = self.checker.revision();
         for shard in shards {
             let query = Query::State { shard, keys: WatchedKeys::Prefix(Vec::new()), after: None };
             let Answer::State { revision, pairs, .. } = group.store.query(&query) else {

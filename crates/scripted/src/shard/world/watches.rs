@@ -36,9 +36,10 @@ impl World {
         let Some(group) = self.groups.get(&at) else { return Ok(()) };
         let (shards, keys) = (vec![(shard, Some(after))], WatchedKeys::Prefix(Vec::new()));
         let query = Query::Changes { shards, keys, previous: false, keys_only: None };
-        let (store, name) = match of_follower {
-            true => (group.follower.as_ref().ok_or(NO_FOLLOWER)?.store(), text::group(at) + " follower"),
-            false => (&group.store, text::group(at)),
+        let (store, name) = if of_follower {
+            (group.follower.as_ref().ok_or(NO_FOLLOWER)?.store(), text::group(at) + " follower")
+        } else {
+            (&group.store, text::group(at))
         };
         let Answer::Changes(shard_changes) = store.query(&query) else { return Err("no answer".to_string()) };
         for (_, shard_changes) in shard_changes {
