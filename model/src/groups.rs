@@ -5,8 +5,9 @@ use std::fmt;
 
 use kvstore::command::{Op, Reply, Request, ShardId};
 use kvstore::entry::{GroupCommand, GroupRequest};
-use kvstore::handoff::{HandoffCommand, HandoffReply};
+use kvstore::handoff::{CopyPhase, HandoffCommand, HandoffReply};
 use kvstore::store::Store;
+use kvstore::txn::{TxnCommand, TxnDuty};
 use paxos::codec;
 use paxos::ids::{Ballot, ClientId, Generation, GroupId, LogTime, NodeId, Sequence};
 use paxos::rsm::batch::BatchBuilder;
@@ -62,6 +63,11 @@ pub(crate) fn enter(store: &mut Store, request: &[u8]) -> Vec<(RequestId, Reply)
     let mut batch = BatchBuilder::default();
     batch.push(request);
     batch.need(GroupRequest::decode(request).map_or(Formats::BASE, |request| request.formats()));
+    apply_batch(store, batch)
+}
+
+/// Applies a batch without advancing the log time. Returns all replies of this step.
+pub(crate) fn apply_batch(store: &mut Store, batch: BatchBuilder) -> Vec<(RequestId, Reply)> {
     let mut replies = Vec::new();
     store.apply_each(&batch.finish(LogTime(0)), |id, reply| replies.push((id, reply)));
     drop(store.discarded());
@@ -81,10 +87,7 @@ pub(crate) fn enter_at(store: &mut Store, tick: Tick, entry: Option<&[u8]>) -> O
         batch.push(entry);
     }
     batch.tick(tick);
-    let mut last = None;
-    store.apply_each(&batch.finish(LogTime(0)), |_, reply| last = Some(reply));
-    drop(store.discarded());
-    last
+    apply_batch(store, batch).pop().map(|(_, reply)| reply)
 }
 
 /// Applies a request of a client that doesn't wait.
@@ -116,6 +119,16 @@ pub(crate) fn apply(store: &mut Store, command: HandoffCommand) -> HandoffReply 
         _ => None,
     });
     own.unwrap_or_default()
+}
+
+/// The duty for which a leader sends this command. It determines the command that follows an answer.
+pub(crate) fn txn_duty(command: &TxnCommand) -> TxnDuty {
+    TxnDuty { to: command.to(), urgent: true, command: command.clone() }
+}
+
+/// Whether a copy in this phase answers requests.
+pub(crate) fn is_serving(phase: CopyPhase) -> bool {
+    matches!(phase, CopyPhase::Serving | CopyPhase::Moving)
 }
 
 /// Identifies a group and its state.

@@ -12,16 +12,17 @@ use kvstore::entry::GroupCommand;
 use kvstore::handoff::{Duty, HandoffCommand};
 use kvstore::query::{Answer, Query};
 use kvstore::store::Store;
-use kvstore::txn::{TxnCommand, TxnDuty, TxnState};
+use kvstore::txn::{TxnCommand, TxnState};
 use paxos::codec;
-use paxos::ids::LogTime;
 use paxos::rsm::batch::BatchBuilder;
 use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::{RequestId, StateMachine};
 use shardmaster::orders::{Order, Report};
 
 use crate::cluster_snapshot::bounds::{Bounds, KEYS};
-use crate::groups::{check, enter_at, entry, group, hash_of_store, is_answer, tick_of};
+use crate::groups::{
+    apply_batch, check, enter_at, entry, group, hash_of_store, is_answer, tick_of, txn_duty,
+};
 use crate::hashed::{Hashed, Shared, hash_of};
 use crate::memo::Memo;
 use crate::steps::{Checked, Panics, Steps};
@@ -125,7 +126,6 @@ impl Machines {
         let read = |query: Query| (!store.is_blocked(&query, false)).then(|| store.query(&query));
         let mut batch = BatchBuilder::default();
         let mut step_ms = 0;
-        let mut replies = Vec::new();
         match input {
             Input::Operation(number) => {
                 let op = self.bounds.ops[*number];
@@ -135,14 +135,14 @@ impl Machines {
                     if let Some(Answer::Value(found)) = read(query) {
                         out.answers.push((*number, found.unwrap_or_default().0));
                     }
-                    return replies;
+                    return Vec::new();
                 };
                 batch.push(&codec::encode(&request));
             }
             Input::Pull(duty) => {
                 let chunk = read(duty.pull()).and_then(|answer| duty.take(answer));
                 out.sent.extend(chunk.map(|chunk| Hashed::new((1 - at, Input::Handoff(chunk)))));
-                return replies;
+                return Vec::new();
             }
             Input::ClusterSnapshot(_, command) => batch.push(&entry(GroupCommand::Cut(*command))),
             Input::Txn(command) => batch.push(&entry(command.clone())),
@@ -151,9 +151,7 @@ impl Machines {
         }
         batch.need(Formats::NEWEST);
         batch.tick(tick_of(1, Some(step_ms)));
-        store.apply_each(&batch.finish(LogTime(0)), |id, reply| replies.push((id, reply)));
-        drop(store.discarded());
-        replies
+        apply_batch(store, batch)
     }
 
     /// Does what the receiver of a reply does.
@@ -161,8 +159,8 @@ impl Machines {
         match (reply, input) {
             (Reply::Cut(reply), _) => out.to_coordinator = Some(reply),
             (Reply::Between(answer), Input::Txn(command)) => {
-                let duty = TxnDuty { to: command.to(), urgent: true, command: command.clone() };
-                out.sent.extend(duty.take(*answer).into_iter().flat_map(|next| self.addressed(next)));
+                let next = txn_duty(command).take(*answer);
+                out.sent.extend(next.into_iter().flat_map(|next| self.addressed(next)));
             }
             (Reply::Handoff(reply), _) => {
                 if let Some(Report::Moved { shard, epoch }) = reply.report {

@@ -17,7 +17,7 @@ use shardmaster::master::Master;
 use shardmaster::orders::{Order, Report};
 
 use crate::bugs::Bug;
-use crate::groups::{apply, ask, check, group, hash_of_store, index, tick};
+use crate::groups::{apply, ask, check, group, hash_of_store, index, is_serving, tick};
 use crate::handoff::bounds::{Bounds, SHARD, late};
 use crate::hashed::{Hashed, Shared, hash_of};
 use crate::memo::Memo;
@@ -100,7 +100,7 @@ impl Group {
 
     /// Whether the copy may serve.
     pub fn serves(&self) -> bool {
-        matches!(self.phase(), Some(CopyPhase::Serving | CopyPhase::Moving))
+        self.phase().is_some_and(is_serving)
     }
 
     /// The phase of the copy.

@@ -12,7 +12,7 @@ use paxos::codec;
 use paxos::rsm::state_machine::{RequestId, StateMachine};
 
 use crate::bugs::Bug;
-use crate::groups::{GROUPS, SENDER, check, enter, enter_command, hash_of_store};
+use crate::groups::{GROUPS, SENDER, check, enter, enter_command, hash_of_store, is_serving, txn_duty};
 use crate::hashed::{Hashed, Shared};
 use crate::memo::Memo;
 use crate::steps::{Checked, Panics, Steps};
@@ -78,7 +78,7 @@ impl Group {
 
     /// Whether it serves a shard.
     pub fn serves(&self, shard: ShardId) -> bool {
-        matches!(self.phase(shard), Some(CopyPhase::Serving | CopyPhase::Moving))
+        self.phase(shard).is_some_and(is_serving)
     }
 
     /// The lock that an attempt holds.
@@ -124,8 +124,7 @@ impl Machines {
             let command = &message.value;
             let replies = enter_txn(store, self.inject_command_bugs(store, command));
             let answer = own_answer(&replies).map(|answer| self.inject_answer_bugs(store, command, answer));
-            let duty = TxnDuty { to: command.to(), urgent: true, command: command.clone() };
-            (replies, answer.and_then(|answer| duty.take(answer)))
+            (replies, answer.and_then(|answer| txn_duty(command).take(answer)))
         })
     }
 

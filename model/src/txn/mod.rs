@@ -9,13 +9,13 @@ use std::fmt;
 use std::sync::Arc;
 
 use kvstore::command::{Refusal, Reply, ShardId};
-use kvstore::txn::{TxnCommand, TxnDuty, TxnState, TxnStatus};
+use kvstore::txn::{TxnCommand, TxnState, TxnStatus};
 use scripted::shard::language;
 use scripted::shard::message::{self, Body, Party};
 use stateright::Property;
 
 use crate::bugs::Bug;
-use crate::groups::{self, GROUPS, group, is_answer};
+use crate::groups::{self, GROUPS, group, is_answer, txn_duty};
 use crate::hashed::hash_of;
 use crate::memo::Memo;
 use crate::network::{Network, Networks};
@@ -295,7 +295,7 @@ fn is_retried(reply: &Reply) -> bool {
 
 /// A command in the words of golden scripts.
 pub(crate) fn format_command(command: &TxnCommand) -> String {
-    let body = Body::Txn(TxnDuty { to: command.to(), urgent: true, command: command.clone() });
+    let body = Body::Txn(txn_duty(command));
     message::Message { from: Party::Master, to: Party::Master, body }.to_string()
 }
 
