@@ -20,8 +20,8 @@ use std::path::{Path, PathBuf};
 
 /// Maximum number of lines in a Rust file.
 const LINES_MAX: usize = 1000;
-/// Allowed dependencies of a pure crate: values, codecs, hashes, errors. Only `views` uses serde: the events and
-/// pictures of the console are JSON.
+/// Allowed dependencies of a pure crate: values, codecs, hashes, seeded random numbers, errors. Only `views`
+/// uses serde: the events and pictures of the console are JSON.
 const PURE_DEPENDENCIES: &[&str] = &[
     "paxos",
     "shardmaster",
@@ -33,6 +33,7 @@ const PURE_DEPENDENCIES: &[&str] = &[
     "imbl",
     "memchr",
     "prefetch-index",
+    "rand_xoshiro",
     "serde",
     "serde_json",
     "thiserror",
@@ -275,7 +276,7 @@ fn properties_nobody_keeps(tree: &Tree) -> Vec<String> {
 }
 
 #[test]
-fn every_property_is_kept_and_judged() {
+fn every_property_is_kept_and_checked() {
     assert_none(&properties_nobody_keeps(&the_tree()));
 }
 

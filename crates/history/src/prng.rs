@@ -1,23 +1,22 @@
 //! A seeded random number generator: SplitMix64 (G. Steele, D. Lea, C. Flood, "Fast Splittable Pseudorandom
 //! Number Generators", 2014).
 
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{RngCore, SeedableRng};
+
 /// A random number generator whose output depends only on its seed.
 #[derive(Clone, Debug)]
-pub struct Prng(u64);
+pub struct Prng(SplitMix64);
 
 impl Prng {
     /// Creates a generator from a seed.
     pub fn new(seed: u64) -> Prng {
-        Prng(seed)
+        Prng(SplitMix64::seed_from_u64(seed))
     }
 
     /// Returns the next number.
     pub fn draw(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
+        self.0.next_u64()
     }
 
     /// Returns a number below `end`, or 0 if `end` is 0.
@@ -39,5 +38,18 @@ impl Prng {
     pub fn pick<'a, T>(&mut self, items: &'a [T]) -> &'a T {
         let index = usize::try_from(self.below(items.len() as u64)).unwrap_or(0);
         &items[index]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Recorded seeds depend on these numbers, so an update of the library must not change them.
+    #[test]
+    fn a_seed_always_gives_the_same_numbers() {
+        let mut prng = Prng::new(0);
+        let numbers = [prng.draw(), prng.draw(), prng.draw()];
+        assert_eq!(numbers, [0xe220_a839_7b1d_cdaf, 0x6e78_9e6a_a1b9_65f4, 0x06c4_5d18_8009_454f]);
     }
 }
