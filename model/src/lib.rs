@@ -6,7 +6,7 @@
 //! - [`watch`] has a client that follows the changes of a shard;
 //! - [`handoff`] has two groups and the shardmaster, while a shard moves;
 //! - [`txn`] has two groups and transactions over them;
-//! - [`cluster_snapshot`] has two groups, of which a cluster snapshot is taken;
+//! - [`cluster_snapshot`] has two groups, of which a cluster snapshot is taken (the models named `cut`);
 //! - [`pair`] has the two small protocols of the crate `replication`, which aren't shipped.
 //!
 //! Each is a [`search::World`], which says what a state is and what can happen in it, and has a file with its

@@ -523,7 +523,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cant_be_read_is_said_so() {
+    fn unreadable_entries_are_described_as_unreadable() {
         assert_eq!(lines(GroupId(1), &Bytes::from_static(b"junk")), ["unreadable: batch is cut short"]);
         let mut batch = BatchBuilder::default();
         batch.push(b"\xff\xff\xff");

@@ -27,7 +27,7 @@ read n1 [lease]                       a read arrives, confirmed by a round or un
 transfer n1 [n2]                      n1 is asked to hand over
 members n1 n1,n2,n4                   n1 is asked to bring the group closer to these members
 join n4                               n4 gets a replica, as the newest members say
-dismiss n3, leave n3                  the leader says that n3 isn't a member; n3 hears it, and drops its replica
+dismiss n3, leave n3                  the leader says that n3 isn't a member; n3 receives this, and drops its replica
 room n4 100                           n4 may hold so many bytes that it can't apply yet
 take n4, install n4                   the snapshot that n4 asked for is taken, and arrives
 deliver [n1->n2] [Accept] [s1] [first=1]

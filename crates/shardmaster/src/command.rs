@@ -228,7 +228,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_survives_its_encoding_and_cuts_are_refused() {
+    fn a_request_survives_its_encoding_and_truncated_ones_are_refused() {
         let id = RequestId { client: ClientId(7), sequence: Sequence(9) };
         let command = Command::Join { group: GroupId(3), nodes: vec![NodeId(1), NodeId(2)] };
         let request = Request { id, command };

@@ -1,4 +1,4 @@
-//! Applies commands about cluster snapshots to a store, and drops cluster snapshots whose time is over.
+//! Applies commands about cluster snapshots to a store, and drops those whose time is over.
 
 use paxos::mutants::{self, Mutant};
 use shardmaster::ids::ShardId;

@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn a_scan_is_told_of_writers_in_its_range() {
+    fn a_scan_finds_the_writers_in_its_range() {
         let mut table = Table::new();
         table.prepare(5, &[("a/5", WRITE), ("b/1", READ)]);
         let written = |prefix: &'static [u8], after| table.locks.written(prefix, after).collect::<Vec<_>>();

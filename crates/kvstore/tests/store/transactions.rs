@@ -123,7 +123,7 @@ fn a_date_says_how_old_a_transaction_is_but_not_which_one_it_is() {
 }
 
 #[test]
-fn a_group_says_only_what_it_may() {
+fn a_group_answers_only_for_the_shards_that_it_serves() {
     let mut store = half(&Limits::default());
     let attempt = stranger(1, 1);
     let decide = TxnCommand::Decide { attempt, shard: ShardId(2), decision: Decision::Abort };

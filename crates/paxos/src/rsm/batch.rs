@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn every_cut_is_noticed_or_ends_between_requests() {
+    fn a_truncated_batch_is_refused_or_ends_between_requests() {
         let mut builder = BatchBuilder::default();
         builder.push(b"abc");
         builder.push(b"defg");

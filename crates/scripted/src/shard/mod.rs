@@ -5,7 +5,8 @@
 //! - `clients` has the sessions of clients, which repeat their requests;
 //! - `checker` checks P7 to P10 after every step, against a plain map (`reference`);
 //! - `follower` is a second replica of a group, which applies the log later;
-//! - [`cluster_snapshot`] reads and restores a cluster snapshot, and `moments` checks it (P14);
+//! - [`cluster_snapshot`] reads and restores a cluster snapshot (`cut` in scripts), and `moments` checks it
+//!   (P14);
 //! - [`script`] is the language of the golden scripts; `text`, `language`, `message` and `view` have its
 //!   words;
 //! - [`random`] generates whole scripts from a seed.

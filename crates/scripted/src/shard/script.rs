@@ -48,13 +48,13 @@ state 0, trim 0               its pairs and their revision; its oldest change is
 follower g1 starts            another replica begins from a snapshot of the present state
 follower g1 applies [2]       it applies the entries since then, or the next two
 follower g1 restarts          it goes back to its snapshot
-cut begin                     a coordinator asks which groups there are; they will stay closed for 300 ms at most
-cut to g1, cut look           its next command reaches a group; it asks again which groups there are
+cut begin                     a coordinator of a cluster snapshot lists the groups; they stay closed for 300 ms at most
+cut to g1, cut look           its next command reaches a group; it lists the groups again
 cut again g1                  its Close reaches a group once more
-cut finish                    it does the rest, and the cut is read if it counts
-cut restore                   the cut is restored into a new cluster of one group
-duties                        what is owed
-send [m|g2]                   what is owed is sent, unless it is under way
+cut finish                    it does the rest, and the snapshot is read if it is consistent
+cut restore                   the snapshot is restored into a new cluster of one group
+duties                        the pending messages
+send [m|g2]                   the pending messages are sent, unless they are in transit
 deliver [m->g2] [Stage] [0] [c1] [first=1]
                               what is under way now arrives, in order: of a link, a kind, a shard, a client's transaction
 drop, copy, hold [..]         it is lost; a copy of it is kept; it is kept
@@ -62,7 +62,7 @@ redirect [..] to g2           what groups say about transactions goes to another
 release                       what was kept is under way
 damage [..]                   a byte of it changes
 forge g1 Cancel 0 e2          g1 gets an order that nobody sent; Stage 0 e2 from g1, Start 0 e2 to g2, Freeze 0 e2 5
-round [3]                     what is owed is sent and arrives, with all that follows
+round [3]                     the pending messages are sent and arrive, with all that follows
 settle                        rounds until they change nothing
 finish                        clients ask again, too, until all is answered
 expire g1, forget g1          what a group coordinates and isn't decided takes too long; or that an abort can't be told

@@ -496,7 +496,9 @@ impl World {
             let is_courtesy = matches!(duty.command, TxnCommand::Refuse { .. });
             if !pending.contains(&duty) && !is_courtesy && served.contains(&sender) {
                 let command = language::command(&duty.command);
-                self.record_verdict(Err(format!("P10: {at} sends what its state doesn't owe: {command}")));
+                self.record_verdict(Err(format!(
+                    "P10: {at} sends a message that isn't among its duties: {command}"
+                )));
             }
             if let Some(message) = self.addressed(at, duty)
                 && !self.net.messages.contains(&message)

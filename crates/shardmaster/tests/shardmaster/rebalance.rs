@@ -29,7 +29,7 @@ fn idle(view: &View, ops: &[u64], health: &Health, policy: &Policy) -> String {
 }
 
 #[test]
-fn it_says_why_it_does_nothing() {
+fn an_empty_plan_has_a_reason() {
     let (well, count) = (Health::default(), policy(Measure::Count));
     let even = view(&[1, 2]);
     let because = |view: &View, health: &Health, policy: &Policy| idle(view, &[], health, policy);
@@ -77,7 +77,7 @@ fn by_load_two_shards_change_places() {
 }
 
 #[test]
-fn what_the_state_says_is_what_is_planned_on() {
+fn the_plan_is_based_on_the_state() {
     let mut master = crate::common::master(4, 2);
     let (view, policy) = master.rebalance_view();
     assert_eq!((view.active.len(), view.moving, view.changing, policy.measure), (2, 0, None, Measure::Off));

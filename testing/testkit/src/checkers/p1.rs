@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn a_promise_told_before_its_disk_has_it_is_noticed() {
+    fn a_promise_that_is_sent_before_it_is_durable_is_noticed() {
         let mut p1 = P1::default();
         let message = Message::Prepare { ballot: ballot(3), chosen_end: Default::default(), released: None };
         let envelopes = [paxos::message::Envelope { from: at(1).node, to: at(2).node, message }];

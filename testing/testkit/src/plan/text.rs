@@ -418,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_told_with_its_line() {
+    fn an_error_names_its_line() {
         let wrong = |text: &str| text.parse::<Plan>().unwrap_err().to_string();
         assert_eq!(wrong("seed 1\nat 5ms melt 1"), "line 2: `melt` is nothing that happens");
         assert_eq!(wrong("at 5 heal"), "line 1: `5` lacks its unit, ms");

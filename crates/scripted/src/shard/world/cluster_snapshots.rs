@@ -162,7 +162,7 @@ impl World {
         Ok(())
     }
 
-    /// Finds a replica of each group that has the cluster snapshot. One that began from a later snapshot
+    /// Finds a replica of each group that has the cluster snapshot. One that began from a later state
     /// doesn't.
     fn kept_cluster_snapshot(&self) -> Result<KeptClusterSnapshot<'_>, String> {
         let done =
