@@ -37,7 +37,7 @@ pub trait World: Send + Sync + Sized + 'static {
     /// Whether everything ends as it should if nothing is lost from here on. Traces include the error.
     ///
     /// # Errors
-    /// What never happens.
+    /// A description of the event that never happens.
     fn completes(&self, _state: &Self::State) -> Checked<()> {
         Ok(())
     }

@@ -32,7 +32,7 @@ impl<T: Clone> Steps<T> {
     /// Takes a step, unless it was taken before. `name` identifies the state and what happens to it.
     ///
     /// # Errors
-    /// What the step returns, or the text of the assertion that it breaks.
+    /// The error that the step returns, or the text of the assertion that it breaks.
     pub fn take(&self, name: &impl Hash, step: impl FnOnce() -> Checked<T>) -> Checked<T> {
         let hash = hash_of(name);
         self.taken.get_or(hash, || self.panics.guard(hash, step))

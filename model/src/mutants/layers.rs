@@ -165,7 +165,7 @@ fn folder(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/golden").join(name)
 }
 
-/// Runs every script. `compare` compares the recorded output with the present one, and returns what is wrong.
+/// Runs every script. `compare` gets the recorded output and the present one, and returns the error.
 fn each_script(at: At<'_>, compare: impl Fn(&str, &str) -> Option<String>) -> Result<u64, Found> {
     let first = each_of::<script::Script>("consensus", 0, at, &compare)?;
     each_of::<shard::script::Script>("shard", first, at, &compare)

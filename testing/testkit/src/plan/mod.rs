@@ -24,7 +24,7 @@ pub struct Plan {
     pub network: Network,
     /// When nodes trim their logs.
     pub log: Log,
-    /// Timeout of a client's operation, over all attempts, in ms.
+    /// Timeout of a client's operation, over all attempts, in ms. The text form calls it `patience`.
     pub timeout_ms: u64,
     /// When all faults end, in ms. P10 applies from then on.
     pub calm_ms: u64,

@@ -375,7 +375,7 @@ impl FromStr for Plan {
             }
         }
         let missing =
-            "`seed`, `cluster`, `network`, `log`, `patience` and `calm` must all be said".to_string();
+            "`seed`, `cluster`, `network`, `log`, `patience` and `calm` are all required".to_string();
         draft.finish().ok_or(PlanError { line: 0, message: missing })
     }
 }
