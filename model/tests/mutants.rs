@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use model::catalog;
 use model::check::{Options, Verdict};
-use model::{cut, lease, replicas, watch};
+use model::{cluster_snapshot, lease, replicas, watch};
 use paxos::mutants::{Mutant, switch_on};
 use serde_json::Value;
 
@@ -22,8 +22,8 @@ fn mutants(names: &[&str]) -> (Value, Option<i32>) {
         .args(names)
         .output()
         .expect("the binary starts");
-    let said = serde_json::from_slice(&output.stdout);
-    (said.unwrap_or_else(|_| panic!("{}", String::from_utf8_lossy(&output.stderr))), output.status.code())
+    let output = serde_json::from_slice(&output.stdout);
+    (output.unwrap_or_else(|_| panic!("{}", String::from_utf8_lossy(&output.stderr))), output.status.code())
 }
 
 fn text(value: &Value) -> String {
@@ -31,13 +31,13 @@ fn text(value: &Value) -> String {
 }
 
 /// The table for these results.
-fn table(said: &Value) -> String {
+fn table(output: &Value) -> String {
     let mut lines = vec![
         "| # | name | what goes wrong | rule | place | caught by | after |".to_string(),
         "|---|---|---|---|---|---|---|".to_string(),
     ];
     for mutant in Mutant::ALL {
-        let rows = said["rows"].as_array().expect("rows");
+        let rows = output["rows"].as_array().expect("rows");
         let row = rows.iter().find(|row| row["name"] == mutant.name()).expect("a row for each bug");
         let first = &row["caught"][0];
         let number = if mutant.number() == 0 { "-".to_string() } else { mutant.number().to_string() };
@@ -49,7 +49,9 @@ fn table(said: &Value) -> String {
         let by = format!("{layer}: {}", what.split(end).next().unwrap_or_default());
         let after = if is_cluster { String::new() } else { first["after"].to_string() + " " };
         let after = after + &text(&first["unit"]);
-        let (bug, rule, place) = (mutant.bug(), mutant.rule(), mutant.place());
+        let bug = mutant.bug();
+        let rule = mutant.rule();
+        let place = mutant.place();
         lines.push(format!("| {number} | `{mutant}` | {bug} | {rule} | `{place}` | {by} | {after} |"));
     }
     lines.join("\n") + "\n"
@@ -57,21 +59,21 @@ fn table(said: &Value) -> String {
 
 #[test]
 fn every_bug_is_caught() {
-    let (said, code) = mutants(&[]);
-    let missed: Vec<&Value> = said["rows"]
+    let (output, code) = mutants(&[]);
+    let missed: Vec<&Value> = output["rows"]
         .as_array()
         .expect("rows")
         .iter()
         .filter(|row| row["name"].is_null() != row["caught"].as_array().is_none_or(Vec::is_empty))
         .collect();
     assert!(missed.is_empty(), "false alarms, or not caught: {missed:#?}");
-    assert_eq!((said["caught"].as_u64(), said["of"].as_u64(), code), (Some(60), Some(60), Some(0)));
+    assert_eq!((output["caught"].as_u64(), output["of"].as_u64(), code), (Some(60), Some(60), Some(0)));
 
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../model/mutants.md");
     let recorded = std::fs::read_to_string(&path).expect("model/mutants.md");
     let (head, rest) = recorded.split_once(BEGIN).expect("where the table begins");
     let (old, tail) = rest.split_once(END).expect("where the table ends");
-    let fresh = table(&said);
+    let fresh = table(&output);
     if std::env::var_os("UPDATE_MUTANTS").is_some() {
         std::fs::write(&path, [head, BEGIN, &fresh, END, tail].concat())
             .expect("model/mutants.md is written");
@@ -83,8 +85,8 @@ fn every_bug_is_caught() {
 /// Golden scripts catch most of these bugs first, but a script knows where to look. This is the only test that switches
 /// bugs on in its own process.
 #[test]
-fn the_models_of_members_watches_and_cuts_find_the_bugs_of_their_rules() {
-    use cut::properties::P14;
+fn the_models_of_members_watches_and_cluster_snapshots_find_the_bugs_of_their_rules() {
+    use cluster_snapshot::properties::P14;
     use replicas::properties::{MEMBERS, P0, P1, P4};
     use watch::properties::{CURSOR, EVENTS, KEPT};
 

@@ -21,10 +21,8 @@ fn history(mut rng: Rng) -> u64 {
     let mut known = vec![Vec::new()];
     script.make_batches(Box::new(move |entry, time| {
         let other = rng.pick(&known).clone();
-        let entry = match rng.chance(hostile) {
-            true => mutate(&mut rng, entry, &other, &[], 1 << 16),
-            false => entry.to_vec(),
-        };
+        let entry =
+            if rng.chance(hostile) { mutate(&mut rng, entry, &other, &[], 1 << 16) } else { entry.to_vec() };
         let time = if wrong_clocks && rng.chance(1) { LogTime(rng.hostile()) } else { time };
         let mut batch = BatchBuilder::default();
         batch.push(&entry);
@@ -35,7 +33,9 @@ fn history(mut rng: Rng) -> u64 {
         if !rng.chance(3) {
             return batch.finish(time);
         }
-        (0..rng.below(5)).for_each(|_| batch.push(rng.pick::<Vec<u8>>(&known)));
+        for _ in 0..rng.below(5) {
+            batch.push(rng.pick::<Vec<u8>>(&known));
+        }
         mutate(&mut rng, &batch.finish(time), &other, &[], 1 << 16)
     }));
     // `finish` waits until all requests are answered, which may never happen here.

@@ -84,7 +84,8 @@ fn a_promise_trimmed_with_the_votes_is_taken_back() {
 #[ignore = "slow: visits many states"]
 fn a_snapshot_that_the_log_does_not_say_makes_an_old_vote_the_chosen_entry() {
     let bounds = with("snapshot", Bug::SnapshotNotLogged, |bounds| {
-        (bounds.timers, bounds.lost) = (&[Timer::Heartbeat, Timer::CatchUp], &["HeartbeatAck", "Preempted"]);
+        bounds.timers = &[Timer::Heartbeat, Timer::CatchUp];
+        bounds.lost = &["HeartbeatAck", "Preempted"];
     });
     let trace = crate::found::found::<Replicas>(&bounds, P4);
     assert!(trace.contains("installed snapshot"), "{trace}");

@@ -21,7 +21,7 @@ fn with(bounds: Bounds, bug: Bug) -> Bounds {
 }
 
 #[test]
-fn no_lease_outlives_the_patience_that_it_relies_on() {
+fn no_lease_outlives_the_grants_that_it_relies_on() {
     exhaust::<Lease>(&worst(), 27_480);
 }
 
@@ -90,7 +90,7 @@ fn a_read_before_the_barrier_misses_what_an_earlier_leader_acknowledged() {
 }
 
 #[test]
-fn a_follower_that_loses_patience_early_elects_beside_a_lease() {
+fn a_follower_that_times_out_early_elects_beside_a_lease() {
     found::<Lease>(&with(worst(), Bug::ImpatientFollower), ONE_LEASE);
 }
 

@@ -48,7 +48,7 @@ fn a_retry_under_another_number_is_executed_again() {
 }
 
 #[test]
-fn a_request_that_is_acknowledged_unheard_is_lost() {
+fn a_request_that_is_acknowledged_without_an_answer_is_lost() {
     found::<Once>(&with(two(), Bug::AcknowledgesUnheard), ANSWERS);
 }
 

@@ -1,8 +1,8 @@
-//! Exhausts small models of members, watches and cuts, with their exact numbers of states.
+//! Exhausts small models of members, watches and cluster snapshots, with their exact numbers of states.
 
-use model::catalog::{self, cuts, members};
-use model::cut::bounds::Operation;
-use model::cut::{self, Cut};
+use model::catalog::{self, cluster_snapshots, members};
+use model::cluster_snapshot::bounds::Operation;
+use model::cluster_snapshot::{self, ClusterSnapshot};
 use model::replicas::{self, Replicas};
 use model::watch::{self, Watch};
 
@@ -20,11 +20,18 @@ fn a_watcher_follows_a_shard_that_stays_in_its_group() {
 }
 
 #[test]
-fn a_cut_is_one_moment_of_two_writes() {
-    exhaust::<Cut>(&cuts::two_writes(), 1_167);
+fn a_cluster_snapshot_is_one_moment_of_two_writes() {
+    exhaust::<ClusterSnapshot>(&cluster_snapshots::two_writes(), 1_167);
 }
 
 #[test]
-fn a_cut_has_all_of_a_transaction_or_nothing() {
-    exhaust::<Cut>(&cut::bounds::Bounds { ops: &[Operation::AppendBoth], late: 1, ..cuts::cut() }, 11_752);
+fn a_cluster_snapshot_has_all_of_a_transaction_or_nothing() {
+    exhaust::<ClusterSnapshot>(
+        &cluster_snapshot::bounds::Bounds {
+            ops: &[Operation::AppendBoth],
+            late: 1,
+            ..cluster_snapshots::writes_and_reads()
+        },
+        11_752,
+    );
 }

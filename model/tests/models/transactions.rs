@@ -47,7 +47,7 @@ fn one_transaction_is_doubled_given_up_and_tried_again() {
 }
 
 #[test]
-fn an_abort_is_forgotten_before_the_participant_has_heard_of_it() {
+fn an_abort_is_forgotten_before_the_participant_has_received_it() {
     exhaust::<Commit>(&Bounds { forgets: true, ..one() }, 3_119);
 }
 

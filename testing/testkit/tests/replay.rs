@@ -20,7 +20,7 @@ fn below_tests(path: &str) -> PathBuf {
 }
 
 /// Runs a plan on a thread of its own, so that a busy loop fails the test instead of blocking it.
-fn judged(plan: &Plan) -> Report {
+fn run_with_timeout(plan: &Plan) -> Report {
     let ((sender, report), seed, plan) = (mpsc::channel(), plan.seed, plan.clone());
     thread::spawn(move || {
         let _gone = sender.send(run(&plan, &Options { canary: false, trace: Trace::Keep(LAST_LINES) }));
@@ -30,7 +30,7 @@ fn judged(plan: &Plan) -> Report {
 
 #[track_caller]
 fn assert_right(which: &str, plan: &Plan) -> Report {
-    let report = judged(plan);
+    let report = run_with_timeout(plan);
     if let Some(violation) = &report.violation {
         panic!("{violation}\n{}\nreplay: {}", report.trace.join("\n"), replay(which));
     }
@@ -88,9 +88,9 @@ fn drawn_plans_run_without_a_violation() {
 #[test]
 #[ignore = "slow: simulates several clusters"]
 fn a_plan_decides_its_run() {
-    let (first, again) = (judged(&draw(3)), judged(&draw(3)));
+    let (first, again) = (run_with_timeout(&draw(3)), run_with_timeout(&draw(3)));
     assert_eq!((first.hash, first.figures, first.trace), (again.hash, again.figures, again.trace));
-    assert_ne!(judged(&draw(4)).hash, again.hash);
+    assert_ne!(run_with_timeout(&draw(4)).hash, again.hash);
 }
 
 /// A limit that `docs/contributing/storage.md` states: no other node can notice the copy.
@@ -107,7 +107,7 @@ fn the_only_member_of_a_group_loses_entries_if_it_starts_from_an_older_copy() {
         at 1923ms restore 3
         client 8: renew e8 769ms
         client 8: renew e9 529ms";
-    let report = judged(&script.parse().unwrap());
+    let report = run_with_timeout(&script.parse().unwrap());
     assert_eq!(report.violation.map(|violation| violation.property), Some("P4"));
 }
 

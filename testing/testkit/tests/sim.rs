@@ -17,11 +17,11 @@ fn a_name_that_is_none_is_answered_with_those_that_are() {
 #[test]
 fn no_seed_begins_after_the_budget_and_those_that_ran_are_named() {
     let none = sim(&["--seeds", "7..9", "--budget", "0s"]);
-    let said = String::from_utf8_lossy(&none.stdout);
-    assert!(said.starts_with("seeds 7..7 of 7..9 ") && said.contains("\n0 runs"), "{said}");
+    let stdout = String::from_utf8_lossy(&none.stdout);
+    assert!(stdout.starts_with("seeds 7..7 of 7..9 ") && stdout.contains("\n0 runs"), "{stdout}");
     let all = sim(&["--seeds", "7..9", "--budget", "5m"]);
-    let said = String::from_utf8_lossy(&all.stdout);
-    assert!(said.starts_with("seeds 7..9 of 7..9 ") && said.contains("\n2 runs"), "{said}");
+    let stdout = String::from_utf8_lossy(&all.stdout);
+    assert!(stdout.starts_with("seeds 7..9 of 7..9 ") && stdout.contains("\n2 runs"), "{stdout}");
     assert_eq!(sim(&["--seed", "7", "--budget", "5m"]).status.code(), Some(2), "for many seeds only");
 }
 
@@ -29,11 +29,11 @@ fn no_seed_begins_after_the_budget_and_those_that_ran_are_named() {
 #[test]
 fn a_seed_that_catches_a_bug_is_told_with_the_way_to_see_it_again() {
     let output = sim(&["--seeds", "0..4", "--mutant", "caught-up-is-vote", "--jobs", "1"]);
-    let said = String::from_utf8_lossy(&output.stdout);
-    let failed = said.lines().find(|line| line.starts_with("seed ")).unwrap_or_else(|| panic!("{said}"));
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let failed = stdout.lines().find(|line| line.starts_with("seed ")).unwrap_or_else(|| panic!("{stdout}"));
     let seed = failed.split([' ', ':']).nth(1).unwrap_or_default();
     let replay = format!("cargo x replay sim {seed} --mutant caught-up-is-vote");
-    assert!(failed.contains(": P") && said.lines().any(|line| line.ends_with(&replay)), "{said}");
+    assert!(failed.contains(": P") && stdout.lines().any(|line| line.ends_with(&replay)), "{stdout}");
     assert_eq!(output.status.code(), Some(1));
     assert_eq!(sim(&["--seeds", "0..4"]).status.code(), Some(0), "without the bug");
 }

@@ -29,7 +29,9 @@ fn check(seeds: Range<u64>) {
 fn a_shard_moves_although_it_is_written_faster_than_it_is_copied() {
     let mut script = Script::default();
     script.run("cluster lag=2");
-    (0..64).for_each(|n| drop(script.run(&format!("put c1 0/k{n} x"))));
+    for n in 0..64 {
+        script.run(&format!("put c1 0/k{n} x"));
+    }
     script.run("move 0 to 2");
     let mut refused = 0;
     for round in 0..1000 {
