@@ -22,8 +22,8 @@ fn mutants(names: &[&str]) -> (Value, Option<i32>) {
         .args(names)
         .output()
         .expect("the binary starts");
-    let output = serde_json::from_slice(&output.stdout);
-    (output.unwrap_or_else(|_| panic!("{}", String::from_utf8_lossy(&output.stderr))), output.status.code())
+    let json = serde_json::from_slice(&output.stdout);
+    (json.unwrap_or_else(|_| panic!("{}", String::from_utf8_lossy(&output.stderr))), output.status.code())
 }
 
 fn text(value: &Value) -> String {
