@@ -3,16 +3,12 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers, too")]
 
-// Begins the name of each test with `endurance::`, so that a run of the slow tests can skip them.
-#[path = "."]
-mod endurance {
-    mod crowd;
-    mod expiry;
-    mod locks;
-    mod memory;
-    mod replacements;
-    mod watch;
-}
+mod crowd;
+mod expiry;
+mod locks;
+mod memory;
+mod replacements;
+mod watch;
 
 use std::process::{Child, Command};
 use std::thread::sleep;

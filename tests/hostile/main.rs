@@ -26,7 +26,7 @@ use wire::v1::admin_client::AdminClient;
 use wire::v1::kv_client::KvClient;
 
 /// How long to wait for an answer.
-const PATIENCE: Duration = Duration::from_millis(300);
+const CALL_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long the nodes may take to serve again.
 const SERVING_WITHIN: Duration = Duration::from_secs(60);
 /// Maximum increase of this process's memory, which contains all three nodes, in bytes.
@@ -67,7 +67,7 @@ fn messages(rng: &mut Rng, call: &Call, all: &[Call]) -> Vec<Vec<u8>> {
 }
 
 /// Sends random text to one of the ports.
-async fn say(cluster: &TestCluster, node: usize, rng: &mut Rng) {
+async fn send_text(cluster: &TestCluster, node: usize, rng: &mut Rng) {
     let (one, other) = (*rng.pick(&pages()), *rng.pick(&pages()));
     let bytes = mutate(rng, one.as_bytes(), other.as_bytes(), &[], 1 << 16);
     let listen = &cluster.configs()[node].listen;
@@ -75,7 +75,7 @@ async fn say(cluster: &TestCluster, node: usize, rng: &mut Rng) {
         TcpStream::connect(rng.pick(&[&listen.client, &listen.peer, &listen.http])).await.unwrap();
     let _reset = stream.write_all(&bytes).await;
     let _closed = stream.shutdown().await;
-    let _late = tokio::time::timeout(PATIENCE / 3, stream.read_to_end(&mut Vec::new())).await;
+    let _late = tokio::time::timeout(CALL_TIMEOUT / 3, stream.read_to_end(&mut Vec::new())).await;
 }
 
 /// Connects to the client port and the peer port of each node.
@@ -101,7 +101,7 @@ async fn written(links: &[[Channel; 2]]) -> usize {
         };
         for [client, _] in links {
             let mut kv = KvClient::new(client.clone());
-            let done = tokio::time::timeout(PATIENCE * 5, kv.put(put.clone())).await;
+            let done = tokio::time::timeout(CALL_TIMEOUT * 5, kv.put(put.clone())).await;
             if done.is_ok_and(|done| done.is_ok()) {
                 written += 1;
                 break;
@@ -134,7 +134,8 @@ async fn heal(client: &Channel) {
 }
 
 async fn attack(cases: u64) {
-    let cluster = TestCluster::builder().mode(Mode::Live).shards(seeds::SHARDS).start().await.unwrap();
+    let cluster =
+        TestCluster::builder().mode(Mode::Live).seed(1).shards(seeds::SHARDS).start().await.unwrap();
     let links = links(&cluster).await;
     let status = AdminClient::new(links[0][0].clone()).status(v1::StatusRequest {}).await.unwrap();
     let all = calls(&status.into_inner().cluster);
@@ -147,14 +148,14 @@ async fn attack(cases: u64) {
         let mut rng = Rng::of_case("node_calls", fuzz::seed(), case);
         let node = rng.below(3);
         if rng.chance(10) {
-            say(&cluster, node, &mut rng).await;
+            send_text(&cluster, node, &mut rng).await;
             continue;
         }
         let call = rng.pick(&all).clone();
         let messages = messages(&mut rng, &call, &all);
         let link = links[node][usize::from(call.port == Port::Peer)].clone();
         let sent: Vec<String> = messages.iter().map(|bytes| hex_of(bytes)).collect();
-        match raw::call(link, call.path, messages, PATIENCE).await {
+        match raw::call(link, call.path, messages, CALL_TIMEOUT).await {
             Outcome::Answered => answered += 1,
             Outcome::Refused(code) => {
                 refused += 1;

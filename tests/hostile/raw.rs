@@ -59,7 +59,7 @@ pub(crate) async fn call(
     channel: Channel,
     path: &'static str,
     messages: Vec<Vec<u8>>,
-    patience: Duration,
+    timeout: Duration,
 ) -> Outcome {
     let asked = async {
         let mut grpc = Grpc::new(channel);
@@ -69,7 +69,7 @@ pub(crate) async fn call(
         let mut answers = grpc.streaming(Request::new(messages), path, Raw).await?.into_inner();
         answers.message().await.map(drop)
     };
-    match tokio::time::timeout(patience, asked).await {
+    match tokio::time::timeout(timeout, asked).await {
         Ok(Ok(())) => Outcome::Answered,
         Ok(Err(status)) => Outcome::Refused(status.code()),
         Err(_) => Outcome::Silent,

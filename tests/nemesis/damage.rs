@@ -23,9 +23,10 @@ fn copy(from: &Path, to: &Path) {
     for entry in fs::read_dir(from).unwrap() {
         let entry = entry.unwrap();
         let to = to.join(entry.file_name());
-        match entry.file_type().unwrap().is_dir() {
-            true => copy(&entry.path(), &to),
-            false => drop(fs::copy(entry.path(), to).unwrap()),
+        if entry.file_type().unwrap().is_dir() {
+            copy(&entry.path(), &to);
+        } else {
+            fs::copy(entry.path(), to).unwrap();
         }
     }
 }
@@ -40,9 +41,10 @@ fn files(below: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(below).unwrap() {
         let entry = entry.unwrap();
-        match entry.file_type().unwrap().is_dir() {
-            true => found.extend(files(&entry.path())),
-            false => found.push(entry.path()),
+        if entry.file_type().unwrap().is_dir() {
+            found.extend(files(&entry.path()));
+        } else {
+            found.push(entry.path());
         }
     }
     found.sort();
@@ -52,7 +54,7 @@ fn files(below: &Path) -> Vec<PathBuf> {
 /// Returns the recovered state of a node, as the node reports it: promises, end of the log, state hashes, and
 /// the newest votes.
 fn memory(nodes: &Nodes, id: u32) -> Option<Vec<String>> {
-    let told = |replica: ReplicaStatus| {
+    let describe = |replica: ReplicaStatus| {
         let slots = nodes.slots(id, replica.group)?;
         let slots = slots.iter().filter(|slot| slot.state != "EMPTY");
         let slots = slots.map(|slot| format!("{} {} {}", slot.slot, slot.state, slot.entry));
@@ -67,26 +69,27 @@ fn memory(nodes: &Nodes, id: u32) -> Option<Vec<String>> {
             slots.collect::<Vec<_>>()
         ))
     };
-    nodes.status(id)?.replicas.into_iter().map(told).collect()
+    nodes.status(id)?.replicas.into_iter().map(describe).collect()
 }
 
 /// Starts a node while the others are down. Returns its recovered state, or its error message.
 fn alone(nodes: &mut Nodes, id: u32) -> Result<Vec<String>, String> {
     let before = nodes.node(id).log().len();
     nodes.start_node(id);
-    let told = until("it starts or ends", TIMEOUT, || {
-        let told = nodes.status(id).map(|status| status.condition).filter(|condition| condition != "ok");
-        if let Some(memory) = told.map_or_else(|| memory(nodes, id).map(Ok), |condition| Some(Err(condition)))
+    let result = until("it starts or ends", TIMEOUT, || {
+        let problem = nodes.status(id).map(|status| status.condition).filter(|condition| condition != "ok");
+        if let Some(memory) =
+            problem.map_or_else(|| memory(nodes, id).map(Ok), |condition| Some(Err(condition)))
         {
             return Some(memory);
         }
         let status = nodes.ended(id)?;
-        let words = nodes.node(id).log()[before..].to_string();
-        assert!(!status.success(), "node {id} ended in good order:\n{words}");
-        Some(Err(words.lines().rev().find(|line| line.starts_with("error")).unwrap_or(&words).to_string()))
+        let log = nodes.node(id).log()[before..].to_string();
+        assert!(!status.success(), "node {id} ended in good order:\n{log}");
+        Some(Err(log.lines().rev().find(|line| line.starts_with("error")).unwrap_or(&log).to_string()))
     });
     nodes.kill(&[id]);
-    told
+    result
 }
 
 /// Returns the segment with the last data frame of a log, the offset of the frame, and its length in bytes.
@@ -188,7 +191,7 @@ fn assert_kept(nodes: &Nodes) {
     });
 }
 
-/// How a file is damaged.
+/// The bytes of a file in which a bit is flipped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Damage {
     OneBit,
@@ -315,8 +318,8 @@ fn stale_swapped_and_foreign_directories_are_refused_by_name() {
         .args(["--listen.client=127.0.0.1:0", "--listen.peer=127.0.0.1:0", "--listen.http=127.0.0.1:0"])
         .output()
         .unwrap();
-    let words = String::from_utf8_lossy(&twice.stderr);
-    assert!(!twice.status.success() && words.contains("is in use"), "{words}");
+    let log = String::from_utf8_lossy(&twice.stderr);
+    assert!(!twice.status.success() && log.contains("is in use"), "{log}");
     // An outdated copy: other nodes know of later starts and votes of this node.
     nodes.kill(&[3]);
     nodes.start_node(3);
@@ -336,8 +339,8 @@ fn stale_swapped_and_foreign_directories_are_refused_by_name() {
     drop(other);
     nodes.start_node(3);
     let refused = until("it is refused", TIMEOUT, || {
-        let words = nodes.node(3).log();
-        words.lines().find(|line| line.contains("of another cluster answers there")).map(str::to_string)
+        let log = nodes.node(3).log();
+        log.lines().find(|line| line.contains("of another cluster answers there")).map(str::to_string)
     });
     println!("foreign: {refused}");
     nodes.await_serving(TIMEOUT);

@@ -3,7 +3,7 @@
 //!
 //! `LAGGARD_KILLS` sets how often it is killed while it catches up.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use client::Consistency;
 use tests::nodes::{Nodes, Plan, TIMEOUT, until};
@@ -95,8 +95,7 @@ fn large_values_beside_a_replica_that_is_cut_off_leave_short_logs() {
     nodes.links().reset();
     nodes.await_agreement(&nodes.ids());
     let caught_up = began.elapsed();
-    let within = Duration::from_secs(30);
-    let after = until("short logs", within, || logs(&nodes).filter(|all| all.iter().all(|log| *log < MOST)));
+    let after = until("short logs", TIMEOUT, || logs(&nodes).filter(|all| all.iter().all(|log| *log < MOST)));
     println!(
         "live log of the nodes, in bytes: {before:?} while one is cut off, {after:?} {caught_up:?} after that"
     );

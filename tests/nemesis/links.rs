@@ -2,21 +2,21 @@
 //! slow, lose packets or reset connections. All connections between nodes go through a proxy: consensus,
 //! snapshots, shard moves, and two-phase commit.
 //!
-//! `LINKS_SECONDS` sets how long the partitions change, every 2 to 10 s. By default each kind runs once.
+//! `LINKS_ROUNDS` sets how often each kind of partition occurs, by default once.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
-use rand::seq::SliceRandom as _;
-use rand::{RngExt as _, SeedableRng as _};
-use tests::nodes::{Nodes, Plan};
+use tests::nodes::{Nodes, Plan, TIMEOUT, until};
 use tests::proxy::Link;
 use tests::work::env_or;
 
+use crate::shapes::{NODES, OneWay, Partition, QUORUM, partial_partitions};
 use crate::trial::Trial;
 
-const NODES: u32 = 5;
-const QUORUM: usize = 3;
+/// Number of puts that each node without a quorum gets during a partition.
+const PROBES: usize = 4;
 
 fn cluster(settings: &[&str]) -> Nodes {
     // With a single group, a pause of its writes is a pause of all writes.
@@ -25,40 +25,19 @@ fn cluster(settings: &[&str]) -> Nodes {
     Nodes::start(settings.iter().fold(plan, |plan, setting| plan.with(setting)))
 }
 
-/// Returns the sides of a partition. A side with fewer nodes than a quorum must not acknowledge anything.
-fn sides(kind: &str, leader: u32, random: &mut SmallRng) -> Vec<Vec<u32>> {
-    let mut nodes: Vec<u32> = (1..=NODES).collect();
-    nodes.shuffle(random);
-    let split = |nodes: &[u32], ends: &[usize]| -> Vec<Vec<u32>> {
-        let mut begin = 0;
-        ends.iter().map(|end| nodes[std::mem::replace(&mut begin, *end)..*end].to_vec()).collect()
-    };
-    match kind {
-        "one" => split(&nodes, &[1, 5]),
-        "leader" => {
-            nodes.retain(|node| *node != leader);
-            vec![vec![leader], nodes]
-        }
-        "majority" => split(&nodes, &[2, 5]),
-        "thirds" => split(&nodes, &[2, 4, 5]),
-        _ => split(&nodes, &[random.random_range(1..5), 5]),
-    }
-}
-
-/// Sends puts to a node until `stop` is set, and returns how many it acknowledged.
-async fn probe(address: String, stop: tokio::sync::watch::Receiver<bool>) -> u64 {
+/// Sends puts to a node, and returns how many it acknowledged. Each put takes 500 ms unless it is acknowledged, so
+/// that they reach the node before and after a lease has expired.
+async fn probe(address: String) -> usize {
     let channel = tonic::transport::Endpoint::from_shared(format!("http://{address}")).unwrap();
     let mut node = wire::v1::kv_client::KvClient::new(channel.connect().await.unwrap());
+    let put = wire::v1::PutRequest { key: "probe".into(), value: address.into(), ..Default::default() };
     let mut acknowledged = 0;
-    while !*stop.borrow() {
-        let put = wire::v1::PutRequest {
-            key: "probe".into(),
-            value: address.clone().into(),
-            ..wire::v1::PutRequest::default()
-        };
-        let answer = tokio::time::timeout(Duration::from_millis(500), node.put(put)).await;
-        acknowledged += u64::from(matches!(answer, Ok(Ok(_))));
-        tokio::time::sleep(Duration::from_millis(10)).await;
+    for _ in 0..PROBES {
+        let end = tokio::time::Instant::now() + Duration::from_millis(500);
+        match tokio::time::timeout_at(end, node.put(put.clone())).await {
+            Ok(Ok(_)) => acknowledged += 1,
+            Ok(Err(_)) | Err(_) => tokio::time::sleep_until(end).await,
+        }
     }
     acknowledged
 }
@@ -68,27 +47,20 @@ async fn probe(address: String, stop: tokio::sync::watch::Receiver<bool>) -> u64
 fn partitions_that_flip_lose_nothing_and_no_minority_acknowledges() {
     let nodes = cluster(&[]);
     let runtime = crate::runtime();
-    let mut random = SmallRng::seed_from_u64(env_or("LINKS_SEED", 1));
+    let mut rng = SmallRng::seed_from_u64(env_or("LINKS_SEED", 1));
     let mut trial = Trial::start(&nodes);
-    let seconds = env_or("LINKS_SECONDS", 0);
-    let (began, mut turn, mut probes) = (Instant::now(), 0, 0);
-    const KINDS: [&str; 5] = ["one", "leader", "majority", "thirds", "random"];
-    while turn < KINDS.len() || began.elapsed().as_secs() < seconds {
-        let sides = sides(KINDS[turn % 5], nodes.await_leader(1), &mut random);
-        println!("{:>6.1} s: {sides:?}", began.elapsed().as_secs_f64());
+    let count = Partition::ALL.len() * env_or("LINKS_ROUNDS", 1) as usize;
+    for (turn, partition) in Partition::ALL.into_iter().cycle().take(count).enumerate() {
+        let sides = partition.sides(nodes.await_leader(1), &mut rng);
+        println!("{partition:?}: {sides:?}");
         nodes.links().partition(&nodes.ids(), &sides);
         // In addition to the partition, nodes drop some of the messages that arrive.
         nodes.lose(20);
-        let (stop, stopped) = tokio::sync::watch::channel(false);
         let minorities = sides.iter().filter(|side| side.len() < QUORUM).flatten();
-        let probing: Vec<_> =
-            minorities.map(|node| runtime.spawn(probe(nodes.endpoint(*node), stopped.clone()))).collect();
-        probes += probing.len();
-        let longest = if seconds > 0 { 10_000 } else { 2_100 };
-        std::thread::sleep(Duration::from_millis(random.random_range(2_000..longest)));
-        stop.send_replace(true);
-        for probing in probing {
-            let acknowledged = runtime.block_on(probing).unwrap();
+        let probes: Vec<_> = minorities.map(|node| runtime.spawn(probe(nodes.endpoint(*node)))).collect();
+        assert!(!probes.is_empty(), "a partition without a minority proves nothing");
+        for probe in probes {
+            let acknowledged = runtime.block_on(probe).unwrap();
             assert_eq!(acknowledged, 0, "a side without a quorum acknowledged writes: {sides:?}");
         }
         nodes.lose(0);
@@ -98,11 +70,8 @@ fn partitions_that_flip_lose_nothing_and_no_minority_acknowledges() {
                 nodes.links().reset();
             }
         });
-        turn += 1;
     }
-    println!("{turn} partitions, {probes} nodes probed");
-    assert!(probes > 0, "a probe that never was proves nothing");
-    trial.judge(&nodes, 5, 2);
+    trial.check(&nodes);
 }
 
 #[test]
@@ -110,19 +79,11 @@ fn partitions_that_flip_lose_nothing_and_no_minority_acknowledges() {
 fn writes_resume_wherever_a_node_reaches_a_quorum() {
     let nodes = cluster(&[]);
     let mut trial = Trial::start(&nodes);
-    let pairs = |pairs: &[(u32, u32)]| pairs.iter().map(|(a, b)| vec![*a, *b]).collect::<Vec<_>>();
-    let shapes = [
-        ("bridge", vec![vec![1, 2, 3], vec![3, 4, 5]]),
-        ("ring of majorities", pairs(&[(1, 2), (2, 3), (3, 4), (4, 5), (5, 1)])),
-        ("star", pairs(&[(4, 1), (4, 2), (4, 3), (4, 5)])),
-        ("chain", pairs(&[(1, 2), (2, 3), (3, 4), (4, 5)])),
-        ("one good node", pairs(&[(1, 2), (1, 3)])),
-    ];
-    for (shape, sides) in shapes {
+    for (shape, sides) in partial_partitions() {
         trial.under(shape, 40, || nodes.links().partition(&nodes.ids(), &sides));
         trial.heal(|| nodes.links().heal());
     }
-    trial.judge(&nodes, 5, 5);
+    trial.check(&nodes);
 }
 
 #[test]
@@ -130,42 +91,37 @@ fn writes_resume_wherever_a_node_reaches_a_quorum() {
 fn writes_resume_when_one_direction_is_cut() {
     let nodes = cluster(&[]);
     let mut trial = Trial::start(&nodes);
-    for what in ["all that the leader says", "all that the leader hears", "leader to one", "one to leader"] {
-        let leader = nodes.await_leader(1);
-        let others: Vec<u32> = nodes.ids().into_iter().filter(|id| *id != leader).collect();
-        trial.under(what, 60, || match what {
-            "all that the leader says" => others.iter().for_each(|id| nodes.links().cut(leader, *id)),
-            "all that the leader hears" => others.iter().for_each(|id| nodes.links().cut(*id, leader)),
-            "leader to one" => nodes.links().cut(leader, others[0]),
-            _ => nodes.links().cut(others[0], leader),
+    for cut in OneWay::ALL {
+        let links = cut.links(nodes.await_leader(1));
+        trial.under(&format!("{cut:?}"), 60, || {
+            for (from, to) in links {
+                nodes.links().cut(from, to);
+            }
         });
         trial.heal(|| nodes.links().heal());
     }
-    trial.judge(&nodes, 5, 5);
+    trial.check(&nodes);
 }
 
 #[test]
 #[ignore = "slow: delays all links"]
 fn slow_lossy_and_broken_links_lose_nothing() {
     // The timeouts must suit such links: a single lost packet takes 200 ms.
-    let patient = ["check_quorum=1s", "lease=1s", "election_min=1s", "election_max=1500ms"];
-    let nodes = cluster(&patient.map(|timing| format!("--timing.{timing}")).each_ref().map(String::as_str));
+    let timings = ["check_quorum=1s", "lease=1s", "election_min=1s", "election_max=1500ms"];
+    let nodes = cluster(&timings.map(|timing| format!("--timing.{timing}")).each_ref().map(String::as_str));
     let mut trial = Trial::start(&nodes);
     let ms = Duration::from_millis;
     let bad = Link { cut: false, delay: ms(2), jitter: ms(20), loss_percent: 1 };
     let worse = Link { cut: false, delay: ms(10), jitter: ms(60), loss_percent: 2 };
-    let began = nodes.links().pieces();
     for link in [bad, worse] {
         nodes.links().set_all(&nodes.ids(), link);
         for _ in 0..3 {
-            std::thread::sleep(ms(400));
+            let before = nodes.links().pieces();
+            until("data on the bad links", TIMEOUT, || (nodes.links().pieces() > before + 200).then_some(()));
             nodes.links().reset();
         }
-        trial.await_writes(10, "writes over bad links");
+        trial.running.await_writes(10);
     }
-    let through = nodes.links().pieces() - began;
     trial.heal(|| nodes.links().heal());
-    println!("{through} pieces over bad links");
-    assert!(through > 100, "a fault where nothing goes proves nothing");
-    trial.judge(&nodes, 5, 2);
+    trial.check(&nodes);
 }

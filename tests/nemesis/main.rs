@@ -1,7 +1,7 @@
 //! Tests of real `kvserver` processes with real faults. Each file is a kind of fault. `docs/contributing/testing.md` lists
 //! the tests and what must hold.
 //!
-//! Environment variables set the length of the tests. The defaults are short.
+//! `recovery.rs` asserts the time limits for these faults, in virtual time. Environment variables set the length of the tests. The defaults are short.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers, too")]
 
@@ -11,8 +11,10 @@ mod laggard;
 mod links;
 mod memory;
 mod pauses;
+mod recovery;
 mod repeats;
 mod root;
+mod shapes;
 mod trial;
 mod wiped;
 

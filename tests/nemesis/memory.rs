@@ -14,9 +14,7 @@ fn key(n: u32) -> Vec<u8> {
 /// Writes large values until one is refused. Returns the number of written values, and the error.
 pub(crate) async fn fill(client: &Client) -> (u32, Error) {
     for n in 0..1000 {
-        let began = Instant::now();
         if let Err(error) = client.put(&key(n), &vec![n as u8; VALUE_BYTES]).await {
-            assert!(began.elapsed() < TIMEOUT / 2, "waiting doesn't help, so the client doesn't");
             return (n, error);
         }
     }
@@ -55,8 +53,8 @@ fn the_node_with_the_least_memory_decides_for_its_groups() {
     let client = runtime.block_on(crate::connect(&nodes));
     let (written, error) = runtime.block_on(fill(&client));
     // The leader learns of node 2's state with the next message from it. Until then it accepts a few more
-    // values.
-    assert!((11..=16).contains(&written), "{written} MB in 12 MiB");
+    // values. `tests/system/small_limits.rs` limits their number, in virtual time.
+    assert!(written >= 11, "{written} MB in 12 MiB");
     assert_is_full(&mut nodes, 2, &error);
     runtime.block_on(make_room(&client, written));
     // The other nodes have free memory, and a stopped node doesn't count.

@@ -27,7 +27,7 @@ const READERS: u64 = 4;
 
 /// The results of the reads that were sent to the paused node.
 #[derive(Clone, Copy, Debug, Default)]
-struct Told {
+struct Reads {
     answered: usize,
     refused: usize,
 }
@@ -102,12 +102,12 @@ impl Round {
 
 /// Pauses the leader once. Returns the results of the reads that waited for it.
 fn one_pause(
-    nodes: &Nodes,
+    nodes: &mut Nodes,
     runtime: &tokio::runtime::Runtime,
     client: &Client,
     number: u64,
     pause: Duration,
-) -> Told {
+) -> Reads {
     let key = Arc::new(format!("paused-{number}").into_bytes());
     let round = Round { key, recorder: Recorder::default() };
     let leader = nodes.await_leader(1);
@@ -134,11 +134,12 @@ fn one_pause(
         .collect();
     std::thread::sleep(pause / 2);
     nodes.resume(leader);
-    let mut told = Told::default();
+    let mut reads = Reads::default();
     for read in queued {
-        match runtime.block_on(read).unwrap() {
-            true => told.answered += 1,
-            false => told.refused += 1,
+        if runtime.block_on(read).unwrap() {
+            reads.answered += 1;
+        } else {
+            reads.refused += 1;
         }
     }
     let written = round.written();
@@ -148,7 +149,7 @@ fn one_pause(
     if let Err(wrong) = history::check(&round.recorder.history()).ordered() {
         panic!("P7: a stale read at node {leader} after {pause:?}, round {number}: {wrong}");
     }
-    told
+    reads
 }
 
 /// Returns the duration of a pause. Every fourth one is about as long as a lease. The others take at least
@@ -163,29 +164,29 @@ fn pause_of(random: &mut SmallRng, round: u64, is_full: bool) -> Duration {
 }
 
 fn pauses(leases: bool, seed: u64) {
-    let nodes = Nodes::start(Plan::new(3).with(&format!("--timing.leases={leases}")));
+    let mut nodes = Nodes::start(Plan::new(3).with(&format!("--timing.leases={leases}")));
     let runtime = crate::runtime();
     let client = runtime.block_on(crate::connect(&nodes));
     let mut random = SmallRng::seed_from_u64(seed);
     let long = env_or("SIGSTOPS", 6).div_ceil(2);
     let rounds = long + long.div_ceil(3);
-    let (mut told, mut longest, mut moved) = (Told::default(), Duration::ZERO, 0);
+    let (mut reads, mut longest, mut moved) = (Reads::default(), Duration::ZERO, 0);
     for round in 0..rounds {
         let before = nodes.await_leader(1);
         let pause = pause_of(&mut random, round, long > 3);
-        let one = one_pause(&nodes, &runtime, &client, round, pause);
-        told = Told { answered: told.answered + one.answered, refused: told.refused + one.refused };
+        let one = one_pause(&mut nodes, &runtime, &client, round, pause);
+        reads = Reads { answered: reads.answered + one.answered, refused: reads.refused + one.refused };
         moved += usize::from(nodes.await_leader(1) != before);
         longest = longest.max(pause);
         if round % 50 == 49 {
-            println!("{} pauses: {told:?}, leadership moved {moved} times", round + 1);
+            println!("{} pauses: {reads:?}, leadership moved {moved} times", round + 1);
         }
     }
     println!(
-        "leases {leases}: {rounds} pauses, {long} of 0.5 s to {longest:?}, 0 stale reads; of those that waited: {told:?}; \
+        "leases {leases}: {rounds} pauses, {long} of 0.5 s to {longest:?}, 0 stale reads; of those that waited: {reads:?}; \
          leadership moved {moved} times"
     );
-    assert!(told.answered + told.refused > 0, "reads that never waited prove nothing");
+    assert!(reads.answered + reads.refused > 0, "reads that never waited prove nothing");
 }
 
 #[test]

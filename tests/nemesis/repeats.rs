@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use paxos::ids::{ClientId, GroupId, LogTime, Sequence};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
-use tests::nodes::{Nodes, Plan, TIMEOUT, bound, until};
+use tests::nodes::{Nodes, Plan, TIMEOUT, until};
 use tests::work::env_or;
 use tokio::sync::mpsc;
 use wire::v1;
@@ -26,15 +26,15 @@ const SHARDS: u16 = 16;
 const KEYS: u64 = 24;
 const CALLERS: u64 = 48;
 /// The sequence of a request, and the answer to one of its copies.
-type Told = (u64, v1::answer::Result);
+type Answer = (u64, v1::answer::Result);
 /// Timeout of an attempt, after which the request is retried.
-const PATIENCE: Duration = Duration::from_millis(300);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Streams to all nodes.
 struct Streams {
     nodes: Vec<mpsc::UnboundedSender<v1::ClientFrame>>,
     /// The callers that wait for an answer, by the id of the copy, with the sequence of the request.
-    callers: Mutex<BTreeMap<u64, (u64, mpsc::UnboundedSender<Told>)>>,
+    callers: Mutex<BTreeMap<u64, (u64, mpsc::UnboundedSender<Answer>)>>,
     /// The version of the newest routing table, and its group for each shard.
     owners: Mutex<(u64, Vec<u32>)>,
     log_time: AtomicU64,
@@ -64,7 +64,7 @@ impl Streams {
         &self,
         request: &Request,
         copies: usize,
-        caller: &mpsc::UnboundedSender<Told>,
+        caller: &mpsc::UnboundedSender<Answer>,
     ) -> v1::ClientFrame {
         self.sent.fetch_add(copies as u64, Ordering::Relaxed);
         let group = self.owners.lock().1.get(usize::from(request.shard.0)).copied().unwrap_or(1);
@@ -77,7 +77,7 @@ impl Streams {
         v1::ClientFrame { calls: (0..copies).map(call).collect() }
     }
 
-    fn heard(&self, frame: v1::ServerFrame) {
+    fn on_frame(&self, frame: v1::ServerFrame) {
         self.log_time.fetch_max(frame.log_time, Ordering::Relaxed);
         let table = frame.routing.or_else(|| frame.hello.and_then(|hello| hello.routing));
         if let Some(table) = table {
@@ -113,7 +113,7 @@ async fn converse(
             loop {
                 tokio::select! {
                     frame = frames.recv() => outgoing.send(frame?).await.ok()?,
-                    answer = answers.message() => streams.heard(answer.ok()??),
+                    answer = answers.message() => streams.on_frame(answer.ok()??),
                 }
             }
         };
@@ -161,7 +161,7 @@ async fn increment(streams: Arc<Streams>, who: u64, count: u64) -> Seen {
             for node in 0..streams.nodes.len() {
                 send(&request, random.random_range(1..=3), node);
             }
-            let until = tokio::time::Instant::now() + PATIENCE;
+            let until = tokio::time::Instant::now() + ATTEMPT_TIMEOUT;
             while number.is_none() {
                 let Ok(answer) = tokio::time::timeout_at(until, answers.recv()).await else { break };
                 let (of, answer) = answer.unwrap();
@@ -215,7 +215,7 @@ fn value_of(answer: &v1::answer::Result) -> Option<Result<i64, ()>> {
 }
 
 /// Checks that the increments of each key returned every number exactly once, starting at 1.
-fn judge(seen: &[Seen]) -> BTreeMap<u64, i64> {
+fn check(seen: &[Seen]) -> BTreeMap<u64, i64> {
     let mut numbers: BTreeMap<u64, Vec<i64>> = BTreeMap::new();
     for (key, number) in seen.iter().flat_map(|seen| &seen.numbers) {
         numbers.entry(*key).or_default().push(*number);
@@ -252,17 +252,17 @@ fn increments_sent_many_times_happen_once() {
         nodes.kill(&[leader]);
         nodes.start_node(leader);
         kills += 1;
-        nodes.await_serving(bound(10));
+        nodes.await_serving(TIMEOUT);
         turn += 1;
     }
     let seen: Vec<Seen> = callers.into_iter().map(|caller| runtime.block_on(caller).unwrap()).collect();
     let sent = streams.sent.load(Ordering::Relaxed);
     let (same, acknowledged) = seen.iter().fold((0, 0), |(a, b), s| (a + s.same, b + s.acknowledged));
-    let exact = judge(&seen);
+    let exact = check(&seen);
     let total: i64 = exact.values().sum();
     println!(
-        "{total} increments, {sent} requests, {kills} kills, {moves} moves; copies told the same: {same}, \
-         told that it is acknowledged: {acknowledged}"
+        "{total} increments, {sent} requests, {kills} kills, {moves} moves; copies with the same answer: {same}, \
+         refused as acknowledged: {acknowledged}"
     );
     assert!(
         kills > 0 && moves > 0 && same > 0 && acknowledged > 0,
@@ -280,7 +280,7 @@ fn increments_sent_many_times_happen_once() {
 #[should_panic(expected = "P9: the increments of 7")]
 fn an_increment_that_happened_twice_would_be_noticed() {
     let seen = Seen { numbers: vec![(7, 1), (7, 3)], ..Seen::default() };
-    judge(&[seen]);
+    check(&[seen]);
 }
 
 /// Returns an increment with an explicit session.

@@ -9,8 +9,10 @@ use std::time::{Duration, Instant};
 
 use client::Routing;
 use rustix::process::{Pid, Signal};
-use testcluster::{Mode, TestCluster};
 
+use crate::nodes::TIMEOUT;
+
+pub mod cluster;
 pub mod nodes;
 pub mod proxy;
 pub mod released;
@@ -86,7 +88,7 @@ impl Demo {
     /// Starts a demo cluster in this directory, with the data that is there, and waits until it serves.
     ///
     /// # Panics
-    /// If it doesn't serve within 60 s.
+    /// If it doesn't serve in time.
     pub fn start_in(dir: &Path, arguments: &[&str]) -> Demo {
         Demo::start_with(binaries(), dir, arguments)
     }
@@ -94,7 +96,7 @@ impl Demo {
     /// The same with the programs in another directory.
     ///
     /// # Panics
-    /// If it doesn't serve within 60 s.
+    /// If it doesn't serve in time.
     pub fn start_with(programs: &Path, dir: &Path, arguments: &[&str]) -> Demo {
         let ready = dir.join("demo.json");
         let _absent = std::fs::remove_file(&ready);
@@ -108,7 +110,7 @@ impl Demo {
             Demo { programs: programs.to_path_buf(), child: Some(child), dir: dir.to_path_buf(), own: None };
         let began = Instant::now();
         while !ready.exists() {
-            assert!(began.elapsed() < Duration::from_secs(60), "no cluster:\n{}", demo.log());
+            assert!(began.elapsed() < TIMEOUT, "no cluster:\n{}", demo.log());
             std::thread::sleep(Duration::from_millis(20));
         }
         demo
@@ -169,15 +171,20 @@ impl Demo {
     /// If it fails.
     pub fn ok(&self, arguments: &[&str]) -> String {
         let output = self.kvctl(arguments);
-        let words = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "kvctl {arguments:?}: {:?}\n{words}\n{}", output.status, self.log());
+        let message = stderr(&output);
+        assert!(
+            output.status.success(),
+            "kvctl {arguments:?}: {:?}\n{message}\n{}",
+            output.status,
+            self.log()
+        );
         String::from_utf8(output.stdout).expect("text")
     }
 
     /// Waits for a leader of a group, and returns its node.
     ///
     /// # Panics
-    /// If there is none within 30 s.
+    /// If there is none in time.
     pub fn leader(&self, group: u64) -> u64 {
         let began = Instant::now();
         loop {
@@ -189,7 +196,7 @@ impl Demo {
             if let Some(leader) = leader.filter(|leader| *leader > 0) {
                 return leader;
             }
-            assert!(began.elapsed() < Duration::from_secs(30), "group {group} has no leader");
+            assert!(began.elapsed() < TIMEOUT, "group {group} has no leader");
             std::thread::sleep(Duration::from_millis(50));
         }
     }
@@ -197,13 +204,13 @@ impl Demo {
     /// Stops the cluster with SIGTERM. Returns whether `kvctl demo` succeeded.
     ///
     /// # Panics
-    /// If it doesn't stop within 30 s.
+    /// If it doesn't stop in time.
     pub fn stop(&mut self) -> bool {
         let Some(mut child) = self.child.take() else { return true };
         let pid = Pid::from_child(&child);
         let _gone = rustix::process::kill_process(pid, Signal::TERM);
         let began = Instant::now();
-        while began.elapsed() < Duration::from_secs(30) {
+        while began.elapsed() < TIMEOUT {
             if let Ok(Some(status)) = child.try_wait() {
                 return status.success();
             }
@@ -249,14 +256,14 @@ pub fn kvctl_alone(arguments: &[&str]) -> Output {
 /// If it fails.
 pub fn kvctl(endpoints: &[String], arguments: &[&str]) -> String {
     let output = kvctl_alone(&[&["--timeout", "30s", "-e", &endpoints.join(",")], arguments].concat());
-    let words = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "kvctl {arguments:?}: {:?}\n{words}", output.status);
+    let message = stderr(&output);
+    assert!(output.status.success(), "kvctl {arguments:?}: {:?}\n{message}", output.status);
     String::from_utf8(output.stdout).expect("text")
 }
 
-/// Options of a cluster of `kvserver` processes.
-pub fn on_processes() -> testcluster::Builder {
-    TestCluster::builder().mode(Mode::Process).binary(binaries().join("kvserver"))
+/// Returns the error output of a process as text.
+pub fn stderr(output: &Output) -> String {
+    String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
 /// Returns a key that belongs to a group. Different numbers give different keys.

@@ -1,5 +1,10 @@
-//! Starts `kvserver` processes that the test controls directly: it sends them signals, runs them inside other
-//! programs, and puts a [`Proxy`] between them. [`crate::on_processes`] is simpler if none of this is needed.
+//! Starts `kvserver` processes that the test controls directly.
+//!
+//! Most tests should use a `TestCluster`, see [`crate::cluster`]. Its supervisor keeps a fixed set of nodes in
+//! the state that the faults in force describe, and treats any other end of a node as an error. This harness has
+//! no supervisor, so a test can start nodes one by one, edit or damage their files, expect them to exit, add and
+//! remove nodes, mix releases, run a node inside another program, and put a [`Proxy`] between them. The two
+//! harnesses share the code for processes, addresses and recorded clients.
 //!
 //! Every node has its own address in 127.0.0.0/8, so nobody else can take its ports.
 
@@ -7,13 +12,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::process::{Command, ExitStatus};
 use std::time::{Duration, Instant};
 
 use client::{Access, Client, ClientOptions};
 use kvserver::config::NodeEntry;
-use rustix::process::{Pid, Signal};
+use rustix::process::Signal;
+use testcluster::internal::{NodeProcess, own_loopback};
 use wire::v1::{Faults, LogRequest, ReplicaStatus, SlotView, StatusRequest, StatusResponse};
 
 use crate::proxy::Proxy;
@@ -25,25 +30,20 @@ const HTTP_PORT: u16 = 7300;
 const PROXY: u8 = 8;
 /// Maximum number of nodes.
 const NODES_MAX: u32 = 7;
-/// How long a node may take to answer.
-const ANSWER: Duration = Duration::from_secs(2);
-/// Timeout for everything that takes less than a second on an idle machine.
+/// Timeout of one call to a node.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout of waits and operations. It only ends tests that hang, so it is far longer than they take.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Returns a limit for a measured duration. It is longer for unoptimised builds.
-pub fn bound(seconds: u64) -> Duration {
-    Duration::from_secs(if cfg!(debug_assertions) { 4 * seconds } else { seconds })
-}
-
-/// Calls `look` until it returns something.
+/// Calls `condition` until it returns something.
 ///
 /// # Panics
 /// If it doesn't within this time.
-pub fn until<T>(what: &str, within: Duration, mut look: impl FnMut() -> Option<T>) -> T {
+pub fn until<T>(what: &str, within: Duration, mut condition: impl FnMut() -> Option<T>) -> T {
     let began = Instant::now();
     loop {
-        if let Some(seen) = look() {
-            return seen;
+        if let Some(value) = condition() {
+            return value;
         }
         assert!(began.elapsed() < within, "not within {within:?}: {what}");
         std::thread::sleep(Duration::from_millis(10));
@@ -95,7 +95,7 @@ pub struct Node {
     /// Its address.
     pub ip: Ipv4Addr,
     dir: PathBuf,
-    child: Option<Child>,
+    child: Option<NodeProcess>,
 }
 
 impl Node {
@@ -129,11 +129,9 @@ pub struct Nodes {
 
 /// Returns addresses for this number of nodes that no other test uses.
 pub fn addresses(nodes: u32) -> Vec<Ipv4Addr> {
-    static CLUSTERS: AtomicU32 = AtomicU32::new(0);
-    let first = (CLUSTERS.fetch_add(1, Ordering::Relaxed) % 16) as u8 * 16;
-    let process = std::process::id();
-    let of = |id: u32| Ipv4Addr::new(127, 64 + (process >> 8) as u8 % 64, process as u8, first + id as u8);
-    (1..=nodes).map(of).collect()
+    // A cluster has a block of 16 addresses, for its nodes and their proxies.
+    let block = own_loopback().to_bits() & !15;
+    (1..=nodes).map(|id| Ipv4Addr::from_bits(block + id)).collect()
 }
 
 impl Nodes {
@@ -360,12 +358,11 @@ impl Nodes {
         let node = self.node_mut(id);
         let program = node.program.clone().unwrap_or_else(|| crate::binaries().join("kvserver"));
         assert!(node.child.is_none(), "node {id} runs already");
-        let mut words = node.within.iter().map(PathBuf::from).chain([program]);
-        let mut command = Command::new(words.next().expect("there is a program"));
-        command.args(words);
+        let mut line = node.within.iter().map(PathBuf::from).chain([program]);
+        let mut command = Command::new(line.next().expect("there is a program"));
+        command.args(line);
         let (config, log) = (node.dir.join("node.toml"), node.dir.join("kvserver.log"));
-        let child =
-            testcluster::spawn_node(command, &config, &log, &settings).expect("a node can be started");
+        let child = NodeProcess::spawn(command, &config, &log, &settings).expect("a node can be started");
         let pid = child.id();
         node.child = Some(child);
         if let Some(proxy) = &self.proxy {
@@ -374,16 +371,13 @@ impl Nodes {
     }
 
     /// Kills nodes at the same time, and waits until they are gone.
-    ///
-    /// # Panics
-    /// If the operating system reports an error.
     pub fn kill(&mut self, ids: &[u32]) {
         for id in ids {
             self.signal(*id, Signal::KILL);
         }
         for id in ids {
             if let Some(mut child) = self.node_mut(*id).child.take() {
-                child.wait().expect("it can be waited for");
+                child.kill();
                 if let Some(proxy) = &self.proxy {
                     proxy.forget(child.id());
                 }
@@ -402,29 +396,25 @@ impl Nodes {
     }
 
     /// Pauses a node while its clock keeps running.
-    pub fn pause(&self, id: u32) {
+    pub fn pause(&mut self, id: u32) {
         self.signal(id, Signal::STOP);
     }
 
     /// Resumes a node.
-    pub fn resume(&self, id: u32) {
+    pub fn resume(&mut self, id: u32) {
         self.signal(id, Signal::CONT);
     }
 
-    fn signal(&self, id: u32, signal: Signal) {
-        if let Some(child) = &self.node(id).child {
-            // The process is only waited for after the child is taken away, so the pid is still its own.
-            let _gone = rustix::process::kill_process(Pid::from_child(child), signal);
+    fn signal(&mut self, id: u32, signal: Signal) {
+        if let Some(child) = &mut self.node_mut(id).child {
+            child.signal(signal);
         }
     }
 
     /// Returns the exit status of a node that ended by itself.
-    ///
-    /// # Panics
-    /// If the operating system reports an error.
     pub fn ended(&mut self, id: u32) -> Option<ExitStatus> {
         let node = self.node_mut(id);
-        let status = node.child.as_mut()?.try_wait().expect("it can be waited for")?;
+        let status = node.child.as_mut()?.exit_status()?;
         node.child = None;
         Some(status)
     }
@@ -432,7 +422,7 @@ impl Nodes {
     /// The status of a node, if it answers.
     pub fn status(&self, id: u32) -> Option<StatusResponse> {
         self.runtime.block_on(async {
-            let node = client::admin(&self.endpoint(id), ANSWER, &Access::default()).await;
+            let node = client::admin(&self.endpoint(id), CALL_TIMEOUT, &Access::default()).await;
             Some(node.ok()?.status(StatusRequest {}).await.ok()?.into_inner())
         })
     }
@@ -440,7 +430,7 @@ impl Nodes {
     /// The newest slots in a node's log of a group, if it answers.
     pub fn slots(&self, id: u32, group: u32) -> Option<Vec<SlotView>> {
         self.runtime.block_on(async {
-            let node = client::admin(&self.endpoint(id), ANSWER, &Access::default()).await;
+            let node = client::admin(&self.endpoint(id), CALL_TIMEOUT, &Access::default()).await;
             // The range goes beyond the last chosen slot, to include votes.
             let chosen = LogRequest { group, limit: 1, ..LogRequest::default() };
             let mut node = node.ok()?;
@@ -471,9 +461,9 @@ impl Nodes {
                 last = status.condition;
             }
             let ended = self.ended(id);
-            let words = || self.node(id).log();
-            assert!(ended.is_none(), "node {id} ended with {ended:?}:\n{}", words());
-            assert!(began.elapsed() < TIMEOUT, "node {id} says {last:?}, not {part:?}:\n{}", words());
+            let log = || self.node(id).log();
+            assert!(ended.is_none(), "node {id} ended with {ended:?}:\n{}", log());
+            assert!(began.elapsed() < TIMEOUT, "node {id} says {last:?}, not {part:?}:\n{}", log());
             std::thread::sleep(Duration::from_millis(10));
         }
     }
@@ -520,8 +510,8 @@ impl Nodes {
     pub fn await_serving(&self, within: Duration) -> Duration {
         let began = Instant::now();
         let served = self.runtime.block_on(async { tokio::time::timeout(within, self.serve(within)).await });
-        let words = || self.nodes.iter().map(|node| (node.id, node.log())).collect::<BTreeMap<_, _>>();
-        assert!(matches!(served, Ok(Ok(()))), "no service within {within:?}: {served:?}\n{:#?}", words());
+        let log = || self.nodes.iter().map(|node| (node.id, node.log())).collect::<BTreeMap<_, _>>();
+        assert!(matches!(served, Ok(Ok(()))), "no service within {within:?}: {served:?}\n{:#?}", log());
         began.elapsed()
     }
 
@@ -544,12 +534,12 @@ impl Nodes {
         let began = Instant::now();
         loop {
             let all: Vec<Option<StatusResponse>> = ids.iter().map(|id| self.status(*id)).collect();
-            let told = |status: &StatusResponse| -> Vec<(u32, u64, String)> {
-                let told = |r: &ReplicaStatus| (r.group, r.applied_end, r.state_hash.clone());
-                status.replicas.iter().map(told).collect()
+            let state = |status: &StatusResponse| -> Vec<(u32, u64, String)> {
+                let state = |r: &ReplicaStatus| (r.group, r.applied_end, r.state_hash.clone());
+                status.replicas.iter().map(state).collect()
             };
             let well = all.iter().all(|status| status.as_ref().is_some_and(|s| s.condition == "ok"));
-            let different: BTreeSet<_> = all.iter().flatten().map(told).collect();
+            let different: BTreeSet<_> = all.iter().flatten().map(state).collect();
             if well && different.len() == 1 {
                 return;
             }
@@ -577,11 +567,11 @@ impl Nodes {
     }
 
     fn set_faults(&self, node: &Node, faults: &Faults) {
-        let told = self.runtime.block_on(async {
-            let client = client::admin(&node.client(), ANSWER, &Access::default()).await;
+        let result = self.runtime.block_on(async {
+            let client = client::admin(&node.client(), CALL_TIMEOUT, &Access::default()).await;
             client.map_err(|e| e.to_string())?.set_faults(faults.clone()).await.map_err(|e| e.to_string())
         });
-        assert!(told.is_ok(), "node {}: {told:?}", node.id);
+        assert!(result.is_ok(), "node {}: {result:?}", node.id);
     }
 }
 

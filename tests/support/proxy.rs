@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use scripted::prng::Prng;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
@@ -88,6 +89,8 @@ struct Shared {
     down: parking_lot::Mutex<BTreeSet<u32>>,
     /// Number of forwarded pieces.
     pieces: AtomicU64,
+    /// Draws delays and losses.
+    rng: parking_lot::Mutex<Prng>,
 }
 
 /// A running proxy. Dropping it closes all connections.
@@ -109,6 +112,7 @@ impl Proxy {
             owners: parking_lot::Mutex::default(),
             down: parking_lot::Mutex::default(),
             pieces: AtomicU64::new(0),
+            rng: parking_lot::Mutex::new(Prng::new(1)),
         };
         Proxy { shared: Arc::new(shared), runtime: runtime.expect("a runtime can be made") }
     }
@@ -302,7 +306,7 @@ async fn pump(
             }
             let link = ends.link(&ends.shared.links.borrow(), forth);
             // A piece never overtakes earlier ones.
-            due = due.max(Instant::now() + time_in(link));
+            due = due.max(Instant::now() + delay(link, &mut ends.shared.rng.lock()));
             if pieces.send((due, piece)).await.is_err() {
                 return;
             }
@@ -330,9 +334,9 @@ async fn pump(
 }
 
 /// Returns the delay of a piece on a link.
-fn time_in(link: Link) -> Duration {
-    let jitter = link.jitter.mul_f64(rand::random());
-    let is_lost = rand::random_range(0..100) < link.loss_percent;
+fn delay(link: Link, rng: &mut Prng) -> Duration {
+    let jitter = link.jitter * rng.below(1_000) as u32 / 1_000;
+    let is_lost = rng.below(100) < u64::from(link.loss_percent);
     link.delay + jitter + if is_lost { RETRANSMISSION } else { Duration::ZERO }
 }
 
@@ -365,11 +369,11 @@ mod tests {
         (proxy, client)
     }
 
-    fn say(client: &mut std::net::TcpStream) -> std::io::Result<Duration> {
-        let (began, mut heard) = (std::time::Instant::now(), [0; 5]);
+    fn round_trip(client: &mut std::net::TcpStream) -> std::io::Result<Duration> {
+        let (began, mut echoed) = (std::time::Instant::now(), [0; 5]);
         client.write_all(b"hello")?;
-        client.read_exact(&mut heard)?;
-        assert_eq!(&heard, b"hello");
+        client.read_exact(&mut echoed)?;
+        assert_eq!(&echoed, b"hello");
         Ok(began.elapsed())
     }
 
@@ -377,15 +381,15 @@ mod tests {
     fn a_cut_direction_holds_what_is_said_until_it_heals() {
         for (from, to) in [(CLIENT, 1), (1, CLIENT)] {
             let (proxy, mut client) = echo();
-            say(&mut client).unwrap();
+            round_trip(&mut client).unwrap();
             proxy.cut(from, to);
             client.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
-            say(&mut client).unwrap_err();
+            round_trip(&mut client).unwrap_err();
             client.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
             proxy.heal();
             let mut held = [0; 5];
             client.read_exact(&mut held).unwrap();
-            say(&mut client).unwrap();
+            round_trip(&mut client).unwrap();
         }
     }
 
@@ -394,9 +398,9 @@ mod tests {
         let (proxy, mut client) = echo();
         let link = Link { delay: Duration::from_millis(30), ..Link::default() };
         proxy.set_all(&[1], link);
-        assert!(say(&mut client).unwrap() >= 2 * link.delay);
+        assert!(round_trip(&mut client).unwrap() >= 2 * link.delay);
         proxy.set(CLIENT, 1, Link { loss_percent: 100, ..Link::default() });
-        assert!(say(&mut client).unwrap() >= RETRANSMISSION);
+        assert!(round_trip(&mut client).unwrap() >= RETRANSMISSION);
         proxy.heal();
         assert!(proxy.pieces() >= 4);
     }
@@ -405,24 +409,24 @@ mod tests {
     fn a_reset_ends_connections_and_new_ones_are_taken() {
         let (proxy, mut client) = echo();
         let here = client.peer_addr().unwrap();
-        say(&mut client).unwrap();
+        round_trip(&mut client).unwrap();
         proxy.reset();
-        say(&mut client).unwrap_err();
-        say(&mut std::net::TcpStream::connect(here).unwrap()).unwrap();
+        round_trip(&mut client).unwrap_err();
+        round_trip(&mut std::net::TcpStream::connect(here).unwrap()).unwrap();
     }
 
     #[test]
     fn whose_connection_it_is_says_its_process() {
         let (proxy, mut client) = echo();
-        say(&mut client).unwrap();
+        round_trip(&mut client).unwrap();
         proxy.belongs_to(std::process::id(), 7);
         let addresses = [client.local_addr().unwrap(), client.peer_addr().unwrap()];
         assert_eq!(proxy.shared.owner(addresses), 7);
         proxy.cut(CLIENT, 1);
-        say(&mut client).unwrap();
+        round_trip(&mut client).unwrap();
         proxy.cut(7, 1);
         client.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
-        say(&mut client).unwrap_err();
+        round_trip(&mut client).unwrap_err();
     }
 
     #[test]

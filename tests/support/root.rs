@@ -10,14 +10,14 @@ use std::sync::atomic::{AtomicU32, Ordering};
 ///
 /// # Errors
 /// The error output of the command.
-pub fn run(words: &[&str]) -> Result<String, String> {
-    let mut command = Command::new(words[0]);
-    let output = command.args(&words[1..]).stdin(Stdio::null()).output();
-    let output = output.map_err(|error| format!("{}: {error}", words[0]))?;
+pub fn run(command_line: &[&str]) -> Result<String, String> {
+    let mut command = Command::new(command_line[0]);
+    let output = command.args(&command_line[1..]).stdin(Stdio::null()).output();
+    let output = output.map_err(|error| format!("{}: {error}", command_line[0]))?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
-    Err(format!("{}: {}", words.join(" "), String::from_utf8_lossy(&output.stderr).trim()))
+    Err(format!("{}: {}", command_line.join(" "), String::from_utf8_lossy(&output.stderr).trim()))
 }
 
 /// A small file system. It is unmounted when this is dropped.
@@ -50,9 +50,9 @@ impl Mount {
         Mount::made_by(at, &["mount", "-o", "loop", &image, &at.display().to_string()])
     }
 
-    fn made_by(at: &Path, words: &[&str]) -> Result<Mount, String> {
+    fn made_by(at: &Path, command_line: &[&str]) -> Result<Mount, String> {
         std::fs::create_dir_all(at).map_err(|error| error.to_string())?;
-        run(words)?;
+        run(command_line)?;
         Ok(Mount { at: at.to_path_buf(), is_frozen: false })
     }
 
@@ -79,7 +79,7 @@ impl Mount {
 impl Drop for Mount {
     fn drop(&mut self) {
         if self.is_frozen {
-            let _told = self.thaw();
+            let _may_fail = self.thaw();
         }
         // A lazy unmount, because a process that is being killed may still have open files.
         if let Err(error) = run(&["umount", "-l", &self.at.display().to_string()]) {
@@ -100,9 +100,10 @@ impl Cgroup {
         static MADE: AtomicU32 = AtomicU32::new(0);
         let name = format!("synod-test-{}-{}", std::process::id(), MADE.fetch_add(1, Ordering::Relaxed));
         let version_1 = Path::new("/sys/fs/cgroup/memory");
-        let (parent, limit) = match version_1.is_dir() {
-            true => (version_1, "memory.limit_in_bytes"),
-            false => (Path::new("/sys/fs/cgroup"), "memory.max"),
+        let (parent, limit) = if version_1.is_dir() {
+            (version_1, "memory.limit_in_bytes")
+        } else {
+            (Path::new("/sys/fs/cgroup"), "memory.max")
         };
         let cgroup = Cgroup(parent.join(name));
         let made = std::fs::create_dir(&cgroup.0)

@@ -1,17 +1,20 @@
-//! Runs recorded clients against a cluster of processes, and checks their history.
+//! Runs recorded clients against a cluster, and checks their history.
+//!
+//! The clients run in `testcluster`'s workers. Unlike its workload, they keep running while the test waits for their
+//! progress, and each test chooses their operations.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::JoinHandle;
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use client::{Client, ClientOptions, Consistency};
 use history::{History, Operation, Outcome};
-use rand::rngs::SmallRng;
-use rand::{RngExt as _, SeedableRng as _};
-use testcluster::{Recorded, Recorder};
-use tokio::task::JoinSet;
+use scripted::prng::Prng;
+pub use testcluster::internal::Worker;
+use testcluster::internal::Workers;
+use testcluster::{Recorder, TestCluster};
+use tokio::runtime::Runtime;
 
+use crate::cluster;
 use crate::nodes::TIMEOUT;
 
 /// Maximum time before an operation is abandoned, if it is.
@@ -21,7 +24,7 @@ const LOST_WITHIN_US: u64 = 8_000;
 ///
 /// # Panics
 /// If that fails.
-pub fn runtime() -> tokio::runtime::Runtime {
+pub fn runtime() -> Runtime {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
     runtime.expect("a runtime can be made")
 }
@@ -73,6 +76,22 @@ impl Seen {
         )
     }
 
+    /// The longest time without an acknowledged write in a period of the history, which is in µs.
+    pub fn longest_gap(&self, period: Range<u64>) -> Duration {
+        let acked = self.history.operations.iter().filter(|op| is_acked(op)).map(|op| op.returned);
+        let mut times: Vec<u64> =
+            acked.filter(|at| period.contains(at)).chain([period.start, period.end]).collect();
+        times.sort_unstable();
+        Duration::from_micros(times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or(0))
+    }
+
+    /// The longest duration of an operation, counting only the part in a period of the history, which is in µs.
+    pub fn longest_wait(&self, period: Range<u64>) -> Duration {
+        let within = |at: u64| at.clamp(period.start, period.end);
+        let waits = self.history.operations.iter().map(|op| within(op.returned) - within(op.invoked));
+        Duration::from_micros(waits.max().unwrap_or(0))
+    }
+
     /// Checks that there were no errors, and that the history is linearizable.
     ///
     /// # Panics
@@ -103,63 +122,43 @@ impl Seen {
     }
 }
 
-/// A client with its own session.
-pub struct Worker {
-    /// Its number, from 0.
-    pub who: u64,
-    /// The client.
-    pub client: Recorded,
-    /// Its random number generator.
-    pub random: SmallRng,
-    stop: Arc<AtomicBool>,
+/// Whether an operation is an acknowledged write.
+fn is_acked(op: &Operation) -> bool {
+    matches!(op.outcome, Outcome::Replied(_)) && !op.txn.is_read_only()
 }
 
-impl Worker {
-    /// Returns false when the client should stop.
-    pub fn goes_on(&self) -> bool {
-        !self.stop.load(Ordering::Relaxed)
-    }
-}
-
-/// Clients that run on their own thread.
+/// Running clients. They end when this is dropped.
 pub struct Running {
     recorder: Recorder,
-    clients: u64,
-    stop: Arc<AtomicBool>,
-    thread: Option<JoinHandle<Duration>>,
+    workers: Workers<()>,
+    clients: usize,
+    keys: Vec<Vec<u8>>,
 }
 
 impl Running {
-    /// Starts this number of clients, with this timeout for each operation. They run until
-    /// [`Worker::goes_on`] returns false. Then the keys are read once more.
-    pub fn start<F: Future<Output = ()> + Send + 'static>(
-        endpoints: Vec<String>,
+    /// Starts this number of clients, with this timeout for each operation. Each runs `work`, which must return
+    /// once [`Worker::is_stopped`] is true. `keys` are the keys that they use.
+    pub async fn start<F: Future<Output = ()> + Send + 'static>(
+        cluster: &TestCluster,
         timeout: Duration,
-        clients: u64,
+        clients: usize,
         keys: Vec<Vec<u8>>,
-        work: impl Fn(Worker) -> F + Send + 'static,
+        work: impl Fn(Worker) -> F,
     ) -> Running {
-        let (recorder, stop) = (Recorder::default(), Arc::new(AtomicBool::new(false)));
-        let mut running = Running { recorder: recorder.clone(), clients, stop: stop.clone(), thread: None };
-        let all = async move {
-            let (began, mut tasks) = (Instant::now(), JoinSet::new());
-            for who in 0..clients {
-                let options = ClientOptions { endpoints: endpoints.clone(), timeout, ..Default::default() };
-                let client = Client::connect(options).await.expect("the cluster serves");
-                let client = recorder.wrap(client);
-                let random = SmallRng::seed_from_u64(who);
-                tasks.spawn(work(Worker { who, client, random, stop: stop.clone() }));
-            }
-            tasks.join_all().await;
-            let elapsed = began.elapsed();
-            let reader = recorder.wrap(connect(endpoints).await);
-            for key in keys {
-                reader.get(&key).await.expect("keys can be read");
-            }
-            elapsed
-        };
-        running.thread = Some(std::thread::spawn(|| runtime().block_on(all)));
-        running
+        Running::start_with(async || cluster::connect(cluster, timeout).await, clients, keys, work).await
+    }
+
+    async fn start_with<F: Future<Output = ()> + Send + 'static>(
+        connect: impl AsyncFn() -> Client,
+        clients: usize,
+        keys: Vec<Vec<u8>>,
+        work: impl Fn(Worker) -> F,
+    ) -> Running {
+        let (recorder, mut workers) = (Recorder::default(), Workers::default());
+        for seed in 0..clients as u64 {
+            workers.spawn(recorder.wrap(connect().await), Prng::new(seed), &work);
+        }
+        Running { recorder, workers, clients, keys }
     }
 
     /// The current time of the history, in µs.
@@ -167,41 +166,88 @@ impl Running {
         self.recorder.now()
     }
 
+    /// Counts the operations so far that satisfy a condition, including those without an answer.
+    pub fn count(&self, condition: impl Fn(&Operation) -> bool) -> usize {
+        self.recorder.look(|operations| operations.iter().filter(|op| condition(op)).count())
+    }
+
     /// Number of acknowledged writes so far.
-    pub fn acked(&self) -> u64 {
-        let is_acked = |op: &&Operation| matches!(op.outcome, Outcome::Replied(_)) && !op.txn.is_read_only();
-        self.recorder.look(|operations| operations.iter().filter(is_acked).count() as u64)
+    pub fn acked(&self) -> usize {
+        self.count(is_acked)
     }
 
     /// Number of finished operations of each client so far.
-    pub fn answered(&self) -> Vec<u64> {
-        let mut answered = vec![0; self.clients as usize];
+    pub fn answered(&self) -> Vec<usize> {
+        let mut answered = vec![0; self.clients];
         self.recorder.look(|operations| {
             for op in operations.iter().filter(|op| op.returned != u64::MAX) {
-                // The clients have the numbers from 1 in the history. The client that reads the keys at the
-                // end isn't counted.
-                if let Some(count) = answered.get_mut(op.client as usize - 1) {
-                    *count += 1;
-                }
+                // The clients have the numbers from 1 in the history.
+                answered[op.client as usize - 1] += 1;
             }
         });
         answered
     }
 
-    /// Stops the clients and reads the keys.
+    /// Waits for this number of further acknowledged writes.
+    pub async fn await_writes(&self, count: usize) {
+        let before = self.acked();
+        cluster::until(&format!("{count} writes"), || self.acked() >= before + count).await;
+    }
+
+    /// Waits until each client has finished this number of further operations.
+    pub async fn await_answers(&self, count: usize) {
+        let before = self.answered();
+        let have_all = || self.answered().iter().zip(&before).all(|(now, before)| *now >= before + count);
+        cluster::until(&format!("{count} answers for each client"), have_all).await;
+    }
+
+    /// Stops the clients, and reads their keys once more.
     ///
     /// # Panics
     /// If a client panicked, or a key can't be read.
-    pub fn finish(mut self) -> Seen {
-        self.stop.store(true, Ordering::Relaxed);
-        let thread = self.thread.take().expect("it ends once");
-        Seen::new(&self.recorder, thread.join().expect("clients don't panic"))
+    pub async fn finish(self, cluster: &TestCluster) -> Seen {
+        self.finish_with(cluster::connect(cluster, TIMEOUT).await).await
+    }
+
+    async fn finish_with(self, reader: Client) -> Seen {
+        self.workers.stop();
+        self.workers.join().await;
+        let elapsed = Duration::from_micros(self.recorder.now());
+        let reader = self.recorder.wrap(reader);
+        for key in &self.keys {
+            reader.get(key).await.expect("keys can be read");
+        }
+        Seen::new(&self.recorder, elapsed)
     }
 }
 
-impl Drop for Running {
-    fn drop(&mut self) {
-        self.stop.store(true, Ordering::Relaxed);
+/// Clients that run on a thread of their own, for tests that aren't asynchronous.
+pub struct RunningOnThread {
+    running: Running,
+    endpoints: Vec<String>,
+    runtime: Runtime,
+}
+
+impl RunningOnThread {
+    /// The current time of the history, in µs.
+    pub fn now(&self) -> u64 {
+        self.running.now()
+    }
+
+    /// Blocks during [`Running::await_writes`].
+    pub fn await_writes(&self, count: usize) {
+        self.runtime.block_on(self.running.await_writes(count));
+    }
+
+    /// Blocks during [`Running::await_answers`].
+    pub fn await_answers(&self, count: usize) {
+        self.runtime.block_on(self.running.await_answers(count));
+    }
+
+    /// Blocks during [`Running::finish`].
+    pub fn finish(self) -> Seen {
+        let reader = self.runtime.block_on(connect(self.endpoints));
+        self.runtime.block_on(self.running.finish_with(reader))
     }
 }
 
@@ -209,37 +255,48 @@ impl Drop for Running {
 #[derive(Clone, Copy, Debug)]
 pub struct Load {
     /// Number of clients. Each has its own session and one operation in flight.
-    pub clients: u64,
+    pub clients: usize,
     /// Number of shared keys.
     pub keys: u64,
     /// Time between two operations of a client.
     pub pause: Duration,
     /// Percentage of operations that are abandoned, so that their answers are lost.
-    pub lost_percent: u32,
+    pub lost_percent: u64,
 }
 
 impl Load {
-    /// Starts the clients.
-    pub fn start(self, endpoints: Vec<String>) -> Running {
-        let keys = (0..self.keys).map(key).collect();
-        Running::start(endpoints, TIMEOUT, self.clients, keys, move |worker| self.work(worker))
+    /// Starts the clients in the runtime of the test.
+    pub async fn start_in(self, cluster: &TestCluster) -> Running {
+        Running::start(cluster, TIMEOUT, self.clients, self.keys(), |worker| self.work(worker)).await
+    }
+
+    /// Starts the clients on a thread of their own.
+    pub fn start(self, endpoints: Vec<String>) -> RunningOnThread {
+        let runtime = runtime();
+        let connect = async || connect(endpoints.clone()).await;
+        let running = runtime
+            .block_on(Running::start_with(connect, self.clients, self.keys(), |worker| self.work(worker)));
+        RunningOnThread { running, endpoints, runtime }
+    }
+
+    fn keys(self) -> Vec<Vec<u8>> {
+        (0..self.keys).map(key).collect()
     }
 
     async fn work(self, mut worker: Worker) {
         let mut number = 0;
-        while worker.goes_on() {
-            let (client, random) = (&worker.client, &mut worker.random);
-            let key = key(random.random_range(0..self.keys));
-            let patience = match random.random_range(0..100) < self.lost_percent {
-                true => Duration::from_micros(random.random_range(0..LOST_WITHIN_US)),
-                false => 2 * TIMEOUT,
-            };
-            let value = format!("{}:{number};", worker.who).into_bytes();
+        while !worker.is_stopped() {
+            let (client, rng) = (&worker.client, &mut worker.rng);
+            let key = key(rng.below(self.keys));
+            let is_lost = rng.below(100) < self.lost_percent;
+            let timeout =
+                if is_lost { Duration::from_micros(rng.below(LOST_WITHIN_US)) } else { 2 * TIMEOUT };
+            let value = format!("{}:{number};", worker.index).into_bytes();
             // A timeout drops the call, but the request may still take effect.
-            let _noted = match random.random_range(0..4) {
-                0 => tokio::time::timeout(patience, client.get(&key)).await.map(drop),
-                1 => tokio::time::timeout(patience, client.get_by(&key, Consistency::Lease)).await.map(drop),
-                _ => tokio::time::timeout(patience, client.append(&key, &value)).await.map(drop),
+            let _recorded = match rng.below(4) {
+                0 => tokio::time::timeout(timeout, client.get(&key)).await.is_ok(),
+                1 => tokio::time::timeout(timeout, client.get_by(&key, Consistency::Lease)).await.is_ok(),
+                _ => tokio::time::timeout(timeout, client.append(&key, &value)).await.is_ok(),
             };
             number += 1;
             tokio::time::sleep(self.pause).await;
@@ -251,7 +308,7 @@ fn key(number: u64) -> Vec<u8> {
     format!("list-{number:03}").into_bytes()
 }
 
-/// Returns a number from the environment.
+/// Returns a number from the environment, or else the default.
 pub fn env_or(name: &str, default: u64) -> u64 {
     std::env::var(name).ok().and_then(|n| n.parse().ok()).unwrap_or(default)
 }

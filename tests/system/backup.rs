@@ -66,10 +66,10 @@ fn assert_balanced(listing: &str) {
 
 #[track_caller]
 fn assert_ends(output: &Output, code: i32, part: &str) {
-    let said = String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned();
+    let text = String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned();
     assert!(
-        crate::exit_code(output.status) == Some(code) && said.contains(part),
-        "{}: {said}",
+        crate::exit_code(output.status) == Some(code) && text.contains(part),
+        "{}: {text}",
         output.status
     );
 }

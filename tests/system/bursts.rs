@@ -11,7 +11,8 @@ use wire::v1::kv_client::KvClient;
 
 /// Sends puts to one key, all at once.
 async fn put_at_once(calls: usize, value_bytes: usize) {
-    let cluster = TestCluster::builder().mode(Mode::Live).replicas(1).groups(1).start().await.unwrap();
+    let cluster =
+        TestCluster::builder().mode(Mode::Live).seed(1).replicas(1).groups(1).start().await.unwrap();
     let endpoint = Endpoint::from_shared(format!("http://{}", cluster.endpoints()[0])).unwrap();
     let mut kv = KvClient::new(endpoint.connect().await.unwrap());
     let put = v1::PutRequest {

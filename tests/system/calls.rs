@@ -13,6 +13,8 @@ use kvstore::routing::group_of;
 use paxos::codec;
 use paxos::ids::{ClientId, LogTime, Sequence};
 use testcluster::{Mode, TestCluster};
+use tests::cluster::{lead, simulated};
+use tests::nodes::TIMEOUT;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
@@ -20,7 +22,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status, Streaming};
 use wire::v1;
-use wire::v1::admin_client::AdminClient;
 use wire::v1::client_client::ClientClient;
 use wire::v1::kv_client::KvClient;
 use wire::v1::txn_compare::Condition;
@@ -29,11 +30,16 @@ use wire::v1::txn_result::Result as Found;
 
 const SHARDS: u16 = 16;
 const GROUPS: u16 = 2;
-/// Timeout of every wait.
-const PATIENCE: Duration = Duration::from_secs(20);
 
 async fn start() -> TestCluster {
-    TestCluster::builder().mode(Mode::Live).groups(GROUPS).shards(SHARDS).start().await.unwrap()
+    TestCluster::builder()
+        .mode(Mode::Live)
+        .groups(GROUPS)
+        .shards(SHARDS)
+        .timeout(TIMEOUT)
+        .start()
+        .await
+        .unwrap()
 }
 
 async fn channel(cluster: &TestCluster, node: u32) -> Channel {
@@ -43,22 +49,6 @@ async fn channel(cluster: &TestCluster, node: u32) -> Channel {
 
 async fn kv(cluster: &TestCluster, node: u32) -> KvClient<Channel> {
     KvClient::new(channel(cluster, node).await)
-}
-
-/// Transfers the leadership of a group to this node.
-async fn lead(cluster: &TestCluster, group: u32, to: u32) {
-    let began = Instant::now();
-    loop {
-        let leader = cluster.wait().leader(group).await.unwrap();
-        if leader == to {
-            return;
-        }
-        assert!(began.elapsed() < PATIENCE, "node {to} doesn't come to lead group {group}");
-        let transfer = v1::TransferLeaderRequest { group, to };
-        let _may_lead_no_more =
-            AdminClient::new(channel(cluster, leader).await).transfer_leader(transfer).await;
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
 }
 
 /// Returns the n-th key that belongs to a group.
@@ -150,10 +140,20 @@ async fn both_protocols_serve_and_a_follower_helps() {
     assert_eq!((refusal.code(), &refusal.leader_address), (v1::Code::NotLeader, &cluster.endpoints()[0]));
     let written = kv(&cluster, 2).await.put(put(&key, "x")).await.unwrap().into_inner();
     assert_eq!(written.length, 1, "a unary call is taken to the leader");
-
-    let began = Instant::now();
     cluster.restart(1).await.unwrap();
-    assert!(began.elapsed() < PATIENCE / 2, "open streams hold a node up: {:?}", began.elapsed());
+}
+
+/// The cluster ends a node that hasn't stopped after 10 s.
+#[tokio::test]
+async fn an_open_stream_doesnt_delay_a_restart() {
+    let cluster = simulated().start().await.unwrap();
+    let channel = cluster.access().channel(&cluster.endpoints()[0], TIMEOUT).await.unwrap();
+    let frames = ClientClient::new(channel).connect(tokio_stream::pending::<v1::ClientFrame>()).await;
+    let mut frames = frames.unwrap().into_inner();
+    assert!(frames.message().await.unwrap().unwrap().hello.is_some());
+    let began = tokio::time::Instant::now();
+    cluster.restart(1).await.unwrap();
+    assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
 }
 
 #[tokio::test]
@@ -236,13 +236,13 @@ async fn number(kv: &mut KvClient<Channel>, key: &'static str) -> u64 {
 
 /// Results of the writes without a session.
 #[derive(Default)]
-struct Heard {
+struct Outcomes {
     done: AtomicU64,
     unknown: AtomicU64,
     not_executed: AtomicU64,
 }
 
-impl Heard {
+impl Outcomes {
     fn note(&self, answer: &Result<tonic::Response<v1::IncrResponse>, Status>) {
         let outcome = answer.as_ref().err().map(|status| status.metadata().get("synod-outcome"));
         let of = match outcome {
@@ -260,7 +260,7 @@ async fn until_answered(mut kv: KvClient<Channel>, request: v1::IncrRequest) {
     let began = Instant::now();
     while let Err(status) = kv.incr(request.clone()).await {
         let is_final = matches!(status.code(), Code::InvalidArgument | Code::FailedPrecondition);
-        assert!(!is_final && began.elapsed() < PATIENCE, "{status:?}");
+        assert!(!is_final && began.elapsed() < TIMEOUT, "{status:?}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -273,7 +273,7 @@ async fn counts_are_right_while_calls_are_cancelled_and_leaders_change() {
     let cluster = start().await;
     // The callers stay connected to this node, which is a follower at first and later the leader.
     let caller = kv(&cluster, 1).await;
-    let (over, heard) = (Arc::new(AtomicBool::new(false)), Arc::new(Heard::default()));
+    let (over, outcomes) = (Arc::new(AtomicBool::new(false)), Arc::new(Outcomes::default()));
 
     let (mut cancelled, stop) = (caller.clone(), over.clone());
     let bursts = tokio::spawn(async move {
@@ -298,10 +298,10 @@ async fn counts_are_right_while_calls_are_cancelled_and_leaders_change() {
         })
     });
     let without = (1..=CALLERS).map(|_| {
-        let (mut kv, heard) = (caller.clone(), heard.clone());
+        let (mut kv, outcomes) = (caller.clone(), outcomes.clone());
         tokio::spawn(async move {
             for _ in 1..=WRITES {
-                heard.note(&kv.incr(incr("plain", None)).await);
+                outcomes.note(&kv.incr(incr("plain", None)).await);
             }
         })
     });
@@ -324,8 +324,8 @@ async fn counts_are_right_while_calls_are_cancelled_and_leaders_change() {
 
     let mut kv = kv(&cluster, 2).await;
     assert_eq!(number(&mut kv, "exact").await, WRITES * u64::from(CALLERS), "P9");
-    let [done, unknown, not] =
-        [&heard.done, &heard.unknown, &heard.not_executed].map(|count| count.load(Ordering::Relaxed));
+    let [done, unknown, not] = [&outcomes.done, &outcomes.unknown, &outcomes.not_executed]
+        .map(|count| count.load(Ordering::Relaxed));
     let plain = number(&mut kv, "plain").await;
     println!("{done} done, {unknown} unknown, {not} not executed: {plain}");
     assert!(done > 0 && (done..=done + unknown).contains(&plain), "{plain}: {done}, {unknown}, {not}");

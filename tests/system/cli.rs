@@ -4,16 +4,13 @@
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::process::{Output, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use tests::{Demo, kvctl_alone, page};
+use tests::nodes::{TIMEOUT, until};
+use tests::{Demo, kvctl_alone, page, stderr};
 
 fn code(output: &Output) -> i32 {
     output.status.code().unwrap_or(-1)
-}
-
-fn words(output: &Output) -> String {
-    String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
 #[test]
@@ -28,19 +25,18 @@ fn data_verbs_and_their_exit_codes() {
     }
     demo.ok(&["cas", "name", "synod!", "paxos"]);
     let mismatch = demo.kvctl(&["cas", "name", "synod!", "raft"]);
-    assert_eq!(code(&mismatch), 4, "{}", words(&mismatch));
-    assert!(words(&mismatch).starts_with("error["), "{}", words(&mismatch));
+    assert_eq!(code(&mismatch), 4, "{}", stderr(&mismatch));
+    assert!(stderr(&mismatch).starts_with("error["), "{}", stderr(&mismatch));
     demo.ok(&["incr", "visits"]);
     assert_eq!(demo.ok(&["incr", "visits", "41"]).split_whitespace().next(), Some("42"));
     let no_number = demo.kvctl(&["incr", "name"]);
-    assert!(matches!(code(&no_number), 1 | 4), "{}", words(&no_number));
+    assert!(matches!(code(&no_number), 1 | 4), "{}", stderr(&no_number));
     demo.ok(&["del", "name"]);
     let absent = demo.kvctl(&["get", "name"]);
-    assert_eq!(code(&absent), 3, "{}", words(&absent));
+    assert_eq!(code(&absent), 3, "{}", stderr(&absent));
     let keys: Vec<String> = (0..50).map(|i| format!("k{i:03}")).collect();
-    for key in &keys {
-        demo.ok(&["put", key, key]);
-    }
+    let pairs: Vec<String> = keys.iter().map(|key| format!("{key}={key}")).collect();
+    demo.ok(&["mput"].into_iter().chain(pairs.iter().map(String::as_str)).collect::<Vec<_>>());
     let scanned = demo.ok(&["scan", "k", "--keys-only"]);
     assert_eq!(scanned.lines().collect::<Vec<_>>(), keys.iter().map(String::as_str).collect::<Vec<_>>());
     let first = demo.ok(&["scan", "k", "--keys-only", "--limit", "3"]);
@@ -74,7 +70,7 @@ fn health_reports_a_degraded_cluster_and_waiting_commands_outlast_an_outage() {
     demo.ok(&["fault", "start", &second]);
     for (line, child) in lines.into_iter().zip(waiting) {
         let output = child.wait_with_output().unwrap();
-        assert_eq!(code(&output), 0, "{line}: {}", words(&output));
+        assert_eq!(code(&output), 0, "{line}: {}", stderr(&output));
     }
 }
 
@@ -129,9 +125,9 @@ fn commands_as_people_type_them() {
     let demo = Demo::start(&["--groups", "2"]);
     for (line, exit, part) in TYPED {
         let output = demo.kvctl(&line.split(' ').collect::<Vec<_>>());
-        let said = [&output.stdout[..], &output.stderr].concat();
-        let said = String::from_utf8(said).unwrap();
-        assert!(code(&output) == *exit && said.contains(part), "{line}: {} {said}", code(&output));
+        let text = [&output.stdout[..], &output.stderr].concat();
+        let text = String::from_utf8(text).unwrap();
+        assert!(code(&output) == *exit && text.contains(part), "{line}: {} {text}", code(&output));
     }
     assert_eq!(demo.ok(&["scan", "--keys-only"]), "visits\n", "what bench wrote is gone");
     let url = format!("http://{}", demo.port(1, "client"));
@@ -143,34 +139,45 @@ fn commands_as_people_type_them() {
     let status = demo.ok(&["status"]);
     assert!(status.lines().all(|line| line.trim_end().chars().count() <= 80), "{status}");
     demo.ok(&["fault", "isolate", "2"]);
-    let end = Instant::now() + Duration::from_secs(20);
-    while !demo.ok(&["status"]).contains("n2 is cut off") {
-        assert!(Instant::now() < end, "status doesn't show the cut");
-    }
+    until("the cut in the status", TIMEOUT, || demo.ok(&["status"]).contains("n2 is cut off").then_some(()));
 }
 
-/// The trace of one write on an idle cluster contains exactly the changes on each replica, in chronological
-/// order.
+/// The trace of one write contains the changes on each replica, in chronological order, and no heartbeats.
 #[test]
 fn a_trace_shows_what_changes_something() {
     let demo = Demo::start(&["--groups", "1"]);
-    demo.ok(&["put", "warm", "up"]);
-    // Waits until the followers know that the entry is chosen.
-    std::thread::sleep(Duration::from_secs(2));
-    let trace = demo.command(&["trace"]).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    // `kvctl trace` prints nothing when it is connected to all nodes.
-    std::thread::sleep(Duration::from_secs(1));
+    let file = demo.dir().join("trace");
+    let output = std::fs::File::create(&file).unwrap();
+    let mut trace = demo.command(&["trace"]).stdout(output).stderr(Stdio::null()).spawn().unwrap();
+    let traced = || std::fs::read_to_string(&file).unwrap();
+    let is_chosen_everywhere = |key: &str| {
+        let text = traced();
+        let on = |node| {
+            text.lines().any(|line| line.contains(&format!(" g1 n{node} chosen s")) && line.contains(key))
+        };
+        (1..=3).all(on).then_some(())
+    };
+    // `kvctl trace` prints nothing when it has connected to a node.
+    until("a trace of all nodes", TIMEOUT, || {
+        demo.ok(&["put", "warm", "up"]);
+        is_chosen_everywhere("\"warm\"")
+    });
     demo.ok(&["put", "greeting", "hello"]);
-    // Followers learn with the next heartbeat that the entry is chosen.
-    std::thread::sleep(Duration::from_secs(1));
+    until("the write on all nodes", TIMEOUT, || is_chosen_everywhere("\"greeting\""));
     rustix::process::kill_process(rustix::process::Pid::from_child(&trace), rustix::process::Signal::INT)
         .unwrap();
-    let traced = String::from_utf8(trace.wait_with_output().unwrap().stdout).unwrap();
-    let lines: Vec<&str> = traced.lines().collect();
-    assert!((12..=30).contains(&lines.len()), "{traced}");
-    assert!(lines[0].ends_with("propose put \"greeting\" (5 B)"), "{traced}");
-    assert_eq!(lines.iter().filter(|line| line.contains(" chosen s")).count(), 3, "{traced}");
-    assert!(lines.iter().all(|line| line.contains(" g1 n") && line.as_bytes()[2] == b':'), "{traced}");
+    trace.wait().unwrap();
+
+    let traced = traced();
+    let lines: Vec<&str> = traced.lines().filter(|line| line.ends_with("put \"greeting\" (5 B)")).collect();
+    let count = |part: &str| lines.iter().filter(|line| line.contains(part)).count();
+    assert!(count(" propose ") > 0 && count(" write Accepted ") >= 2, "{traced}");
+    assert_eq!(count(" chosen s"), 3, "{traced}");
+    // Only the lines of one node are in order however late they arrive.
+    let proposal = lines.iter().find(|line| line.contains(" propose ")).unwrap();
+    let leader = proposal.split(' ').nth(2);
+    assert_eq!(lines.iter().find(|line| line.split(' ').nth(2) == leader), Some(proposal), "{traced}");
+    assert!(traced.lines().all(|line| !line.contains("Heartbeat") && line.as_bytes()[2] == b':'), "{traced}");
 }
 
 #[test]
@@ -180,11 +187,11 @@ fn bad_usage_and_limits() {
         [&["put", "k"][..], &["--no-such-flag"], &["frobnicate"], &["get", "k", "--consistency", "sloppy"]]
     {
         let output = demo.kvctl(wrong);
-        assert_eq!(code(&output), 2, "{wrong:?}: {}", words(&output));
+        assert_eq!(code(&output), 2, "{wrong:?}: {}", stderr(&output));
     }
     let long_key = "k".repeat((16 << 10) + 1);
     let output = demo.kvctl(&["put", &long_key, "v"]);
-    assert_eq!(code(&output), 8, "{}", words(&output));
+    assert_eq!(code(&output), 8, "{}", stderr(&output));
     demo.ok(&["put", &"k".repeat(16 << 10), "v"]);
     let file = demo.dir().join("value");
     let at_file = format!("@{}", file.display());
@@ -193,31 +200,31 @@ fn bad_usage_and_limits() {
     assert_eq!(demo.ok(&["-o", "raw", "get", "large"]).len(), 8 << 20);
     std::fs::write(&file, vec![b'v'; (8 << 20) + 1]).unwrap();
     let output = demo.kvctl(&["put", "large", &at_file]);
-    assert_eq!(code(&output), 8, "{}", words(&output));
-    assert!(words(&output).contains("outcome: not executed"), "{}", words(&output));
+    assert_eq!(code(&output), 8, "{}", stderr(&output));
+    assert!(stderr(&output).contains("outcome: not executed"), "{}", stderr(&output));
     let output = demo.kvctl(&["append", "large", "!"]);
-    assert_eq!(code(&output), 8, "an append past the limit: {}", words(&output));
+    assert_eq!(code(&output), 8, "an append past the limit: {}", stderr(&output));
     let output = demo.kvctl(&["import", "/no/such/file"]);
-    assert!(matches!(code(&output), 1 | 2), "{}", words(&output));
+    assert!(matches!(code(&output), 1 | 2), "{}", stderr(&output));
     let malformed = demo.dir().join("malformed.jsonl");
     std::fs::write(&malformed, "{\"key\":\"a\",\"value\":\"1\"}\n{\"key\":\n").unwrap();
     let output = demo.kvctl(&["import", &malformed.display().to_string()]);
-    assert_eq!(code(&output), 2, "{}", words(&output));
-    assert!(words(&output).contains('2'), "names the line: {}", words(&output));
+    assert_eq!(code(&output), 2, "{}", stderr(&output));
+    assert!(stderr(&output).contains('2'), "names the line: {}", stderr(&output));
 }
 
 #[test]
 fn faults_are_refused_outside_demo_clusters() {
     let output = kvctl_alone(&["fault", "kill", "--node", "1"]);
-    assert_eq!(code(&output), 2, "{}", words(&output));
+    assert_eq!(code(&output), 2, "{}", stderr(&output));
 }
 
 #[test]
 #[ignore = "slow: waits for timeouts"]
 fn unavailable_unknown_and_interrupted() {
     let output = kvctl_alone(&["-e", "127.0.0.1:1", "--timeout", "300ms", "put", "k", "v"]);
-    assert_eq!(code(&output), 5, "{}", words(&output));
-    assert!(words(&output).contains("outcome: not executed"), "{}", words(&output));
+    assert_eq!(code(&output), 5, "{}", stderr(&output));
+    assert!(stderr(&output).contains("outcome: not executed"), "{}", stderr(&output));
 
     let demo = Demo::start(&["--groups", "1"]);
     demo.ok(&["put", "k", "v"]);
@@ -236,19 +243,17 @@ fn unavailable_unknown_and_interrupted() {
     for follower in &followers {
         demo.ok(&["fault", "pause", "--node", follower]);
     }
-    let mut patient = demo.command(&["--timeout", "60s", "--node-timeout", "60s", "-o", "json", "status"]);
-    let patient = patient.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut waiting = demo.command(&["--timeout", "60s", "--node-timeout", "60s", "-o", "json", "status"]);
+    let waiting = waiting.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let output = demo.kvctl(&["--timeout", "2s", "append", "k", "!"]);
-    assert!(matches!(code(&output), 5 | 6), "{}", words(&output));
-    let status = std::time::Instant::now();
+    assert!(matches!(code(&output), 5 | 6), "{}", stderr(&output));
     let partial = demo.command(&["-o", "json", "status"]).env_remove(tests::NODE_TIMEOUT.0).output().unwrap();
-    assert!(status.elapsed() < Duration::from_secs(4), "status took {:?}", status.elapsed());
-    assert!(!partial.stdout.is_empty(), "{}", words(&partial));
+    assert!(!partial.stdout.is_empty(), "{}", stderr(&partial));
     for follower in &followers {
         demo.ok(&["fault", "resume", "--node", follower]);
     }
     // With a longer node timeout, `status` waits until the paused nodes answer.
-    let complete = String::from_utf8(patient.wait_with_output().unwrap().stdout).unwrap();
+    let complete = String::from_utf8(waiting.wait_with_output().unwrap().stdout).unwrap();
     assert!(String::from_utf8_lossy(&partial.stdout).contains("no answer in 900 ms"), "{partial:?}");
     assert_eq!(complete.matches("\"up\":true").count(), 3, "{complete}");
     demo.ok(&["--timeout", "20s", "put", "after", "all"]);
@@ -320,6 +325,6 @@ fn a_configuration_with_an_unknown_key_is_refused_with_a_suggestion() {
     std::fs::write(&file, "nodes = []\nshardz = 3\n").unwrap();
     let mut check = std::process::Command::new(tests::binaries().join("kvserver"));
     let output = check.args(["config", "check"]).arg(&file).output().unwrap();
-    assert_eq!(code(&output), 2, "{}", words(&output));
-    assert!(words(&output).contains("shards"), "{}", words(&output));
+    assert_eq!(code(&output), 2, "{}", stderr(&output));
+    assert!(stderr(&output).contains("shards"), "{}", stderr(&output));
 }

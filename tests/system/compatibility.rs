@@ -177,7 +177,7 @@ struct Answer {
     error: Value,
 }
 
-fn words_of(call: &str) -> Vec<&str> {
+fn arguments_of(call: &str) -> Vec<&str> {
     let quoted = call.split('\'').enumerate();
     quoted
         .flat_map(|(at, part)| if at % 2 == 1 { vec![part] } else { part.split_whitespace().collect() })
@@ -187,11 +187,11 @@ fn words_of(call: &str) -> Vec<&str> {
 fn calls() -> impl Iterator<Item = (String, Vec<&'static str>)> {
     let lines = CALLS.lines().filter(|line| !line.is_empty());
     lines.enumerate().map(|(number, line)| {
-        let mut words = words_of(line);
-        if words[0] != "-o" {
-            words.splice(0..0, ["-o", "json"]);
+        let mut arguments = arguments_of(line);
+        if arguments[0] != "-o" {
+            arguments.splice(0..0, ["-o", "json"]);
         }
-        (format!("{number:02} {line}"), words)
+        (format!("{number:02} {line}"), arguments)
     })
 }
 
@@ -229,10 +229,10 @@ fn words_in(completion: &str) -> BTreeMap<String, BTreeSet<String>> {
 }
 
 /// Runs `kvctl`. A watch doesn't end by itself, so its first event counts.
-fn call(demo: &Demo, words: &[&str]) -> Answer {
-    let mut command = demo.command(words);
+fn call(demo: &Demo, arguments: &[&str]) -> Answer {
+    let mut command = demo.command(arguments);
     command.current_dir(demo.dir()).env("KVCTL_TIMEOUT", "30s");
-    if words.ends_with(&["--from", "start"]) {
+    if arguments.ends_with(&["--from", "start"]) {
         let line = first_line_with("\"key\"", &mut command);
         return Answer { code: 0, json: json_in(line.as_bytes()), error: Value::Null };
     }
@@ -270,7 +270,7 @@ fn first_line_with(part: &str, command: &mut Command) -> String {
 fn ask(programs: &Path) -> Recorded {
     let home = tempfile::tempdir().unwrap();
     let demo = Demo::start_with(programs, home.path(), &[]);
-    let calls = calls().map(|(name, words)| (name, call(&demo, &words))).collect();
+    let calls = calls().map(|(name, arguments)| (name, call(&demo, &arguments))).collect();
     let http = demo.port(1, "http");
     let get = |path: &str| {
         let (code, body) = page(&http, path);
@@ -287,9 +287,9 @@ fn ask(programs: &Path) -> Recorded {
     let names = metrics.lines().filter(|line| !line.starts_with('#') && !line.is_empty());
     let metrics =
         names.map(|line| line.split(['{', ' ']).next().unwrap().to_string()).filter(is_kept).collect();
-    let run = |program: &str, words: &[&str]| {
-        let output = Command::new(programs.join(program)).args(words).output().unwrap();
-        assert!(output.status.success(), "{program} {words:?}");
+    let run = |program: &str, arguments: &[&str]| {
+        let output = Command::new(programs.join(program)).args(arguments).output().unwrap();
+        assert!(output.status.success(), "{program} {arguments:?}");
         String::from_utf8(output.stdout).unwrap()
     };
     let words = words_in(&run("kvctl", &["completion", "bash"]));

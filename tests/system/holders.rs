@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use client::ClaimOptions;
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
-use testcluster::{Mode, TestCluster};
+use tests::cluster::simulated;
 use tests::nodes::{Nodes, Plan, TIMEOUT, addresses, until};
 use tests::{Demo, binaries, kvctl};
 
@@ -30,7 +30,7 @@ fn await_exit(child: &mut Child) -> Option<i32> {
 #[tokio::test]
 #[ignore = "slow: simulates minutes"]
 async fn a_holder_soon_notices_that_its_key_was_deleted_or_overwritten() {
-    let cluster = TestCluster::builder().mode(Mode::Sim).seed(1).start().await.unwrap();
+    let cluster = simulated().groups(1).replicas(1).start().await.unwrap();
     let client = cluster.client().await.unwrap();
     let options = ClaimOptions { ttl: Duration::from_secs(600), ..ClaimOptions::default() };
     for (name, held_ms) in [(b"a", 0), (b"b", 5_000), (b"c", 200_000), (b"d", 700)] {
@@ -67,8 +67,8 @@ fn the_leader_and_the_candidates_of_an_election_end_when_another_cluster_answers
     assert_eq!([&mut leader, &mut candidate].map(first_line), ["leading"; 2]);
     // The second one loses its key to a rival, and waits.
     kvctl(&old.endpoints(), &["put", "two", "rival"]);
-    let mut said = BufReader::new(candidate.stderr.as_mut().unwrap()).lines();
-    assert!(said.any(|line| line.unwrap().contains("standing for election again")));
+    let mut messages = BufReader::new(candidate.stderr.as_mut().unwrap()).lines();
+    assert!(messages.any(|line| line.unwrap().contains("standing for election again")));
     drop(old);
     let new = start();
     kvctl(&new.endpoints(), &["put", "restored", "yes"]);

@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use rustix::fs::OFlags;
 use rustix::process::{Pid, Signal};
-use tests::nodes::{Nodes, Plan, TIMEOUT, bound, until};
+use testcluster::View;
+use tests::cluster::simulated;
+use tests::nodes::{Nodes, Plan, TIMEOUT, until};
 use tests::{kvctl, kvctl_alone};
 
 /// Returns an answer of a node's HTTP port.
@@ -38,8 +40,8 @@ fn nodes_that_start_one_after_the_other_form_a_cluster() {
 fn a_group_can_be_created_during_the_first_start() {
     let mut nodes = Nodes::plan(Plan::new(3));
     nodes.start_all();
-    let words = kvctl(&nodes.endpoints(), &["group", "join", "3", "1", "2", "3", "--wait"]);
-    assert!(words.contains("adding group 3"), "{words}");
+    let text = kvctl(&nodes.endpoints(), &["group", "join", "3", "1", "2", "3", "--wait"]);
+    assert!(text.contains("adding group 3"), "{text}");
 }
 
 #[test]
@@ -50,11 +52,8 @@ fn leadership_goes_to_a_node_that_was_just_restarted() {
         nodes.kill(&[1]);
         nodes.await_leader(1);
         nodes.start_node(1);
-        let words = kvctl(&nodes.endpoints(), &["member", "transfer-leader", "--group", "1", "--to", "1"]);
-        assert!(
-            words.trim_end().ends_with(" to n1") || words.contains("n1 is already the leader"),
-            "{words}"
-        );
+        let text = kvctl(&nodes.endpoints(), &["member", "transfer-leader", "--group", "1", "--to", "1"]);
+        assert!(text.trim_end().ends_with(" to n1") || text.contains("n1 is already the leader"), "{text}");
     }
 }
 
@@ -68,25 +67,16 @@ fn a_transfer_waits_for_the_election_of_a_leader() {
     let transfer = ["member", "transfer-leader", "--group", "1", "--to", "1"];
 
     let refused = kvctl_alone(&[&["--timeout", "1s", "-e", &first][..], &transfer].concat());
-    let words = String::from_utf8(refused.stderr).unwrap();
-    assert_eq!(refused.status.code(), Some(5), "{words}");
-    assert!(words.contains("error[NO_LEADER]: group 1 has no leader (1 of 3 nodes reachable)"), "{words}");
+    let text = String::from_utf8(refused.stderr).unwrap();
+    assert_eq!(refused.status.code(), Some(5), "{text}");
+    assert!(text.contains("error[NO_LEADER]: group 1 has no leader (1 of 3 nodes reachable)"), "{text}");
 
     let waiting = std::thread::spawn(move || kvctl(&endpoints, &transfer));
     std::thread::sleep(Duration::from_millis(1_500));
     assert!(!waiting.is_finished(), "the command gave up");
     nodes.start_node(2);
-    let words = waiting.join().unwrap();
-    assert!(words.trim_end().ends_with(" to n1") || words.contains("n1 is already the leader"), "{words}");
-}
-
-/// The ballots of the leaders of all groups, by node. They change with each new leader.
-fn ballots(nodes: &Nodes) -> Vec<Vec<(u32, u64)>> {
-    let leading = |id| {
-        let replicas = nodes.status(id).unwrap().replicas.into_iter();
-        replicas.filter(|it| it.role == "leader").map(|it| (it.group, it.promised_round)).collect()
-    };
-    nodes.ids().into_iter().map(leading).collect()
+    let text = waiting.join().unwrap();
+    assert!(text.trim_end().ends_with(" to n1") || text.contains("n1 is already the leader"), "{text}");
 }
 
 #[test]
@@ -102,10 +92,32 @@ fn leaders_are_spread_after_a_rolling_restart() {
     }
     // The other two nodes lead its groups.
     assert_eq!(nodes.led_by(3), Some(Vec::new()));
-    nodes.await_even_leaders(bound(30));
-    let before = ballots(&nodes);
-    std::thread::sleep(Duration::from_secs(3));
-    assert_eq!(ballots(&nodes), before, "leaders stay once they are spread");
+    nodes.await_even_leaders(2 * TIMEOUT);
+}
+
+#[tokio::test]
+#[ignore = "slow: simulates six groups until their leaders are spread"]
+async fn leaders_are_spread_soon_and_then_stay() {
+    let cluster = simulated().groups(5).start().await.unwrap();
+    for node in cluster.nodes() {
+        cluster.restart(node).await.unwrap();
+        cluster.wait().quiescent().await.unwrap();
+    }
+    // The node and the ballot of each leader. The ballot changes with each election.
+    let leaders = |view: &View| -> Vec<(u32, u64)> {
+        let replicas = view.groups().into_values().flatten();
+        replicas.filter(|(_, it)| it.role == "leader").map(|(node, it)| (node, it.promised_round)).collect()
+    };
+    let spread = |view: &View| {
+        let leaders = leaders(view);
+        let leads_two = |node| leaders.iter().filter(|(leader, _)| *leader == node).count() == 2;
+        if (1..=3).all(leads_two) { Ok(leaders) } else { Err(format!("{leaders:?}")) }
+    };
+    assert!(spread(&cluster.view().await).is_err(), "the last node has handed over its groups");
+    let wait = cluster.wait().timeout(Duration::from_secs(30));
+    let before = wait.until("leaders on all nodes", spread).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    assert_eq!(leaders(&cluster.view().await), before, "leaders stay once they are spread");
 }
 
 #[test]
@@ -114,25 +126,25 @@ fn a_drained_node_leads_nothing_that_others_can() {
     let mut nodes = Nodes::start(Plan { groups: 3, ..Plan::new(3) });
     let endpoints = nodes.endpoints();
     let list = endpoints.join(",");
-    let fails = |words: &[&str]| {
-        let output = kvctl_alone(&[&["-e", &list][..], words].concat());
+    let fails = |arguments: &[&str]| {
+        let output = kvctl_alone(&[&["-e", &list][..], arguments].concat());
         (output.status.code().unwrap(), String::from_utf8(output.stderr).unwrap())
     };
     // An operator's choice doesn't keep a drained node from handing over.
     kvctl(&endpoints, &["member", "transfer-leader", "--group", "1", "--to", "1"]);
-    let words = kvctl(&endpoints, &["node", "drain", "1", "--dry-run"]);
+    let text = kvctl(&endpoints, &["node", "drain", "1", "--dry-run"]);
     assert!(
-        words.contains("group 1: n")
-            && words.contains(" will lead instead of n1\n")
-            && words.ends_with("nothing was changed\n"),
-        "{words}"
+        text.contains("group 1: n")
+            && text.contains(" will lead instead of n1\n")
+            && text.ends_with("nothing was changed\n"),
+        "{text}"
     );
     assert!(nodes.led_by(1).unwrap().contains(&1));
-    let words = kvctl(&endpoints, &["node", "drain", "1", "--wait"]);
-    assert!(words.ends_with("n1 leads no group and can be stopped\n"), "{words}");
+    let text = kvctl(&endpoints, &["node", "drain", "1", "--wait"]);
+    assert!(text.ends_with("n1 leads no group and can be stopped\n"), "{text}");
     assert_eq!(nodes.led_by(1), Some(Vec::new()));
-    let (code, words) = fails(&["member", "transfer-leader", "--group", "1", "--to", "1"]);
-    assert!(code == 4 && words.contains("n1 is drained"), "{code} {words}");
+    let (code, text) = fails(&["member", "transfer-leader", "--group", "1", "--to", "1"]);
+    assert!(code == 4 && text.contains("n1 is drained"), "{code} {text}");
 
     // All nodes restart, and the node is still drained. While the others restart, it may have to lead.
     for id in nodes.ids() {
@@ -178,7 +190,7 @@ fn a_log_that_nobody_reads_holds_up_no_node() {
 }
 
 #[test]
-fn a_demo_whose_words_nobody_reads_ends_on_sigterm() {
+fn a_demo_whose_output_nobody_reads_ends_on_sigterm() {
     let dir = tempfile::tempdir().unwrap();
     let (_reader, mut writer) = std::io::pipe().unwrap();
     // Fills the pipe, so that every writer blocks.
@@ -209,17 +221,17 @@ fn move_to(nodes: &mut Nodes, addresses: &[Ipv4Addr], knows: impl Fn(u32, u32) -
             (other as u32 + 1 == id || knows(id, other as u32 + 1))
                 .then(|| format!("{}:{port}", addresses[other]))
         };
-        let words: Vec<String> =
+        let parts: Vec<String> =
             text.split('"').map(|word| moved(word).unwrap_or_else(|| word.to_string())).collect();
-        std::fs::write(&file, words.join("\"")).unwrap();
+        std::fs::write(&file, parts.join("\"")).unwrap();
         nodes.node_mut(id).ip = *address;
     }
     nodes.start_all();
 }
 
-/// Checks that writes soon succeed again, and that no node is mistaken for another.
+/// Checks that writes succeed again, and that no node is mistaken for another.
 fn assert_goes_on(nodes: &Nodes) {
-    nodes.await_serving(bound(5));
+    nodes.await_serving(TIMEOUT);
     nodes.await_agreement(&nodes.ids());
 }
 

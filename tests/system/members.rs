@@ -32,9 +32,9 @@ fn await_replicas(nodes: &Nodes, id: u32, count: usize) {
 /// Runs a command that must fail with this exit code, and returns what it says.
 fn refused(nodes: &Nodes, code: i32, command: &[&str]) -> String {
     let output = kvctl_alone(&[&["-e", &nodes.endpoints().join(","), "--timeout", "4s"], command].concat());
-    let words = String::from_utf8(output.stderr).unwrap();
-    assert_eq!(output.status.code(), Some(code), "{command:?}: {words}");
-    words
+    let text = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(output.status.code(), Some(code), "{command:?}: {text}");
+    text
 }
 
 /// Checks that a node accepts the first watch of all keys.
@@ -71,7 +71,7 @@ fn one_command_replaces_a_node_that_lost_its_disk() {
     let again = kvctl(&nodes.endpoints(), &[&replace[..], &["--wait"]].concat());
     assert!(again.ends_with("the change was already made\n"), "{again}");
 
-    // The new node never heard the one that is gone, and needn't know what it can read.
+    // The new node never had contact with the one that is gone, and needn't know what it can read.
     assert_watch_begins(&nodes, spare);
 
     // The cluster has its full strength again: any node may fail.
@@ -96,11 +96,11 @@ fn one_command_replaces_a_node_that_lost_its_disk() {
 fn a_cluster_of_one_node_grows_to_three_and_changes_all_of_them() {
     let mut nodes = Nodes::start(Plan::new(1));
     let running = LOAD.start(nodes.endpoints());
-    let change = |nodes: &Nodes, words: &[&str]| {
+    let change = |nodes: &Nodes, arguments: &[&str]| {
         for group in ["0", "1", "2"] {
             kvctl(
                 &nodes.endpoints(),
-                &[&["member", words[0], "--group", group], &words[1..], &["--wait"]].concat(),
+                &[&["member", arguments[0], "--group", group], &arguments[1..], &["--wait"]].concat(),
             );
         }
     };
@@ -112,8 +112,8 @@ fn a_cluster_of_one_node_grows_to_three_and_changes_all_of_them() {
 
     nodes.kill(&[3]);
     nodes.await_serving(TIMEOUT);
-    let words = refused(&nodes, 5, &["member", "remove", "--group", "1", "2"]);
-    assert!(words.contains("group 1 would have no majority: n3 doesn't answer"), "{words}");
+    let text = refused(&nodes, 5, &["member", "remove", "--group", "1", "2"]);
+    assert!(text.contains("group 1 would have no majority: n3 doesn't answer"), "{text}");
     nodes.start_node(3);
 
     // The first node leaves while it runs, and drops its replicas.

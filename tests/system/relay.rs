@@ -21,9 +21,9 @@ use wire::v1::client_client::ClientClient;
 const PORT: &str = "forwarded:1";
 const KEYS: usize = 16;
 
-/// Where an address leads.
+/// The result of a connection to an address.
 #[derive(Clone)]
-enum Leads {
+enum Route {
     To(Arc<dyn Dial>, String),
     Refusal,
     Silence,
@@ -31,14 +31,14 @@ enum Leads {
 
 /// The network as a client sees it. Other addresses than these refuse connections.
 #[derive(Default)]
-struct Network(Mutex<BTreeMap<String, Leads>>);
+struct Network(Mutex<BTreeMap<String, Route>>);
 
 impl Dial for Network {
-    fn dial(&self, address: &str, patience: Timeouts) -> BoxFuture<Channel, StdError> {
-        match self.0.lock().get(address).cloned().unwrap_or(Leads::Refusal) {
-            Leads::To(world, address) => world.dial(&address, patience),
-            Leads::Refusal => Box::pin(async { Err("connection refused".into()) }),
-            Leads::Silence => Box::pin(std::future::pending()),
+    fn dial(&self, address: &str, timeouts: Timeouts) -> BoxFuture<Channel, StdError> {
+        match self.0.lock().get(address).cloned().unwrap_or(Route::Refusal) {
+            Route::To(world, address) => world.dial(&address, timeouts),
+            Route::Refusal => Box::pin(async { Err("connection refused".into()) }),
+            Route::Silence => Box::pin(std::future::pending()),
         }
     }
 }
@@ -51,8 +51,8 @@ impl Network {
         network
     }
 
-    fn set(&self, address: &str, leads: Leads) {
-        self.0.lock().insert(address.to_string(), leads);
+    fn set(&self, address: &str, route: Route) {
+        self.0.lock().insert(address.to_string(), route);
     }
 
     /// Lets the address of each node lead to this node.
@@ -74,8 +74,8 @@ fn address(cluster: &TestCluster, node: u32) -> String {
     cluster.endpoints()[node as usize - 1].clone()
 }
 
-fn to(cluster: &TestCluster, node: u32) -> Leads {
-    Leads::To(Arc::new(cluster.world().unwrap().outside()), address(cluster, node))
+fn to(cluster: &TestCluster, node: u32) -> Route {
+    Route::To(Arc::new(cluster.world().unwrap().outside()), address(cluster, node))
 }
 
 async fn start(seed: u64, spares: u32) -> TestCluster {
@@ -117,14 +117,14 @@ async fn replace_all(cluster: &TestCluster) -> Vec<testcluster::Fault> {
 #[ignore = "slow: simulates two clusters"]
 async fn a_node_without_replicas_is_enough_wherever_the_other_addresses_lead() {
     let (cluster, stranger) = (start(1, 1).await, start(2, 0).await);
-    let elsewhere: [&dyn Fn(u32) -> Leads; 4] =
-        [&|_| Leads::Refusal, &|_| Leads::Silence, &|node| to(&cluster, node % 3 + 1), &|node| {
+    let elsewhere: [&dyn Fn(u32) -> Route; 4] =
+        [&|_| Route::Refusal, &|_| Route::Silence, &|node| to(&cluster, node % 3 + 1), &|node| {
             to(&stranger, node)
         }];
-    for (seed, leads) in (1..).zip(elsewhere) {
+    for (seed, route) in (1..).zip(elsewhere) {
         let network = Network::forwarding(&cluster, 4);
         for node in 1..=3 {
-            network.set(&address(&cluster, node), leads(node));
+            network.set(&address(&cluster, node), route(node));
         }
         let began = Instant::now();
         let client = network.client(seed).await;

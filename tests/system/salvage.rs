@@ -27,8 +27,8 @@ fn cluster(nodes: u32) -> Nodes {
 fn kvctl(nodes: &Nodes, arguments: &[&str]) -> String {
     let endpoints = nodes.endpoints().join(",");
     let output = kvctl_alone(&[&["--timeout", "240s", "-e", &endpoints], arguments].concat());
-    let words = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "kvctl {arguments:?}: {:?}\n{words}", output.status);
+    let message = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "kvctl {arguments:?}: {:?}\n{message}", output.status);
     String::from_utf8(output.stdout).unwrap()
 }
 
@@ -117,9 +117,9 @@ fn the_last_of_three_nodes_brings_its_records_to_a_new_cluster() {
 /// Returns a key that belongs to the group.
 fn key_of(nodes: &Nodes, group: u64) -> String {
     let keys: Vec<String> = (0..30).map(|n| format!("k{n}")).collect();
-    let words: Vec<&str> =
+    let arguments: Vec<&str> =
         ["-o", "json", "locate"].into_iter().chain(keys.iter().map(String::as_str)).collect();
-    let found: Value = serde_json::from_str(&kvctl(nodes, &words)).unwrap();
+    let found: Value = serde_json::from_str(&kvctl(nodes, &arguments)).unwrap();
     let places = found["keys"].as_array().unwrap().iter();
     let at = places.clone().position(|place| place["group"] == group);
     keys[at.unwrap_or_else(|| panic!("{found}"))].clone()
@@ -146,8 +146,9 @@ fn crashed_at(step: &str) -> Option<(Nodes, [String; 2])> {
     );
     let slots = until("the log", TIMEOUT, || nodes.slots(3, 1));
     let mut entries = slots.iter().filter(|slot| !slot.entry.is_empty()).map(|slot| {
-        let words = ["-e", &nodes.endpoint(3), "explain", "--group", "1", "--slot", &slot.slot.to_string()];
-        until("an entry", TIMEOUT, || Some(kvctl_alone(&words)).filter(|it| it.status.success())).stdout
+        let arguments =
+            ["-e", &nodes.endpoint(3), "explain", "--group", "1", "--slot", &slot.slot.to_string()];
+        until("an entry", TIMEOUT, || Some(kvctl_alone(&arguments)).filter(|it| it.status.success())).stdout
     });
     if entries.any(|entry| String::from_utf8_lossy(&entry).contains("too late")) {
         return None;

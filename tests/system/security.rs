@@ -3,11 +3,11 @@
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
-use std::time::{Duration, Instant};
 
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use rustix::process::{Pid, Signal};
 use tests::nodes::{Nodes, Plan, TIMEOUT, addresses, until};
+use tests::stderr;
 
 const TOKEN: &str = "the-token-of-this-test";
 
@@ -84,7 +84,7 @@ impl Node {
 
     fn ok(&self, arguments: &[&str]) -> String {
         let output = self.kvctl(arguments);
-        assert!(output.status.success(), "{arguments:?}: {}", words(&output));
+        assert!(output.status.success(), "{arguments:?}: {}", stderr(&output));
         String::from_utf8(output.stdout).unwrap()
     }
 
@@ -103,21 +103,20 @@ impl Node {
         assert!(console.wait().unwrap().success());
     }
 
-    /// Runs a command that must be refused, well before its timeout. Returns the message.
+    /// Runs a command that must be refused without retries. Returns the message.
     fn refused(&self, arguments: &[&str]) -> String {
-        let began = Instant::now();
-        let output = self.kvctl(arguments);
-        assert_eq!(output.status.code(), Some(7), "{arguments:?}: {}", words(&output));
-        assert!(began.elapsed() < Duration::from_secs(10), "it was repeated: {:?}", began.elapsed());
-        let words = words(&output);
-        assert!(words.starts_with("error[NOT_AUTHENTICATED]: "), "{words}");
-        assert!(words.contains("hint: ") && words.contains("outcome: not executed"), "{words}");
-        words
+        let mut command = self.command(arguments);
+        // With retries, the command would last longer than the test waits.
+        command.env("KVCTL_TIMEOUT", "5m").stdout(Stdio::null()).stderr(Stdio::piped());
+        let mut child = command.spawn().unwrap();
+        until("a refusal", TIMEOUT, || child.try_wait().unwrap());
+        let output = child.wait_with_output().unwrap();
+        let text = stderr(&output);
+        assert_eq!(output.status.code(), Some(7), "{arguments:?}: {text}");
+        assert!(text.starts_with("error[NOT_AUTHENTICATED]: "), "{text}");
+        assert!(text.contains("hint: ") && text.contains("outcome: not executed"), "{text}");
+        text
     }
-}
-
-fn words(output: &Output) -> String {
-    String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
 #[test]
@@ -151,8 +150,11 @@ fn a_token_is_asked_for_everywhere_but_for_health() {
         &["shard", "list"],
     ] {
         assert!(node.refused(command).contains("a token is needed"));
-        let told = node.refused(&[&["--token-file", &wrong], command].concat());
-        assert!(told.contains("isn't one of this node's") && !told.contains("of-this-test"), "{told}");
+        let message = node.refused(&[&["--token-file", &wrong], command].concat());
+        assert!(
+            message.contains("isn't one of this node's") && !message.contains("of-this-test"),
+            "{message}"
+        );
     }
     assert_eq!(
         node.ok(&["--token-file", &right, "-o", "raw", "get", "k"]),
@@ -234,11 +236,11 @@ fn over_tls_both_sides_are_who_they_should_be() {
     node.ok(&["--cacert", &ca, "status"]);
     assert!(node.ok(&["--cacert", &ca, "config", "query"]).contains("config 1 of 1"));
     for command in [&["get", "k"][..], &["status"]] {
-        let told = node.refused(&[&["--cacert", &strange_ca], command].concat());
-        assert!(told.contains("invalid peer certificate"), "{told}");
+        let message = node.refused(&[&["--cacert", &strange_ca], command].concat());
+        assert!(message.contains("invalid peer certificate"), "{message}");
     }
     let plain = node.kvctl(&["--timeout", "500ms", "get", "k"]);
-    assert_eq!(plain.status.code(), Some(5), "{}", words(&plain));
+    assert_eq!(plain.status.code(), Some(5), "{}", stderr(&plain));
     drop(node);
 
     let mutual = ["--tls.cert", &cert, "--tls.key", &key, "--tls.client_ca", &ca];
@@ -252,8 +254,8 @@ fn over_tls_both_sides_are_who_they_should_be() {
     let strange = ["--cacert", &ca, "--cert", &strange_cert, "--key", &strange_key];
     for command in [&["get", "k"][..], &["status"]] {
         for shown in [&["--cacert", &ca][..], &strange] {
-            let told = node.refused(&[shown, command].concat());
-            assert!(told.contains("certificate") || told.contains("fatal alert"), "{told}");
+            let message = node.refused(&[shown, command].concat());
+            assert!(message.contains("certificate") || message.contains("fatal alert"), "{message}");
         }
     }
 }
@@ -267,16 +269,16 @@ fn files_that_cant_be_used_are_a_mistake_of_configuration() {
         &["--cert", missing, "get", "k"],
     ] {
         let output = tests::kvctl_alone(arguments);
-        assert_eq!(output.status.code(), Some(2), "{arguments:?}: {}", words(&output));
+        assert_eq!(output.status.code(), Some(2), "{arguments:?}: {}", stderr(&output));
     }
     let mut kvserver = Command::new(tests::binaries().join("kvserver"));
     let node = ["--node", "1", "--data-dir", "d", "--nodes.0.id", "1", "--nodes.0.client", "h:1"];
     let more = ["--nodes.0.peer", "h:2", "--nodes.0.http", "h:3", "--auth.token_file", missing];
     let output = kvserver.args(node).args(more).output().unwrap();
-    assert_eq!(output.status.code(), Some(2), "{}", words(&output));
+    assert_eq!(output.status.code(), Some(2), "{}", stderr(&output));
     assert!(
-        words(&output).contains("auth.token_file: /no/such/file.pem: No such file"),
+        stderr(&output).contains("auth.token_file: /no/such/file.pem: No such file"),
         "{}",
-        words(&output)
+        stderr(&output)
     );
 }

@@ -1,9 +1,8 @@
 //! Time goes on for an idle group whose leader changes all the time, and never runs ahead (P12).
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use client::{Access, Consistency, Dialer};
+use client::Consistency;
 use testcluster::{Mode, TestCluster};
 use tokio::time::{Instant, sleep};
 use wire::v1;
@@ -12,13 +11,12 @@ const TTL: Duration = Duration::from_secs(3);
 
 async fn transfer(cluster: &TestCluster) {
     let leader = cluster.wait().leader(1).await.unwrap();
-    let access =
-        Access { dialer: Some(Dialer(Arc::new(cluster.world().unwrap().outside()))), ..Access::default() };
-    let mut admin = client::admin(&cluster.endpoints()[leader as usize - 1], TTL, &access).await.unwrap();
+    let mut admin =
+        client::admin(&cluster.endpoints()[leader as usize - 1], TTL, cluster.access()).await.unwrap();
     admin.transfer_leader(v1::TransferLeaderRequest { group: 1, to: leader % 3 + 1 }).await.unwrap();
 }
 
-/// How long a key lives if the leader changes after each `term`.
+/// Returns the lifetime of a key if the leader changes after each `term`.
 async fn life_of_a_key(term: Duration, change: impl AsyncFn(&TestCluster)) -> Duration {
     let cluster = TestCluster::builder().mode(Mode::Sim).seed(12).groups(1).start().await.unwrap();
     let (client, began) = (cluster.client().await.unwrap(), Instant::now());

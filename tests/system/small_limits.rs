@@ -1,16 +1,14 @@
 //! Simulated clusters with little memory or disk space. As long as the data fits, no feature makes a write fail.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use client::{
-    Access, ClaimOptions, Client, Dialer, ErrorKind, SnapshotOptions, Transaction, WatchKind, WatchOptions,
-    WatchedKeys,
+    ClaimOptions, Client, ErrorKind, SnapshotOptions, Transaction, WatchKind, WatchOptions, WatchedKeys,
 };
 use kvserver::config::Config;
 use testcluster::{Builder, Mode, TestCluster};
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use wire::v1;
 use wire::v1::kv_client::KvClient;
 use wire::v1::txn_op::Op;
@@ -105,6 +103,23 @@ async fn histories_of_small_values_fit_the_node_with_the_least_memory() {
 }
 
 #[tokio::test]
+async fn a_write_is_refused_at_once_when_the_smallest_node_is_full() {
+    let cluster = simulated(|config| config.bounds.state_bytes = [0, LIMIT, 0][config.node as usize - 1]);
+    let cluster = cluster.start().await.unwrap();
+    let (client, fitting) = (cluster.client().await.unwrap(), LIMIT as usize / LARGE - 1);
+    // The leader learns of node 2's state with the next message from it. Until then it accepts a few more values.
+    for written in 0..=fitting + 4 {
+        let began = Instant::now();
+        if let Err(error) = client.put(&key(written), &[7; LARGE]).await {
+            assert!(error.kind == ErrorKind::TooLarge && written >= fitting, "after {written}: {error}");
+            assert!(began.elapsed() < Duration::from_secs(5), "waiting doesn't help: {:?}", began.elapsed());
+            return;
+        }
+    }
+    panic!("no write was refused");
+}
+
+#[tokio::test]
 async fn histories_give_way_to_new_data() {
     let cluster = simulated(small).replicas(1).start().await.unwrap();
     let client = cluster.client().await.unwrap();
@@ -164,7 +179,10 @@ async fn a_backup_that_exceeds_the_limit_is_refused_by_name() {
         }
         (snapshot.header(0), parts)
     };
-    let target = simulated(|config| (config.awaits_backup, config.bounds.state_bytes) = (true, 1 << 20));
+    let target = simulated(|config| {
+        config.awaits_backup = true;
+        config.bounds.state_bytes = 1 << 20;
+    });
     let target = target.start().await.unwrap();
     let mut restore = target.client().await.unwrap().restore(&header, 0).await.unwrap();
     for part in parts {
@@ -182,10 +200,9 @@ async fn large_replies_to_transactions_arent_stored() {
     let cluster = simulated(small).replicas(1).start().await.unwrap();
     let client = cluster.client().await.unwrap();
     client.put(b"large", &[7; 4 * LARGE]).await.unwrap();
-    let access =
-        Access { dialer: Some(Dialer(Arc::new(cluster.world().unwrap().outside()))), ..Access::default() };
-    let mut kv =
-        KvClient::new(access.channel(&cluster.endpoints()[0], Duration::from_secs(5)).await.unwrap());
+    let mut kv = KvClient::new(
+        cluster.access().channel(&cluster.endpoints()[0], Duration::from_secs(5)).await.unwrap(),
+    );
     // The first key chooses the shard that stores the reply.
     for number in 0..4 * usize::from(SHARDS) {
         let put = Op::Put(v1::TxnPut { key: key(number).into(), ..Default::default() });
@@ -216,11 +233,11 @@ async fn a_full_store_says_that_a_lock_is_held_and_a_candidate_waits_for_room() 
     leader.release().await.unwrap();
     assert_eq!(try_once().await, ErrorKind::TooLarge);
 
-    let patient = ClaimOptions { wait: Duration::from_secs(60), ..ClaimOptions::default() };
+    let waiting = ClaimOptions { wait: Duration::from_secs(60), ..ClaimOptions::default() };
     let make_room = async {
         sleep(Duration::from_secs(5)).await;
         client.delete(&key(LARGE)).await.unwrap();
     };
-    let (elected, ()) = tokio::join!(client.campaign(b"chief", &value, patient), make_room);
+    let (elected, ()) = tokio::join!(client.campaign(b"chief", &value, waiting), make_room);
     assert!(elected.unwrap().is_held());
 }

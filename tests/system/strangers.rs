@@ -94,7 +94,8 @@ impl Caller {
 
 #[tokio::test]
 async fn a_node_of_an_earlier_cluster_cannot_drop_a_frozen_shard() {
-    let cluster = TestCluster::builder().mode(Mode::Live).groups(2).shards(SHARDS).start().await.unwrap();
+    let cluster =
+        TestCluster::builder().mode(Mode::Live).seed(1).groups(2).shards(SHARDS).start().await.unwrap();
     let client = cluster.client().await.unwrap();
     client.put(KEY, b"the only copy").await.unwrap();
     let shard = shard_of(KEY, SHARDS);

@@ -1,30 +1,24 @@
-//! Transactions over groups of real processes, with kills, moves, crashes at each step, and cuts between
-//! leaders.
+//! Transactions over several groups, with kills, moves, crashes at each step, and cuts between leaders. Scenarios with
+//! time limits run on processes and simulated, see [`tests::cluster`].
 //!
-//! `BANK_SECONDS`, `SWAP_SECONDS`, `CRASH_ROUNDS` and `CUT_SECONDS` set the length of the tests. The defaults
-//! are short.
+//! `BANK_ROUNDS`, `SWAP_ROUNDS`, `CRASH_ROUNDS` and `CUT_ROUNDS` set the length of the tests. The defaults are short.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use client::{Access, ErrorKind, Transaction, Txn, TxnReply, TxnResult};
-use history::{History, Outcome};
-use rand::RngExt as _;
-use testcluster::{Error, TXN_STEPS, TestCluster};
+use client::{ErrorKind, Transaction, Txn, TxnReply, TxnResult};
+use history::{History, Operation, Outcome};
+use testcluster::{Builder, Error, Mode, TXN_STEPS, TestCluster};
+use tests::cluster::{assert_virtual_time, connect, lead, on_processes, simulated, until};
+use tests::key_of_group;
 use tests::nodes::TIMEOUT;
-use tests::work::{Running, Seen, Worker, connect, env_or};
-use tests::{key_of_group, on_processes};
-use tokio::time::sleep;
-use wire::v1::TransferLeaderRequest;
+use tests::work::{Running, Seen, Worker, env_or};
+use tokio::time::{Instant, sleep};
 
 const SHARDS: u32 = 16;
 /// Initial balance of each account.
 const BALANCE: i64 = 100;
 /// After the last fault, all transactions must end and release their locks within this time.
 const RESOLVED: Duration = Duration::from_secs(10);
-
-async fn cluster(groups: u16) -> TestCluster {
-    on_processes().groups(groups).start().await.unwrap()
-}
 
 // ------------------------------------------------------------------------------------------------ a bank
 
@@ -39,7 +33,7 @@ impl Bank {
     async fn open(cluster: &TestCluster, accounts: Vec<String>) -> Bank {
         let balance = BALANCE.to_string();
         let pairs: Vec<_> = accounts.iter().map(|account| (account, &balance)).collect();
-        connect(cluster.endpoints()).await.multi_put(&pairs).await.unwrap();
+        connect(cluster, TIMEOUT).await.multi_put(&pairs).await.unwrap();
         Bank { accounts: accounts.into_iter().map(String::into_bytes).collect() }
     }
 
@@ -52,9 +46,10 @@ impl Bank {
 
     /// A transfer between two random accounts.
     fn transfer(&self, worker: &mut Worker) -> Txn {
-        let from = worker.random.random_range(0..self.accounts.len());
-        let to = (from + worker.random.random_range(1..self.accounts.len())) % self.accounts.len();
-        transfer(&self.accounts[from], &self.accounts[to], worker.random.random_range(1..=5))
+        let count = self.accounts.len() as u64;
+        let from = worker.rng.below(count);
+        let to = (from + worker.rng.between(1, count - 1)) % count;
+        transfer(&self.accounts[from as usize], &self.accounts[to as usize], worker.rng.between(1, 5) as i64)
     }
 
     fn read_all(&self) -> Txn {
@@ -62,43 +57,43 @@ impl Bank {
     }
 
     /// Starts clients that run the transactions that `draw` returns.
-    fn work(
+    async fn work(
         &self,
         cluster: &TestCluster,
-        clients: u64,
+        clients: usize,
         timeout: Duration,
-        draw: impl Fn(&Bank, &mut Worker) -> Txn + Clone + Send + Sync + 'static,
+        draw: fn(&Bank, &mut Worker) -> Txn,
     ) -> Running {
-        let bank = self.clone();
-        Running::start(cluster.endpoints(), timeout, clients, self.accounts.clone(), move |mut worker| {
-            let (bank, draw) = (bank.clone(), draw.clone());
+        let work = |mut worker: Worker| {
+            let bank = self.clone();
             async move {
-                while worker.goes_on() {
+                while !worker.is_stopped() {
                     let txn = draw(&bank, &mut worker);
                     let _recorded = worker.client.transact(txn).await;
                     sleep(Duration::from_millis(15)).await;
                 }
             }
-        })
+        };
+        Running::start(cluster, timeout, clients, self.accounts.clone(), work).await
     }
 
     /// Starts six clients. One reads all accounts, the others transfer from the first half of the accounts to
     /// the second.
-    fn transfer_between_groups(&self, cluster: &TestCluster, timeout: Duration) -> Running {
-        self.work(cluster, 6, timeout, |bank, worker| {
-            let half = bank.accounts.len() / 2;
-            let (from, to) =
-                (worker.random.random_range(0..half), worker.random.random_range(0..half) + half);
-            match worker.who {
-                0 => bank.read_all(),
-                _ => transfer(&bank.accounts[from], &bank.accounts[to], 1),
+    async fn transfer_between_groups(&self, cluster: &TestCluster, timeout: Duration) -> Running {
+        let draw = |bank: &Bank, worker: &mut Worker| {
+            if worker.index == 0 {
+                return bank.read_all();
             }
-        })
+            let (first, second) = bank.accounts.split_at(bank.accounts.len() / 2);
+            let (from, to) = (worker.rng.pick(first), worker.rng.pick(second));
+            transfer(from, to, 1)
+        };
+        self.work(cluster, 6, timeout, draw).await
     }
 
     /// Checks that all reads of all accounts have the right total, and that the history is linearizable.
     /// Returns the number of these reads.
-    fn judge(&self, seen: &mut Seen) -> usize {
+    fn check(&self, seen: &mut Seen) -> usize {
         let initial = self.accounts.iter().map(|account| (account.clone(), BALANCE.to_string().into_bytes()));
         seen.history.initial = initial.collect();
         let sums = sums(&seen.history, self.accounts.len());
@@ -143,57 +138,56 @@ async fn move_shard(cluster: &TestCluster, shard: u32, to: u32) -> u32 {
     }
 }
 
-/// Waits until no transaction is in progress and all locks are released. Returns how long that took.
-async fn await_nothing_left(cluster: &TestCluster) -> Duration {
-    let began = Instant::now();
-    cluster.wait().timeout(RESOLVED).quiescent().await.unwrap();
-    began.elapsed()
+/// Waits until no transaction is in progress and all locks are released. `since` is the end of the last fault.
+async fn await_resolved(cluster: &TestCluster, since: Instant) {
+    cluster.wait().quiescent().await.unwrap();
+    assert_virtual_time(cluster, "until all transactions ended", since.elapsed(), RESOLVED);
+}
+
+/// In each round, a leader is killed and shards move.
+async fn bank_with_kills_and_moves(builder: Builder, rounds: u64) {
+    const GROUPS: u32 = 4;
+    const TRANSFERRING: usize = 20;
+    let cluster = builder.groups(4).start().await.unwrap();
+    let bank = Bank::open(&cluster, (0..64).map(|n| format!("account-{n:02}")).collect()).await;
+    let draw = |bank: &Bank, worker: &mut Worker| {
+        if worker.index < TRANSFERRING { bank.transfer(worker) } else { bank.read_all() }
+    };
+    let running = bank.work(&cluster, TRANSFERRING + 3, TIMEOUT, draw).await;
+    let (mut moves, mut healed) = (0, Instant::now());
+    for round in 0..rounds as u32 {
+        moves += move_shard(&cluster, round * 5 % SHARDS, (round + 1) % GROUPS + 1).await;
+        running.await_answers(2).await;
+        let leader = cluster.wait().leader(round % GROUPS + 1).await.unwrap();
+        let down = cluster.crash(leader).await.unwrap();
+        moves += move_shard(&cluster, (round * 5 + 7) % SHARDS, round % GROUPS + 1).await;
+        running.await_answers(2).await;
+        down.heal().await.unwrap();
+        healed = Instant::now();
+    }
+    cluster.wait().settled().await.unwrap();
+    let mut seen = running.finish(&cluster).await;
+    await_resolved(&cluster, healed).await;
+    let readings = bank.check(&mut seen);
+    println!("{rounds} kills, {moves} moves, {readings} sums; {}", seen.summary());
+    assert!(moves > 0 && readings > 10, "a fault that never fired proves nothing");
+    seen.assert_no_errors();
 }
 
 #[tokio::test]
 #[ignore = "slow: kills leaders under load"]
 async fn a_bank_keeps_its_sum_through_kills_and_moves() {
-    const GROUPS: u32 = 4;
-    const TRANSFERRING: u64 = 20;
-    let cluster = cluster(4).await;
-    let bank = Bank::open(&cluster, (0..64).map(|n| format!("account-{n:02}")).collect()).await;
-    let running = bank.work(&cluster, TRANSFERRING + 3, TIMEOUT, |bank, worker| {
-        if worker.who < TRANSFERRING { bank.transfer(worker) } else { bank.read_all() }
-    });
-    let (mut kills, mut moves, mut down) = (0, 0, None);
-    for second in 1..=env_or("BANK_SECONDS", 12) as u32 {
-        let next = Instant::now() + Duration::from_secs(1);
-        match second % 5 {
-            0 => {
-                let leader = cluster.wait().leader(kills % GROUPS + 1).await.unwrap();
-                down = Some(cluster.crash(leader).await.unwrap());
-                kills += 1;
-            }
-            1 => down = None,
-            _ => {}
-        }
-        if second % 2 == 0 {
-            moves += move_shard(&cluster, second / 2 * 5 % SHARDS, second / 2 % GROUPS + 1).await;
-        }
-        tokio::time::sleep_until(next.into()).await;
-    }
-    drop(down);
-    cluster.heal().await.unwrap();
-    cluster.wait().timeout(RESOLVED).settled().await.unwrap();
-    let mut seen = running.finish();
-    let resolved = await_nothing_left(&cluster).await;
-    let readings = bank.judge(&mut seen);
-    println!(
-        "{kills} kills, {moves} moves, resolved after {resolved:?}; {readings} sums; {}",
-        seen.summary()
-    );
-    assert!(kills > 0 && moves > 0 && readings > 10, "a fault that never fired proves nothing");
-    seen.assert_no_errors();
+    bank_with_kills_and_moves(on_processes(), env_or("BANK_ROUNDS", 4)).await;
+}
+
+#[tokio::test]
+#[ignore = "slow: simulates 23 clients"]
+async fn a_bank_comes_to_rest_soon_after_kills_and_moves() {
+    bank_with_kills_and_moves(simulated(), 1).await;
 }
 
 #[test]
 fn a_wrong_sum_is_noticed() {
-    use history::Operation;
     let found = |n: i64| TxnResult::Value(Some((n.to_string().into_bytes(), 1)));
     let outcome = Outcome::Replied(TxnReply { held: true, results: vec![found(7), found(-3)] });
     let txn = Transaction::new().get("a").get("b").into();
@@ -201,142 +195,148 @@ fn a_wrong_sum_is_noticed() {
     assert_eq!(sums(&History { operations: vec![reading], ..History::default() }, 2), [4]);
 }
 
-/// Transfers the leadership of a group to this node.
-async fn lead(cluster: &TestCluster, group: u32, node: u32) {
-    let end = Instant::now() + Duration::from_secs(20);
-    loop {
-        let leader = cluster.wait().leader(group).await.unwrap();
-        if leader == node {
-            return;
-        }
-        let address = &cluster.endpoints()[leader as usize - 1];
-        let mut admin = client::admin(address, RESOLVED, &Access::default()).await.unwrap();
-        let _refused = admin.transfer_leader(TransferLeaderRequest { group, to: node }).await;
-        assert!(Instant::now() < end, "node {node} doesn't come to lead group {group}");
-        sleep(Duration::from_millis(100)).await;
-    }
-}
-
 // ------------------------------------------------------------------------------------------------ opposing swaps
 
-/// Returns the number of commits in each second.
-fn commits_by_second(history: &History, seconds: u64) -> Vec<usize> {
-    let mut commits = vec![0; usize::try_from(seconds).unwrap()];
-    for op in &history.operations {
-        let second = usize::try_from(op.returned / 1_000_000).unwrap_or(usize::MAX);
-        if let (Some(commits), Outcome::Replied(_)) = (commits.get_mut(second), &op.outcome) {
-            *commits += 1;
-        }
-    }
-    commits
-}
-
-#[tokio::test]
-async fn opposing_swaps_go_on() {
-    let cluster = cluster(2).await;
-    let client = cluster.client().await.unwrap();
+/// Twenty clients swap two keys in opposite orders. In each round, the shards of the keys swap their groups.
+async fn opposing_swaps(builder: Builder, rounds: u64) {
+    let cluster = builder.start().await.unwrap();
+    let client = connect(&cluster, TIMEOUT).await;
     let routing = client.routing().await;
     let [a, b] = [1, 2].map(|group| key_of_group(&routing, group, 0));
     client.multi_put(&[(&a, "left"), (&b, "right")]).await.unwrap();
     let shards = [&a, &b].map(|key| u32::from(routing.locate(key.as_bytes()).unwrap().shard.0));
     let both = [a.clone().into_bytes(), b.clone().into_bytes()];
     let initial = [(both[0].clone(), b"left".to_vec()), (both[1].clone(), b"right".to_vec())];
-    let running = Running::start(cluster.endpoints(), TIMEOUT, 20, both.to_vec(), move |worker| {
-        let (a, b) = if worker.who % 2 == 0 { (a.clone(), b.clone()) } else { (b.clone(), a.clone()) };
+    let work = |worker: Worker| {
+        let (a, b) = if worker.index.is_multiple_of(2) { (&a, &b) } else { (&b, &a) };
+        let swap: Txn = Transaction::new().get(a).get(b).copy(a, b).copy(b, a).into();
         async move {
-            while worker.goes_on() {
-                let swap = Transaction::new().get(&a).get(&b).copy(&a, &b).copy(&b, &a);
-                let _recorded = worker.client.transact(swap).await;
+            while !worker.is_stopped() {
+                let _recorded = worker.client.transact(swap.clone()).await;
             }
         }
-    });
-    let (seconds, mut moves) = (env_or("SWAP_SECONDS", 6), 0);
-    for turn in 1..=seconds {
-        sleep(Duration::from_secs(1)).await;
-        // The shards of the two keys swap their groups.
-        if turn % 3 == 0 {
-            let (to_a, to_b) = if turn % 2 == 1 { (2, 1) } else { (1, 2) };
-            moves +=
-                move_shard(&cluster, shards[0], to_a).await + move_shard(&cluster, shards[1], to_b).await;
+    };
+    let running = Running::start(&cluster, TIMEOUT, 20, both.to_vec(), work).await;
+    let began = running.now();
+    for round in 0..rounds {
+        running.await_writes(40).await;
+        let groups = if round % 2 == 0 { [2, 1] } else { [1, 2] };
+        for (shard, group) in shards.into_iter().zip(groups) {
+            move_shard(&cluster, shard, group).await;
         }
+        cluster.wait().settled().await.unwrap();
     }
-    let mut seen = running.finish();
-    let commits = commits_by_second(&seen.history, seconds);
-    println!("{commits:?} commits by second, {moves} moves; {}", seen.summary());
-    assert!(commits.iter().all(|commits| *commits > 0), "P10: a second without a commit: {commits:?}");
+    running.await_writes(40).await;
+    let period = began..running.now();
+    let mut seen = running.finish(&cluster).await;
+    println!("{}", seen.summary());
+    assert_virtual_time(&cluster, "without a commit", seen.longest_gap(period), Duration::from_secs(1));
     seen.history.initial.extend(initial);
     seen.assert_right();
-    await_nothing_left(&cluster).await;
+    await_resolved(&cluster, Instant::now()).await;
+}
+
+#[tokio::test]
+async fn opposing_swaps_go_on() {
+    opposing_swaps(on_processes(), env_or("SWAP_ROUNDS", 2)).await;
+}
+
+#[tokio::test]
+#[ignore = "slow: simulates 20 clients"]
+async fn opposing_swaps_commit_in_every_second() {
+    opposing_swaps(simulated(), 1).await;
 }
 
 // ------------------------------------------------------------------------------------------------ crashes and cuts
 
-#[tokio::test]
-#[ignore = "slow: crashes a node at eight steps"]
-async fn a_crash_at_any_step_is_resolved() {
-    let cluster = cluster(2).await;
-    for (number, step) in
-        TXN_STEPS.into_iter().enumerate().cycle().take(8 * env_or("CRASH_ROUNDS", 1) as usize)
-    {
+async fn crashes_at_each_step(builder: Builder) {
+    let cluster = builder.start().await.unwrap();
+    let crashes = TXN_STEPS.len() * env_or("CRASH_ROUNDS", 1) as usize;
+    for (number, step) in TXN_STEPS.into_iter().enumerate().cycle().take(crashes) {
         let bank = Bank::of_two_groups(&cluster).await;
         // The groups have different leaders, so that only the coordinator or the participant dies.
         lead(&cluster, 1, 1).await;
         lead(&cluster, 2, 2).await;
         // The first four steps are those of the coordinator.
         let node = if number < 4 { 1 } else { 2 };
-        let running = bank.transfer_between_groups(&cluster, TIMEOUT);
+        let running = bank.transfer_between_groups(&cluster, TIMEOUT).await;
         let ends = cluster.crash_at(node, step).await.unwrap();
-        cluster.wait().timeout(RESOLVED).down(node).await.unwrap();
+        cluster.wait().down(node).await.unwrap();
+        // The node returns at about the time at which the others elect a leader.
         sleep(Duration::from_millis(300)).await;
         ends.heal().await.unwrap();
         let restarted = Instant::now();
-        let mut seen = running.finish();
-        let left = await_nothing_left(&cluster).await;
-        let resolved = restarted.elapsed();
-        let readings = bank.judge(&mut seen);
-        println!(
-            "{step}: resolved {resolved:?} after the restart ({left:?}); {readings} sums; {}",
-            seen.summary()
-        );
-        assert!(resolved < RESOLVED, "P10: {step}: it took {resolved:?}");
+        let mut seen = running.finish(&cluster).await;
+        println!("{step}: {}", seen.summary());
+        await_resolved(&cluster, restarted).await;
+        bank.check(&mut seen);
         seen.assert_no_errors();
     }
 }
 
 #[tokio::test]
-#[ignore = "slow: waits for timeouts"]
-async fn leaders_cut_from_each_other_give_clear_answers() {
-    const PATIENCE: Duration = Duration::from_secs(5);
-    let cluster = cluster(2).await;
+#[ignore = "slow: crashes a node at eight steps"]
+async fn a_crash_at_any_step_is_resolved() {
+    crashes_at_each_step(on_processes()).await;
+}
+
+#[tokio::test]
+#[ignore = "slow: crashes a node at eight steps"]
+async fn transactions_end_soon_after_a_crash_at_any_step() {
+    crashes_at_each_step(simulated()).await;
+}
+
+/// In each round of the cut, each client that needs both groups gets an error.
+async fn cut_between_leaders(builder: Builder, rounds: u64) {
+    const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
+    let cluster = builder.start().await.unwrap();
     let bank = Bank::of_two_groups(&cluster).await;
     // Both leaders keep a majority with node 3, but can't reach each other.
     lead(&cluster, 1, 1).await;
     lead(&cluster, 2, 2).await;
-    let across = bank.transfer_between_groups(&cluster, PATIENCE);
+    let across = bank.transfer_between_groups(&cluster, CLIENT_TIMEOUT).await;
     let names = bank.accounts[..4].iter().map(|key| format!("{{{}}}-local", String::from_utf8_lossy(key)));
     let local = Bank::open(&cluster, names.collect()).await;
-    let within = local.work(&cluster, 2, TIMEOUT, Bank::transfer);
-    sleep(Duration::from_secs(1)).await;
+    let within = local.work(&cluster, 2, TIMEOUT, Bank::transfer).await;
+    across.await_writes(10).await;
+
     let cut = cluster.partition(&[1], &[2]).await.unwrap();
     let cut_at = across.now();
-    sleep(Duration::from_secs(env_or("CUT_SECONDS", 12))).await;
-    let healed_at = across.now();
+    let is_during_cut = |op: &Operation| op.invoked > cut_at && op.returned != u64::MAX;
+    for _ in 0..rounds {
+        across.await_answers(1).await;
+    }
+    until("an operation that began during the cut", || across.count(is_during_cut) > 0).await;
+    within.await_writes(10).await;
+    let committed = across.count(|op| is_during_cut(op) && matches!(op.outcome, Outcome::Replied(_)));
+    // On a busy machine, node 3 may have been elected, and it reaches both others.
+    if cluster.mode() == Mode::Sim {
+        assert_eq!(committed, 0, "a fault that didn't fire proves nothing");
+    }
     cut.heal().await.unwrap();
-    sleep(Duration::from_secs(2)).await;
-    let mut across = across.finish();
-    let mut within = within.finish();
-    let left = await_nothing_left(&cluster).await;
-    println!("cut: across {}\nwithin {}", across.summary(), within.summary());
-    println!("nothing left after {left:?}; errors: {:#?}", across.errors);
-    let committed = |from: u64, to: u64| {
-        let within = across.history.operations.iter().filter(|op| op.invoked > from && op.returned < to);
-        within.filter(|op| matches!(op.outcome, Outcome::Replied(_))).count()
-    };
-    assert_eq!(committed(cut_at, healed_at), 0, "a fault that didn't fire proves nothing");
-    assert!(committed(healed_at, u64::MAX) > 10, "P10: it doesn't go on after the heal");
-    assert!(across.longest < PATIENCE + Duration::from_secs(1), "an answer took {:?}", across.longest);
-    bank.judge(&mut across);
-    local.judge(&mut within);
+    let healed = Instant::now();
+    across.await_writes(10).await;
+    assert_virtual_time(&cluster, "ten commits after the heal", healed.elapsed(), Duration::from_secs(2));
+
+    let mut across = across.finish(&cluster).await;
+    let mut within = within.finish(&cluster).await;
+    await_resolved(&cluster, healed).await;
+    println!("across: {}\nwithin: {}\nerrors: {:#?}", across.summary(), within.summary(), across.errors);
+    bank.check(&mut across);
+    local.check(&mut within);
     within.assert_no_errors();
-    assert!(within.longest < Duration::from_secs(2), "in one group an operation took {:?}", within.longest);
+    assert_virtual_time(&cluster, "an answer", across.longest, CLIENT_TIMEOUT + Duration::from_secs(1));
+    assert_virtual_time(&cluster, "an operation in one group", within.longest, Duration::from_secs(2));
+}
+
+#[tokio::test]
+#[ignore = "slow: waits for timeouts"]
+async fn leaders_cut_from_each_other_give_clear_answers() {
+    cut_between_leaders(on_processes(), env_or("CUT_ROUNDS", 1)).await;
+}
+
+#[tokio::test]
+#[ignore = "slow: simulates timeouts under load"]
+async fn a_cut_between_leaders_delays_no_answer_beyond_its_timeout() {
+    cut_between_leaders(simulated(), 2).await;
 }

@@ -1,21 +1,21 @@
 //! Transactions hold two keys all the time. Other operations on one of these keys must still make progress.
 //!
-//! `TURN_SECONDS` sets the length of the test.
-
-use std::time::Duration;
+//! `TURN_ROUNDS` sets the number of operations that each client must finish.
 
 use client::{Consistency, ScanOptions, Transaction, Versioned};
+use testcluster::Builder;
+use tests::cluster::{on_processes, simulated};
+use tests::key_of_group;
 use tests::nodes::TIMEOUT;
 use tests::work::{Running, Worker, env_or};
-use tests::{key_of_group, on_processes};
 
 /// The operations of the first clients. All other clients swap the values of both keys.
 const ALONE: [&str; 4] = ["reads", "appends", "scans", "transactions on one key"];
-const SWAPPING: u64 = 20;
+const SWAPPING: usize = 20;
 
 async fn step(worker: &Worker, a: &str, b: &str) -> Result<(), client::Error> {
     let (client, key) = (&worker.client, a.as_bytes());
-    match worker.who {
+    match worker.index {
         0 => client.get_by(key, Consistency::Lease).await.map(drop),
         1 => client.append(key, b".").await.map(drop),
         2 => {
@@ -32,29 +32,41 @@ async fn step(worker: &Worker, a: &str, b: &str) -> Result<(), client::Error> {
     }
 }
 
-#[tokio::test]
-#[ignore = "slow: runs 24 clients"]
-async fn whoever_holds_no_lock_gets_a_turn_at_a_hot_key() {
-    let cluster = on_processes().start().await.unwrap();
+/// Runs until each client has had its turns. Returns the number of operations of each client.
+async fn contend(builder: Builder) -> Vec<usize> {
+    let cluster = builder.start().await.unwrap();
     let routing = cluster.client().await.unwrap().routing().await;
     let [a, b] = [1, 2].map(|group| key_of_group(&routing, group, 0));
     let both = [&a, &b].map(|key| key.clone().into_bytes());
-    let clients = ALONE.len() as u64 + SWAPPING;
-    let running = Running::start(cluster.endpoints(), TIMEOUT, clients, both.to_vec(), move |worker| {
+    let work = |worker: Worker| {
         let (a, b) = (a.clone(), b.clone());
         async move {
-            while worker.goes_on() {
+            while !worker.is_stopped() {
                 let _recorded = step(&worker, &a, &b).await;
             }
         }
-    });
-    tokio::time::sleep(Duration::from_secs(env_or("TURN_SECONDS", 5))).await;
+    };
+    let running = Running::start(&cluster, TIMEOUT, ALONE.len() + SWAPPING, both.to_vec(), work).await;
+    for _ in 0..env_or("TURN_ROUNDS", 8) {
+        running.await_answers(1).await;
+    }
     let turns = running.answered();
-    let seen = running.finish();
-    let swaps: u64 = turns.iter().skip(ALONE.len()).sum();
-    let told: Vec<_> = ALONE.iter().zip(&turns).collect();
-    println!("{swaps} swaps; {told:?}; {}", seen.summary());
+    let seen = running.finish(&cluster).await;
+    println!("turns of {ALONE:?} and of the swaps: {turns:?}; {}", seen.summary());
     seen.assert_right();
-    let each = swaps / SWAPPING;
-    assert!(each > 0 && turns.iter().all(|turns| *turns >= each / 2), "P10: {turns:?}");
+    turns
+}
+
+#[tokio::test]
+#[ignore = "slow: runs 24 clients"]
+async fn whoever_holds_no_lock_gets_a_turn_at_a_hot_key() {
+    contend(on_processes()).await;
+}
+
+#[tokio::test]
+#[ignore = "slow: simulates 24 clients"]
+async fn each_client_gets_at_least_half_as_many_turns_as_a_swap() {
+    let turns = contend(simulated()).await;
+    let mean = turns[ALONE.len()..].iter().sum::<usize>() / SWAPPING;
+    assert!(turns.iter().all(|turns| *turns >= mean / 2), "P10: {turns:?}");
 }

@@ -4,7 +4,7 @@
 use std::io::Read as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use client::{
     ClaimOptions, Client, Condition, ErrorKind, Relation, ScanOptions, SnapshotOptions, Transaction, Watch,
@@ -15,7 +15,7 @@ use lzma_rust2::XzReader;
 use paxos::codec;
 use paxos::ids::{Generation, GroupId, Incarnation, NodeId, Slot};
 use paxos::rsm::state_machine::StateMachine as _;
-use tests::nodes::{Nodes, Plan, TIMEOUT, bound, until};
+use tests::nodes::{Nodes, Plan, TIMEOUT, until};
 use tests::released::{self, Profile};
 use tests::work::{Load, connect, runtime};
 use tests::{kvctl, kvctl_alone};
@@ -88,16 +88,16 @@ async fn write_everything(client: &Client, round: u32) {
 
 /// Runs the everyday commands of the `kvctl` in this directory.
 fn use_kvctl(programs: &Path, endpoints: &[String]) {
-    let run = |words: &[&str]| {
+    let run = |arguments: &[&str]| {
         let mut command = Command::new(programs.join("kvctl"));
         command
             .args(["--timeout", "30s", "-e", &endpoints.join(",")])
-            .args(words)
+            .args(arguments)
             .envs([tests::NODE_TIMEOUT]);
         let output = command.stdin(Stdio::null()).output().unwrap();
         assert!(
             output.status.success(),
-            "{programs:?} {words:?}: {}",
+            "{programs:?} {arguments:?}: {}",
             String::from_utf8_lossy(&output.stderr)
         );
         String::from_utf8(output.stdout).unwrap()
@@ -114,11 +114,7 @@ fn join_group_3(endpoints: &[String]) {
     let join = ["group", "join", "3", "1", "2", "3"];
     let list = endpoints.join(",");
     let dry_run = [&["-e", &list][..], &join, &["--dry-run"]].concat();
-    let began = Instant::now();
-    while !kvctl_alone(&dry_run).status.success() {
-        assert!(began.elapsed() < TIMEOUT, "not all nodes register");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    until("all nodes register", TIMEOUT, || kvctl_alone(&dry_run).status.success().then_some(()));
     kvctl(endpoints, &[&join[..], &["--wait"]].concat());
 }
 
@@ -192,7 +188,7 @@ fn a_node_of_the_release_hands_over_leaderships_and_gets_some() {
     kvctl(&nodes.endpoints(), &["node", "drain", "1", "--wait"]);
     assert_eq!(nodes.led_by(1), Some(Vec::new()));
     kvctl(&nodes.endpoints(), &["node", "resume", "1"]);
-    nodes.await_even_leaders(bound(30));
+    nodes.await_even_leaders(2 * TIMEOUT);
 }
 
 #[test]

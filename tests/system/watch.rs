@@ -32,6 +32,7 @@ use serde_json::Value;
 use shardmaster::ids::ShardId;
 use testcluster::{Mode, TestCluster};
 use tests::Demo;
+use tests::nodes::{TIMEOUT, until};
 use tokio::task::JoinSet;
 use tonic::transport::Endpoint;
 use wire::v1;
@@ -142,7 +143,7 @@ impl Logs {
     }
 }
 
-/// What a watcher has received.
+/// The changes that a watcher has received.
 #[derive(Clone, Default)]
 struct Seen(Arc<Mutex<(Changes, BTreeMap<ShardId, u64>)>>);
 
@@ -215,7 +216,7 @@ async fn watchers_under_faults(seed: u64) {
         }
         cluster.wait().settled().await
     };
-    let work = cluster.workload().clients(4).keys(12).operations(3_000).pause(Duration::from_millis(5));
+    let work = cluster.workload().clients(4).keys(12).operations(3_000).pause(Duration::from_millis(15));
     let ((), summary) = work.during(meanwhile).await.unwrap();
     assert!(summary.done > 500, "{summary:?}");
     cluster.wait().quiescent().await.unwrap();
@@ -300,8 +301,15 @@ fn watches_that_begin_together_share_a_connection() {
 /// Node 1 has no replica of group 2, and asks its leader.
 #[tokio::test]
 async fn a_node_reports_changes_of_groups_that_it_has_no_part_in() {
-    let cluster =
-        TestCluster::builder().mode(Mode::Live).groups(1).replicas(3).shards(SHARDS).start().await.unwrap();
+    let cluster = TestCluster::builder()
+        .mode(Mode::Live)
+        .seed(1)
+        .groups(1)
+        .replicas(3)
+        .shards(SHARDS)
+        .start()
+        .await
+        .unwrap();
     let client = cluster.client().await.unwrap();
     client.shardmaster().join(2, &[2, 3], false).await.unwrap();
     cluster.wait().settled().await.unwrap();
@@ -316,7 +324,7 @@ async fn a_node_reports_changes_of_groups_that_it_has_no_part_in() {
     assert!(owners.contains(&GroupId(1)) && owners.contains(&GroupId(2)));
     let mut keys = std::collections::BTreeSet::new();
     while keys.len() < 50 {
-        let response = tokio::time::timeout(Duration::from_secs(10), responses.message()).await.unwrap();
+        let response = tokio::time::timeout(TIMEOUT, responses.message()).await.unwrap();
         for event in response.unwrap().unwrap().events {
             assert!(keys.insert(event.key), "once");
         }
@@ -434,15 +442,8 @@ fn a_command_handles_each_change_and_a_file_keeps_the_place() {
         let mut command = demo.command(&["watch", "jobs/", "--from", &from, "--", "sh", "-c", &script]);
         command.spawn().unwrap()
     };
-    let wait_for = |what: &dyn Fn() -> bool| {
-        let began = std::time::Instant::now();
-        while !what() {
-            assert!(began.elapsed() < Duration::from_secs(20));
-            std::thread::sleep(Duration::from_millis(20));
-        }
-    };
     let mut first = watch();
-    wait_for(&|| place.exists());
+    until("a cursor", TIMEOUT, || place.exists().then_some(()));
     demo.ok(&["put", "jobs/{a}1", "good"]);
     demo.ok(&["put", "jobs/{a}2", "bad"]);
     demo.ok(&["put", "jobs/{a}3", "late"]);
@@ -450,7 +451,7 @@ fn a_command_handles_each_change_and_a_file_keeps_the_place() {
     std::fs::write(demo.dir().join("fixed"), "").unwrap();
     let mut second = watch();
     let handled = || std::fs::read_to_string(&log).unwrap_or_default();
-    wait_for(&|| handled().lines().count() >= 3);
+    until("three changes", TIMEOUT, || (handled().lines().count() >= 3).then_some(()));
     assert_eq!(handled(), "put jobs/{a}1 good\nput jobs/{a}2 bad\nput jobs/{a}3 late\n");
     second.kill().unwrap();
     second.wait().unwrap();
@@ -478,11 +479,7 @@ fn a_command_runs_without_a_reader_from_an_empty_file_and_from_a_resync() {
     };
     std::fs::write(&place, "").unwrap();
     let first = watch("a");
-    let began = std::time::Instant::now();
-    while std::fs::read(&place).unwrap().is_empty() {
-        assert!(began.elapsed() < Duration::from_secs(30));
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    until("a cursor", TIMEOUT, || std::fs::read(&place).ok().filter(|cursor| !cursor.is_empty()));
     demo.ok(&["put", "ab", "1"]);
     let (code, stderr) = end(first);
     assert!(code == Some(0) && stderr.contains("has no position yet"), "{stderr}");

@@ -204,7 +204,7 @@ impl Cluster {
         let cpu_before = self.cpu();
         let line = format!("-o json --timeout 60s bench --seconds {seconds} {arguments}");
         let mut command = Command::new(&self.generator);
-        command.args(words(&line)).env("KVCTL_DEMO", self.demo.dir());
+        command.args(split_line(&line)).env("KVCTL_DEMO", self.demo.dir());
         let generator = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("kvctl starts");
         Run { cluster: self, generator, nodes: Vec::new(), line, seconds, cpu_before }
     }
@@ -216,7 +216,7 @@ impl Cluster {
                 if self.demo.leader(group) == node {
                     return Some(());
                 }
-                self.demo.kvctl(&words(&format!("member transfer-leader --group {group} --to {node}")));
+                self.demo.kvctl(&split_line(&format!("member transfer-leader --group {group} --to {node}")));
                 None
             });
         }
@@ -291,7 +291,7 @@ impl Run<'_> {
     }
 }
 
-fn words(line: &str) -> Vec<&str> {
+fn split_line(line: &str) -> Vec<&str> {
     line.split(' ').collect()
 }
 
@@ -300,7 +300,7 @@ struct Page(Child);
 
 impl Page {
     fn open(demo: &Demo) -> Page {
-        let mut command = demo.command(&words("-o json console --port 0"));
+        let mut command = demo.command(&split_line("-o json console --port 0"));
         let mut page = Page(command.stdout(Stdio::piped()).spawn().expect("kvctl starts"));
         let line = page.0.stdout.as_mut().and_then(|output| BufReader::new(output).lines().next()?.ok());
         let announced: Value = serde_json::from_str(&line.unwrap_or_default()).expect("the console starts");

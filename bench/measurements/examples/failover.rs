@@ -17,9 +17,9 @@ const PAUSE: Duration = Duration::from_secs(2);
 const KEYS: u64 = 1000;
 
 fn main() {
-    let words: Vec<String> = std::env::args().skip(1).collect();
-    let is_json = words.ends_with(&["-o".to_string(), "json".to_string()]);
-    let kills: usize = words.first().and_then(|n| n.parse().ok()).unwrap_or(10);
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let is_json = arguments.ends_with(&["-o".to_string(), "json".to_string()]);
+    let kills: usize = arguments.first().and_then(|n| n.parse().ok()).unwrap_or(10);
     let mut plan = Plan::new(3);
     plan.groups = 1;
     let mut nodes = Nodes::start(plan);
@@ -44,11 +44,11 @@ fn main() {
     let at = |q: usize| gaps[(gaps.len() - 1) * q / 100];
     let (writes, p50, p99, max) = (done.len(), at(50), at(99), at(100));
     if is_json {
-        let told = serde_json::json!({
+        let report = serde_json::json!({
             "v": 1, "kills": kills, "writes": writes, "lost": lost,
             "gap_ms": {"p50": p50, "p90": at(90), "p99": p99, "max": max},
         });
-        println!("{told}");
+        println!("{report}");
     } else {
         println!(
             "{kills} kills, {writes} writes, {lost} lost: gap p50 {p50} ms, p90 {} ms, p99 {p99} ms, max {max} ms",

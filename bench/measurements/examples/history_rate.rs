@@ -44,13 +44,13 @@ fn measure_wrong(seed: u64, shape: Shape) {
         *found = (number + by).to_string().into_bytes();
     }
     let began = Instant::now();
-    let words = match check(&history) {
+    let verdict = match check(&history) {
         Verdict::Ordered(_) => "not noticed".to_string(),
         Verdict::Violation(window) => format!("a window of {} operations", window.operations.len()),
         Verdict::Undecided(figures) => format!("undecided after {} steps", figures.steps),
     };
     println!(
-        "bank of {} operations, one of them wrong: {words} in {:.2?}",
+        "bank of {} operations, one of them wrong: {verdict} in {:.2?}",
         shape.operations,
         began.elapsed()
     );

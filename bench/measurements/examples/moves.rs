@@ -38,12 +38,12 @@ fn main() {
 
     println!("round   before/s   during/s  ratio  errors   p99 ms  p999 ms  stall ms   moved in s");
     let mut random = SmallRng::seed_from_u64(1);
-    let mut told: Vec<[f64; 7]> =
+    let mut runs: Vec<[f64; 7]> =
         (1..=rounds).map(|round| one_round(&demo, round, seconds, &mut random)).collect();
     let mut median = [0.0; 7];
     for (column, median) in median.iter_mut().enumerate() {
-        told.sort_by(|a, b| a[column].total_cmp(&b[column]));
-        *median = told[told.len() / 2][column];
+        runs.sort_by(|a, b| a[column].total_cmp(&b[column]));
+        *median = runs[runs.len() / 2][column];
     }
     print("median", median);
     assert!(export() == before, "P8: what is exported isn't what was imported");

@@ -19,12 +19,12 @@ use tokio::time::{Instant, timeout};
 
 use crate::fault_kind::{FaultKind, InForce};
 use crate::host::HostKind;
-use crate::supervisor::{LOOK, NodeState, Supervisor};
+use crate::supervisor::{NodeState, POLL_INTERVAL, Supervisor};
 
 /// How long the nodes may take to follow a change.
 const SETTLE_WITHIN: Duration = Duration::from_secs(40);
 
-/// How the nodes are to end.
+/// The way in which the nodes end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum StopMode {
     Crash,
@@ -172,7 +172,8 @@ impl DesiredState {
             let unsettled = supervisor.unsettled();
             let is_settled = unsettled.is_empty() || Instant::now() > settles_by;
             self.advance(|reached| {
-                (reached.seen, reached.states) = (version, supervisor.states());
+                reached.seen = version;
+                reached.states = supervisor.states();
                 if is_settled {
                     reached.settled = version;
                     reached.wrong =
@@ -186,7 +187,7 @@ impl DesiredState {
                 }
             });
             let changed = self.changed.notified();
-            if is_settled { changed.await } else { drop(timeout(LOOK, changed).await) }
+            if is_settled { changed.await } else { drop(timeout(POLL_INTERVAL, changed).await) }
         }
     }
 }

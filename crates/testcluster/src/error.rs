@@ -63,7 +63,7 @@ pub enum Error {
         error: std::io::Error,
     },
     /// An error of the client.
-    #[error("{said} ({outcome})", said = .0, outcome = .0.outcome)]
+    #[error("{error} ({outcome})", error = .0, outcome = .0.outcome)]
     Client(#[from] client::Error),
 }
 
@@ -94,7 +94,7 @@ pub struct TimedOut {
     pub missing: String,
     /// The last state of the nodes.
     pub view: View,
-    /// How to repeat the test.
+    /// The command that repeats the test.
     pub replay: Replay,
 }
 
@@ -122,7 +122,7 @@ impl Replay {
     }
 
     /// Prints the command to stdout. The test harness shows it if the test fails.
-    pub(crate) fn say(&self) {
+    pub(crate) fn print(&self) {
         println!("{self}");
     }
 
@@ -133,12 +133,12 @@ impl Replay {
 }
 
 /// Returns the seed in the environment, or else the requested one, or else a random one.
-pub(crate) fn seed(told: Option<u64>) -> Result<u64, Error> {
+pub(crate) fn seed(requested: Option<u64>) -> Result<u64, Error> {
     match std::env::var(SEED_VARIABLE) {
         Ok(text) => {
             text.parse().map_err(|_| Error::Invalid(format!("{SEED_VARIABLE}={text}: that isn't a number")))
         }
-        Err(_) => Ok(told.unwrap_or_else(rand::random)),
+        Err(_) => Ok(requested.unwrap_or_else(rand::random)),
     }
 }
 

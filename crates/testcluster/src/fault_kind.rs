@@ -98,9 +98,9 @@ impl Links {
         for kind in faults.values() {
             match kind {
                 FaultKind::Partition(a, b) => links.lost.extend(between(a, b)),
-                FaultKind::OneWay { from, to } => drop(links.lost.insert((*from, *to))),
+                FaultKind::OneWay { from, to } => links.lost.extend([(*from, *to)]),
                 FaultKind::Sever(a, b) => links.severed.extend(between(a, b)),
-                FaultKind::Clog { from, to } => drop(links.clogged.insert((*from, *to))),
+                FaultKind::Clog { from, to } => links.clogged.extend([(*from, *to)]),
                 FaultKind::Slow { a, b, delay } => {
                     for link in [(*a, *b), (*b, *a)] {
                         let slowest = links.slow.entry(link).or_default();
@@ -172,13 +172,13 @@ impl fmt::Display for FaultKind {
 }
 
 /// Returns the faults that a node must apply itself.
-pub(crate) fn told(node: u32, faults: &InForce) -> Faults {
+pub(crate) fn faults_of(node: u32, faults: &InForce) -> Faults {
     let links = Links::of(faults);
     let slow = links.slow.iter().filter(|((from, _), _)| *from == node).map(|((_, to), delay)| SlowLink {
         node: *to,
         delay_ms: u32::try_from(delay.as_millis()).unwrap_or(u32::MAX),
     });
-    let mut told = Faults {
+    let mut own = Faults {
         enabled: true,
         mute_to: links.lost.iter().filter(|(from, _)| *from == node).map(|(_, to)| *to).collect(),
         deaf_to: links.lost.iter().filter(|(_, to)| *to == node).map(|(from, _)| *from).collect(),
@@ -187,14 +187,14 @@ pub(crate) fn told(node: u32, faults: &InForce) -> Faults {
     };
     for kind in faults.values() {
         match kind {
-            FaultKind::CrashAt(at, step) if *at == node => told.crash_at.clone_from(step),
-            FaultKind::Lossy(percent) => told.loss_percent = told.loss_percent.max(*percent),
-            FaultKind::Doubled(percent) => told.doubled_percent = told.doubled_percent.max(*percent),
-            FaultKind::Shuffled(percent) => told.shuffled_percent = told.shuffled_percent.max(*percent),
+            FaultKind::CrashAt(at, step) if *at == node => own.crash_at.clone_from(step),
+            FaultKind::Lossy(percent) => own.loss_percent = own.loss_percent.max(*percent),
+            FaultKind::Doubled(percent) => own.doubled_percent = own.doubled_percent.max(*percent),
+            FaultKind::Shuffled(percent) => own.shuffled_percent = own.shuffled_percent.max(*percent),
             _ => {}
         }
     }
-    told
+    own
 }
 
 #[cfg(test)]
@@ -205,24 +205,24 @@ mod tests {
         (0..).zip(kinds.iter().cloned()).collect()
     }
 
-    fn hears(faults: &InForce, from: u32, to: u32) -> bool {
-        !told(from, faults).mute_to.contains(&to) && !told(to, faults).deaf_to.contains(&from)
+    fn is_reachable(faults: &InForce, from: u32, to: u32) -> bool {
+        !faults_of(from, faults).mute_to.contains(&to) && !faults_of(to, faults).deaf_to.contains(&from)
     }
 
     #[test]
     fn faults_add_up_and_what_is_taken_away_leaves_the_others() {
         let cut = FaultKind::Partition([1].into(), [2, 3].into());
         let mut faults = in_force(&[cut.clone(), FaultKind::Partition([1].into(), [3].into())]);
-        assert!(!hears(&faults, 1, 2) && !hears(&faults, 3, 1) && hears(&faults, 2, 3));
-        assert_eq!(told(1, &faults).deaf_to, [2, 3], "each once");
+        assert!(!is_reachable(&faults, 1, 2) && !is_reachable(&faults, 3, 1) && is_reachable(&faults, 2, 3));
+        assert_eq!(faults_of(1, &faults).deaf_to, [2, 3], "each once");
         faults.remove(&0);
-        assert!(hears(&faults, 1, 2) && !hears(&faults, 1, 3));
+        assert!(is_reachable(&faults, 1, 2) && !is_reachable(&faults, 1, 3));
     }
 
     #[test]
     fn one_way_loses_one_direction() {
         let faults = in_force(&[FaultKind::OneWay { from: 1, to: 2 }]);
-        assert!(!hears(&faults, 1, 2) && hears(&faults, 2, 1) && hears(&faults, 1, 3));
+        assert!(!is_reachable(&faults, 1, 2) && is_reachable(&faults, 2, 1) && is_reachable(&faults, 1, 3));
         let links = Links::of(&faults);
         assert!(links.are_cut(1, 2) && links.are_cut(2, 1) && !links.are_cut(1, 3));
     }
@@ -231,7 +231,7 @@ mod tests {
     fn of_two_delays_and_two_losses_the_larger_counts() {
         let slow = |ms| FaultKind::Slow { a: 1, b: 2, delay: Duration::from_millis(ms) };
         let faults = in_force(&[slow(50), slow(20), FaultKind::Lossy(5), FaultKind::Lossy(9)]);
-        assert_eq!(told(2, &faults).slow, [SlowLink { node: 1, delay_ms: 50 }]);
-        assert_eq!((told(3, &faults).loss_percent, told(3, &faults).slow.len()), (9, 0));
+        assert_eq!(faults_of(2, &faults).slow, [SlowLink { node: 1, delay_ms: 50 }]);
+        assert_eq!((faults_of(3, &faults).loss_percent, faults_of(3, &faults).slow.len()), (9, 0));
     }
 }

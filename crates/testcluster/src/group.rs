@@ -24,8 +24,9 @@ use simulated::{Machine, WorldOptions};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use crate::cluster::{free_ports, mode, small_disks, temporary, world};
+use crate::cluster::{mode, small_disks, temporary, world};
 use crate::error::{Error, Replay, seed};
+use crate::host::addresses::free_ports;
 use crate::host::thread::Thread;
 use crate::host::{Dir, HostKind, PORT_PAUSE, PORT_TRIES};
 use crate::mode::Mode;
@@ -35,7 +36,7 @@ const GROUP: GroupId = GroupId(1);
 /// Interval between two attempts.
 const PAUSE: Duration = Duration::from_millis(10);
 /// How long a node may take to answer. After that, the next one is asked.
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The error of a replicated state machine.
 ///
@@ -51,7 +52,7 @@ pub enum GroupError {
         last: String,
         /// The state of the replicas.
         replicas: String,
-        /// How to repeat the test.
+        /// The command that repeats the test.
         replay: Replay,
     },
     /// Replicas that applied the same entries have different states, so the state machine isn't
@@ -62,7 +63,7 @@ pub enum GroupError {
         end: u64,
         /// Nodes with the hashes of their states.
         hashes: Vec<(u32, u128)>,
-        /// How to repeat the test.
+        /// The command that repeats the test.
         replay: Replay,
     },
     /// An error of a node.
@@ -108,7 +109,7 @@ pub struct TestGroup<S: StateMachine> {
 /// A running node.
 type Member<S> = Option<(Home, Handle<S>)>;
 
-/// Where a node runs.
+/// The host of a node.
 enum Home {
     Thread(Thread),
     Machine(Machine),
@@ -173,7 +174,7 @@ impl<S: StateMachine> TestGroup<S> {
         let nodes = (1..).zip(ports).map(|(id, peer)| NodeAddress { id: NodeId(id), peer }).collect();
         let members = std::iter::repeat_with(|| None).take(count).collect();
         let (machine, timeout) = (Arc::new(machine), Duration::from_secs(30));
-        replay.say();
+        replay.print();
         let mut group = TestGroup { members, machine, nodes, place, dir, timeout, replay };
         for node in group.nodes() {
             group.restart(node)?;
@@ -215,7 +216,7 @@ impl<S: StateMachine> TestGroup<S> {
         self.ask(call, |result| match result {
             CallResult::Reply(reply) => Ok(reply),
             CallResult::Found(_) => Err("a write was answered as a read".to_string()),
-            CallResult::Refused(refused) => Err(in_words(refused)),
+            CallResult::Refused(refused) => Err(describe(refused)),
         })
         .await
     }
@@ -232,7 +233,7 @@ impl<S: StateMachine> TestGroup<S> {
         self.ask(call, |result| match result {
             CallResult::Found(answer) => Ok(answer),
             CallResult::Reply(_) => Err("a read was answered as a write".to_string()),
-            CallResult::Refused(refused) => Err(in_words(refused)),
+            CallResult::Refused(refused) => Err(describe(refused)),
         })
         .await
     }
@@ -335,7 +336,8 @@ impl<S: StateMachine> TestGroup<S> {
         let machine = self.machine.clone();
         if let HostKind::World(world) = &self.place {
             let home = world.machine(node);
-            (options.env, options.bounds) = (home.boot(), small_disks(options.bounds));
+            options.env = home.boot();
+            options.bounds = small_disks(options.bounds);
             // The start of a simulated node never waits.
             let started = now_or_never(node::start(options, move |_| machine()));
             let started = started.unwrap_or_else(|| unreachable!("the start of a simulated node waits"));
@@ -346,10 +348,10 @@ impl<S: StateMachine> TestGroup<S> {
             return Ok((Home::Machine(home), handle));
         }
         let data_dir = options.data_dir.clone();
-        let (tell, started) = std::sync::mpsc::channel();
+        let (sender, started) = std::sync::mpsc::channel();
         let thread = Thread::start(format!("node {node}"), &data_dir, async move || {
             let handle = start_node(&options, &machine).await.map_err(|error| error.to_string());
-            let _waits = tell.send(handle.clone());
+            let _waits = sender.send(handle.clone());
             handle.map(|handle| async move || handle.stop().await)
         })?;
         // The sender is gone if the thread panicked.
@@ -364,14 +366,14 @@ impl<S: StateMachine> TestGroup<S> {
 
     /// The state of all running replicas.
     async fn replicas(&self) -> Vec<(u32, ReplicaStatus)> {
-        let mut told = Vec::new();
+        let mut statuses = Vec::new();
         for (node, handle) in self.running() {
             let status: Option<Option<NodeStatus>> =
-                tokio::time::timeout(ANSWER_WITHIN, handle.status()).await.ok();
+                tokio::time::timeout(CALL_TIMEOUT, handle.status()).await.ok();
             let replicas = status.flatten().into_iter().flat_map(|status| status.replicas);
-            told.extend(replicas.map(|replica| (node, replica)));
+            statuses.extend(replicas.map(|replica| (node, replica)));
         }
-        told
+        statuses
     }
 
     /// Asks the nodes one after another, beginning with the leader, until one answers.
@@ -387,7 +389,7 @@ impl<S: StateMachine> TestGroup<S> {
             let (first, rest): (Vec<_>, Vec<_>) =
                 self.running().partition(|(node, _)| leader == Some(NodeId(*node)));
             for (node, handle) in first.into_iter().chain(rest) {
-                match tokio::time::timeout(ANSWER_WITHIN, once(handle, call())).await {
+                match tokio::time::timeout(CALL_TIMEOUT, once(handle, call())).await {
                     Ok(Some(result)) => match answer(result) {
                         Ok(answer) => return Ok(answer),
                         Err(why) => last = format!("node {node}: {why}"),
@@ -406,14 +408,14 @@ impl<S: StateMachine> TestGroup<S> {
             tokio::time::sleep(PAUSE).await;
             return Ok(());
         }
-        let told = self.replicas().await;
+        let statuses = self.replicas().await;
         let line = |(node, it): &(u32, ReplicaStatus)| {
             let ReplicaStatus { role, leader, promised, chosen_end, applied_end, .. } = it;
             format!(
                 "node {node}: {role}, hears {leader:?}, promised {promised}, chosen {chosen_end} applied {applied_end}"
             )
         };
-        let replicas = told.iter().map(line).collect::<Vec<_>>().join("\n");
+        let replicas = statuses.iter().map(line).collect::<Vec<_>>().join("\n");
         let (last, replay) = (last.to_string(), self.replay.clone());
         Err(GroupError::TimedOut { after, last, replicas, replay })
     }
@@ -442,7 +444,7 @@ async fn start_node<S: StateMachine>(
     }
 }
 
-fn in_words(refused: Refused) -> String {
+fn describe(refused: Refused) -> String {
     let outcome = if refused.outcome_unknown { "outcome unknown" } else { "not executed" };
     format!("{:?}, {outcome}", refused.reason)
 }

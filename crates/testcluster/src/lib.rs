@@ -91,6 +91,7 @@ mod mode;
 mod recorder;
 mod supervisor;
 mod view;
+mod workers;
 
 pub use cluster::{
     Builder, Check, CheckError, Report, Summary, TestCluster, Wait, Workload, simulated_configs,
@@ -104,3 +105,11 @@ pub use mode::{BINARY_VARIABLE, MODE_VARIABLE, Mode};
 pub use recorder::{Recorded, Recorder, outcome_of};
 pub use supervisor::{NodeState, Supervisor};
 pub use view::{NodeView, Replica, View};
+
+/// Parts that Synod's own test harnesses share with this crate. They may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::host::addresses::{free_ports, own_loopback};
+    pub use crate::host::process::NodeProcess;
+    pub use crate::workers::{Worker, Workers};
+}

@@ -8,7 +8,7 @@ pub const MODE_VARIABLE: &str = "SYNOD_MODE";
 /// The environment variable with the path of the `kvserver` program for mode Process.
 pub const BINARY_VARIABLE: &str = "SYNOD_KVSERVER";
 
-/// Where the nodes of a cluster run. A test can run in each mode without changes.
+/// The environment in which the nodes of a cluster run. A test can run in each mode without changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Mode {

@@ -16,13 +16,13 @@ use simulated::{Machine, World};
 use tokio::time::{Instant, sleep, timeout};
 use wire::v1::Faults;
 
-use crate::fault_kind::{FaultKind, InForce, Links, told};
+use crate::fault_kind::{FaultKind, InForce, Links, faults_of};
 use crate::host::{Host, HostKind};
 
-/// Interval between two looks at nodes that are changing.
-pub(crate) const LOOK: Duration = Duration::from_millis(10);
+/// Interval between two checks of nodes that are changing.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How long a node may take to confirm its faults. After that, they are sent again.
-const TELL_WITHIN: Duration = Duration::from_secs(1);
+const SEND_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a node may take to stop normally. After that it is ended.
 const STOP_WITHIN: Duration = Duration::from_secs(10);
 
@@ -41,12 +41,12 @@ pub enum NodeState {
 
 /// The faults that a node has received. After a restart it has none.
 #[derive(Clone, Debug)]
-enum Knowledge {
+enum SentFaults {
     /// The faults are being sent. The next change must wait, or it could overtake this one.
-    UnderWay,
+    InFlight,
     /// The node didn't answer, so it may or may not have received them.
-    Unsure,
-    /// The node has confirmed these faults. The number is the value of `life` at that time.
+    Unknown,
+    /// The node has confirmed these faults. The number is the value of `starts` at that time.
     Confirmed(u64, Faults),
 }
 
@@ -55,8 +55,8 @@ struct Node {
     /// `None` if its process or thread couldn't be created.
     host: Option<Box<dyn Host>>,
     /// Number of starts.
-    life: u64,
-    knowledge: Arc<Mutex<Knowledge>>,
+    starts: u64,
+    sent: Arc<Mutex<SentFaults>>,
     /// Why it ended by itself or couldn't start, and when this was noticed.
     ended: Option<(String, Instant)>,
     /// A fault ends this life of the node at an unknown time.
@@ -78,11 +78,11 @@ impl Node {
         self.host.as_mut().is_some_and(|host| host.serves())
     }
 
-    fn knows(&self) -> Option<Faults> {
-        match &*self.knowledge.lock() {
-            Knowledge::UnderWay | Knowledge::Unsure => None,
-            Knowledge::Confirmed(life, faults) if *life == self.life => Some(faults.clone()),
-            Knowledge::Confirmed(..) => Some(told(0, &InForce::new())),
+    fn confirmed_faults(&self) -> Option<Faults> {
+        match &*self.sent.lock() {
+            SentFaults::InFlight | SentFaults::Unknown => None,
+            SentFaults::Confirmed(starts, faults) if *starts == self.starts => Some(faults.clone()),
+            SentFaults::Confirmed(..) => Some(faults_of(0, &InForce::new())),
         }
     }
 }
@@ -109,9 +109,9 @@ impl Supervisor {
         revives_after: Option<Duration>,
     ) -> Supervisor {
         let node = |config: Config| {
-            let knowledge = Arc::new(Mutex::new(Knowledge::Confirmed(0, Faults::default())));
-            let (host, life, ended, is_to_end, restarts) = Default::default();
-            (config.node, Node { config, host, life, knowledge, ended, is_to_end, restarts })
+            let sent = Arc::new(Mutex::new(SentFaults::Confirmed(0, Faults::default())));
+            let (host, starts, ended, is_to_end, restarts) = Default::default();
+            (config.node, Node { config, host, starts, sent, ended, is_to_end, restarts })
         };
         let nodes = configs.into_iter().map(node).collect();
         let (access, in_force, links) = (place.access(), InForce::new(), Links::default());
@@ -141,7 +141,10 @@ impl Supervisor {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         // Ends the remains of the previous run.
         node.host = None;
-        (node.life, node.ended, node.is_to_end, node.restarts) = (node.life + 1, None, is_to_end, None);
+        node.starts += 1;
+        node.ended = None;
+        node.is_to_end = is_to_end;
+        node.restarts = None;
         match self.place.start(&node.config) {
             Ok(mut host) => {
                 if is_paused {
@@ -253,7 +256,7 @@ impl Supervisor {
         done
     }
 
-    // ------------------------------------------------------------------------------------------ looking
+    // ------------------------------------------------------------------------------------------ polling
 
     /// Starts nodes that are due, and sends new faults to all nodes. Returns the nodes that ended by
     /// themselves since the last call, with the reasons.
@@ -276,7 +279,7 @@ impl Supervisor {
                 self.start_node(id);
             }
         }
-        self.tell_all();
+        self.send_faults();
         ended
     }
 
@@ -300,37 +303,37 @@ impl Supervisor {
 
     /// Returns the faults that a node must have. Simulated links add their delays themselves.
     fn wanted(&self, id: u32) -> Faults {
-        let mut wanted = told(id, &self.in_force);
+        let mut wanted = faults_of(id, &self.in_force);
         if self.place.world().is_some() {
             wanted.slow.clear();
         }
         wanted
     }
 
-    fn tell_all(&mut self) {
+    fn send_faults(&mut self) {
         for id in self.ids() {
             let (wanted, is_to_end) = (self.wanted(id), self.is_to_end(id));
             let Some(node) = self.nodes.get_mut(&id) else { continue };
-            let is_being_told = matches!(*node.knowledge.lock(), Knowledge::UnderWay);
-            if is_being_told || !node.serves() {
+            let is_sending = matches!(*node.sent.lock(), SentFaults::InFlight);
+            if is_sending || !node.serves() {
                 continue;
             }
-            if node.knows().as_ref() == Some(&wanted) {
+            if node.confirmed_faults().as_ref() == Some(&wanted) {
                 // The node confirmed its faults, so a healed one can't end it any more.
                 node.is_to_end &= is_to_end;
                 continue;
             }
-            *node.knowledge.lock() = Knowledge::UnderWay;
-            let (knowledge, life, access) = (node.knowledge.clone(), node.life, self.access.clone());
+            *node.sent.lock() = SentFaults::InFlight;
+            let (sent, starts, access) = (node.sent.clone(), node.starts, self.access.clone());
             let address = node.config.listen.client.clone();
             tokio::spawn(async move {
-                let telling = async {
-                    let mut admin = client::admin(&address, TELL_WITHIN, &access).await.ok()?;
+                let call = async {
+                    let mut admin = client::admin(&address, SEND_TIMEOUT, &access).await.ok()?;
                     admin.set_faults(wanted.clone()).await.ok()
                 };
-                let is_confirmed = matches!(timeout(TELL_WITHIN, telling).await, Ok(Some(_)));
-                *knowledge.lock() =
-                    if is_confirmed { Knowledge::Confirmed(life, wanted) } else { Knowledge::Unsure };
+                let is_confirmed = matches!(timeout(SEND_TIMEOUT, call).await, Ok(Some(_)));
+                *sent.lock() =
+                    if is_confirmed { SentFaults::Confirmed(starts, wanted) } else { SentFaults::Unknown };
             });
         }
     }
@@ -351,7 +354,7 @@ impl Supervisor {
                 Some(_) if comes_back => "it isn't started again yet",
                 Some(_) => continue,
                 None if !serves => "it doesn't serve yet",
-                None if node.knows() != Some(wanted) => "it can't be told of faults",
+                None if node.confirmed_faults() != Some(wanted) => "it can't be told of faults",
                 None => continue,
             };
             unsettled.insert(id, missing);
@@ -377,7 +380,7 @@ impl Supervisor {
         let latest = Instant::now() + STOP_WITHIN;
         self.ids().into_iter().for_each(|id| self.on_host(id, Host::stop));
         while Instant::now() < latest && self.nodes.values_mut().any(|node| node.has_ended().is_none()) {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }

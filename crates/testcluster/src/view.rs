@@ -13,7 +13,7 @@ use crate::fault_kind::{FaultKind, InForce, Links};
 use crate::supervisor::NodeState;
 
 /// How long a node may take to answer.
-const ASK_WITHIN: Duration = Duration::from_secs(2);
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The state of a cluster at about one time.
 #[derive(Clone, Debug)]
@@ -88,7 +88,9 @@ impl View {
 
     /// The transactions in progress.
     pub fn transactions(&self) -> impl Iterator<Item = &Transaction> {
-        self.nodes.values().flat_map(|node| node.transactions.iter().flat_map(|told| &told.transactions))
+        self.nodes
+            .values()
+            .flat_map(|node| node.transactions.iter().flat_map(|response| &response.transactions))
     }
 
     /// Lists the groups without a leader. `None` if the shardmaster and all reported groups have one.
@@ -99,7 +101,7 @@ impl View {
     }
 
     /// Describes something that is still in progress. `None` if the cluster is at rest.
-    pub(crate) fn unrest(&self) -> Option<String> {
+    pub(crate) fn activity(&self) -> Option<String> {
         let silent = |(node, view): (&u32, &NodeView)| match (&view.state, &view.status) {
             (NodeState::Up, Err(why)) => Some(format!("node {node}: {why}")),
             (NodeState::Ended(why), _) => Some(format!("node {node}: {why}")),
@@ -127,10 +129,11 @@ impl View {
             let more = self.transactions().count() - 1;
             return Some(format!("{} is under way, and {more} more", transaction(txn)));
         }
-        let told = self.nodes.values().flat_map(|node| &node.transactions);
-        let told: BTreeSet<u32> = told.flat_map(|told| told.groups.iter().copied()).collect();
-        let untold = self.groups().into_keys().find(|group| *group != SHARDMASTER.0 && !told.contains(group));
-        untold.map(|group| format!("no leader of group {group} says which transactions are under way"))
+        let responses = self.nodes.values().flat_map(|node| &node.transactions);
+        let listed: BTreeSet<u32> = responses.flat_map(|it| it.groups.iter().copied()).collect();
+        let missing =
+            self.groups().into_keys().find(|group| *group != SHARDMASTER.0 && !listed.contains(group));
+        missing.map(|group| format!("no leader of group {group} says which transactions are under way"))
     }
 
     fn uneven(&self) -> Option<String> {
@@ -183,19 +186,19 @@ async fn ask(state: NodeState, address: &str, access: &Access) -> NodeView {
         return NodeView { state, status: Err(silent()), transactions: Err(silent()) };
     }
     let asked = async {
-        let node = client::admin(address, ASK_WITHIN, access).await;
+        let node = client::admin(address, CALL_TIMEOUT, access).await;
         let mut node = node.map_err(|error| error.to_string())?;
         let status = node.status(wire::v1::StatusRequest {}).await;
         let transactions = node.transactions(wire::v1::TransactionsRequest {}).await;
-        let said = |status: tonic::Status| status.message().to_string();
+        let message = |status: tonic::Status| status.message().to_string();
         Ok((
-            status.map(tonic::Response::into_inner).map_err(said),
-            transactions.map(tonic::Response::into_inner).map_err(said),
+            status.map(tonic::Response::into_inner).map_err(message),
+            transactions.map(tonic::Response::into_inner).map_err(message),
         ))
     };
-    let asked = tokio::time::timeout(2 * ASK_WITHIN, asked).await;
+    let asked = tokio::time::timeout(2 * CALL_TIMEOUT, asked).await;
     let (status, transactions) = match asked.unwrap_or_else(|_| Err("it doesn't answer".to_string())) {
-        Ok(told) => told,
+        Ok(response) => response,
         Err(why) => (Err(why.clone()), Err(why)),
     };
     NodeView { state, status, transactions }
@@ -206,12 +209,14 @@ async fn moves(addresses: Vec<String>, access: &Access) -> Result<Vec<Migration>
     let mut last = "no node runs".to_string();
     for address in addresses {
         let asked = async {
-            let node = client::shardmaster(&address, ASK_WITHIN, access).await;
+            let node = client::shardmaster(&address, CALL_TIMEOUT, access).await;
             let mut node = node.map_err(|error| error.to_string())?;
-            let told = node.migrations(wire::v1::MigrationsRequest {}).await;
-            told.map(|told| told.into_inner().migrations).map_err(|status| status.message().to_string())
+            let response = node.migrations(wire::v1::MigrationsRequest {}).await;
+            response
+                .map(|response| response.into_inner().migrations)
+                .map_err(|status| status.message().to_string())
         };
-        match tokio::time::timeout(ASK_WITHIN, asked).await {
+        match tokio::time::timeout(CALL_TIMEOUT, asked).await {
             Ok(Ok(moves)) => return Ok(moves),
             Ok(Err(why)) => last = why,
             Err(_) => last = "no answer".to_string(),
@@ -321,22 +326,22 @@ mod tests {
             let (a, b) = (replica("leader", 1, 7, "a"), replica("follower", 1, 7, "a"));
             view(&[a, b, replica("follower", 1, end, "a")])
         };
-        assert_eq!(replicas(7).unrest(), None);
-        assert!(replicas(6).unrest().unwrap().contains("applied the same"));
+        assert_eq!(replicas(7).activity(), None);
+        assert!(replicas(6).activity().unwrap().contains("applied the same"));
         let two = view(&[replica("leader", 1, 7, "a"), replica("follower", 1, 7, "a")]);
-        assert!(two.unrest().unwrap().contains("2 replicas"));
+        assert!(two.activity().unwrap().contains("2 replicas"));
         let mut locked = replicas(7);
-        if let Ok(told) = &mut locked.nodes.get_mut(&1).unwrap().transactions {
-            told.transactions.push(Transaction {
+        if let Ok(response) = &mut locked.nodes.get_mut(&1).unwrap().transactions {
+            response.transactions.push(Transaction {
                 group: 1,
                 state: "prepared".into(),
                 ..Transaction::default()
             });
         }
-        assert!(locked.unrest().unwrap().contains("prepared"));
+        assert!(locked.activity().unwrap().contains("prepared"));
         let mut moving = replicas(7);
         moving.moves = Ok(vec![Migration { shard: 3, ..Migration::default() }]);
-        assert!(moving.unrest().unwrap().contains("on their way"));
+        assert!(moving.activity().unwrap().contains("on their way"));
         assert!(moving.to_string().contains("shard 3"));
     }
 
@@ -344,7 +349,7 @@ mod tests {
     fn p5_another_state_at_the_same_end_is_told() {
         let (a, b) = (replica("leader", 1, 7, "aa"), replica("follower", 1, 6, "bb"));
         assert_eq!(view(&[a.clone(), b.clone()]).diverged(), None);
-        let (group, words) = view(&[a, b.clone(), replica("follower", 1, 6, "cc")]).diverged().unwrap();
-        assert_eq!((group, words.as_str()), (1, "at s6, node 2 has state bb, node 3 cc"));
+        let (group, message) = view(&[a, b.clone(), replica("follower", 1, 6, "cc")]).diverged().unwrap();
+        assert_eq!((group, message.as_str()), (1, "at s6, node 2 has state bb, node 3 cc"));
     }
 }

@@ -55,12 +55,14 @@ fn value(n: u32) -> Vec<u8> {
     vec![n as u8; 100_000]
 }
 
-async fn impatient(nodes: &Nodes) -> Client {
+/// Connects a client that soon gives up a write for which there is no space.
+async fn short_timeout(nodes: &Nodes) -> Client {
     let (endpoints, timeout) = (nodes.endpoints(), Duration::from_secs(3));
     Client::connect(ClientOptions { endpoints, timeout, ..ClientOptions::default() }).await.unwrap()
 }
 
-async fn assert_there(client: &Client, numbers: std::ops::Range<u32>) {
+async fn assert_there(nodes: &Nodes, numbers: std::ops::Range<u32>) {
+    let client = crate::connect(nodes).await;
     for n in numbers {
         let found = client.get(format!("large-{n}").as_bytes(), Consistency::Linearizable).await.unwrap();
         assert!(found.is_some_and(|found| found.value == value(n)), "P6: large-{n} is lost");
@@ -73,7 +75,7 @@ fn a_full_disk_refuses_writes_and_goes_on_once_there_is_room() {
     let plan = Plan::new(3).with("--limits.segment=1MiB");
     let (mut nodes, _mounts) = on_small_disks(plan, &[1, 2, 3], 32);
     let runtime = crate::runtime();
-    let client = runtime.block_on(impatient(&nodes));
+    let client = runtime.block_on(short_timeout(&nodes));
     let put = |n: u32| runtime.block_on(client.put(format!("large-{n}").as_bytes(), &value(n)));
     let ballast: Vec<Ballast> = nodes.ids().iter().map(|id| Ballast::leave(&nodes, *id, 0)).collect();
     let (mut written, mut unsure) = (0, 0);
@@ -94,7 +96,7 @@ fn a_full_disk_refuses_writes_and_goes_on_once_there_is_room() {
     assert_eq!((refused.kind, refused.outcome), (ErrorKind::DiskFull, Outcome::NotExecuted));
     let condition = nodes.await_condition(nodes.await_leader(1), "disk is full").condition;
     assert!(condition.contains("writes are refused"), "{condition}");
-    runtime.block_on(assert_there(&client, 0..written));
+    runtime.block_on(assert_there(&nodes, 0..written));
     // Leaders can change although the disks are full.
     let leader = nodes.await_leader(1);
     nodes.kill(&[leader]);
@@ -102,13 +104,13 @@ fn a_full_disk_refuses_writes_and_goes_on_once_there_is_room() {
     // The restarted node can't even store its incremented start counter. It ends with an error message.
     nodes.start_node(leader);
     until("it ends", TIMEOUT, || nodes.ended(leader));
-    let words = nodes.node(leader).log();
-    assert!(words.contains("No space left on device"), "{words}");
-    runtime.block_on(assert_there(&client, 0..written));
+    let log = nodes.node(leader).log();
+    assert!(log.contains("No space left on device"), "{log}");
+    runtime.block_on(assert_there(&nodes, 0..written));
     drop(ballast);
     nodes.start_node(leader);
     until("writes once there is room", TIMEOUT, || put(written).ok());
-    runtime.block_on(assert_there(&client, 0..written + 1));
+    runtime.block_on(assert_there(&nodes, 0..written + 1));
     nodes.await_agreement(&nodes.ids());
 }
 
@@ -118,7 +120,7 @@ fn a_full_disk_refuses_writes_and_goes_on_once_there_is_room() {
 fn a_volume_that_a_node_has_filled_takes_data_again_after_deletes() {
     let (mut nodes, _mounts) = on_small_disks(Plan::new(3), &[1, 2, 3], 48);
     let runtime = crate::runtime();
-    let client = runtime.block_on(impatient(&nodes));
+    let client = runtime.block_on(short_timeout(&nodes));
     let put = |n: u32| runtime.block_on(client.put(format!("large-{n}").as_bytes(), &value(n)));
     let fill = |from: u32| {
         for n in from..from + 1000 {
@@ -135,7 +137,7 @@ fn a_volume_that_a_node_has_filled_takes_data_again_after_deletes() {
     nodes.kill(&nodes.ids());
     nodes.start_all();
     for _round in 0..3 {
-        runtime.block_on(assert_there(&client, first..end));
+        runtime.block_on(assert_there(&nodes, first..end));
         let kept = first + (end - first) / 2;
         for n in first..kept {
             assert!(runtime.block_on(client.delete(format!("large-{n}").as_bytes())).unwrap());
@@ -144,9 +146,10 @@ fn a_volume_that_a_node_has_filled_takes_data_again_after_deletes() {
         let filled = fill(end + 1);
         println!("{} deleted, then room for {} more", kept - first, filled - end);
         assert!(filled - end > (kept - first) / 2, "room for {} in place of {}", filled - end, kept - first);
-        (first, end) = (kept, filled);
+        first = kept;
+        end = filled;
     }
-    runtime.block_on(assert_there(&client, first..end));
+    runtime.block_on(assert_there(&nodes, first..end));
     for n in first..end {
         assert!(runtime.block_on(client.delete(format!("large-{n}").as_bytes())).unwrap());
     }
@@ -162,7 +165,7 @@ fn a_checkpoint_without_room_is_given_up_and_made_once_there_is() {
     let plan = Plan::new(3).with("--limits.segment=1MiB").with("--limits.checkpoint_log=1MiB");
     let (mut nodes, _mounts) = on_small_disks(plan, &[3], 40);
     let runtime = crate::runtime();
-    let client = runtime.block_on(impatient(&nodes));
+    let client = runtime.block_on(short_timeout(&nodes));
     let put = |n: u32| runtime.block_on(client.put(format!("large-{n}").as_bytes(), &value(n)));
     for n in 0..KEYS {
         until("a write", TIMEOUT, || put(n).ok());
@@ -177,9 +180,9 @@ fn a_checkpoint_without_room_is_given_up_and_made_once_there_is() {
         // for its log.
         let _may_fail = put(written % KEYS);
         written += 1;
-        let words = nodes.node(3).log();
-        let is_noticed = words.contains("abandoned a checkpoint")
-            || words.contains("full, apart from the space for the next checkpoint");
+        let log = nodes.node(3).log();
+        let is_noticed = log.contains("abandoned a checkpoint")
+            || log.contains("full, apart from the space for the next checkpoint");
         is_noticed.then_some(())
     });
     assert!(!nodes.node(3).data().join("CURRENT").exists());
@@ -194,7 +197,7 @@ fn a_checkpoint_without_room_is_given_up_and_made_once_there_is() {
     nodes.kill(&[3]);
     nodes.start_node(3);
     nodes.await_agreement(&nodes.ids());
-    runtime.block_on(assert_there(&client, 0..KEYS));
+    runtime.block_on(assert_there(&nodes, 0..KEYS));
 }
 
 #[test]
@@ -211,11 +214,11 @@ fn a_snapshot_without_room_is_fetched_again_once_there_is() {
     }
     let ballast = Ballast::leave(&nodes, 3, 3 * MIB);
     nodes.start_node(3);
-    let words = |nodes: &Nodes| nodes.node(3).log();
+    let log = |nodes: &Nodes| nodes.node(3).log();
     until("the snapshot has no room", TIMEOUT, || {
-        words(&nodes).contains("abandoned a checkpoint").then_some(())
+        log(&nodes).contains("abandoned a checkpoint").then_some(())
     });
-    assert!(words(&nodes).contains("fetching a snapshot"), "{}", words(&nodes));
+    assert!(log(&nodes).contains("fetching a snapshot"), "{}", log(&nodes));
     assert!(nodes.status(3).is_some(), "it lives");
     // Restarts the node without the snapshot, and still without space for it.
     nodes.kill(&[3]);
@@ -226,7 +229,7 @@ fn a_snapshot_without_room_is_fetched_again_once_there_is() {
     nodes.kill(&[3]);
     nodes.start_node(3);
     nodes.await_agreement(&nodes.ids());
-    runtime.block_on(assert_there(&client, 0..60));
+    runtime.block_on(assert_there(&nodes, 0..60));
 }
 
 #[test]
@@ -251,5 +254,5 @@ fn leadership_moves_when_the_disk_of_the_leader_stands_still() {
         println!("node {leader} led, {:?} does", nodes.leader(1));
         trial.heal(|| disk.thaw().unwrap());
     }
-    trial.judge(&nodes, 10, 10);
+    trial.check(&nodes);
 }

@@ -7,7 +7,7 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use tests::nodes::{Nodes, Plan, TIMEOUT};
+use tests::nodes::{Nodes, Plan, TIMEOUT, until};
 use tests::root::run;
 use tests::work::env_or;
 
@@ -22,12 +22,12 @@ struct Net {
 }
 
 /// Runs `ip` with the arguments in this string.
-fn ip(words: &str) -> Result<(), String> {
-    run(&format!("ip {words}").split(' ').collect::<Vec<_>>()).map(drop)
+fn ip(arguments: &str) -> Result<(), String> {
+    run(&format!("ip {arguments}").split(' ').collect::<Vec<_>>()).map(drop)
 }
 
-fn tc(words: &str) -> Result<(), String> {
-    run(&format!("tc {words}").split(' ').collect::<Vec<_>>()).map(drop)
+fn tc(arguments: &str) -> Result<(), String> {
+    run(&format!("tc {arguments}").split(' ').collect::<Vec<_>>()).map(drop)
 }
 
 impl Net {
@@ -158,10 +158,9 @@ fn lost_doubled_and_late_packets_and_pulled_cables_lose_nothing() {
 
     let how = net.spoil().unwrap();
     std::thread::sleep(lasting);
-    trial.await_writes(20, "writes over bad cables");
-    let sent_again = net.sent_again();
+    trial.running.await_writes(20);
+    let sent_again = until("a lost packet", TIMEOUT, || Some(net.sent_again()).filter(|count| *count > 0));
     println!("{how} for {lasting:?}: {sent_again} segments sent again");
-    assert!(sent_again > 0, "a fault that never fired proves nothing");
     trial.heal(|| net.repair());
 
     for what in ["leader", "another one", "all"] {
@@ -182,5 +181,5 @@ fn lost_doubled_and_late_packets_and_pulled_cables_lose_nothing() {
         }
         trial.heal(|| cut.iter().for_each(|id| net.plug(*id)));
     }
-    trial.judge(&nodes, 5, 5);
+    trial.check(&nodes);
 }

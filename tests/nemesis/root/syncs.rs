@@ -23,8 +23,8 @@ fn a_failed_sync_ends_the_process() {
         // The first calls after a start sync the identity file and the segments, later ones the votes.
         let when = 1 + nth * 7;
         let inject = format!("inject=fsync,fdatasync:error=EIO:when={when}+");
-        let words = ["strace", "-f", "-o", "/dev/null", "-e", "trace=fsync,fdatasync", "-e", &inject];
-        nodes.node_mut(hurt).within = words.map(str::to_string).to_vec();
+        let strace = ["strace", "-f", "-o", "/dev/null", "-e", "trace=fsync,fdatasync", "-e", &inject];
+        nodes.node_mut(hurt).within = strace.map(str::to_string).to_vec();
         let before = nodes.node(hurt).log().len();
         nodes.start_node(hurt);
         let mut number = 0_u32;
@@ -33,9 +33,9 @@ fn a_failed_sync_ends_the_process() {
             runtime.block_on(client.put(b"synced", format!("{nth}:{number}").as_bytes())).unwrap();
             nodes.ended(hurt)
         });
-        let words = nodes.node(hurt).log()[before..].to_string();
+        let log = nodes.node(hurt).log()[before..].to_string();
         assert!(!status.success(), "call {when}: it ended in good order");
-        assert!(words.contains("os error 5"), "call {when}: it doesn't say why:\n{words}");
+        assert!(log.contains("os error 5"), "call {when}: it doesn't say why:\n{log}");
         nodes.node_mut(hurt).within.clear();
         nodes.start_node(hurt);
         nodes.await_agreement(&nodes.ids());

@@ -37,13 +37,13 @@ impl Cluster {
         cluster
     }
 
-    fn command(&self, words: &[&str]) -> Command {
+    fn command(&self, arguments: &[&str]) -> Command {
         let endpoints = "127.0.0.1:27401,127.0.0.1:27402";
-        kvctl(self.data.dir.path(), &[&["--endpoints", endpoints], words].concat())
+        kvctl(self.data.dir.path(), &[&["--endpoints", endpoints], arguments].concat())
     }
 
-    fn json(&self, words: &[&str]) -> Value {
-        serde_json::from_slice(&stdout(self.command(&[&["-o", "json"], words].concat()))).unwrap()
+    fn json(&self, arguments: &[&str]) -> Value {
+        serde_json::from_slice(&stdout(self.command(&[&["-o", "json"], arguments].concat()))).unwrap()
     }
 
     /// Compares all records and configurations with those that the release reported, and writes a key.
@@ -57,9 +57,9 @@ impl Cluster {
     }
 }
 
-fn kvctl(dir: &Path, words: &[&str]) -> Command {
+fn kvctl(dir: &Path, arguments: &[&str]) -> Command {
     let mut command = Command::new(tests::binaries().join("kvctl"));
-    command.args(words).current_dir(dir).env_remove("KVCTL_DEMO").env("KVCTL_TIMEOUT", "30s");
+    command.args(arguments).current_dir(dir).env_remove("KVCTL_DEMO").env("KVCTL_TIMEOUT", "30s");
     command.envs([tests::NODE_TIMEOUT]).stdin(Stdio::null());
     command
 }

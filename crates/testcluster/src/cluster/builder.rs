@@ -1,6 +1,5 @@
 //! Configures and starts a cluster.
 
-use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +13,7 @@ use tokio::time::Instant;
 use super::TestCluster;
 use crate::driver::Driver;
 use crate::error::{Error, Replay, seed};
+use crate::host::addresses::free_ports;
 use crate::host::{Dir, HostKind};
 use crate::mode::{BINARY_VARIABLE, MODE_VARIABLE, Mode};
 
@@ -56,7 +56,7 @@ impl Default for Builder {
 }
 
 impl Builder {
-    /// Where the nodes run. The default is the value of `SYNOD_MODE` (`live`, `process` or `sim`), or else
+    /// The mode of the nodes. The default is the value of `SYNOD_MODE` (`live`, `process` or `sim`), or else
     /// live.
     pub fn mode(mut self, mode: Mode) -> Builder {
         self.mode = Some(mode);
@@ -132,7 +132,7 @@ impl Builder {
     /// doesn't start, [`Error::TimedOut`] if a group gets no leader.
     pub async fn start(self) -> Result<TestCluster, Error> {
         let replay = Replay::here(seed(self.seed)?);
-        replay.say();
+        replay.print();
         let mode = mode(self.mode)?;
         if self.observer.is_some() && mode != Mode::Sim {
             let (what, why) = ("an observer", "nodes elsewhere have their own times");
@@ -247,8 +247,8 @@ pub fn simulated_configs(nodes: u32, groups: u16, shards: u16) -> Vec<Config> {
 }
 
 /// Returns the requested mode, or else the one in the environment.
-pub(crate) fn mode(told: Option<Mode>) -> Result<Mode, Error> {
-    match (told, std::env::var(MODE_VARIABLE)) {
+pub(crate) fn mode(requested: Option<Mode>) -> Result<Mode, Error> {
+    match (requested, std::env::var(MODE_VARIABLE)) {
         (Some(mode), _) => Ok(mode),
         (None, Ok(name)) => {
             let unknown = || Error::Invalid(format!("{MODE_VARIABLE}={name}: live, process or sim"));
@@ -301,22 +301,6 @@ fn free_entries(nodes: u32) -> std::io::Result<Vec<NodeEntry>> {
     Ok((1..=nodes).map(|id| NodeEntry { id, client: port(), peer: port(), http: port() }).collect())
 }
 
-/// Returns free addresses, as `host:port`.
-pub(crate) fn free_ports(count: usize) -> std::io::Result<Vec<String>> {
-    let host = own_loopback();
-    // Keeps all ports bound until the last one is found, so that none is returned twice.
-    let held = (0..count).map(|_| TcpListener::bind((host, 0))).collect::<std::io::Result<Vec<_>>>()?;
-    held.iter().map(|listener| Ok(listener.local_addr()?.to_string())).collect()
-}
-
-/// Returns a loopback address that no other test uses, if all of 127/8 is loopback on this machine. Otherwise
-/// another test, or the local end of a connection, could take the port of a node that is down.
-fn own_loopback() -> Ipv4Addr {
-    let [a, b, c] = rand::random::<[u8; 3]>();
-    let own = Ipv4Addr::new(127, a.max(1), b, c.clamp(1, 254));
-    if TcpListener::bind((own, 0)).is_ok() { own } else { Ipv4Addr::LOCALHOST }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -333,8 +317,8 @@ mod tests {
         let missing = Path::new("/nowhere/kvserver");
         let error = find_binary(Some(missing)).unwrap_err();
         assert!(matches!(&error, Error::NoBinary { looked } if *looked == [missing.to_path_buf()]));
-        let words = error.to_string();
-        assert!(words.contains("/nowhere/kvserver") && words.contains(BINARY_VARIABLE), "{words}");
+        let message = error.to_string();
+        assert!(message.contains("/nowhere/kvserver") && message.contains(BINARY_VARIABLE), "{message}");
     }
 
     #[test]

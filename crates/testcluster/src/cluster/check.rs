@@ -17,9 +17,9 @@ use crate::mode::Mode;
 use crate::view::View;
 
 /// How long a node may take to list its copies of shards.
-const ASK_WITHIN: Duration = Duration::from_secs(5);
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What was checked, without a violation.
+/// Statistics of a check that found no violation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
     /// Statistics of the check of the history.
@@ -42,16 +42,16 @@ pub enum CheckError {
     NotLinearizable {
         /// The operations that can't be ordered.
         window: Box<Window>,
-        /// How to repeat the test.
+        /// The command that repeats the test.
         replay: Replay,
     },
     /// No order was found, but not all orders were tried.
-    #[error("no order of {} operations found in {} steps: fewer of them, or more keys, can be judged; {replay}",
+    #[error("no order of {} operations found in {} steps: fewer of them, or more keys, can be checked; {replay}",
         figures.operations, figures.steps)]
     Undecided {
         /// Statistics of the search.
         figures: Figures,
-        /// How to repeat the test.
+        /// The command that repeats the test.
         replay: Replay,
     },
     /// Two replicas applied the same entries and have different states.
@@ -61,7 +61,7 @@ pub enum CheckError {
         group: u32,
         /// The nodes and their states.
         what: String,
-        /// How to repeat the test.
+        /// The command that repeats the test.
         replay: Replay,
     },
     /// A shard has no owner, or several.
@@ -69,7 +69,7 @@ pub enum CheckError {
     Owners {
         /// The shard, and the groups that serve it.
         what: String,
-        /// How to repeat the test.
+        /// The command that repeats the test.
         replay: Replay,
     },
     /// There are faults in force. Nodes that are down or cut off can't be compared.
@@ -89,7 +89,7 @@ pub enum CheckError {
         node: u32,
         /// The reason.
         why: String,
-        /// How to repeat the test.
+        /// The command that repeats the test.
         replay: Replay,
     },
 }
@@ -102,7 +102,7 @@ impl fmt::Debug for CheckError {
 
 /// Checks a cluster, see [`TestCluster::check`].
 #[derive(Clone, Copy)]
-#[must_use = "nothing is judged before one of its methods is called"]
+#[must_use = "nothing is checked before one of its methods is called"]
 pub struct Check<'a> {
     cluster: &'a TestCluster,
     timeout: Duration,
@@ -141,16 +141,16 @@ impl<'a> Check<'a> {
     /// [`CheckError::NotLinearizable`] with the smallest window, [`CheckError::Undecided`].
     pub async fn history(self) -> Result<Figures, CheckError> {
         let (history, replay) = (self.cluster.recorder().history(), self.replay());
-        let judged = match self.cluster.mode() {
+        let verdict = match self.cluster.mode() {
             // Simulated time stands still during the check.
             Mode::Sim => history::check(&history),
             // The check may take seconds, so it mustn't block the test's runtime.
             Mode::Live | Mode::Process => {
-                let judged = tokio::task::spawn_blocking(move || history::check(&history)).await;
-                judged.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+                let verdict = tokio::task::spawn_blocking(move || history::check(&history)).await;
+                verdict.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
             }
         };
-        match judged {
+        match verdict {
             Verdict::Ordered(figures) => Ok(figures),
             Verdict::Violation(window) => {
                 Err(CheckError::NotLinearizable { window: Box::new(window), replay })
@@ -217,14 +217,14 @@ impl<'a> Check<'a> {
 
 async fn copies_led_by(address: &str, access: &Access) -> Result<Vec<CopyLoad>, String> {
     let asked = async {
-        let channel = access.channel(address, ASK_WITHIN).await.map_err(|error| error.to_string())?;
-        let said = |status: tonic::Status| status.message().to_string();
-        let hello = PeerClient::new(channel.clone()).identify(IdentifyRequest {}).await.map_err(said)?;
+        let channel = access.channel(address, CALL_TIMEOUT).await.map_err(|error| error.to_string())?;
+        let message = |status: tonic::Status| status.message().to_string();
+        let hello = PeerClient::new(channel.clone()).identify(IdentifyRequest {}).await.map_err(message)?;
         let request = LoadRequest { cluster: hello.into_inner().cluster, ..LoadRequest::default() };
-        let told = GroupsClient::new(channel).load(request).await;
-        told.map(|told| told.into_inner().copies).map_err(said)
+        let response = GroupsClient::new(channel).load(request).await;
+        response.map(|response| response.into_inner().copies).map_err(message)
     };
-    tokio::time::timeout(ASK_WITHIN, asked).await.unwrap_or_else(|_| Err("no answer".to_string()))
+    tokio::time::timeout(CALL_TIMEOUT, asked).await.unwrap_or_else(|_| Err("no answer".to_string()))
 }
 
 /// Returns the first shard that isn't served by exactly its desired group.
@@ -234,10 +234,10 @@ fn misowned(desired: &[u32], copies: &BTreeMap<u32, Vec<CopyLoad>>) -> Option<St
         let serves = |copy: &&CopyLoad| copy.phase == "serving" || copy.phase == "moving";
         let owners: Vec<u32> = copies.iter().filter(serves).map(|copy| copy.group).collect();
         if owners != [*group] {
-            let told: Vec<String> =
+            let list: Vec<String> =
                 copies.iter().map(|it| format!("g{} {} at epoch {}", it.group, it.phase, it.epoch)).collect();
-            let told = if told.is_empty() { "no copy".to_string() } else { told.join(", ") };
-            return Some(format!("shard {shard} is to be served by g{group}, and there is {told}"));
+            let list = if list.is_empty() { "no copy".to_string() } else { list.join(", ") };
+            return Some(format!("shard {shard} is to be served by g{group}, and there is {list}"));
         }
     }
     None
@@ -251,7 +251,7 @@ mod tests {
         CopyLoad { shard, group, epoch, phase: phase.to_string(), ..CopyLoad::default() }
     }
 
-    fn judged(copies: Vec<CopyLoad>) -> Option<String> {
+    fn misowned_of(copies: Vec<CopyLoad>) -> Option<String> {
         let mut by_shard: BTreeMap<u32, Vec<CopyLoad>> = BTreeMap::new();
         copies.into_iter().for_each(|copy| by_shard.entry(copy.shard).or_default().push(copy));
         misowned(&[1, 2], &by_shard)
@@ -260,16 +260,16 @@ mod tests {
     #[test]
     fn p8_each_shard_has_one_owner_and_the_right_one() {
         let (first, second) = (copy(0, 1, 1, "serving"), copy(1, 2, 3, "serving"));
-        assert_eq!(judged(vec![first.clone(), second.clone()]), None);
+        assert_eq!(misowned_of(vec![first.clone(), second.clone()]), None);
         let frozen = copy(0, 2, 4, "frozen");
-        assert_eq!(judged(vec![first.clone(), frozen, second.clone()]), None, "it serves nobody");
-        let twice = judged(vec![first.clone(), copy(0, 2, 4, "serving"), second.clone()]).unwrap();
+        assert_eq!(misowned_of(vec![first.clone(), frozen, second.clone()]), None, "it serves nobody");
+        let twice = misowned_of(vec![first.clone(), copy(0, 2, 4, "serving"), second.clone()]).unwrap();
         assert!(twice.contains("g1 serving at epoch 1, g2 serving at epoch 4"), "{twice}");
         assert!(
-            judged(vec![second.clone()])
+            misowned_of(vec![second.clone()])
                 .unwrap()
                 .contains("shard 0 is to be served by g1, and there is no copy")
         );
-        assert!(judged(vec![first, copy(1, 1, 1, "serving")]).unwrap().contains("shard 1"));
+        assert!(misowned_of(vec![first, copy(1, 1, 1, "serving")]).unwrap().contains("shard 1"));
     }
 }

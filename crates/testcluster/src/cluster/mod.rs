@@ -24,7 +24,7 @@ use crate::mode::Mode;
 use crate::recorder::{Recorded, Recorder};
 use crate::view::View;
 pub use builder::{Builder, simulated_configs};
-pub(crate) use builder::{free_ports, mode, small_disks, temporary, world};
+pub(crate) use builder::{mode, small_disks, temporary, world};
 pub use check::{Check, CheckError, Report};
 pub use wait::Wait;
 pub use workload::{Summary, Workload};
@@ -79,9 +79,9 @@ impl TestCluster {
         TestCluster { driver, dir, place, access, clients, mode, timeout, configs, recorder, replay }
     }
 
-    // ------------------------------------------------------------------------------------------ what it is
+    // ------------------------------------------------------------------------------------------ properties
 
-    /// Where the nodes run.
+    /// The mode of the nodes.
     pub fn mode(&self) -> Mode {
         self.mode
     }
@@ -118,11 +118,13 @@ impl TestCluster {
         self.rng(name)
     }
 
-    pub(crate) fn access(&self) -> &Access {
+    /// The dialer that reaches the nodes, for calls without a [`Client`].
+    #[doc(hidden)]
+    pub fn access(&self) -> &Access {
         &self.access
     }
 
-    /// What each node is started with.
+    /// The configurations of the nodes.
     pub fn configs(&self) -> &[Config] {
         &self.configs
     }
@@ -175,7 +177,7 @@ impl TestCluster {
         Workload::new(self)
     }
 
-    // ------------------------------------------------------------------------------------------ looking at it
+    // ------------------------------------------------------------------------------------------ observation
 
     /// Returns the current state of every node.
     pub async fn view(&self) -> View {

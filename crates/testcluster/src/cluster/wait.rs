@@ -50,14 +50,14 @@ impl<'a> Wait<'a> {
     /// # Errors
     /// [`Error::TimedOut`].
     pub async fn leaders(self) -> Result<BTreeMap<u32, u32>, Error> {
-        let looked = |view: &View| match view.without_leader() {
+        let condition = |view: &View| match view.without_leader() {
             Some(missing) => Err(missing),
             None => {
                 let led = view.groups().into_keys().filter_map(|group| Some((group, view.leader(group)?)));
                 Ok(led.collect())
             }
         };
-        self.until("leaders of all groups", looked).await
+        self.until("leaders of all groups", condition).await
     }
 
     /// Waits until all shards are in their desired groups.
@@ -74,11 +74,11 @@ impl<'a> Wait<'a> {
     /// # Errors
     /// [`Error::TimedOut`].
     pub async fn quiescent(self) -> Result<View, Error> {
-        let looked = |view: &View| match view.unrest() {
+        let condition = |view: &View| match view.activity() {
             Some(missing) => Err(missing),
             None => Ok(view.clone()),
         };
-        self.until("rest", looked).await
+        self.until("rest", condition).await
     }
 
     /// Waits until a node is down, for faults that end a node later.
@@ -93,19 +93,19 @@ impl<'a> Wait<'a> {
         self.until(&format!("end of node {node}"), is_down).await
     }
 
-    /// Waits until `looked` returns `Ok`. Its error describes what is missing.
+    /// Waits until `condition` returns `Ok`. Its error describes what is missing.
     ///
     /// # Errors
     /// [`Error::TimedOut`].
     pub async fn until<T>(
         self,
         what: &str,
-        mut looked: impl FnMut(&View) -> Result<T, String>,
+        mut condition: impl FnMut(&View) -> Result<T, String>,
     ) -> Result<T, Error> {
         let began = Instant::now();
         loop {
             let view = self.cluster.view().await;
-            let missing = match looked(&view) {
+            let missing = match condition(&view) {
                 Ok(found) => return Ok(found),
                 Err(missing) => missing,
             };

@@ -1,19 +1,17 @@
 //! Recorded clients that run random operations on a few shared keys.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use client::Transaction;
 use scripted::prng::Prng;
-use tokio::task::JoinSet;
 
 use super::TestCluster;
 use crate::error::Error;
 use crate::recorder::Recorded;
+use crate::workers::{Worker, Workers};
 
 /// Options of a workload, see [`TestCluster::workload`].
-#[must_use = "it works when it is run"]
+#[must_use = "a workload does nothing until it is run"]
 pub struct Workload<'a> {
     cluster: &'a TestCluster,
     clients: u32,
@@ -79,8 +77,7 @@ impl<'a> Workload<'a> {
     /// # Errors
     /// [`Error::Client`] if a client can't connect.
     pub async fn run(self) -> Result<Summary, Error> {
-        let running = self.start().await?;
-        Ok(running.finish().await)
+        Ok(finish(self.start().await?).await)
     }
 
     /// Runs the workload while `meanwhile` runs, for example faults or moves, and stops it afterwards.
@@ -91,51 +88,43 @@ impl<'a> Workload<'a> {
         self,
         meanwhile: impl Future<Output = Result<T, E>>,
     ) -> Result<(T, Summary), E> {
-        let running = self.start().await?;
+        let workers = self.start().await?;
         let done = meanwhile.await;
-        running.stop.store(true, Ordering::Relaxed);
-        let summary = running.finish().await;
+        workers.stop();
+        let summary = finish(workers).await;
         Ok((done?, summary))
     }
 
-    async fn start(self) -> Result<Running, Error> {
-        let (stop, mut clients) = (Arc::new(AtomicBool::new(false)), JoinSet::new());
+    async fn start(self) -> Result<Workers<Summary>, Error> {
+        let mut workers = Workers::default();
         for number in 0..self.clients {
             let client = self.cluster.recorded().await?;
             let rng = self.cluster.rng(&format!("client {number}"));
-            clients.spawn(self.work.of_client(client, rng, stop.clone()));
+            workers.spawn(client, rng, |worker| self.work.run(worker));
         }
-        Ok(Running { stop, clients })
+        Ok(workers)
     }
 }
 
-struct Running {
-    stop: Arc<AtomicBool>,
-    /// Dropping this ends the clients.
-    clients: JoinSet<Summary>,
-}
-
-impl Running {
-    async fn finish(self) -> Summary {
-        let mut all = Summary::default();
-        for summary in self.clients.join_all().await {
-            all.done += summary.done;
-            all.failed.extend(summary.failed);
-        }
-        all
+async fn finish(workers: Workers<Summary>) -> Summary {
+    let mut all = Summary::default();
+    for summary in workers.join().await {
+        all.done += summary.done;
+        all.failed.extend(summary.failed);
     }
+    all
 }
 
 impl Work {
-    async fn of_client(self, client: Recorded, mut rng: Prng, stop: Arc<AtomicBool>) -> Summary {
+    async fn run(self, mut worker: Worker) -> Summary {
         let mut summary = Summary::default();
         for number in 0..self.operations {
-            if stop.load(Ordering::Relaxed) {
+            if worker.is_stopped() {
                 break;
             }
             // Unique, so that the history shows which operation wrote it.
-            let value = format!("{}:{number};", client.number());
-            match self.step(&client, &mut rng, value.as_bytes()).await {
+            let value = format!("{}:{number};", worker.client.number());
+            match self.step(&worker.client, &mut worker.rng, value.as_bytes()).await {
                 Ok(()) => summary.done += 1,
                 Err(error) if error.failed_step().is_some() => summary.done += 1,
                 Err(error) => summary.failed.push(format!("{error} ({})", error.outcome)),

@@ -1,5 +1,6 @@
-//! Where a node runs: on a thread of this process, as a process of its own, or on a simulated machine.
+//! Runs a node on a thread of this process, as a process of its own, or on a simulated machine.
 
+pub(crate) mod addresses;
 pub(crate) mod process;
 pub(crate) mod sim;
 pub(crate) mod thread;
@@ -43,7 +44,7 @@ impl Dir {
     }
 }
 
-/// Where the nodes of a cluster run.
+/// The kind of host that runs the nodes of a cluster.
 #[derive(Clone)]
 pub(crate) enum HostKind {
     Threads,
@@ -52,7 +53,7 @@ pub(crate) enum HostKind {
 }
 
 impl HostKind {
-    /// How to connect to the nodes.
+    /// The options of connections to the nodes.
     pub(crate) fn access(&self) -> Access {
         match self {
             HostKind::Threads | HostKind::Processes { .. } => Access::default(),

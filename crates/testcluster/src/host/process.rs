@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::io;
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use kvserver::config::Config;
@@ -18,9 +18,12 @@ const START_WITHIN: Duration = Duration::from_secs(30);
 /// Number of lines shown of the log of a node that ended.
 const TAIL_LINES: usize = 12;
 
-/// A process with a node.
+/// A running `kvserver`. It is killed when this is dropped.
+pub struct NodeProcess(Child);
+
+/// The host of a node in mode Process.
 pub(crate) struct Process {
-    child: Child,
+    child: NodeProcess,
     address: String,
     log: PathBuf,
     began: Instant,
@@ -40,8 +43,52 @@ pub fn spawn_node(mut program: Command, config: &Path, log: &Path, settings: &[S
     for (name, _) in std::env::vars_os().filter(|(name, _)| is_setting(&name.to_string_lossy())) {
         program.env_remove(name);
     }
-    let words = File::options().create(true).append(true).open(log)?;
-    program.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(words).spawn()
+    let log = File::options().create(true).append(true).open(log)?;
+    program.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log).spawn()
+}
+
+impl NodeProcess {
+    /// Starts a node like [`spawn_node`].
+    ///
+    /// # Errors
+    /// The same as there.
+    pub fn spawn(
+        program: Command,
+        config: &Path,
+        log: &Path,
+        settings: &[String],
+    ) -> io::Result<NodeProcess> {
+        spawn_node(program, config, log, settings).map(NodeProcess)
+    }
+
+    /// Its process id.
+    pub fn id(&self) -> u32 {
+        self.0.id()
+    }
+
+    /// Its exit status, once it has ended.
+    pub fn exit_status(&mut self) -> Option<ExitStatus> {
+        self.0.try_wait().ok().flatten()
+    }
+
+    /// Sends it a signal, unless it has ended. After that, another process may have its id.
+    pub fn signal(&mut self, signal: Signal) {
+        if self.exit_status().is_none() {
+            let _gone = kill_process(Pid::from_child(&self.0), signal);
+        }
+    }
+
+    /// Kills it, and waits until it has ended.
+    pub fn kill(&mut self) {
+        self.signal(Signal::KILL);
+        let _waited = self.0.wait();
+    }
+}
+
+impl Drop for NodeProcess {
+    fn drop(&mut self) {
+        self.kill();
+    }
 }
 
 impl Process {
@@ -50,18 +97,13 @@ impl Process {
         let (file, log) = (dir.with_extension("toml"), dir.with_extension("log"));
         let child = fs::create_dir_all(dir)
             .and_then(|()| fs::write(&file, config.to_toml()))
-            .and_then(|()| spawn_node(Command::new(binary), &file, &log, &[]))
+            .and_then(|()| NodeProcess::spawn(Command::new(binary), &file, &log, &[]))
             .map_err(|error| format!("{} in {}: {error}", binary.display(), dir.display()))?;
         let (address, began) = (config.listen.client.clone(), Instant::now());
         Ok(Process { child, address, log, began, listens: false, is_paused: false })
     }
 
-    fn signal(&self, signal: Signal) {
-        // The process is only waited for when this is dropped, so the pid is still its own.
-        let _gone = kill_process(Pid::from_child(&self.child), signal);
-    }
-
-    fn last_words(&self) -> String {
+    fn log_tail(&self) -> String {
         let log = fs::read_to_string(&self.log).unwrap_or_default();
         let lines: Vec<&str> = log.lines().collect();
         let tail = &lines[lines.len().saturating_sub(TAIL_LINES)..];
@@ -76,10 +118,10 @@ impl Host for Process {
     }
 
     fn ended(&mut self) -> Option<String> {
-        match self.child.try_wait().ok().flatten() {
-            Some(status) => Some(format!("its process ended with {status}; {}", self.last_words())),
+        match self.child.exit_status() {
+            Some(status) => Some(format!("its process ended with {status}; {}", self.log_tail())),
             None if !self.listens && self.began.elapsed() > START_WITHIN => {
-                Some(format!("nobody listens at {}; {}", self.address, self.last_words()))
+                Some(format!("nobody listens at {}; {}", self.address, self.log_tail()))
             }
             None => None,
         }
@@ -87,29 +129,22 @@ impl Host for Process {
 
     fn pause(&mut self) {
         self.is_paused = true;
-        self.signal(Signal::STOP);
+        self.child.signal(Signal::STOP);
     }
 
     fn resume(&mut self) {
         self.is_paused = false;
-        self.signal(Signal::CONT);
+        self.child.signal(Signal::CONT);
     }
 
     fn crash(&mut self) {
         self.listens = false;
-        let _gone = self.child.kill();
-        let _waited = self.child.wait();
+        self.child.kill();
     }
 
     fn stop(&mut self) {
-        self.signal(Signal::TERM);
+        self.child.signal(Signal::TERM);
         self.resume();
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        self.crash();
     }
 }
 

@@ -30,7 +30,7 @@ enum ThreadCommand {
 
 /// A node on a thread.
 pub(crate) struct Thread {
-    orders: mpsc::UnboundedSender<ThreadCommand>,
+    commands: mpsc::UnboundedSender<ThreadCommand>,
     /// The thread pauses until this is dropped.
     pause: Option<channel::Sender<()>>,
     /// Set when the node has started or failed to start.
@@ -48,13 +48,13 @@ impl Thread {
         start: impl AsyncFnOnce() -> Result<Stop, String> + Send + 'static,
     ) -> Result<Thread, String> {
         let started = Arc::new(OnceLock::new());
-        let told = started.clone();
-        let (orders, listen) = mpsc::unbounded_channel();
+        let result = started.clone();
+        let (commands, receiver) = mpsc::unbounded_channel();
         let thread = std::thread::Builder::new()
             .name(name)
-            .spawn(move || live(start, listen, &told))
+            .spawn(move || live(start, receiver, &result))
             .map_err(|error| error.to_string())?;
-        Ok(Thread { orders, pause: None, started, thread: Some(thread), data_dir: data_dir.to_path_buf() })
+        Ok(Thread { commands, pause: None, started, thread: Some(thread), data_dir: data_dir.to_path_buf() })
     }
 }
 
@@ -73,7 +73,7 @@ impl Host for Thread {
 
     fn pause(&mut self) {
         let (hold, held) = channel::channel();
-        let _may_have_ended = self.orders.send(ThreadCommand::Pause(held));
+        let _may_have_ended = self.commands.send(ThreadCommand::Pause(held));
         self.pause = Some(hold);
     }
 
@@ -83,7 +83,7 @@ impl Host for Thread {
 
     /// Returns when the thread has ended.
     fn crash(&mut self) {
-        let _may_have_ended = self.orders.send(ThreadCommand::Crash);
+        let _may_have_ended = self.commands.send(ThreadCommand::Crash);
         self.pause = None;
         if let Some(thread) = self.thread.take() {
             // A panic of the thread was reported where it happened.
@@ -93,7 +93,7 @@ impl Host for Thread {
     }
 
     fn stop(&mut self) {
-        let _may_have_ended = self.orders.send(ThreadCommand::Stop);
+        let _may_have_ended = self.commands.send(ThreadCommand::Stop);
         self.pause = None;
     }
 }
@@ -117,7 +117,7 @@ fn await_unlocked(lock: &Path) {
 
 fn live<Stop: AsyncFnOnce()>(
     start: impl AsyncFnOnce() -> Result<Stop, String>,
-    mut orders: mpsc::UnboundedReceiver<ThreadCommand>,
+    mut commands: mpsc::UnboundedReceiver<ThreadCommand>,
     started: &OnceLock<Result<(), String>>,
 ) {
     let runtime = match Builder::new_current_thread().enable_all().build() {
@@ -132,7 +132,7 @@ fn live<Stop: AsyncFnOnce()>(
         let _only_here = started.set(stop.as_ref().map(|_| ()).map_err(String::clone));
         let Ok(stop) = stop else { return };
         loop {
-            match orders.recv().await {
+            match commands.recv().await {
                 // Blocks everything on this thread, as intended.
                 Some(ThreadCommand::Pause(held)) => while held.recv().is_ok() {},
                 Some(ThreadCommand::Stop) => return stop().await,
@@ -148,6 +148,8 @@ mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
 
     use super::*;
+
+    const TIMEOUT: Duration = Duration::from_secs(60);
 
     /// A thread that counts every millisecond, its counter, and the number of normal stops.
     fn counting() -> (Thread, Arc<AtomicU64>, Arc<AtomicU64>) {
@@ -167,24 +169,39 @@ mod tests {
         (Thread::start("counting".to_string(), Path::new("/nowhere"), start).unwrap(), count, stops)
     }
 
-    fn goes_on(count: &AtomicU64) -> bool {
-        let before = count.load(Ordering::Relaxed);
-        std::thread::sleep(Duration::from_millis(200));
-        count.load(Ordering::Relaxed) > before
+    /// Waits until the counter grows.
+    fn await_progress(count: &AtomicU64) {
+        let (before, began) = (count.load(Ordering::Relaxed), Instant::now());
+        while count.load(Ordering::Relaxed) == before {
+            assert!(began.elapsed() < TIMEOUT, "the thread doesn't run");
+            std::thread::sleep(POLL);
+        }
+    }
+
+    /// Waits until the counter has kept its value for 200 ms.
+    fn await_standstill(count: &AtomicU64) {
+        let began = Instant::now();
+        loop {
+            let before = count.load(Ordering::Relaxed);
+            std::thread::sleep(Duration::from_millis(200));
+            if count.load(Ordering::Relaxed) == before {
+                return;
+            }
+            assert!(began.elapsed() < TIMEOUT, "the thread still runs");
+        }
     }
 
     #[test]
     fn a_paused_thread_stands_still_and_a_crashed_one_is_gone() {
         let (mut thread, count, stops) = counting();
-        assert!(goes_on(&count));
+        await_progress(&count);
         thread.pause();
-        std::thread::sleep(Duration::from_millis(50));
-        assert!(!goes_on(&count));
+        await_standstill(&count);
         thread.resume();
-        assert!(goes_on(&count));
+        await_progress(&count);
         thread.pause();
         thread.crash();
-        assert!(!goes_on(&count) && Arc::strong_count(&count) == 1);
+        assert_eq!(Arc::strong_count(&count), 1, "the task that counts is gone");
         assert_eq!(stops.load(Ordering::Relaxed), 0);
     }
 
@@ -206,11 +223,11 @@ mod tests {
         lock.lock().unwrap();
         let start = async || Ok(async || {});
         let thread = Thread::start("writing".to_string(), dir.path(), start).unwrap();
+        let began = Instant::now();
         let writer = std::thread::spawn(move || {
             std::thread::sleep(Duration::from_millis(300));
             drop(lock);
         });
-        let began = Instant::now();
         drop(thread);
         assert!(began.elapsed() > Duration::from_millis(250));
         writer.join().unwrap();

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use client::Consistency;
+use client::{Client, ClientOptions, Consistency};
 use testcluster::{Error, Mode, TestCluster};
 
 async fn small() -> TestCluster {
@@ -30,25 +30,26 @@ async fn it_starts_in_a_line_and_leaves_nothing_behind() {
 
 #[test]
 fn a_test_that_panics_leaves_nothing_behind_either() {
-    let (told, hear) = std::sync::mpsc::channel();
+    let (sender, receiver) = std::sync::mpsc::channel();
     let test = std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
             let cluster = small().await;
             let _down = cluster.crash(1).await.unwrap();
             let _client = cluster.client().await.unwrap();
-            told.send((cluster.dir().to_path_buf(), cluster.endpoints())).unwrap();
+            sender.send((cluster.dir().to_path_buf(), cluster.endpoints())).unwrap();
             panic!("this panic is part of the test");
         })
     });
     assert!(test.join().is_err());
-    let (dir, endpoints) = hear.recv().unwrap();
+    let (dir, endpoints) = receiver.recv().unwrap();
     assert!(!dir.exists() && !endpoints.iter().any(|address| listens(address)));
 }
 
 #[tokio::test]
 async fn what_a_mode_cannot_do_and_what_isnt_there_are_typed_errors() {
-    let cluster = TestCluster::builder().mode(Mode::Live).replicas(1).groups(1).start().await.unwrap();
+    let cluster =
+        TestCluster::builder().mode(Mode::Live).seed(1).replicas(1).groups(1).start().await.unwrap();
     assert_eq!((cluster.mode(), cluster.nodes()), (Mode::Live, vec![1]));
     assert!(matches!(cluster.crash_at(1, "begun").await, Err(Error::Unsupported { mode: Mode::Live, .. })));
     assert!(matches!(cluster.pause(2).await, Err(Error::NoSuchNode { node: 2, .. })));
@@ -62,15 +63,17 @@ async fn what_a_mode_cannot_do_and_what_isnt_there_are_typed_errors() {
     assert!(cluster.faults().is_empty());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_test_that_blocks_its_thread_stops_no_node() {
     let cluster = small().await;
-    let client = cluster.client().await.unwrap();
-    client.put(b"k", b"v").await.unwrap();
-    let leader = cluster.wait().leader(1).await.unwrap();
-    // Longer than any lease and any election timeout.
-    std::thread::sleep(Duration::from_secs(3));
-    assert_eq!(cluster.view().await.leader(1), Some(leader));
+    let timeout = Duration::from_secs(60);
+    let options = ClientOptions { endpoints: cluster.endpoints(), timeout, ..ClientOptions::default() };
+    let writer = std::thread::spawn(move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(async { Client::connect(options).await?.put(b"k", b"v").await })
+    });
+    // Blocks the only thread of the test's runtime until the write is done.
+    writer.join().unwrap().unwrap();
 }
 
 #[tokio::test]

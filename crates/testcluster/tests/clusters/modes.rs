@@ -102,11 +102,11 @@ async fn a_wait_that_fails_says_what_every_node_says(mode: Mode) {
         }
     };
     let Err(Error::TimedOut(timed_out)) = error else { panic!("{error:?}") };
-    let words = timed_out.to_string();
+    let message = timed_out.to_string();
     for part in ["node 3: down", "node 1: up, ok", "promised b", "fault: {1} and {2, 3}", "seed 42"] {
-        assert!(words.contains(part), "{part} isn't in: {words}");
+        assert!(message.contains(part), "{part} isn't in: {message}");
     }
-    assert!(words.contains(&replayed("a_wait_that_fails_says_what_every_node_says", mode)), "{words}");
+    assert!(message.contains(&replayed("a_wait_that_fails_says_what_every_node_says", mode)), "{message}");
     cluster.heal().await.unwrap();
     cluster.check().all().await.unwrap();
 }
@@ -121,6 +121,11 @@ async fn shards_move_under_load_and_faults_and_the_history_is_right(mode: Mode) 
             tokio::time::sleep(Duration::from_millis(300)).await;
             fault.heal().await?;
         }
+        let enough = |_: &_| {
+            let count = cluster.recorder().history().operations.len();
+            if count > 30 { Ok(()) } else { Err(format!("there are {count}")) }
+        };
+        cluster.wait().until("30 operations", enough).await?;
         cluster.leave(1).await?;
         cluster.wait().settled().await
     };
@@ -148,12 +153,12 @@ async fn p7_a_lie_is_found_and_the_seed_is_told(mode: Mode) {
     let error = cluster.check().all().await.unwrap_err();
     let CheckError::NotLinearizable { window, .. } = &error else { panic!("{error}") };
     assert!(window.operations.len() <= 2, "{window}");
-    let words = error.to_string();
-    assert!(words.contains(&replayed("p7_a_lie_is_found_and_the_seed_is_told", mode)), "{words}");
+    let message = error.to_string();
+    assert!(message.contains(&replayed("p7_a_lie_is_found_and_the_seed_is_told", mode)), "{message}");
 }
 
 async fn a_fault_that_outlives_its_cluster_hangs_nobody(mode: Mode) {
-    let cluster = TestCluster::builder().mode(mode).replicas(1).groups(1).start().await.unwrap();
+    let cluster = TestCluster::builder().mode(mode).seed(1).replicas(1).groups(1).start().await.unwrap();
     let (paused, lossy) = (cluster.pause(1).await.unwrap(), cluster.lossy(50).await.unwrap());
     assert_eq!(paused.to_string(), "node 1 stands still");
     cluster.stop().await;

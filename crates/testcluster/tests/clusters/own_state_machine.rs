@@ -50,16 +50,16 @@ async fn survives(mode: Mode) {
     group.agree().await.unwrap();
 }
 
-/// A queue that isn't deterministic: its state hash depends on a random number that isn't in the log.
+/// A queue that isn't deterministic: its state hash depends on a number that isn't in the log.
 #[derive(Clone)]
-struct Lucky {
+struct Nondeterministic {
     inner: Queue,
-    rng: u64,
+    salt: u64,
 }
 
 static REPLICAS: AtomicU64 = AtomicU64::new(0);
 
-impl StateMachine for Lucky {
+impl StateMachine for Nondeterministic {
     type Reply = Option<String>;
     type Query = ();
     type Answer = Vec<String>;
@@ -80,7 +80,7 @@ impl StateMachine for Lucky {
     fn state_hash(&self) -> u128 {
         // The hashes are equal until the first request is applied.
         let is_used = self.inner.log_time().0 > 0;
-        self.inner.state_hash().wrapping_add(if is_used { u128::from(self.rng) } else { 0 })
+        self.inner.state_hash().wrapping_add(if is_used { u128::from(self.salt) } else { 0 })
     }
 
     fn state_bytes(&self) -> u64 {
@@ -91,14 +91,15 @@ impl StateMachine for Lucky {
         self.inner.pages()
     }
 
-    fn restore(self, pages: &mut dyn Iterator<Item = Page>) -> Result<Lucky, RestoreError> {
-        Ok(Lucky { inner: self.inner.restore(pages)?, rng: self.rng })
+    fn restore(self, pages: &mut dyn Iterator<Item = Page>) -> Result<Nondeterministic, RestoreError> {
+        Ok(Nondeterministic { inner: self.inner.restore(pages)?, salt: self.salt })
     }
 }
 
 #[tokio::test]
 async fn p5_a_state_machine_that_isnt_deterministic_is_found() {
-    let machine = || Lucky { inner: Queue::default(), rng: REPLICAS.fetch_add(1, Ordering::Relaxed) };
+    let machine =
+        || Nondeterministic { inner: Queue::default(), salt: REPLICAS.fetch_add(1, Ordering::Relaxed) };
     let group = TestGroup::start(3, machine).await.unwrap();
     group.propose(id(1), request(id(1), "a")).await.unwrap();
     let error = group.agree().await.unwrap_err();

@@ -20,19 +20,24 @@ async fn small() -> TestCluster {
 
 #[tokio::test]
 async fn time_passes_only_where_it_is_waited_for() {
-    let (real, simulated) = (std::time::Instant::now(), Instant::now());
     let cluster = small().await;
     assert!(!cluster.dir().exists() && cluster.world().is_some());
-    tokio::time::sleep(Duration::from_secs(60)).await;
+    tokio::time::sleep(Duration::from_secs(12)).await;
     let traffic = cluster.world().unwrap().traffic();
-    assert!(traffic.calls > 20 && traffic.arrived > 5_000 && traffic.arrived <= traffic.sent, "{traffic:?}");
-    assert!(simulated.elapsed() > Duration::from_secs(60) && real.elapsed() < Duration::from_secs(30));
+    assert!(traffic.calls > 20 && traffic.arrived > 1_000 && traffic.arrived <= traffic.sent, "{traffic:?}");
+    for node in cluster.nodes() {
+        cluster.crash(node).await.unwrap().keep();
+    }
+    // In real time, the test wouldn't end.
+    let (began, day) = (Instant::now(), Duration::from_secs(86_400));
+    tokio::time::sleep(day).await;
+    assert!(began.elapsed() >= day);
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_runtime_that_cannot_be_simulated_in_is_named() {
-    let refused = TestCluster::builder().mode(Mode::Sim).start().await.err().unwrap();
+    let refused = TestCluster::builder().mode(Mode::Sim).seed(1).start().await.err().unwrap();
     assert!(matches!(&refused, Error::Invalid(why) if why.contains("with one thread")), "{refused}");
 }
 
@@ -135,7 +140,9 @@ async fn next_value(watch: &mut Watch) -> Option<Vec<u8>> {
 #[tokio::test]
 #[ignore = "slow: simulates 25 minutes"]
 async fn p11_a_watch_lasts_longer_than_the_history_that_an_earlier_one_began() {
-    let cluster = small().await;
+    // Each further replica would make the 25 minutes more expensive to simulate.
+    let cluster =
+        TestCluster::builder().mode(Mode::Sim).groups(1).replicas(1).seed(42).start().await.unwrap();
     let client = cluster.client().await.unwrap();
     let watch = || client.watch(WatchedKeys::Key(b"k".to_vec()), WatchOptions::default());
     drop(watch().await.unwrap());
