@@ -1,134 +1,34 @@
-//! A cluster of nodes in this process, each with its own directory, and a simple state machine for tests.
+//! A cluster of nodes in this process: with real files and sockets, or on simulated machines. Tests that depend on
+//! timing use the latter.
+//!
+//! `testcluster::TestGroup` runs the same nodes, but hides their handles and has one group with fixed members. These
+//! tests call the handles themselves, to create groups, add nodes and change formats.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use paxos::codec;
-use paxos::ids::{ClientId, GroupId, LogTime, NodeId, Sequence, Slot};
+use paxos::ids::{GroupId, NodeId};
 use paxos::limits::Limits;
-use paxos::rsm::batch::BatchView;
 use paxos::rsm::formats::Formats;
-use paxos::rsm::state_machine::{Page, RequestId, RequestSummary, RestoreError, StateMachine};
-use runtime::api::{Call, CallResult, Handle, NodeStatus, ReadConsistency, ReplicaStatus, Sink, WriteFlags};
+use runtime::api::{Call, CallResult, Handle, NodeStatus, ReadConsistency, ReplicaStatus, Sink};
 use runtime::env::Env;
 use runtime::hosting::GroupInit;
 use runtime::options::{Bounds, NodeAddress, NodeOptions};
+use simulated::{Machine, World, WorldOptions};
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
+use crate::journal::{Journal, read, write};
+
+/// Timeout of each wait. It only ends tests that hang.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The group that most tests write to.
 pub(crate) const GROUP: GroupId = GroupId(1);
 /// The groups of Genesis.
 const GROUPS: [GroupId; 2] = [GroupId(0), GROUP];
 /// Number of initial nodes.
 const FOUNDERS: u32 = 3;
-
-/// A state machine that stores each request once, in order. The reply to a request marked [`HOLD`] is sent
-/// only when a later request marked [`RELEASE`] is applied. Until then reads are blocked.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Journal {
-    entries: Vec<u64>,
-    time: u64,
-    held: VecDeque<u64>,
-    due: Vec<u64>,
-}
-
-/// Marks a request whose reply is held back until it is released.
-pub(crate) const HOLD: u8 = 1;
-/// Marks a request that releases the oldest one that is held back.
-pub(crate) const RELEASE: u8 = 2;
-
-/// A request to store a number. `rest` may begin with a mark.
-pub(crate) fn write(number: u64, rest: &[u8]) -> Call<Journal> {
-    let request = [&number.to_le_bytes(), rest].concat().into();
-    Call::Write { id: id_of(number), request, sent_at: 0, flags: WriteFlags::default() }
-}
-
-pub(crate) fn read(consistency: ReadConsistency) -> Call<Journal> {
-    Call::Read { query: (), consistency }
-}
-
-impl StateMachine for Journal {
-    type Reply = usize;
-    type Query = ();
-    type Answer = Vec<u64>;
-    type Due = u64;
-
-    fn apply(&mut self, _: Slot, batch: &[u8], replies: &mut Vec<(RequestId, usize)>) {
-        let view = BatchView::new(batch).unwrap();
-        self.time = self.time.max(view.time.0);
-        for request in view {
-            let (number, rest) = request.unwrap().split_at(8);
-            let number = u64::from_le_bytes(number.try_into().unwrap());
-            if !self.entries.contains(&number) {
-                self.entries.push(number);
-            }
-            if rest.first() == Some(&HOLD) {
-                self.held.push_back(number);
-                self.due.push(number);
-                continue;
-            }
-            if rest.first() == Some(&RELEASE) {
-                let released = self.held.pop_front().unwrap();
-                replies.push((id_of(released), self.entries.len()));
-            }
-            replies.push((id_of(number), self.entries.len()));
-        }
-    }
-
-    fn describe_requests(&self, batch: &[u8], max: usize) -> (Vec<RequestSummary>, usize) {
-        let all: Vec<RequestSummary> = BatchView::new(batch)
-            .unwrap()
-            .map(|request| {
-                let number = u64::from_le_bytes(*request.unwrap().first_chunk().unwrap());
-                RequestSummary { id: Some(id_of(number)), text: format!("store {number}") }
-            })
-            .collect();
-        (all.iter().take(max).cloned().collect(), all.len().saturating_sub(max))
-    }
-
-    fn query(&self, (): &()) -> Vec<u64> {
-        self.entries.clone()
-    }
-
-    fn is_blocked(&self, (): &(), _: bool) -> bool {
-        !self.held.is_empty()
-    }
-
-    fn due(&mut self) -> Vec<u64> {
-        std::mem::take(&mut self.due)
-    }
-
-    fn log_time(&self) -> LogTime {
-        LogTime(self.time)
-    }
-
-    fn state_hash(&self) -> u128 {
-        self.entries
-            .iter()
-            .chain(&self.held)
-            .fold(u128::from(self.time), |h, n| h.wrapping_mul(31).wrapping_add(u128::from(*n)))
-    }
-
-    fn state_bytes(&self) -> u64 {
-        8 * self.entries.len() as u64
-    }
-
-    fn pages(&self) -> Box<dyn Iterator<Item = Page> + '_> {
-        let body = codec::encode(&(&self.entries, self.time, &self.held));
-        Box::new(std::iter::once(Page { key: vec![0], body }))
-    }
-
-    fn restore(self, pages: &mut dyn Iterator<Item = Page>) -> Result<Self, RestoreError> {
-        let page = pages.next().ok_or(RestoreError("no page".into()))?;
-        let (entries, time, held) = codec::decode(&page.body).map_err(|e| RestoreError(e.to_string()))?;
-        Ok(Journal { entries, time, held, due: Vec::new() })
-    }
-}
-
-pub(crate) fn id_of(number: u64) -> RequestId {
-    RequestId { client: ClientId(7), sequence: Sequence(number) }
-}
 
 struct Answers(mpsc::UnboundedSender<(u64, CallResult<Journal>)>);
 
@@ -140,6 +40,7 @@ impl Sink<Journal> for Answers {
 
 pub(crate) struct Cluster {
     root: tempfile::TempDir,
+    world: Option<World>,
     pub(crate) nodes: Vec<NodeAddress>,
     pub(crate) handles: Vec<Option<Handle<Journal>>>,
     bounds: Bounds,
@@ -149,9 +50,19 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     pub(crate) async fn start(bounds: Bounds) -> Cluster {
+        Cluster::start_in(None, bounds).await
+    }
+
+    /// Starts the nodes on simulated machines, and pauses the clock of the runtime.
+    pub(crate) async fn simulated(bounds: Bounds) -> Cluster {
+        let world = World::new(WorldOptions::new(1)).await.unwrap();
+        Cluster::start_in(Some(world), Bounds { segment_bytes: 64 << 10, ..bounds }).await
+    }
+
+    async fn start_in(world: Option<World>, bounds: Bounds) -> Cluster {
         let root = tempfile::tempdir().unwrap();
         let mut cluster =
-            Cluster { root, nodes: Vec::new(), handles: Vec::new(), bounds, formats: Formats::NEWEST };
+            Cluster { root, world, nodes: Vec::new(), handles: Vec::new(), bounds, formats: Formats::NEWEST };
         for _ in 1..=FOUNDERS {
             cluster.add_node();
         }
@@ -164,7 +75,8 @@ impl Cluster {
     /// Adds a node without starting it.
     pub(crate) fn add_node(&mut self) -> u32 {
         let id = self.nodes.len() as u32 + 1;
-        self.nodes.push(NodeAddress { id: NodeId(id), peer: format!("127.0.0.1:{}", free_port()) });
+        let peer = if self.world.is_some() { format!("10.0.0.{id}:7002") } else { free_address() };
+        self.nodes.push(NodeAddress { id: NodeId(id), peer });
         self.handles.push(None);
         id
     }
@@ -188,7 +100,7 @@ impl Cluster {
             limits: Limits { keep_bytes_min: 1 << 10, keep_bytes_max: 64 << 10, ..Limits::default() },
             bounds: self.bounds.clone(),
             formats: self.formats,
-            env: Env::default(),
+            env: self.machine(id).map_or_else(Env::default, |machine| machine.boot()),
         };
         let machine = |birth: &GroupInit<'_>| {
             assert_eq!((birth.config, birth.founders.len()), (&b"config"[..], FOUNDERS as usize));
@@ -196,23 +108,29 @@ impl Cluster {
         };
         // A stopped node's port may stay in use for a moment. A checkpoint that is being written has low
         // priority, and keeps the directory locked until it is complete.
-        for attempt in 0.. {
+        let began = Instant::now();
+        loop {
             match runtime::node::start(options.clone(), machine).await {
                 Ok(handle) => {
                     self.handles[id as usize - 1] = Some(handle);
                     return;
                 }
-                Err(error) if attempt < 1_500 => {
-                    tokio::time::sleep(Duration::from_millis(20)).await;
-                    drop(error);
-                }
-                Err(error) => panic!("n{id} doesn't start: {error}"),
+                Err(error) => assert!(began.elapsed() < TIMEOUT, "n{id} doesn't start: {error}"),
             }
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     pub(crate) async fn stop_node(&mut self, id: u32) {
         self.handles[id as usize - 1].take().unwrap().stop().await;
+        if let Some(machine) = self.machine(id) {
+            machine.end();
+        }
+    }
+
+    /// The machine of a simulated node.
+    pub(crate) fn machine(&self, id: u32) -> Option<Machine> {
+        Some(self.world.as_ref()?.machine(id))
     }
 
     pub(crate) async fn restart_all(&mut self) {
@@ -234,13 +152,18 @@ impl Cluster {
         status.replicas.into_iter().find(|replica| replica.group == group)
     }
 
-    /// Waits until `holds` returns true.
+    /// Waits until `holds` returns true. `what` describes a failure.
     pub(crate) async fn until(&self, what: &str, holds: impl AsyncFn() -> bool) {
-        for _ in 0..1000 {
-            if holds().await {
-                return;
+        self.until_some(what, async || holds().await.then_some(())).await;
+    }
+
+    async fn until_some<T>(&self, what: &str, find: impl AsyncFn() -> Option<T>) -> T {
+        let began = Instant::now();
+        while began.elapsed() < TIMEOUT {
+            if let Some(found) = find().await {
+                return found;
             }
-            tokio::time::sleep(Duration::from_millis(10)).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         panic!("{what}: {:#?}", self.statuses().await);
     }
@@ -250,14 +173,9 @@ impl Cluster {
     }
 
     pub(crate) async fn leader_of(&self, group: GroupId) -> u32 {
-        for _ in 0..500 {
-            let leads = |s: &&NodeStatus| s.replicas.iter().any(|r| r.group == group && r.role == "leader");
-            if let Some(status) = self.statuses().await.iter().find(leads) {
-                return status.node.0;
-            }
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-        panic!("no leader of {group}: {:#?}", self.statuses().await);
+        let leads = |s: &&NodeStatus| s.replicas.iter().any(|r| r.group == group && r.role == "leader");
+        let leader = async || self.statuses().await.iter().find(leads).map(|status| status.node.0);
+        self.until_some(&format!("no leader of {group}"), leader).await
     }
 
     pub(crate) async fn statuses(&self) -> Vec<NodeStatus> {
@@ -294,20 +212,16 @@ impl Cluster {
         call: impl Fn() -> Call<Journal>,
         take: impl Fn(CallResult<Journal>) -> Option<T>,
     ) -> T {
-        for _ in 0..500 {
-            let leader = self.leader_of(group).await;
-            if let Some(answer) = take(ask(self.handle(leader), group, call()).await) {
-                return answer;
-            }
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-        panic!("no answer: {:#?}", self.statuses().await);
+        let answer = async || take(ask(self.handle(self.leader_of(group).await), group, call()).await);
+        self.until_some("no answer", answer).await
     }
 
     /// Stops all nodes before their files are deleted.
     pub(crate) async fn finish(mut self) {
-        for handle in self.handles.iter_mut().filter_map(Option::take) {
-            handle.stop().await;
+        for id in 1..=self.nodes.len() as u32 {
+            if self.handles[id as usize - 1].is_some() {
+                self.stop_node(id).await;
+            }
         }
     }
 
@@ -356,6 +270,7 @@ pub(crate) fn begin(
     answers
 }
 
-pub(crate) fn free_port() -> u16 {
-    std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
+/// Returns an address on loopback that nobody uses, as `host:port`.
+pub(crate) fn free_address() -> String {
+    testcluster::internal::free_ports(1).unwrap().remove(0)
 }

@@ -13,9 +13,10 @@ fn copy(from: &Path, to: &Path) {
     for entry in std::fs::read_dir(from).unwrap() {
         let entry = entry.unwrap();
         let to = to.join(entry.file_name());
-        match entry.file_type().unwrap().is_dir() {
-            true => copy(&entry.path(), &to),
-            false => drop(std::fs::copy(entry.path(), to).unwrap()),
+        if entry.file_type().unwrap().is_dir() {
+            copy(&entry.path(), &to);
+        } else {
+            std::fs::copy(entry.path(), to).unwrap();
         }
     }
 }
@@ -75,31 +76,30 @@ async fn a_copy_of_a_directory_that_was_started_again_since_is_refused() {
 
 #[tokio::test]
 async fn a_copy_that_was_made_while_the_node_ran_is_refused_also_after_a_restart_of_its_peers() {
-    let mut cluster = Cluster::start(Bounds::default()).await;
+    let mut cluster = Cluster::simulated(Bounds::default()).await;
     cluster.write(1, 10).await;
     // The leader sends no reply for its own votes, so it must announce them to its peers separately.
     let id = cluster.leader().await;
-    let (dir, old, new) = (cluster.dir(id), cluster.dir(90), cluster.dir(91));
+    let machine = cluster.machine(id).unwrap();
     cluster.settle().await;
-    copy(&dir, &old);
+    let old = machine.copy_disk();
     for number in 2..=20 {
         cluster.write(number, 10).await;
     }
     cluster.settle().await;
-    // The leader announces its votes every 100 ms, and on a fast disk all these writes take less.
+    // The leader announces its votes every 100 ms of virtual time.
     tokio::time::sleep(Duration::from_millis(500)).await;
     for id in 1..=3 {
         cluster.stop_node(id).await;
     }
-    copy(&dir, &new);
-    replace(&old, &dir);
+    let new = machine.replace_disk(old);
     for id in 1..=3 {
         cluster.start_node(id).await;
     }
     cluster.until_refused(id).await;
     cluster.write(21, 10).await;
     cluster.stop_node(id).await;
-    replace(&new, &dir);
+    machine.replace_disk(new);
     cluster.start_node(id).await;
     cluster.until_well(id, 22).await;
     cluster.finish().await;

@@ -5,7 +5,7 @@ use runtime::api::ReadConsistency;
 use runtime::hosting::{HostError, HostSpec, Peer};
 use runtime::options::Bounds;
 
-use crate::cluster::{Cluster, GROUP, free_port};
+use crate::cluster::{Cluster, GROUP, free_address};
 
 const MIXED: GroupId = GroupId(9);
 
@@ -90,7 +90,7 @@ async fn peers_may_move() {
     cluster.write_to(MIXED, 10, 10).await;
     for moved in [guest, 2] {
         cluster.stop_node(moved).await;
-        cluster.nodes[moved as usize - 1].peer = format!("127.0.0.1:{}", free_port());
+        cluster.nodes[moved as usize - 1].peer = free_address();
         cluster.start_node(moved).await;
         cluster.handle(moved).known_genesis().await;
         cluster.introduce();

@@ -8,7 +8,8 @@ use runtime::api::{CallResult, ReadConsistency, RefusedReason};
 use runtime::hosting::{HostError, HostSpec};
 use runtime::options::Bounds;
 
-use crate::cluster::{Cluster, GROUP, ask, read, write};
+use crate::cluster::{Cluster, GROUP, ask};
+use crate::journal::{read, write};
 
 const LATER: GroupId = GroupId(5);
 
@@ -138,7 +139,7 @@ async fn a_node_that_was_away_while_its_group_was_made_again_brings_no_old_votes
     }
     cluster.start_node(3).await;
     let linked = async || cluster.replica(3, GROUP).await.is_some_and(|r| r.leader.is_some());
-    cluster.until("n3 hears nobody", linked).await;
+    cluster.until("n3 knows no leader", linked).await;
     // More slots than the first generation had, so that its replica would accept them.
     for number in 500..550 {
         cluster.write_to(LATER, number, 10).await;
@@ -146,7 +147,11 @@ async fn a_node_that_was_away_while_its_group_was_made_again_brings_no_old_votes
     cluster.write(1, 10).await;
     cluster.settle().await;
     let old = cluster.replica(3, LATER).await.unwrap();
-    assert_eq!((old.generation, old.leader), (Generation(1), None), "it hears nobody of the other life");
+    assert_eq!(
+        (old.generation, old.leader),
+        (Generation(1), None),
+        "it follows no leader of the other generation"
+    );
     let answer = ask(cluster.handle(3), LATER, read(ReadConsistency::Stale)).await;
     let CallResult::Found(entries) = answer else { panic!("refused") };
     // Only the other nodes knew whether the last entry was chosen.

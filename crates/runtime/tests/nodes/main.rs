@@ -1,4 +1,4 @@
-//! Tests with three nodes in one process that use loopback and real files: first start, writes, restart,
+//! Tests with three nodes in one process, mostly with loopback and real files: first start, writes, restart,
 //! catch-up, snapshot, and a wiped directory that must not vote.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers, too")]
@@ -7,18 +7,18 @@ mod cluster;
 mod copies;
 mod guests;
 mod hosting;
+mod journal;
 mod members;
 mod tracing;
 mod upgrade;
 mod waiting;
 
-use std::time::Duration;
-
 use paxos::ids::Slot;
 use runtime::api::{CallResult, NodeStatus, ReadConsistency, RefusedReason};
 use runtime::options::Bounds;
 
-use cluster::{Cluster, GROUP, ask, read, write};
+use cluster::{Cluster, GROUP, ask};
+use journal::{read, write};
 
 #[tokio::test]
 async fn writes_survive_a_restart_of_all_nodes() {
@@ -148,16 +148,12 @@ async fn a_wiped_node_never_votes_again() {
     cluster.stop_node(wiped).await;
     std::fs::remove_dir_all(cluster.dir(wiped)).unwrap();
     cluster.start_node(wiped).await;
-    for _ in 0..500 {
-        let status = cluster.handle(wiped).status().await.unwrap();
-        if status.condition.contains("voted with another data directory") {
-            assert!(status.replicas.is_empty(), "it hosts nothing");
-            cluster.write(2, 10).await;
-            return cluster.finish().await;
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    panic!("the wiped node doesn't say so: {:#?}", cluster.statuses().await);
+    let status = async || cluster.handle(wiped).status().await.unwrap();
+    let is_refused = async || status().await.condition.contains("voted with another data directory");
+    cluster.until("the wiped node doesn't say so", is_refused).await;
+    assert!(status().await.replicas.is_empty(), "it hosts nothing");
+    cluster.write(2, 10).await;
+    cluster.finish().await;
 }
 
 #[tokio::test]

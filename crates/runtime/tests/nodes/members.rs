@@ -11,7 +11,7 @@ use runtime::api::ReadConsistency;
 use runtime::hosting::{Dismissal, HostError, JoinSpec, MembersError, MembersReport, Peer};
 use runtime::options::Bounds;
 
-use crate::cluster::{Cluster, GROUP};
+use crate::cluster::{Cluster, GROUP, TIMEOUT};
 
 const LIFE: Generation = Generation(1);
 
@@ -51,7 +51,8 @@ impl Cluster {
     /// Gives the group these members, and lets all others leave it.
     async fn change_members(&self, number: u64, nodes: &[u32]) {
         let desired = self.desired(number, nodes);
-        for _ in 0..1_000 {
+        let began = tokio::time::Instant::now();
+        while began.elapsed() < TIMEOUT {
             if let Ok(report) = self.step_members(Some(desired.clone())).await {
                 for node in report.membership.nodes() {
                     self.join(node, &report).await;

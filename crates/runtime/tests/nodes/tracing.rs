@@ -1,4 +1,4 @@
-//! Tests of the live trace.
+//! Tests of the live trace, in virtual time.
 
 use std::time::Duration;
 
@@ -8,7 +8,8 @@ use paxos::trace::Event;
 use runtime::api::{TraceLine, TraceReader};
 use runtime::options::Bounds;
 
-use crate::cluster::{Cluster, GROUP, id_of};
+use crate::cluster::{Cluster, GROUP};
+use crate::journal::id_of;
 
 /// Returns the lines of the group until one fits, which is the last of them.
 async fn until(trace: &mut TraceReader, fits: impl Fn(&Event) -> bool) -> Vec<TraceLine> {
@@ -23,7 +24,7 @@ async fn until(trace: &mut TraceReader, fits: impl Fn(&Event) -> bool) -> Vec<Tr
 
 #[tokio::test]
 async fn a_write_is_traced_from_the_proposal_to_the_end() {
-    let cluster = Cluster::start(Bounds::default()).await;
+    let cluster = Cluster::simulated(Bounds::default()).await;
     cluster.write(1, 0).await;
     cluster.settle().await;
     let leader = cluster.leader().await;
@@ -52,16 +53,11 @@ async fn a_write_is_traced_from_the_proposal_to_the_end() {
 
 #[tokio::test]
 async fn a_new_role_is_traced() {
-    let cluster = Cluster::start(Bounds::default()).await;
+    let cluster = Cluster::simulated(Bounds::default()).await;
     cluster.write(1, 0).await;
     let next = cluster.leader().await % 3 + 1;
     let mut trace = cluster.handle(next).trace(false);
-    // A transfer may fail if the machine is too busy for heartbeats.
-    while cluster.leader().await != next {
-        let _refused_if_deposed =
-            cluster.handle(cluster.leader().await).transfer(GROUP, Some(NodeId(next))).await;
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    cluster.handle(cluster.leader().await).transfer(GROUP, Some(NodeId(next))).await.unwrap();
     let lines = until(&mut trace, |event| matches!(event, Event::Role { name: "leader", .. })).await;
     let Event::Role { ballot, .. } = *lines.last().unwrap().event else { unreachable!() };
     assert_eq!(ballot.node, NodeId(next));

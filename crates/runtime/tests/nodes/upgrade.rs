@@ -1,12 +1,13 @@
 //! Tests of a cluster with nodes of two releases: an entry of a new kind is proposed only when every node can
-//! read it.
+//! read it. In virtual time.
 
 use paxos::ids::{NodeId, Slot};
 use paxos::rsm::formats::Formats;
 use runtime::api::{Call, CallResult, RefusedReason, WriteFlags};
 use runtime::options::Bounds;
 
-use crate::cluster::{Cluster, GROUP, ask, id_of};
+use crate::cluster::{Cluster, GROUP, ask};
+use crate::journal::id_of;
 
 /// Writes a request that releases with the oldest formats can't read.
 async fn write_new(cluster: &Cluster, number: u64) -> Result<(), RefusedReason> {
@@ -29,7 +30,7 @@ async fn batch_versions(cluster: &Cluster) -> Vec<u8> {
 
 #[tokio::test]
 async fn a_new_kind_of_entry_waits_for_the_last_node_of_an_old_release() {
-    let mut cluster = Cluster::start(Bounds::default()).await;
+    let mut cluster = Cluster::simulated(Bounds::default()).await;
     cluster.write(1, 10).await;
     let old = cluster.leader().await % 3 + 1;
     cluster.formats = Formats::BASE;

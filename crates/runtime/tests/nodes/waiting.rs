@@ -1,4 +1,4 @@
-//! Tests of delayed replies, reads of locked data, pending replies of a group, and nodes without load.
+//! Tests of delayed replies, reads of locked data, pending replies of a group, and nodes without load. In virtual time.
 
 use std::time::Duration;
 
@@ -6,7 +6,8 @@ use paxos::ids::{GroupId, NodeId};
 use runtime::api::{CallResult, ReadConsistency, RefusedReason, TraceReader};
 use runtime::options::Bounds;
 
-use crate::cluster::{Cluster, GROUP, HOLD, Journal, RELEASE, ask, begin, read, write};
+use crate::cluster::{Cluster, GROUP, ask, begin};
+use crate::journal::{HOLD, Journal, RELEASE, read, write};
 
 fn replied(result: CallResult<Journal>) -> usize {
     match result {
@@ -31,7 +32,7 @@ fn refused(result: CallResult<Journal>) -> RefusedReason {
 
 #[tokio::test]
 async fn each_caller_of_a_request_gets_the_reply_of_its_own_entry() {
-    let cluster = Cluster::start(Bounds::default()).await;
+    let cluster = Cluster::simulated(Bounds::default()).await;
     cluster.write(1, 0).await;
     let leader = cluster.handle(cluster.leader().await);
     let mut first = begin(leader, GROUP, write(5, &[HOLD]));
@@ -46,7 +47,7 @@ async fn each_caller_of_a_request_gets_the_reply_of_its_own_entry() {
 
 #[tokio::test]
 async fn reads_of_what_is_locked_are_answered_once_it_is_not() {
-    let cluster = Cluster::start(Bounds { queue_requests: 3, ..Bounds::default() }).await;
+    let cluster = Cluster::simulated(Bounds { queue_requests: 3, ..Bounds::default() }).await;
     cluster.write(1, 0).await;
     let leader = cluster.handle(cluster.leader().await);
     let mut held = begin(leader, GROUP, write(2, &[HOLD]));
@@ -71,8 +72,8 @@ async fn reads_of_what_is_locked_are_answered_once_it_is_not() {
 }
 
 #[tokio::test]
-async fn who_waits_for_a_lock_hears_that_another_node_leads_or_that_this_one_stops() {
-    let mut cluster = Cluster::start(Bounds::default()).await;
+async fn a_blocked_read_is_refused_when_another_node_leads_or_this_one_stops() {
+    let mut cluster = Cluster::simulated(Bounds::default()).await;
     cluster.write(1, 0).await;
     let id = cluster.leader().await;
     let leader = cluster.handle(id);
@@ -82,16 +83,13 @@ async fn who_waits_for_a_lock_hears_that_another_node_leads_or_that_this_one_sto
     assert_eq!(replied(ask(leader, GROUP, write(3, &[])).await), 3);
     tokio::time::sleep(Duration::from_millis(200)).await;
     assert!(blocked.try_recv().is_err());
-    // A transfer may fail if the machine is too busy for heartbeats.
-    while cluster.leader().await == id {
-        let _refused_if_deposed = leader.transfer(GROUP, Some(NodeId(id % 3 + 1))).await;
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    leader.transfer(GROUP, Some(NodeId(id % 3 + 1))).await.unwrap();
     assert_eq!(refused(blocked.recv().await.unwrap().1), RefusedReason::NotLeader);
     match held.recv().await.unwrap().1 {
         CallResult::Refused(refused) => assert!(refused.outcome_unknown),
         CallResult::Found(_) | CallResult::Reply(_) => panic!("nobody released it"),
     }
+    cluster.write(4, 0).await;
     let id = cluster.leader().await;
     let mut blocked = begin(cluster.handle(id), GROUP, read(ReadConsistency::Quorum));
     tokio::time::sleep(Duration::from_millis(200)).await;
@@ -102,30 +100,30 @@ async fn who_waits_for_a_lock_hears_that_another_node_leads_or_that_this_one_sto
 }
 
 #[tokio::test]
-async fn what_a_group_owes_is_told_where_it_is_led() {
-    let cluster = Cluster::start(Bounds::default()).await;
+async fn due_work_is_reported_once_and_only_by_the_leader() {
+    let cluster = Cluster::simulated(Bounds::default()).await;
     cluster.write(1, 0).await;
     let leader = cluster.leader().await;
     let handle = cluster.handle(leader);
     for number in 2..5 {
         let _answered_later = begin(handle, GROUP, write(number, &[HOLD]));
     }
-    let mut told = Vec::new();
-    while told.len() < 3 {
+    let mut due = Vec::new();
+    while due.len() < 3 {
         handle.due().await;
-        told.extend(handle.take_due());
+        due.extend(handle.take_due());
     }
-    assert_eq!(told, [(GROUP, 2), (GROUP, 3), (GROUP, 4)]);
+    assert_eq!(due, [(GROUP, 2), (GROUP, 3), (GROUP, 4)]);
     cluster.settle().await;
     for id in 1..=3 {
-        assert!(cluster.handle(id).take_due().is_empty(), "told once, by the leader");
+        assert!(cluster.handle(id).take_due().is_empty(), "reported once, by the leader");
     }
     cluster.finish().await;
 }
 
 #[tokio::test]
 async fn many_reads_that_come_at_once_are_all_answered_also_by_a_node_that_stops() {
-    let mut cluster = Cluster::start(Bounds::default()).await;
+    let mut cluster = Cluster::simulated(Bounds::default()).await;
     cluster.write(1, 0).await;
     cluster.settle().await;
     // The node has no other work to finish when it stops.
@@ -148,44 +146,35 @@ async fn many_reads_that_come_at_once_are_all_answered_also_by_a_node_that_stops
 }
 
 #[tokio::test]
-async fn news_comes_when_something_is_applied_and_not_without_a_cause() {
-    let cluster = Cluster::start(Bounds::default()).await;
+async fn a_notification_comes_when_something_is_applied_and_not_without_a_cause() {
+    let cluster = Cluster::simulated(Bounds::default()).await;
     cluster.write(1, 0).await;
     cluster.settle().await;
     let mut news = cluster.handle(cluster.leader().await % 3 + 1).news();
-    // An election on a busy machine causes a notification, heartbeats don't.
-    let mut tries = 0;
-    while tokio::time::timeout(Duration::from_millis(200), news.changed()).await.is_ok() {
-        tries += 1;
-        assert!(tries < 50, "there is always news");
-    }
+    let idle = tokio::time::timeout(Duration::from_secs(1), news.changed()).await;
+    assert!(idle.is_err(), "heartbeats cause no notification");
     cluster.write(2, 0).await;
-    let told = tokio::time::timeout(Duration::from_secs(10), news.changed()).await;
-    told.expect("a follower has applied it").unwrap();
+    let notified = tokio::time::timeout(Duration::from_secs(10), news.changed()).await;
+    notified.expect("a follower has applied it").unwrap();
     cluster.finish().await;
 }
 
 /// Otherwise a node would wake up all others once for each group that it leads.
 #[tokio::test]
 async fn heartbeats_of_all_groups_go_out_together() {
-    let cluster = Cluster::start(Bounds::default()).await;
+    let cluster = Cluster::simulated(Bounds::default()).await;
     let leads = async |group, node| {
         let at = cluster.leader_of(group).await;
         let _refused_if_deposed = cluster.handle(at).transfer(group, Some(NodeId(node))).await;
         cluster.leader_of(group).await == node
     };
-    for _ in 0..3 {
-        // Groups that were elected together may send heartbeats at the same time by chance.
-        cluster.until("n2 doesn't lead", async || leads(GroupId(0), 2).await).await;
-        let both = async || leads(GROUP, 1).await && leads(GroupId(0), 1).await;
-        cluster.until("n1 doesn't lead both", both).await;
-        // On a busy machine, the leader may be deposed.
-        let trace = cluster.handle(1).trace(false);
-        if tokio::time::timeout(Duration::from_secs(1), ten_pairs_of_heartbeats(trace)).await.is_ok() {
-            return cluster.finish().await;
-        }
-    }
-    panic!("they go one by one");
+    // Groups that were elected together may send heartbeats at the same time by chance.
+    cluster.until("n2 doesn't lead", async || leads(GroupId(0), 2).await).await;
+    let both = async || leads(GROUP, 1).await && leads(GroupId(0), 1).await;
+    cluster.until("n1 doesn't lead both", both).await;
+    let pairs = ten_pairs_of_heartbeats(cluster.handle(1).trace(false));
+    tokio::time::timeout(Duration::from_secs(1), pairs).await.expect("they go together");
+    cluster.finish().await;
 }
 
 /// Returns after ten consecutive pairs of heartbeats, each with no message received between the two.

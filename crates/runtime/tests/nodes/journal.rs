@@ -1,0 +1,116 @@
+//! A simple state machine for tests, and its requests.
+
+use std::collections::VecDeque;
+
+use paxos::codec;
+use paxos::ids::{ClientId, LogTime, Sequence, Slot};
+use paxos::rsm::batch::BatchView;
+use paxos::rsm::state_machine::{Page, RequestId, RequestSummary, RestoreError, StateMachine};
+use runtime::api::{Call, ReadConsistency, WriteFlags};
+
+/// A state machine that stores each request once, in order. The reply to a request marked [`HOLD`] is sent
+/// only when a later request marked [`RELEASE`] is applied. Until then reads are blocked.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Journal {
+    entries: Vec<u64>,
+    time: u64,
+    held: VecDeque<u64>,
+    due: Vec<u64>,
+}
+
+/// Marks a request whose reply is held back until it is released.
+pub(crate) const HOLD: u8 = 1;
+/// Marks a request that releases the oldest one that is held back.
+pub(crate) const RELEASE: u8 = 2;
+
+/// A request to store a number. `rest` may begin with a mark.
+pub(crate) fn write(number: u64, rest: &[u8]) -> Call<Journal> {
+    let request = [&number.to_le_bytes(), rest].concat().into();
+    Call::Write { id: id_of(number), request, sent_at: 0, flags: WriteFlags::default() }
+}
+
+pub(crate) fn read(consistency: ReadConsistency) -> Call<Journal> {
+    Call::Read { query: (), consistency }
+}
+
+impl StateMachine for Journal {
+    type Reply = usize;
+    type Query = ();
+    type Answer = Vec<u64>;
+    type Due = u64;
+
+    fn apply(&mut self, _: Slot, batch: &[u8], replies: &mut Vec<(RequestId, usize)>) {
+        let view = BatchView::new(batch).unwrap();
+        self.time = self.time.max(view.time.0);
+        for request in view {
+            let (number, rest) = request.unwrap().split_at(8);
+            let number = u64::from_le_bytes(number.try_into().unwrap());
+            if !self.entries.contains(&number) {
+                self.entries.push(number);
+            }
+            if rest.first() == Some(&HOLD) {
+                self.held.push_back(number);
+                self.due.push(number);
+                continue;
+            }
+            if rest.first() == Some(&RELEASE) {
+                let released = self.held.pop_front().unwrap();
+                replies.push((id_of(released), self.entries.len()));
+            }
+            replies.push((id_of(number), self.entries.len()));
+        }
+    }
+
+    fn describe_requests(&self, batch: &[u8], max: usize) -> (Vec<RequestSummary>, usize) {
+        let all: Vec<RequestSummary> = BatchView::new(batch)
+            .unwrap()
+            .map(|request| {
+                let number = u64::from_le_bytes(*request.unwrap().first_chunk().unwrap());
+                RequestSummary { id: Some(id_of(number)), text: format!("store {number}") }
+            })
+            .collect();
+        (all.iter().take(max).cloned().collect(), all.len().saturating_sub(max))
+    }
+
+    fn query(&self, (): &()) -> Vec<u64> {
+        self.entries.clone()
+    }
+
+    fn is_blocked(&self, (): &(), _: bool) -> bool {
+        !self.held.is_empty()
+    }
+
+    fn due(&mut self) -> Vec<u64> {
+        std::mem::take(&mut self.due)
+    }
+
+    fn log_time(&self) -> LogTime {
+        LogTime(self.time)
+    }
+
+    fn state_hash(&self) -> u128 {
+        self.entries
+            .iter()
+            .chain(&self.held)
+            .fold(u128::from(self.time), |h, n| h.wrapping_mul(31).wrapping_add(u128::from(*n)))
+    }
+
+    fn state_bytes(&self) -> u64 {
+        8 * self.entries.len() as u64
+    }
+
+    fn pages(&self) -> Box<dyn Iterator<Item = Page> + '_> {
+        let body = codec::encode(&(&self.entries, self.time, &self.held));
+        Box::new(std::iter::once(Page { key: vec![0], body }))
+    }
+
+    fn restore(self, pages: &mut dyn Iterator<Item = Page>) -> Result<Self, RestoreError> {
+        let page = pages.next().ok_or(RestoreError("no page".into()))?;
+        let (entries, time, held) = codec::decode(&page.body).map_err(|e| RestoreError(e.to_string()))?;
+        Ok(Journal { entries, time, held, due: Vec::new() })
+    }
+}
+
+pub(crate) fn id_of(number: u64) -> RequestId {
+    RequestId { client: ClientId(7), sequence: Sequence(number) }
+}
