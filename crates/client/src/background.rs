@@ -14,7 +14,7 @@ use crate::call::{self, Shared};
 use crate::engine::{Engine, LinkId};
 use crate::routing::Routing;
 use crate::stream;
-use crate::watch::WatchChannels;
+use crate::watch_channels::WatchChannels;
 
 /// Pause between two fetches of the routing table.
 const REFRESH_PAUSE: Duration = Duration::from_millis(20);

@@ -1,6 +1,8 @@
 //! The public operations. Each one is a call in the engine; [`crate::call`] contains the code that they
 //! share.
 
+mod claim;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,47 +22,21 @@ use crate::attempt::Attempt;
 use crate::background::Connection;
 use crate::backoff::Backoff;
 use crate::call::{self, Shared};
-use crate::claim::{self, Claim, ClaimOptions};
 use crate::engine::{Engine, LinkId};
 use crate::error::{Error, ErrorKind, Outcome};
 use crate::expiry::{KeyExpiry, Ttl, millis};
 use crate::options::{ClientOptions, Consistency, ScanOptions};
+use crate::results::{Number, Versioned, Written};
 use crate::routing::Routing;
 use crate::scan::Scan;
 use crate::shardmaster::Shardmaster;
 use crate::snapshot::{Restore, Snapshot, SnapshotOptions};
 use crate::transaction::{self, NumberCompare, Transaction, Txn};
 use crate::watch::{Watch, WatchOptions};
+pub use claim::{Claim, ClaimOptions};
 
 /// How long [`Client::connect`] waits for an endpoint before it also tries the next one.
 const NEXT_ENDPOINT: Duration = Duration::from_millis(150);
-
-/// The result of a read.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Versioned {
-    /// The value.
-    pub value: Vec<u8>,
-    /// Version of the value. The versions of a key only grow, even if it is deleted in between.
-    pub version: u64,
-}
-
-/// The result of a write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Written {
-    /// New length of the value, in bytes.
-    pub length: u64,
-    /// New version of the value.
-    pub version: u64,
-}
-
-/// The result of an increment.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Number {
-    /// New value.
-    pub value: i64,
-    /// New version of the value.
-    pub version: u64,
-}
 
 /// A connection to a cluster. Cheap to clone; all clones share the streams, the session and the routing
 /// table.
@@ -337,7 +313,7 @@ impl Client {
     }
 
     /// Sets an absent key that expires after `ttl`.
-    pub(crate) async fn claim_for(&self, key: &[u8], value: &[u8], ttl: Duration) -> Result<Written, Error> {
+    async fn claim_for(&self, key: &[u8], value: &[u8], ttl: Duration) -> Result<Written, Error> {
         let shard = self.shard(key, value)?;
         let op = Op::Claim { key, value, ttl_ms: millis(ttl)? };
         match call::write(self.shared(), shard, &op).await? {
@@ -350,12 +326,12 @@ impl Client {
     }
 
     /// Runs a task that goes on if its caller no longer waits.
-    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.connection.spawn(task);
     }
 
     /// A random delay within these bounds.
-    pub(crate) fn pause(&self, backoff: Backoff) -> Duration {
+    fn pause(&self, backoff: Backoff) -> Duration {
         self.shared().with(|engine| engine.pause(backoff))
     }
 

@@ -11,8 +11,6 @@ use kvstore::cursor::Cursor;
 use kvstore::key::shard_of;
 use kvstore::limits::KEY_BYTES_MAX;
 use kvstore::query::WatchedKeys;
-use parking_lot::Mutex;
-use tokio::sync::OnceCell;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::transport::Endpoint;
@@ -23,8 +21,9 @@ use wire::v1::kv_client::KvClient;
 
 use crate::access::Access;
 use crate::background::Connection;
-use crate::client::Versioned;
 use crate::error::{Error, ErrorKind};
+use crate::results::Versioned;
+use crate::watch_channels::WatchChannel;
 
 /// Maximum time without a response from the node. It sends one at least every 5 s.
 const SILENCE: Duration = Duration::from_secs(10);
@@ -32,8 +31,6 @@ const SILENCE: Duration = Duration::from_secs(10);
 const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Pause after all nodes were tried.
 const PAUSE: Duration = Duration::from_millis(100);
-/// Maximum number of watches on a connection. Nodes of release 0.2.0 accept 256 calls.
-const CHANNEL_WATCHES: usize = 200;
 /// Metadata key with the reason of a refusal.
 const CODE_KEY: &str = "synod-code";
 
@@ -151,39 +148,6 @@ pub struct Watch {
 
 /// An open watch at a node, with its first response.
 type Opened = (WatchChannel, Streaming<v1::WatchResponse>, v1::WatchResponse);
-
-/// The connections of a client's watches. Many watches share one.
-#[derive(Default)]
-pub(crate) struct WatchChannels(Mutex<Vec<WatchChannel>>);
-
-/// A connection to a node. Each watch that uses it has a clone.
-#[derive(Clone)]
-struct WatchChannel {
-    address: String,
-    /// Empty while one of the watches connects. The others wait for it, and share its result.
-    channel: Arc<OnceCell<Result<Channel, Error>>>,
-}
-
-impl WatchChannels {
-    /// A connection to this node with room for another watch. It may not be open yet.
-    fn to(&self, address: &str) -> WatchChannel {
-        let mut channels = self.0.lock();
-        // The list has a clone of its own.
-        channels.retain(|it| Arc::strong_count(&it.channel) > 1);
-        let has_room =
-            |it: &&WatchChannel| it.address == address && Arc::strong_count(&it.channel) <= CHANNEL_WATCHES;
-        channels.iter().find(has_room).cloned().unwrap_or_else(|| {
-            let added = WatchChannel { address: address.to_string(), channel: Arc::default() };
-            channels.push(added.clone());
-            added
-        })
-    }
-
-    /// Lets no further watch use a connection, because it may be broken.
-    fn remove(&self, broken: &WatchChannel) {
-        self.0.lock().retain(|it| !Arc::ptr_eq(&it.channel, &broken.channel));
-    }
-}
 
 impl Watch {
     pub(crate) async fn begin(

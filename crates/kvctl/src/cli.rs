@@ -2,36 +2,37 @@
 //! in `headings`.
 
 mod headings;
+pub(crate) mod usage;
 
 use clap::{Parser, Subcommand};
 
-use crate::backup::BackupCommand;
-use crate::bench::BenchArgs;
-use crate::check::CheckCommand;
-use crate::console::ConsoleArgs;
-use crate::demo::DemoArgs;
-use crate::expiry::{ExpireArgs, KeyArgs};
-use crate::export::ExportArgs;
-use crate::fault::FaultArgs;
+use crate::commands::backup::BackupCommand;
+use crate::commands::bench::BenchArgs;
+use crate::commands::check::CheckCommand;
+use crate::commands::expiry::{ExpireArgs, KeyArgs};
+use crate::commands::export::ExportArgs;
+use crate::commands::fault::FaultArgs;
+use crate::commands::inspect::{ExplainArgs, LogCommand};
+use crate::commands::keys::{AppendArgs, CasArgs, DelArgs, GetArgs, IncrArgs, LocateArgs, PutArgs};
+use crate::commands::lock::{ElectArgs, LockArgs};
+use crate::commands::member::MemberCommand;
+use crate::commands::multi::{MgetArgs, MputArgs, SwapArgs};
+use crate::commands::node::NodeCommand;
+use crate::commands::reshard::config::ConfigCommand;
+use crate::commands::reshard::group::GroupCommand;
+use crate::commands::reshard::migration::MigrationCommand;
+use crate::commands::reshard::rebalance::RebalanceCommand;
+use crate::commands::reshard::shard::ShardCommand;
+use crate::commands::scan::ScanArgs;
+use crate::commands::status::StatusArgs;
+use crate::commands::status::health::HealthArgs;
+use crate::commands::trace::TraceArgs;
+use crate::commands::txn::TxnArgs;
+use crate::commands::watch::WatchArgs;
+use crate::console::args::ConsoleArgs;
+use crate::demo::args::DemoArgs;
 use crate::import::ImportArgs;
-use crate::inspect::{ExplainArgs, LogCommand};
-use crate::keys::{AppendArgs, CasArgs, DelArgs, GetArgs, IncrArgs, LocateArgs, PutArgs};
-use crate::lock::{ElectArgs, LockArgs};
-use crate::member::MemberCommand;
-use crate::multi::{MgetArgs, MputArgs, SwapArgs};
-use crate::node::NodeCommand;
-use crate::reshard::config::ConfigCommand;
-use crate::reshard::group::GroupCommand;
-use crate::reshard::migration::MigrationCommand;
-use crate::reshard::rebalance::RebalanceCommand;
-use crate::reshard::shard::ShardCommand;
-use crate::scan::ScanArgs;
 use crate::settings::Flags;
-use crate::status::StatusArgs;
-use crate::status::health::HealthArgs;
-use crate::trace::TraceArgs;
-use crate::txn::TxnArgs;
-use crate::watch::WatchArgs;
 pub(crate) use headings::Headings;
 
 const AFTER_HELP: &str = "\
@@ -110,10 +111,10 @@ pub(crate) enum Command {
     #[command(after_help = "Example:\n  kvctl ttl session/42")]
     Ttl(KeyArgs),
     /// Run a command while holding a lock, so that only one instance runs at a time
-    #[command(after_help = crate::lock::LOCK_HELP)]
+    #[command(after_help = crate::commands::lock::LOCK_HELP)]
     Lock(LockArgs),
     /// Run a command on whichever machine wins an election
-    #[command(after_help = crate::lock::ELECT_HELP)]
+    #[command(after_help = crate::commands::lock::ELECT_HELP)]
     Elect(ElectArgs),
     /// Read several keys atomically, across all shards; always linearizable
     #[command(
@@ -133,7 +134,7 @@ pub(crate) enum Command {
     /// Compare, read and write any keys in one transaction; `list` shows transactions in progress
     #[command(
         override_usage = "kvctl txn [FILE|-]\n       kvctl txn -c TEXT\n       kvctl txn list",
-        after_help = crate::txn::HELP
+        after_help = crate::commands::txn::HELP
     )]
     Txn(TxnArgs),
     /// List keys and values in key order, across all shards
@@ -145,7 +146,7 @@ pub(crate) enum Command {
     /// Follow the changes of a key, or of all keys with a prefix, until Ctrl-C
     #[command(
         override_usage = "kvctl watch [PREFIX] [-- COMMAND]\n       kvctl watch --exact KEY [-- COMMAND]",
-        after_help = crate::watch::HELP
+        after_help = crate::commands::watch::HELP
     )]
     Watch(WatchArgs),
     /// Import the records of a file, many in parallel and each exactly once
@@ -210,7 +211,7 @@ pub(crate) enum Command {
         kvctl bench --workload txn --txn-keys 4 --across")]
     Bench(BenchArgs),
     /// Run operations on the cluster and check their results
-    #[command(subcommand, after_help = crate::check::HELP)]
+    #[command(subcommand, after_help = crate::commands::check::HELP)]
     Check(CheckCommand),
     /// Start a demo cluster on this machine, for experiments and fault injection
     #[command(
@@ -219,13 +220,13 @@ pub(crate) enum Command {
     )]
     Demo(DemoArgs),
     /// Show the cluster in a browser: logs, messages, elections and moves as they happen
-    #[command(after_help = crate::console::HELP)]
+    #[command(after_help = crate::console::args::HELP)]
     Console(ConsoleArgs),
     /// Run commands from a terminal or stdin over the same connections
     #[command(after_help = "Examples:\n  kvctl shell\n  printf 'put a 1\\nget a\\n' | kvctl shell")]
     Shell,
     /// Inject faults into the processes and links of a demo cluster
-    #[command(after_help = crate::fault::HELP)]
+    #[command(after_help = crate::commands::fault::HELP)]
     Fault(FaultArgs),
     /// Print the completion script for a shell
     #[command(after_help = "Example:\n  source <(kvctl completion bash)")]

@@ -9,10 +9,10 @@ use std::time::Duration;
 use client::{Access, BorrowedSession, Client, ClientOptions, Consistency};
 use parking_lot::Mutex;
 
-use crate::cluster::{DemoDirectory, ParentDeathPipe};
+use crate::admin::route::Relay;
 use crate::failure::{Exit, Failure};
+use crate::local::cluster::{DemoDirectory, ParentDeathPipe};
 use crate::output::Format;
-use crate::route::Relay;
 use crate::settings::{Endpoints, ReadConsistency, Settings};
 
 /// A connection that later commands can reuse, with the endpoints, timeout and credentials that it was
@@ -27,7 +27,7 @@ pub(crate) struct Context {
     pub(crate) leash: Option<Rc<ParentDeathPipe>>,
     /// Whether a command may read stdin. In a shell, stdin belongs to the shell.
     pub(crate) stdin_is_free: bool,
-    /// The endpoint that relays admin calls, once [`crate::nodes::discover`] has found one.
+    /// The endpoint that relays admin calls, once [`crate::admin::nodes::discover`] has found one.
     pub(crate) relay: Arc<Mutex<Option<Relay>>>,
     connected: RefCell<Connected>,
     /// Whether the process ends after a few writes.

@@ -3,9 +3,7 @@
 use std::io;
 
 use client::{ErrorKind, Outcome, TxnError};
-use serde_json::json;
-
-use crate::output::{self, Format};
+use serde_json::{Value, json};
 
 /// Exit codes. Scripts rely on them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -189,20 +187,16 @@ impl Failure {
         text
     }
 
-    /// Prints the failure as text or JSON, and returns the exit code.
-    pub(crate) fn tell(&self, format: Format) -> u8 {
-        match format {
-            Format::Json if !self.code.is_empty() => output::message(self.json()),
-            _ => output::message_raw(&self.report()),
-        }
+    /// Returns the exit code of the process.
+    pub(crate) fn exit_code(&self) -> u8 {
         self.command.unwrap_or(self.exit as u8)
     }
 
-    fn json(&self) -> String {
+    /// Returns the failure as a JSON object, or `None` if it is silent.
+    pub(crate) fn json(&self) -> Option<Value> {
         let Failure { code, message, hint, outcome, .. } = self;
-        output::versioned(json!({
-            "error": { "code": code, "message": message, "hint": hint, "outcome": outcome },
-        }))
+        let error = json!({ "code": code, "message": message, "hint": hint, "outcome": outcome });
+        (!code.is_empty()).then(|| json!({ "error": error }))
     }
 }
 
@@ -343,8 +337,8 @@ mod tests {
 
     #[test]
     fn a_script_gets_the_same_as_json() {
-        let json = failure(ErrorKind::NoLeader, Outcome::NotExecuted).json();
-        let error: serde_json::Value = serde_json::from_str(&json).unwrap();
+        let json = failure(ErrorKind::NoLeader, Outcome::NotExecuted).json().unwrap();
+        let error: serde_json::Value = serde_json::from_str(&crate::output::versioned(json)).unwrap();
         assert_eq!((error["v"].as_u64(), error["error"]["code"].as_str()), (Some(1), Some("NO_LEADER")));
         assert_eq!(error["error"]["outcome"], "not executed");
     }

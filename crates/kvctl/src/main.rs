@@ -1,62 +1,34 @@
 //! `kvctl`, the command line client of Synod.
 //!
-//! `cli` defines the commands, `settings` determines the value of each setting, `failure` defines error
-//! messages and exit codes, and `output` writes results. Each family of commands has its own file.
+//! `cli` defines the command line and `commands` runs it. `settings` determines the value of each setting, `failure`
+//! defines error messages and exit codes, and `output` writes results. `admin` calls individual nodes, and `local`
+//! manages the processes of a demo cluster.
 
-mod backup;
-mod bench;
-mod check;
+mod admin;
 mod cli;
-mod cluster;
 mod commands;
 mod console;
 mod context;
-mod credentials;
 mod deadline;
 mod demo;
 mod durable;
-mod expiry;
-mod export;
 mod failure;
-mod fault;
 mod files;
 mod import;
-mod inspect;
-mod keys;
-mod listing;
-mod lock;
-mod member;
-mod members;
-mod multi;
-mod names;
-mod node;
-mod nodes;
+mod local;
 mod output;
-mod ports;
-mod prefix;
-mod process;
 mod records;
-mod reshard;
-mod route;
-mod scan;
 mod settings;
 mod shell;
 mod shutdown;
 mod spreadsheet;
-mod status;
 mod supervisor;
-mod terminal;
-mod trace;
-mod txn;
-mod usage;
-mod values;
-mod watch;
 
 use std::process::ExitCode;
 
 use clap::Parser as _;
 
-use cli::{Cli, Command};
+use cli::{Cli, Command, usage};
 use context::{Connected, Context};
 use failure::Failure;
 use output::Format;
@@ -75,20 +47,22 @@ fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(error) => {
             let words = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned());
-            return ExitCode::from(usage::tell(error, &words.collect::<Vec<_>>()));
+            return ExitCode::from(usage::print(error, &words.collect::<Vec<_>>()));
         }
     };
     // One thread is enough: the client library isn't limited by its caller, and on a small machine the
     // servers need the other processors.
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return ExitCode::from(Failure::local("cannot start", &error).tell(Format::Text)),
+        Err(error) => {
+            return ExitCode::from(output::failure(&Failure::local("cannot start", &error), Format::Text));
+        }
     };
     let flags = cli.flags.clone();
     let is_shell = matches!(cli.command, Command::Shell);
     let code = match runtime.block_on(run(cli)) {
         Ok(()) => 0,
-        Err(failure) => failure.tell(settings::format(&flags)),
+        Err(failure) => output::failure(&failure, settings::format(&flags)),
     };
     // A thread may still be waiting for a key press on stdin.
     runtime.shutdown_background();

@@ -80,6 +80,15 @@ pub(crate) fn versioned(value: impl Serialize) -> String {
     }
 }
 
+/// Writes a failure to stderr as text or JSON, and returns its exit code.
+pub(crate) fn failure(failure: &Failure, format: Format) -> u8 {
+    match failure.json().filter(|_| format == Format::Json) {
+        Some(json) => message(versioned(json)),
+        None => message_raw(&failure.report()),
+    }
+    failure.exit_code()
+}
+
 /// Writes a message line to stderr.
 pub(crate) fn message(text: impl AsRef<str>) {
     message_raw(&format!("{}\n", text.as_ref()));

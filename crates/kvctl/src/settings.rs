@@ -1,6 +1,8 @@
 //! Settings that apply to all commands. Each comes from its flag, its `KVCTL_*` variable, the configuration
 //! file or its default, in this order.
 
+mod credentials;
+
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -9,10 +11,10 @@ use client::Access;
 use serde::Deserialize;
 use textfile::units::{self, UnitError};
 
-use crate::credentials::AccessFiles;
 use crate::failure::Failure;
 use crate::files;
 use crate::output::Format;
+use credentials::AccessFiles;
 
 /// Default endpoints: the ports that `kvctl demo` uses if they are free.
 const DEFAULT_ENDPOINTS: [&str; 3] = ["127.0.0.1:7101", "127.0.0.1:7102", "127.0.0.1:7103"];
@@ -82,6 +84,11 @@ impl Flags {
         self.key = self.key.or_else(|| outer.key.clone());
         self.token_file = self.token_file.or_else(|| outer.token_file.clone());
         self
+    }
+
+    fn access_files(&self) -> AccessFiles {
+        let Flags { cacert, cert, key, token_file, .. } = self.clone();
+        AccessFiles { cacert, cert, key, token_file }
     }
 }
 
@@ -206,7 +213,7 @@ impl Settings {
         let access = match &endpoints {
             // A demo cluster needs no credentials, so those in the environment and the file, which are for
             // other clusters, are ignored.
-            Endpoints::Demo(_) => AccessFiles::of_flags(flags),
+            Endpoints::Demo(_) => flags.access_files(),
             Endpoints::Listed(_) => {
                 let of_file = AccessFiles {
                     cacert: file.cacert,
@@ -214,7 +221,7 @@ impl Settings {
                     key: file.key,
                     token_file: file.token_file,
                 };
-                AccessFiles::of_flags(flags).or(AccessFiles::of_environment(env)).or(of_file)
+                flags.access_files().or(AccessFiles::of_environment(env)).or(of_file)
             }
         };
         let timeout = pick_timeout(flags.timeout, env, "timeout", file.timeout)?.unwrap_or(DEFAULT_TIMEOUT);

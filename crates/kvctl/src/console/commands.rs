@@ -14,12 +14,11 @@ use tokio::process::Command as Process;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use crate::cli::{Cli, Command};
+use crate::cli::{Cli, Command, usage};
+use crate::commands::member::MemberCommand;
 use crate::failure::{Exit, Failure};
-use crate::member::MemberCommand;
 use crate::settings::Flags;
 use crate::shell::words;
-use crate::usage;
 
 /// Timeout of a command.
 const COMMAND_WITHIN: Duration = Duration::from_secs(60);

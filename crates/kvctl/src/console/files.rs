@@ -6,7 +6,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 
-use super::http::refuse;
+use super::response::refuse;
 
 /// Embeds files of the folder `web`, by their paths in it.
 macro_rules! embedded {

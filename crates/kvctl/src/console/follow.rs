@@ -24,11 +24,11 @@ use super::live::Live;
 use super::load::Load;
 use super::overview;
 use super::report::{Answers, Reports};
-use crate::cluster::DemoDirectory;
+use crate::admin::nodes::{self, CallOptions, Node};
 use crate::context::Context;
 use crate::failure::Failure;
-use crate::nodes::{self, CallOptions, Node};
-use crate::process::State;
+use crate::local::cluster::DemoDirectory;
+use crate::local::process::State;
 
 /// Interval between questions to a node.
 const ASK_EVERY: Duration = Duration::from_millis(500);

@@ -32,7 +32,8 @@ use super::guard::{Guard, admit_key, admit_page};
 use super::live::{Live, Watcher};
 use super::load::{Load, NoLoad};
 use super::opened::{Opened, Worlds};
-use crate::nodes::{self, CallOptions};
+use super::response::refuse;
+use crate::admin::nodes::{self, CallOptions};
 
 /// How long a client may take to send the head of a request, and between two requests on a connection.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
@@ -99,11 +100,6 @@ impl IntoResponse for Refused {
     fn into_response(self) -> Response {
         refuse(self.0, self.1)
     }
-}
-
-/// Returns a response that says why a request is refused.
-pub(super) fn refuse(status: StatusCode, why: &str) -> Response {
-    (status, Json(json!({ "error": why }))).into_response()
 }
 
 fn router(site: Arc<Site>, guard: Arc<Guard>) -> Router {

@@ -18,7 +18,7 @@ use wire::v1::TraceLine;
 
 use super::events::{self, Events};
 use super::report::{self, Answers, News, Reports};
-use crate::nodes::Node;
+use crate::admin::nodes::Node;
 use crate::output;
 
 /// How long the console watches on when the last page is gone. A page that is loaded again, or was hidden for

@@ -4,6 +4,7 @@
 //! do, but only while a page is open. The crate `views` turns the answers into the pictures that the page
 //! draws.
 
+pub(crate) mod args;
 mod commands;
 mod events;
 mod files;
@@ -16,65 +17,29 @@ mod opened;
 mod overview;
 mod record;
 mod report;
+mod response;
 
 use std::io::ErrorKind;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use serde_json::json;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpListener;
 
-use crate::cluster::DemoDirectory;
+use crate::admin::nodes;
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
+use crate::local::cluster::DemoDirectory;
+use crate::local::ports;
 use crate::output::{self, Format, message};
 use crate::shutdown::ShutdownSignals;
-use crate::{nodes, ports};
+use args::ConsoleArgs;
 use commands::Commands;
 use guard::Guard;
 use http::Site;
 use live::Live;
 use load::Load;
 use opened::Opened;
-
-pub(crate) const HELP: &str = "\
-Examples:
-  kvctl console                              then open the printed address in a browser
-  kvctl console --record incident.jsonl      record without a browser, until Ctrl-C
-  kvctl console incident.jsonl               show the recording
-
-The page is served only to this machine. To open it from another one: ssh -L 7400:127.0.0.1:7400 HOST
-The page can run commands and generate load only on a demo cluster.";
-
-/// Arguments of `console`.
-#[derive(clap::Args, Debug)]
-pub(crate) struct ConsoleArgs {
-    /// Recording to show instead of a cluster
-    file: Option<PathBuf>,
-    /// Port of the page on 127.0.0.1; 0 selects a free one [default: 7400, or a free one if it is taken]
-    #[arg(long, value_name = "N")]
-    port: Option<u16>,
-    /// Record the events of the cluster in FILE, without a page, until Ctrl-C
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["file", "port"])]
-    record: Option<PathBuf>,
-    /// Serve the files of the page from this folder, for development
-    #[arg(long, value_name = "DIR", hide = true)]
-    web: Option<PathBuf>,
-    /// End when stdin ends, because the process that holds its other end has ended
-    #[arg(long, hide = true)]
-    exit_with_stdin: bool,
-}
-
-impl ConsoleArgs {
-    /// Whether the command asks for nothing but the console of this cluster.
-    pub(crate) fn is_plain(&self) -> bool {
-        matches!(
-            self,
-            ConsoleArgs { file: None, port: None, record: None, web: None, exit_with_stdin: false }
-        )
-    }
-}
 
 pub(crate) async fn run(args: &ConsoleArgs, context: &Context) -> Result<(), Failure> {
     if let Some(path) = &args.record {

@@ -3,7 +3,7 @@
 use views::event::{Activity, Expiring, Members, Membership, Watched};
 use wire::v1::{ActivityResponse, MembersResponse, RegisteredNode};
 
-use crate::txn::list::shortened;
+use crate::commands::txn::list::shortened;
 
 pub(super) fn members(members: MembersResponse, registered: &[RegisteredNode]) -> Members {
     let groups = members.groups.into_iter().map(|group| Membership {

@@ -14,11 +14,12 @@ use views::recording::{BYTES_MAX, EVENTS_MAX};
 
 use super::follow;
 use super::live::Live;
+use crate::admin::nodes;
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output::{self, human_bytes, message, plural};
 use crate::shutdown::ShutdownSignals;
-use crate::{durable, files, nodes};
+use crate::{durable, files};
 
 /// Interval between writes to the file.
 const WRITE_EVERY: Duration = Duration::from_millis(200);

@@ -11,8 +11,8 @@ use wire::v1::{
     SlotView, StatusResponse, TraceEvent, TracedRequest, TransactionsResponse,
 };
 
+use crate::commands::txn::list::held_locks;
 use crate::output::hex;
-use crate::txn::list::held_locks;
 
 /// Maximum size of a text from a trace, in bytes. A message may describe thousands of slots.
 const TEXT_BYTES_MAX: usize = 1000;

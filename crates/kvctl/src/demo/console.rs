@@ -12,9 +12,9 @@ use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
-use crate::cluster::{Addresses, DemoDirectory, ParentDeathPipe};
 use crate::failure::{Exit, Failure};
-use crate::{ports, process};
+use crate::local::cluster::{Addresses, DemoDirectory, ParentDeathPipe};
+use crate::local::{ports, process};
 
 /// How long the console may take to print its address.
 const START_WITHIN: Duration = Duration::from_secs(5);

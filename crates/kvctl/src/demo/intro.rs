@@ -5,10 +5,10 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::{AfterStart, ClusterDirectory, Demo};
-use crate::cluster::{DemoNode, NodeConfig};
 use crate::failure::Failure;
+use crate::local::cluster::{DemoNode, NodeConfig};
+use crate::local::ports;
 use crate::output::{self, Format};
-use crate::ports;
 
 /// The facts that the introduction shows.
 pub(super) struct Intro<'a> {

@@ -5,12 +5,12 @@
 //! exit. Nodes that another `kvctl` has restarted don't hold the pipe. The next demo in the same directory
 //! stops them.
 
-mod console;
+pub(crate) mod args;
+pub(crate) mod console;
 mod intro;
 mod plan;
 
 use std::fs::{self, File};
-use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -19,16 +19,19 @@ use client::{Client, ClientOptions};
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use crate::backup::{self, Contents};
-use crate::cluster::{self, Addresses, DemoDirectory, DemoFile, DemoNode, NodeConfig, ParentDeathPipe};
+use crate::commands::backup::{self, Contents};
 use crate::durable::{self, FileLock};
 use crate::failure::{Exit, Failure};
+use crate::local::cluster::{
+    self, Addresses, DemoDirectory, DemoFile, DemoNode, NodeConfig, ParentDeathPipe,
+};
+use crate::local::process::{self, State};
 use crate::output::{has_terminal, message_in_background};
-use crate::process::{self, State};
 use crate::settings::{Flags, Settings};
 use crate::shell::Shell;
 use crate::shutdown::ShutdownSignals;
-pub(crate) use console::DemoConsole;
+use args::DemoArgs;
+use console::DemoConsole;
 use intro::Intro;
 use plan::plan;
 
@@ -36,51 +39,6 @@ use plan::plan;
 const STOP_WITHIN: Duration = Duration::from_secs(5);
 /// Number of log lines shown for a node that doesn't start.
 const TAIL_LINES: usize = 15;
-
-/// Flags of `kvctl demo`.
-#[derive(clap::Args, Clone, Debug)]
-pub(crate) struct DemoArgs {
-    /// Number of nodes [default: 3]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=9))]
-    nodes: Option<u32>,
-    /// Number of shard groups, each with a replica on every node [default: 2]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=64))]
-    groups: Option<u32>,
-    /// Number of shards in the key space [default: 256]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=4096))]
-    shards: Option<u32>,
-    /// Keep the data in DIR; the next start with DIR reuses the data and the ports [default: a temporary
-    /// directory]
-    #[arg(long, value_name = "DIR")]
-    data_dir: Option<PathBuf>,
-    /// Begin with the data of a backup, and with its number of shards
-    #[arg(long, value_name = "FILE", conflicts_with = "shards")]
-    restore: Option<PathBuf>,
-    /// Listen on the ports BASE+N, BASE+100+N and BASE+200+N for node N; 0 selects free ports [default: 7100,
-    /// or free ports if any is taken]
-    #[arg(long, value_name = "BASE")]
-    base_port: Option<u16>,
-    /// Run in the foreground until Ctrl-C or SIGTERM, without a shell
-    #[arg(long)]
-    no_shell: bool,
-    /// Run COMMANDS, separated by `;`, then stop and return the first nonzero exit code
-    #[arg(long, value_name = "COMMANDS", conflicts_with = "no_shell")]
-    exec: Option<String>,
-    /// Start the console with the nodes, even if stdout isn't a terminal
-    #[arg(long)]
-    console: bool,
-    /// Don't start the console with the nodes
-    #[arg(long, conflicts_with = "console")]
-    no_console: bool,
-}
-
-impl DemoArgs {
-    /// Whether the console starts with the nodes. Scripts and tests run many demos, and open no page.
-    fn wants_console(&self) -> bool {
-        let is_read = self.exec.is_none() && std::io::stdout().is_terminal();
-        self.console || is_read && !self.no_console
-    }
-}
 
 /// The next step once the nodes are ready.
 enum AfterStart<'a> {

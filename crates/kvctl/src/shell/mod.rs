@@ -15,15 +15,15 @@ use rustyline::history::DefaultHistory;
 use rustyline::{Config, Editor};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
-use crate::cli::{Cli, Command, Headings as _};
-use crate::cluster::ParentDeathPipe;
+use crate::cli::{Cli, Command, Headings as _, usage};
 use crate::context::{Connected, Context};
-use crate::demo::DemoConsole;
+use crate::demo::console::DemoConsole;
 use crate::failure::{Exit, Failure};
-use crate::output::message;
+use crate::local::cluster::ParentDeathPipe;
+use crate::local::terminal::SavedTerminal;
+use crate::output::{self, message};
 use crate::settings::{self, Endpoints, Flags, Settings};
-use crate::terminal::SavedTerminal;
-use crate::{commands, console, usage};
+use crate::{commands, console};
 use complete::Verbs;
 
 const PROMPT: &str = "synod> ";
@@ -137,7 +137,10 @@ impl Shell {
         let commands = match words::split(line) {
             Ok(commands) => commands,
             Err(failure) => {
-                return LineResult { code: failure.tell(settings::format(&self.flags)), is_exit: false };
+                return LineResult {
+                    code: output::failure(&failure, settings::format(&self.flags)),
+                    is_exit: false,
+                };
             }
         };
         for words in commands {
@@ -162,10 +165,10 @@ impl Shell {
                 let flags = cli.flags.clone().or(&self.flags);
                 match self.run_command(cli).await {
                     Ok(()) => 0,
-                    Err(failure) => failure.tell(settings::format(&flags)),
+                    Err(failure) => output::failure(&failure, settings::format(&flags)),
                 }
             }
-            Err(error) => usage::tell(error, words),
+            Err(error) => usage::print(error, words),
         }
     }
 

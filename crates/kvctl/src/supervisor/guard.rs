@@ -22,7 +22,7 @@ use super::descendants;
 use super::protocol::{Link, Order, Report, now};
 use super::signals::{PASSED, STOPS};
 use crate::failure::Failure;
-use crate::output::Format;
+use crate::output::{self, Format};
 use crate::shutdown::ShutdownSignals;
 
 /// The first argument of a guard. The command follows.
@@ -55,7 +55,9 @@ pub(crate) fn run_if_guard() -> Option<ExitCode> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     Some(match runtime.and_then(|runtime| runtime.block_on(run(&program, &arguments))) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error) => ExitCode::from(Failure::local("cannot start the guard", &error).tell(Format::Text)),
+        Err(error) => {
+            ExitCode::from(output::failure(&Failure::local("cannot start the guard", &error), Format::Text))
+        }
     })
 }
 

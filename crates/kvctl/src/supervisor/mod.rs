@@ -31,10 +31,10 @@ use rustix::process::{
 use tokio::time::{Instant, MissedTickBehavior, interval, interval_at, sleep, sleep_until};
 
 use crate::failure::{Exit, Failure};
+use crate::local::process::exit_code;
+use crate::local::terminal;
 use crate::output::{Format, message_in_background, progress_is_seen, quoted};
-use crate::process::exit_code;
 use crate::shutdown::{self, ShutdownSignals};
-use crate::terminal;
 use foreground::Loan;
 pub(crate) use foreground::is_pipe;
 pub(crate) use guard::run_if_guard;

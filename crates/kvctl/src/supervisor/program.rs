@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 
 use crate::failure::Failure;
-use crate::output::{Format, quoted};
+use crate::output::{self, Format, quoted};
 
 /// Exit code for a program that exists, but can't be executed.
 const NOT_EXECUTABLE: u8 = 126;
@@ -41,7 +41,7 @@ pub(super) fn report_failed_start(program: &OsStr, error: &io::Error, format: Fo
         let hint = "its interpreter is missing: check the #! line, and that the lines don't end with CR LF";
         (failure.hint(hint), NOT_EXECUTABLE)
     };
-    failure.tell(format);
+    output::failure(&failure, format);
     code
 }
 
@@ -70,7 +70,7 @@ mod tests {
             [("sh", 0), ("/bin/sh", 0), ("no-such-program", 2), ("", 2), ("/bin", 126), ("/dev/null", 126)]
         {
             let checked = check(OsStr::new(name), format);
-            assert_eq!(checked.map_or_else(|failure| failure.tell(format), |()| 0), code, "{name}");
+            assert_eq!(checked.map_or_else(|failure| failure.exit_code(), |()| 0), code, "{name}");
         }
     }
 }

@@ -19,10 +19,10 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::live::Live;
-use crate::cluster::DemoDirectory;
 use crate::context::Context;
 use crate::durable::{self, FileLock};
 use crate::failure::Failure;
+use crate::local::cluster::DemoDirectory;
 use crate::output;
 use pace::Pace;
 

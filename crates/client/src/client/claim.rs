@@ -1,0 +1,348 @@
+//! Locks and elections. Both are claims on a key: it is set only if it is absent, it expires unless its holder
+//! renews it, and its version identifies the holder (P13).
+//!
+//! A holder counts on its boot clock, from the time at which it first sent the last renewal that was answered. The
+//! cluster executed that renewal later than that. So the holder stops before the key expires, unless it is paused.
+//! It also polls the key, because another client may delete or overwrite it.
+
+use std::fmt;
+use std::time::Duration;
+
+use kvstore::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use kvstore::query::WatchedKeys;
+use tokio::sync::{oneshot, watch};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::Client;
+use crate::backoff;
+use crate::boot_time::BootTime;
+use crate::error::{Error, ErrorKind, Outcome};
+use crate::expiry::{KeyExpiry, Ttl};
+use crate::options::Consistency;
+use crate::transaction::Transaction;
+use crate::watch::WatchOptions;
+
+/// Minimum time to live. Its last quarter covers the errors of the clocks: the clock of a leader may jump by two
+/// seconds, and may run faster than that of the holder.
+const TTL_MIN: Duration = Duration::from_secs(9);
+/// Pause after a renewal that failed.
+const RETRY: Duration = Duration::from_millis(100);
+
+/// Options of [`Client::lock`] and [`Client::campaign`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ClaimOptions {
+    /// How long others have to wait after the holder has vanished, at least 9 seconds.
+    pub ttl: Duration,
+    /// Maximum time to wait while another client is the holder. [`Duration::ZERO`] tries once, and
+    /// [`Duration::MAX`] waits as long as it takes.
+    pub wait: Duration,
+}
+
+impl Default for ClaimOptions {
+    fn default() -> Self {
+        ClaimOptions { ttl: Duration::from_secs(12), wait: Duration::MAX }
+    }
+}
+
+/// A lock that this program holds, or an election that it has won. It is renewed in the background.
+///
+/// While the holder runs, it learns in time that it is about to lose the claim: first [`Claim::at_risk`] returns, then
+/// [`Claim::lost`], and only then can another client be the holder. A program that is paused learns it too late. So
+/// what the lock protects should check the [`token`](Claim::token). For keys of the same cluster, [`Claim::guard`]
+/// does that.
+///
+/// If another client deletes or overwrites the key, both return as soon as the holder sees the change. It reads the key
+/// at least every 400 ms.
+///
+/// A dropped claim is no longer renewed, and ends when its time to live is over. [`Claim::release`] ends it at once.
+pub struct Claim {
+    client: Client,
+    name: Vec<u8>,
+    token: u64,
+    ttl: Duration,
+    /// The time at which the last answered renewal was first sent. `None` if the claim is lost.
+    renewed: watch::Sender<Option<BootTime>>,
+    renewing: JoinSet<()>,
+}
+
+impl Claim {
+    fn new(client: Client, name: Vec<u8>, token: u64, ttl: Duration, since: BootTime) -> Claim {
+        let renewed = watch::Sender::new(Some(since));
+        let mut renewing = JoinSet::new();
+        renewing.spawn(renew(client.clone(), name.clone(), token, ttl, renewed.clone()));
+        renewing.spawn(notice_removal(client.clone(), name.clone(), token, renewed.clone()));
+        Claim { client, name, token, ttl, renewed, renewing }
+    }
+
+    /// The key of the lock or election.
+    pub fn name(&self) -> &[u8] {
+        &self.name
+    }
+
+    /// The fencing token. Each later holder has a higher one. It is the version of the key.
+    pub fn token(&self) -> u64 {
+        self.token
+    }
+
+    /// Whether no other client can be the holder yet. Once this is `false`, it stays `false`.
+    pub fn is_held(&self) -> bool {
+        !self.time_left().is_zero()
+    }
+
+    /// The time until the claim is [lost](Claim::lost), unless it is renewed before.
+    pub fn time_left(&self) -> Duration {
+        self.renewed
+            .borrow()
+            .map_or(Duration::ZERO, |since| lost_after(self.ttl).saturating_sub(since.elapsed()))
+    }
+
+    /// Asks the cluster whether this program still is the holder. After a pause, [`Claim::is_held`] doesn't know yet
+    /// whether another client has removed the key meanwhile.
+    ///
+    /// # Errors
+    /// The same as [`Client::get`].
+    pub async fn confirm(&self) -> Result<bool, Error> {
+        if !is_current(&self.client, &self.name, self.token).await? {
+            self.renewed.send_replace(None);
+        }
+        Ok(self.is_held())
+    }
+
+    /// Waits until half of the time to live has passed without a renewal, or until the claim is lost. The holder should
+    /// then finish its work, and has a quarter of the time to live for it.
+    pub async fn at_risk(&self) {
+        self.unrenewed_for(self.ttl / 2).await;
+    }
+
+    /// Waits until the claim is lost: three quarters of the time to live have passed without a renewal, or another client
+    /// is the holder. The holder must have stopped by now.
+    pub async fn lost(&self) {
+        self.unrenewed_for(lost_after(self.ttl)).await;
+    }
+
+    /// Adds the condition that this program still is the holder. The cluster checks it together with the operations,
+    /// so that even a program that was paused changes nothing.
+    ///
+    /// ```no_run
+    /// # async fn example(client: client::Client) -> Result<(), client::Error> {
+    /// use client::{ClaimOptions, Transaction};
+    /// let claim = client.lock(b"nightly", ClaimOptions::default()).await?;
+    /// let reply = client.transact(claim.guard(Transaction::new().put("report", "done"))).await?;
+    /// println!("{}", if reply.held { "written" } else { "another client has the lock now" });
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn guard(&self, transaction: Transaction) -> Transaction {
+        transaction.when_version(&self.name, self.token)
+    }
+
+    /// Releases the lock, or resigns. Returns `false` if the claim was lost before.
+    ///
+    /// # Errors
+    /// See [`Error`]. The claim isn't renewed any more, so it ends by itself if it still exists.
+    pub async fn release(mut self) -> Result<bool, Error> {
+        self.renewing.abort_all();
+        let free = self.guard(Transaction::new().delete(&self.name));
+        Ok(self.client.transact(free).await?.held)
+    }
+
+    /// Waits until the last renewal is older than `age`, or until the claim is lost.
+    async fn unrenewed_for(&self, age: Duration) {
+        let mut renewed = self.renewed.subscribe();
+        loop {
+            let Some(since) = *renewed.borrow_and_update() else { return };
+            tokio::select! {
+                biased;
+                _ = renewed.changed() => {}
+                () = since.reaches_age(age) => return,
+            }
+        }
+    }
+}
+
+impl fmt::Debug for Claim {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let name = self.name.escape_ascii().to_string();
+        f.debug_struct("Claim").field("name", &name).field("token", &self.token).finish_non_exhaustive()
+    }
+}
+
+/// Gets a claim. Waits while another client has it, and while the cluster is unavailable or full.
+pub(super) async fn obtain(
+    client: &Client,
+    name: &[u8],
+    value: &[u8],
+    options: ClaimOptions,
+) -> Result<Claim, Error> {
+    let ClaimOptions { ttl, wait } = options;
+    if ttl < TTL_MIN {
+        return Err(Error::not_executed(ErrorKind::Invalid, "a lock needs a time to live of at least 9 s"));
+    }
+    let began = Instant::now();
+    loop {
+        let error = match attempt(client, name, value, ttl).await {
+            Ok(claim) => return Ok(claim),
+            Err(error) => error,
+        };
+        // A request within the limits is too large only while a node has no memory left.
+        let is_full = error.kind == ErrorKind::TooLarge
+            && name.len() <= KEY_BYTES_MAX
+            && value.len() <= VALUE_BYTES_MAX;
+        let error = if is_full { mismatch_if_taken(client, name).await.unwrap_or(error) } else { error };
+        let left = wait.saturating_sub(began.elapsed());
+        let is_taken = matches!(error.kind, ErrorKind::Mismatch { .. });
+        if !(is_taken || is_full || error.is_temporary()) || left.is_zero() {
+            return Err(error);
+        }
+        let next_chance = async move {
+            if is_taken {
+                return watch_until_free(client, name).await;
+            }
+            // A claim that is sent during an outage may succeed unnoticed, and block the lock.
+            poll_until(client, name, |_| true).await
+        };
+        timeout(left, next_chance).await.unwrap_or(Err(error))?;
+    }
+}
+
+/// A full node refuses a claim without looking at the key. Returns the error that it would have given otherwise.
+async fn mismatch_if_taken(client: &Client, name: &[u8]) -> Option<Error> {
+    let version = client.get(name, Consistency::Linearizable).await.ok()??.version;
+    Some(Error::not_executed(ErrorKind::Mismatch { version }, "another client has the lock"))
+}
+
+/// Tries once. If the caller drops the future, an attempt that still succeeds is undone.
+async fn attempt(client: &Client, name: &[u8], value: &[u8], ttl: Duration) -> Result<Claim, Error> {
+    let (own, name, value) = (client.clone(), name.to_vec(), value.to_vec());
+    let (sender, answer) = oneshot::channel();
+    client.spawn(async move {
+        let taken = take(own, name, &value, ttl).await;
+        if let Err(Ok(unwanted)) = sender.send(taken) {
+            // If this fails, the claim ends by itself.
+            let _ended = unwanted.release().await;
+        }
+    });
+    let cancelled = |_| {
+        let message = "the client was closed".to_string();
+        Error { kind: ErrorKind::Cancelled, outcome: Outcome::Unknown, message }
+    };
+    answer.await.map_err(cancelled)?
+}
+
+async fn take(client: Client, name: Vec<u8>, value: &[u8], ttl: Duration) -> Result<Claim, Error> {
+    let mut since = BootTime::now();
+    let token = client.claim_for(&name, value, ttl).await?.version;
+    // The answer may have taken longer than the claim lives. So the holder begins with a fresh one.
+    while since.elapsed() > ttl / 4 {
+        let sent = BootTime::now();
+        if !extend(&client, &name, token, ttl).await? {
+            let message = "the lock ended before the answer arrived".to_string();
+            return Err(Error {
+                kind: ErrorKind::Mismatch { version: 0 },
+                outcome: Outcome::Executed,
+                message,
+            });
+        }
+        since = sent;
+    }
+    Ok(Claim::new(client, name, token, ttl, since))
+}
+
+/// Waits until the key seems to be free. It is polled only as long as no node accepts a watch.
+async fn watch_until_free(client: &Client, name: &[u8]) -> Result<(), Error> {
+    let mut watch = tokio::select! {
+        biased;
+        Ok(watch) = client.watch(WatchedKeys::Key(name.to_vec()), WatchOptions::default()) => watch,
+        polled = poll_until(client, name, |ttl| ttl == Ttl::Absent) => return polled,
+    };
+    loop {
+        // The key may have gone before the watch began, and another waiter may have taken it since the last event.
+        let pause = match client.ttl(name, Consistency::Lease).await {
+            Ok(Ttl::Absent) => return Ok(()),
+            Ok(Ttl::Never | Ttl::In(_)) => watch.next().await.map_or(backoff::CLAIM, |_| backoff::RELEASED),
+            Err(error) if error.is_temporary() => backoff::CLAIM,
+            Err(error) => return Err(error),
+        };
+        sleep(client.pause(pause)).await;
+    }
+}
+
+/// Reads the key's time to live about once a second, until the cluster gives an answer that `is_awaited`.
+async fn poll_until(client: &Client, name: &[u8], is_awaited: fn(Ttl) -> bool) -> Result<(), Error> {
+    loop {
+        sleep(client.pause(backoff::CLAIM)).await;
+        match client.ttl(name, Consistency::Lease).await {
+            Ok(ttl) if is_awaited(ttl) => return Ok(()),
+            Err(error) if !error.is_temporary() => return Err(error),
+            Ok(_) | Err(_) => {}
+        }
+    }
+}
+
+/// Marks a claim as lost when its key is deleted or overwritten.
+async fn notice_removal(client: Client, name: Vec<u8>, token: u64, renewed: watch::Sender<Option<BootTime>>) {
+    let mut seen = renewed.subscribe();
+    tokio::select! {
+        biased;
+        _ = seen.wait_for(Option::is_none) => return,
+        () = poll_until_removed(&client, &name, token) => {}
+    }
+    renewed.send_replace(None);
+}
+
+/// Waits until the key has another version than `token`. A watch would make the shard keep the changes of all its keys,
+/// which slows down writes, and counts as data while a node of release 0.2.0 is in the cluster.
+async fn poll_until_removed(client: &Client, name: &[u8], token: u64) {
+    loop {
+        sleep(client.pause(backoff::HELD)).await;
+        if is_current(client, name, token).await == Ok(false) {
+            return;
+        }
+    }
+}
+
+/// Whether the key still has the version `token`. A cluster that has replaced this client's doesn't know the claim.
+async fn is_current(client: &Client, name: &[u8], token: u64) -> Result<bool, Error> {
+    match client.get(name, Consistency::Linearizable).await {
+        Ok(found) => Ok(found.is_some_and(|found| found.version == token)),
+        Err(error) if error.is_another_cluster() => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
+/// Renews a claim until it is lost.
+async fn renew(
+    client: Client,
+    name: Vec<u8>,
+    token: u64,
+    ttl: Duration,
+    renewed: watch::Sender<Option<BootTime>>,
+) {
+    loop {
+        let Some(since) = *renewed.borrow() else { return };
+        since.reaches_age(ttl / 4).await;
+        let sent = BootTime::now();
+        let answer = extend(&client, &name, token, ttl).await;
+        // After that time, the holder has been told that the claim is lost.
+        let is_late = since.elapsed() >= lost_after(ttl);
+        match answer {
+            // A claim that was lost meanwhile stays lost.
+            Ok(true) if !is_late => renewed.send_modify(|renewed| *renewed = renewed.and(Some(sent))),
+            Err(error) if !is_late && !error.is_another_cluster() => sleep(RETRY).await,
+            Ok(_) | Err(_) => drop(renewed.send_replace(None)),
+        }
+    }
+}
+
+/// Lets the key live for `ttl` from now on. Returns `false` if the claim is over.
+async fn extend(client: &Client, name: &[u8], token: u64, ttl: Duration) -> Result<bool, Error> {
+    let still_held = Transaction::new().when_version(name, token);
+    Ok(client.transact_with([], [KeyExpiry::new(name, Some(ttl))], still_held).await?.held)
+}
+
+/// The age of the last renewal at which the holder must have stopped.
+fn lost_after(ttl: Duration) -> Duration {
+    ttl / 4 * 3
+}

@@ -1,0 +1,126 @@
+//! Sends signals to the processes of a demo's nodes, and restarts them.
+
+use std::time::Duration;
+
+use rustix::process::Signal;
+
+use super::Demo;
+use crate::failure::{Exit, Failure};
+use crate::local::cluster::{self, DemoNode};
+use crate::local::process::{self, State};
+use crate::output::message;
+
+/// Maximum time for a node to drain and stop.
+const STOP_WITHIN: Duration = Duration::from_secs(10);
+/// Maximum time for the system to end a killed process.
+const KILLED_WITHIN: Duration = Duration::from_secs(5);
+const TAIL_LINES: usize = 15;
+
+impl Demo<'_> {
+    pub(crate) async fn kill(&self, ids: &[u32]) -> Result<(), Failure> {
+        self.end(ids, Signal::KILL, KILLED_WITHIN, "killed").await
+    }
+
+    pub(super) async fn stop(&self, ids: &[u32]) -> Result<(), Failure> {
+        self.end(ids, Signal::TERM, STOP_WITHIN, "stopped").await
+    }
+
+    /// Signals all nodes before it waits for any of them, so that several nodes end at the same time.
+    async fn end(&self, ids: &[u32], what: Signal, within: Duration, did: &str) -> Result<(), Failure> {
+        let running = self.in_state(ids, |state| state != State::Gone, "is already down")?;
+        for node in &running {
+            process::signal(node.pid, what)?;
+            // A paused process handles SIGTERM only after it is resumed.
+            process::signal(node.pid, Signal::CONT)?;
+        }
+        for node in &running {
+            if !process::wait_gone(node.pid, &self.home.config_path(node.id), within).await {
+                let message = format!("node {} is still running after {} s", node.id, within.as_secs());
+                return Err(Failure::new(Exit::Failed, "STILL_RUNS", message)
+                    .hint(format!("`kvctl fault kill n{}` ends it", node.id)));
+            }
+        }
+        self.told_of(&running, did)
+    }
+
+    pub(crate) fn pause(&self, ids: &[u32]) -> Result<(), Failure> {
+        let running = self.in_state(ids, |state| state == State::Running, "isn't running")?;
+        running
+            .iter()
+            .try_for_each(|node| process::set_paused(node.pid, &self.home.config_path(node.id), true))?;
+        self.told_of(&running, "paused")
+    }
+
+    pub(crate) fn resume(&self, ids: &[u32]) -> Result<(), Failure> {
+        let paused = self.in_state(ids, |state| state == State::Paused, "isn't paused")?;
+        paused
+            .iter()
+            .try_for_each(|node| process::set_paused(node.pid, &self.home.config_path(node.id), false))?;
+        self.told_of(&paused, "resumed")
+    }
+
+    pub(crate) async fn start(&self, ids: &[u32]) -> Result<(), Failure> {
+        let down = self.in_state(ids, |state| state == State::Gone, "is already running")?;
+        let mut started = Vec::new();
+        for node in &down {
+            let mut child = self.home.spawn(node.id, self.context.leash.as_deref())?;
+            let pid = child.id().unwrap_or(0);
+            // Collects the exit code. If this process ends first, init does so.
+            tokio::spawn(async move { child.wait().await });
+            // Record the pid immediately, so that the demo can stop the node whatever happens.
+            self.home.set_pid(node.id, pid)?;
+            started.push(DemoNode { pid, ..(*node).clone() });
+        }
+        if !self.has_majority(&started) {
+            for node in &started {
+                message(format!(
+                    "node {} (pid {}) started; it will be ready once a majority is running",
+                    node.id, node.pid
+                ));
+            }
+            return Ok(());
+        }
+        for node in &started {
+            let runs = || self.home.state(node) != State::Gone;
+            if !cluster::wait_ready(&node.http, runs).await {
+                let what = if runs() { "is running but isn't ready" } else { "exited during startup" };
+                let tail = self.home.log_tail(node.id, TAIL_LINES);
+                let message = format!("node {} {what}; its log ends with:\n{}", node.id, tail.trim_end());
+                return Err(Failure::new(Exit::Failed, "NOT_READY", message)
+                    .hint("`kvctl fault list` and `kvctl status` show what else is broken"));
+            }
+        }
+        self.told_of(&started.iter().collect::<Vec<_>>(), "is ready")
+    }
+
+    /// Returns the nodes whose state fits the command. For each of the others it prints a notice that nothing
+    /// needs to be done.
+    fn in_state(
+        &self,
+        ids: &[u32],
+        fits: fn(State) -> bool,
+        notice: &str,
+    ) -> Result<Vec<&DemoNode>, Failure> {
+        let nodes = ids.iter().map(|id| self.node(*id)).collect::<Result<Vec<_>, _>>()?;
+        let (fitting, others): (Vec<_>, Vec<_>) =
+            nodes.into_iter().partition(|node| fits(self.home.state(node)));
+        for node in others {
+            message(format!("node {} {notice}", node.id));
+        }
+        Ok(fitting)
+    }
+
+    /// Whether enough nodes run to elect leaders, including those in `started`.
+    fn has_majority(&self, started: &[DemoNode]) -> bool {
+        let runs = |node: &&DemoNode| {
+            started.iter().any(|new| new.id == node.id) || self.home.state(node) == State::Running
+        };
+        self.file.nodes.iter().filter(runs).count() > self.file.nodes.len() / 2
+    }
+
+    fn told_of(&self, nodes: &[&DemoNode], did: &str) -> Result<(), Failure> {
+        let lines: Vec<String> =
+            nodes.iter().map(|node| format!("node {} (pid {}) {did}", node.id, node.pid)).collect();
+        if lines.is_empty() && !self.context.is_json() { Ok(()) } else { self.told(&lines.join("\n")) }
+    }
+}

@@ -1,0 +1,318 @@
+//! `log show` and `explain`: show the logs of the replicas.
+
+use std::ops::Range;
+
+use serde_json::{Value as Json, json};
+use wire::v1::{ExplainRequest, ExplainResponse, LastWriteRequest, LogRequest, LogResponse, SlotView};
+
+use crate::admin::names::{self, NodeName, group_name};
+use crate::admin::nodes::{self, Node, call_node, leader_of};
+use crate::commands::trace::time_of_day;
+use crate::commands::values::Key;
+use crate::context::Context;
+use crate::failure::{Exit, Failure};
+use crate::output::{self, human_bytes};
+
+/// Number of slots shown by default.
+const LAST_SLOTS: u64 = 20;
+/// Maximum number of slots in a requested range.
+const SLOTS_MAX: u64 = 10_000;
+
+/// The commands of `log`.
+#[derive(clap::Subcommand, Debug)]
+pub(crate) enum LogCommand {
+    /// Show slots with their states: EMPTY, ACCEPTED, CHOSEN, APPLIED or COMPACTED
+    #[command(
+        after_help = "Examples:\n  kvctl log show --group g1\n  kvctl log show --group g1 --slot 40..45 --node n2"
+    )]
+    Show(LogArgs),
+}
+
+/// Arguments of `log show`.
+#[derive(clap::Args, Debug)]
+pub(crate) struct LogArgs {
+    /// Group whose log is shown
+    #[arg(long, value_name = "G", value_parser = names::group)]
+    group: u32,
+    /// Slots from A up to but not including B, or a single slot [default: the last 20]
+    #[arg(long, value_name = "A..B", value_parser = slots)]
+    slot: Option<Range<u64>>,
+    /// Node whose log is shown [default: the leader, or any node that answers]
+    #[arg(long, value_name = "N", value_parser = names::node)]
+    node: Option<NodeName>,
+}
+
+/// Arguments of `explain`.
+#[derive(clap::Args, Debug)]
+pub(crate) struct ExplainArgs {
+    /// Key whose last write is explained
+    #[arg(required_unless_present_all = ["group", "slot"], conflicts_with_all = ["group", "slot"])]
+    key: Option<Key>,
+    /// Group of the slot
+    #[arg(long, value_name = "G", requires = "slot", value_parser = names::group)]
+    group: Option<u32>,
+    /// Slot to explain
+    #[arg(long, value_name = "N", requires = "group", value_parser = names::slot)]
+    slot: Option<u64>,
+}
+
+/// A slot of a group's log.
+#[derive(Clone, Copy, Debug)]
+struct LogPosition {
+    group: u32,
+    slot: u64,
+}
+
+/// Parses a half-open range `A..B`, or a single slot.
+fn slots(text: &str) -> Result<Range<u64>, String> {
+    let range = names::range(text, names::slot)?;
+    if range.end - range.start > SLOTS_MAX {
+        return Err(format!("the range has more than {SLOTS_MAX} slots"));
+    }
+    Ok(range)
+}
+
+pub(crate) async fn log(command: &LogCommand, context: &Context) -> Result<(), Failure> {
+    let LogCommand::Show(args) = command;
+    let reach = nodes::reach(context);
+    let wanted = names::resolve(args.node.as_slice(), Some(args.group), context).await?.pop();
+    let node = replica_to_ask(args.group, wanted, context).await?;
+    let ask = |range: Range<u64>| {
+        let limit = u32::try_from(range.end - range.start).unwrap_or(u32::MAX);
+        let (from, to) = (range.start, range.end);
+        let request = LogRequest { group: args.group, from, to, limit, ..LogRequest::default() };
+        call_node(node.clone(), reach.clone(), move |mut admin| async move { admin.log(request).await })
+    };
+    let range = match &args.slot {
+        Some(range) => range.clone(),
+        None => {
+            // A request for one slot also returns the ends of the log. Slots after chosen_end may be
+            // accepted, so some of them are included.
+            let end = ask(0..1).await?.chosen_end + LAST_SLOTS / 2;
+            end.saturating_sub(LAST_SLOTS + LAST_SLOTS / 2)..end
+        }
+    };
+    let mut log = ask(range).await?;
+    if args.slot.is_none() {
+        drop_empty_tail(&mut log.slots);
+        let surplus = log.slots.len().saturating_sub(LAST_SLOTS as usize);
+        log.slots.drain(..surplus);
+    }
+    show_log(args.group, &node, &log, context)
+}
+
+async fn replica_to_ask(group: u32, node: Option<u32>, context: &Context) -> Result<Node, Failure> {
+    let all = nodes::discover(context).await?;
+    let answers = nodes::statuses(&all, &nodes::reach(context)).await;
+    let wanted = node.or_else(|| leader_of(group, &answers));
+    let has_group = |replica: &wire::v1::ReplicaStatus| replica.group == group;
+    let mut up = all.iter().zip(&answers).filter_map(|(node, answer)| Some((node, answer.as_ref().ok()?)));
+    let found = up.find(|(_, status)| match wanted {
+        Some(wanted) => status.node == wanted,
+        None => status.replicas.iter().any(has_group),
+    });
+    match found {
+        Some((node, status)) => Ok(Node { id: Some(status.node), address: node.address.clone() }),
+        None if answers.iter().all(Result::is_err) => {
+            Err(nodes::nobody(&all, answers.iter().find_map(|answer| answer.as_ref().err())))
+        }
+        None => {
+            let message = match wanted {
+                Some(node) => format!("n{node} doesn't answer, or isn't a node of this cluster"),
+                None => format!("no reachable node has a replica of group {group}"),
+            };
+            Err(Failure::new(Exit::NotFound, "NOT_FOUND", message)
+                .hint("`kvctl status` shows nodes and groups"))
+        }
+    }
+}
+
+fn drop_empty_tail(slots: &mut Vec<SlotView>) {
+    while slots.pop_if(|slot| slot.state == "EMPTY").is_some() {}
+}
+
+fn show_log(group: u32, node: &Node, log: &LogResponse, context: &Context) -> Result<(), Failure> {
+    if context.is_json() {
+        return output::object(json!({
+            "group": group,
+            "node": node.id,
+            "chosen_end": log.chosen_end,
+            "applied_end": log.applied_end,
+            "compacted_end": log.compacted_end,
+            "slots": log.slots.iter().map(slot_json).collect::<Vec<_>>(),
+        }));
+    }
+    let mut table = output::table(["slot", "state", "ballot", "size", "entry"]);
+    for slot in &log.slots {
+        table.add_row([
+            slot.slot.to_string(),
+            slot.state.clone(),
+            ballot(slot),
+            human_bytes(slot.bytes),
+            slot.entry.clone(),
+        ]);
+    }
+    output::line(format!(
+        "{} on {}: chosen_end {}, applied_end {}, compacted_end {}\n\n{table}",
+        group_name(group),
+        node.name(),
+        log.chosen_end,
+        log.applied_end,
+        log.compacted_end
+    ))
+}
+
+pub(crate) async fn explain(args: &ExplainArgs, context: &Context) -> Result<(), Failure> {
+    let all = nodes::discover(context).await?;
+    let place = match (args.group, args.slot, &args.key) {
+        (Some(group), Some(slot), _) => LogPosition { group, slot },
+        (.., Some(key)) => last_write(&key.0, context).await?,
+        _ => return Err(Failure::usage("name a key, or give --group and --slot")),
+    };
+    let request = ExplainRequest { group: place.group, slot: place.slot };
+    let ask = move |mut admin: wire::v1::admin_client::AdminClient<client::Authorized>| async move {
+        admin.explain(request).await
+    };
+    let answers = nodes::on_all(&all, &nodes::reach(context), ask).await;
+    if answers.iter().all(Result::is_err) {
+        let failure = answers.into_iter().find_map(Result::err);
+        return Err(failure.unwrap_or_else(|| nodes::nobody(&all, None)));
+    }
+    if context.is_json() {
+        output::object(explain_json(place, &all, &answers))
+    } else {
+        output::data(explain_text(place, &all, &answers).as_bytes())
+    }
+}
+
+/// Returns the position of the last command that may have written a key.
+async fn last_write(key: &[u8], context: &Context) -> Result<LogPosition, Failure> {
+    let routing = context.client().await?.routing().await;
+    let group = routing.locate(key).map(|place| place.group.0).ok_or_else(|| {
+        Failure::new(Exit::Unavailable, "NO_GROUP", "no group serves the shard of this key")
+    })?;
+    let node = replica_to_ask(group, None, context).await?;
+    let request = LastWriteRequest { group, key: key.to_vec().into() };
+    let ask = move |mut admin: wire::v1::admin_client::AdminClient<client::Authorized>| async move {
+        admin.last_write(request).await
+    };
+    let answer = call_node(node, nodes::reach(context), ask).await?;
+    answer.slot.map(|slot| LogPosition { group, slot }).ok_or_else(|| {
+        let message = format!(
+            "no write of this key in the log of group {group}, which begins at slot {}",
+            answer.compacted_end
+        );
+        Failure::new(Exit::NotFound, "NOT_FOUND", message)
+            .hint("the key was never written, or its last write was compacted away")
+    })
+}
+
+fn explain_text(place: LogPosition, all: &[Node], answers: &[Result<ExplainResponse, Failure>]) -> String {
+    let mut table = output::table(["node", "state", "ballot", "size", "entry"]);
+    for (node, answer) in all.iter().zip(answers) {
+        let row = match answer {
+            Ok(answer) => {
+                let view = answer.view.clone().unwrap_or_default();
+                [node.name(), view.state.clone(), ballot(&view), human_bytes(view.bytes), view.entry]
+            }
+            Err(failure) => {
+                [node.name(), "?".to_owned(), String::new(), String::new(), failure.message().to_owned()]
+            }
+        };
+        table.add_row(row);
+    }
+    let mut text = format!("{}, slot {}\n\n{table}\n", group_name(place.group), place.slot);
+    // Replicas that agree on the entry have the same commands, so one answer is enough.
+    if let Some(answer) = answers.iter().flatten().find(|answer| !answer.commands.is_empty()) {
+        text += "\ncommands:\n";
+        text.extend(answer.commands.iter().map(|command| format!("  {command}\n")));
+    }
+    for (node, answer) in all.iter().zip(answers) {
+        if let Ok(answer) = answer
+            && !answer.events.is_empty()
+        {
+            text += &format!("\nevents on {}:\n", node.name());
+            text.extend(answer.events.iter().map(|event| format!("  {}\n", with_time_of_day(event))));
+        }
+    }
+    text
+}
+
+/// Replaces the seconds since 1970 at the beginning of an event with the time of day.
+fn with_time_of_day(event: &str) -> String {
+    let parts = event.split_once(' ').and_then(|(seconds, what)| Some((seconds.parse::<f64>().ok()?, what)));
+    match parts {
+        Some((seconds, what)) => format!("{} {what}", time_of_day((seconds * 1e6) as u64)),
+        None => event.to_owned(),
+    }
+}
+
+fn explain_json(place: LogPosition, all: &[Node], answers: &[Result<ExplainResponse, Failure>]) -> Json {
+    let nodes = all.iter().zip(answers).map(|(node, answer)| match answer {
+        Ok(answer) => json!({
+            "node": node.id,
+            "address": node.address,
+            "slot": answer.view.as_ref().map(slot_json),
+            "commands": answer.commands,
+            "events": answer.events,
+        }),
+        Err(failure) => json!({ "node": node.id, "address": node.address, "error": failure.message() }),
+    });
+    json!({ "group": place.group, "slot": place.slot, "nodes": nodes.collect::<Vec<_>>() })
+}
+
+fn slot_json(slot: &SlotView) -> Json {
+    let ballot = slot.has_ballot.then(|| json!({ "round": slot.ballot_round, "node": slot.ballot_node }));
+    json!({ "slot": slot.slot, "state": slot.state, "ballot": ballot, "entry": slot.entry, "bytes": slot.bytes })
+}
+
+fn ballot(slot: &SlotView) -> String {
+    if slot.has_ballot { format!("b{}.{}", slot.ballot_round, slot.ballot_node) } else { "-".to_owned() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slot_ranges_are_half_open() {
+        assert_eq!(slots("3..7"), Ok(3..7));
+        assert_eq!(slots("3"), Ok(3..4));
+        assert!(slots("7..3").is_err());
+        assert!(slots("3..3").is_err());
+        assert!(slots("..3").is_err());
+        assert!(slots("a..3").unwrap_err().contains("expected a slot"));
+        assert!(slots("0..10001").is_err());
+        assert!(slots(&u64::MAX.to_string()).is_err());
+    }
+
+    #[test]
+    fn events_have_the_time_of_day() {
+        assert_eq!(with_time_of_day("1797848446.409 n1 applied"), "10:20:46.409 n1 applied");
+        assert_eq!(with_time_of_day("n1 applied"), "n1 applied");
+    }
+
+    #[test]
+    fn slots_nobody_wrote_are_not_shown_at_the_end() {
+        let slot = |state: &str| SlotView { state: state.to_owned(), ..SlotView::default() };
+        let mut slots = ["EMPTY", "APPLIED", "EMPTY", "ACCEPTED", "EMPTY", "EMPTY"].map(slot).to_vec();
+        drop_empty_tail(&mut slots);
+        assert_eq!(slots.len(), 4);
+    }
+
+    #[test]
+    fn an_explanation_shows_all_nodes_and_the_commands_once() {
+        let place = LogPosition { group: 1, slot: 4 };
+        let node = |id| Node { id: Some(id), address: String::new() };
+        let view = SlotView { slot: 4, state: "CHOSEN".to_owned(), has_ballot: true, ..SlotView::default() };
+        let answer = ExplainResponse { view: Some(view), commands: vec!["put a".to_owned()], events: vec![] };
+        let down = Failure::new(Exit::Unavailable, "TIMEOUT", "no answer");
+        let answers = [Ok(answer.clone()), Ok(answer), Err(down)];
+        let all = [node(1), node(2), node(3)];
+        let text = explain_text(place, &all, &answers);
+        assert_eq!(text.matches("CHOSEN").count(), 2);
+        assert_eq!(text.matches("put a").count(), 1);
+        assert!(text.contains("no answer"));
+        assert_eq!(explain_json(place, &all, &answers)["nodes"][2]["error"], "no answer");
+    }
+}

@@ -1,0 +1,353 @@
+//! `lock` and `elect`: run a command while this process is the only holder of a claim.
+
+mod list;
+
+use std::ffi::OsString;
+use std::io;
+use std::os::fd::{AsFd as _, OwnedFd};
+use std::os::unix::ffi::OsStrExt as _;
+use std::time::Duration;
+
+use client::{Claim, ClaimOptions, Client, Consistency, ErrorKind};
+use kvstore::limits::KEY_BYTES_MAX;
+use serde_json::json;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::commands::expiry;
+use crate::commands::values::Key;
+use crate::context::Context;
+use crate::failure::{Exit, Failure};
+use crate::output::{self, json_bytes, message, progress_is_seen, quoted};
+use crate::shutdown::{self, ShutdownSignals};
+use crate::supervisor::{self, Ended, Job};
+
+/// Minimum time to live of a lock in the client library.
+const TTL_MIN: Duration = Duration::from_secs(9);
+/// How long `kvctl` tries to release a claim that it holds.
+const RELEASE_WITHIN: Duration = Duration::from_secs(10);
+/// Pause between two attempts to connect.
+const CONNECT_RETRY: Duration = Duration::from_millis(500);
+/// How long `kvctl` waits for the cluster when it has been interrupted or has lost its claim.
+const SETTLE: Duration = Duration::from_secs(1);
+
+pub(crate) const LOCK_HELP: &str = "\
+Examples:
+  kvctl lock nightly -- ./backup.sh
+  kvctl lock deploy --wait=10m -- sh -c 'make && make deploy'
+  kvctl lock maintenance                     holds the lock until Ctrl-C
+  kvctl lock list                            shows the locks that are held
+
+COMMAND gets SIGTERM when the lock can't be renewed for half of its time to live, and is killed before another
+client can get the lock. SYNOD_TOKEN is a number that grows with each holder. A write that checks it has no effect
+if the lock is lost:
+  kvctl txn -c \"version nightly = $SYNOD_TOKEN; put report done\"
+
+The exit code is that of COMMAND, 4 if another client has the lock, 1 if the lock was lost, or 126 if COMMAND can't
+be executed.";
+
+pub(crate) const ELECT_HELP: &str = "\
+Examples:
+  kvctl elect scheduler 10.0.0.7:8080 -- ./scheduler
+  kvctl get scheduler                        the value of the leader
+
+COMMAND runs while this process leads. If it no longer leads, COMMAND is ended as by `kvctl lock`, and runs again after
+the next victory. SYNOD_TOKEN is a number that grows with each leader. The exit code is that of COMMAND.";
+
+/// Arguments of `lock`.
+#[derive(clap::Args, Debug)]
+pub(crate) struct LockArgs {
+    /// Name of the lock, which is a key; `list` without a command shows the locks that are held
+    #[arg(allow_negative_numbers = true)]
+    name: Key,
+    /// Wait until the lock is free and the cluster available, but not longer than TIME, such as 30s or 10m
+    #[arg(
+        long,
+        value_name = "TIME",
+        num_args = 0..=1,
+        require_equals = true,
+        value_parser = crate::settings::duration
+    )]
+    wait: Option<Option<Duration>>,
+    /// For `lock list`: show only the locks whose names begin with PREFIX
+    #[arg(long, value_name = "PREFIX", conflicts_with_all = ["wait", "command"])]
+    prefix: Option<Key>,
+    #[command(flatten)]
+    work: WorkArgs,
+}
+
+/// Arguments of `elect`.
+#[derive(clap::Args, Debug)]
+pub(crate) struct ElectArgs {
+    /// Name of the election, which is a key
+    #[arg(allow_negative_numbers = true)]
+    name: Key,
+    /// Value of the key while this process leads, such as its address
+    #[arg(allow_negative_numbers = true)]
+    value: OsString,
+    #[command(flatten)]
+    work: WorkArgs,
+}
+
+/// The command to run, and for how long the claim outlives it.
+#[derive(clap::Args, Debug)]
+struct WorkArgs {
+    /// How long others wait if this process vanishes, at least 9s
+    #[arg(long, value_name = "TIME", default_value = "12s", value_parser = ttl)]
+    ttl: Duration,
+    /// Program to run, and its arguments
+    #[arg(last = true, value_name = "COMMAND")]
+    command: Vec<OsString>,
+}
+
+/// Parses a time to live.
+fn ttl(text: &str) -> Result<Duration, String> {
+    match expiry::ttl(text)? {
+        ttl if ttl < TTL_MIN => Err("a lock needs 9s at least, since clocks may be wrong".to_owned()),
+        ttl => Ok(ttl),
+    }
+}
+
+pub(crate) async fn lock(args: &LockArgs, context: &Context) -> Result<(), Failure> {
+    let has_command = !args.work.command.is_empty();
+    if !has_command && std::env::args_os().next_back().is_some_and(|last| last == "--") {
+        return Err(Failure::usage("the command after -- is missing: is a variable unset?"));
+    }
+    if !has_command && args.name.0 == b"list" {
+        return tokio::select! {
+            listed = list::run(args.prefix.as_ref().map_or(&[], |prefix| &prefix.0), context) => listed,
+            () = shutdown::interrupt() => Err(Failure::silent(Exit::Interrupted)),
+        };
+    }
+    if args.prefix.is_some() {
+        return Err(Failure::usage("--prefix belongs to `kvctl lock list`"));
+    }
+    let mut holder = Holder::new(&args.name, list::own_name(), &args.work, context)?;
+    let claim = holder.claim(args.wait.map(|wait| wait.unwrap_or(Duration::MAX))).await?;
+    if !has_command {
+        return holder.hold(claim).await;
+    }
+    let ended = holder.work(claim).await?;
+    if ended.is_lost {
+        let what = format!("the lock {} was lost before the command had ended", quoted(holder.name));
+        return Err(Failure::new(Exit::Failed, "LOCK_LOST", what));
+    }
+    Failure::of_command(ended.code)
+}
+
+pub(crate) async fn elect(args: &ElectArgs, context: &Context) -> Result<(), Failure> {
+    if args.work.command.is_empty() {
+        return Err(Failure::usage("the command that the leader runs is missing")
+            .hint("kvctl elect NAME VALUE -- COMMAND; `kvctl get NAME` shows who leads"));
+    }
+    let mut holder = Holder::new(&args.name, args.value.as_bytes().to_vec(), &args.work, context)?;
+    loop {
+        let claim = holder.claim(Some(Duration::MAX)).await?;
+        holder.tell(format!("elected as {}, token {}", quoted(holder.name), claim.token()));
+        let ended = holder.work(claim).await?;
+        if !ended.is_lost || ended.is_interrupted {
+            return Failure::of_command(ended.code);
+        }
+        holder.tell(format!("no longer {}; standing for election again", quoted(holder.name)));
+    }
+}
+
+/// Gets a claim, and runs a command while it holds.
+struct Holder<'a> {
+    name: &'a [u8],
+    value: Vec<u8>,
+    work: &'a WorkArgs,
+    context: &'a Context,
+    stops: ShutdownSignals,
+}
+
+impl<'a> Holder<'a> {
+    /// Checks the arguments.
+    fn new(
+        Key(name): &'a Key,
+        value: Vec<u8>,
+        work: &'a WorkArgs,
+        context: &'a Context,
+    ) -> Result<Holder<'a>, Failure> {
+        if name.is_empty() {
+            return Err(Failure::usage("the name is empty: is a variable unset?"));
+        }
+        if let Some(program) = work.command.first() {
+            supervisor::check(program, context.settings.output)?;
+        }
+        let stops = ShutdownSignals::new().map_err(|e| Failure::local("cannot listen for signals", &e))?;
+        Ok(Holder { name, value, work, context, stops })
+    }
+
+    /// Gets the claim. Waits for as long as `wait` while another client has it, or while the cluster is unavailable.
+    async fn claim(&mut self, wait: Option<Duration>) -> Result<Claim, Failure> {
+        let Holder { name, value, work, context, stops } = self;
+        let mut candidate =
+            Candidate { name, context, began: Instant::now(), wait, has_told_of_outage: false };
+        let client = tokio::select! {
+            biased;
+            () = stops.any() => return Err(Failure::silent(Exit::Interrupted)),
+            client = candidate.connect() => client?,
+        };
+        tokio::select! {
+            biased;
+            () = stops.any() => {}
+            claimed = candidate.campaign(&client, value, work.ttl) => return claimed,
+        }
+        // The client library releases a claim that still succeeds.
+        let settled = async {
+            while client.in_flight() > 0 {
+                sleep(Duration::from_millis(5)).await;
+            }
+        };
+        let _late = timeout(SETTLE, settled).await;
+        Err(Failure::silent(Exit::Interrupted))
+    }
+
+    fn tell(&self, text: String) {
+        if !self.context.is_json() {
+            message(text);
+        }
+    }
+
+    /// Runs the command until it ends, until `kvctl` is told to end, or until the claim is at risk. Then releases the
+    /// claim.
+    async fn work(&mut self, claim: Claim) -> Result<Ended, Failure> {
+        let ended = self.run_job(&claim).await;
+        let was_held = claim.is_held() && !ended.as_ref().is_ok_and(|ended| ended.is_lost);
+        let was_gone = release(claim, was_held).await;
+        let mut ended = ended?;
+        ended.is_lost = !was_held || was_gone;
+        ended.interrupt_caller();
+        Ok(ended)
+    }
+
+    async fn run_job(&mut self, claim: &Claim) -> Result<Ended, Failure> {
+        let stdin = self.stdin().map_err(|error| Failure::local("cannot pass stdin on", &error))?;
+        let job = Job {
+            command: &self.work.command,
+            environment: &[("SYNOD_TOKEN", Some(claim.token().to_string().into()))],
+            stdin: stdin.as_fd(),
+            claim: Some(claim),
+            format: self.context.settings.output,
+        };
+        supervisor::run(&job, &mut self.stops).await
+    }
+
+    /// Returns the stdin of the command. It must not consume the input of a shell that reads its commands from a file.
+    fn stdin(&self) -> io::Result<OwnedFd> {
+        if self.context.stdin_is_free || io::IsTerminal::is_terminal(&io::stdin()) {
+            return io::stdin().as_fd().try_clone_to_owned();
+        }
+        std::fs::File::open("/dev/null").map(OwnedFd::from)
+    }
+
+    /// Prints the token, and holds the claim until a signal arrives.
+    async fn hold(&mut self, claim: Claim) -> Result<(), Failure> {
+        let (name, token) = (quoted(self.name), claim.token());
+        let printed = if self.context.is_json() {
+            output::object(json!({ "name": json_bytes(self.name), "token": token }))
+        } else {
+            output::line(format!("holding {name} until Ctrl-C, token {token}"))
+        };
+        let failure = match printed {
+            Err(failure) => failure,
+            Ok(()) => tokio::select! {
+                biased;
+                () = claim.lost() => Failure::new(Exit::Failed, "LOCK_LOST", format!("the lock {name} was lost")),
+                () = self.stops.any() => Failure::silent(Exit::Interrupted),
+            },
+        };
+        let is_held = claim.is_held();
+        release(claim, is_held).await;
+        Err(failure)
+    }
+}
+
+/// Releases a claim, and returns whether it was already gone. If the cluster doesn't answer, the claim ends by itself.
+async fn release(claim: Claim, is_held: bool) -> bool {
+    matches!(timeout(if is_held { RELEASE_WITHIN } else { SETTLE }, claim.release()).await, Ok(Ok(false)))
+}
+
+/// The wait for a claim.
+struct Candidate<'a> {
+    name: &'a [u8],
+    context: &'a Context,
+    began: Instant,
+    wait: Option<Duration>,
+    has_told_of_outage: bool,
+}
+
+impl Candidate<'_> {
+    async fn connect(&mut self) -> Result<Client, Failure> {
+        loop {
+            match self.context.client().await {
+                Ok(client) => return Ok(client),
+                Err(failure) => self.wait_out(failure)?,
+            }
+            sleep(CONNECT_RETRY.min(self.time_left())).await;
+        }
+    }
+
+    /// Tries once, so that it can say why it waits, and then for the rest of the time.
+    async fn campaign(&mut self, client: &Client, value: &[u8], ttl: Duration) -> Result<Claim, Failure> {
+        let is_taken = |error: &client::Error| matches!(error.kind, ErrorKind::Mismatch { .. });
+        match client.campaign(self.name, value, ClaimOptions { ttl, wait: Duration::ZERO }).await {
+            Ok(claim) => return Ok(claim),
+            // The second attempt waits if the cluster is full, and fails at once if the name or the value is too long.
+            Err(error) if error.kind == ErrorKind::TooLarge && self.wait.is_some() => {
+                if !self.context.is_json() && self.name.len() <= KEY_BYTES_MAX {
+                    message(format!("{error}; waiting for room"));
+                }
+            }
+            Err(error) if !is_taken(&error) => self.wait_out(error.into())?,
+            Err(_) if self.wait.is_none() => {
+                return Err(self.held(client).await.hint("--wait waits until it is free"));
+            }
+            Err(_) if progress_is_seen() && !self.context.is_json() => {
+                message(format!("{}; waiting", self.held(client).await.message()));
+            }
+            Err(_) => {}
+        }
+        match client.campaign(self.name, value, ClaimOptions { ttl, wait: self.time_left() }).await {
+            Ok(claim) => Ok(claim),
+            Err(error) if is_taken(&error) => Err(self.held(client).await),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Returns the failure, unless it is temporary and there is time to wait.
+    fn wait_out(&mut self, failure: Failure) -> Result<(), Failure> {
+        if !failure.is_temporary() || self.time_left().is_zero() {
+            return Err(failure);
+        }
+        if !std::mem::replace(&mut self.has_told_of_outage, true) && !self.context.is_json() {
+            message(format!("{}; waiting for the cluster", failure.message()));
+        }
+        Ok(())
+    }
+
+    fn time_left(&self) -> Duration {
+        self.wait.unwrap_or_default().saturating_sub(self.began.elapsed())
+    }
+
+    /// Says who has the claim.
+    async fn held(&self, client: &Client) -> Failure {
+        let name = quoted(self.name);
+        let what = match client.get(self.name, Consistency::Linearizable).await {
+            Ok(Some(found)) => format!("{name} is held by {}", quoted(&found.value)),
+            Ok(None) | Err(_) => format!("{name} was held by another client"),
+        };
+        Failure::new(Exit::Precondition, "LOCK_HELD", what)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lock_outlives_errors_of_clocks() {
+        assert_eq!(ttl("9s"), Ok(TTL_MIN));
+        assert!(ttl("8.9s").is_err() && ttl("12").is_err());
+    }
+}

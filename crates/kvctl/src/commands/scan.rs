@@ -1,0 +1,147 @@
+//! `scan`: prints pairs in key order, one page at a time.
+
+use client::{Pair, SnapshotEntry};
+use serde_json::json;
+
+use crate::commands::listing::{Listing, Selection, SnapshotFlags, list};
+use crate::commands::values::Key;
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::output::{self, Format, json_bytes};
+use crate::records::{LineFormat, Record, escape};
+
+/// Arguments of `scan`.
+#[derive(clap::Args, Debug)]
+pub(crate) struct ScanArgs {
+    /// List only keys that begin with PREFIX
+    #[arg(default_value = "", hide_default_value = true)]
+    prefix: Key,
+    /// Has no effect; accepted as in `get` and `del`
+    #[arg(id = "is_prefix", long = "prefix", hide = true)]
+    _is_prefix: bool,
+    #[command(flatten)]
+    pub(crate) flags: ScanFlags,
+}
+
+/// Flags of `scan` and `get --prefix`.
+#[derive(clap::Args, Debug)]
+pub(crate) struct ScanFlags {
+    /// Maximum number of keys
+    #[arg(long, value_name = "N")]
+    limit: Option<u64>,
+    /// Omit the values
+    #[arg(long)]
+    keys_only: bool,
+    #[command(flatten)]
+    pub(crate) source: SnapshotFlags,
+}
+
+impl ScanFlags {
+    pub(crate) fn is_any_set(&self) -> bool {
+        self.limit.is_some() || self.keys_only || self.source.snapshot
+    }
+}
+
+pub(crate) async fn run(args: &ScanArgs, context: &Context) -> Result<(), Failure> {
+    with_prefix(&args.prefix.0, &args.flags, context).await
+}
+
+/// Prints the keys that begin with `prefix`.
+pub(crate) async fn with_prefix(prefix: &[u8], flags: &ScanFlags, context: &Context) -> Result<(), Failure> {
+    let selection = Selection { prefix, limit: flags.limit, keys_only: flags.keys_only, ttls: false };
+    list(selection, &flags.source, context, async |scan| print(scan, flags, context).await).await
+}
+
+async fn print(mut scan: Listing<'_>, flags: &ScanFlags, context: &Context) -> Result<(), Failure> {
+    let mut writer = Writer { format: context.settings.output, keys_only: flags.keys_only, count: 0 };
+    let mut bytes = Vec::new();
+    writer.begin(&mut bytes);
+    while let Some(page) = scan.next_page().await? {
+        for SnapshotEntry { key, value, version, .. } in page {
+            writer.pair(Pair { key, value, version }, &mut bytes)?;
+        }
+        scan.write(&mut bytes, output::text).await?;
+    }
+    writer.end(&mut bytes);
+    output::data(&bytes)
+}
+
+/// Writes pairs as one JSON object, however many pages there are, or as one line per pair.
+struct Writer {
+    format: Format,
+    keys_only: bool,
+    count: u64,
+}
+
+impl Writer {
+    fn begin(&self, to: &mut Vec<u8>) {
+        if self.format == Format::Json {
+            to.extend(b"{\"v\":1,\"pairs\":[");
+        }
+    }
+
+    fn pair(&mut self, pair: Pair, to: &mut Vec<u8>) -> Result<(), Failure> {
+        match self.format {
+            Format::Json => {
+                if self.count > 0 {
+                    to.push(b',');
+                }
+                let mut shown = json!({ "key": json_bytes(&pair.key), "version": pair.version });
+                if !self.keys_only {
+                    shown["value"] = json_bytes(&pair.value);
+                }
+                to.extend(shown.to_string().as_bytes());
+            }
+            Format::Text | Format::Raw if self.keys_only => {
+                escape(&pair.key, to);
+                to.push(b'\n');
+            }
+            Format::Text | Format::Raw => {
+                LineFormat::Tsv.write(&Record::new(pair.key, pair.value), to)?;
+            }
+        }
+        self.count += 1;
+        Ok(())
+    }
+
+    fn end(&self, to: &mut Vec<u8>) {
+        if self.format == Format::Json {
+            to.extend(format!("],\"count\":{}}}\n", self.count).as_bytes());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn written(format: Format, keys_only: bool, keys: &[&str]) -> String {
+        let mut writer = Writer { format, keys_only, count: 0 };
+        let mut bytes = Vec::new();
+        writer.begin(&mut bytes);
+        for key in keys {
+            let pair = Pair { key: key.as_bytes().to_vec(), value: b"v\t".to_vec(), version: 7 };
+            writer.pair(pair, &mut bytes).unwrap();
+        }
+        writer.end(&mut bytes);
+        String::from_utf8(bytes).unwrap()
+    }
+
+    #[test]
+    fn json_is_one_object() {
+        for keys in [&[][..], &["a"], &["a", "b"]] {
+            let value: serde_json::Value = serde_json::from_str(&written(Format::Json, false, keys)).unwrap();
+            assert_eq!((value["v"].as_u64(), value["count"].as_u64()), (Some(1), Some(keys.len() as u64)));
+            assert_eq!(value["pairs"].as_array().unwrap().len(), keys.len());
+        }
+        let text = written(Format::Json, true, &["a"]);
+        assert_eq!(text, "{\"v\":1,\"pairs\":[{\"key\":\"a\",\"version\":7}],\"count\":1}\n");
+    }
+
+    #[test]
+    fn text_is_a_line_a_pair() {
+        assert_eq!(written(Format::Text, false, &["a", "b"]), "a\tv\\t\nb\tv\\t\n");
+        assert_eq!(written(Format::Text, true, &["a", "b"]), "a\nb\n");
+        assert_eq!(written(Format::Text, false, &[]), "");
+    }
+}

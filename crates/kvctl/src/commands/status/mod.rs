@@ -1,0 +1,282 @@
+//! `status`: calls all nodes in parallel and shows the answers that arrive in time. It needs no quorum.
+
+pub(crate) mod health;
+mod problems;
+mod text;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::IsTerminal as _;
+use std::time::Duration;
+
+use serde_json::{Value as Json, json};
+use wire::v1::{
+    Faults, FaultsRequest, MembersResponse, MigrationsResponse, ReplicaStatus, Routing, RoutingRequest,
+    StatusResponse,
+};
+
+use crate::admin::json::{members_json, migration_json};
+use crate::admin::names::group_name;
+use crate::admin::nodes::{self, Node, leader_of};
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::output::{self, hex};
+
+const REDRAW_EVERY: Duration = Duration::from_secs(1);
+/// Clears the terminal and moves the cursor to its first line.
+const CLEAR: &str = "\x1b[2J\x1b[H";
+
+/// Arguments of `status`.
+#[derive(clap::Args, Debug)]
+pub(crate) struct StatusArgs {
+    /// Refresh the output every second until Ctrl-C
+    #[arg(long)]
+    watch: bool,
+}
+
+pub(crate) async fn run(args: &StatusArgs, context: &Context) -> Result<(), Failure> {
+    if !args.watch {
+        let picture = ClusterStatus::take(context).await?;
+        if let Some(nobody) = picture.nobody() {
+            return Err(nobody);
+        }
+        return picture.show(context, "");
+    }
+    let clear = if !context.is_json() && std::io::stdout().is_terminal() { CLEAR } else { "" };
+    loop {
+        let picture = ClusterStatus::take(context).await?;
+        picture.show(context, clear)?;
+        tokio::time::sleep(REDRAW_EVERY).await;
+    }
+}
+
+/// Returns one sentence for each group that can't be written to.
+pub(crate) async fn outages(context: &Context) -> Result<Vec<String>, Failure> {
+    Ok(ClusterStatus::take(context).await?.outages())
+}
+
+/// The state of the cluster, as its nodes report it.
+struct ClusterStatus {
+    nodes: Vec<Node>,
+    /// In the same order as `nodes`.
+    answers: Vec<Result<StatusResponse, Failure>>,
+    /// The newest routing table of all nodes.
+    routing: Option<Routing>,
+    /// `None` if the shardmaster can't answer at the moment.
+    migrations: Option<MigrationsResponse>,
+    /// The injected faults, in the same order as `nodes`; `None` if a node doesn't report them.
+    faults: Vec<Option<Faults>>,
+    /// `None` if the shardmaster can't answer at the moment.
+    drained: Option<BTreeSet<u32>>,
+    /// `None` if the shardmaster can't answer at the moment.
+    members: Option<MembersResponse>,
+}
+
+impl ClusterStatus {
+    async fn take(context: &Context) -> Result<ClusterStatus, Failure> {
+        let mut nodes = nodes::discover(context).await?;
+        let reach = nodes::reach(context);
+        let tables =
+            nodes::on_all(
+                &nodes,
+                &reach,
+                |mut node| async move { node.get_routing(RoutingRequest {}).await },
+            );
+        let faults =
+            nodes::on_all(&nodes, &reach, |mut node| async move { node.get_faults(FaultsRequest {}).await });
+        let (mut answers, tables, migrations, faults, registered, members) = tokio::join!(
+            nodes::statuses(&nodes, &reach),
+            tables,
+            nodes::migrations(&nodes, &reach),
+            faults,
+            nodes::registered(&nodes, &reach),
+            nodes::members(&nodes, &reach),
+        );
+        let routing = tables.into_iter().flatten().max_by_key(|table| table.version);
+        let mut faults: Vec<_> = faults.into_iter().map(Result::ok).collect();
+        if let (Some(registered), Some(members)) = (&registered, &members) {
+            let others = nodes::other_members(&nodes, registered, members);
+            answers.extend(nodes::statuses(&others, &reach).await);
+            nodes.extend(others);
+            faults.resize(nodes.len(), None);
+        }
+        let drained = registered.map(|all| all.iter().filter(|it| it.drained).map(|it| it.node).collect());
+        Ok(ClusterStatus { nodes, answers, routing, migrations, faults, drained, members })
+    }
+
+    fn nobody(&self) -> Option<Failure> {
+        let reason = self.answers.iter().find_map(|answer| answer.as_ref().err());
+        self.answers.iter().all(Result::is_err).then(|| nodes::nobody(&self.nodes, reason))
+    }
+
+    fn show(&self, context: &Context, before: &str) -> Result<(), Failure> {
+        if context.is_json() {
+            return output::object(self.json());
+        }
+        output::data(format!("{before}{}", self.text()).as_bytes())
+    }
+
+    /// Returns the groups that have a replica on any node that answers, with their replicas by node.
+    fn groups(&self) -> BTreeMap<u32, BTreeMap<u32, &ReplicaStatus>> {
+        let mut groups: BTreeMap<u32, BTreeMap<u32, &ReplicaStatus>> = BTreeMap::new();
+        for status in self.answers.iter().flatten() {
+            for replica in &status.replicas {
+                groups.entry(replica.group).or_default().insert(status.node, replica);
+            }
+        }
+        groups
+    }
+
+    /// Returns the replica that represents its group: the leader's, or the one that has applied the most
+    /// slots if there is no leader.
+    fn reporting_node<'a>(
+        &self,
+        group: u32,
+        replicas: &BTreeMap<u32, &'a ReplicaStatus>,
+    ) -> Option<&'a ReplicaStatus> {
+        let leader = leader_of(group, &self.answers).and_then(|node| replicas.get(&node).copied());
+        leader.or_else(|| replicas.values().copied().max_by_key(|replica| replica.applied_end))
+    }
+
+    fn json(&self) -> Json {
+        let cluster = self.answers.iter().flatten().map(|status| hex(&status.cluster)).next();
+        let is_drained = |node: &Node| Some(self.drained.as_ref()?.contains(&node.id?));
+        let nodes = self.nodes.iter().zip(&self.answers);
+        let nodes = nodes.map(|(node, answer)| node_json(node, answer, is_drained(node)));
+        let groups = self.groups();
+        let groups = groups.iter().map(|(group, replicas)| {
+            let reporting_node = self.reporting_node(*group, replicas);
+            json!({
+                "id": group,
+                "name": group_name(*group),
+                "generation": reporting_node.map(|replica| replica.generation),
+                "leader": leader_of(*group, &self.answers),
+                "ballot": reporting_node.map(ballot_json),
+                "shards": reporting_node.map(|replica| replica.shards),
+                "keys": reporting_node.map(|replica| replica.keys),
+                "voters": reporting_node.map(|replica| &replica.voters),
+                "replicas": replicas.iter().map(|(node, replica)| replica_json(*node, replica)).collect::<Vec<_>>(),
+            })
+        });
+        let migrations = self.migrations.as_ref();
+        json!({
+            "cluster": cluster,
+            "nodes": nodes.collect::<Vec<_>>(),
+            "groups": groups.collect::<Vec<_>>(),
+            "config": migrations.map(|moving| moving.config),
+            "migrations": migrations.map(|moving| moving.migrations.iter().map(migration_json).collect::<Vec<_>>()),
+            "members": self.members.as_ref().map(members_json),
+            "problems": self.outages(),
+            "warnings": self.warnings(),
+        })
+    }
+}
+
+fn node_json(node: &Node, answer: &Result<StatusResponse, Failure>, drained: Option<bool>) -> Json {
+    match answer {
+        Ok(status) => json!({
+            "id": status.node,
+            "address": node.address,
+            "up": true,
+            "condition": status.condition,
+            "version": status.version,
+            "boot": status.boot,
+            "uptime_ms": status.uptime_ms,
+            "memory_bytes": status.memory_bytes,
+            "log_disk_bytes": status.log_disk_bytes,
+            "drained": drained,
+        }),
+        Err(failure) => json!({
+            "id": node.id,
+            "address": node.address,
+            "up": false,
+            "condition": failure.message(),
+            "drained": drained,
+        }),
+    }
+}
+
+fn replica_json(node: u32, replica: &ReplicaStatus) -> Json {
+    json!({
+        "node": node,
+        "role": replica.role,
+        "leader": (replica.leader != 0).then_some(replica.leader),
+        "promised": ballot_json(replica),
+        "chosen_end": replica.chosen_end,
+        "applied_end": replica.applied_end,
+        "compacted_end": replica.compacted_end,
+        "durable_end": replica.durable_end,
+        "log_bytes": replica.log_bytes,
+        "state_bytes": replica.state_bytes,
+        "state_hash": replica.state_hash,
+        "log_time": replica.log_time,
+    })
+}
+
+fn ballot_json(replica: &ReplicaStatus) -> Json {
+    json!({ "round": replica.promised_round, "node": replica.promised_node })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::failure::Exit;
+
+    /// Returns the state of group 1 on three nodes: a follower that is one slot behind, the leader, and a
+    /// node that is down.
+    pub(super) fn picture() -> ClusterStatus {
+        let node = |id: u32| Node { id: Some(id), address: format!("h:{id}") };
+        let replica = |role: &str, applied_end| ReplicaStatus {
+            group: 1,
+            role: role.to_owned(),
+            promised_round: 4,
+            promised_node: 2,
+            chosen_end: 8,
+            applied_end,
+            voters: vec![1, 2, 3],
+            leader: 2,
+            shards: 128,
+            keys: applied_end * 10,
+            ..ReplicaStatus::default()
+        };
+        let up = |id, role: &str, applied_end| {
+            Ok(StatusResponse {
+                node: id,
+                cluster: vec![0xab, 1].into(),
+                boot: 1,
+                replicas: vec![replica(role, applied_end)],
+                condition: "ok".to_owned(),
+                ..StatusResponse::default()
+            })
+        };
+        let down = Err(Failure::new(Exit::Unavailable, "TIMEOUT", "no answer in 900 ms"));
+        ClusterStatus {
+            nodes: vec![node(1), node(2), node(3)],
+            answers: vec![up(1, "follower", 7), up(2, "leader", 8), down],
+            routing: None,
+            migrations: None,
+            faults: vec![None; 3],
+            drained: Some(BTreeSet::new()),
+            members: None,
+        }
+    }
+
+    #[test]
+    fn json_has_the_leaders_view_of_a_group() {
+        let json = picture().json();
+        assert_eq!(json["cluster"], "ab01");
+        assert_eq!(json["nodes"][2]["up"], false);
+        let group = &json["groups"][0];
+        assert_eq!((group["leader"].as_u64(), group["keys"].as_u64()), (Some(2), Some(80)));
+        assert_eq!(group["replicas"].as_array().unwrap().len(), 2);
+    }
+
+    #[test]
+    fn nobody_is_a_failure() {
+        let mut picture = picture();
+        assert!(picture.nobody().is_none());
+        for answer in &mut picture.answers {
+            *answer = Err(Failure::new(Exit::Unavailable, "UNAVAILABLE", "refused"));
+        }
+        assert_eq!(picture.nobody().unwrap().exit(), Exit::Unavailable);
+    }
+}

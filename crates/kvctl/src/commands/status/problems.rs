@@ -1,0 +1,238 @@
+//! Describes the problems of a cluster in sentences.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use wire::v1::{Faults, ReplicaStatus};
+
+use super::ClusterStatus;
+use crate::admin::names::group_name;
+use crate::admin::nodes::leader_of;
+use crate::output::plural;
+
+/// A replica is behind if it has to apply more slots than this.
+const BEHIND_SLOTS: u64 = 1000;
+
+impl ClusterStatus {
+    /// Returns the groups that can't be written to because they have no leader, and the shards that wait for a
+    /// backup.
+    pub(super) fn outages(&self) -> Vec<String> {
+        let groups = self.groups();
+        let mut members: BTreeMap<u32, BTreeSet<u32>> = BTreeMap::new();
+        for group in self.routing.iter().flat_map(|table| &table.groups) {
+            members.entry(group.id).or_default().extend(group.members.iter().map(|member| member.node));
+        }
+        for (group, replicas) in &groups {
+            let voters = replicas.values().flat_map(|replica| replica.voters.iter().copied());
+            members.entry(*group).or_default().extend(replicas.keys().copied().chain(voters));
+        }
+        if members.is_empty() {
+            return vec!["no node has started its replicas yet".to_owned()];
+        }
+        let leaderless = members.iter().filter(|(group, _)| leader_of(**group, &self.answers).is_none());
+        leaderless
+            .map(|(group, members)| {
+                let reached = groups.get(group).map_or(0, BTreeMap::len);
+                let name = group_name(*group);
+                format!("{name} has no leader ({reached} of {} replicas reachable)", members.len())
+            })
+            .chain(self.awaited_backup())
+            .collect()
+    }
+
+    /// Returns the reasons why the cluster is degraded: groups that would lose their majority if one more replica
+    /// failed, and nodes that report a problem, such as a full disk.
+    pub(super) fn risks(&self) -> Vec<String> {
+        let risk = |(group, replicas): (u32, BTreeMap<u32, &ReplicaStatus>)| {
+            let leader = leader_of(group, &self.answers)?;
+            let voters = &replicas.get(&leader)?.voters;
+            let failed: Vec<String> =
+                voters.iter().filter_map(|node| self.impairment(*node, replicas.get(node), leader)).collect();
+            let (working, majority) = (voters.len() - failed.len(), voters.len() / 2 + 1);
+            let why = if failed.is_empty() {
+                format!("it has only {}", plural(voters.len() as u64, "replica"))
+            } else {
+                failed.join(", ")
+            };
+            (working <= majority)
+                .then(|| format!("one more failure would stop {} ({why})", group_name(group)))
+        };
+        let unhealthy = self.answers.iter().flatten().filter(|status| status.condition != "ok");
+        let conditions = unhealthy.map(|status| format!("n{}: {}", status.node, status.condition));
+        self.groups().into_iter().filter_map(risk).chain(conditions).collect()
+    }
+
+    /// Says why a voter doesn't help its leader to form a majority, if it doesn't.
+    fn impairment(&self, node: u32, replica: Option<&&ReplicaStatus>, leader: u32) -> Option<String> {
+        let is_up = self.answers.iter().flatten().any(|status| status.node == node);
+        match replica {
+            Some(replica) if node == leader || replica.leader == leader => None,
+            Some(_) => Some(format!("n{node} doesn't follow the leader")),
+            None if is_up => Some(format!("n{node} isn't running its replica")),
+            None => Some(format!("n{node} is down")),
+        }
+    }
+
+    fn awaited_backup(&self) -> Option<String> {
+        let shards: u64 = self.answers.iter().flatten().map(|status| u64::from(status.awaiting_backup)).sum();
+        (shards > 0)
+            .then(|| format!("waiting for `kvctl backup restore` to load {}", plural(shards, "shard")))
+    }
+
+    /// Returns the nodes that answer but don't follow the leader of a group, each with these groups.
+    pub(super) fn strays(&self) -> BTreeMap<u32, Vec<u32>> {
+        let mut strays: BTreeMap<u32, Vec<u32>> = BTreeMap::new();
+        for (group, replicas) in self.groups() {
+            let Some(leader) = leader_of(group, &self.answers) else { continue };
+            for (node, replica) in voters(&replicas, leader) {
+                if node != leader && replica.leader != leader {
+                    strays.entry(node).or_default().push(group);
+                }
+            }
+        }
+        strays
+    }
+
+    /// Returns the problems that the cluster tolerates.
+    pub(super) fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for (node, answer) in self.nodes.iter().zip(&self.answers) {
+            match answer {
+                Err(failure) => warnings.push(format!("{} is down: {}", node.name(), failure.message())),
+                Ok(status) if status.condition != "ok" => {
+                    warnings.push(format!("n{}: {}", status.node, status.condition));
+                }
+                Ok(_) => {}
+            }
+        }
+        for (node, groups) in self.strays() {
+            let groups = groups.into_iter().map(group_name).collect::<Vec<_>>().join(", ");
+            warnings.push(format!("n{node} is cut off: it doesn't follow the leader of {groups}"));
+        }
+        for (group, replicas) in self.groups() {
+            let Some(leader) = leader_of(group, &self.answers) else { continue };
+            let end = replicas.get(&leader).map_or(0, |replica| replica.chosen_end);
+            for (node, replica) in voters(&replicas, leader) {
+                let behind = end.saturating_sub(replica.applied_end);
+                if behind > BEHIND_SLOTS {
+                    warnings.push(format!("n{node} is {behind} slots behind in {}", group_name(group)));
+                }
+            }
+        }
+        for (node, faults) in self.nodes.iter().zip(&self.faults) {
+            if let Some(injected) = faults.as_ref().and_then(injected) {
+                warnings.push(format!("{}: {injected} (undo with `kvctl fault heal`)", node.name()));
+            }
+        }
+        warnings
+    }
+}
+
+/// The replicas that vote, according to the leader. It is normal that standbys and former members lag.
+fn voters<'a>(replicas: &BTreeMap<u32, &'a ReplicaStatus>, leader: u32) -> Vec<(u32, &'a ReplicaStatus)> {
+    let votes = |node: &u32| replicas.get(&leader).is_none_or(|leading| leading.voters.contains(node));
+    replicas.iter().filter(|(node, _)| votes(node)).map(|(node, replica)| (*node, *replica)).collect()
+}
+
+/// Describes the faults that were injected into the links of a node, if there are any.
+fn injected(faults: &Faults) -> Option<String> {
+    let list = |nodes: &mut dyn Iterator<Item = u32>| {
+        let nodes: Vec<String> = nodes.map(|node| format!("n{node}")).collect();
+        nodes.join(" ")
+    };
+    let is_mute = |node: &u32| faults.mute_to.contains(node);
+    let (cut, deaf): (Vec<u32>, Vec<u32>) = faults.deaf_to.iter().partition(|node| is_mute(node));
+    let mute = || faults.mute_to.iter().copied().filter(|node| !faults.deaf_to.contains(node));
+    let mut parts = Vec::new();
+    if !cut.is_empty() {
+        parts.push(format!("cut off from {}", list(&mut cut.into_iter())));
+    }
+    if !deaf.is_empty() {
+        parts.push(format!("receives nothing from {}", list(&mut deaf.into_iter())));
+    }
+    if mute().next().is_some() {
+        parts.push(format!("can't send to {}", list(&mut mute())));
+    }
+    if faults.loss_percent > 0 {
+        parts.push(format!("loses {} % of messages", faults.loss_percent));
+    }
+    parts.extend(faults.slow.iter().map(|slow| format!("{} ms of delay to n{}", slow.delay_ms, slow.node)));
+    (!parts.is_empty()).then(|| parts.join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use wire::v1::{Group, Member, Routing, SlowLink};
+
+    use super::super::tests::picture;
+    use super::*;
+    use crate::failure::{Exit, Failure};
+
+    #[test]
+    fn a_group_without_a_leader_is_named_with_who_is_left_of_it() {
+        let mut picture = picture();
+        assert!(picture.outages().is_empty());
+        let member = |node| Member { node, ..Member::default() };
+        let group = |id| Group { id, members: (1..=3).map(member).collect(), ..Group::default() };
+        picture.routing = Some(Routing { groups: vec![group(0), group(1)], ..Routing::default() });
+        picture.answers[1] = Err(Failure::new(Exit::Unavailable, "TIMEOUT", "no answer in 900 ms"));
+        let expected = [
+            "shardmaster has no leader (0 of 3 replicas reachable)",
+            "group 1 has no leader (1 of 3 replicas reachable)",
+        ];
+        assert_eq!(picture.outages(), expected);
+    }
+
+    #[test]
+    fn a_group_without_a_spare_replica_is_at_risk() {
+        let mut picture = picture();
+        assert_eq!(picture.risks(), ["one more failure would stop group 1 (n3 is down)"]);
+
+        let mut third = picture.answers[0].as_ref().unwrap().clone();
+        third.node = 3;
+        picture.answers[2] = Ok(third);
+        assert!(picture.risks().is_empty());
+
+        picture.answers[2].as_mut().unwrap().replicas[0].leader = 0;
+        assert!(picture.risks()[0].contains("n3 doesn't follow the leader"));
+        picture.answers[2].as_mut().unwrap().condition = "the disk is full".to_owned();
+        assert!(picture.risks()[1].contains("n3: the disk is full"));
+
+        picture.answers[1].as_mut().unwrap().replicas[0].voters = vec![2];
+        assert_eq!(picture.risks()[0], "one more failure would stop group 1 (it has only 1 replica)");
+    }
+
+    #[test]
+    fn a_cluster_without_groups_is_not_healthy() {
+        let mut picture = picture();
+        for status in picture.answers.iter_mut().flatten() {
+            status.replicas.clear();
+        }
+        assert_eq!(picture.outages(), ["no node has started its replicas yet"]);
+    }
+
+    #[test]
+    fn replicas_that_are_cut_off_or_behind_are_named() {
+        let mut picture = picture();
+        assert_eq!(picture.warnings(), ["n3 is down: no answer in 900 ms"]);
+        picture.answers[0].as_mut().unwrap().replicas[0].leader = 0;
+        assert_eq!(picture.warnings()[1], "n1 is cut off: it doesn't follow the leader of group 1");
+        picture.answers[0].as_mut().unwrap().replicas[0].leader = 2;
+        picture.answers[1].as_mut().unwrap().replicas[0].chosen_end = 5007;
+        assert_eq!(picture.warnings()[1], "n1 is 5000 slots behind in group 1");
+    }
+
+    #[test]
+    fn injected_faults_are_told() {
+        let faults = Faults {
+            deaf_to: vec![2, 3],
+            mute_to: vec![2, 4],
+            loss_percent: 5,
+            slow: vec![SlowLink { node: 2, delay_ms: 50 }],
+            enabled: true,
+            ..Faults::default()
+        };
+        let expected = "cut off from n2, receives nothing from n3, can't send to n4, loses 5 % of messages, 50 ms of delay to n2";
+        assert_eq!(injected(&faults).unwrap(), expected);
+        assert_eq!(injected(&Faults { enabled: true, ..Faults::default() }), None);
+    }
+}

@@ -1,0 +1,159 @@
+//! Formats `status` as text: tables that fit into 80 columns, and sentences about problems.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::time::Duration;
+
+use comfy_table::{Cell, Color};
+use shardmaster::ids::SHARDMASTER;
+use wire::v1::ReplicaStatus;
+
+use super::ClusterStatus;
+use crate::admin::members::under_way;
+use crate::admin::names::group_name;
+use crate::admin::nodes::leader_of;
+use crate::output::{self, human_bytes, human_duration, painted, plural};
+
+/// Maximum number of replicas listed for a group. For larger groups, only the number of replicas is shown.
+const REPLICAS_LISTED: usize = 7;
+/// Maximum lag in slots that isn't shown. Followers always learn a little later which values are chosen.
+const LAG_SLOTS: u64 = 10;
+
+impl ClusterStatus {
+    pub(super) fn text(&self) -> String {
+        let mut text = format!("{}\n\n{}\n", self.node_table(), self.group_table());
+        if let Some(moving) = self.migrations.as_ref().filter(|moving| !moving.migrations.is_empty()) {
+            let paused = if moving.paused { ", rebalancing is paused" } else { "" };
+            let _ = writeln!(
+                text,
+                "\n{} moving{paused} (`kvctl migration list`)",
+                plural(moving.migrations.len() as u64, "shard")
+            );
+        }
+        if let Some(changes) = self.members.as_ref().map(under_way).filter(|lines| !lines.is_empty()) {
+            let _ = writeln!(text, "\n{}", changes.join("\n"));
+        }
+        for node in self.drained.iter().flatten() {
+            let led: Vec<String> = self
+                .groups()
+                .into_keys()
+                .filter(|group| leader_of(*group, &self.answers) == Some(*node))
+                .map(group_name)
+                .collect();
+            let under_way =
+                if led.is_empty() { String::new() } else { format!(", but still leads {}", led.join(", ")) };
+            let _ = writeln!(text, "\nn{node} is drained{under_way} (undo with `kvctl node resume n{node}`)");
+        }
+        let (outages, warnings) = (self.outages(), self.warnings());
+        if outages.is_empty() && warnings.is_empty() {
+            let _ = writeln!(text, "\n{}", painted("no problems found", Color::Green));
+            return text;
+        }
+        text.push('\n');
+        let outages = outages.iter().map(|outage| painted(outage, Color::Red));
+        for line in outages.chain(warnings.iter().map(|warning| painted(warning, Color::Yellow))) {
+            let _ = writeln!(text, "{line}");
+        }
+        text
+    }
+
+    fn node_table(&self) -> String {
+        let mut table = output::table(["node", "address", "state", "uptime", "memory", "log on disk"]);
+        let strays = self.strays();
+        for (node, answer) in self.nodes.iter().zip(&self.answers) {
+            let name = node.id.map_or_else(|| "?".to_owned(), |id| format!("n{id}"));
+            let mut row = vec![Cell::new(name), Cell::new(&node.address)];
+            match answer {
+                Ok(status) if strays.contains_key(&status.node) => {
+                    row.push(Cell::new("cut off").fg(Color::Yellow));
+                }
+                Ok(status) if status.condition == "ok" => {
+                    let is_drained = self.drained.iter().flatten().any(|drained| *drained == status.node);
+                    let state = if is_drained { "drained" } else { "up" };
+                    row.push(Cell::new(state).fg(Color::Green));
+                }
+                Ok(_) => row.push(Cell::new("unhealthy").fg(Color::Yellow)),
+                Err(_) => row.push(Cell::new("down").fg(Color::Red)),
+            }
+            if let Ok(status) = answer {
+                row.extend([
+                    Cell::new(human_duration(Duration::from_millis(status.uptime_ms))),
+                    Cell::new(human_bytes(status.memory_bytes)),
+                    Cell::new(human_bytes(status.log_disk_bytes)),
+                ]);
+            }
+            table.add_row(row);
+        }
+        table.to_string()
+    }
+
+    fn group_table(&self) -> String {
+        let mut table = output::table(["group", "leader", "ballot", "shards", "keys", "log end", "replicas"]);
+        for (group, replicas) in &self.groups() {
+            let speaker = self.reporting_node(*group, replicas);
+            let of = |pick: fn(&ReplicaStatus) -> String| Cell::new(speaker.map_or_else(String::new, pick));
+            table.add_row([
+                Cell::new(if *group == SHARDMASTER.0 { "shardmaster".to_owned() } else { group.to_string() }),
+                match leader_of(*group, &self.answers) {
+                    Some(node) => Cell::new(format!("n{node}")),
+                    None => Cell::new("none").fg(Color::Red),
+                },
+                of(|replica| format!("b{}.{}", replica.promised_round, replica.promised_node)),
+                of(|replica| replica.shards.to_string()),
+                of(|replica| replica.keys.to_string()),
+                of(|replica| replica.chosen_end.to_string()),
+                Cell::new(replicas_cell(speaker, replicas)),
+            ]);
+        }
+        table.to_string()
+    }
+}
+
+/// Formats the replicas of a group. In `n1 n2-50 n3:down`, n2 has 50 slots to apply.
+fn replicas_cell(speaker: Option<&ReplicaStatus>, replicas: &BTreeMap<u32, &ReplicaStatus>) -> String {
+    let Some(speaker) = speaker else { return String::new() };
+    let voters =
+        if speaker.voters.is_empty() { replicas.keys().copied().collect() } else { speaker.voters.clone() };
+    if voters.len() > REPLICAS_LISTED {
+        return format!("{} of {} up", replicas.len(), voters.len());
+    }
+    let word = |node: &u32| match replicas.get(node) {
+        None => format!("n{node}:down"),
+        Some(replica) => match speaker.chosen_end.saturating_sub(replica.applied_end) {
+            0..=LAG_SLOTS => format!("n{node}"),
+            behind => format!("n{node}-{behind}"),
+        },
+    };
+    let standbys = speaker.standbys.iter().map(|node| format!("n{node}:standby"));
+    voters.iter().map(word).chain(standbys).collect::<Vec<_>>().join(" ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::picture;
+
+    #[test]
+    fn what_answers_is_shown_in_80_columns() {
+        let mut picture = picture();
+        for node in &mut picture.nodes {
+            node.address = format!("192.168.100.{}:17101", 100 + node.id.unwrap_or_default());
+        }
+        for status in picture.answers.iter_mut().flatten() {
+            (status.memory_bytes, status.log_disk_bytes, status.uptime_ms) =
+                (999 << 30, 999 << 30, 99 * 86_400_000);
+            let replica = &mut status.replicas[0];
+            (replica.keys, replica.shards, replica.promised_round) = (100_000_000, 4096, 1000);
+            replica.chosen_end += 100_000_000;
+            replica.applied_end += 100_000_000;
+        }
+        if let Ok(behind) = &mut picture.answers[0] {
+            behind.replicas[0].applied_end -= 98;
+        }
+        let text = picture.text();
+        for part in ["down", "b1000.2", "n1-99 n2 n3:down", "n3 is down: no answer in 900 ms"] {
+            assert!(text.contains(part), "{part} in\n{text}");
+        }
+        let widest = text.lines().map(|line| line.trim_end().chars().count()).max();
+        assert!(widest <= Some(80), "{widest:?}\n{text}");
+    }
+}

@@ -1,0 +1,49 @@
+//! The arguments of `demo`.
+
+use std::io::IsTerminal as _;
+use std::path::PathBuf;
+
+/// Flags of `kvctl demo`.
+#[derive(clap::Args, Clone, Debug)]
+pub(crate) struct DemoArgs {
+    /// Number of nodes [default: 3]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=9))]
+    pub(super) nodes: Option<u32>,
+    /// Number of shard groups, each with a replica on every node [default: 2]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=64))]
+    pub(super) groups: Option<u32>,
+    /// Number of shards in the key space [default: 256]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=4096))]
+    pub(super) shards: Option<u32>,
+    /// Keep the data in DIR; the next start with DIR reuses the data and the ports [default: a temporary
+    /// directory]
+    #[arg(long, value_name = "DIR")]
+    pub(super) data_dir: Option<PathBuf>,
+    /// Begin with the data of a backup, and with its number of shards
+    #[arg(long, value_name = "FILE", conflicts_with = "shards")]
+    pub(super) restore: Option<PathBuf>,
+    /// Listen on the ports BASE+N, BASE+100+N and BASE+200+N for node N; 0 selects free ports [default: 7100,
+    /// or free ports if any is taken]
+    #[arg(long, value_name = "BASE")]
+    pub(super) base_port: Option<u16>,
+    /// Run in the foreground until Ctrl-C or SIGTERM, without a shell
+    #[arg(long)]
+    pub(super) no_shell: bool,
+    /// Run COMMANDS, separated by `;`, then stop and return the first nonzero exit code
+    #[arg(long, value_name = "COMMANDS", conflicts_with = "no_shell")]
+    pub(super) exec: Option<String>,
+    /// Start the console with the nodes, even if stdout isn't a terminal
+    #[arg(long)]
+    pub(super) console: bool,
+    /// Don't start the console with the nodes
+    #[arg(long, conflicts_with = "console")]
+    pub(super) no_console: bool,
+}
+
+impl DemoArgs {
+    /// Whether the console starts with the nodes. Scripts and tests run many demos, and open no page.
+    pub(super) fn wants_console(&self) -> bool {
+        let is_read = self.exec.is_none() && std::io::stdout().is_terminal();
+        self.console || is_read && !self.no_console
+    }
+}

@@ -1,0 +1,91 @@
+//! The files with the certificates and the token: finds their paths and reads them.
+
+use std::path::{Path, PathBuf};
+
+use client::{Access, Identity, Tls, Token};
+
+use crate::failure::Failure;
+use crate::files;
+
+/// Paths of the credential files.
+#[derive(Clone, Debug, Default)]
+pub(super) struct AccessFiles {
+    /// The CA certificate that the nodes' certificates are verified with.
+    pub(super) cacert: Option<PathBuf>,
+    /// This client's certificate.
+    pub(super) cert: Option<PathBuf>,
+    /// The private key of that certificate.
+    pub(super) key: Option<PathBuf>,
+    /// The file with the token.
+    pub(super) token_file: Option<PathBuf>,
+}
+
+impl AccessFiles {
+    pub(super) fn of_environment(env: &dyn Fn(&str) -> Option<String>) -> AccessFiles {
+        let path = |name: &str| env(name).map(PathBuf::from);
+        AccessFiles {
+            cacert: path("KVCTL_CACERT"),
+            cert: path("KVCTL_CERT"),
+            key: path("KVCTL_KEY"),
+            token_file: path("KVCTL_TOKEN_FILE"),
+        }
+    }
+
+    /// Takes missing paths from `later`.
+    pub(super) fn or(self, later: AccessFiles) -> AccessFiles {
+        AccessFiles {
+            cacert: self.cacert.or(later.cacert),
+            cert: self.cert.or(later.cert),
+            key: self.key.or(later.key),
+            token_file: self.token_file.or(later.token_file),
+        }
+    }
+
+    /// Reads the files.
+    pub(super) fn read(&self) -> Result<Access, Failure> {
+        let identity = match (&self.cert, &self.key) {
+            (Some(cert), Some(key)) => {
+                Some(Identity { cert: pem(cert, "CERTIFICATE")?, key: pem(key, "PRIVATE KEY")? })
+            }
+            (None, None) => None,
+            (Some(_), None) => return Err(Failure::usage("--cert needs --key")),
+            (None, Some(_)) => return Err(Failure::usage("--key needs --cert")),
+        };
+        let tls = match (&self.cacert, identity) {
+            (Some(ca), identity) => Some(Tls { ca: pem(ca, "CERTIFICATE")?, identity }),
+            (None, None) => None,
+            (None, Some(_)) => {
+                return Err(Failure::usage("--cert needs --cacert, to verify the certificates of the nodes"));
+            }
+        };
+        let token = self.token_file.as_deref().map(token).transpose()?;
+        let access = Access { tls, token, dialer: None };
+        access.check().map_err(|error| Failure::usage(error.message).at("TLS"))?;
+        Ok(access)
+    }
+}
+
+fn pem(path: &Path, what: &str) -> Result<Vec<u8>, Failure> {
+    textfile::read_pem(path, what).map_err(|why| files::refusal(&why, path))
+}
+
+/// Returns the first token in a file. The file may be a node's token file, with comments.
+fn token(path: &Path) -> Result<Token, Failure> {
+    let text = textfile::read_lossy(path).map_err(|why| files::refusal(&why, path))?;
+    let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let first = lines.next().ok_or_else(|| Failure::usage("contains no token").at(files::shown(path)))?;
+    Token::new(first).map_err(|error| Failure::usage(error.message).at(files::shown(path)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_may_have_been_saved_by_an_editor_of_windows() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("tokens");
+        std::fs::write(&path, "\u{feff}a-token-for-this-test\r\n").unwrap();
+        assert!(token(&path).unwrap() == Token::new("a-token-for-this-test").unwrap());
+    }
+}
