@@ -1,8 +1,7 @@
 //! Tests that a client reports each time that it sends a write.
 
+use fakecluster::{Act, Fake};
 use paxos::ids::{NodeId, Sequence};
-
-use crate::fake::{Act, Fake};
 
 #[tokio::test(start_paused = true)]
 async fn each_attempt_is_reported_with_its_node_and_number() {

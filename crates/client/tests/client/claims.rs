@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use client::{Claim, ClaimOptions, Client, ClientOptions, Consistency, ErrorKind, Outcome, Transaction, Ttl};
+use fakecluster::{Act, Fake};
 use tokio::time::{Instant, sleep, timeout};
-
-use crate::fake::{Act, Fake};
 
 const NAME: &[u8] = b"nightly";
 const ONCE: ClaimOptions = ClaimOptions { ttl: Duration::from_secs(12), wait: Duration::ZERO };

@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use client::{Client, ClientOptions, ErrorKind, Outcome};
+use fakecluster::{Act, Fake, Seen, sequences};
 use kvstore::command::Op;
 use paxos::ids::{ClientId, LogTime, Sequence};
-
-use crate::fake::{Act, Fake, Seen, sequences};
 
 fn all_equal(seen: &[Seen]) -> bool {
     seen.windows(2).all(|pair| pair[0].bytes == pair[1].bytes)

@@ -4,11 +4,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use client::{Client, ClientOptions, Consistency, ErrorKind, Outcome};
+use fakecluster::{Act, Fake};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 use wire::v1::Code;
-
-use crate::fake::{Act, Fake};
 
 /// Starts callers that increment as fast as they can, at least once. Each returns the number of its
 /// increments and its longest wait.

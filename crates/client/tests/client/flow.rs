@@ -4,8 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use client::{Client, ClientOptions, Consistency};
-
-use crate::fake::{Fake, key_of};
+use fakecluster::{Fake, key_of};
 
 #[tokio::test(start_paused = true)]
 async fn many_callers_share_one_stream_and_its_frames() {

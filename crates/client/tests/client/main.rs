@@ -8,7 +8,6 @@ mod attempts;
 mod claims;
 mod exactly_once;
 mod failover;
-mod fake;
 mod flow;
 mod moving;
 mod operations;

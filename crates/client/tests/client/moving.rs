@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use client::{Client, ClientOptions, ErrorKind, Outcome, ScanOptions};
+use fakecluster::{Fake, SHARDS, key_of};
 use paxos::ids::GroupId;
 use tokio::time::Instant;
-
-use crate::fake::{Fake, SHARDS, key_of};
 
 #[tokio::test(start_paused = true)]
 async fn who_is_told_where_a_shard_went_goes_there_at_once() {

@@ -4,9 +4,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use client::{Client, ClientOptions, Consistency, ErrorKind, Outcome, ScanOptions, Versioned};
+use fakecluster::{Fake, SHARDS};
 use paxos::ids::{GroupId, NodeId};
-
-use crate::fake::{Fake, SHARDS};
 
 #[tokio::test(start_paused = true)]
 async fn each_operation_does_what_it_says() {

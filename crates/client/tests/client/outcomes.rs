@@ -4,14 +4,13 @@
 use std::time::Duration;
 
 use client::{Client, ClientOptions, Consistency, Error, ErrorKind, Number, Outcome};
+use fakecluster::{Act, Fake, SHARDS, key_of};
 use kvstore::txn::Conflict;
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 use wire::v1::Code;
-
-use crate::fake::{Act, Fake, SHARDS, key_of};
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -85,7 +84,7 @@ async fn run(steps: Vec<Step>, timeout: Duration, in_flight_max: usize) -> Resul
             Step::Run(millis) => sleep(Duration::from_millis(millis)).await,
             Step::Kill(node) => fake.kill(node),
             Step::Restart(node) => fake.restart(node),
-            Step::Cut(node) => fake.cut(node),
+            Step::Cut(node) => fake.disconnect(node),
             Step::Pause(node) => fake.pause(node),
             Step::Resume(node) => fake.resume(node),
             Step::Elect(node) => fake.elect(node),

@@ -5,13 +5,12 @@ use std::time::Duration;
 use client::{
     Client, ClientOptions, Consistency, ErrorKind, Outcome, Transaction, TxnError, TxnResult, Versioned,
 };
+use fakecluster::{Act, Fake, SHARDS, key_of};
 use kvstore::command::Op;
 use kvstore::key::shard_of;
 use kvstore::txn::Conflict;
 use tokio::time::Instant;
 use wire::v1::Code;
-
-use crate::fake::{Act, Fake, SHARDS, key_of};
 
 async fn value(client: &Client, key: &[u8]) -> Option<Vec<u8>> {
     client.get(key, Consistency::Linearizable).await.unwrap().map(|found| found.value)

@@ -5,10 +5,10 @@ use std::net::{TcpListener, TcpStream};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use fakecluster::Fake;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-use crate::fake::Fake;
 use crate::{kvctl, kvctl_at, run, told};
 
 /// How long something may take that should happen soon.

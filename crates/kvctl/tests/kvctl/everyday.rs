@@ -1,6 +1,7 @@
 //! Single keys, scans, exports: output and exit codes.
 
-use crate::fake::{Act, Fake};
+use fakecluster::{Act, Fake};
+
 use crate::{kvctl, run, run_with};
 
 #[test]

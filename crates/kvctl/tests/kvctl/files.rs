@@ -3,7 +3,8 @@
 use std::fs;
 use std::path::Path;
 
-use crate::fake::Fake;
+use fakecluster::Fake;
+
 use crate::{run, run_with};
 
 const RECORDS: &str = "a\t1\nb\tZürich\n";

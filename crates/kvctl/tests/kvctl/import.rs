@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
+use fakecluster::{Act, Fake, SHARDS};
 use kvstore::key::shard_of;
 use serde_json::Value;
 
-use crate::fake::{Act, Fake, SHARDS};
 use crate::{kvctl, run, told};
 
 const RECORDS: usize = 20_000;

@@ -12,9 +12,9 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use fakecluster::Fake;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
-use crate::fake::Fake;
 use crate::{kvctl, kvctl_at, run, told};
 
 /// A running `kvctl` and the output of its command.

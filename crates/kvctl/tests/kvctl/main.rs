@@ -5,9 +5,6 @@
 
 mod console;
 mod everyday;
-#[allow(dead_code, unreachable_pub)]
-#[path = "../../../client/tests/client/fake.rs"]
-mod fake;
 mod files;
 mod import;
 mod lock;
@@ -20,7 +17,7 @@ use std::ffi::OsStr;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::{Command, Output, Stdio};
 
-use fake::Fake;
+use fakecluster::Fake;
 
 /// `kvctl` with the settings of nobody but these arguments.
 fn kvctl<S: AsRef<OsStr>>(cluster: &Fake, args: &[S]) -> Command {

@@ -1,8 +1,8 @@
 //! Groups, shards, ShardMaps, migrations and the balance: output and exit codes.
 
+use fakecluster::{Fake, SHARDS};
 use serde_json::{Value, json};
 
-use crate::fake::{Fake, SHARDS};
 use crate::run;
 
 fn json_of(cluster: &Fake, args: &[&str]) -> Value {

@@ -1,10 +1,10 @@
 //! Several keys in one step: output and exit codes.
 
+use fakecluster::{Act, Fake};
 use kvstore::txn::Conflict;
 use serde_json::{Value, json};
 use wire::v1::{Transaction, TransactionsResponse};
 
-use crate::fake::{Act, Fake};
 use crate::{run, run_with};
 
 fn json_of(stdout: &str) -> Value {

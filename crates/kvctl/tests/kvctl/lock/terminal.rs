@@ -4,10 +4,10 @@ use std::fs::{self, File};
 use std::io::Write as _;
 use std::process::{Child, Command, Stdio};
 
+use fakecluster::Fake;
 use tempfile::TempDir;
 
 use super::{await_end, state, until};
-use crate::fake::Fake;
 use crate::run;
 
 /// A job that writes its pid to the file `pid`, and sleeps.

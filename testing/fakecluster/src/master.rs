@@ -19,13 +19,17 @@ use super::World;
 
 /// The state of the shardmaster.
 #[derive(Default)]
-pub(crate) struct Master {
-    pub(crate) maps: Vec<ShardMap>,
-    pub(crate) paused: bool,
-    pub(crate) policy: RebalancePolicy,
+pub struct Master {
+    /// All shard maps, oldest first.
+    pub maps: Vec<ShardMap>,
+    /// Whether rebalancing is paused.
+    pub paused: bool,
+    /// The policy of rebalancing.
+    pub policy: RebalancePolicy,
     /// Number of requests for migrations that are answered before the shards arrive.
-    pub(crate) slowness: usize,
-    pub(crate) drained: BTreeSet<u32>,
+    pub slowness: usize,
+    /// The drained nodes.
+    pub drained: BTreeSet<u32>,
     /// The members of groups, if they aren't nodes 1 to 3.
     members: BTreeMap<u32, BTreeSet<u32>>,
 }

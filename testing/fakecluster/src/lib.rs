@@ -1,13 +1,12 @@
 //! A fake cluster with the real protocol and the real state machine. It has only one copy of the state, and a
 //! script instead of consensus.
 
-// Explicit paths, since the tests of kvctl include this file by its path.
-#[path = "fake/admin.rs"]
+// A panic fails the test that uses the fake.
+#![allow(clippy::unwrap_used)]
+
 mod admin;
-#[path = "fake/node.rs"]
+mod master;
 mod node;
-#[path = "fake/shardmaster.rs"]
-mod shardmaster;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::TcpListener;
@@ -15,7 +14,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use ::shardmaster::ids::{Epoch, GroupRef, Owner};
 use bytes::Bytes;
 use client::{Access, Client, ClientOptions, Dialer};
 use kvstore::command::{Op, Refusal, Reply, Request as Write, ShardId};
@@ -32,19 +30,22 @@ use paxos::rsm::batch::BatchBuilder;
 use paxos::rsm::formats::Formats;
 use paxos::rsm::led_time::LeaderClock;
 use paxos::rsm::state_machine::{RequestId, StateMachine};
+use shardmaster::ids::{Epoch, GroupRef, Owner};
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::Instant;
 use tonic::Status;
 use wire::v1;
 
+pub use master::Master;
 use node::{Memory, Node};
 
-pub(crate) const SHARDS: u16 = 8;
+/// Number of shards.
+pub const SHARDS: u16 = 8;
 
 /// The reaction of a node to its next write, whichever node leads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Act {
+pub enum Act {
     /// Handles it normally.
     Serve,
     /// Drops it.
@@ -69,48 +70,64 @@ pub(crate) enum Act {
 
 /// A write that a node received.
 #[derive(Clone, Debug)]
-pub(crate) struct Seen {
-    pub(crate) node: u32,
-    pub(crate) request: Write,
-    pub(crate) bytes: Bytes,
+pub struct Seen {
+    /// The receiver.
+    pub node: u32,
+    /// The decoded request.
+    pub request: Write,
+    /// The request as it was sent.
+    pub bytes: Bytes,
 }
 
 /// State that all nodes share.
-pub(crate) struct World {
+pub struct World {
     /// The data of all groups. The fake checks outside of the store which group serves a shard.
     store: Mutex<Store>,
     /// The clock of the store's leader, once it has a request about keys that expire, and its last reading in µs.
     clock: Mutex<Option<(LeaderClock, u64)>>,
     began: Instant,
-    pub(crate) leaders: Mutex<BTreeMap<u32, u32>>,
-    pub(crate) owners: Mutex<Vec<u32>>,
+    /// The id of the cluster.
+    id: u128,
+    /// The leader of each group, or 0.
+    pub leaders: Mutex<BTreeMap<u32, u32>>,
+    /// The group that serves each shard.
+    pub owners: Mutex<Vec<u32>>,
     /// Epoch of the owner's copy, by shard.
-    pub(crate) epochs: Mutex<Vec<u64>>,
+    pub epochs: Mutex<Vec<u64>>,
     /// Shards that are still moving to their owner.
-    pub(crate) awaited: Mutex<BTreeSet<u16>>,
+    pub awaited: Mutex<BTreeSet<u16>>,
     /// Whether refusals omit the new owner of a shard.
-    pub(crate) is_terse: AtomicBool,
-    pub(crate) master: Mutex<shardmaster::Master>,
-    pub(crate) version: AtomicU64,
-    pub(crate) seen: Mutex<Vec<Seen>>,
+    pub is_terse: AtomicBool,
+    /// The state of the shardmaster.
+    pub master: Mutex<Master>,
+    /// Version of the routing table.
+    pub version: AtomicU64,
+    /// All writes that the nodes received.
+    pub seen: Mutex<Vec<Seen>>,
     scripts: Mutex<BTreeMap<u32, VecDeque<Act>>>,
     /// The leader that a node names, if it differs from the actual one.
-    pub(crate) hints: Mutex<BTreeMap<u32, u32>>,
-    pub(crate) log_time: AtomicU64,
+    pub hints: Mutex<BTreeMap<u32, u32>>,
+    /// The log time that the nodes report.
+    pub log_time: AtomicU64,
     nodes: [Node; 3],
     addresses: Vec<String>,
     slot: AtomicU64,
-    pub(crate) frames: AtomicUsize,
-    pub(crate) streams: AtomicUsize,
-    pub(crate) stale_reads: AtomicUsize,
+    /// Number of frames that the nodes received.
+    pub frames: AtomicUsize,
+    /// Number of streams that clients opened.
+    pub streams: AtomicUsize,
+    /// Number of stale reads.
+    pub stale_reads: AtomicUsize,
     /// Number of reads with which clients looked for a leader.
-    pub(crate) probes: AtomicUsize,
+    pub probes: AtomicUsize,
     /// The transactions in progress that each node reports.
-    pub(crate) transactions: Mutex<BTreeMap<u32, v1::TransactionsResponse>>,
+    pub transactions: Mutex<BTreeMap<u32, v1::TransactionsResponse>>,
 }
 
-pub(crate) struct Fake {
-    pub(crate) world: Arc<World>,
+/// A cluster of three nodes.
+pub struct Fake {
+    /// The state that tests read and change.
+    pub world: Arc<World>,
     dialer: Option<Dialer>,
     /// Where the nodes run if they listen on sockets.
     runtime: Option<Runtime>,
@@ -120,91 +137,97 @@ pub(crate) struct Fake {
 impl Fake {
     /// Starts three nodes in memory, and this number of groups. The first node leads all groups. Every run is
     /// the same if the test's clock is paused.
-    pub(crate) fn in_memory(groups: u32) -> Fake {
-        let world = World::new(groups, (1..=3).map(|node| format!("node-{node}:1")).collect());
+    pub fn in_memory(groups: u32) -> Fake {
+        let world = World::new(7, groups, (1..=3).map(|node| format!("node-{node}:1")).collect());
         let dialer = Some(Dialer(Arc::new(Memory(world.clone()))));
         Fake { world, dialer, runtime: None, clients: AtomicU64::new(0) }
     }
 
     /// Starts the same cluster on sockets.
-    pub(crate) fn start(groups: u32) -> Fake {
+    pub fn start(groups: u32) -> Fake {
         let listeners: Vec<TcpListener> = (0..3).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
+        // A client that outlives its test may find the next fake at the same port, and must not write to it.
+        let id = rand::random();
         let world =
-            World::new(groups, listeners.iter().map(|l| l.local_addr().unwrap().to_string()).collect());
+            World::new(id, groups, listeners.iter().map(|l| l.local_addr().unwrap().to_string()).collect());
         let runtime = Some(node::listen(&world, listeners));
         Fake { world, dialer: None, runtime, clients: AtomicU64::new(0) }
     }
 
-    pub(crate) fn endpoints(&self) -> Vec<String> {
+    /// The addresses of the nodes.
+    pub fn endpoints(&self) -> Vec<String> {
         self.world.addresses.clone()
     }
 
-    pub(crate) fn options(&self) -> ClientOptions {
+    /// Returns the options of a new client, with its own seed.
+    pub fn options(&self) -> ClientOptions {
         let access = Access { dialer: self.dialer.clone(), ..Access::default() };
         let seed = Some(self.clients.fetch_add(1, Ordering::Relaxed));
         ClientOptions { endpoints: self.endpoints(), access, seed, ..ClientOptions::default() }
     }
 
-    pub(crate) async fn client(&self) -> Client {
+    /// Connects a new client.
+    pub async fn client(&self) -> Client {
         Client::connect(self.options()).await.unwrap()
     }
 
     /// Elects a node as the leader of all groups. 0 means no leader.
-    pub(crate) fn elect(&self, node: u32) {
+    pub fn elect(&self, node: u32) {
         self.world.leaders.lock().values_mut().for_each(|leader| *leader = node);
     }
 
     /// Sets the reactions of a node to its next writes.
-    pub(crate) fn script(&self, node: u32, acts: &[Act]) {
+    pub fn script(&self, node: u32, acts: &[Act]) {
         self.world.scripts.lock().entry(node).or_default().extend(acts);
     }
 
     /// Clears all scripts and the recorded writes.
-    pub(crate) fn forget(&self) {
+    pub fn forget(&self) {
         self.world.scripts.lock().clear();
         self.world.seen.lock().clear();
     }
 
     /// Breaks all streams to a node.
-    pub(crate) fn cut(&self, node: u32) {
+    pub fn disconnect(&self, node: u32) {
         self.world.node(node).tasks.lock().abort_all();
     }
 
     /// Kills a node like `kill -9`.
-    pub(crate) fn kill(&self, node: u32) {
+    pub fn kill(&self, node: u32) {
         self.world.node(node).is_down.store(true, Ordering::Relaxed);
-        self.cut(node);
+        self.disconnect(node);
     }
 
     /// Starts a killed node again, in memory.
-    pub(crate) fn restart(&self, node: u32) {
+    pub fn restart(&self, node: u32) {
         self.world.node(node).is_down.store(false, Ordering::Relaxed);
     }
 
     /// Pauses a node like SIGSTOP: its connections stay open, but it sends nothing.
-    pub(crate) fn pause(&self, node: u32) {
+    pub fn pause(&self, node: u32) {
         self.world.node(node).paused.send_replace(true);
     }
 
-    pub(crate) fn resume(&self, node: u32) {
+    /// Resumes a paused node.
+    pub fn resume(&self, node: u32) {
         self.world.node(node).paused.send_replace(false);
     }
 
     /// All writes that the nodes received, without acknowledgements.
-    pub(crate) fn writes(&self) -> Vec<Seen> {
+    pub fn writes(&self) -> Vec<Seen> {
         let seen = self.world.seen.lock();
         seen.iter().filter(|s| s.request.op != Op::Ack).cloned().collect()
     }
 
     /// Moves a shard with its data to another group.
-    pub(crate) fn give(&self, shard: u16, to: u32) {
+    pub fn give(&self, shard: u16, to: u32) {
         self.world.owners.lock()[usize::from(shard)] = to;
         self.world.epochs.lock()[usize::from(shard)] += 1;
         self.world.version.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Moves a shard to another group, where it arrives after a while.
-    pub(crate) fn give_slowly(&self, shard: u16, to: u32, takes: Duration) {
+    pub fn give_slowly(&self, shard: u16, to: u32, takes: Duration) {
         self.give(shard, to);
         self.world.awaited.lock().insert(shard);
         let world = self.world.clone();
@@ -229,10 +252,10 @@ enum Away {
     Refused(v1::Code),
 }
 
-pub(crate) type Answers = UnboundedSender<Result<v1::ServerFrame, Status>>;
+type Answers = UnboundedSender<Result<v1::ServerFrame, Status>>;
 
 impl World {
-    fn new(groups: u32, addresses: Vec<String>) -> Arc<World> {
+    fn new(id: u128, groups: u32, addresses: Vec<String>) -> Arc<World> {
         let ids: Vec<GroupId> = (1..=groups).map(GroupId).collect();
         let genesis = Genesis::spread(Limits::default(), SHARDS, &ids).unwrap();
         let shards: Vec<ShardId> = (0..SHARDS).map(ShardId).collect();
@@ -240,6 +263,7 @@ impl World {
             store: Mutex::new(Store::new(Limits::default(), SHARDS, &shards)),
             clock: Mutex::default(),
             began: Instant::now(),
+            id,
             leaders: Mutex::new(ids.iter().map(|g| (g.0, 1)).collect()),
             owners: Mutex::new(genesis.owners().iter().map(|g| g.0).collect()),
             epochs: Mutex::new(vec![1; usize::from(SHARDS)]),
@@ -266,17 +290,17 @@ impl World {
         &self.nodes[id as usize - 1]
     }
 
-    pub(crate) fn hello(&self, node: u32) -> v1::Hello {
+    fn hello(&self, node: u32) -> v1::Hello {
         v1::Hello {
             node,
-            cluster: Bytes::from(vec![7; 16]),
+            cluster: Bytes::copy_from_slice(&self.id.to_be_bytes()),
             routing: Some(self.routing(node)),
             key_bytes_max: 0,
             value_bytes_max: 0,
         }
     }
 
-    pub(crate) fn routing(&self, node: u32) -> v1::Routing {
+    fn routing(&self, node: u32) -> v1::Routing {
         let members =
             || (1..).zip(&self.addresses).map(|(node, a)| v1::Member { node, client_address: a.clone() });
         let group = |id: u32| v1::Group {
@@ -301,7 +325,7 @@ impl World {
         self.hints.lock().get(&node).copied().unwrap_or(truth)
     }
 
-    pub(crate) fn frame(
+    fn frame(
         self: &Arc<Self>,
         node: u32,
         frame: v1::ClientFrame,
@@ -497,12 +521,12 @@ fn reply(id: u64, reply: &Reply) -> v1::Answer {
 }
 
 /// The sequence numbers of these writes.
-pub(crate) fn sequences(seen: &[Seen]) -> Vec<Sequence> {
+pub fn sequences(seen: &[Seen]) -> Vec<Sequence> {
     seen.iter().map(|s| s.request.sequence).collect()
 }
 
 /// Returns a key in this shard.
-pub(crate) fn key_of(shard: u16) -> Vec<u8> {
+pub fn key_of(shard: u16) -> Vec<u8> {
     let keys = (0..).map(|n: u32| format!("key-{n}").into_bytes());
     keys.into_iter().find(|key| shard_of(key, SHARDS) == ShardId(shard)).unwrap()
 }

@@ -27,7 +27,7 @@ use wire::v1::shardmaster_server::ShardmasterServer;
 
 use super::World;
 use super::admin::Tables;
-use super::shardmaster::Service as Shardmaster;
+use super::master::Service as Shardmaster;
 
 /// How long a connection takes, and how long a frame of calls is on its way.
 const HOP: Duration = Duration::from_millis(1);
