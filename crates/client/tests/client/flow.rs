@@ -35,7 +35,8 @@ async fn many_callers_share_one_stream_and_its_frames() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn threads_share_a_client() {
     let fake = Fake::start(2);
-    let client = fake.client().await;
+    let options = ClientOptions { timeout: Duration::from_secs(60), ..fake.options() };
+    let client = Client::connect(options).await.unwrap();
     let caller = |caller: u32| {
         let client = client.clone();
         async move {

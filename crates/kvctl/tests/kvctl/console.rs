@@ -9,10 +9,7 @@ use fakecluster::Fake;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-use crate::{kvctl, kvctl_at, run, told};
-
-/// How long something may take that should happen soon.
-const SOON: Duration = Duration::from_secs(30);
+use crate::{TIMEOUT, kvctl, kvctl_at, result_of, run, until};
 
 /// A running console. It is killed when this is dropped.
 struct Console {
@@ -74,7 +71,7 @@ impl Console {
     /// Sends a request with these headers besides `Host`.
     fn send(&self, method: &str, path: &str, headers: &[String], body: &str) -> Response {
         let mut stream = TcpStream::connect(&self.host).unwrap();
-        stream.set_read_timeout(Some(SOON)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         let headers: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
         let length = body.len();
         let request = format!(
@@ -227,15 +224,12 @@ fn no_node_is_asked_before_a_page_is_open() {
     let console = Console::of(kvctl_at(&address, &["-o", "json", "console", "--port", "0"]));
     assert_eq!(console.get("/").status, 200);
     assert_eq!(console.get("/v1/info").status, 200);
+    // No event shows that a call will never come. This is longer than the interval between two calls.
     std::thread::sleep(Duration::from_millis(1500));
     assert!(node.accept().is_err(), "nobody watches");
 
     let _page = console.get("/v1/live/pictures");
-    let began = Instant::now();
-    while node.accept().is_err() {
-        assert!(began.elapsed() < SOON, "the node isn't asked");
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    until("the node is asked", || node.accept().is_ok());
 }
 
 #[test]
@@ -246,7 +240,7 @@ fn a_page_gets_pictures_and_events() {
     assert!(pictures.headers.contains("content-type: application/x-ndjson"), "{}", pictures.headers);
     let began = Instant::now();
     let picture = loop {
-        assert!(began.elapsed() < SOON, "the nodes aren't shown");
+        assert!(began.elapsed() < TIMEOUT, "the nodes aren't shown");
         let picture: Value = serde_json::from_str(&pictures.part().unwrap()).unwrap();
         if picture["nodes"].as_array().unwrap().iter().filter(|node| node["up"] == true).count() == 3 {
             break picture;
@@ -281,7 +275,7 @@ fn the_number_of_streams_is_limited() {
     pages.pop();
     let began = Instant::now();
     while console.get("/v1/live/pictures").status == 503 {
-        assert!(began.elapsed() < SOON, "a closed page still has its place");
+        assert!(began.elapsed() < TIMEOUT, "a closed page still has its place");
         std::thread::sleep(Duration::from_millis(50));
     }
 }
@@ -295,11 +289,11 @@ fn a_recording_is_written_and_opened() {
     let recording = kvctl(&cluster, &["-o", "json", "console", "--record", path]).spawn().unwrap();
     let began = Instant::now();
     while !std::fs::read_to_string(&file).unwrap_or_default().contains(r#""k":"map""#) {
-        assert!(began.elapsed() < SOON, "nothing is recorded");
+        assert!(began.elapsed() < TIMEOUT, "nothing is recorded");
         std::thread::sleep(Duration::from_millis(20));
     }
     kill_process(Pid::from_child(&recording), Signal::INT).unwrap();
-    let (code, stdout, stderr) = told(&recording.wait_with_output().unwrap());
+    let (code, stdout, stderr) = result_of(&recording.wait_with_output().unwrap());
     assert_eq!(code, 0, "{stderr}");
     let done: Value = serde_json::from_str(&stdout).unwrap();
     let lines = std::fs::read_to_string(&file).unwrap();
@@ -340,7 +334,8 @@ fn what_cannot_be_opened_is_named() {
         assert!(stderr.contains(name), "{stderr}");
     }
     let nobody = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
-    let (code, _, stderr) = told(&kvctl_at(&nobody, &["console", "--record", &at("new")]).output().unwrap());
+    let (code, _, stderr) =
+        result_of(&kvctl_at(&nobody, &["console", "--record", &at("new")]).output().unwrap());
     assert!(code == 5 && stderr.contains("no node answers"), "{code} {stderr}");
     assert!(!directory.path().join("new").exists());
 }

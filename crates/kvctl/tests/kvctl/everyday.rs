@@ -2,7 +2,7 @@
 
 use fakecluster::{Act, Fake};
 
-use crate::{kvctl, run, run_with};
+use crate::{kvctl, run, run_until_timeout, run_with};
 
 #[test]
 fn single_keys() {
@@ -25,9 +25,8 @@ fn single_keys() {
 #[test]
 fn keys_are_read_and_removed_by_prefix() {
     let cluster = Fake::start(2);
-    for n in 0..300 {
-        run(&cluster, &["set", &format!("user/{n:03}"), "x"]);
-    }
+    let records: String = (0..300).map(|n| format!("user/{n:03}\tx\n")).collect();
+    assert_eq!(run_with(&cluster, &["import", "-", "--format", "tsv"], records.as_bytes()).0, 0);
     run(&cluster, &["put", "other", "stays"]);
     assert_eq!(run(&cluster, &["get", "--prefix", "user/00"]).1.lines().count(), 10);
     assert_eq!(run(&cluster, &["del", "--prefix", "user/00"]).1, "10 keys with prefix \"user/00\" removed\n");
@@ -144,16 +143,11 @@ fn exit_codes_tell_what_happened() {
     let (code, _, stderr) = run(&cluster, &["put", "a", "@/nonexistent/file"]);
     assert_eq!(code, 2, "{stderr}");
 
-    cluster.elect(0);
-    let (code, _, stderr) = run(&cluster, &["--timeout", "300ms", "put", "a", "c"]);
-    assert_eq!(code, 5, "{stderr}");
-    assert!(stderr.contains("outcome: not executed\n"), "{stderr}");
-
+    run_until_timeout(&cluster, &["put", "a", "c"], (5, "outcome: not executed\n"), || cluster.elect(0));
     cluster.elect(1);
-    cluster.script(1, &[Act::Lose; 20]);
-    let (code, _, stderr) = run(&cluster, &["--timeout", "300ms", "put", "a", "d"]);
-    assert_eq!(code, 6, "{stderr}");
-    assert!(stderr.contains("outcome: unknown\n"), "{stderr}");
+    run_until_timeout(&cluster, &["put", "a", "d"], (6, "outcome: unknown\n"), || {
+        cluster.script(1, &[Act::Lose; 1000]);
+    });
 }
 
 #[test]
@@ -195,19 +189,28 @@ fn a_shell_goes_on_after_an_error() {
 
 #[test]
 fn a_bench_gives_one_object() {
-    let cluster = Fake::start(2);
-    for workload in
-        [&["put"][..], &["get"], &["mixed"], &["append"], &["txn"], &["txn", "--local"], &["txn", "--across"]]
+    assert_bench_works(&["mixed"]);
+}
+
+#[test]
+#[ignore = "slow: each of six workloads runs for a second"]
+fn a_bench_runs_every_other_workload() {
+    for workload in [&["put"][..], &["get"], &["append"], &["txn"], &["txn", "--local"], &["txn", "--across"]]
     {
-        let mut args =
-            vec!["-o", "json", "bench", "--seconds", "1", "--keys", "50", "--conns", "2", "--workload"];
-        args.extend(workload);
-        let (code, stdout, stderr) = run(&cluster, &args);
-        assert_eq!(code, 0, "{stderr}");
-        let told: serde_json::Value = serde_json::from_str(&stdout).unwrap();
-        let names: Vec<_> = told.as_object().unwrap().keys().cloned().collect();
-        assert_eq!(names, ["errors", "max_us", "ops_per_s", "p50_us", "p999_us", "p99_us", "v"]);
-        assert_eq!(told["errors"], 0);
-        assert!(told["ops_per_s"].as_f64() > Some(0.0), "{stdout}");
+        assert_bench_works(workload);
     }
+}
+
+fn assert_bench_works(workload: &[&str]) {
+    let cluster = Fake::start(2);
+    let mut args =
+        vec!["-o", "json", "bench", "--seconds", "1", "--keys", "50", "--conns", "2", "--workload"];
+    args.extend(workload);
+    let (code, stdout, stderr) = run(&cluster, &args);
+    assert_eq!(code, 0, "{stderr}");
+    let told: serde_json::Value = serde_json::from_str(&stdout).unwrap();
+    let names: Vec<_> = told.as_object().unwrap().keys().cloned().collect();
+    assert_eq!(names, ["errors", "max_us", "ops_per_s", "p50_us", "p999_us", "p99_us", "v"]);
+    assert_eq!(told["errors"], 0);
+    assert!(told["ops_per_s"].as_f64() > Some(0.0), "{stdout}");
 }

@@ -5,13 +5,12 @@ use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
-use std::time::{Duration, Instant};
 
 use fakecluster::{Act, Fake, SHARDS};
 use kvstore::key::shard_of;
 use serde_json::Value;
 
-use crate::{kvctl, run, told};
+use crate::{GROWING_TIMEOUTS, kvctl, result_of, run, until};
 
 const RECORDS: usize = 20_000;
 
@@ -52,15 +51,12 @@ impl Job {
 
     /// Waits until more than `than` records are done; `false` if it ended before.
     fn wait_for_more(&self, than: u64, child: &mut Child) -> bool {
-        let end = Instant::now() + Duration::from_secs(60);
-        while self.done() <= than {
-            assert!(Instant::now() < end, "no progress");
-            if child.try_wait().unwrap().is_some() {
-                return false;
-            }
-            std::thread::yield_now();
-        }
-        true
+        let mut has_progressed = false;
+        until("the import makes progress or ends", || {
+            has_progressed = self.done() > than;
+            has_progressed || child.try_wait().unwrap().is_some()
+        });
+        has_progressed
     }
 }
 
@@ -106,7 +102,7 @@ fn killed_again_and_again_it_applies_each_record_once() {
     };
     assert!(kills > 0, "it was too quick to be killed");
     if let Some(output) = ended {
-        let (code, _, stderr) = told(&output);
+        let (code, _, stderr) = result_of(&output);
         assert_eq!(code, 0, "{stderr}");
         assert!(stderr.contains("continuing after "), "{stderr}");
     }
@@ -122,7 +118,7 @@ fn an_interrupt_waits_for_what_is_in_flight() {
     assert!(job.wait_for_more(0, &mut child));
     let pid = rustix::process::Pid::from_child(&child);
     rustix::process::kill_process(pid, rustix::process::Signal::INT).unwrap();
-    let (code, _, stderr) = told(&child.wait_with_output().unwrap());
+    let (code, _, stderr) = result_of(&child.wait_with_output().unwrap());
     assert_eq!(code, 130, "{stderr}");
     assert!(
         stderr.contains("imported ") && stderr.contains("the same command continues from here"),
@@ -131,27 +127,33 @@ fn an_interrupt_waits_for_what_is_in_flight() {
 
     let note: Value = serde_json::from_str(&fs::read_to_string(job.note()).unwrap()).unwrap();
     assert_eq!(note["session"], Value::Null);
-    let (code, _, stderr) = told(&job.command(&cluster).output().unwrap());
+    let (code, _, stderr) = result_of(&job.command(&cluster).output().unwrap());
     assert_eq!(code, 0, "{stderr}");
     assert_each_once(&cluster, RECORDS);
 }
 
 #[test]
 fn a_record_without_an_answer_stops_it_and_is_sent_anew() {
-    let cluster = Fake::start(1);
-    let job = Job::new(50);
-    cluster.script(1, &[Act::Serve, Act::Lose]);
-    // Shorter than the time after which a try is repeated.
-    let (code, _, stderr) = told(&job.command(&cluster).args(["--timeout", "400ms"]).output().unwrap());
-    assert_eq!(code, 6, "{stderr}");
-    assert!(stderr.contains("imported 49 records in ") && stderr.contains(": line 2: "), "{stderr}");
+    let stopped = GROWING_TIMEOUTS.into_iter().find_map(|timeout| {
+        let cluster = Fake::start(1);
+        let job = Job::new(50);
+        // The second record is lost, and so are its retries.
+        cluster.script(1, &[&[Act::Serve, Act::Lose][..], &[Act::Serve; 48], &[Act::Lose; 1000]].concat());
+        let (code, _, stderr) =
+            result_of(&job.command(&cluster).args(["--timeout", timeout]).output().unwrap());
+        assert!(matches!(code, 5 | 6), "{code} {stderr}");
+        stderr.contains("imported 49 records in ").then_some((cluster, job, code, stderr))
+    });
+    let (cluster, job, code, stderr) = stopped.expect("all other records are imported");
+    assert!(code == 6 && stderr.contains(": line 2: "), "{code} {stderr}");
+    cluster.forget();
 
     let note: Value = serde_json::from_str(&fs::read_to_string(job.note()).unwrap()).unwrap();
     assert_eq!(
         (note["done"]["records"].as_u64(), note["also_done"].as_array().unwrap().len()),
         (Some(1), 48)
     );
-    let (code, _, stderr) = told(&job.command(&cluster).output().unwrap());
+    let (code, _, stderr) = result_of(&job.command(&cluster).output().unwrap());
     assert_eq!(code, 0, "{stderr}");
     assert!(stderr.contains("imported 1 record in "), "{stderr}");
     assert_each_once(&cluster, 50);
@@ -163,7 +165,7 @@ fn the_later_of_two_records_wins() {
     let job = Job::new(0);
     let text: String = (0..300).map(|n| format!("key-{}\t{n}\n", n % 3)).collect();
     fs::write(job.file(), text).unwrap();
-    let (code, _, stderr) = told(&job.command(&cluster).output().unwrap());
+    let (code, _, stderr) = result_of(&job.command(&cluster).output().unwrap());
     assert_eq!(code, 0, "{stderr}");
     assert_eq!(run(&cluster, &["scan"]).1, "key-0\t297\nkey-1\t298\nkey-2\t299\n");
 }
@@ -173,7 +175,7 @@ fn a_malformed_line_is_named_and_what_is_done_is_kept() {
     let cluster = Fake::start(1);
     let job = Job::new(0);
     fs::write(job.file(), "a\t1\nb\t2\nc 3\nd\t4\n").unwrap();
-    let (code, _, stderr) = told(&job.command(&cluster).output().unwrap());
+    let (code, _, stderr) = result_of(&job.command(&cluster).output().unwrap());
     assert_eq!(code, 2, "{stderr}");
     assert!(stderr.starts_with("the same command") && stderr.contains("imported 2 records in "), "{stderr}");
     assert!(stderr.contains("error[MALFORMED]: line 3: no TAB"), "{stderr}");
@@ -185,10 +187,10 @@ fn after_a_line_is_fixed_it_goes_on() {
     let cluster = Fake::start(1);
     let job = Job::new(0);
     fs::write(job.file(), "a\t1\nb 2\nc\t3\n").unwrap();
-    let (code, _, stderr) = told(&job.command(&cluster).output().unwrap());
+    let (code, _, stderr) = result_of(&job.command(&cluster).output().unwrap());
     assert!(code == 2 && stderr.contains("continues from here, once line 2 is fixed"), "{stderr}");
     fs::write(job.file(), "a\t1\nb\t2\nc\t3\n").unwrap();
-    let (code, _, stderr) = told(&job.command(&cluster).output().unwrap());
+    let (code, _, stderr) = result_of(&job.command(&cluster).output().unwrap());
     assert!(code == 0 && stderr.contains("continuing after 1 record"), "{stderr}");
     assert!(stderr.contains("imported 2 records"), "{stderr}");
     assert_each_once(&cluster, 3);
@@ -205,7 +207,7 @@ fn a_record_over_a_limit_is_named_wherever_it_stands() {
     ] {
         fs::write(job.file(), text).unwrap();
         for _again in 0..2 {
-            let (code, _, stderr) = told(&job.command(&cluster).output().unwrap());
+            let (code, _, stderr) = result_of(&job.command(&cluster).output().unwrap());
             assert!(code == 8 && stderr.contains(&format!("error[TOO_LARGE]: {reason}")), "{code} {stderr}");
         }
     }
@@ -218,13 +220,13 @@ fn a_note_of_something_else_leaves_nothing_out() {
     let cluster = Fake::start(1);
     let job = Job::new(0);
     fs::write(job.file(), "a\t1\nb\t2\nc 3\n").unwrap();
-    assert_eq!(told(&job.command(&cluster).output().unwrap()).0, 2);
+    assert_eq!(result_of(&job.command(&cluster).output().unwrap()).0, 2);
     assert_eq!(job.done(), 2);
     let of_cluster = fs::read_to_string(job.note()).unwrap();
 
     // Another file took its place.
     fs::write(job.file(), "a\t1\nd\t4\ne\t5\n").unwrap();
-    let (code, _, stderr) = told(&job.command(&cluster).output().unwrap());
+    let (code, _, stderr) = result_of(&job.command(&cluster).output().unwrap());
     assert!(code == 0 && stderr.contains("belongs to other records"), "{stderr}");
     assert_eq!(run(&cluster, &["scan"]).1, "a\t1\nb\t2\nd\t4\ne\t5\n");
 
@@ -240,7 +242,7 @@ fn a_note_of_something_else_leaves_nothing_out() {
     {
         assert_eq!(run(&cluster, &["del", "a", "b", "c"]).0, 0);
         fs::write(job.note(), note).unwrap();
-        let (code, _, stderr) = told(&job.command(&cluster).output().unwrap());
+        let (code, _, stderr) = result_of(&job.command(&cluster).output().unwrap());
         assert!(code == 0 && stderr.contains(why) && stderr.contains("all records"), "{stderr}");
         assert_eq!(run(&cluster, &["scan"]).1, "a\t1\nb\t2\nc\t3\nd\t4\ne\t5\n");
     }

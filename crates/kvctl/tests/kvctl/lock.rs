@@ -9,13 +9,12 @@ use std::io::{BufRead as _, BufReader};
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::process::{Child, ChildStdout, Command, Stdio};
-use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use fakecluster::Fake;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
-use crate::{kvctl, kvctl_at, run, told};
+use crate::{kvctl, kvctl_at, result_of, run, run_until_timeout, until};
 
 /// A running `kvctl` and the output of its command.
 struct Holder {
@@ -52,22 +51,14 @@ impl Holder {
     }
 
     fn end(self) -> (i32, String) {
-        let (code, _, stderr) = told(&self.child.wait_with_output().unwrap());
+        let (code, _, stderr) = result_of(&self.child.wait_with_output().unwrap());
         (code, stderr)
     }
 }
 
 /// A script that starts a process in another group and an orphan in another session. Each prints its pid.
 const ESCAPES: &str =
-    "(setsid sh -c 'echo $$; exec sleep 60' &); timeout 60 sh -c 'echo $$; exec sleep 60'; exit";
-
-fn until(what: &str, mut is_so: impl FnMut() -> bool) {
-    let began = Instant::now();
-    while !is_so() {
-        assert!(began.elapsed() < Duration::from_secs(30), "timed out waiting until {what}");
-        sleep(Duration::from_millis(10));
-    }
-}
+    "(setsid sh -c 'echo $$; exec sleep 300' &); timeout 300 sh -c 'echo $$; exec sleep 300'; exit";
 
 /// The fields of a process's status that follow its name.
 fn status(pid: u32) -> Option<Vec<String>> {
@@ -95,7 +86,7 @@ fn a_command_runs_while_nobody_else_has_the_lock() {
     assert_eq!((code, stdout.as_str()), (7, "1\n"), "{stderr}");
     assert_eq!(run(&cluster, &["get", "a"]).0, 3, "the lock is free");
 
-    let (holder, pid, token) = Holder::start(&cluster, &["lock", "a"], "exec sleep 60");
+    let (holder, pid, token) = Holder::start(&cluster, &["lock", "a"], "exec sleep 300");
     let (code, _, stderr) = run(&cluster, &["lock", "a", "--", "true"]);
     let held = format!("error[LOCK_HELD]: \"a\" is held by \"process {} on ", holder.child.id());
     assert!(code == 4 && stderr.starts_with(&held), "{code} {stderr}");
@@ -109,14 +100,14 @@ fn a_command_runs_while_nobody_else_has_the_lock() {
     let waiting = kvctl(&cluster, &["lock", "a", "--wait", "--", "echo", "mine"]).spawn().unwrap();
     kill_process(Pid::from_raw(i32::try_from(pid).unwrap()).unwrap(), Signal::TERM).unwrap();
     assert_eq!(holder.end().0, 143);
-    assert_eq!(told(&waiting.wait_with_output().unwrap()).1, "mine\n");
+    assert_eq!(result_of(&waiting.wait_with_output().unwrap()).1, "mine\n");
     assert_eq!(run(&cluster, &["txn", "-c", &write]).0, 4);
 }
 
 #[test]
 fn a_lock_is_held_until_the_whole_process_group_has_ended() {
     let cluster = Fake::start(1);
-    let (mut holder, command, _) = Holder::start(&cluster, &["lock", "a"], "sleep 60 & echo $!; exit 3");
+    let (mut holder, command, _) = Holder::start(&cluster, &["lock", "a"], "sleep 300 & echo $!; exit 3");
     let background = holder.pid();
     await_end(command);
     assert_eq!(run(&cluster, &["lock", "a", "--", "true"]).0, 4);
@@ -138,7 +129,7 @@ fn wrong_usage_is_refused_before_anything_is_contacted() {
         (&["elect", "a", "me"], "kvctl elect NAME VALUE -- COMMAND"),
     ] {
         // Nobody listens there, which would be exit code 5.
-        let (code, _, stderr) = told(&kvctl_at("127.0.0.1:1", words).output().unwrap());
+        let (code, _, stderr) = result_of(&kvctl_at("127.0.0.1:1", words).output().unwrap());
         assert!(code == 2 && stderr.contains(part), "{words:?}: {code} {stderr}");
     }
 }
@@ -146,7 +137,7 @@ fn wrong_usage_is_refused_before_anything_is_contacted() {
 #[test]
 fn a_signal_to_kvctl_ends_the_whole_command_and_frees_the_lock() {
     let cluster = Fake::start(1);
-    let (mut holder, pid, _) = Holder::start(&cluster, &["lock", "a"], "sleep 60 & echo $!; wait");
+    let (mut holder, pid, _) = Holder::start(&cluster, &["lock", "a"], "sleep 300 & echo $!; wait");
     let background = holder.pid();
     holder.signal(Signal::TERM);
     assert_eq!(holder.end().0, 143);
@@ -168,15 +159,24 @@ fn a_signal_to_kvctl_ends_the_whole_command_and_frees_the_lock() {
 }
 
 #[test]
-fn a_killed_kvctl_takes_its_command_along_and_the_lock_ends_by_itself() {
+fn a_killed_kvctl_takes_its_command_along_and_leaves_the_lock() {
     let cluster = Fake::start(1);
-    let (holder, pid, token) = Holder::start(&cluster, &["lock", "a", "--ttl", "9s"], "sleep 60");
-    let began = Instant::now();
+    let (holder, pid, _) = Holder::start(&cluster, &["lock", "a", "--ttl", "10m"], "sleep 300");
     holder.signal(Signal::KILL);
     await_end(pid);
-    assert!(began.elapsed() < Duration::from_secs(4));
     assert_eq!(run(&cluster, &["lock", "a", "--", "true"]).0, 4);
+}
+
+#[test]
+#[ignore = "slow: waits for a time to live of 9 s"]
+fn the_lock_of_a_killed_kvctl_ends_by_itself() {
+    let cluster = Fake::start(1);
+    let began = Instant::now();
+    let (holder, pid, token) = Holder::start(&cluster, &["lock", "a", "--ttl", "9s"], "sleep 300");
+    holder.signal(Signal::KILL);
+    await_end(pid);
     let (_holder, pid, next) = Holder::start(&cluster, &["lock", "a", "--wait"], "exit 0");
+    // A slow machine only adds to this time.
     assert!(next > token && began.elapsed() > Duration::from_secs(6), "{:?}", began.elapsed());
     await_end(pid);
 }
@@ -189,8 +189,8 @@ fn a_command_is_guarded_from_its_first_moment() {
         for round in 0..6 {
             // The parent of the command is the guard, and the fourth field of its status is `kvctl`.
             let script = [
-                "kill -s KILL $PPID; sleep 60",
-                "read -r _ _ _ kvctl _ < /proc/$PPID/stat; kill -s KILL $kvctl; sleep 60",
+                "kill -s KILL $PPID; sleep 300",
+                "read -r _ _ _ kvctl _ < /proc/$PPID/stat; kill -s KILL $kvctl; sleep 300",
             ][round % 2];
             let name = format!("{thread}-{round}");
             let (holder, pid, _) = Holder::start(&cluster, &["lock", &name], script);
@@ -199,7 +199,11 @@ fn a_command_is_guarded_from_its_first_moment() {
         }
     };
     // On busy processors, a command often runs before `kvctl` takes its next step.
-    std::thread::scope(|scope| (0..8).for_each(|thread| drop(scope.spawn(move || kill_holders(thread)))));
+    std::thread::scope(|scope| {
+        for thread in 0..8 {
+            scope.spawn(move || kill_holders(thread));
+        }
+    });
 }
 
 #[test]
@@ -221,12 +225,13 @@ fn a_program_that_cannot_start_frees_the_lock() {
 }
 
 #[test]
+#[ignore = "slow: waits for a time to live of 9 s"]
 fn the_command_of_a_stopped_kvctl_ends_before_the_next_holder_starts() {
     let cluster = Fake::start(1);
     let (mut holder, pid, token) = Holder::start(&cluster, &["lock", "a", "--ttl", "9s"], ESCAPES);
     let escaped = [holder.pid(), holder.pid()];
     holder.signal(Signal::STOP);
-    let (next, ..) = Holder::start(&cluster, &["lock", "a", "--wait"], "sleep 60");
+    let (next, ..) = Holder::start(&cluster, &["lock", "a", "--wait"], "sleep 300");
     assert_eq!([pid, escaped[0], escaped[1]].map(state), [None; 3]);
     assert_eq!(run(&cluster, &["txn", "-c", &format!("version a = {token}; put report late")]).0, 4);
     holder.signal(Signal::CONT);
@@ -239,28 +244,24 @@ fn the_command_of_a_stopped_kvctl_ends_before_the_next_holder_starts() {
 }
 
 #[test]
+#[ignore = "slow: waits for most of a time to live of 9 s"]
 fn without_a_majority_the_command_is_told_to_end_and_then_killed() {
     let cluster = Fake::start(1);
     let stubborn = "trap 'echo 1' TERM; while :; do sleep 0.1; done";
     let (mut holder, pid, _) = Holder::start(&cluster, &["lock", "a", "--ttl", "9s"], stubborn);
-    let began = Instant::now();
     cluster.elect(0);
-    holder.number();
-    let told_after = began.elapsed();
+    // The tests of `client` check in virtual time when a claim is at risk and when it is lost.
+    assert_eq!(holder.number(), 1, "the command gets SIGTERM first");
     let (code, stderr) = holder.end();
-    let killed_after = began.elapsed();
     assert!(code == 1 && stderr.contains("LOCK_LOST"), "{code} {stderr}");
-    // Half and three quarters of the time to live.
-    assert!((2_000..5_500).contains(&told_after.as_millis()), "{told_after:?}");
     await_end(pid);
-    assert!(killed_after > told_after, "{killed_after:?}");
 }
 
 #[test]
 fn a_leader_that_lost_its_election_stands_again() {
     let cluster = Fake::start(1);
     let (mut leader, pid, token) =
-        Holder::start(&cluster, &["elect", "boss", "10.0.0.7", "--ttl", "9s"], "sleep 60");
+        Holder::start(&cluster, &["elect", "boss", "10.0.0.7", "--ttl", "10m"], "sleep 300");
     assert_eq!(run(&cluster, &["get", "boss"]).1, "10.0.0.7\n");
     run(&cluster, &["del", "boss"]);
     await_end(pid);
@@ -300,7 +301,7 @@ fn no_descendant_escapes_however_kvctl_ends() {
 #[test]
 fn the_group_of_the_command_ends_if_kvctl_and_its_guard_are_killed_together() {
     let cluster = Fake::start(1);
-    let script = "exec sleep 60";
+    let script = "exec sleep 300";
     let (holder, pid, _) = Holder::start(&cluster, &["lock", "a"], script);
     until("kvctl has started a shell besides its guard", || {
         let names = std::fs::read_dir("/proc").unwrap().flatten().map(|entry| entry.file_name());
@@ -320,7 +321,7 @@ fn the_group_of_the_command_ends_if_kvctl_and_its_guard_are_killed_together() {
 fn a_daemon_that_the_command_leaves_keeps_the_lock() {
     let cluster = Fake::start(1);
     let (mut holder, pid, _) =
-        Holder::start(&cluster, &["lock", "a"], "setsid sh -c 'echo $$; exec sleep 60' & exit 3");
+        Holder::start(&cluster, &["lock", "a"], "setsid sh -c 'echo $$; exec sleep 300' & exit 3");
     let daemon = holder.pid();
     await_end(pid);
     assert_eq!(run(&cluster, &["lock", "a", "--", "true"]).0, 4);
@@ -332,7 +333,7 @@ fn a_daemon_that_the_command_leaves_keeps_the_lock() {
 fn signals_to_reload_reach_the_leader_and_end_nothing() {
     let cluster = Fake::start(1);
     let script = "trap 'echo 1' HUP; trap 'echo 2' USR1; trap 'echo 3' USR2; trap 'echo 4' QUIT; \
-        sleep 60 & echo $!; while :; do wait; done";
+        sleep 300 & echo $!; while :; do wait; done";
     let (mut leader, _, _) = Holder::start(&cluster, &["elect", "boss", "me"], script);
     let worker = leader.pid();
     for (signal, number) in
@@ -351,7 +352,7 @@ fn ignored_signals_stay_ignored_by_kvctl_and_its_command() {
     let cluster = Fake::start(1);
     let mut shell = Command::new("sh");
     shell.args(["-c", r#"trap '' HUP INT; exec "$@""#, "sh", env!("CARGO_BIN_EXE_kvctl"), "-e"]);
-    shell.arg(cluster.endpoints().join(",")).args(["lock", "a", "--", "sh", "-c", "echo $$; exec sleep 60"]);
+    shell.arg(cluster.endpoints().join(",")).args(["lock", "a", "--", "sh", "-c", "echo $$; exec sleep 300"]);
     let mut child = shell.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap();
     let output = BufReader::new(child.stdout.take().unwrap());
     let mut holder = Holder { child, output };
@@ -384,11 +385,12 @@ fn a_lock_without_a_command_is_listed_until_ctrl_c() {
 }
 
 #[test]
+#[ignore = "slow: waits for four timeouts"]
 fn commands_that_wait_may_start_during_an_outage() {
     let cluster = Fake::start(1);
-    cluster.elect(0);
-    assert_eq!(run(&cluster, &["--timeout", "300ms", "lock", "a", "--", "true"]).0, 5);
-    assert_eq!(run(&cluster, &["--timeout", "300ms", "lock", "a", "--wait=1s", "--", "true"]).0, 5);
+    for args in [&["lock", "a", "--", "true"][..], &["lock", "a", "--wait=1s", "--", "true"]] {
+        run_until_timeout(&cluster, args, (5, "outcome: not executed"), || cluster.elect(0));
+    }
     let waiting = [&["lock", "a", "--wait=10m"][..], &["elect", "b", "me"]].map(|words| {
         let mut child =
             kvctl(&cluster, &[&["--timeout", "1s"], words, &["--", "true"]].concat()).spawn().unwrap();

@@ -115,7 +115,7 @@ fn a_superseded_change_is_not_waited_for() {
     let cluster = Fake::start(2);
     cluster.world.master.lock().slowness = usize::MAX;
     let waiting = crate::kvctl(&cluster, &["shard", "move", "0", "--to", "2", "--wait"]).spawn().unwrap();
-    std::thread::sleep(std::time::Duration::from_millis(300));
+    crate::until("the move is requested", || json_of(&cluster, &["config", "query"])["newest"] == 2);
     assert_eq!(run(&cluster, &["shard", "move", "0", "--to", "1"]).0, 0);
     let output = waiting.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(0));

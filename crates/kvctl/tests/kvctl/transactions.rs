@@ -5,7 +5,7 @@ use kvstore::txn::Conflict;
 use serde_json::{Value, json};
 use wire::v1::{Transaction, TransactionsResponse};
 
-use crate::{run, run_with};
+use crate::{kvctl, result_of, run, run_until_timeout, run_with, until};
 
 fn json_of(stdout: &str) -> Value {
     serde_json::from_str(stdout).unwrap()
@@ -107,18 +107,17 @@ fn exit_codes_of_transactions() {
         assert_eq!(run(&cluster, args).0, 2, "{args:?}");
     }
 
-    cluster.script(1, &[Act::GiveWay(Conflict::Older); 300]);
-    let (code, _, stderr) = run(&cluster, &["--timeout", "300ms", "mput", "a=1", "b=2"]);
-    assert!(code == 5 && stderr.starts_with("error[CONFLICT]: "), "{stderr}");
+    let stderr = run_until_timeout(&cluster, &["mput", "a=1", "b=2"], (5, "error[CONFLICT]: "), || {
+        cluster.script(1, &vec![Act::GiveWay(Conflict::Older); 20_000]);
+    });
     assert!(
         stderr.contains("hint: `kvctl txn list`") && stderr.contains("outcome: not executed"),
         "{stderr}"
     );
-    cluster.forget();
-    cluster.script(1, &[Act::RefuseUnknown(wire::v1::Code::Busy)]);
-    cluster.script(1, &[Act::GiveWay(Conflict::TimedOut); 300]);
-    let (code, _, stderr) = run(&cluster, &["--timeout", "300ms", "swap", "word", "b"]);
-    assert!(code == 6 && stderr.starts_with("error[CONFLICT]: "), "{stderr}");
+    run_until_timeout(&cluster, &["swap", "word", "b"], (6, "error[CONFLICT]: "), || {
+        cluster.script(1, &[Act::RefuseUnknown(wire::v1::Code::Busy)]);
+        cluster.script(1, &vec![Act::GiveWay(Conflict::TimedOut); 20_000]);
+    });
 }
 
 #[test]
@@ -149,12 +148,13 @@ fn transactions_under_way_are_listed_also_when_a_node_is_down() {
         keys: vec![b"k".to_vec().into()],
         ..Transaction::default()
     };
-    let told = TransactionsResponse { transactions: vec![prepared], groups: vec![2] };
-    cluster.world.transactions.lock().insert(2, told);
+    let response = TransactionsResponse { transactions: vec![prepared], groups: vec![2] };
+    cluster.world.transactions.lock().insert(2, response);
     cluster.kill(1);
-    let began = std::time::Instant::now();
-    let (code, stdout, stderr) = run(&cluster, &["-o", "json", "txn", "list"]);
-    assert!(began.elapsed() < std::time::Duration::from_secs(2));
+    let args = ["--timeout", "1h", "--node-timeout", "1h", "-o", "json", "txn", "list"];
+    let mut list = kvctl(&cluster, &args).spawn().unwrap();
+    until("the list ends without waiting for the dead node", || list.try_wait().unwrap().is_some());
+    let (code, stdout, stderr) = result_of(&list.wait_with_output().unwrap());
     assert_eq!(code, 0, "{stderr}");
     let told = json_of(&stdout);
     let first = &told["transactions"][0];

@@ -7,11 +7,11 @@ use std::process::{Child, Command, Stdio};
 use fakecluster::Fake;
 use tempfile::TempDir;
 
-use super::{await_end, state, until};
-use crate::run;
+use super::{await_end, state};
+use crate::{run, until};
 
 /// A job that writes its pid to the file `pid`, and sleeps.
-const SLEEPS: &str = "echo $$ > pid; exec sleep 60";
+const SLEEPS: &str = "echo $$ > pid; exec sleep 300";
 
 /// An interactive bash on a terminal of its own. `$LOCK` runs the script in the file `job` under the lock `a`.
 /// `$KVCTL` is `kvctl` with its endpoints.
@@ -81,7 +81,7 @@ impl Drop for Terminal {
 #[test]
 fn a_command_has_the_terminal_and_its_keys() {
     let cluster = Fake::start(1);
-    let mut terminal = Terminal::open(&cluster, "echo $$ > pid; read a; echo $a > answer; exec sleep 60");
+    let mut terminal = Terminal::open(&cluster, "echo $$ > pid; read a; echo $a > answer; exec sleep 300");
     terminal.press("$LOCK\n");
     let job = terminal.job();
     terminal.press("yes\n");
@@ -126,7 +126,7 @@ fn a_pager_can_use_the_terminal_even_after_the_command_has() {
 #[test]
 fn ctrl_z_stops_the_job_and_it_resumes_only_while_the_lock_is_held() {
     let cluster = Fake::start(1);
-    let job = "trap 'echo >> resumed' CONT; sleep 60 & echo $$ > pid; while :; do wait; done";
+    let job = "trap 'echo >> resumed' CONT; sleep 300 & echo $$ > pid; while :; do wait; done";
     let mut terminal = Terminal::open(&cluster, job);
     terminal.press("$LOCK & echo $! > kvctl; read go; fg\n");
     let (job, kvctl) = (terminal.job(), terminal.line("kvctl").parse().unwrap());
@@ -147,9 +147,9 @@ fn ctrl_z_stops_the_job_and_it_resumes_only_while_the_lock_is_held() {
 #[test]
 fn a_nested_job_resumes_only_while_its_own_lock_is_held() {
     // Under `timeout`, the inner `kvctl` is in another process group, and is stopped without notice.
-    for inner in ["$LOCK", "sh -c 'timeout 60 $LOCK; exit $?'"] {
+    for inner in ["$LOCK", "sh -c 'timeout 300 $LOCK; exit $?'"] {
         let cluster = Fake::start(1);
-        let job = "trap 'echo >> resumed' CONT; sleep 60 & echo $$ > pid; while :; do wait; done";
+        let job = "trap 'echo >> resumed' CONT; sleep 300 & echo $$ > pid; while :; do wait; done";
         let mut terminal = Terminal::open(&cluster, job);
         terminal.press(&format!("$KVCTL lock outer --ttl 10m -- {inner}\n"));
         let job = terminal.job();
@@ -167,7 +167,7 @@ fn a_nested_job_resumes_only_while_its_own_lock_is_held() {
 
 #[test]
 fn a_command_reads_the_terminal_in_a_substitution_and_under_timeout() {
-    for line in ["x=$($LOCK); echo $x > answer", "$KVCTL lock a -- timeout 60 sh job | cat > answer"] {
+    for line in ["x=$($LOCK); echo $x > answer", "$KVCTL lock a -- timeout 300 sh job | cat > answer"] {
         let cluster = Fake::start(1);
         let mut terminal = Terminal::open(&cluster, "echo $$ > pid; exec head -n1");
         terminal.press(&format!("{line}\n"));
