@@ -5,10 +5,10 @@
 
 mod terminal;
 
-use std::io::{BufRead as _, BufReader};
+use std::io::{BufRead as _, BufReader, Read as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
-use std::process::{Child, ChildStdout, Command, Stdio};
+use std::process::{Child, ChildStdout, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use fakecluster::Fake;
@@ -50,9 +50,22 @@ impl Holder {
         kill_process(Pid::from_child(&self.child), signal).unwrap();
     }
 
-    fn end(self) -> (i32, String) {
-        let (code, _, stderr) = result_of(&self.child.wait_with_output().unwrap());
+    fn end(mut self) -> (i32, String) {
+        let mut stderr = Vec::new();
+        if let Some(mut pipe) = self.child.stderr.take() {
+            pipe.read_to_end(&mut stderr).unwrap();
+        }
+        let (code, _, stderr) =
+            result_of(&Output { status: self.child.wait().unwrap(), stdout: Vec::new(), stderr });
         (code, stderr)
+    }
+}
+
+impl Drop for Holder {
+    fn drop(&mut self) {
+        // The guard then ends the command.
+        let _ended = self.child.kill();
+        let _reaped = self.child.wait();
     }
 }
 
@@ -117,6 +130,9 @@ fn a_lock_is_held_until_the_whole_process_group_has_ended() {
 
 #[test]
 fn wrong_usage_is_refused_before_anything_is_contacted() {
+    let node = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    node.set_nonblocking(true).unwrap();
+    let address = node.local_addr().unwrap().to_string();
     for (words, part) in [
         (&["lock", "a", "--", "no-such-program"][..], "there is no program \"no-such-program\""),
         (&["lock", "a", "--", "cd /srv && make"], "sh -c"),
@@ -128,9 +144,9 @@ fn wrong_usage_is_refused_before_anything_is_contacted() {
         (&["elect", "a", "--", "true"], "<VALUE>"),
         (&["elect", "a", "me"], "kvctl elect NAME VALUE -- COMMAND"),
     ] {
-        // Nobody listens there, which would be exit code 5.
-        let (code, _, stderr) = result_of(&kvctl_at("127.0.0.1:1", words).output().unwrap());
+        let (code, _, stderr) = result_of(&kvctl_at(&address, words).output().unwrap());
         assert!(code == 2 && stderr.contains(part), "{words:?}: {code} {stderr}");
+        assert!(node.accept().is_err(), "{words:?} has connected");
     }
 }
 

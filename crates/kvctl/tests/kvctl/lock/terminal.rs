@@ -5,6 +5,7 @@ use std::io::Write as _;
 use std::process::{Child, Command, Stdio};
 
 use fakecluster::Fake;
+use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 use super::{await_end, state};
@@ -53,6 +54,15 @@ impl Terminal {
         self.line("pid").parse().unwrap()
     }
 
+    /// The processes that were started on this terminal. They are the only ones that work in its directory.
+    fn processes(&self) -> Vec<Pid> {
+        let directory = self.directory.path().canonicalize().unwrap();
+        let all = fs::read_dir("/proc").unwrap().flatten();
+        let own =
+            all.filter(|entry| fs::read_link(entry.path().join("cwd")).is_ok_and(|cwd| cwd == directory));
+        own.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)).collect()
+    }
+
     /// Whether the process group of this process has the terminal.
     fn is_foreground(pid: u32) -> bool {
         super::status(pid).is_some_and(|status| status[2] == status[5])
@@ -72,9 +82,12 @@ impl Drop for Terminal {
         if std::thread::panicking() {
             eprintln!("{}", self.file("screen"));
         }
-        // The hangup ends the shell and its jobs.
         let _ended = self.script.kill();
         let _reaped = self.script.wait();
+        // After the hangup, a `kvctl` would still try to release its lock for a while.
+        for pid in self.processes() {
+            let _ended = kill_process(pid, Signal::KILL);
+        }
     }
 }
 
