@@ -6,6 +6,18 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::states::{MessageKind, MoveState, Role, TimerKind, TxnState};
+
+// Recordings have no field for these facts, only a text. The console writes it with these constants.
+/// The text of [`What::Node`] if the process of a demo's node has ended.
+pub const PROCESS_ENDED: &str = "its process has ended";
+/// The text of [`What::Node`] if the process of a demo's node is paused.
+pub const PROCESS_PAUSED: &str = "its process is paused";
+/// The text of [`What::Fault`] when the last fault has ended.
+pub const LINKS_HEALED: &str = "links healed";
+/// The words after the name of an isolated node in [`What::Fault`].
+pub const CUT_OFF: &str = "cut off";
+
 /// An event.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Event {
@@ -42,8 +54,8 @@ pub struct Request {
 /// A protocol message between replicas, or a record for the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Detail {
-    /// Type of the message or record, such as `Accept` or `Promised`.
-    pub kind: String,
+    /// Type of the message or record.
+    pub kind: MessageKind,
     /// The ballot, such as `b2.3`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub b: Option<String>,
@@ -95,8 +107,8 @@ pub enum What {
     },
     /// A timer of a replica expired.
     Timer {
-        /// Its name, such as `Election`.
-        name: String,
+        /// The timer.
+        name: TimerKind,
     },
     /// A leader proposed a batch. The slot follows from the next `wrote` of the replica.
     Proposed {
@@ -108,8 +120,8 @@ pub enum What {
     },
     /// A replica took another role.
     Role {
-        /// `leader`, `candidate`, `canvassing` or `follower`.
-        role: String,
+        /// The new role.
+        role: Role,
         /// The highest ballot that it has promised. That of a leader is its own.
         b: String,
     },
@@ -253,8 +265,8 @@ pub struct Replica {
     /// Distinguishes the group from earlier ones with the same number.
     #[serde(default)]
     pub generation: u64,
-    /// `leader`, `candidate`, `canvassing`, `follower` or `stopped`.
-    pub role: String,
+    /// Its role.
+    pub role: Role,
     /// The highest ballot promised, such as `b2.3`.
     pub b: String,
     /// All slots below are known to be chosen.
@@ -325,8 +337,8 @@ pub struct Move {
     pub from: u32,
     /// The group that receives it.
     pub to: u32,
-    /// `waiting`, `copying`, …, as `kvctl migration list` prints it.
-    pub state: String,
+    /// Its state, as `kvctl migration list` prints it.
+    pub state: MoveState,
     /// Copied part, in percent.
     pub percent: u32,
 }
@@ -351,8 +363,8 @@ pub struct TxnPart {
     pub shard: u32,
     /// Its group.
     pub group: u32,
-    /// `undecided`, `committed`, `aborted`, `prepared` or `waiting`.
-    pub state: String,
+    /// Its state.
+    pub state: TxnState,
 }
 
 /// Measurements of the page's own clients since the last such event.

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use crate::event::{self, Detail, Map, Members, Replica};
 use crate::nodes::Nodes;
 use crate::picture::{Focus, Group, Member, ReplicaRow};
+use crate::states::{MemberState, MessageKind, Role};
 
 /// Number of slots that are shown.
 const SHOWN: u64 = 12;
@@ -93,7 +94,7 @@ struct Voted {
 /// What a replica holds.
 #[derive(Clone, Debug, Default)]
 struct Held {
-    role: String,
+    role: Option<Role>,
     chosen: u64,
     applied: u64,
     compacted: u64,
@@ -191,7 +192,7 @@ impl State {
 
     /// Whether the replica of a node can vote. One that has stopped answers questions, but doesn't vote.
     fn votes(&self, node: u32, nodes: &Nodes) -> bool {
-        nodes.runs_now(node) && self.replicas.get(&node).is_none_or(|held| held.role != "stopped")
+        nodes.runs_now(node) && self.replicas.get(&node).is_none_or(|held| held.role != Some(Role::Stopped))
     }
 
     fn serves(&self, nodes: &Nodes) -> bool {
@@ -281,7 +282,7 @@ impl Groups {
             (held.applied, held.chosen) = (0, 0);
             held.above.clear();
         }
-        held.role.clone_from(&numbers.role);
+        held.role = Some(numbers.role.clone());
         held.applied = held.applied.max(numbers.applied);
         held.compacted = numbers.compacted;
         held.hash.clone_from(&numbers.hash);
@@ -303,18 +304,18 @@ impl Groups {
         t: u64,
         node: u32,
         id: u32,
-        role: &str,
+        role: &Role,
         ballot: Ballot,
     ) -> Option<LeaderChange> {
         let group = self.group(id)?;
-        role.clone_into(&mut group.replicas.entry(node).or_default().role);
-        let leads = role == "leader";
+        group.replicas.entry(node).or_default().role = Some(role.clone());
+        let leads = *role == Role::Leader;
         if let Some(leader) = &mut group.leader
             && (!leads || leader.ballot >= ballot)
         {
             // Reports may be older than the trace: then their ballot is lower, or the replica is still a
             // candidate.
-            let is_newer = ballot > leader.ballot || (ballot == leader.ballot && role != "candidate");
+            let is_newer = ballot > leader.ballot || (ballot == leader.ballot && *role != Role::Candidate);
             if leader.node == node && is_newer && leader.is_leading != leads {
                 leader.is_leading = leads;
                 self.unsettled = t;
@@ -355,15 +356,15 @@ impl Groups {
         let Some(group) = self.group(id) else { return };
         let held = group.replicas.entry(node).or_default();
         held.traced = Some(t);
-        match (record.kind.as_str(), record.s) {
-            ("Accepted", Some(slot)) => held.voted(slot, 'v'),
-            ("Chosen", Some(slot)) => held.voted(slot, 'c'),
+        match (&record.kind, record.s) {
+            (MessageKind::Accepted, Some(slot)) => held.voted(slot, 'v'),
+            (MessageKind::Chosen, Some(slot)) => held.voted(slot, 'c'),
             // Their text is the end of the chosen slots, such as `s513`.
-            ("ChosenEnd" | "Installed", _) => {
+            (MessageKind::ChosenEnd | MessageKind::Installed, _) => {
                 let end = record.text.strip_prefix('s').and_then(|end| end.parse().ok()).unwrap_or(0);
                 held.chose(end);
                 // A snapshot contains what these slots did.
-                if record.kind == "Installed" {
+                if record.kind == MessageKind::Installed {
                     held.applied = held.applied.max(end);
                 }
                 return;
@@ -425,10 +426,7 @@ impl Groups {
     /// A group whose replicas have all answered, and none of them leads.
     pub(crate) fn without_leader(&self, nodes: &Nodes) -> Option<u32> {
         let is_known = |group: &State| {
-            group
-                .nodes()
-                .iter()
-                .all(|node| group.replicas.get(node).is_some_and(|held| !held.role.is_empty()))
+            group.nodes().iter().all(|node| group.replicas.get(node).is_some_and(|held| held.role.is_some()))
         };
         let mut groups = self.assigned();
         groups.find(|(_, group)| is_known(group) && group.leader(nodes).is_none()).map(|(id, _)| *id)
@@ -443,7 +441,8 @@ impl Groups {
     /// The nodes with a replica that has stopped, though they answer.
     pub(crate) fn stopped(&self, nodes: &Nodes) -> BTreeSet<u32> {
         let replicas = self.assigned().flat_map(|(_, group)| &group.replicas);
-        let stopped = replicas.filter(|(node, held)| held.role == "stopped" && nodes.runs_now(**node));
+        let stopped =
+            replicas.filter(|(node, held)| held.role == Some(Role::Stopped) && nodes.runs_now(**node));
         stopped.map(|(node, _)| *node).collect()
     }
 
@@ -461,7 +460,7 @@ impl Groups {
         let (voters, row_of) =
             (group.nodes(), |node: &u32| row(*node, group.replicas.get(node), &slots, nodes, t));
         let standbys = group.standbys.iter().filter(|node| !voters.contains(node));
-        let standbys = standbys.map(|node| ReplicaRow { role: "standby".into(), ..row_of(node) });
+        let standbys = standbys.map(|node| ReplicaRow { role: Role::Standby, ..row_of(node) });
         let rows = voters.iter().map(row_of).chain(standbys);
         let mut ballots: Vec<(u64, String)> = Vec::new();
         let mut before = None;
@@ -486,15 +485,15 @@ impl Groups {
 
 fn row(node: u32, held: Option<&Held>, slots: &std::ops::Range<u64>, nodes: &Nodes, t: u64) -> ReplicaRow {
     let (up, silent_ms) = (nodes.runs_now(node), nodes.silent_ms(node, t));
-    let Some(held) = held.filter(|held| !held.role.is_empty() || held.end() > 0) else {
-        return ReplicaRow { node, role: "unknown".into(), up, silent_ms, ..ReplicaRow::default() };
+    let Some(held) = held.filter(|held| held.role.is_some() || held.end() > 0) else {
+        return ReplicaRow { node, role: Role::Unknown, up, silent_ms, ..ReplicaRow::default() };
     };
     // The others may have gone on so far that the replica has none of these slots.
     let from = (!up && held.end() <= slots.start).then(|| held.end().saturating_sub(SHOWN).max(1));
     let shown = from.map_or(slots.clone(), |from| from..from.saturating_add(SHOWN));
     ReplicaRow {
         node,
-        role: if held.role.is_empty() { "unknown".into() } else { held.role.clone() },
+        role: held.role.clone().unwrap_or(Role::Unknown),
         up,
         silent_ms,
         from,
@@ -512,10 +511,10 @@ fn group_picture(id: u32, group: &State, nodes: &Nodes, t: u64) -> Group {
         let lacks = if votes { group.behind(node, t) } else { 0 };
         behind = behind.max(lacks);
         let mark = match leader {
-            _ if !votes => "down",
-            Some(leader) if leader.node == node => "leader",
-            _ if lacks > 0 => "behind",
-            _ => "follower",
+            _ if !votes => MemberState::Down,
+            Some(leader) if leader.node == node => MemberState::Leader,
+            _ if lacks > 0 => MemberState::Behind,
+            _ => MemberState::Follower,
         };
         Member { node, mark }
     });

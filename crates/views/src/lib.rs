@@ -13,5 +13,6 @@ mod nodes;
 pub mod picture;
 pub mod recording;
 mod sentence;
+pub mod states;
 mod words;
 pub mod world;

@@ -18,6 +18,7 @@ use crate::event::{Detail, Event, Outcome, Request, What, ballot};
 use crate::groups::Groups;
 use crate::nodes::{Moment, Nodes};
 use crate::picture::{Choice, Life, LifeName, Slowest};
+use crate::states::{LifeKind, MessageKind, Role};
 use crate::words::{key, title};
 use between::Between;
 use group::{Election, Scene, Write};
@@ -277,13 +278,13 @@ impl Lives {
             (What::Proposed { requests, .. }, Some(group)) => {
                 self.proposed(event.node().unwrap_or_default(), group, requests, now, nodes);
             }
-            (What::Wrote { detail }, Some(group)) if detail.kind == "Accepted" => {
+            (What::Wrote { detail }, Some(group)) if detail.kind == MessageKind::Accepted => {
                 self.placed(event.node().unwrap_or_default(), group, detail);
             }
             (What::Chosen { s, text }, Some(group)) => {
                 self.chosen((event.node().unwrap_or_default(), now), group, (*s, text), nodes);
             }
-            (What::Role { role, b }, Some(group)) if role == "leader" => {
+            (What::Role { role: Role::Leader, b }, Some(group)) => {
                 self.elected(event.node().unwrap_or_default(), group, b, now, nodes);
             }
             (What::Command { line, exit: 0, .. }, _) => self.ran(event.t, line),
@@ -535,7 +536,7 @@ impl Lives {
     fn of_command(&self, t: u64, wanted: Wanted, group: u32, scene: &Scene<'_>) -> Option<Life> {
         let since = t.saturating_sub(BEFORE_COMMAND_US);
         let why = "what the last command did";
-        let exchange = |kind: &str| {
+        let exchange = |kind: LifeKind| {
             let mut newest = self.between.newest();
             let found = newest.find(|exchange| exchange.kind == kind && exchange.ended().t >= since);
             found.map(|exchange| exchange.draw(why))
@@ -547,8 +548,8 @@ impl Lives {
         };
         match wanted {
             Wanted::Write => written(),
-            Wanted::Transaction => exchange("transaction").or_else(written),
-            Wanted::Move => exchange("move"),
+            Wanted::Transaction => exchange(LifeKind::Transaction).or_else(written),
+            Wanted::Move => exchange(LifeKind::Move),
             Wanted::Election => {
                 let last = lives?.elections.back().filter(|kept| kept.end() >= since);
                 last.map(|kept| kept.draw(why, scene))
@@ -605,7 +606,7 @@ impl Lives {
             let special = slowest.chain(&lives.elections).chain(&lives.commanded);
             special.for_each(|kept| add(kept.end(), kept.name()));
         }
-        for kind in ["move", "transaction"] {
+        for kind in [LifeKind::Move, LifeKind::Transaction] {
             let newest = self.between.newest().filter(|exchange| exchange.kind == kind);
             for exchange in newest.take(LISTED_SPECIAL_MAX) {
                 let (id, title, took_us) = (exchange.id.clone(), exchange.title.clone(), exchange.took_us());

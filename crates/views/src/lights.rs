@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::event::{Load, Outcome, Replica, Request, ballot};
 use crate::picture::Light;
+use crate::states::{LightState, Role};
 use crate::words::{self, capital, duration, key, plural};
 
 /// Maximum number of values that are compared per group and property.
@@ -118,7 +119,7 @@ pub(crate) struct Waits<'a> {
 impl Lights {
     /// Compares the numbers of a replica with earlier ones, and with those of others.
     pub(crate) fn replica(&mut self, node: u32, group: u32, numbers: &Replica) {
-        if numbers.role == "stopped" {
+        if numbers.role == Role::Stopped {
             return;
         }
         if self.groups.len() >= GROUPS_MAX && !self.groups.contains_key(&group) {
@@ -278,9 +279,9 @@ impl Lights {
             let reason = if id == "P10" { self.unanswered(t, waits) } else { self.broken.get(id).cloned() };
             let elsewhere = if id == "P9" && self.is_disturbed { DISTURBED } else { elsewhere };
             let (state, text) = match reason {
-                Some(reason) => ("broken", format!("{says} {reason}")),
-                None if is_hidden(id) => ("elsewhere", format!("{says} {elsewhere}")),
-                None => ("holds", says.to_owned()),
+                Some(reason) => (LightState::Broken, format!("{says} {reason}")),
+                None if is_hidden(id) => (LightState::Elsewhere, format!("{says} {elsewhere}")),
+                None => (LightState::Holds, says.to_owned()),
             };
             Light { id, state, text }
         });

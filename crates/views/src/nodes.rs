@@ -3,8 +3,9 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::event::{Event, What};
+use crate::event::{CUT_OFF, Event, LINKS_HEALED, PROCESS_ENDED, PROCESS_PAUSED, What};
 use crate::picture::Node;
+use crate::states::{OutageCause, TimerKind};
 
 /// Maximum number of nodes. Further ones aren't shown.
 const NODES_MAX: usize = 1000;
@@ -18,9 +19,6 @@ const SILENT_US: u64 = 3_000_000;
 const ALIVE_AFTER_US: u64 = 500_000;
 /// The same for the answer to a question, which may have been on its way.
 const ANSWERS_AFTER_US: u64 = 1_000_000;
-
-/// The report that the links have no faults any more.
-const LINKS_HEALED: &str = "links healed";
 
 /// A moment: the number and the time of an event.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -65,8 +63,7 @@ pub(crate) struct Outage {
     pub(crate) node: u32,
     pub(crate) from: Moment,
     pub(crate) until: Option<Moment>,
-    /// `killed`, `stopped`, `paused`, or `silent` if the reason isn't known.
-    pub(crate) word: &'static str,
+    pub(crate) cause: OutageCause,
 }
 
 /// A fault.
@@ -81,11 +78,42 @@ pub(crate) struct Fault {
     pub(crate) is_end: bool,
 }
 
+/// The action of a `fault` command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Action {
+    /// `kill`, `stop` or `pause`.
+    Halt(OutageCause),
+    /// `start` or `resume`.
+    Revive,
+    Heal,
+    Isolate,
+    Partition,
+    Oneway,
+    Slow,
+    Loss,
+}
+
+impl Action {
+    fn parse(verb: &str) -> Option<Action> {
+        Some(match verb {
+            "kill" => Action::Halt(OutageCause::Killed),
+            "stop" => Action::Halt(OutageCause::Stopped),
+            "pause" => Action::Halt(OutageCause::Paused),
+            "start" | "resume" => Action::Revive,
+            "heal" => Action::Heal,
+            "isolate" => Action::Isolate,
+            "partition" => Action::Partition,
+            "oneway" => Action::Oneway,
+            "slow" => Action::Slow,
+            "loss" => Action::Loss,
+            _ => return None,
+        })
+    }
+}
+
 /// A command that injects a fault or ends one.
 struct Order {
-    verb: &'static str,
-    /// What it makes of a node.
-    word: Option<&'static str>,
+    action: Action,
     nodes: Vec<u32>,
     text: String,
 }
@@ -93,25 +121,12 @@ struct Order {
 impl Order {
     /// Reads a command, such as `fault kill --node 1`.
     fn read(line: &str) -> Option<Order> {
-        const VERBS: [(&str, Option<&str>); 11] = [
-            ("kill", Some("killed")),
-            ("stop", Some("stopped")),
-            ("pause", Some("paused")),
-            ("start", None),
-            ("resume", None),
-            ("heal", None),
-            ("isolate", None),
-            ("partition", None),
-            ("oneway", None),
-            ("slow", None),
-            ("loss", None),
-        ];
         let mut words = line.split_whitespace();
         if words.next() != Some("fault") {
             return None;
         }
         let verb = words.next()?;
-        let (verb, word) = VERBS.into_iter().find(|(known, _)| *known == verb)?;
+        let action = Action::parse(verb)?;
         let mut arguments = Vec::new();
         while let Some(word) = words.next() {
             if word == "--group" {
@@ -126,24 +141,24 @@ impl Order {
             return None;
         }
         let amount = arguments.split(' ').next_back().map(|word| word.trim_end_matches(['m', 's']));
-        if ["slow", "loss"].contains(&verb) && amount == Some("0") {
+        if matches!(action, Action::Slow | Action::Loss) && amount == Some("0") {
             // It ends such a fault, and there may be others. The nodes report what is left.
             return None;
         }
-        let names_nodes = word.is_some() || ["start", "resume", "isolate"].contains(&verb);
+        let names_nodes = matches!(action, Action::Halt(_) | Action::Revive | Action::Isolate);
         let numbers = arguments.split(|c: char| !c.is_ascii_digit()).filter_map(|number| number.parse().ok());
         let nodes: Vec<u32> = if names_nodes { numbers.collect() } else { Vec::new() };
         let named: Vec<String> = nodes.iter().map(|node| format!("n{node}")).collect();
-        let text = match verb {
-            "isolate" => format!("{} cut off", named.join(", ")),
-            "partition" => format!("split {arguments}"),
-            "slow" => "slow link".to_owned(),
-            "loss" => format!("{arguments} % lost"),
-            "heal" => "heal".to_owned(),
-            _ if names_nodes => format!("{verb} {}", named.join(" ")),
-            _ => format!("{verb} {arguments}"),
+        let text = match action {
+            Action::Halt(_) | Action::Revive => format!("{verb} {}", named.join(" ")),
+            Action::Heal => "heal".to_owned(),
+            Action::Isolate => format!("{} {CUT_OFF}", named.join(", ")),
+            Action::Partition => format!("split {arguments}"),
+            Action::Oneway => format!("{verb} {arguments}"),
+            Action::Slow => "slow link".to_owned(),
+            Action::Loss => format!("{arguments} % lost"),
         };
-        Some(Order { verb, word, nodes, text })
+        Some(Order { action, nodes, text })
     }
 }
 
@@ -205,10 +220,11 @@ impl Nodes {
 
     fn told(&mut self, node: u32, now: Moment, what: &What) {
         if let Some(known) = self.know(node) {
-            (known.last, known.is_heard) = (Some(now), true);
+            known.last = Some(now);
+            known.is_heard = true;
         }
         self.runs(node, now, ALIVE_AFTER_US);
-        if matches!(what, What::Timer { name } if name == "LeaderSilent" || name == "Election")
+        if matches!(what, What::Timer { name: TimerKind::LeaderSilent | TimerKind::Election })
             && self.alarm.is_none_or(|alarm| alarm.t.saturating_add(SILENT_US) < now.t)
         {
             self.alarm = Some(Moment { n: now.n.saturating_sub(1), t: now.t });
@@ -238,17 +254,17 @@ impl Nodes {
         let last = known.last.filter(recent).into_iter().chain(self.alarm.filter(recent)).min();
         let from = last.unwrap_or(now);
         // On a demo cluster, the console sees the process of the node.
-        let word = match text {
-            _ if text.contains("process has ended") => "stopped",
-            _ if text.contains("process is paused") => "paused",
-            _ => "silent",
+        let cause = match text {
+            _ if text.contains(PROCESS_ENDED) => OutageCause::Stopped,
+            _ if text.contains(PROCESS_PAUSED) => OutageCause::Paused,
+            _ => OutageCause::Silent,
         };
-        self.stops(node, from, word)
-            .then(|| self.happened(from.t, Some(node), format!("n{node} {word}"), false))
+        self.stops(node, from, cause)
+            .then(|| self.happened(from.t, Some(node), format!("n{node} {cause}"), false))
     }
 
     /// Begins an outage. Returns false if the node is already down.
-    fn stops(&mut self, node: u32, from: Moment, word: &'static str) -> bool {
+    fn stops(&mut self, node: u32, from: Moment, cause: OutageCause) -> bool {
         if !self.runs_now(node) {
             return false;
         }
@@ -257,32 +273,32 @@ impl Nodes {
             let ended = self.outages.iter().position(|outage| outage.until.is_some());
             ended.and_then(|oldest| self.outages.remove(oldest));
         }
-        self.outages.push_back(Outage { node, from, until: None, word });
+        self.outages.push_back(Outage { node, from, until: None, cause });
         true
     }
 
     fn ordered(&mut self, order: Order, now: Moment) -> Option<Fault> {
         let one = if let [node] = order.nodes[..] { Some(node) } else { None };
-        if let Some(word) = order.word {
+        if let Action::Halt(cause) = order.action {
             let mut stopped = false;
             for node in &order.nodes {
-                stopped |= self.stops(*node, now, word);
+                stopped |= self.stops(*node, now, cause);
                 // The silence of a node may be noticed before the command that caused it has ended.
                 let outage =
                     self.outages.iter_mut().find(|outage| outage.node == *node && outage.until.is_none());
                 let is_recent = |outage: &&mut Outage| outage.from.t.saturating_add(SILENT_US) >= now.t;
                 if let Some(outage) = outage.filter(is_recent) {
-                    outage.word = word;
+                    outage.cause = cause;
                 }
             }
             return stopped.then(|| self.happened(now.t, one, order.text, false));
         }
-        match order.verb {
-            "start" | "resume" => {
+        match order.action {
+            Action::Revive => {
                 order.nodes.iter().for_each(|node| self.runs(*node, now, 0));
                 Some(self.happened(now.t, one, order.text, true))
             }
-            "heal" => {
+            Action::Heal => {
                 self.ordered = Some((now.t, None));
                 Some(self.happened(now.t, None, order.text, true))
             }
@@ -299,8 +315,7 @@ impl Nodes {
         let was_cut = self.links(now.t).is_some();
         self.links = (!is_end).then(|| text.to_owned());
         self.ordered = None;
-        let node =
-            text.split_whitespace().find_map(crate::event::node_id).filter(|_| text.contains("cut off"));
+        let node = text.split_whitespace().find_map(crate::event::node_id).filter(|_| text.contains(CUT_OFF));
         (was_cut == is_end).then(|| self.happened(now.t, node, text.to_owned(), is_end))
     }
 

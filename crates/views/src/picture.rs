@@ -4,6 +4,10 @@
 use serde::Serialize;
 
 use crate::event::{Expiring, Members, Move, Txn, Watched};
+use crate::states::{
+    ArrowKind, Colour, LifeKind, LightState, MemberState, MinuteMarkKind, RequestState, Role, Shape,
+    SnapshotState, Tone,
+};
 
 /// What the viewer chose to see.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -69,8 +73,8 @@ pub struct Picture {
 /// A sentence about the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Sentence {
-    /// `calm`, `warning` or `broken`.
-    pub tone: &'static str,
+    /// Its urgency.
+    pub tone: Tone,
     /// The first words, which are set in bold.
     pub lead: String,
     /// The rest.
@@ -131,8 +135,8 @@ pub struct Group {
 pub struct Member {
     /// The node.
     pub node: u32,
-    /// `leader`, `follower`, `behind`, or `down` if it can't vote.
-    pub mark: &'static str,
+    /// Its state.
+    pub mark: MemberState,
 }
 
 /// The group in focus.
@@ -159,8 +163,8 @@ pub struct Focus {
 pub struct ReplicaRow {
     /// The node.
     pub node: u32,
-    /// `leader`, `candidate`, `canvassing`, `follower`, `standby`, `stopped`, or `unknown` before its first answer.
-    pub role: String,
+    /// Its role.
+    pub role: Role,
     /// Whether the node answers. If not, this is the last state that it reported.
     pub up: bool,
     /// Time since it last answered, in ms.
@@ -194,8 +198,8 @@ pub struct ClientRow {
 pub struct ClientRequest {
     /// Its number for people: 1 is the client's first request.
     pub number: u64,
-    /// `acknowledged`: the answer is no longer kept; `kept`: the session table keeps it; `open`: no answer yet.
-    pub state: &'static str,
+    /// Its state.
+    pub state: RequestState,
     /// Number of attempts.
     pub attempts: u32,
 }
@@ -220,8 +224,8 @@ pub struct LifeName {
 pub struct Life {
     /// Identifies it.
     pub id: String,
-    /// `write`, `election`, `move` or `transaction`.
-    pub kind: &'static str,
+    /// Its subject.
+    pub kind: LifeKind,
     /// Why it is shown: `the slowest write since the last fault`.
     pub why: String,
     /// Its description: `put "k7" by client c1, request 12: 2 attempts, 318 ms, executed once`.
@@ -251,11 +255,10 @@ pub struct Mark {
     pub x: f64,
     /// Its row.
     pub row: usize,
-    /// `dot`, `chosen` (a diamond), `crown` (it leads), `clock` (a timer expired), `cross` (it was killed),
-    /// or `answer` (the client has its answer).
-    pub shape: &'static str,
-    /// `client`, `group` (the group's colour), `election`, `good` or `bad`.
-    pub colour: &'static str,
+    /// Its shape.
+    pub shape: Shape,
+    /// Its colour.
+    pub colour: Colour,
     /// A few words next to it; may be empty.
     pub text: String,
     /// Number of the event.
@@ -269,8 +272,8 @@ pub struct Arrow {
     pub from: (f64, usize),
     /// Where and when it arrived, or would have.
     pub to: (f64, usize),
-    /// `client` (thick), `accept` (phase 2, solid) or `prepare` (phase 1, dashed).
-    pub kind: &'static str,
+    /// Its style.
+    pub kind: ArrowKind,
     /// Whether it was lost on its way.
     pub lost: bool,
     /// The message in words, for the table and the tooltip.
@@ -355,8 +358,8 @@ pub struct MinuteMark {
     pub ago_ms: u64,
     /// `join 3`, `kill n1`, `n3 leads`.
     pub text: String,
-    /// `fault`, `change` or `leader`.
-    pub kind: &'static str,
+    /// Its kind.
+    pub kind: MinuteMarkKind,
 }
 
 /// The slowest write of a second.
@@ -375,8 +378,8 @@ pub struct Slowest {
 pub struct Light {
     /// `P0` to `P10`.
     pub id: &'static str,
-    /// `holds`, `broken`, or `elsewhere` if it can't be seen from outside.
-    pub state: &'static str,
+    /// Its state.
+    pub state: LightState,
     /// What the property says, and what broke it or where it is checked.
     pub text: String,
 }
@@ -421,8 +424,8 @@ pub struct Snapshot {
 pub struct SnapshotPart {
     /// The group.
     pub group: u32,
-    /// `closed` while the group holds back its answers, `kept` while clients can read the snapshot, then `released`.
-    pub state: &'static str,
+    /// Its state.
+    pub state: SnapshotState,
     /// When the group was closed and opened, counted from when the first group was closed. `None` if not seen.
     pub closed_us: Option<(u64, u64)>,
 }

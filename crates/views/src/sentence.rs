@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use crate::event::Members;
 use crate::groups::LeaderChange;
 use crate::picture::{Group, Light, Minute, Next, Node, Ring, Sentence};
+use crate::states::{LightState, MemberState, MoveState, OutageCause, Tone};
 use crate::words::{self, capital, duration, list, plural};
 
 /// How long a change of a leader is worth a sentence.
@@ -32,8 +33,8 @@ pub(crate) struct Facts<'a> {
     pub(crate) ring: &'a Ring,
     pub(crate) minute: &'a Minute,
     pub(crate) lights: &'a [Light],
-    /// Nodes that a command has stopped or paused, with the word for their state.
-    pub(crate) stopped: &'a [(u32, &'static str)],
+    /// Nodes that a command has stopped or paused, with the cause.
+    pub(crate) stopped: &'a [(u32, OutageCause)],
     /// Nodes that answer, but whose replicas have stopped.
     pub(crate) failing: &'a BTreeSet<u32>,
     /// Nodes that have neither answered nor failed to answer yet.
@@ -59,7 +60,7 @@ pub(crate) fn sentence(facts: &Facts<'_>) -> Sentence {
 }
 
 fn warning(lead: String, text: String, next: Option<Next>) -> Sentence {
-    Sentence { tone: "warning", lead, text, next }
+    Sentence { tone: Tone::Warning, lead, text, next }
 }
 
 fn next(label: impl Into<String>, line: impl Into<String>) -> Option<Next> {
@@ -69,8 +70,10 @@ fn next(label: impl Into<String>, line: impl Into<String>) -> Option<Next> {
 /// The command that brings a node back, if a command has stopped it. Otherwise the reason isn't known.
 fn bring_back(node: u32, facts: &Facts<'_>) -> Option<Next> {
     match facts.stopped.iter().find(|(stopped, _)| *stopped == node) {
-        Some((_, "paused")) => next(format!("Resume n{node}"), format!("fault resume --node {node}")),
-        Some((_, "killed" | "stopped")) => {
+        Some((_, OutageCause::Paused)) => {
+            next(format!("Resume n{node}"), format!("fault resume --node {node}"))
+        }
+        Some((_, OutageCause::Killed | OutageCause::Stopped)) => {
             next(format!("Start n{node}"), format!("fault start --node {node}"))
         }
         _ => next("Show the nodes", "status"),
@@ -78,18 +81,19 @@ fn bring_back(node: u32, facts: &Facts<'_>) -> Option<Next> {
 }
 
 fn broken(facts: &Facts<'_>) -> Option<Sentence> {
-    let light = facts.lights.iter().find(|light| light.state == "broken")?;
+    let light = facts.lights.iter().find(|light| light.state == LightState::Broken)?;
     let next =
         if light.id == "P10" { next("Check the groups", "health") } else { next("Show the nodes", "status") };
     let (lead, text) = (format!("{} is broken.", light.id), light.text.clone());
-    Some(Sentence { tone: "broken", lead, text, next })
+    Some(Sentence { tone: Tone::Broken, lead, text, next })
 }
 
 fn no_majority(facts: &Facts<'_>) -> Option<Sentence> {
     let stuck: Vec<&Group> =
         facts.groups.iter().filter(|group| !group.serves && !group.members.is_empty()).collect();
     let group = stuck.first()?;
-    let down = group.members.iter().filter(|member| member.mark == "down").map(|member| member.node);
+    let down =
+        group.members.iter().filter(|member| member.mark == MemberState::Down).map(|member| member.node);
     let (all, down): (usize, Vec<u32>) = (group.members.len(), down.collect());
     let (have, text) = match &stuck[..] {
         [_] => {
@@ -112,13 +116,14 @@ fn no_majority(facts: &Facts<'_>) -> Option<Sentence> {
 fn silent(facts: &Facts<'_>) -> Option<Sentence> {
     let silent: Vec<u32> = facts.nodes.iter().filter(|node| !node.up).map(|node| node.id).collect();
     let node = *silent.first()?;
-    let words = |node: u32| facts.stopped.iter().find(|(stopped, _)| *stopped == node).map(|(_, word)| *word);
+    let cause =
+        |node: u32| facts.stopped.iter().find(|(stopped, _)| *stopped == node).map(|(_, cause)| *cause);
     let all = list(silent.iter().map(|node| format!("n{node}")));
-    let lead = match (&silent[..], words(node)) {
-        ([_], Some("paused")) => format!("{all} is paused."),
+    let lead = match (&silent[..], cause(node)) {
+        ([_], Some(OutageCause::Paused)) => format!("{all} is paused."),
         ([_], Some(_)) => format!("{all} is down."),
         ([_], None) => format!("{all} doesn't answer."),
-        _ if silent.iter().all(|node| words(*node).is_some()) => format!("{all} are down."),
+        _ if silent.iter().all(|node| cause(*node).is_some()) => format!("{all} are down."),
         _ => format!("{all} don't answer."),
     };
     let elects = |group| format!("{} is electing a leader.", capital(&words::group(group)));
@@ -127,7 +132,7 @@ fn silent(facts: &Facts<'_>) -> Option<Sentence> {
         let hit: Vec<&Group> = facts.groups.iter().filter(is_hit).collect();
         // A group with three replicas has no more to spare, one with five has.
         let spare = |group: &&&Group| {
-            let up = group.members.iter().filter(|member| member.mark != "down").count();
+            let up = group.members.iter().filter(|member| member.mark != MemberState::Down).count();
             up == group.members.len() / 2 + 1
         };
         let last: Vec<String> = hit.iter().filter(spare).map(|group| words::group(group.id)).collect();
@@ -193,7 +198,7 @@ fn cost(facts: &Facts<'_>) -> String {
 fn new_leader(facts: &Facts<'_>) -> Option<Sentence> {
     let change = facts.change.filter(|change| change.t.saturating_add(CHANGED_US) > facts.t)?;
     let lead = format!("{} has a new leader.", capital(&words::group(change.group)));
-    Some(Sentence { tone: "calm", lead, text: led_since(facts)?, next: None })
+    Some(Sentence { tone: Tone::Calm, lead, text: led_since(facts)?, next: None })
 }
 
 fn cut(facts: &Facts<'_>) -> Option<Sentence> {
@@ -210,8 +215,8 @@ fn moving(facts: &Facts<'_>) -> Option<Sentence> {
         1 => "One shard is moving.".to_owned(),
         _ => format!("{} still have to move.", capital(&plural(*moving_count as u64, "shard"))),
     };
-    let text = match first.state.as_str() {
-        "waiting" => format!("Shard {} is waiting for its turn.", first.shard),
+    let text = match first.state {
+        MoveState::Waiting => format!("Shard {} is waiting for its turn.", first.shard),
         _ => format!(
             "Group {} is copying shard {} from group {}: {} %.",
             first.to, first.shard, first.from, first.percent
@@ -219,12 +224,12 @@ fn moving(facts: &Facts<'_>) -> Option<Sentence> {
     };
     let reason = if change.is_empty() { String::new() } else { format!(" Reason: {change}.") };
     let next = next("Show the moves", "migration list");
-    Some(Sentence { tone: "calm", lead, text: text + &reason, next })
+    Some(Sentence { tone: Tone::Calm, lead, text: text + &reason, next })
 }
 
 fn behind(facts: &Facts<'_>) -> Option<Sentence> {
     let group = facts.groups.iter().max_by_key(|group| group.behind).filter(|group| group.behind > 0)?;
-    let member = group.members.iter().find(|member| member.mark == "behind")?;
+    let member = group.members.iter().find(|member| member.mark == MemberState::Behind)?;
     let lead = format!("n{} is behind.", member.node);
     let text = format!(
         "It is missing {} of {} and is fetching them from the others.",
@@ -244,7 +249,7 @@ fn majority(groups: &[Group]) -> String {
 }
 
 fn all_is_well(facts: &Facts<'_>) -> Sentence {
-    let calm = |lead: String, text: String, next| Sentence { tone: "calm", lead, text, next };
+    let calm = |lead: String, text: String, next| Sentence { tone: Tone::Calm, lead, text, next };
     if facts.nodes.is_empty() {
         return calm("Waiting for the nodes.".into(), "None has answered yet.".into(), None);
     }

@@ -14,6 +14,7 @@ use crate::lights::{Lights, Waits};
 use crate::nodes::{Moment, Nodes};
 use crate::picture::{Command, Minute, Picture, View};
 use crate::sentence::{Facts, HandedOver, change_of_members, sentence};
+use crate::states::{MessageKind, MinuteMarkKind, OutageCause};
 use crate::words::key;
 use activity::Activities;
 use clients::Clients;
@@ -68,7 +69,12 @@ impl World {
             let hit =
                 fault.node.filter(|_| !fault.is_end).and_then(|node| self.groups.of_node(node, fault.t));
             self.hit = hit.or(self.hit);
-            self.minute.mark(fault.t, None, fault.text, if fault.is_end { "change" } else { "fault" });
+            self.minute.mark(
+                fault.t,
+                None,
+                fault.text,
+                if fault.is_end { MinuteMarkKind::Change } else { MinuteMarkKind::Fault },
+            );
         }
         let (node, group) = (event.node(), event.g);
         match &event.what {
@@ -115,7 +121,7 @@ impl World {
                 self.nodes.exist(map.groups.iter().flat_map(|group| group.nodes.iter().copied()));
                 self.groups.map(map);
                 if let Some(change) = self.shards.assigned(map) {
-                    self.minute.mark(t, None, change, "change");
+                    self.minute.mark(t, None, change, MinuteMarkKind::Change);
                 }
             }
             What::Members(members) => {
@@ -136,7 +142,7 @@ impl World {
                 }
             }
             What::Got { detail, .. } => {
-                if let (Some(node), Some(group), "Transfer") = (node, group, detail.kind.as_str()) {
+                if let (Some(node), Some(group), MessageKind::Transfer) = (node, group, &detail.kind) {
                     self.groups.asked_to_lead(t, node, group);
                 }
             }
@@ -158,7 +164,7 @@ impl World {
 
     fn led(&mut self, change: Option<LeaderChange>) {
         if let Some(LeaderChange { t, group, node, .. }) = change {
-            self.minute.mark(t, Some(group), format!("n{node} leads"), "leader");
+            self.minute.mark(t, Some(group), format!("n{node} leads"), MinuteMarkKind::Leader);
         }
     }
 
@@ -194,11 +200,11 @@ impl World {
         let minute = Minute { slowest: self.lives.slowest(t), ..self.minute.picture(t, group) };
         let lights =
             self.lights.picture(t, Waits { longest: self.lives.waiting(t), calm_since: self.calm_since(t) });
-        let stopped: Vec<(u32, &'static str)> = nodes
+        let stopped: Vec<(u32, OutageCause)> = nodes
             .iter()
             .filter_map(|node| self.nodes.outage(node.id))
-            .filter(|outage| outage.word != "silent")
-            .map(|outage| (outage.node, outage.word))
+            .filter(|outage| outage.cause != OutageCause::Silent)
+            .map(|outage| (outage.node, outage.cause))
             .collect();
         let change = self.groups.change();
         let mut sentence = sentence(&Facts {

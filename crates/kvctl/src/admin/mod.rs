@@ -5,3 +5,4 @@ pub(crate) mod members;
 pub(crate) mod names;
 pub(crate) mod nodes;
 pub(crate) mod route;
+pub(crate) mod states;

@@ -5,9 +5,11 @@ use std::ops::Range;
 use std::str::FromStr;
 
 use shardmaster::ids::SHARDMASTER;
+use views::states::Role;
 use wire::v1::StatusResponse;
 
 use crate::admin::nodes::{self, leader_of};
+use crate::admin::states::role_of;
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
 
@@ -187,8 +189,8 @@ fn ids_in(
         NodeName::Id(id) => Ok(*id),
         NodeName::Leader => leader_of(group, answers).ok_or_else(|| missing("NO_LEADER", "the leader")),
         NodeName::Follower => {
-            let followers =
-                replicas().filter(|(_, replica)| replica.group == group && replica.role == "follower");
+            let followers = replicas()
+                .filter(|(_, replica)| replica.group == group && role_of(replica) == Role::Follower);
             followers.map(|(node, _)| node).min().ok_or_else(|| missing("UNAVAILABLE", "a follower"))
         }
     };

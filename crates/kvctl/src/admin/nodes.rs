@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tonic::{Response, Status};
+use views::states::Role;
 use wire::channel::Channel;
 use wire::v1::admin_client::AdminClient;
 use wire::v1::shardmaster_client::ShardmasterClient;
@@ -18,6 +19,7 @@ use wire::v1::{
 };
 
 use crate::admin::route::{self, Relay};
+use crate::admin::states::role_of;
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::local::cluster::DemoDirectory;
@@ -271,7 +273,7 @@ pub(crate) fn leader_of(group: u32, statuses: &[Result<StatusResponse, Failure>]
         status.replicas.iter().filter(|replica| replica.group == group).map(|replica| (status.node, replica))
     });
     replicas
-        .filter(|(_, replica)| replica.role == "leader")
+        .filter(|(_, replica)| role_of(replica) == Role::Leader)
         .max_by_key(|(_, replica)| (replica.promised_round, replica.promised_node))
         .map(|(node, _)| node)
 }

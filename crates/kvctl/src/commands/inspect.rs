@@ -7,6 +7,7 @@ use wire::v1::{ExplainRequest, ExplainResponse, LastWriteRequest, LogRequest, Lo
 
 use crate::admin::names::{self, NodeName, group_name};
 use crate::admin::nodes::{self, Node, call_node, leader_of};
+use crate::admin::states::{SlotState, slot_state};
 use crate::commands::trace::time_of_day;
 use crate::commands::values::Key;
 use crate::context::Context;
@@ -128,7 +129,7 @@ async fn replica_to_ask(group: u32, node: Option<u32>, context: &Context) -> Res
 }
 
 fn drop_empty_tail(slots: &mut Vec<SlotView>) {
-    while slots.pop_if(|slot| slot.state == "EMPTY").is_some() {}
+    while slots.pop_if(|slot| slot_state(slot) == SlotState::Empty).is_some() {}
 }
 
 fn show_log(group: u32, node: &Node, log: &LogResponse, context: &Context) -> Result<(), Failure> {

@@ -10,6 +10,7 @@ use wire::v1::{StatusResponse, TransferLeaderRequest};
 use crate::admin::members::{self, Change, MembersArgs};
 use crate::admin::names::{self, NodeList, NodeName, group_name};
 use crate::admin::nodes::{self, Node, call_node, leader_of, statuses};
+use crate::admin::states::is_healthy;
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output;
@@ -227,7 +228,7 @@ fn obstacle(
     };
     match (find(to), chosen_end(to), leader.and_then(chosen_end)) {
         (None, _, _) => format!("n{to} doesn't answer"),
-        (Some(status), _, _) if status.condition != "ok" => {
+        (Some(status), _, _) if !is_healthy(status) => {
             format!("n{to} is unhealthy: {}", status.condition)
         }
         (Some(_), None, _) => format!("n{to} has no replica of this group"),

@@ -6,11 +6,13 @@ use std::time::Duration;
 use paxos::ids::{GroupId, NodeId};
 use serde_json::{Value as Json, json};
 use shardmaster::leaders::{GroupLeadership, LeaderTransfer, plan_all};
+use views::states::Role;
 use wire::v1::{ReplicaStatus, StatusResponse};
 
 use crate::admin::members::{self, Change, MembersArgs};
 use crate::admin::names::{self, NodeName, group_name};
 use crate::admin::nodes::{self, Node, leader_of};
+use crate::admin::states::role_of;
 use crate::context::Context;
 use crate::deadline::Deadline;
 use crate::failure::{Exit, Failure};
@@ -274,7 +276,7 @@ impl Leaders {
         let (_, leading) = replicas.iter().find(|(node, _)| *node == leader)?;
         let can_lead = |replica: &ReplicaStatus| {
             let lag = leading.applied_end.saturating_sub(replica.applied_end);
-            replica.role == "follower" && replica.leader == leader && lag <= LAG_SLOTS
+            role_of(replica) == Role::Follower && replica.leader == leader && lag <= LAG_SLOTS
         };
         let successors = replicas.iter().filter(|(_, replica)| can_lead(replica));
         Some(GroupLeadership {

@@ -13,6 +13,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 use tonic::Response;
 use views::event::What;
+use views::event::{PROCESS_ENDED, PROCESS_PAUSED};
 use wire::v1::admin_client::AdminClient;
 use wire::v1::shardmaster_client::ShardmasterClient;
 use wire::v1::{
@@ -267,8 +268,8 @@ impl Follower {
         let demo = self.demo.as_ref()?;
         let file = demo.read().ok()?;
         match demo.state(file.nodes.iter().find(|node| node.id == self.node)?) {
-            State::Gone => Some("its process has ended"),
-            State::Paused => Some("its process is paused"),
+            State::Gone => Some(PROCESS_ENDED),
+            State::Paused => Some(PROCESS_PAUSED),
             State::Running => None,
         }
     }

@@ -5,12 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use kvstore::key::shard_of;
 use shardmaster::ids::SHARDMASTER;
-use views::event::{Activity, Detail, Entry, GroupMembers, Map, Members, Move, Replica, Request, Txn, What};
+use views::event::{
+    Activity, CUT_OFF, Detail, Entry, GroupMembers, LINKS_HEALED, Map, Members, Move, Replica, Request, Txn,
+    What,
+};
+use views::states::Role;
 use wire::v1::{
     Faults, LogResponse, Migration, MigrationsResponse, RegisteredNode, ReplicaStatus, Routing, ShardMap,
     SlotView, StatusResponse, TraceEvent, TracedRequest, TransactionsResponse,
 };
 
+use crate::admin::states::{SlotState, is_healthy, role_of, slot_state};
 use crate::commands::txn::list::held_locks;
 use crate::output::hex;
 
@@ -112,13 +117,13 @@ impl Reports {
         if self.cluster.is_empty() {
             self.cluster.clone_from(&status.cluster);
         }
-        let condition = if status.condition == "ok" { String::new() } else { status.condition };
+        let condition = if is_healthy(&status) { String::new() } else { status.condition };
         let mut news = self.node(node, true, condition);
         self.replicas
             .retain(|(of, group), _| *of != node || status.replicas.iter().any(|now| now.group == *group));
         for replica in &status.replicas {
             // Other replicas may know only earlier members.
-            let knows_best = replica.role == "leader" || self.shardmaster.nodes.is_empty();
+            let knows_best = role_of(replica) == Role::Leader || self.shardmaster.nodes.is_empty();
             if replica.group == SHARDMASTER.0 && knows_best {
                 let (id, generation, nodes) = (replica.group, replica.generation, replica.voters.clone());
                 self.shardmaster = GroupMembers { id, generation, nodes };
@@ -231,7 +236,7 @@ impl Reports {
         if now != before || now == self.links.0 {
             return None;
         }
-        let text = if now.is_empty() { "links healed".to_owned() } else { now.clone() };
+        let text = if now.is_empty() { LINKS_HEALED.to_owned() } else { now.clone() };
         self.links.0 = now;
         Some(of_cluster(What::Fault { text }))
     }
@@ -254,7 +259,7 @@ fn replica_event(status: &ReplicaStatus, log: Option<&LogResponse>) -> Replica {
     let slots = log.map(|log| &log.slots[..]).unwrap_or_default();
     Replica {
         generation: status.generation,
-        role: status.role.clone(),
+        role: role_of(status),
         b: ballot(status.promised_round, status.promised_node),
         chosen: status.chosen_end,
         applied: status.applied_end,
@@ -268,12 +273,12 @@ fn replica_event(status: &ReplicaStatus, log: Option<&LogResponse>) -> Replica {
 }
 
 fn letter(slot: &SlotView) -> char {
-    match slot.state.as_str() {
-        "ACCEPTED" => 'v',
-        "CHOSEN" => 'c',
-        "APPLIED" => 'a',
-        "COMPACTED" => '-',
-        _ => '.',
+    match slot_state(slot) {
+        SlotState::Accepted => 'v',
+        SlotState::Chosen => 'c',
+        SlotState::Applied => 'a',
+        SlotState::Compacted => '-',
+        SlotState::Empty | SlotState::Other => '.',
     }
 }
 
@@ -312,7 +317,7 @@ fn move_event(migration: &Migration) -> Move {
         shard: migration.shard,
         from: migration.from,
         to: migration.to,
-        state: migration.state.clone(),
+        state: migration.state.as_str().into(),
         percent: u32::try_from(percent).unwrap_or(100),
     }
 }
@@ -328,7 +333,7 @@ fn links_text(faults: &BTreeMap<u32, Faults>) -> String {
     };
     let mut parts: Vec<String> = Vec::new();
     if let Some(node) = faults.keys().copied().find(is_cut_off) {
-        parts.push(format!("n{node} cut off"));
+        parts.push(format!("n{node} {CUT_OFF}"));
     } else if faults.values().any(|faults| !faults.deaf_to.is_empty() || !faults.mute_to.is_empty()) {
         parts.push("links cut".to_owned());
     }
@@ -347,7 +352,7 @@ pub(super) fn traced(mut event: TraceEvent) -> Option<What> {
     let b = ballot(event.ballot_round, event.ballot_node);
     let peer = name(event.peer);
     let detail = |event: TraceEvent| Detail {
-        kind: event.message,
+        kind: event.message.into(),
         b: event.has_ballot.then(|| ballot(event.ballot_round, event.ballot_node)),
         s: event.has_slot.then_some(event.slot),
         text: event.text,
@@ -356,12 +361,12 @@ pub(super) fn traced(mut event: TraceEvent) -> Option<What> {
         "sent" => What::Sent { peer, synced: event.synced, detail: detail(event) },
         "got" => What::Got { peer, detail: detail(event) },
         "wrote" => What::Wrote { detail: detail(event) },
-        "timer" => What::Timer { name: event.message },
+        "timer" => What::Timer { name: event.message.into() },
         "proposed" => What::Proposed {
             requests: event.requests.into_iter().map(request).collect(),
             more: event.more_requests,
         },
-        "role" => What::Role { role: event.message, b },
+        "role" => What::Role { role: event.message.into(), b },
         "chosen" => What::Chosen { s: event.slot, text: event.text },
         _ => return None,
     })

@@ -53,17 +53,17 @@ fn leader(groups: &Groups) -> Option<u32> {
 #[test]
 fn the_highest_ballot_leads_whatever_arrives_late() {
     let mut groups = groups();
-    let change = groups.role(2 * S, 3, 1, "leader", (2, 3));
+    let change = groups.role(2 * S, 3, 1, &Role::Leader, (2, 3));
     assert_eq!(change, Some(LeaderChange { t: 2 * S, group: 1, node: 3, before: 1, surplus: None }));
     // These reports are older than the trace.
     assert_eq!(groups.reported(2 * S, 1, 1, &numbers("leader", "b1.1", 20, "")), None);
     groups.reported(2 * S, 3, 1, &numbers("candidate", "b2.3", 20, ""));
     assert_eq!(leader(&groups), Some(3));
     // It learns of a higher ballot.
-    groups.role(3 * S, 3, 1, "follower", (3, 2));
+    groups.role(3 * S, 3, 1, &Role::Follower, (3, 2));
     assert_eq!((leader(&groups), groups.settled_since(&Nodes::default())), (None, None));
     assert_eq!(groups.without_leader(&Nodes::default()), Some(1));
-    assert_eq!(groups.role(4 * S, 2, 1, "leader", (3, 2)).map(|change| change.before), Some(3));
+    assert_eq!(groups.role(4 * S, 2, 1, &Role::Leader, (3, 2)).map(|change| change.before), Some(3));
     assert_eq!(groups.settled_since(&Nodes::default()), Some(4 * S));
     // Group 1 is the one that n3 led at that time.
     assert_eq!(groups.of_node(3, 4 * S), Some(1));
@@ -102,7 +102,7 @@ fn a_replica_is_behind_only_if_it_lacks_old_slots() {
         groups.reported(t, 2, 1, &numbers("follower", "b1.1", 100 * half - 90, ""));
     }
     let shown = groups.picture(&Nodes::default(), 10 * S).remove(0);
-    let marks: Vec<&str> = shown.members.iter().map(|member| member.mark).collect();
+    let marks: Vec<&str> = shown.members.iter().map(|member| member.mark.as_str()).collect();
     assert_eq!(marks, ["leader", "follower", "behind"]);
     assert!((1000..1900).contains(&shown.behind), "{}", shown.behind);
     assert!((150.0..=210.0).contains(&shown.rate), "{}", shown.rate);
@@ -146,7 +146,7 @@ fn slots_that_a_sample_lacks_do_not_look_empty() {
 #[test]
 fn a_group_that_was_created_again_has_nothing_of_the_old_one() {
     let mut groups = groups();
-    groups.role(2 * S, 3, 1, "leader", (5, 3));
+    groups.role(2 * S, 3, 1, &Role::Leader, (5, 3));
     // The new replicas are reported before the new assignment.
     let of = |generation, numbers: Replica| Replica { generation, ..numbers };
     groups.reported(3 * S, 2, 1, &of(2, numbers("leader", "b1.2", 4, "aaa")));
@@ -167,7 +167,11 @@ fn a_removed_group_does_not_come_back_with_a_late_report() {
     assert!(!groups.exists(3) && groups.picture(&Nodes::default(), 3 * S).len() == 1);
     assert!(groups.settled_since(&Nodes::default()).is_some());
     groups.map(&map(&[(1, 1), (3, 1)]));
-    assert_eq!(groups.focus(3, &Nodes::default(), 3 * S).replicas[1].role, "leader", "it was just created");
+    assert_eq!(
+        groups.focus(3, &Nodes::default(), 3 * S).replicas[1].role,
+        Role::Leader,
+        "it was just created"
+    );
 }
 
 #[test]
@@ -177,7 +181,7 @@ fn a_replica_that_has_stopped_has_no_vote() {
         groups.reported(9 * S, node, 1, &numbers("stopped", "b1.1", 20, ""));
     }
     let shown = groups.picture(&Nodes::default(), 9 * S).remove(0);
-    let marks: Vec<&str> = shown.members.iter().map(|member| member.mark).collect();
+    let marks: Vec<&str> = shown.members.iter().map(|member| member.mark.as_str()).collect();
     assert_eq!((shown.leader, shown.serves, marks), (None, false, vec!["down", "down", "follower"]));
     assert_eq!(groups.stopped(&Nodes::default()), BTreeSet::from([1, 2]));
 }

@@ -10,6 +10,7 @@ use super::layout::{At, Drawing};
 use crate::event::Request;
 use crate::nodes::Moment;
 use crate::picture::{Life, Mark};
+use crate::states::{ArrowKind, Colour, LifeKind, Shape};
 use crate::words::{duration, plural, title};
 
 /// Maximum number of moves and transactions that are remembered. The oldest ones are forgotten.
@@ -39,7 +40,7 @@ struct Begun {
 #[derive(Clone, Debug)]
 pub(super) struct Exchange {
     pub(super) id: String,
-    pub(super) kind: &'static str,
+    pub(super) kind: LifeKind,
     pub(super) title: String,
     /// Number of the transaction's attempt. Its home shard counts the attempts of all transactions.
     attempt: u64,
@@ -145,7 +146,7 @@ impl Between {
             _ => (Kind::Refuse, "gives up".to_owned()),
         };
         let begun = self.begun.iter().find(|begun| begun.id == id).cloned();
-        let exchange = self.exchange(format!("t-{}", id.replace('#', "-")), "transaction", || {
+        let exchange = self.exchange(format!("t-{}", id.replace('#', "-")), LifeKind::Transaction, || {
             begun.as_ref().map_or_else(|| format!("txn {id}"), |begun| title(&begun.text).to_owned())
         });
         if attempt > exchange.attempt {
@@ -202,7 +203,7 @@ impl Between {
         let shard = number(text, "ShardId(").or_else(|| number(text, "shard "))?;
         let epoch = number(text, "Epoch(").or_else(|| number(text, &format!("shard {shard} e")))?;
         let exchange =
-            self.exchange(format!("m-{shard}-{epoch}"), "move", || format!("move of shard {shard}"));
+            self.exchange(format!("m-{shard}-{epoch}"), LifeKind::Move, || format!("move of shard {shard}"));
         let place = |kind| exchange.steps.iter().find(|step| step.kind == kind).map(|step| step.group);
         let source = place(Kind::Start);
         let from = match kind {
@@ -217,7 +218,7 @@ impl Between {
         Some(exchange)
     }
 
-    fn exchange(&mut self, id: String, kind: &'static str, title: impl FnOnce() -> String) -> &mut Exchange {
+    fn exchange(&mut self, id: String, kind: LifeKind, title: impl FnOnce() -> String) -> &mut Exchange {
         let index = self.exchanges.iter().rposition(|exchange| exchange.id == id).unwrap_or_else(|| {
             self.exchanges.drain(..(self.exchanges.len() + 1).saturating_sub(EXCHANGES_MAX));
             let new = Exchange {
@@ -305,14 +306,14 @@ impl Exchange {
         };
         let took = duration(self.took_us()) + state;
         match (groups(Kind::Start), groups(Kind::Stage).or_else(|| groups(Kind::LastChunk))) {
-            (Some(from), Some(to)) if self.kind == "move" => {
+            (Some(from), Some(to)) if self.kind == LifeKind::Move => {
                 format!(
                     "the {} from group {from} to group {to}: {took}, {}",
                     self.title,
                     plural(self.chunks, "chunk")
                 )
             }
-            _ if self.kind == "move" => format!("the {}: {took}", self.title),
+            _ if self.kind == LifeKind::Move => format!("the {}: {took}", self.title),
             _ if self.attempts > 1 => {
                 format!("{}: {took}, {} attempts", self.title, self.attempts)
             }
@@ -343,13 +344,13 @@ impl Exchange {
             let is_decision = Some(index) == decision;
             let is_final = is_decision || step.kind == Kind::LastChunk;
             let text = if is_decision { "all agree: commits".to_owned() } else { step.text.clone() };
-            let (shape, colour) = (if is_final { "chosen" } else { "dot" }, "group");
+            let (shape, colour) = (if is_final { Shape::Chosen } else { Shape::Dot }, Colour::Group);
             drawing.mark(at, Mark { row: to, shape, colour, text: text.clone(), ..Mark::default() });
             if let Some(from) = step.from {
                 // The log of the sender may not show what led to the message.
                 let before = Moment { n: step.at.n, t: step.at.t };
                 let sent = *last.entry(from).or_insert_with(|| drawing.at(before, 0, row(from)));
-                drawing.arrow((sent, row(from)), (Some(at), to), "accept", text);
+                drawing.arrow((sent, row(from)), (Some(at), to), ArrowKind::Accept, text);
             }
             last.insert(step.group, at);
             if is_decision {
@@ -359,23 +360,29 @@ impl Exchange {
         if let Some((_, asked, answered)) = &self.client {
             let text = self.title.clone();
             let from = drawing.at(*asked, 1, 0);
-            let ask = Mark { row: 0, shape: "dot", colour: "client", text: text.clone(), ..Mark::default() };
+            let ask = Mark {
+                row: 0,
+                shape: Shape::Dot,
+                colour: Colour::Client,
+                text: text.clone(),
+                ..Mark::default()
+            };
             drawing.mark(from, ask);
             if let Some(step) = self.steps.first() {
                 let to = drawing.at(step.at, 1, row(step.group));
-                drawing.arrow((from, 0), (Some(to), row(step.group)), "client", text);
+                drawing.arrow((from, 0), (Some(to), row(step.group)), ArrowKind::Client, text);
             }
             let end = drawing.at(*answered, 1, 0);
             let answer = Mark {
                 row: 0,
-                shape: "answer",
-                colour: "good",
+                shape: Shape::Answer,
+                colour: Colour::Good,
                 text: "answer".to_owned(),
                 ..Mark::default()
             };
             drawing.mark(end, answer);
             if let Some((at, to)) = decided {
-                drawing.arrow((at, to), (Some(end), 0), "client", "answer".to_owned());
+                drawing.arrow((at, to), (Some(end), 0), ArrowKind::Client, "answer".to_owned());
             }
         }
         life(self.id.clone(), self.kind, why, self.describe(), rows, drawing.place())

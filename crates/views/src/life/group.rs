@@ -6,6 +6,7 @@ use super::replicas::{Replicas, Scope};
 use crate::event::{Event, Outcome, What, node_id};
 use crate::nodes::{Moment, Nodes};
 use crate::picture::{Life, Mark};
+use crate::states::{ArrowKind, Colour, LifeKind, Shape};
 use crate::words::{self, duration, title};
 
 /// A client that asks again within this time was refused, for example because the replica doesn't lead.
@@ -99,7 +100,7 @@ impl Write {
         for (proposed, slot) in &self.proposals {
             let event = drawing.events.iter().find(|event| event.n == *proposed).copied();
             if let Some(event) = event {
-                drawing.mark(event, "dot", "group", format!("proposes {slot}"));
+                drawing.mark(event, Shape::Dot, Colour::Group, format!("proposes {slot}"));
             }
         }
         for slot in &slots {
@@ -115,7 +116,7 @@ impl Write {
         }
         let text = self.describe() + &clocks(scene) + &drawing.gaps();
         let placed = drawing.place();
-        life(self.id(), "write", why, text, rows, placed)
+        life(self.id(), LifeKind::Write, why, text, rows, placed)
     }
 
     /// Draws the client's attempts and the answer.
@@ -141,7 +142,7 @@ impl Write {
                 2 => "retries".to_owned(),
                 _ => format!("retries, attempt {attempt}"),
             };
-            drawing.mark(ask, "dot", "client", words);
+            drawing.mark(ask, Shape::Dot, Colour::Client, words);
             let (Some(from), Some(row), Some(to)) =
                 (drawing.at(ask), drawing.row(&ask.at), drawing.row(node))
             else {
@@ -156,15 +157,15 @@ impl Write {
                 let refused = drawing.drawing.at(Moment { n: ask.n, t: ask.t }, REFUSAL, to);
                 let mark = Mark {
                     row: to,
-                    shape: "dot",
-                    colour: "client",
+                    shape: Shape::Dot,
+                    colour: Colour::Client,
                     text: "refuses".into(),
                     ..Mark::default()
                 };
                 drawing.drawing.mark(refused, mark);
-                drawing.drawing.arrow((from, row), (Some(refused), to), "client", text.clone());
+                drawing.drawing.arrow((from, row), (Some(refused), to), ArrowKind::Client, text.clone());
             } else if end.is_some() || again.is_some() {
-                drawing.drawing.arrow((from, row), (end, to), "client", text.clone());
+                drawing.drawing.arrow((from, row), (end, to), ArrowKind::Client, text.clone());
             }
         }
         self.draw_answer(drawing);
@@ -178,10 +179,10 @@ impl Write {
         let Some(answer) = drawing.events.iter().rev().find(is_answer).copied() else { return };
         let What::Answered { outcome, .. } = &answer.what else { return };
         let (colour, words) = match outcome {
-            Outcome::Done if self.proposals.len() > 1 => ("good", "same answer, executed once"),
-            Outcome::Done => ("good", "answer"),
-            Outcome::Failed => ("bad", "not executed"),
-            Outcome::Unknown => ("bad", "gives up"),
+            Outcome::Done if self.proposals.len() > 1 => (Colour::Good, "same answer, executed once"),
+            Outcome::Done => (Colour::Good, "answer"),
+            Outcome::Failed => (Colour::Bad, "not executed"),
+            Outcome::Unknown => (Colour::Bad, "gives up"),
         };
         // The leader answers as soon as it has applied the last slot.
         let leader = self.proposals.last().and_then(|(proposed, slot)| {
@@ -191,12 +192,17 @@ impl Write {
             };
             drawing.events.iter().find(applies).copied()
         });
-        drawing.mark(answer, "answer", colour, words.to_owned());
+        drawing.mark(answer, Shape::Answer, colour, words.to_owned());
         if let Some(leader) = leader.filter(|_| *outcome != Outcome::Unknown)
             && let (Some(from), Some(to)) = (drawing.at(leader), drawing.at(answer))
             && let (Some(from_row), Some(to_row)) = (drawing.row(&leader.at), drawing.row(&answer.at))
         {
-            drawing.drawing.arrow((from, from_row), (Some(to), to_row), "client", "answer".to_owned());
+            drawing.drawing.arrow(
+                (from, from_row),
+                (Some(to), to_row),
+                ArrowKind::Client,
+                "answer".to_owned(),
+            );
         }
     }
 }
@@ -220,7 +226,7 @@ impl Election {
             format!("how n{} became the leader of {group} with ballot {}: {took}", self.node, self.ballot);
         let text = text + &clocks(scene) + &drawing.gaps();
         let placed = drawing.place();
-        life(self.id(), "election", why, text, rows, placed)
+        life(self.id(), LifeKind::Election, why, text, rows, placed)
     }
 }
 
@@ -244,7 +250,7 @@ fn clocks(scene: &Scene<'_>) -> String {
 
 pub(super) fn life(
     id: String,
-    kind: &'static str,
+    kind: LifeKind,
     why: &str,
     text: String,
     rows: Vec<String>,

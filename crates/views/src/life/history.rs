@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use crate::event::{Detail, Event, What};
+use crate::states::{MessageKind, TimerKind};
 
 /// Maximum number of events. At 20,000 events per second, they cover two seconds.
 const EVENTS_MAX: usize = 40_000;
@@ -22,9 +23,17 @@ pub(super) struct History {
 
 /// Whether a message or record takes part in a life.
 fn is_shown(detail: &Detail) -> bool {
-    const KINDS: [&str; 8] =
-        ["Accept", "Accepted", "PreVote", "PreVoteResponse", "Prepare", "Promise", "Promised", "Transfer"];
-    KINDS.contains(&detail.kind.as_str())
+    matches!(
+        detail.kind,
+        MessageKind::Accept
+            | MessageKind::Accepted
+            | MessageKind::PreVote
+            | MessageKind::PreVoteResponse
+            | MessageKind::Prepare
+            | MessageKind::Promise
+            | MessageKind::Promised
+            | MessageKind::Transfer
+    )
 }
 
 /// Copies an event without the end of a long text.
@@ -55,7 +64,7 @@ impl History {
                 }
                 return;
             }
-            What::Timer { name } if name != "LeaderSilent" && name != "Election" => return,
+            What::Timer { name } if !matches!(name, TimerKind::LeaderSilent | TimerKind::Election) => return,
             What::Timer { .. }
             | What::Proposed { .. }
             | What::Role { .. }

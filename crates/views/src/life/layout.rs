@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use crate::nodes::Moment;
 use crate::picture::{Arrow, Mark, Silence, Span, Tick};
+use crate::states::{ArrowKind, Colour, Shape};
 use crate::words::duration;
 
 /// Minimum distance between events of different rows.
@@ -62,7 +63,7 @@ pub(super) struct Placed {
 
 /// The width that a caption needs.
 fn width_of(mark: &Mark) -> f64 {
-    let is_bold = !["dot", "clock"].contains(&mark.shape) || mark.colour == "client";
+    let is_bold = ![Shape::Dot, Shape::Clock].contains(&mark.shape) || mark.colour == Colour::Client;
     let character = if is_bold { CHARACTER.0 } else { CHARACTER.1 };
     if mark.text.is_empty() { 0.0 } else { mark.text.chars().count() as f64 * character + BETWEEN }
 }
@@ -88,7 +89,7 @@ impl Drawing {
         &mut self,
         from: (At, usize),
         to: (Option<At>, usize),
-        kind: &'static str,
+        kind: ArrowKind,
         text: String,
     ) {
         let lost = to.0.is_none();

@@ -11,6 +11,7 @@ use super::layout::{At, Drawing, Placed};
 use crate::event::{Detail, Event, What};
 use crate::nodes::{Moment, Nodes};
 use crate::picture::Mark;
+use crate::states::{ArrowKind, Colour, MessageKind, Role, Shape};
 use crate::words::list;
 
 /// Order of what belongs to the same event: an outage follows the last event of its node.
@@ -42,8 +43,8 @@ pub(super) struct Replicas<'a> {
 struct Round<'a> {
     candidate: &'a str,
     ballot: &'a str,
-    question: &'a str,
-    answer: &'a str,
+    question: MessageKind,
+    answer: MessageKind,
     from: u64,
     until: u64,
 }
@@ -55,7 +56,7 @@ pub(super) fn is_timer(event: &Event) -> bool {
 
 /// Whether the leader asked the replica to take over.
 pub(super) fn is_request(event: &Event) -> bool {
-    matches!(&event.what, What::Got { detail, .. } if detail.kind == "Transfer")
+    matches!(&event.what, What::Got { detail, .. } if detail.kind == MessageKind::Transfer)
 }
 
 fn moment(event: &Event) -> Moment {
@@ -105,7 +106,7 @@ impl<'a> Replicas<'a> {
     }
 
     /// Marks an event on its row.
-    pub(super) fn mark(&mut self, event: &Event, shape: &'static str, colour: &'static str, text: String) {
+    pub(super) fn mark(&mut self, event: &Event, shape: Shape, colour: Colour, text: String) {
         if let (Some(at), Some(row)) = (self.at(event), self.row(&event.at)) {
             self.drawing.mark(at, Mark { row, shape, colour, text, ..Mark::default() });
         }
@@ -113,7 +114,7 @@ impl<'a> Replicas<'a> {
 
     /// Draws a message. Returns the event of its arrival, if it arrived. A message whose fate isn't known yet
     /// is left out.
-    fn message(&mut self, sent: &'a Event, kind: &'static str) -> Option<&'a Event> {
+    fn message(&mut self, sent: &'a Event, kind: ArrowKind) -> Option<&'a Event> {
         let What::Sent { peer, detail, .. } = &sent.what else { return None };
         let arrival = self.arrivals.get(&sent.n).copied();
         let (from, to) = (self.row(&sent.at)?, self.row(peer)?);
@@ -126,9 +127,9 @@ impl<'a> Replicas<'a> {
         let at = (self.at(sent)?, from);
         let end = arrival.and_then(|event| self.at(event));
         let slot = detail.s.map(|slot| format!("s{slot}"));
-        let parts = [Some(&detail.kind), detail.b.as_ref(), slot.as_ref(), Some(&detail.text)];
-        let words: Vec<&str> =
-            parts.into_iter().flatten().map(String::as_str).filter(|part| !part.is_empty()).collect();
+        let parts =
+            [Some(detail.kind.as_str()), detail.b.as_deref(), slot.as_deref(), Some(detail.text.as_str())];
+        let words: Vec<&str> = parts.into_iter().flatten().filter(|part| !part.is_empty()).collect();
         self.drawing.arrow(at, (end, to), kind, words.join(" "));
         arrival
     }
@@ -163,7 +164,7 @@ impl<'a> Replicas<'a> {
     pub(super) fn slot(&mut self, slot: u64, is_one_of_many: bool) {
         let is_accept = |event: &&&Event| {
             matches!(&event.what, What::Sent { peer, detail, .. }
-                if detail.kind == "Accept" && detail.s == Some(slot) && *peer != event.at)
+                if detail.kind == MessageKind::Accept && detail.s == Some(slot) && *peer != event.at)
         };
         let accepts: Vec<&Event> = self.events.iter().filter(is_accept).copied().collect();
         // An unanswered message is sent again. Only one is drawn: the first that arrived.
@@ -180,7 +181,7 @@ impl<'a> Replicas<'a> {
             if !proposers.contains(&(ballot, leader)) {
                 proposers.push((ballot, leader));
             }
-            if let Some(arrival) = self.message(accept, "accept") {
+            if let Some(arrival) = self.message(accept, ArrowKind::Accept) {
                 self.vote(arrival, ballot, slot);
             }
         }
@@ -201,9 +202,9 @@ impl<'a> Replicas<'a> {
             matches!(what, What::Wrote { .. }) && is_vote(detail, ballot, slot)
         });
         let Some(wrote) = wrote else { return };
-        self.mark(arrival, "dot", "group", "votes".to_owned());
+        self.mark(arrival, Shape::Dot, Colour::Group, "votes".to_owned());
         if let Some(answer) = self.disk(wrote, |detail| is_vote(detail, ballot, slot)) {
-            self.message(answer, "accept");
+            self.message(answer, ArrowKind::Accept);
         }
     }
 
@@ -218,14 +219,13 @@ impl<'a> Replicas<'a> {
             _ if is_one_of_many => format!("{slot} chosen"),
             _ => "chosen".to_owned(),
         };
-        self.mark(event, "chosen", "group", text);
+        self.mark(event, Shape::Chosen, Colour::Group, text);
     }
 
     /// Draws the elections in the period, except for those before `after`.
     pub(super) fn elections(&mut self, after: u64, slots: &[u64]) {
-        let leads = |event: &&&Event| {
-            event.n > after && matches!(&event.what, What::Role { role, .. } if role == "leader")
-        };
+        let leads =
+            |event: &&&Event| event.n > after && matches!(&event.what, What::Role { role: Role::Leader, .. });
         for won in self.events.iter().filter(leads).copied().collect::<Vec<_>>() {
             self.election(won, slots);
         }
@@ -237,7 +237,7 @@ impl<'a> Replicas<'a> {
         let candidate = won.at.as_str();
         let prepared = self.next(self.scope.begin.n, candidate, |what, detail, _| {
             matches!(what, What::Wrote { .. })
-                && detail.kind == "Promised"
+                && detail.kind == MessageKind::Promised
                 && detail.b.as_ref() == Some(ballot)
         });
         let until = prepared.map_or(won.n, |event| event.n);
@@ -248,40 +248,51 @@ impl<'a> Replicas<'a> {
         let first = self.events.iter().rev().find(is_first).copied();
         match first {
             Some(timer) if is_timer(timer) => {
-                self.mark(timer, "clock", "election", "no heartbeat".to_owned());
+                self.mark(timer, Shape::Clock, Colour::Election, "no heartbeat".to_owned());
             }
             Some(asked) => {
                 let sent = self.events.iter().find(|event| Some(event.n) == asked.cause).copied();
-                sent.and_then(|sent| self.message(sent, "prepare"));
+                sent.and_then(|sent| self.message(sent, ArrowKind::Prepare));
             }
             None => {}
         }
         let from = first.map_or(self.scope.begin.n, |event| event.n);
-        let pre_vote =
-            Round { candidate, ballot, question: "PreVote", answer: "PreVoteResponse", from, until };
+        let pre_vote = Round {
+            candidate,
+            ballot,
+            question: MessageKind::PreVote,
+            answer: MessageKind::PreVoteResponse,
+            from,
+            until,
+        };
         self.round(&pre_vote, |answer| {
             if answer.text.starts_with("yes") { "agrees".to_owned() } else { "refuses".to_owned() }
         });
         if let Some(prepared) = prepared {
             let reason = if first.is_some_and(is_request) { "takes over, " } else { "" };
-            self.mark(prepared, "dot", "election", format!("{reason}prepares {ballot}"));
-            self.disk(prepared, |detail| detail.kind == "Prepare");
-            let prepare =
-                Round { question: "Prepare", answer: "Promise", from: until, until: won.n, ..pre_vote };
+            self.mark(prepared, Shape::Dot, Colour::Election, format!("{reason}prepares {ballot}"));
+            self.disk(prepared, |detail| detail.kind == MessageKind::Prepare);
+            let prepare = Round {
+                question: MessageKind::Prepare,
+                answer: MessageKind::Promise,
+                from: until,
+                until: won.n,
+                ..pre_vote
+            };
             self.round(&prepare, |answer| {
                 let known = slots.iter().find(|slot| answer.text.contains(&format!("s{slot}:")));
                 known.map_or("promises".to_owned(), |slot| format!("promises, has {slot}"))
             });
         }
-        self.mark(won, "crown", "election", "leads".to_owned());
+        self.mark(won, Shape::Crown, Colour::Election, "leads".to_owned());
     }
 
     /// Draws the questions of a candidate that were answered in time, with their answers.
     fn round(&mut self, round: &Round<'_>, words: impl Fn(&Detail) -> String) {
-        let &Round { candidate, ballot, question, answer, from, until } = round;
-        let is = |event: &Event, kind: &str| {
+        let &Round { candidate, ballot, ref question, ref answer, from, until } = round;
+        let is = |event: &Event, kind: &MessageKind| {
             matches!(&event.what, What::Sent { detail, .. }
-                if detail.kind == kind && detail.b.as_deref() == Some(ballot))
+                if detail.kind == *kind && detail.b.as_deref() == Some(ballot))
         };
         let asks = |event: &&&Event| event.n >= from && event.at == candidate && is(event, question);
         let sent: Vec<&Event> = self.events.iter().filter(asks).copied().collect();
@@ -296,16 +307,16 @@ impl<'a> Replicas<'a> {
                 continue;
             }
             answered.push(&arrival.at);
-            self.message(question, "prepare");
+            self.message(question, ArrowKind::Prepare);
             let Some((detail, _)) = detail(reply) else { continue };
-            self.mark(arrival, "dot", "election", words(detail));
+            self.mark(arrival, Shape::Dot, Colour::Election, words(detail));
             let promised = self.next(arrival.n, &arrival.at, |what, detail, _| {
                 matches!(what, What::Wrote { .. }) && detail.b.as_deref() == Some(ballot)
             });
             if let Some(promised) = promised.filter(|event| event.n < reply.n) {
                 self.disk(promised, |detail| detail.b.as_deref() == Some(ballot));
             }
-            self.message(reply, "prepare");
+            self.message(reply, ArrowKind::Prepare);
         }
     }
 
@@ -319,8 +330,11 @@ impl<'a> Replicas<'a> {
             let until = until.map(|until| self.drawing.at(until, EVENT, row));
             self.drawing.outage(row, from, until);
             if let Some(at) = from {
-                let text = outage.word.to_owned();
-                self.drawing.mark(at, Mark { row, shape: "cross", colour: "bad", text, ..Mark::default() });
+                let text = outage.cause.to_string();
+                self.drawing.mark(
+                    at,
+                    Mark { row, shape: Shape::Cross, colour: Colour::Bad, text, ..Mark::default() },
+                );
             }
         }
     }
@@ -348,5 +362,5 @@ impl<'a> Replicas<'a> {
 }
 
 fn is_vote(detail: &Detail, ballot: &str, slot: u64) -> bool {
-    detail.kind == "Accepted" && detail.b.as_deref() == Some(ballot) && detail.s == Some(slot)
+    detail.kind == MessageKind::Accepted && detail.b.as_deref() == Some(ballot) && detail.s == Some(slot)
 }

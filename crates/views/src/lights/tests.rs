@@ -26,7 +26,10 @@ fn slot(letter: char, b: &str, hash: &str) -> Replica {
 fn broken(lights: &Lights) -> Vec<(&'static str, String)> {
     let all = lights.picture(S, Waits::default());
     assert_eq!(all.len(), 11);
-    all.into_iter().filter(|light| light.state == "broken").map(|light| (light.id, light.text)).collect()
+    all.into_iter()
+        .filter(|light| light.state == LightState::Broken)
+        .map(|light| (light.id, light.text))
+        .collect()
 }
 
 /// Judges two reports of group 1. Returns the broken property.
@@ -133,7 +136,7 @@ fn the_results_of_clients_count_unless_somebody_changed_their_keys() {
         assert!(!lights.load(3 * S, &load(1, 2)), "{index}");
         assert_eq!(broken(&lights), [], "{index}");
         let p9 = lights.picture(4 * S, Waits::default()).remove(9);
-        assert_eq!((p9.id, p9.state), ("P9", "elsewhere"));
+        assert_eq!((p9.id, p9.state.as_str()), ("P9", "elsewhere"));
         assert!(p9.text.ends_with(DISTURBED), "{}", p9.text);
     }
 }
@@ -143,7 +146,7 @@ fn only_a_wait_without_a_reason_breaks_the_last_property() {
     let mut lights = Lights::default();
     let state = |lights: &Lights, t, waited, calm_since| {
         let waits = Waits { longest: Some(("c1", waited)), calm_since };
-        lights.picture(t, waits)[10].state
+        lights.picture(t, waits)[10].state.as_str()
     };
     lights.load(30 * S, &Load::default());
     assert_eq!(state(&lights, 30 * S, 11 * S, Some(0)), "broken");
@@ -164,7 +167,8 @@ fn only_a_wait_without_a_reason_breaks_the_last_property() {
 fn without_hashes_or_clients_nothing_is_claimed() {
     let mut lights = Lights::default();
     lights.replica(1, 1, &slot('a', "b1.1", ""));
-    let states: Vec<&str> = lights.picture(S, Waits::default()).iter().map(|light| light.state).collect();
+    let states: Vec<&str> =
+        lights.picture(S, Waits::default()).iter().map(|light| light.state.as_str()).collect();
     assert_eq!((states[3], states[4], states[5]), ("elsewhere", "elsewhere", "holds"));
     assert_eq!((states[9], states[10]), ("elsewhere", "elsewhere"), "the page has no clients");
 }

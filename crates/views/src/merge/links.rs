@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::clocks::Clocks;
 use crate::event::{Detail, What, node_id};
+use crate::states::MessageKind;
 
 /// How long a message may be on its way.
 const LOST_AFTER_US: u64 = 2_000_000;
@@ -94,14 +95,14 @@ impl Completeness {
         match detail.s {
             Some(slot) => slot.is_multiple_of(every),
             // These messages are about several slots, and the first one decides.
-            None => every == 1 || !["CatchUp", "CatchUpResponse"].contains(&detail.kind.as_str()),
+            None => every == 1 || !matches!(detail.kind, MessageKind::CatchUp | MessageKind::CatchUpResponse),
         }
     }
 }
 
 /// Whether a message uses the stream for large messages.
-fn is_bulk(kind: &str) -> bool {
-    ["Accept", "Promise", "CatchUpResponse"].contains(&kind)
+fn is_bulk(kind: &MessageKind) -> bool {
+    matches!(kind, MessageKind::Accept | MessageKind::Promise | MessageKind::CatchUpResponse)
 }
 
 impl Stream {

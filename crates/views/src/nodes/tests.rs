@@ -44,7 +44,7 @@ fn a_killed_node_is_down_at_once_and_until_it_answers() {
         shown,
         Node { id: 1, up: false, silent_ms: 1000, problem: "no answer".into(), drained: false }
     );
-    assert_eq!(nodes.outage(1).unwrap().word, "killed");
+    assert_eq!(nodes.outage(1).unwrap().cause.as_str(), "killed");
 
     let (nodes, _) = self::nodes(&[
         (100, "cluster", ran("fault kill --node 1")),
@@ -68,7 +68,7 @@ fn only_ids_in_a_command_are_taken_for_nodes() {
 fn the_reason_of_an_outage_is_known_if_the_console_sees_the_process() {
     let silent = |text: &str| What::Node { up: false, text: text.into() };
     let ended = (90, "n1", silent("its process has ended"));
-    let word = |events: &[(u64, &str, What)]| nodes(events).0.outage(1).unwrap().word;
+    let word = |events: &[(u64, &str, What)]| nodes(events).0.outage(1).unwrap().cause.as_str();
     assert_eq!(word(std::slice::from_ref(&ended)), "stopped");
     assert_eq!(word(&[(90, "n1", silent("its process is paused"))]), "paused");
     assert_eq!(word(&[(90, "n1", silent("no answer in 900 ms"))]), "silent");

@@ -13,7 +13,7 @@ struct Cluster {
     ring: Ring,
     minute: Minute,
     lights: Vec<Light>,
-    stopped: Vec<(u32, &'static str)>,
+    stopped: Vec<(u32, OutageCause)>,
     failing: BTreeSet<u32>,
     unheard: Vec<u32>,
     links: Option<&'static str>,
@@ -26,8 +26,10 @@ struct Cluster {
 
 impl Cluster {
     fn new() -> Cluster {
-        let members =
-            (1..=3).map(|node| Member { node, mark: if node == 1 { "leader" } else { "follower" } });
+        let members = (1..=3).map(|node| Member {
+            node,
+            mark: if node == 1 { MemberState::Leader } else { MemberState::Follower },
+        });
         let members: Vec<Member> = members.collect();
         let group =
             |id| Group { id, leader: Some(1), members: members.clone(), serves: true, ..Group::default() };
@@ -52,8 +54,9 @@ impl Cluster {
     fn down(&mut self, node: u32) {
         self.nodes[node as usize - 1].up = false;
         for group in &mut self.groups {
-            group.members[node as usize - 1].mark = "down";
-            group.serves = group.members.iter().filter(|member| member.mark != "down").count() >= 2;
+            group.members[node as usize - 1].mark = MemberState::Down;
+            group.serves =
+                group.members.iter().filter(|member| member.mark != MemberState::Down).count() >= 2;
         }
     }
 
@@ -90,7 +93,7 @@ fn each_sentence_is_followed_by_the_next_step() {
     assert_eq!(cluster.says(), [well.as_str(), ""]);
 
     cluster.groups[2].behind = 4120;
-    cluster.groups[2].members[2].mark = "behind";
+    cluster.groups[2].members[2].mark = MemberState::Behind;
     let behind =
         "warning: n3 is behind. It is missing 4,120 slots of group 2 and is fetching them from the others.";
     assert_eq!(cluster.says(), [behind, "Show the nodes: status"]);
@@ -122,7 +125,7 @@ fn each_sentence_is_followed_by_the_next_step() {
         cluster.says(),
         [format!("warning: n1 doesn't answer. {led}"), "Show the nodes: status".into()]
     );
-    cluster.stopped = vec![(1, "killed")];
+    cluster.stopped = vec![(1, OutageCause::Killed)];
     let start = "Start n1: fault start --node 1";
     assert_eq!(cluster.says(), [format!("warning: n1 is down. {led}"), start.into()]);
 
@@ -135,8 +138,11 @@ fn each_sentence_is_followed_by_the_next_step() {
     let text = "1 of 3 replicas works, and a write needs 2. Start one of the others.";
     assert_eq!(cluster.says(), [format!("warning: Group 1 has no majority. {text}"), start.into()]);
 
-    cluster.lights =
-        vec![Light { id: "P4", state: "broken", text: "At most one entry is chosen per slot.".into() }];
+    cluster.lights = vec![Light {
+        id: "P4",
+        state: LightState::Broken,
+        text: "At most one entry is chosen per slot.".into(),
+    }];
     let broken = "broken: P4 is broken. At most one entry is chosen per slot.";
     assert_eq!(cluster.says(), [broken, "Show the nodes: status"]);
 }
@@ -171,10 +177,10 @@ fn groups_that_can_spare_no_replica_are_named() {
     let text = "The shardmaster, group 1 and group 2 work, and stop if one more of their replicas fails.";
     assert_eq!(cluster.says()[0], format!("warning: n3 doesn't answer. {text}"));
     for group in &mut cluster.groups {
-        group.members.extend((4..=5).map(|node| Member { node, mark: "follower" }));
+        group.members.extend((4..=5).map(|node| Member { node, mark: MemberState::Follower }));
     }
     assert_eq!(cluster.says()[0], "warning: n3 doesn't answer. All groups still have a majority.");
-    cluster.stopped = vec![(3, "paused")];
+    cluster.stopped = vec![(3, OutageCause::Paused)];
     assert_eq!(cluster.says()[1], "Resume n3: fault resume --node 3");
     cluster.leaderless = Some(1);
     assert_eq!(cluster.says()[0], "warning: n3 is paused. Group 1 is electing a leader.");

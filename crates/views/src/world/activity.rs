@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use crate::event::{Activity, Expiring, Request, Watched};
 use crate::nodes::Nodes;
 use crate::picture::{self, Snapshot, SnapshotPart};
+use crate::states::SnapshotState;
 
 /// Maximum number of rows in a list.
 const SHOWN: usize = 8;
@@ -97,13 +98,13 @@ impl Activities {
         let groups = self.steps.iter().map(|(group, steps)| {
             let is_recent = |at: Option<u64>| at.is_some_and(|at| t.saturating_sub(at) < REPORTED_US);
             let state = if steps.is_released {
-                "released"
+                SnapshotState::Released
             } else if kept.contains(group) || is_recent(steps.opened) {
-                "kept"
+                SnapshotState::Kept
             } else if is_recent(steps.closed) {
-                "closed"
+                SnapshotState::Closed
             } else {
-                "released"
+                SnapshotState::Released
             };
             let closed_us =
                 steps.closed.zip(steps.opened).map(|(from, to)| (from - began, to.max(from) - began));

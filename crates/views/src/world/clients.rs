@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use crate::event::{Outcome, Request};
 use crate::picture::{ClientRequest, ClientRow};
+use crate::states::RequestState;
 use crate::words::{key, title};
 
 /// Number of requests that are shown.
@@ -103,15 +104,15 @@ impl Clients {
 impl Client {
     /// The state of a request. With each request, a client tells the shard which answers it has got, and the
     /// shard forgets them. So an answer is kept until the next request with the same key is executed.
-    fn state(&self, index: usize) -> &'static str {
+    fn state(&self, index: usize) -> RequestState {
         let request = &self.requests[index];
         if !request.is_answered {
-            return "open";
+            return RequestState::Open;
         }
         let mut later = self.requests.range(index + 1..).filter(|later| later.is_executed);
         let is_forgotten = later.any(|later| key(&later.text) == key(&request.text));
         // The session table has only the answers of executed requests.
-        if is_forgotten || !request.is_executed { "acknowledged" } else { "kept" }
+        if is_forgotten || !request.is_executed { RequestState::Acknowledged } else { RequestState::Kept }
     }
 }
 

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use crate::event::Load;
 use crate::picture::{Minute, MinuteMark};
+use crate::states::MinuteMarkKind;
 
 /// Length of a bucket, in µs.
 const BUCKET_US: u64 = 500_000;
@@ -46,7 +47,7 @@ struct Mark {
     t: u64,
     group: Option<u32>,
     text: String,
-    kind: &'static str,
+    kind: MinuteMarkKind,
 }
 
 /// The index of a latency in [`Bucket::latencies`].
@@ -130,7 +131,7 @@ impl LastMinute {
     }
 
     /// Adds a mark. `group` is the group that it concerns, if it is a single one.
-    pub(super) fn mark(&mut self, t: u64, group: Option<u32>, text: String, kind: &'static str) {
+    pub(super) fn mark(&mut self, t: u64, group: Option<u32>, text: String, kind: MinuteMarkKind) {
         self.marks.push_back(Mark { t, group, text, kind });
         if self.marks.len() > MARKS_MAX {
             self.marks.pop_front();

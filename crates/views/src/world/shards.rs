@@ -2,6 +2,7 @@
 
 use crate::event::{Map, Move, Txn};
 use crate::picture::Ring;
+use crate::states::MoveState;
 
 /// Maximum number of moves that are shown.
 const MOVES_SHOWN: usize = 20;
@@ -31,7 +32,7 @@ impl Shards {
     pub(super) fn moving(&mut self, moves: &[Move]) {
         self.moves = moves.to_vec();
         // Those under way come first.
-        self.moves.sort_by_key(|shard| (shard.state == "waiting", shard.shard));
+        self.moves.sort_by_key(|shard| (shard.state == MoveState::Waiting, shard.shard));
     }
 
     pub(super) fn locked(&mut self, t: u64, txns: &[Txn]) {

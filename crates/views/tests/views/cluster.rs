@@ -378,7 +378,7 @@ impl Cluster {
         let step = |text: String| vec![Request { text, ..Request::default() }];
         let id = format!("shard: ShardId({shard}), epoch: Epoch(7)");
         let moving = |state: &str, percent| {
-            let state = state.to_owned();
+            let state = state.into();
             What::Moving { shards: vec![Move { shard, from: 1, to, state, percent }] }
         };
         let mut t = self.propose(t, 0, step(format!("move {shard} to g{to}")))? + MS;
@@ -420,7 +420,7 @@ impl Cluster {
         self.own(t, client, Some(1), ask);
         let words = "txn \"demo/ann\", 2 keys: 0 compares, 2 then, 0 else".to_owned();
         let first = Request { client: id.clone(), sequence, text: words };
-        let part = |group, shard, state: &str| TxnPart { shard, group, state: state.to_owned() };
+        let part = |group, shard, state: &str| TxnPart { shard, group, state: state.into() };
         let mut at = self.propose(t + 100, 1, vec![first])? + 100;
         at = self.propose(at, 2, step("prepare shard 200, 1 keys"))? + 100;
         let locked = Txn {

@@ -20,7 +20,7 @@ fn put(line: &mut Vec<char>, column: usize, text: &str) {
 }
 
 fn symbol(mark: &Mark) -> &'static str {
-    match mark.shape {
+    match mark.shape.as_str() {
         "dot" => "o",
         "chosen" => "◆",
         "crown" => "♛",

@@ -3,6 +3,7 @@
 use views::event::{Detail, Outcome, Replica, Request, What};
 use views::merge::Merger;
 use views::picture::{Choice, View};
+use views::states::{LightState, MessageKind};
 use views::world::World;
 
 use crate::drawing;
@@ -139,11 +140,12 @@ impl Script {
         lines.push(format!("lives: {}", lives.join(", ")));
         let marks = picture.minute.marks.iter().map(|mark| format!("{} {} ms ago", mark.text, mark.ago_ms));
         lines.push(format!("minute: {}", marks.collect::<Vec<_>>().join(", ")));
-        let lights = |state: &str| {
+        let lights = |state: LightState| {
             let ids = picture.lights.iter().filter(|light| light.state == state).map(|light| light.id);
             ids.collect::<Vec<_>>().join(" ")
         };
-        let (holds, broken, elsewhere) = (lights("holds"), lights("broken"), lights("elsewhere"));
+        let (holds, broken, elsewhere) =
+            (lights(LightState::Holds), lights(LightState::Broken), lights(LightState::Elsewhere));
         lines.push(format!("holds: {holds}; broken: {broken}; elsewhere: {elsewhere}"));
         lines
     }
@@ -182,11 +184,11 @@ fn sent(rest: &str, synced: bool) -> Option<What> {
 /// `Accept b1.2 s1 put "k" (5 B)`
 fn detail(text: &str) -> Detail {
     let mut rest = text.split(' ').peekable();
-    let kind = rest.next().unwrap_or_default().to_owned();
+    let kind = MessageKind::from(rest.next().unwrap_or_default());
     let is_number = |word: &&str, letter| {
         word.strip_prefix(letter).is_some_and(|n| n.starts_with(|c: char| c.is_ascii_digit()))
     };
-    if kind == "ChosenEnd" {
+    if kind == MessageKind::ChosenEnd {
         return Detail { kind, text: rest.collect(), ..Detail::default() };
     }
     let b = rest.next_if(|word| is_number(word, 'b')).map(str::to_owned);

@@ -5,6 +5,7 @@ use std::path::Path;
 use views::event::{Detail, Event, Load, Map, Move, Outcome, Replica, Request, Txn, What};
 use views::picture::{Choice, Life, Picture, View};
 use views::recording::{self, Head};
+use views::states::{Colour, LightState, Shape};
 use views::world::World;
 
 use crate::cluster::{BEGAN, Cluster};
@@ -54,7 +55,7 @@ fn captions_collide(life: &Life) -> Option<String> {
             life.marks.iter().filter(|mark| mark.row == row && !mark.text.is_empty()).collect();
         marks.sort_by(|a, b| a.x.total_cmp(&b.x));
         for mark in marks {
-            let is_bold = !["dot", "clock"].contains(&mark.shape) || mark.colour == "client";
+            let is_bold = ![Shape::Dot, Shape::Clock].contains(&mark.shape) || mark.colour == Colour::Client;
             let width = mark.text.chars().count() as f64 * if is_bold { 6.9 } else { 6.1 } / 43.0;
             let from = (mark.x - width / 2.0).min(life.width + 0.5 - width).max(-0.3);
             if from < end.0 {
@@ -82,7 +83,7 @@ fn healthy_writes_are_drawn_alike_and_nothing_is_broken() {
     run(&mut cluster, 0..10, 20, 2);
     let mut shown = Vec::new();
     pictures(&cluster.merged(), &View::default(), |picture| {
-        assert!(picture.lights.iter().all(|light| light.state != "broken"), "{:?}", picture.lights);
+        assert!(picture.lights.iter().all(|light| light.state != LightState::Broken), "{:?}", picture.lights);
         if let Some(life) = &picture.life {
             assert_is_drawn_well(life);
             // A vote that arrives after the answer is left out.
@@ -106,7 +107,7 @@ fn killed_leaders_leave_good_drawings_and_no_broken_property() {
         let mut slowest = 0;
         for group in [1, 2] {
             pictures(&events, &View { group: Some(group), life: Choice::Auto }, |picture| {
-                let broken = picture.lights.iter().find(|light| light.state == "broken");
+                let broken = picture.lights.iter().find(|light| light.state == LightState::Broken);
                 assert_eq!(broken, None, "seed {seed}");
                 picture.life.iter().for_each(assert_is_drawn_well);
                 slowest = slowest.max(picture.lives.iter().map(|life| life.took_us).max().unwrap_or(0));

@@ -7,6 +7,7 @@ use wire::v1::{Faults, ReplicaStatus};
 use super::ClusterStatus;
 use crate::admin::names::group_name;
 use crate::admin::nodes::leader_of;
+use crate::admin::states::is_healthy;
 use crate::output::plural;
 
 /// A replica is behind if it has to apply more slots than this.
@@ -56,7 +57,7 @@ impl ClusterStatus {
             (working <= majority)
                 .then(|| format!("one more failure would stop {} ({why})", group_name(group)))
         };
-        let unhealthy = self.answers.iter().flatten().filter(|status| status.condition != "ok");
+        let unhealthy = self.answers.iter().flatten().filter(|status| !is_healthy(status));
         let conditions = unhealthy.map(|status| format!("n{}: {}", status.node, status.condition));
         self.groups().into_iter().filter_map(risk).chain(conditions).collect()
     }
@@ -98,7 +99,7 @@ impl ClusterStatus {
         for (node, answer) in self.nodes.iter().zip(&self.answers) {
             match answer {
                 Err(failure) => warnings.push(format!("{} is down: {}", node.name(), failure.message())),
-                Ok(status) if status.condition != "ok" => {
+                Ok(status) if !is_healthy(status) => {
                     warnings.push(format!("n{}: {}", status.node, status.condition));
                 }
                 Ok(_) => {}

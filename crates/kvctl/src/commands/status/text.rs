@@ -12,6 +12,7 @@ use super::ClusterStatus;
 use crate::admin::members::under_way;
 use crate::admin::names::group_name;
 use crate::admin::nodes::leader_of;
+use crate::admin::states::is_healthy;
 use crate::output::{self, human_bytes, human_duration, painted, plural};
 
 /// Maximum number of replicas listed for a group. For larger groups, only the number of replicas is shown.
@@ -67,7 +68,7 @@ impl ClusterStatus {
                 Ok(status) if strays.contains_key(&status.node) => {
                     row.push(Cell::new("cut off").fg(Color::Yellow));
                 }
-                Ok(status) if status.condition == "ok" => {
+                Ok(status) if is_healthy(status) => {
                     let is_drained = self.drained.iter().flatten().any(|drained| *drained == status.node);
                     let state = if is_drained { "drained" } else { "up" };
                     row.push(Cell::new(state).fg(Color::Green));

@@ -7,10 +7,12 @@ use std::time::Duration;
 
 use client::Authorized;
 use serde_json::{Value as Json, json};
+use views::states::TxnState;
 use wire::v1::admin_client::AdminClient;
 use wire::v1::{Routing, RoutingRequest, Transaction, TransactionsRequest, TransactionsResponse};
 
 use crate::admin::nodes::{self, Node};
+use crate::admin::states::txn_state;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{self, hex, human_duration, json_bytes, quoted};
@@ -49,7 +51,8 @@ pub(crate) async fn lock_on(key: &[u8], context: &Context) -> Option<String> {
         |mut node: AdminClient<Authorized>| async move { node.transactions(TransactionsRequest {}).await };
     let told = nodes::on_all(&all, &nodes::reach(context), ask).await;
     let mut locks = told.iter().flatten().flat_map(|told| &told.transactions);
-    let lock = locks.find(|txn| txn.state == "prepared" && txn.keys.iter().any(|locked| *locked == key))?;
+    let lock = locks
+        .find(|txn| txn_state(txn) == TxnState::Prepared && txn.keys.iter().any(|locked| *locked == key))?;
     let age = human_duration(Duration::from_millis(lock.since_ms));
     Some(format!(
         "a transaction has locked {} for {age}: `kvctl txn list` shows what it waits for",
@@ -67,7 +70,7 @@ pub(crate) fn held_locks<'a>(
     let tries = list
         .tries
         .iter()
-        .filter(|(_, entry)| entry.participants.values().any(|said| said.state == "prepared"));
+        .filter(|(_, entry)| entry.participants.values().any(|said| txn_state(said) == TxnState::Prepared));
     let mut held: Vec<views::event::Txn> = tries.map(|(name, entry)| list.event(name, entry)).collect();
     held.sort_by_key(|txn| std::cmp::Reverse(txn.since_ms));
     held.truncate(LOCKS_MAX);
@@ -106,7 +109,7 @@ impl List {
         for said in told.iter().flatten().flat_map(|told| &told.transactions) {
             let name = (said.home, said.attempt, said.client.to_vec(), said.sequence);
             let entry = tries.entry(name).or_default();
-            if matches!(said.state.as_str(), "prepared" | "waiting") {
+            if matches!(txn_state(said), TxnState::Prepared | TxnState::Waiting) {
                 entry.participants.entry(said.shard).or_insert_with(|| said.clone());
             } else {
                 entry.coordinator.get_or_insert_with(|| said.clone());
@@ -185,7 +188,7 @@ impl List {
             views::event::TxnPart {
                 shard,
                 group: self.group(entry, shard).unwrap_or_default(),
-                state: said.or(coordinator).map_or_else(|| "waiting".to_owned(), |said| said.state.clone()),
+                state: said.or(coordinator).map_or(TxnState::Waiting, txn_state),
             }
         };
         views::event::Txn {
@@ -232,7 +235,7 @@ impl Try {
     /// Returns the coordinator's state. Without it, a participant that waits is more informative than one
     /// that doesn't.
     fn state(&self) -> &str {
-        let waits = || self.participants.values().find(|said| said.state == "waiting");
+        let waits = || self.participants.values().find(|said| txn_state(said) == TxnState::Waiting);
         let said = self.coordinator.as_ref().or_else(waits).or_else(|| self.participants.values().next());
         said.map_or("", |said| &said.state)
     }
@@ -329,8 +332,7 @@ mod tests {
         assert_eq!(held_locks([waiting].iter(), None), []);
         let transactions = vec![said(1, 5, "undecided", &[7], &[]), said(2, 7, "prepared", &[], &["k"])];
         let held = held_locks([TransactionsResponse { transactions, groups: vec![1, 2] }].iter(), None);
-        let part =
-            |shard, group, state: &str| views::event::TxnPart { shard, group, state: state.to_owned() };
+        let part = |shard, group, state: &str| views::event::TxnPart { shard, group, state: state.into() };
         let parts = vec![part(5, 1, "undecided"), part(7, 2, "prepared")];
         let id = "cabababab#9".to_owned();
         assert_eq!(held, [views::event::Txn { id, keys: vec!["k".to_owned()], parts, since_ms: 700 }]);

@@ -4,7 +4,7 @@ use super::*;
 
 fn state(clients: &Clients) -> Vec<(u64, &'static str, u32)> {
     let row = clients.row(Some("c1"), 1).unwrap();
-    row.requests.iter().map(|request| (request.number, request.state, request.attempts)).collect()
+    row.requests.iter().map(|request| (request.number, request.state.as_str(), request.attempts)).collect()
 }
 
 #[test]
