@@ -2,15 +2,13 @@
 //!
 //! The outcome covers all attempts of a request, not only the last one.
 
+mod cause;
+
 use std::fmt;
 
 use kvstore::txn::TxnError;
 
-// Programs match `ErrorKind` exhaustively and construct `Error`, so neither can grow. The beginning of the message
-// distinguishes these cases of `ErrorKind::Unavailable`.
-pub(crate) const ANOTHER_CLUSTER: &str = "another cluster answers";
-pub(crate) const OLD_RELEASE: &str = "the cluster isn't fully upgraded";
-pub(crate) const SNAPSHOT_GONE: &str = "the snapshot is gone";
+pub(crate) use cause::Cause;
 
 /// The error of a failed operation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -32,8 +30,7 @@ impl Error {
 
     /// The error of a client whose cluster was replaced by the one at this address.
     pub(crate) fn another_cluster(address: &str) -> Error {
-        let message = format!("{ANOTHER_CLUSTER} at {address}; it may lack writes that this client has seen");
-        Error::not_executed(ErrorKind::Unavailable, message)
+        Cause::AnotherCluster.error(&format!("{address}; it may lack writes that this client has seen"))
     }
 
     /// Checks the size of a key or a value before anything is sent.
@@ -60,18 +57,29 @@ impl Error {
     /// Whether another cluster has replaced this client's, for example one that was restored from a backup. It may
     /// lack writes that this client has seen, so the client never uses it. A new client does.
     pub fn is_another_cluster(&self) -> bool {
-        self.kind == ErrorKind::Unavailable && self.message.starts_with(ANOTHER_CLUSTER)
+        Cause::AnotherCluster.explains(self)
     }
 
     /// Whether a node runs a release that can't read the request, or has never connected. A retry fails until that node
     /// is upgraded or started.
     pub fn is_old_release(&self) -> bool {
-        self.kind == ErrorKind::Unavailable && self.message.starts_with(OLD_RELEASE)
+        Cause::OldRelease.explains(self)
     }
 
     /// Whether the cluster no longer has the snapshot that was being read.
     pub fn is_snapshot_gone(&self) -> bool {
-        self.kind == ErrorKind::Unavailable && self.message.starts_with(SNAPSHOT_GONE)
+        Cause::SnapshotGone.explains(self)
+    }
+
+    /// Whether a write is [too large](ErrorKind::TooLarge) only because a node has no memory for more data.
+    pub fn is_state_full(&self) -> bool {
+        Cause::StateFull.explains(self)
+    }
+
+    /// Whether a change is [too large](ErrorKind::TooLarge) because the cluster has the maximum number of groups or
+    /// nodes.
+    pub fn is_cluster_full(&self) -> bool {
+        Cause::ClusterFull.explains(self)
     }
 
     /// Whether the error can go away by itself, so that a caller that waits should try again. Before a write is

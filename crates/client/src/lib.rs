@@ -118,6 +118,7 @@ mod client;
 mod engine;
 mod error;
 mod expiry;
+mod metadata;
 mod options;
 mod results;
 mod routing;

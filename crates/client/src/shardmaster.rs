@@ -19,15 +19,13 @@ use wire::v1::{
 
 use crate::access::{Access, Authorized};
 use crate::call::Shared;
-use crate::error::{Error, ErrorKind, Outcome};
+use crate::error::{Cause, Error, ErrorKind, Outcome};
+use crate::metadata::{self, Reason};
 
 /// Timeout of one node, short enough to leave time for others.
 const TRY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause between two rounds over all nodes.
 const PAUSE: Duration = Duration::from_millis(50);
-/// Metadata key under which a node reports whether a refused call took effect.
-const OUTCOME_KEY: &str = "synod-outcome";
-const CODE_KEY: &str = "synod-code";
 
 /// The shardmaster of a cluster, see [`crate::Client::shardmaster`].
 ///
@@ -316,12 +314,11 @@ fn refused(address: &str, status: &Status) -> Refused {
         Code::InvalidArgument | Code::OutOfRange => (ErrorKind::Invalid, Next::Nothing),
         Code::PermissionDenied => (ErrorKind::NotAllowed, Next::NotHere),
         // The maximum number of groups or nodes is reached, so waiting doesn't help.
-        Code::ResourceExhausted if status.metadata().get(CODE_KEY).is_some_and(|code| code == "LIMIT") => {
-            (ErrorKind::TooLarge, Next::Nothing)
+        Code::ResourceExhausted if metadata::reason(status) == Some(Reason::Limit) => {
+            let lost = metadata::outcome(status).is_some_and(|outcome| outcome != Outcome::NotExecuted);
+            return Refused { error: Cause::ClusterFull.error(status.message()), lost, next: Next::Nothing };
         }
-        Code::ResourceExhausted
-            if status.metadata().get(CODE_KEY).is_some_and(|code| code == "DISK_FULL") =>
-        {
+        Code::ResourceExhausted if metadata::reason(status) == Some(Reason::DiskFull) => {
             (ErrorKind::DiskFull, Next::Again)
         }
         Code::ResourceExhausted => (ErrorKind::Busy, Next::Again),
@@ -333,10 +330,9 @@ fn refused(address: &str, status: &Status) -> Refused {
             (ErrorKind::Unavailable, Next::Again)
         }
     };
-    let said = status.metadata().get(OUTCOME_KEY).and_then(|outcome| outcome.to_str().ok());
     // A permanent refusal means that nothing was done. For any other failure, only the node can say so.
-    let lost =
-        said.map_or(next == Next::Again && kind != ErrorKind::Busy, |outcome| outcome != "not executed");
+    let lost = metadata::outcome(status)
+        .map_or(next == Next::Again && kind != ErrorKind::Busy, |outcome| outcome != Outcome::NotExecuted);
     let message = alert.unwrap_or_else(|| status.message().to_string());
     let message = if next == Next::NotHere { format!("{address}: {message}") } else { message };
     Refused { error: Error::not_executed(kind, message), lost, next }
@@ -358,7 +354,7 @@ mod tests {
         let mut status = Status::unavailable("group 0 has no leader");
         status
             .metadata_mut()
-            .insert(OUTCOME_KEY, tonic::metadata::MetadataValue::from_static("not executed"));
+            .insert(metadata::OUTCOME_KEY, tonic::metadata::MetadataValue::from_static("not executed"));
         assert!(!refused("h:1", &status).lost);
         let known = refused("h:1", &Status::failed_precondition("there is no group 9"));
         assert!(known.next == Next::Nothing && !known.lost && known.error.kind == ErrorKind::Precondition);

@@ -28,6 +28,7 @@ use wire::v1::{self, ClientFrame, ServerFrame, answer};
 use crate::access::Access;
 use crate::call::Shared;
 use crate::engine::{LinkId, NextFrame, Path, Refused, Response, cluster_id};
+use crate::metadata;
 use crate::routing::Routing;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -41,8 +42,6 @@ const HEAD_START: Duration = Duration::from_millis(50);
 /// First and longest pause between two direct attempts while a link is relayed. The pause doubles each time.
 const DIRECT_PAUSE_MIN: Duration = Duration::from_millis(200);
 const DIRECT_PAUSE_MAX: Duration = Duration::from_secs(10);
-/// Metadata key with the reason of a refusal.
-const CODE_KEY: &str = "synod-code";
 
 /// Number of answers after which the reader yields. Their callers then run while the data is still in the CPU
 /// caches.
@@ -260,7 +259,7 @@ impl Ended {
     fn early(access: &Access, address: &str, status: &Status) -> Ended {
         match access.refusal(address, status) {
             Some(refusal) => Ended::Refused(refusal.message),
-            None if status.metadata().contains_key(CODE_KEY) => {
+            None if metadata::reason(status).is_some() => {
                 Ended::Busy(format!("{address}: {}", status.message()))
             }
             None => Ended::Failed(status.to_string()),

@@ -22,6 +22,7 @@ use wire::v1::kv_client::KvClient;
 use crate::access::Access;
 use crate::background::Connection;
 use crate::error::{Error, ErrorKind};
+use crate::metadata::{self, Reason};
 use crate::results::Versioned;
 use crate::watch_channels::WatchChannel;
 
@@ -31,8 +32,6 @@ const SILENCE: Duration = Duration::from_secs(10);
 const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Pause after all nodes were tried.
 const PAUSE: Duration = Duration::from_millis(100);
-/// Metadata key with the reason of a refusal.
-const CODE_KEY: &str = "synod-code";
 
 /// Options of a [`Watch`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -212,7 +211,7 @@ impl Watch {
                     self.responses = None;
                     return Err(error);
                 }
-                Ok(Err(status)) if has_code(&status, v1::Code::NoLeader.as_str_name()) => {
+                Ok(Err(status)) if metadata::reason(&status) == Some(Reason::NoLeader) => {
                     (self.responses, self.channel) = (None, None);
                     self.on_leaderless(&status)?;
                 }
@@ -384,14 +383,10 @@ async fn connect(access: &Access, address: &str) -> Result<Channel, Error> {
 fn final_error(status: &Status) -> Option<Error> {
     let kind = match status.code() {
         Code::InvalidArgument => ErrorKind::Invalid,
-        Code::ResourceExhausted if has_code(status, "TOO_SLOW") => ErrorKind::Busy,
+        Code::ResourceExhausted if metadata::reason(status) == Some(Reason::TooSlow) => ErrorKind::Busy,
         _ => return None,
     };
     Some(Error::not_executed(kind, status.message()))
-}
-
-fn has_code(status: &Status, code: &str) -> bool {
-    status.metadata().get(CODE_KEY).is_some_and(|sent| sent == code)
 }
 
 /// Converts an event. Returns `None` for a kind that this release doesn't know.

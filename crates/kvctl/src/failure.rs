@@ -41,7 +41,7 @@ pub(crate) struct Failure {
     code: String,
     message: String,
     hint: Option<String>,
-    outcome: Option<&'static str>,
+    outcome: Option<Outcome>,
     /// Exit code of a command that `kvctl` ran. It replaces `exit`.
     command: Option<u8>,
     is_temporary: bool,
@@ -122,14 +122,14 @@ impl Failure {
     /// Reports the outcome as unknown: the command may have taken effect.
     #[must_use]
     pub(crate) fn unknown(mut self) -> Failure {
-        self.outcome = Some("unknown");
+        self.outcome = Some(Outcome::Unknown);
         self
     }
 
     /// Reports the outcome as executed: the operation ran, but the command failed.
     #[must_use]
     pub(crate) fn executed(mut self) -> Failure {
-        self.outcome = Some("executed");
+        self.outcome = Some(Outcome::Executed);
         self
     }
 
@@ -180,7 +180,9 @@ impl Failure {
         }
         match self.outcome {
             // The comparison was executed, but wrote nothing. JSON output contains `executed`.
-            Some("executed") if self.exit == Exit::Precondition => text += "outcome: nothing was written\n",
+            Some(Outcome::Executed) if self.exit == Exit::Precondition => {
+                text += "outcome: nothing was written\n"
+            }
             Some(outcome) => text += &format!("outcome: {outcome}\n"),
             None => {}
         }
@@ -195,6 +197,7 @@ impl Failure {
     /// Returns the failure as a JSON object, or `None` if it is silent.
     pub(crate) fn json(&self) -> Option<Value> {
         let Failure { code, message, hint, outcome, .. } = self;
+        let outcome = outcome.map(|outcome| outcome.to_string());
         let error = json!({ "code": code, "message": message, "hint": hint, "outcome": outcome });
         (!code.is_empty()).then(|| json!({ "error": error }))
     }
@@ -215,8 +218,7 @@ impl From<client::Error> for Failure {
     fn from(error: client::Error) -> Failure {
         // The hint about the sizes of keys and values fits neither of two errors: a node without memory for
         // more data says itself what to do, and the maximum number of groups is unrelated to sizes.
-        let is_about_sizes =
-            !["limits.state", "which is the most"].iter().any(|part| error.message.contains(part));
+        let is_about_sizes = !error.is_state_full() && !error.is_cluster_full();
         let hint = if error.is_another_cluster() {
             Some("if the cluster was restored from a backup, start kvctl again")
         } else if error.is_old_release() {
@@ -224,17 +226,13 @@ impl From<client::Error> for Failure {
         } else if error.is_snapshot_gone() {
             Some("the output is incomplete; the same command takes a new snapshot")
         } else {
-            hint_of(error.kind, error.outcome).filter(|_| error.kind != ErrorKind::TooLarge || is_about_sizes)
+            hint_of(error.kind, error.outcome).filter(|_| is_about_sizes)
         };
         Failure {
             exit: exit_of(error.kind, error.outcome),
             code: error.code().to_owned(),
             hint: hint.map(str::to_owned),
-            outcome: Some(match error.outcome {
-                Outcome::NotExecuted => "not executed",
-                Outcome::Unknown => "unknown",
-                Outcome::Executed => "executed",
-            }),
+            outcome: Some(error.outcome),
             is_temporary: error.is_temporary(),
             message: error.message,
             command: None,

@@ -34,7 +34,7 @@ pub(crate) use session::RequestStamp;
 
 use crate::attempt::AttemptReports;
 use crate::backoff::Backoff;
-use crate::error::{Error, ErrorKind, OLD_RELEASE, Outcome};
+use crate::error::{Cause, Error, ErrorKind, Outcome};
 use crate::options::{ClientOptions, Consistency};
 use crate::routing::Routing;
 use cluster::{Cluster, NoRoute};
@@ -710,6 +710,12 @@ impl Engine {
         true
     }
 
+    /// Ends a call with an error that has this cause.
+    fn fail_with(&mut self, key: Key, cause: Cause, details: &str) {
+        let Error { kind, message, .. } = cause.error(details);
+        self.fail(key, kind, message);
+    }
+
     /// Handles the refusal of a node.
     fn refused_by_node(&mut self, key: Key, acts: bool, link: LinkId, refused: Refused, now: Instant) {
         let Some(call) = self.calls.get_mut(key) else { return };
@@ -721,13 +727,11 @@ impl Engine {
             // The client has validated the request, so the node doesn't know its kind.
             Code::Invalid if self.cluster.is_old(link) && call.is_new_kind() => {
                 let node = self.cluster.node_at(link).unwrap_or_default();
-                let message = format!("{OLD_RELEASE}: {node} runs a release that can't read this request");
-                return self.fail(key, ErrorKind::Unavailable, message);
+                let message = format!("{node} runs a release that can't read this request");
+                return self.fail_with(key, Cause::OldRelease, &message);
             }
             Code::Invalid => return self.fail(key, ErrorKind::Invalid, refused.message),
-            Code::OldRelease => {
-                return self.fail(key, ErrorKind::Unavailable, format!("{OLD_RELEASE}: {}", refused.message));
-            }
+            Code::OldRelease => return self.fail_with(key, Cause::OldRelease, &refused.message),
             _ if !acts => return,
             Code::WrongGroup => return self.wrong_group(key, refused.owner, refused.leader, now),
             Code::Stopping | Code::NotLeader | Code::NoLeader => {

@@ -23,14 +23,13 @@ use wire::v1::snapshots_client::SnapshotsClient;
 use crate::access::{Access, Authorized};
 use crate::backoff;
 use crate::call::{Shared, unexpected};
-use crate::error::{ANOTHER_CLUSTER, Error, ErrorKind, SNAPSHOT_GONE};
+use crate::error::{Cause, Error, ErrorKind};
+use crate::metadata::{self, Reason};
 
 /// How long groups may stay closed in the first attempt, in ms. The time doubles if it wasn't enough.
 const HOLD_MS: u64 = 300;
 /// Timeout of the first attempt, short enough to leave time for other nodes. It doubles when it has passed.
 const TRY_TIMEOUT: Duration = Duration::from_secs(2);
-/// Metadata key with the reason of a refusal.
-const CODE_KEY: &str = "synod-code";
 
 type Node = SnapshotsClient<Authorized>;
 
@@ -74,8 +73,8 @@ impl Calls {
         let result = self.submit(to, Kind::Query(codec::encode(&(id, query)).into())).await?;
         match codec::decode(&result) {
             Ok(Answer::InCut(ClusterSnapshotAnswer::Gone)) => {
-                let message = format!("{SNAPSHOT_GONE}: no replica of group {} has it", to.group.0);
-                Err(Error::not_executed(ErrorKind::Unavailable, message))
+                let message = format!("no replica of group {} has it", to.group.0);
+                Err(Cause::SnapshotGone.error(&message))
             }
             Ok(Answer::InCut(answer)) => Ok(answer),
             Ok(_) | Err(_) => Err(unexpected()),
@@ -119,7 +118,7 @@ impl Calls {
                 };
                 let answer = call(node.clone()).await.map_err(|status| {
                     let error = error_of(&address, &access, &status);
-                    if status.metadata().contains_key(CODE_KEY) {
+                    if metadata::reason(&status).is_some() {
                         reason = Some(error.clone());
                     }
                     error
@@ -163,18 +162,18 @@ async fn connect(address: &str, patience: Duration, access: &Access) -> Result<N
 }
 
 fn error_of(address: &str, access: &Access, status: &Status) -> Error {
-    let word = status.metadata().get(CODE_KEY).and_then(|word| word.to_str().ok());
-    let (kind, message) = match (status.code(), word) {
+    let (kind, message) = match (status.code(), metadata::reason(status)) {
         (Code::Unauthenticated | Code::PermissionDenied, _)
             if let Some(error) = access.refusal(address, status) =>
         {
             return error;
         }
-        (_, Some("ANOTHER_CLUSTER")) => (ErrorKind::Unavailable, format!("{ANOTHER_CLUSTER} at {address}")),
-        (_, Some("NO_LEADER")) => (ErrorKind::NoLeader, status.message().to_string()),
-        (_, Some("STATE_FULL" | "TOO_LARGE")) => (ErrorKind::TooLarge, status.message().to_string()),
-        (_, Some("DISK_FULL")) => (ErrorKind::DiskFull, status.message().to_string()),
-        (_, Some("BUSY")) => (ErrorKind::Busy, status.message().to_string()),
+        (_, Some(Reason::AnotherCluster)) => return Cause::AnotherCluster.error(address),
+        (_, Some(Reason::StateFull)) => return Cause::StateFull.error(status.message()),
+        (_, Some(Reason::NoLeader)) => (ErrorKind::NoLeader, status.message().to_string()),
+        (_, Some(Reason::TooLarge)) => (ErrorKind::TooLarge, status.message().to_string()),
+        (_, Some(Reason::DiskFull)) => (ErrorKind::DiskFull, status.message().to_string()),
+        (_, Some(Reason::Busy)) => (ErrorKind::Busy, status.message().to_string()),
         (Code::InvalidArgument | Code::OutOfRange, _) => (ErrorKind::Invalid, status.message().to_string()),
         (Code::ResourceExhausted | Code::Aborted, _) => (ErrorKind::Busy, status.message().to_string()),
         (Code::FailedPrecondition, _) => (ErrorKind::Precondition, status.message().to_string()),

@@ -12,7 +12,7 @@ use paxos::ids::{Generation, GroupId};
 use shardmaster::ids::{GroupRef, ShardId};
 
 use crate::call::{Shared, unexpected};
-use crate::error::{Error, ErrorKind};
+use crate::error::{Cause, Error, ErrorKind};
 use crate::snapshot::calls::Calls;
 
 /// A restore in progress, see [`crate::Client::restore`].
@@ -96,5 +96,5 @@ fn with_next_step(error: Error) -> Error {
     }
     let message = "the backup doesn't fit into the memory of a node (limits.state; `kvctl status` shows which): \
         raise the limit, and repeat the restore";
-    Error { message: message.to_string(), ..error }
+    Error { outcome: error.outcome, ..Cause::StateFull.error(message) }
 }
