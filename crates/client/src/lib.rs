@@ -101,6 +101,19 @@
 //! Each page of a [`Scan`] is atomic per shard, but the scan as a whole isn't. [`Client::snapshot`] reads all keys as
 //! they were at one moment. A [`Backup`] is a snapshot in a file, and [`Client::restore`] loads it into a new cluster.
 //!
+//! # Types of other packages
+//!
+//! The types in the signatures of this crate are re-exported, such as [`ClientId`] and [`NodeId`]. The messages of the
+//! [`Shardmaster`] and of [`admin()`] are in [`v1`].
+//!
+//! ```no_run
+//! # async fn example(client: client::Client) -> Result<(), client::Error> {
+//! let session: (client::ClientId, client::Sequence) = client.session();
+//! let members: client::v1::MembersResponse = client.shardmaster().members().await?;
+//! # Ok(())
+//! # }
+//! ```
+//!
 //! # Limitations
 //!
 //! - A transaction can't choose its keys from values that it reads. Read first, then run a transaction that
@@ -130,6 +143,7 @@ mod transaction;
 mod watch;
 mod watch_channels;
 
+pub use ::shardmaster::ids::{ConfigNum, Epoch};
 pub use access::{Access, Authorized, Bearer, Dialer, Identity, Tls, Token};
 pub use admin::{admin, shardmaster};
 pub use attempt::Attempt;
@@ -139,9 +153,12 @@ pub use error::{Error, ErrorKind, Outcome};
 pub use expiry::{KeyExpiry, Ttl};
 pub use kvstore::backup::{Header as BackupHeader, Part as BackupPart, Position as BackupPosition};
 pub use kvstore::cluster_snapshot::Entry as SnapshotEntry;
+pub use kvstore::command::ShardId;
 pub use kvstore::query::WatchedKeys;
+pub use kvstore::txn::Compare;
 pub use kvstore::txn::{FirstCondition as Condition, Relation, TxnError, TxnOp, TxnReply, TxnResult};
 pub use options::{ClientOptions, Consistency, Cursors, ScanOptions};
+pub use paxos::ids::{ClientId, Generation, GroupId, NodeId, Sequence};
 pub use results::{Number, Versioned, Written};
 pub use routing::{Group, Location, Member, Routing};
 pub use scan::{Pair, Scan};
@@ -149,5 +166,8 @@ pub use shardmaster::Shardmaster;
 pub use snapshot::{
     Backup, BackupFileError, BackupReader, BackupWriter, Restore, Snapshot, SnapshotOptions, SnapshotScan,
 };
+pub use tonic::Status;
 pub use transaction::{NumberCompare, Transaction, Txn};
 pub use watch::{Watch, WatchCursor, WatchEvent, WatchFrom, WatchKind, WatchOptions};
+pub use wire::channel::{Carry, Channel, Dial, Timeouts};
+pub use wire::v1;
