@@ -122,7 +122,7 @@ impl Access {
         if !String::from_utf8_lossy(&tls.ca).contains("-----BEGIN CERTIFICATE") {
             return Err(invalid("the CA file contains no PEM certificate".to_string()));
         }
-        self.endpoint("localhost:1").map(drop).map_err(|e| invalid(told(&e)))
+        self.endpoint("localhost:1").map(drop).map_err(|e| invalid(describe(&e)))
     }
 
     /// Connects to a node. `tune` applies to TCP only, except for its connect timeout. `timeout` applies to
@@ -135,8 +135,8 @@ impl Access {
     ) -> Result<Channel, NotConnected> {
         let endpoint = tune(self.endpoint(address).map_err(NotConnected::NoAddress)?);
         if let Some(Dialer(dialer)) = &self.dialer {
-            let patience = Timeouts { call: timeout, ..Timeouts::of(&endpoint) };
-            return dialer.dial(address, patience).await.map_err(NotConnected::Otherwise);
+            let timeouts = Timeouts { call: timeout, ..Timeouts::of(&endpoint) };
+            return dialer.dial(address, timeouts).await.map_err(NotConnected::Otherwise);
         }
         Ok(endpoint.connect().await.map_err(NotConnected::Tcp)?.into())
     }
@@ -163,7 +163,7 @@ impl Access {
 
     /// The reason why a connection failed, if one side didn't trust the other.
     fn refused_connection(error: &tonic::transport::Error) -> Option<String> {
-        Some(told(error)).filter(|text| is_tls(text))
+        Some(describe(error)).filter(|text| is_tls(text))
     }
 
     /// Converts a status to an error if it means that the node rejected this client's credentials. Returns
@@ -173,7 +173,7 @@ impl Access {
             (Code::Unauthenticated | Code::PermissionDenied, _) => status.message().to_string(),
             _ if let Some(alert) = Access::alert(status) => alert,
             // The TLS alert is lost if the node closes the connection while the client is still sending.
-            (_, Some(source)) if self.tls.is_some() && is_cut(&told(source)) => {
+            (_, Some(source)) if self.tls.is_some() && is_cut(&describe(source)) => {
                 "the connection was closed after the TLS handshake; the node may ask for a client certificate"
                     .to_string()
             }
@@ -188,11 +188,11 @@ impl Access {
 
     /// The TLS alert with which the other side ended the connection. Nothing was executed.
     pub(crate) fn alert(status: &Status) -> Option<String> {
-        status.source().map(told).filter(|text| is_tls(text))
+        status.source().map(describe).filter(|text| is_tls(text))
     }
 }
 
-/// Why a connection failed.
+/// The reason why a connection failed.
 #[derive(Debug)]
 pub(crate) enum NotConnected {
     /// The address is invalid, or the certificates can't be used.
@@ -222,16 +222,16 @@ impl NotConnected {
     }
 
     /// The error with its causes, as text.
-    pub(crate) fn told(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         match self {
-            NotConnected::NoAddress(error) | NotConnected::Tcp(error) => told(error),
-            NotConnected::Otherwise(error) => told(&**error),
+            NotConnected::NoAddress(error) | NotConnected::Tcp(error) => describe(error),
+            NotConnected::Otherwise(error) => describe(&**error),
         }
     }
 }
 
 /// Formats an error with its causes.
-pub(crate) fn told(error: &dyn std::error::Error) -> String {
+pub(crate) fn describe(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {

@@ -68,7 +68,7 @@ async fn channel(endpoint: &str, timeout: Duration, access: &Access) -> Result<C
     let connected = access.connect(endpoint, Some(timeout), tuned).await;
     connected.map_err(|error| match (&error, error.refused()) {
         (NotConnected::NoAddress(_), _) => {
-            Error::not_executed(ErrorKind::Invalid, format!("endpoint {endpoint:?}: {}", error.told()))
+            Error::not_executed(ErrorKind::Invalid, format!("endpoint {endpoint:?}: {}", error.describe()))
         }
         (_, Some(why)) => Error::not_executed(ErrorKind::NotAuthenticated, format!("{endpoint}: {why}")),
         (_, None) => Error::not_executed(ErrorKind::Unavailable, format!("{endpoint}: {error}")),

@@ -19,7 +19,7 @@ pub struct Attempt {
     pub node: Option<NodeId>,
     /// 1 for the first attempt of the write, 2 for the second one, and so on.
     pub number: u32,
-    /// When the client sent it, by the clock of its machine.
+    /// The time at which the client sent it, by the clock of its machine.
     pub at: SystemTime,
 }
 

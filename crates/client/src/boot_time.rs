@@ -47,7 +47,7 @@ fn time_suspended() -> Duration {
     measured
 }
 
-/// How far the boot clock is ahead of the monotonic clock, which stands still during a suspend.
+/// The lead of the boot clock over the monotonic clock, which stands still during a suspend.
 #[cfg(target_os = "linux")]
 fn boot_clock_lead() -> Duration {
     use rustix::time::{ClockId, clock_gettime};

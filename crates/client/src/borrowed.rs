@@ -13,7 +13,7 @@ use wire::v1::kv_client::KvClient;
 use crate::access::{Access, Authorized};
 
 /// How long the client waits for a node.
-const PATIENCE: Duration = Duration::from_millis(300);
+const CALL_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// A session borrowed from a node.
 ///
@@ -50,7 +50,9 @@ impl BorrowedSession {
             if began.elapsed() >= options.timeout / 2 {
                 return None;
             }
-            if let Ok(Some((borrowed, lent_for))) = timeout(PATIENCE, ask(endpoint, &options.access)).await {
+            if let Ok(Some((borrowed, lent_for))) =
+                timeout(CALL_TIMEOUT, ask(endpoint, &options.access)).await
+            {
                 return (options.timeout <= lent_for / 2).then_some(borrowed);
             }
         }
@@ -68,12 +70,12 @@ impl BorrowedSession {
         let client = self.client.0.to_be_bytes().to_vec().into();
         let request = v1::ReturnSessionRequest { client, sequence: self.next.0 };
         // A failure is harmless: the node reclaims the session after the lending period.
-        let _returned = timeout(PATIENCE, self.node.return_session(request)).await;
+        let _returned = timeout(CALL_TIMEOUT, self.node.return_session(request)).await;
     }
 }
 
 async fn ask(endpoint: &str, access: &Access) -> Option<(BorrowedSession, Duration)> {
-    let channel = access.channel(endpoint, PATIENCE).await.ok()?;
+    let channel = access.channel(endpoint, CALL_TIMEOUT).await.ok()?;
     let mut node = KvClient::with_interceptor(channel, access.bearer());
     let lent = node.borrow_session(v1::BorrowSessionRequest {}).await.ok()?.into_inner();
     let client = ClientId(u128::from_be_bytes(lent.client.as_ref().try_into().ok()?));

@@ -61,7 +61,7 @@ pub struct Scan {
     options: ScanOptions,
     merge: Merge,
     left: u64,
-    /// When keys expire that were fetched, if the scan reads that.
+    /// The expiry times of the fetched keys, if the scan reads them.
     ttls: Option<BTreeMap<Vec<u8>, Duration>>,
 }
 
@@ -108,7 +108,8 @@ impl Scan {
             }
             let fetched = self.fetch().await?;
             if fetched == Fetched::Some {
-                (redirects, pause) = (0, MOVED_PAUSE);
+                redirects = 0;
+                pause = MOVED_PAUSE;
                 continue;
             }
             if Instant::now() >= deadline {

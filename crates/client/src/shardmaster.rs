@@ -258,7 +258,7 @@ struct Refused {
     next: Next,
 }
 
-/// What to do after a failed attempt.
+/// The next step after a failed attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Next {
     /// Stop: any other node would refuse too.

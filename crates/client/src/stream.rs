@@ -175,7 +175,7 @@ impl Connector {
         let connected = self.access.connect(address, None, prepared).await;
         let channel = connected.map_err(|error| match error.refused() {
             Some(why) => Ended::Refused(format!("{address}: {why}")),
-            None => Ended::Failed(format!("{address}: {}", error.told())),
+            None => Ended::Failed(format!("{address}: {}", error.describe())),
         })?;
         let channel = match behind {
             Some(node) => wire::relay::through(channel, node.0),
@@ -194,7 +194,7 @@ async fn serve(shared: &Shared, link: LinkId, opened: Opened) -> Result<Infallib
     let epoch = shared.with(|engine| engine.hello(link, hello, path, log_time, Instant::now()));
     // If the sending side is gone, the answers end too.
     let _started = start.send(epoch);
-    let mut heard = 0;
+    let mut received = 0;
     while let Some(frame) = answers.message().await.map_err(|status| Ended::Failed(status.to_string()))? {
         if let Some(id) = frame.hello.as_ref().and_then(cluster_id) {
             // The node didn't know its cluster yet when the stream began.
@@ -202,13 +202,13 @@ async fn serve(shared: &Shared, link: LinkId, opened: Opened) -> Result<Infallib
         }
         let table = frame.routing.or(frame.hello.and_then(|hello| hello.routing));
         let answers: Vec<_> = frame.answers.into_iter().map(|a| (a.id, decode(a.result))).collect();
-        heard += answers.len();
-        shared.with(|engine| engine.heard(link, answers, LogTime(frame.log_time), Instant::now()));
+        received += answers.len();
+        shared.with(|engine| engine.on_answers(link, answers, LogTime(frame.log_time), Instant::now()));
         if let Some(table) = table.and_then(Routing::from_wire) {
             shared.with(|engine| engine.learn(&table, Instant::now()));
         }
-        if heard >= ANSWERS {
-            heard = 0;
+        if received >= ANSWERS {
+            received = 0;
             let_others_run().await;
         }
     }
@@ -240,7 +240,7 @@ fn prepared(endpoint: Endpoint) -> Endpoint {
         .keep_alive_while_idle(true)
 }
 
-/// Why a stream ended.
+/// The reason why a stream ended.
 #[derive(Debug, thiserror::Error)]
 enum Ended {
     /// One side rejected the other's credentials or certificate.

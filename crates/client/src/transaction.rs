@@ -13,7 +13,7 @@ pub type Txn = kvstore::txn::Txn<Condition>;
 pub struct NumberCompare {
     /// The key.
     pub key: Vec<u8>,
-    /// How the stored number must compare to `number`.
+    /// The required relation of the stored number to `number`.
     pub relation: Relation,
     /// The number to compare with.
     pub number: i64,
@@ -210,10 +210,13 @@ mod tests {
 
     #[test]
     fn the_operation_that_failed_is_named_where_it_is_known() {
-        let told = |txn: Transaction, op| failed(&Txn::from(txn).into(), op, TxnError::Mismatch).message;
+        let message = |txn: Transaction, op| failed(&Txn::from(txn).into(), op, TxnError::Mismatch).message;
         let plain = Transaction::new().get(b"a").incr(b"n\n", 1).otherwise().get(b"x").get(b"y");
-        assert_eq!(told(plain.clone(), 1), "operation 2 of the transaction, on \"n\\n\": the value differs");
-        assert_eq!(told(plain.when_present(b"a"), 1), "operation 2 of the transaction: the value differs");
+        assert_eq!(
+            message(plain.clone(), 1),
+            "operation 2 of the transaction, on \"n\\n\": the value differs"
+        );
+        assert_eq!(message(plain.when_present(b"a"), 1), "operation 2 of the transaction: the value differs");
     }
 
     #[test]

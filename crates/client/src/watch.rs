@@ -50,7 +50,7 @@ pub enum WatchFrom {
     Now,
     /// With everything that exists.
     Start,
-    /// Where an earlier watch of the same keys stood, see [`Watch::cursor`]. The cursor of other keys is refused with
+    /// At the position of an earlier watch of the same keys, see [`Watch::cursor`]. The cursor of other keys is refused with
     /// [`ErrorKind::Invalid`].
     Cursor(WatchCursor),
 }
@@ -129,7 +129,7 @@ pub struct Watch {
     channel: Option<WatchChannel>,
     /// Events that were received but not reported.
     events: VecDeque<WatchEvent>,
-    /// Where the watch stands after all of them.
+    /// The position after all of them.
     cursor_after: Option<Cursor>,
     /// Chooses the first node. Clients begin with different ones.
     first_node: usize,
@@ -139,10 +139,10 @@ pub struct Watch {
     opening: JoinSet<Result<Opened, Error>>,
     /// Since when no node has accepted the watch.
     closed: Option<Instant>,
-    /// When nodes began to end the watch for lack of a leader, and when one last did.
+    /// The first and the last time at which a node ended the watch for lack of a leader.
     leaderless: Option<(Instant, Instant)>,
-    /// When the node last sent something.
-    heard: Instant,
+    /// The time of the node's last response.
+    last_response: Instant,
 }
 
 /// An open watch at a node, with its first response.
@@ -182,7 +182,7 @@ impl Watch {
             opening: JoinSet::new(),
             closed: None,
             leaderless: None,
-            heard: Instant::now(),
+            last_response: Instant::now(),
         };
         watch.open().await?;
         Ok(watch)
@@ -205,14 +205,15 @@ impl Watch {
                 continue;
             };
             // Callers may drop this future often, so the time counts from the last response.
-            match timeout_at(self.heard + SILENCE, responses.message()).await {
+            match timeout_at(self.last_response + SILENCE, responses.message()).await {
                 Ok(Ok(Some(response))) => self.receive(response),
                 Ok(Err(status)) if let Some(error) = final_error(&status) => {
                     self.responses = None;
                     return Err(error);
                 }
                 Ok(Err(status)) if metadata::reason(&status) == Some(Reason::NoLeader) => {
-                    (self.responses, self.channel) = (None, None);
+                    self.responses = None;
+                    self.channel = None;
                     self.on_leaderless(&status)?;
                 }
                 Ok(Ok(None) | Err(_)) | Err(_) => {
@@ -238,14 +239,14 @@ impl Watch {
         Err(Error::not_executed(ErrorKind::Unavailable, status.message()))
     }
 
-    /// Where the watch stands: after the last event that [`Watch::next`] has returned. `None` between
+    /// The position of the watch: after the last event that [`Watch::next`] has returned. `None` between
     /// [`WatchKind::Resync`] and [`WatchKind::Synced`].
     pub fn cursor(&self) -> Option<WatchCursor> {
         self.cursor.clone().map(WatchCursor)
     }
 
     fn receive(&mut self, response: v1::WatchResponse) {
-        self.heard = Instant::now();
+        self.last_response = Instant::now();
         self.events.extend(response.events.into_iter().filter_map(event_of));
         // Nodes of release 0.2.0 don't name the keys in a cursor.
         let cursor = Cursor::decode(&response.cursor).filter(|cursor| !cursor.is_resync());
@@ -258,12 +259,14 @@ impl Watch {
     /// Moves on to the position after an event.
     fn advance(&mut self, event: &WatchEvent) {
         if event.kind == WatchKind::Resync {
-            (self.cursor, self.needs_state) = (None, true);
+            self.cursor = None;
+            self.needs_state = true;
         }
         if self.events.is_empty()
             && let Some(cursor) = self.cursor_after.take()
         {
-            (self.cursor, self.needs_state) = (Some(cursor), false);
+            self.cursor = Some(cursor);
+            self.needs_state = false;
         } else if let Some(cursor) = &mut self.cursor {
             // The changes of a shard come in order, so there are none before this one.
             let shards = self.connection.shared.with(|engine| engine.cluster.router.shards());
@@ -273,21 +276,23 @@ impl Watch {
 
     /// Opens the watch at the next node that accepts it, and waits for its first response.
     async fn open(&mut self) -> Result<(), Error> {
-        let patience = self.connection.shared.with(|engine| engine.options.timeout);
+        let time_limit = self.connection.shared.with(|engine| engine.options.timeout);
         loop {
             if self.opening.is_empty() {
                 self.try_next();
             }
             let error = match self.opening.join_next().await {
                 Some(Ok(Ok((channel, responses, first)))) => {
-                    (self.channel, self.responses, self.closed) = (Some(channel), Some(responses), None);
+                    self.channel = Some(channel);
+                    self.responses = Some(responses);
+                    self.closed = None;
                     self.receive(first);
                     return Ok(());
                 }
                 Some(Ok(Err(error))) => error,
                 Some(Err(_)) | None => Error::not_executed(ErrorKind::Cancelled, "the client was closed"),
             };
-            let is_over = self.closed.is_none_or(|since| since.elapsed() >= patience);
+            let is_over = self.closed.is_none_or(|since| since.elapsed() >= time_limit);
             if is_over || error.kind != ErrorKind::Unavailable {
                 self.closed = None;
                 return Err(error);
@@ -319,7 +324,8 @@ impl Watch {
         let mut untried: Vec<&String> = nodes.iter().filter(|node| !self.tried.contains(node)).collect();
         let mut pause = Duration::ZERO;
         if untried.is_empty() {
-            (untried, pause) = (nodes.iter().collect(), PAUSE);
+            untried = nodes.iter().collect();
+            pause = PAUSE;
             self.tried.clear();
         }
         let choice = std::mem::take(&mut self.first_node) % untried.len().max(1);
@@ -375,7 +381,7 @@ async fn connect(access: &Access, address: &str) -> Result<Channel, Error> {
     access.connect(address, None, tuned).await.map_err(|error| {
         let kind =
             if error.refused().is_some() { ErrorKind::NotAuthenticated } else { ErrorKind::Unavailable };
-        Error::not_executed(kind, format!("{address}: {}", error.told()))
+        Error::not_executed(kind, format!("{address}: {}", error.describe()))
     })
 }
 

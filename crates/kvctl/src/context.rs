@@ -24,7 +24,7 @@ pub(crate) struct Connected(Option<(Vec<String>, Duration, Access, Client)>);
 pub(crate) struct Context {
     pub(crate) settings: Settings,
     /// Given to nodes that this process starts, if they must not outlive it.
-    pub(crate) leash: Option<Rc<ParentDeathPipe>>,
+    pub(crate) parent_pipe: Option<Rc<ParentDeathPipe>>,
     /// Whether a command may read stdin. In a shell, stdin belongs to the shell.
     pub(crate) stdin_is_free: bool,
     /// The endpoint that relays admin calls, once [`crate::admin::nodes::discover`] has found one.
@@ -39,13 +39,13 @@ impl Context {
     pub(crate) fn new(
         settings: Settings,
         connected: Connected,
-        leash: Option<Rc<ParentDeathPipe>>,
+        parent_pipe: Option<Rc<ParentDeathPipe>>,
         stdin_is_free: bool,
     ) -> Context {
         let (connected, borrowed) = (RefCell::new(connected), RefCell::default());
         Context {
             settings,
-            leash,
+            parent_pipe,
             stdin_is_free,
             relay: Arc::default(),
             connected,
@@ -119,7 +119,7 @@ impl Context {
         // that starts for the first time doesn't know it yet.
         const CONNECT_AGAIN: u32 = 100;
         let mut client = self.client().await?;
-        let told = tokio::time::timeout(self.settings.timeout, async {
+        let learned = tokio::time::timeout(self.settings.timeout, async {
             loop {
                 for _ in 0..CONNECT_AGAIN {
                     if let Some(cluster) = client.cluster() {
@@ -130,7 +130,7 @@ impl Context {
                 client = Client::connect(self.client_options()?).await?;
             }
         });
-        told.await.unwrap_or_else(|_| {
+        learned.await.unwrap_or_else(|_| {
             let message = "waiting for the first start of all nodes";
             Err(Failure::new(Exit::Unavailable, "UNAVAILABLE", message))
         })

@@ -9,6 +9,7 @@ use comfy_table::{Color, ContentArrangement, Table, presets};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 use serde_json::{Value, json};
+pub(crate) use textfile::units::plural;
 
 use crate::failure::Failure;
 
@@ -53,11 +54,6 @@ fn visible(bytes: &[u8]) -> String {
         chunk.invalid().iter().for_each(|byte| text.push_str(&format!("\\x{byte:02x}")));
     }
     text
-}
-
-/// Formats a count with its noun: `1 key`, `2 keys`.
-pub(crate) fn plural(count: u64, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 /// Writes a line to stdout.

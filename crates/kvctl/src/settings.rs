@@ -162,7 +162,7 @@ impl From<Addresses> for Vec<String> {
 }
 
 /// Converts addresses to `host:port`. URLs are accepted, too.
-fn addresses(said: &[String]) -> Result<Vec<String>, Failure> {
+fn addresses(given: &[String]) -> Result<Vec<String>, Failure> {
     let address = |text: &String| {
         let text = text.trim();
         let bare = text.strip_prefix("http://").or_else(|| text.strip_prefix("https://")).unwrap_or(text);
@@ -174,7 +174,7 @@ fn addresses(said: &[String]) -> Result<Vec<String>, Failure> {
         let wrong = Failure::usage(format!("\"{text}\" isn't host:port"));
         Err(wrong.hint("several addresses are separated by commas: 10.0.0.1:7101,10.0.0.2:7101"))
     };
-    said.iter().map(address).collect()
+    given.iter().map(address).collect()
 }
 
 /// Splits a text at its commas into addresses.
@@ -203,12 +203,12 @@ impl Settings {
         } else if let Some(directory) = &demo {
             Endpoints::Demo(directory.clone())
         } else {
-            let (name, said) = match env("KVCTL_ENDPOINTS") {
+            let (name, given) = match env("KVCTL_ENDPOINTS") {
                 Some(text) => ("KVCTL_ENDPOINTS", Some(listed(&text))),
                 None => ("endpoints", file.endpoints.map(Vec::from)),
             };
-            let said = said.unwrap_or_else(|| DEFAULT_ENDPOINTS.map(str::to_owned).to_vec());
-            Endpoints::Listed(addresses(&said).map_err(|e| e.at(name))?)
+            let given = given.unwrap_or_else(|| DEFAULT_ENDPOINTS.map(str::to_owned).to_vec());
+            Endpoints::Listed(addresses(&given).map_err(|e| e.at(name))?)
         };
         let access = match &endpoints {
             // A demo cluster needs no credentials, so those in the environment and the file, which are for

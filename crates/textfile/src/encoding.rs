@@ -50,9 +50,10 @@ pub fn recognise(head: &[u8]) -> Result<(Encoding, usize), NotText> {
     }
     if head.starts_with(b"PK\x03\x04") {
         let is_workbook = find(head, b"[Content_Types].xml") || find(head, b"mimetypeapplication/vnd.oasis");
-        return Err(match is_workbook {
-            true => NotText::new("is a spreadsheet or another Office document; save it as CSV or text", None),
-            false => NotText::new("is a ZIP archive", Some("unzip -p")),
+        return Err(if is_workbook {
+            NotText::new("is a spreadsheet or another Office document; save it as CSV or text", None)
+        } else {
+            NotText::new("is a ZIP archive", Some("unzip -p"))
         });
     }
     // "REDIS", the version, and the opcode of the first section.

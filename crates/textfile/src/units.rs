@@ -118,6 +118,11 @@ fn multiply(number: &str, unit: u128) -> Option<u128> {
     value(whole)?.checked_mul(unit)?.checked_add(fraction)
 }
 
+/// Formats a count with its noun: `1 key`, `2 keys`.
+pub fn plural(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

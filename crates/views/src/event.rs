@@ -25,12 +25,12 @@ pub struct Event {
     pub n: u64,
     /// Time since the beginning of the recording, in µs.
     pub t: u64,
-    /// Where it happened: a node (`n2`), a client (`c1`), or `cluster`.
+    /// Its source: a node (`n2`), a client (`c1`), or `cluster`.
     pub at: String,
     /// The group that it belongs to; 0 is the shardmaster's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub g: Option<u32>,
-    /// What happened.
+    /// Its content.
     #[serde(flatten)]
     pub what: What,
     /// Number of the event that caused this one, if known.
@@ -67,7 +67,7 @@ pub struct Detail {
     pub text: String,
 }
 
-/// What happened. The field `k` has the name of the variant.
+/// The content of an event. The field `k` has the name of the variant.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "k", rename_all = "lowercase")]
 pub enum What {
@@ -184,7 +184,7 @@ pub enum What {
     },
     /// The members of all groups, when they changed.
     Members(Members),
-    /// What clients have going on at a node, when it changed.
+    /// The activity of clients at a node, when it changed.
     Activity(Activity),
     /// The transactions that hold locks, when they changed.
     Txns {
@@ -220,7 +220,7 @@ pub enum What {
     },
     /// The clock of a node differs from that of the console. The times of its events are corrected.
     Clock {
-        /// How much it is ahead, in µs; negative if it is behind.
+        /// Its offset, in µs; negative if it is behind.
         ahead_us: i64,
     },
     /// An event of a later release.
@@ -424,7 +424,7 @@ pub struct Membership {
     pub desired: Vec<u32>,
     /// Whether it keeps its members when replicas are spread.
     pub pinned: bool,
-    /// What its change does or waits for; empty without a change.
+    /// The progress of its change; empty without a change.
     pub progress: String,
 }
 

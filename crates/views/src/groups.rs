@@ -38,7 +38,7 @@ type Ballot = (u64, u32);
 pub(crate) struct Groups {
     groups: BTreeMap<u32, State>,
     has_map: bool,
-    /// When a group last got another leader or lost it.
+    /// The time at which a group last got another leader or lost it.
     unsettled: u64,
 }
 
@@ -91,7 +91,7 @@ struct Voted {
     text: String,
 }
 
-/// What a replica holds.
+/// The log and the state of a replica.
 #[derive(Clone, Debug, Default)]
 struct Held {
     role: Option<Role>,
@@ -102,7 +102,7 @@ struct Held {
     keys: u64,
     /// Slots from `chosen` on that aren't empty: `v` or `c`.
     above: BTreeMap<u64, char>,
-    /// When the trace last showed a slot.
+    /// The time at which the trace last showed a slot.
     traced: Option<u64>,
 }
 
@@ -279,7 +279,8 @@ impl Groups {
         let held = group.replicas.entry(node).or_default();
         let is_older = held.traced.is_some_and(|at| at.saturating_add(TRACED_US) > t);
         if !is_older {
-            (held.applied, held.chosen) = (0, 0);
+            held.applied = 0;
+            held.chosen = 0;
             held.above.clear();
         }
         held.role = Some(numbers.role.clone());

@@ -1,4 +1,4 @@
-//! What the console shows, as pure code without I/O.
+//! The model of the console, as pure code without I/O.
 //!
 //! Whatever happens in a cluster becomes an [`event::Event`]. [`merge::Merger`] puts the events of all nodes
 //! in order. [`world::World`] applies them one after another, and returns the [`picture::Picture`] that the

@@ -42,7 +42,7 @@ const BEFORE_COMMAND_US: u64 = 5_000_000;
 const SLOW_US: u64 = 50_000;
 /// The period whose slowest writes are listed, in seconds.
 const MINUTE_S: u64 = 60;
-/// When a life is drawn for good. Until then, lost messages may become known.
+/// The time at which the drawing of a life becomes final. Until then, lost messages may become known.
 const FINAL_US: u64 = 3_000_000;
 /// Maximum numbers of lives that are kept per group.
 const NEWEST_MAX: usize = 15;
@@ -58,7 +58,7 @@ const LISTED_SPECIAL_MAX: usize = 4;
 /// Maximum number of requests and slots that are followed at the same time.
 const OPEN_MAX: usize = 500;
 
-/// Why a life is shown that the viewer chose.
+/// The caption of a life that the viewer chose.
 const CHOSEN: &str = "your choice";
 
 /// The lives in all groups.
@@ -78,7 +78,7 @@ pub(crate) struct Lives {
     command: Option<(u64, Wanted)>,
     /// The group that this command wrote to.
     commanded: Option<u32>,
-    /// When drawings are finished next.
+    /// The next time at which drawings are finished.
     finish_at: u64,
     /// No life without a finished drawing begins before this event.
     undrawn: u64,

@@ -1,4 +1,4 @@
-//! The properties P0 to P10, as far as they can be judged from outside.
+//! The properties P0 to P10, as far as they can be checked from outside.
 //!
 //! The numbers of replicas are read at different moments. So only values that never change are compared: the
 //! entry of a ballot and slot, the chosen entry of a slot, the state after a slot. A group that was removed and
@@ -22,12 +22,12 @@ const ANSWER_US: u64 = 9_900_000;
 const LOAD_US: u64 = 3_000_000;
 /// Maximum number of the page's clients, and of prefixes of their keys.
 const CLIENTS_MAX: usize = 100;
-/// Why the results of the page's clients prove nothing.
+/// The reason why the results of the page's clients prove nothing.
 const NO_CLIENTS: &str = "Only the page's clients show it, and they run only on a demo cluster.";
 const DISTURBED: &str =
     "Another program has written keys of the page's clients, so their results prove nothing.";
 
-/// What each property says, and where it is checked if it can't be seen from outside.
+/// The text of each property, and the place where it is checked if it can't be seen from outside.
 const PROPERTIES: [(&str, &str, &str); 11] = [
     (
         "P0",
@@ -60,29 +60,29 @@ const PROPERTIES: [(&str, &str, &str); 11] = [
 
 type Ballot = (u64, u32);
 
-/// The judge.
+/// The checker of the properties.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Lights {
     broken: BTreeMap<&'static str, String>,
-    groups: BTreeMap<u32, Judged>,
+    groups: BTreeMap<u32, Observed>,
     /// The newest epoch of each shard, with its destination.
     epochs: BTreeMap<u64, (u64, String)>,
     /// Whether nodes report entries, and hashes of them.
     hashes: (bool, bool),
-    /// What the keys of the page's clients begin with, such as `demo/`.
+    /// The prefixes of the keys of the page's clients, such as `demo/`.
     prefixes: BTreeSet<String>,
     /// The ids of these clients.
     clients: BTreeSet<String>,
     /// Whether anybody else has written one of these keys.
     is_disturbed: bool,
-    /// Why the last request of the page's clients had no answer, if nothing explains it.
+    /// The reason why the last request of the page's clients had no answer, if nothing explains it.
     unanswered: Option<String>,
     loaded: Option<u64>,
 }
 
-/// What is known of a group. Each value has the node that reported it first.
+/// The observed values of a group. Each value has the node that reported it first.
 #[derive(Clone, Debug, Default)]
-struct Judged {
+struct Observed {
     generation: u64,
     promises: BTreeMap<u32, (Ballot, String)>,
     votes: BTreeMap<(u64, Ballot), (u32, String)>,
@@ -107,7 +107,7 @@ fn contradicts<K: Ord>(
     None
 }
 
-/// What the judge needs to know about the requests of the page's clients.
+/// The facts about the open requests of the page's clients.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Waits<'a> {
     /// The client that has been waiting longest, and for how long, in µs.
@@ -125,21 +125,21 @@ impl Lights {
         if self.groups.len() >= GROUPS_MAX && !self.groups.contains_key(&group) {
             return;
         }
-        let judged = self.groups.entry(group).or_default();
-        if judged.generation < numbers.generation {
-            *judged = Judged { generation: numbers.generation, ..Judged::default() };
-        } else if judged.generation > numbers.generation {
+        let observed = self.groups.entry(group).or_default();
+        if observed.generation < numbers.generation {
+            *observed = Observed { generation: numbers.generation, ..Observed::default() };
+        } else if observed.generation > numbers.generation {
             // This node hasn't removed its old replica yet.
             return;
         }
         let mut found: Vec<(&'static str, String)> = Vec::new();
         if let Some(promised) = ballot(&numbers.b) {
-            match judged.promises.get(&node) {
+            match observed.promises.get(&node) {
                 Some((before, text)) if *before > promised => {
                     found.push(("P1", format!("n{node} had promised {text}, now it reports {}", numbers.b)));
                 }
                 _ => {
-                    judged.promises.insert(node, (promised, numbers.b.clone()));
+                    observed.promises.insert(node, (promised, numbers.b.clone()));
                 }
             }
         }
@@ -155,9 +155,9 @@ impl Lights {
             // Once a slot is chosen, the ballot is still that of the vote, which may have been for another entry.
             let other = match letter {
                 Some(b'v') => ballot(&entry.b)
-                    .and_then(|of| contradicts(&mut judged.votes, (slot, of), node, &entry.hash))
+                    .and_then(|of| contradicts(&mut observed.votes, (slot, of), node, &entry.hash))
                     .map(|other| ("P3", other, format!("slot {slot} at ballot {}", entry.b))),
-                Some(b'c' | b'a') => contradicts(&mut judged.chosen, slot, node, &entry.hash)
+                Some(b'c' | b'a') => contradicts(&mut observed.chosen, slot, node, &entry.hash)
                     .map(|other| ("P4", other, format!("the chosen slot {slot}"))),
                 _ => None,
             };
@@ -166,7 +166,7 @@ impl Lights {
             }));
         }
         if !numbers.hash.is_empty()
-            && let Some(other) = contradicts(&mut judged.states, numbers.applied, node, &numbers.hash)
+            && let Some(other) = contradicts(&mut observed.states, numbers.applied, node, &numbers.hash)
         {
             let slot = numbers.applied.saturating_sub(1);
             found.push(("P5", format!("n{other} and n{node} have different states after slot {slot}")));

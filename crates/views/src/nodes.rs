@@ -38,9 +38,9 @@ pub(crate) struct Nodes {
     /// The newest command on links: when it ended, and the faults that it left. It may have changed nothing, and
     /// then no report follows.
     ordered: Option<(u64, Option<String>)>,
-    /// When a fault last began or ended, or a node came back.
+    /// The time at which a fault last began or ended, or a node came back.
     changed: u64,
-    /// When a replica first missed its leader, for detecting when a node stopped that was idle.
+    /// The time at which a replica first missed its leader, for detecting when a node stopped that was idle.
     alarm: Option<Moment>,
     /// The nodes that were drained for maintenance.
     drained: BTreeSet<u32>,
@@ -49,7 +49,7 @@ pub(crate) struct Nodes {
 #[derive(Clone, Debug, Default)]
 struct Known {
     /// Whether the node has answered, or hasn't answered in time.
-    is_heard: bool,
+    is_probed: bool,
     last: Option<Moment>,
     /// The slots in its trace are divisible by this number, if it isn't 0.
     sample: u64,
@@ -173,10 +173,10 @@ impl Nodes {
             | What::Proposed { .. }
             | What::Role { .. }
             | What::Chosen { .. }
-            | What::Timer { .. } => self.told(event.node()?, now, &event.what),
+            | What::Timer { .. } => self.on_trace(event.node()?, now, &event.what),
             What::Replica(_) => {
                 let node = event.node()?;
-                self.know(node)?.is_heard = true;
+                self.know(node)?.is_probed = true;
                 self.runs(node, now, ANSWERS_AFTER_US);
             }
             What::Sample { every } => self.know(event.node()?)?.sample = *every,
@@ -218,10 +218,10 @@ impl Nodes {
         }
     }
 
-    fn told(&mut self, node: u32, now: Moment, what: &What) {
+    fn on_trace(&mut self, node: u32, now: Moment, what: &What) {
         if let Some(known) = self.know(node) {
             known.last = Some(now);
-            known.is_heard = true;
+            known.is_probed = true;
         }
         self.runs(node, now, ALIVE_AFTER_US);
         if matches!(what, What::Timer { name: TimerKind::LeaderSilent | TimerKind::Election })
@@ -244,7 +244,7 @@ impl Nodes {
 
     fn answers(&mut self, node: u32, now: Moment, up: bool, text: &str) -> Option<Fault> {
         let known = self.know(node)?;
-        known.is_heard = true;
+        known.is_probed = true;
         known.problem = if text == "ok" { String::new() } else { text.to_owned() };
         if up {
             self.runs(node, now, 0);
@@ -347,7 +347,7 @@ impl Nodes {
         self.fault.as_ref()
     }
 
-    /// When a fault last began or ended, or a node came back.
+    /// The time at which a fault last began or ended, or a node came back.
     pub(crate) fn changed(&self) -> u64 {
         self.changed
     }
@@ -369,11 +369,11 @@ impl Nodes {
     }
 
     /// The nodes that were asked, and may still answer for the first time.
-    pub(crate) fn unheard(&self) -> Vec<u32> {
-        self.known.iter().filter(|(_, known)| !known.is_heard).map(|(id, _)| *id).collect()
+    pub(crate) fn unprobed(&self) -> Vec<u32> {
+        self.known.iter().filter(|(_, known)| !known.is_probed).map(|(id, _)| *id).collect()
     }
 
-    /// How much the clock of a node is ahead, in µs.
+    /// The offset of the clock of a node, in µs.
     pub(crate) fn ahead_us(&self, node: u32) -> i64 {
         self.known.get(&node).map_or(0, |known| known.ahead_us)
     }

@@ -9,17 +9,17 @@ use crate::states::{
     SnapshotState, Tone,
 };
 
-/// What the viewer chose to see.
+/// The viewer's selection.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct View {
     /// The group in focus. `None`: the one that the newest fault of a node concerns, or that the newest command
     /// wrote to; before that, the first shard group.
     pub group: Option<u32>,
-    /// Which life is shown.
+    /// The life to show.
     pub life: Choice,
 }
 
-/// Which life is shown.
+/// The life to show.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Choice {
     /// The newest write or election of the group. After a fault, for 20 seconds, the slowest write since then.
@@ -41,7 +41,7 @@ pub struct Picture {
     pub t: u64,
     /// Wall clock at the beginning, in µs since 1970; 0 if unknown.
     pub began_unix_us: u64,
-    /// What is so, and what to do next.
+    /// The most important fact, and the next step.
     pub sentence: Sentence,
     /// All nodes, by id.
     pub nodes: Vec<Node>,
@@ -65,7 +65,7 @@ pub struct Picture {
     /// The members of all groups, once the shardmaster has named them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub members: Option<Members>,
-    /// What clients have going on, if anything.
+    /// The activity of clients, if anything.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub activity: Option<Activity>,
 }
@@ -79,7 +79,7 @@ pub struct Sentence {
     pub lead: String,
     /// The rest.
     pub text: String,
-    /// What to do next, if there is something.
+    /// The next step, if there is one.
     pub next: Option<Next>,
 }
 
@@ -148,7 +148,7 @@ pub struct Focus {
     pub from: u64,
     /// Number of slots shown, at most 12.
     pub count: u64,
-    /// Where a new ballot begins: slot and ballot, oldest first.
+    /// The start of each new ballot: slot and ballot, oldest first.
     pub ballots: Vec<(u64, String)>,
     /// The replicas by node id.
     pub replicas: Vec<ReplicaRow>,
@@ -187,7 +187,7 @@ pub struct ReplicaRow {
 pub struct ClientRow {
     /// `c1`.
     pub name: String,
-    /// What it does: `writes k1 to k9, one at a time`.
+    /// Its description: `writes k1 to k9, one at a time`.
     pub text: String,
     /// Its last requests, oldest first, at most 12.
     pub requests: Vec<ClientRequest>,
@@ -215,7 +215,7 @@ pub struct LifeName {
     pub took_us: u64,
 }
 
-/// What happened from the beginning of one write, election, move or transaction to its end.
+/// The events from the beginning of one write, election, move or transaction to its end.
 ///
 /// The horizontal axis is the order of events, not time: `x` grows by about 1 per event, from 0 to `width`.
 /// Captions in type of 11 px have room next to each other if a unit of `x` is at least 43 px wide. Each `row` is
@@ -226,11 +226,11 @@ pub struct Life {
     pub id: String,
     /// Its subject.
     pub kind: LifeKind,
-    /// Why it is shown: `the slowest write since the last fault`.
+    /// The reason why it is shown: `the slowest write since the last fault`.
     pub why: String,
     /// Its description: `put "k7" by client c1, request 12: 2 attempts, 318 ms, executed once`.
     pub text: String,
-    /// Who takes part, from top to bottom: `c1`, `n1`, …; for a move or transaction `c1`, `shardmaster`, `g1`.
+    /// The participants, from top to bottom: `c1`, `n1`, …; for a move or transaction `c1`, `shardmaster`, `g1`.
     pub rows: Vec<String>,
     /// The largest `x`.
     pub width: f64,
@@ -268,9 +268,9 @@ pub struct Mark {
 /// A message.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Arrow {
-    /// Where and when it was sent.
+    /// The position and the row of its sending.
     pub from: (f64, usize),
-    /// Where and when it arrived, or would have.
+    /// The position and the row of its arrival, even if it was lost.
     pub to: (f64, usize),
     /// Its style.
     pub kind: ArrowKind,
@@ -380,14 +380,14 @@ pub struct Light {
     pub id: &'static str,
     /// Its state.
     pub state: LightState,
-    /// What the property says, and what broke it or where it is checked.
+    /// The text of the property, with its violation or the place where it is checked.
     pub text: String,
 }
 
 /// A command that was run in the page.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Command {
-    /// When, in µs since the beginning.
+    /// Its time, in µs since the beginning.
     pub t: u64,
     /// The command without `kvctl`.
     pub line: String,
@@ -397,7 +397,7 @@ pub struct Command {
     pub exit: i32,
 }
 
-/// What clients have going on in the cluster.
+/// The activity of clients in the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Activity {
     /// A few locks and keys that expire.
@@ -426,6 +426,6 @@ pub struct SnapshotPart {
     pub group: u32,
     /// Its state.
     pub state: SnapshotState,
-    /// When the group was closed and opened, counted from when the first group was closed. `None` if not seen.
+    /// The times of closing and opening, since the first group was closed. `None` if not seen.
     pub closed_us: Option<(u64, u64)>,
 }

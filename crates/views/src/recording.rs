@@ -18,7 +18,7 @@ pub struct Head {
     pub v: u32,
     /// Identifies the recording.
     pub run: String,
-    /// What was recorded: `live` for a running cluster.
+    /// The source: `live` for a running cluster.
     pub world: String,
     /// Wall clock at time 0, in µs since 1970; 0 if unknown.
     #[serde(default)]
@@ -49,7 +49,7 @@ pub enum ReadError {
     Line {
         /// Number of the line, from 1.
         line: usize,
-        /// What is wrong with it.
+        /// The description of the error.
         reason: String,
     },
     /// The events aren't in order.

@@ -11,7 +11,7 @@ use crate::words::{self, capital, duration, list, plural};
 /// How long a change of a leader is worth a sentence.
 const CHANGED_US: u64 = 20_000_000;
 
-/// Why a leader handed its group over.
+/// The reason why a leader handed its group over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum HandedOver {
     /// It is drained for maintenance.
@@ -24,7 +24,7 @@ pub(crate) enum HandedOver {
     Uneven(usize),
 }
 
-/// What the sentence is made of.
+/// The facts from which the sentence is made.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Facts<'a> {
     pub(crate) t: u64,
@@ -38,14 +38,14 @@ pub(crate) struct Facts<'a> {
     /// Nodes that answer, but whose replicas have stopped.
     pub(crate) failing: &'a BTreeSet<u32>,
     /// Nodes that have neither answered nor failed to answer yet.
-    pub(crate) unheard: &'a [u32],
+    pub(crate) unprobed: &'a [u32],
     /// The faults of the links, in words.
     pub(crate) links: Option<&'a str>,
     /// A group without a leader.
     pub(crate) leaderless: Option<u32>,
     /// The newest change of a leader.
     pub(crate) change: Option<&'a LeaderChange>,
-    /// Why the old leader handed this group over, if it did.
+    /// The reason why the old leader handed this group over, if it did.
     pub(crate) handed_over: Option<HandedOver>,
     /// The longest latency since the newest fault or change of a leader, in µs.
     pub(crate) waited_us: u64,
@@ -180,7 +180,7 @@ fn led_since(facts: &Facts<'_>) -> Option<String> {
     Some(leads + &why + &cost(facts))
 }
 
-/// What the page's clients noticed.
+/// Describes the effect on the page's clients.
 fn cost(facts: &Facts<'_>) -> String {
     let Minute { missing, twice, .. } = facts.minute;
     // Less would be shown as 0.0 ms.
@@ -253,8 +253,8 @@ fn all_is_well(facts: &Facts<'_>) -> Sentence {
     if facts.nodes.is_empty() {
         return calm("Waiting for the nodes.".into(), "None has answered yet.".into(), None);
     }
-    if !facts.unheard.is_empty() {
-        let nodes = list(facts.unheard.iter().map(|node| format!("n{node}")));
+    if !facts.unprobed.is_empty() {
+        let nodes = list(facts.unprobed.iter().map(|node| format!("n{node}")));
         return calm(format!("Waiting for {nodes}."), "The others have answered.".into(), None);
     }
     if let Some(group) = facts.leaderless {

@@ -1,4 +1,4 @@
-//! How numbers, times and groups are written.
+//! Formats numbers, times and groups.
 
 /// Formats a time, such as `0.2 ms`, `302 ms` or `3.1 s`.
 pub(crate) fn duration(us: u64) -> String {
@@ -49,10 +49,7 @@ pub(crate) fn capital(text: &str) -> String {
 pub(crate) fn title(request: &str) -> &str {
     let end = if request.ends_with(" B)") { request.rfind(" (") } else { None };
     let request = end.map_or(request, |end| &request[..end]);
-    match request.starts_with("txn") {
-        true => request.split(", ").next().unwrap_or(request),
-        false => request,
-    }
+    if request.starts_with("txn") { request.split(", ").next().unwrap_or(request) } else { request }
 }
 
 /// The first quoted word of a request: its key.

@@ -216,7 +216,7 @@ impl World {
             lights: &lights,
             stopped: &stopped,
             failing: &self.groups.stopped(&self.nodes),
-            unheard: &self.nodes.unheard(),
+            unprobed: &self.nodes.unprobed(),
             links: self.nodes.links(t),
             leaderless: self.groups.without_leader(&self.nodes),
             change,
@@ -245,7 +245,7 @@ impl World {
         }
     }
 
-    /// Why the leader of a group handed it over, unless the leader failed. If several reasons are possible, the
+    /// The reason why the leader of a group handed it over, unless the leader failed. If several reasons are possible, the
     /// cluster acts on the first one.
     fn handed_over(&self, change: &LeaderChange) -> Option<HandedOver> {
         let surplus = change.surplus?;
@@ -263,7 +263,7 @@ impl World {
         })
     }
 
-    /// When the newest fault or change of a leader began. If one led to the other, they are one trouble.
+    /// The time at which the newest fault or change of a leader began. If one led to the other, they are one trouble.
     fn last_trouble(&self) -> Option<u64> {
         let fault = self.nodes.fault().map(|fault| fault.t);
         let change = self.groups.change().map(|change| change.t);

@@ -76,8 +76,8 @@ impl Admin for Tables {
         &self,
         _: Request<TransactionsRequest>,
     ) -> Result<Response<TransactionsResponse>, Status> {
-        let told = self.world.transactions.lock().get(&self.node).cloned();
-        Ok(Response::new(told.unwrap_or_default()))
+        let response = self.world.transactions.lock().get(&self.node).cloned();
+        Ok(Response::new(response.unwrap_or_default()))
     }
 
     async fn set_faults(&self, _: Request<Faults>) -> Result<Response<Faults>, Status> {

@@ -331,7 +331,9 @@ async fn renew(
             // A claim that was lost meanwhile stays lost.
             Ok(true) if !is_late => renewed.send_modify(|renewed| *renewed = renewed.and(Some(sent))),
             Err(error) if !is_late && !error.is_another_cluster() => sleep(RETRY).await,
-            Ok(_) | Err(_) => drop(renewed.send_replace(None)),
+            Ok(_) | Err(_) => {
+                renewed.send_replace(None);
+            }
         }
     }
 }

@@ -40,7 +40,7 @@ use crate::routing::Routing;
 const FRAME_BYTES: usize = 256 << 10;
 const FRAME_CALLS: usize = 4096;
 /// How long a call waits for a connection before it goes elsewhere.
-const CONNECT_PATIENCE: Duration = Duration::from_millis(250);
+const SUSPECT_CONNECT_AFTER: Duration = Duration::from_millis(250);
 /// Additional silence that a node is allowed for each MiB of unanswered requests.
 const SILENCE_PER_MIB: Duration = Duration::from_millis(100);
 /// How long to wait before an unanswered probe is repeated on the same stream.
@@ -72,7 +72,7 @@ enum State {
     Up,
 }
 
-/// How a stream reaches its node.
+/// The route of a stream to its node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Path {
     /// At the link's address.
@@ -111,9 +111,9 @@ struct Link {
     state: State,
     epoch: u64,
     failures: u32,
-    /// Why the node rejected the last connection, if it did.
+    /// The reason why the node rejected the last connection, if it did.
     refused: Option<String>,
-    /// Why the node turned the last connection away for now, if it gave a reason.
+    /// The reason why the node turned the last connection away for now, if it gave a reason.
     busy: Option<String>,
     /// Whether the last node that answered belonged to another cluster.
     foreign: bool,
@@ -225,7 +225,7 @@ struct Search {
     named: Option<NodeId>,
 }
 
-/// Why a call can't be sent to a group now.
+/// The reason why a call can't be sent to a group now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NoRoute {
     /// The group has no leader, as far as this client knows.
@@ -505,7 +505,7 @@ impl Cluster {
     }
 
     /// Handles a frame of a node.
-    pub(super) fn heard(&mut self, link: LinkId, now: Instant) {
+    pub(super) fn on_frame(&mut self, link: LinkId, now: Instant) {
         let link = &mut self.links[link.0];
         link.quiet_since = now;
         link.suspect = false;
@@ -529,14 +529,14 @@ impl Cluster {
         if was_up { Duration::ZERO } else { delay }
     }
 
-    /// Suspects a node that takes too long to connect or to answer, so that its link isn't used. `owed`
+    /// Suspects a node that takes too long to connect or to answer, so that its link isn't used. `unanswered_bytes`
     /// returns the size of its unanswered requests, in bytes. Returns whether the suspicion is new.
     pub(super) fn suspects(
         &mut self,
         link: LinkId,
         silence: Duration,
         was_suspended: bool,
-        owed: impl FnOnce() -> usize,
+        unanswered_bytes: impl FnOnce() -> usize,
         now: Instant,
     ) -> bool {
         let link = &mut self.links[link.0];
@@ -548,10 +548,10 @@ impl Cluster {
         let is_silent = match link.state {
             _ if link.suspect => false,
             State::Down => false,
-            State::Connecting(since) => since + CONNECT_PATIENCE <= now,
+            State::Connecting(since) => since + SUSPECT_CONNECT_AFTER <= now,
             State::Up if link.open == 0 || quiet < silence => false,
             State::Up => {
-                let mebibytes = u32::try_from(owed() >> 20).unwrap_or(u32::MAX);
+                let mebibytes = u32::try_from(unanswered_bytes() >> 20).unwrap_or(u32::MAX);
                 quiet >= silence + SILENCE_PER_MIB.saturating_mul(mebibytes)
             }
         };

@@ -160,7 +160,7 @@ struct Call {
     retries: Option<Box<Retries>>,
 }
 
-/// What a call occupies until it ends.
+/// The resources that a call occupies until it ends.
 struct Share {
     home: Option<ShardId>,
     sequence: Option<Sequence>,
@@ -590,7 +590,7 @@ impl Engine {
             self.down(link, None, now);
         }
         let epoch = self.cluster.hello(link, hello, path, now);
-        self.session.heard(log_time);
+        self.session.on_log_time(log_time);
         self.redispatch(now);
         epoch
     }
@@ -610,15 +610,15 @@ impl Engine {
     }
 
     /// Handles a frame of answers.
-    pub(crate) fn heard(
+    pub(crate) fn on_answers(
         &mut self,
         link: LinkId,
         answers: Vec<(u64, Response)>,
         log_time: LogTime,
         now: Instant,
     ) {
-        self.session.heard(log_time);
-        self.cluster.heard(link, now);
+        self.session.on_log_time(log_time);
+        self.cluster.on_frame(link, now);
         for (id, response) in answers {
             match Cluster::probed(id) {
                 Some(group) => self.cluster.probe_answered(group, link, response, now),
@@ -788,10 +788,11 @@ impl Engine {
     pub(crate) fn tick(&mut self, now: Instant) -> Option<Duration> {
         let was_suspended = self.ticker.begin(now);
         for link in (0..self.cluster.links()).map(LinkId) {
-            let is_owed = |call: &Call| call.attempts.open().any(|open| open.link == link);
-            let owed =
-                || self.calls.iter_mut().map(|(_, call)| if is_owed(call) { call.cost } else { 0 }).sum();
-            if self.cluster.suspects(link, self.options.silence, was_suspended, owed, now) {
+            let is_unanswered = |call: &Call| call.attempts.open().any(|open| open.link == link);
+            let unanswered_bytes = || {
+                self.calls.iter_mut().map(|(_, call)| if is_unanswered(call) { call.cost } else { 0 }).sum()
+            };
+            if self.cluster.suspects(link, self.options.silence, was_suspended, unanswered_bytes, now) {
                 self.leave(link, now);
             }
         }

@@ -464,7 +464,7 @@ mod tests {
         #[test]
         fn epochs_never_go_back(
             moves in prop::collection::vec((0_u16..4, 1_u32..3), 1..30),
-            heard in prop::collection::vec((any::<bool>(), any::<prop::sample::Index>()), 1..60),
+            received in prop::collection::vec((any::<bool>(), any::<prop::sample::Index>()), 1..60),
         ) {
             // The true state after each move, as one table per version.
             let mut tables = vec![table(1, [1, 1, 2, 2])];
@@ -479,21 +479,21 @@ mod tests {
             let mut router = Router::default();
             router.update(&tables[0]);
             let mut highest = tables[0].clone();
-            for (is_table, pick) in heard {
+            for (is_table, pick) in received {
                 let at = pick.index(moves.len());
-                let told = &tables[at + 1];
+                let table = &tables[at + 1];
                 let mut shards = vec![usize::from(moves[at].0)];
                 if is_table {
-                    router.update(told);
+                    router.update(table);
                     shards = (0..4).collect();
                 } else {
                     let shard = shards[0];
-                    router.moved(ShardId(moves[at].0), &owner(told.owners[shard].0, told.epochs[shard].0));
+                    router.moved(ShardId(moves[at].0), &owner(table.owners[shard].0, table.epochs[shard].0));
                 }
                 for shard in shards {
-                    if told.epochs[shard] > highest.epochs[shard] {
-                        highest.epochs[shard] = told.epochs[shard];
-                        highest.owners[shard] = told.owners[shard];
+                    if table.epochs[shard] > highest.epochs[shard] {
+                        highest.epochs[shard] = table.epochs[shard];
+                        highest.owners[shard] = table.owners[shard];
                     }
                 }
                 let now = router.snapshot();

@@ -60,7 +60,7 @@ impl Session {
     }
 
     /// Takes over a node's log time if it is higher.
-    pub(crate) fn heard(&mut self, log_time: LogTime) {
+    pub(crate) fn on_log_time(&mut self, log_time: LogTime) {
         self.log_time = self.log_time.max(log_time);
     }
 
@@ -179,10 +179,7 @@ impl Attempts {
 
     /// The outcome if the request isn't retried again.
     pub(crate) fn given_up(&self) -> Outcome {
-        match self.lost || self.open().next().is_some() {
-            true => Outcome::Unknown,
-            false => Outcome::NotExecuted,
-        }
+        if self.lost || self.open().next().is_some() { Outcome::Unknown } else { Outcome::NotExecuted }
     }
 }
 
@@ -232,10 +229,10 @@ mod tests {
     }
 
     #[test]
-    fn the_stamp_is_the_highest_heard() {
+    fn the_stamp_is_the_highest_log_time_received() {
         let mut session = session();
-        session.heard(LogTime(9));
-        session.heard(LogTime(4));
+        session.on_log_time(LogTime(9));
+        session.on_log_time(LogTime(4));
         assert_eq!(write(&mut session, HOME).unwrap().sent_at, LogTime(9));
     }
 

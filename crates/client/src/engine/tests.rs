@@ -169,7 +169,7 @@ fn error_of(
     engine.submit(key, body.into(), now);
     let mut context = Context::from_waker(Waker::noop());
     let NextFrame::Frame(frame) = engine.take(LinkId(0), 1, now, &mut context) else { panic!("no frame") };
-    engine.heard(LinkId(0), answer(frame.calls[0].id), LogTime(1), now);
+    engine.on_answers(LinkId(0), answer(frame.calls[0].id), LogTime(1), now);
     engine.tick(now + engine.options.timeout);
     let Some(Event::Done(Err(error))) = engine.event(key) else { panic!("no error") };
     error

@@ -1,4 +1,4 @@
-//! What time brings: pauses before retries, deadlines, and the interval at which the ticker looks at all
+//! The timers of the engine: pauses before retries, deadlines, and the interval at which the ticker looks at all
 //! calls. A periodic pass over all calls replaces a timer per call.
 
 use std::task::Waker;
@@ -80,7 +80,7 @@ impl Ticker {
     }
 }
 
-/// Why an attempt of a call failed.
+/// The reason why an attempt of a call failed.
 #[derive(Debug)]
 pub(super) enum Setback {
     /// No node is known that serves the shard.

@@ -98,9 +98,9 @@ impl Calls {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let (patience, access) =
+        let (time_limit, access) =
             self.shared.with(|engine| (engine.options.timeout, engine.options.access.clone()));
-        let (end, mut within) = (Instant::now() + patience, TRY_TIMEOUT);
+        let (end, mut within) = (Instant::now() + time_limit, TRY_TIMEOUT);
         // The reason that a node gives says more than that another one can't be reached.
         let mut reason = None;
         let mut untried = Vec::new().into_iter();
@@ -114,7 +114,7 @@ impl Calls {
             let attempt = async {
                 let node = match known {
                     Some((_, node)) => node,
-                    None => connect(&address, patience, &access).await?,
+                    None => connect(&address, time_limit, &access).await?,
                 };
                 let answer = call(node.clone()).await.map_err(|status| {
                     let error = error_of(&address, &access, &status);
@@ -155,8 +155,8 @@ impl Calls {
     }
 }
 
-async fn connect(address: &str, patience: Duration, access: &Access) -> Result<Node, Error> {
-    let channel = access.channel(address, patience).await?;
+async fn connect(address: &str, time_limit: Duration, access: &Access) -> Result<Node, Error> {
+    let channel = access.channel(address, time_limit).await?;
     Ok(SnapshotsClient::with_interceptor(channel, access.bearer())
         .max_decoding_message_size(wire::MESSAGE_BYTES_MAX))
 }

@@ -31,7 +31,7 @@ use calls::Calls;
 pub use file::{BackupFileError, BackupReader, BackupWriter};
 pub use restore::Restore;
 
-/// How often the groups are told to keep the snapshot.
+/// Interval between requests to the groups to keep the snapshot.
 const KEEP_EVERY: Duration = Duration::from_millis(CUT_KEEP_MS / 12);
 /// How long [`Snapshot::release`] waits for the groups.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -181,7 +181,8 @@ impl Hold {
                 else {
                     return Err(unexpected());
                 };
-                (after, is_done) = (commits.last().map(|commit| (commit.home, commit.number)), end);
+                after = commits.last().map(|commit| (commit.home, commit.number));
+                is_done = end;
                 manifest.add_commits(commits);
             }
         }

@@ -68,7 +68,9 @@ impl Restore {
         let lacking = self.waiting.get(&shard).filter(|(_, loaded)| is_last || *loaded < part.end());
         let Some((at, _)) = lacking else { return Ok(false) };
         match self.send(*at, RestoreCommand::Load { backup: self.backup, part: Box::new(part) }).await? {
-            RestoreReply::Loaded if is_last => drop(self.waiting.remove(&shard)),
+            RestoreReply::Loaded if is_last => {
+                self.waiting.remove(&shard);
+            }
             RestoreReply::Loaded => {}
             RestoreReply::Refused(refusal) => return Err(refused(refusal)),
             RestoreReply::Waiting(_) => return Err(unexpected()),

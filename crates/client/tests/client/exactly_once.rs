@@ -63,7 +63,7 @@ async fn one_after_another_each_acknowledges_the_one_before() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_stamp_is_the_log_time_heard() {
+async fn the_stamp_is_the_log_time_received() {
     let fake = Fake::in_memory(1);
     let client = fake.client().await;
     fake.world.log_time.store(5000, std::sync::atomic::Ordering::Relaxed);

@@ -8,7 +8,7 @@ use paxos::ids::GroupId;
 use tokio::time::Instant;
 
 #[tokio::test(start_paused = true)]
-async fn who_is_told_where_a_shard_went_goes_there_at_once() {
+async fn a_redirect_to_the_new_owner_is_followed_at_once() {
     let fake = Fake::in_memory(2);
     let client = fake.client().await;
     let key = key_of(0);

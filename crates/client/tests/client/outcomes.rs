@@ -133,11 +133,11 @@ proptest! {
     /// call is answered.
     #[test]
     fn the_outcome_is_true(
-        steps in prop::collection::vec(step(), 1..80), impatient: bool, in_flight_max in 1_usize..20
+        steps in prop::collection::vec(step(), 1..80), has_short_timeout: bool, in_flight_max in 1_usize..20
     ) {
         let runtime =
             tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
-        let timeout = Duration::from_millis(if impatient { 300 } else { 5000 });
+        let timeout = Duration::from_millis(if has_short_timeout { 300 } else { 5000 });
         runtime.block_on(run(steps, timeout, in_flight_max))?;
     }
 }

@@ -43,20 +43,20 @@ pub(crate) fn ttl(text: &str) -> Result<Duration, String> {
 
 pub(crate) async fn expire(args: &ExpireArgs, context: &Context) -> Result<(), Failure> {
     let exists = context.client().await?.expire(&args.key.0, args.ttl).await?;
-    told(&args.key.0, exists, Some(args.ttl), context)
+    print_result(&args.key.0, exists, Some(args.ttl), context)
 }
 
 pub(crate) async fn persist(args: &KeyArgs, context: &Context) -> Result<(), Failure> {
     let exists = context.client().await?.persist(&args.key.0).await?;
-    told(&args.key.0, exists, None, context)
+    print_result(&args.key.0, exists, None, context)
 }
 
 pub(crate) async fn show(args: &KeyArgs, context: &Context) -> Result<(), Failure> {
     let key = &args.key.0;
     match context.client().await?.ttl(key, context.consistency()).await? {
-        Ttl::Absent => told(key, false, None, context),
-        Ttl::Never => told(key, true, None, context),
-        Ttl::In(ttl) => told(key, true, Some(ttl), context),
+        Ttl::Absent => print_result(key, false, None, context),
+        Ttl::Never => print_result(key, true, None, context),
+        Ttl::In(ttl) => print_result(key, true, Some(ttl), context),
     }
 }
 
@@ -104,7 +104,7 @@ pub(crate) fn unexpected_result() -> Failure {
 }
 
 /// Prints when a key expires, or reports that it is absent.
-fn told(key: &[u8], exists: bool, ttl: Option<Duration>, context: &Context) -> Result<(), Failure> {
+fn print_result(key: &[u8], exists: bool, ttl: Option<Duration>, context: &Context) -> Result<(), Failure> {
     let ttl_ms = ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX));
     if context.is_json() {
         output::object(json!({ "key": json_bytes(key), "found": exists, "ttl_ms": ttl_ms }))?;

@@ -272,18 +272,18 @@ pub(crate) async fn del(args: &DelArgs, context: &Context) -> Result<(), Failure
         return Ok(());
     }
     let client = context.client().await?;
-    let mut told: Vec<Json> = Vec::new();
+    let mut entries: Vec<Json> = Vec::new();
     for key in &keys {
         // Each deleted key is printed immediately. If a later one fails, the output shows which keys are
         // deleted.
         let existed = client.delete(key).await.map_err(|e| Failure::from(e).at(quoted(key)))?;
         if context.is_json() {
-            told.push(json!({ "key": json_bytes(key), "existed": existed }));
+            entries.push(json!({ "key": json_bytes(key), "existed": existed }));
         } else {
             output::line(format!("{} {}", quoted(key), if existed { "removed" } else { "was absent" }))?;
         }
     }
-    if context.is_json() { output::object(json!({ "keys": told })) } else { Ok(()) }
+    if context.is_json() { output::object(json!({ "keys": entries })) } else { Ok(()) }
 }
 
 pub(crate) async fn incr(args: &IncrArgs, context: &Context) -> Result<(), Failure> {
@@ -322,7 +322,7 @@ async fn routing_with_leaders(keys: &[Key], context: &Context) -> Result<client:
 pub(crate) async fn locate(args: &LocateArgs, context: &Context) -> Result<(), Failure> {
     let routing = routing_with_leaders(&args.keys, context).await?;
     let mut table = output::table(["key", "shard", "group", "leader", "address", "epoch", "config"]);
-    let mut told: Vec<Json> = Vec::new();
+    let mut entries: Vec<Json> = Vec::new();
     for Key(key) in &args.keys {
         let Some(place) = routing.locate(key) else {
             let message = format!("{}: no group serves its shard", quoted(key));
@@ -332,7 +332,7 @@ pub(crate) async fn locate(args: &LocateArgs, context: &Context) -> Result<(), F
         // A node that doesn't report the number of the ShardMap reports 0. Then only the version of its
         // routing table is known.
         let config = if place.config.0 == 0 { place.version } else { place.config.0 };
-        told.push(json!({
+        entries.push(json!({
             "key": json_bytes(key),
             "shard": place.shard.0,
             "group": place.group.0,
@@ -353,5 +353,9 @@ pub(crate) async fn locate(args: &LocateArgs, context: &Context) -> Result<(), F
             config.to_string(),
         ]);
     }
-    if context.is_json() { output::object(json!({ "keys": told })) } else { output::line(table.to_string()) }
+    if context.is_json() {
+        output::object(json!({ "keys": entries }))
+    } else {
+        output::line(table.to_string())
+    }
 }

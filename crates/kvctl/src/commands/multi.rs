@@ -55,7 +55,7 @@ pub(crate) async fn mget(args: &MgetArgs, context: &Context) -> Result<(), Failu
     let found = context.client().await?.multi_get(&keys).await?;
     let pairs = || keys.iter().zip(&found);
     if context.is_json() {
-        let told = pairs().map(|(key, found)| match found {
+        let json = pairs().map(|(key, found)| match found {
             Some(found) => json!({
                 "key": json_bytes(key),
                 "found": true,
@@ -64,7 +64,7 @@ pub(crate) async fn mget(args: &MgetArgs, context: &Context) -> Result<(), Failu
             }),
             None => json!({ "key": json_bytes(key), "found": false }),
         });
-        output::object(json!({ "keys": told.collect::<Vec<_>>() }))?;
+        output::object(json!({ "keys": json.collect::<Vec<_>>() }))?;
     } else {
         let mut lines = Vec::new();
         for (key, found) in pairs() {
@@ -79,11 +79,10 @@ pub(crate) async fn mget(args: &MgetArgs, context: &Context) -> Result<(), Failu
     let absent: Vec<String> =
         pairs().filter(|(_, found)| found.is_none()).map(|(key, _)| quoted(key)).collect();
     let verb = if absent.len() == 1 { "is" } else { "are" };
-    match absent.is_empty() {
-        true => Ok(()),
-        false => {
-            Err(Failure::new(Exit::NotFound, "NOT_FOUND", format!("{} {verb} absent", absent.join(", "))))
-        }
+    if absent.is_empty() {
+        Ok(())
+    } else {
+        Err(Failure::new(Exit::NotFound, "NOT_FOUND", format!("{} {verb} absent", absent.join(", "))))
     }
 }
 
@@ -100,8 +99,8 @@ pub(crate) async fn mput(args: &MputArgs, context: &Context) -> Result<(), Failu
     let expiries = pairs.iter().filter_map(|(key, _)| Some(KeyExpiry::new(key, Some(args.ttl?))));
     context.client().await?.transact_with([], expiries, txn).await?;
     if context.is_json() {
-        let told = pairs.iter().map(|(key, value)| json!({ "key": json_bytes(key), "length": value.len() }));
-        return output::object(json!({ "keys": told.collect::<Vec<_>>() }));
+        let json = pairs.iter().map(|(key, value)| json!({ "key": json_bytes(key), "length": value.len() }));
+        return output::object(json!({ "keys": json.collect::<Vec<_>>() }));
     }
     for (key, value) in &pairs {
         output::line(format!("{} {}", quoted(key), plural(value.len() as u64, "byte")))?;
@@ -125,8 +124,8 @@ pub(crate) async fn swap(args: &SwapArgs, context: &Context) -> Result<(), Failu
     let (Key(a), Key(b)) = (&args.a, &args.b);
     let (a_existed, b_existed) = context.client().await?.swap(a, b).await?;
     if context.is_json() {
-        let told = |key, existed| json!({ "key": json_bytes(key), "existed": existed });
-        output::object(json!({ "swapped": [told(a, a_existed), told(b, b_existed)] }))?;
+        let json = |key, existed| json!({ "key": json_bytes(key), "existed": existed });
+        output::object(json!({ "swapped": [json(a, a_existed), json(b, b_existed)] }))?;
     }
     let (a, b) = (quoted(a), quoted(b));
     let text = match (a_existed, b_existed) {

@@ -201,9 +201,10 @@ async fn await_change(
                 "resumed, but doesn't lead its share of the groups yet"
             };
             let message = format!("n{node} is {what}: {}", texts.join("; "));
-            return Err(match is_hopeless {
-                true => Failure::new(Exit::Precondition, "PRECONDITION", message),
-                false => Failure::new(Exit::Failed, "TIMEOUT", message).executed(),
+            return Err(if is_hopeless {
+                Failure::new(Exit::Precondition, "PRECONDITION", message)
+            } else {
+                Failure::new(Exit::Failed, "TIMEOUT", message).executed()
             });
         }
         tokio::time::sleep(POLL).await;
@@ -325,9 +326,10 @@ impl Leaders {
             return None;
         }
         let is_permanent = others.len() < majority;
-        let why = match is_permanent {
-            true => format!("it has {}", output::plural(voters.len() as u64, "replica")),
-            false => format!("down or behind: {}", node_names(&missing)),
+        let why = if is_permanent {
+            format!("it has {}", output::plural(voters.len() as u64, "replica"))
+        } else {
+            format!("down or behind: {}", node_names(&missing))
         };
         let text = format!("{name} would lose its majority without n{node} ({why})");
         Some(Obstacle { group, text, is_permanent })

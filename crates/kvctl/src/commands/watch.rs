@@ -27,15 +27,15 @@ use crate::{durable, files};
 
 /// Begins the text of a cursor.
 const CURSOR_MARK: &str = "w1.";
-/// How often the position is printed or saved, if it has changed.
+/// Interval at which the position is printed or saved, if it has changed.
 const CURSOR_EVERY: Duration = Duration::from_secs(1);
-/// How often the watch checks whether its output still has a reader.
+/// Interval at which the watch checks whether its output still has a reader.
 const READER_EVERY: Duration = Duration::from_millis(200);
 /// Pause after a temporary error.
 const RETRY: Duration = Duration::from_millis(200);
 /// Size from which collected lines are written, in bytes.
 const WRITE_BYTES: usize = 64 << 10;
-/// What to do about a file whose cursor can't be used.
+/// The hint for a file whose cursor can't be used.
 const FILE_HINT: &str = "write the word start into the file to begin with all keys that exist, or remove the file to skip the changes since its last use";
 /// Maximum size of a previous value in the environment of a command, in bytes.
 const ENVIRONMENT_BYTES_MAX: usize = 64 << 10;
@@ -112,11 +112,11 @@ pub(crate) async fn run(args: &WatchArgs, context: &Context) -> Result<(), Failu
     if !context.is_json() && output::progress_is_seen() {
         message("watching, until Ctrl-C");
     }
-    let mut place = Place { file, is_json: context.is_json(), told: None, is_handling: false };
-    place.tell(&watch)?;
-    let done = follow(args, context, &mut watch, &mut place, &mut signals).await;
-    if !place.is_handling {
-        place.tell(&watch)?;
+    let mut cursor_store = CursorStore { file, is_json: context.is_json(), saved: None, is_handling: false };
+    cursor_store.save(&watch)?;
+    let done = follow(args, context, &mut watch, &mut cursor_store, &mut signals).await;
+    if !cursor_store.is_handling {
+        cursor_store.save(&watch)?;
     }
     done
 }
@@ -136,7 +136,7 @@ async fn open(keys: &WatchedKeys, options: &WatchOptions, context: &Context) -> 
 /// A series of temporary errors. Only the first one is printed.
 #[derive(Default)]
 struct Outage {
-    is_told: bool,
+    is_printed: bool,
 }
 
 impl Outage {
@@ -145,7 +145,7 @@ impl Outage {
         if !is_temporary(&error) {
             return Err(error.into());
         }
-        if !std::mem::replace(&mut self.is_told, true) {
+        if !std::mem::replace(&mut self.is_printed, true) {
             message(format!("{error}; waiting for the cluster"));
         }
         sleep(RETRY).await;
@@ -158,7 +158,7 @@ fn is_temporary(error: &client::Error) -> bool {
     error.is_temporary() && error.kind != ErrorKind::Busy
 }
 
-/// Reads where to begin, and the file that keeps the position.
+/// Parses the start of the watch, and the file that keeps its cursor.
 fn begin(from: &OsStr) -> Result<(WatchFrom, Option<PathBuf>), Failure> {
     let cursor = |text: &str, place: String| {
         let bytes = text.trim().strip_prefix(CURSOR_MARK).and_then(|text| URL_SAFE_NO_PAD.decode(text).ok());
@@ -202,7 +202,7 @@ async fn follow(
     args: &WatchArgs,
     context: &Context,
     watch: &mut Watch,
-    place: &mut Place,
+    cursor_store: &mut CursorStore,
     signals: &mut ShutdownSignals,
 ) -> Result<(), Failure> {
     let mut tick = interval(CURSOR_EVERY);
@@ -217,7 +217,7 @@ async fn follow(
             biased;
             () = signals.any() => return Err(Failure::silent(Exit::Interrupted)),
             _ = tick.tick() => {
-                place.tell(watch)?;
+                cursor_store.save(watch)?;
                 continue;
             }
             _ = reader_tick.tick(), if needs_reader => {
@@ -235,14 +235,15 @@ async fn follow(
                 continue;
             }
         };
-        (outage, place.is_handling) = (Outage::default(), true);
+        outage = Outage::default();
+        cursor_store.is_handling = true;
         left -= counted(&event);
         if !args.command.is_empty() {
             let ended = run_command(&args.command, event, context.settings.output, signals).await?;
             ended.interrupt_caller();
             Failure::of_command(ended.code)?;
-            place.is_handling = false;
-            place.tell(watch)?;
+            cursor_store.is_handling = false;
+            cursor_store.save(watch)?;
             if ended.is_interrupted {
                 return Err(Failure::silent(Exit::Interrupted));
             }
@@ -260,7 +261,7 @@ async fn follow(
             () = signals.any() => return Err(Failure::silent(Exit::Interrupted)),
             written = written => written?,
         }
-        place.is_handling = false;
+        cursor_store.is_handling = false;
         if let Some(error) = failed.filter(|error| !is_temporary(error)) {
             return Err(error.into());
         }
@@ -268,7 +269,7 @@ async fn follow(
     Ok(())
 }
 
-/// How much an event adds to `--count`. The marks around a resync aren't changes.
+/// The number that an event adds to `--count`. The marks around a resync aren't changes.
 fn counted(event: &WatchEvent) -> u64 {
     u64::from(!matches!(event.kind, WatchKind::Resync | WatchKind::Synced))
 }
@@ -306,23 +307,23 @@ async fn with_ready_events(
     (lines, None)
 }
 
-/// Says where the watch stands: in a file, or as JSON.
-struct Place {
+/// Saves the cursor of the watch in a file, or prints it as JSON.
+struct CursorStore {
     file: Option<PathBuf>,
     is_json: bool,
-    told: Option<WatchCursor>,
+    saved: Option<WatchCursor>,
     /// Whether the last event hasn't been handled yet. It then comes again if the watch goes on later.
     is_handling: bool,
 }
 
-impl Place {
+impl CursorStore {
     /// Writes the position, if it has changed.
-    fn tell(&mut self, watch: &Watch) -> Result<(), Failure> {
+    fn save(&mut self, watch: &Watch) -> Result<(), Failure> {
         // A resync has no positions. If it is interrupted, the next watch must repeat it.
         let current = watch.cursor();
         let is_printed = self.is_json && current.is_some();
         let cursor = current.unwrap_or_else(WatchCursor::start);
-        if self.told.as_ref() == Some(&cursor) {
+        if self.saved.as_ref() == Some(&cursor) {
             return Ok(());
         }
         let text = cursor_text(&cursor);
@@ -334,7 +335,7 @@ impl Place {
         if is_printed {
             output::object(json!({ "kind": "cursor", "cursor": text }))?;
         }
-        self.told = Some(cursor);
+        self.saved = Some(cursor);
         Ok(())
     }
 }
@@ -456,7 +457,7 @@ mod tests {
     }
 
     #[test]
-    fn a_watch_begins_where_it_is_told() {
+    fn a_watch_begins_at_the_given_position() {
         let from = |text: &str| begin(OsStr::new(text)).map_err(|failure| failure.report());
         assert_eq!(from("now"), Ok((WatchFrom::Now, None)));
         assert_eq!(from("start"), Ok((WatchFrom::Start, None)));

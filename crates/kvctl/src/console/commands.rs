@@ -43,7 +43,7 @@ pub(super) struct Commands {
 /// The result of a command.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
 pub(super) struct Done {
-    /// What it printed, errors included.
+    /// Its output, errors included.
     pub(super) output: String,
     /// Its exit code.
     pub(super) exit: i32,

@@ -16,7 +16,7 @@ use subtle::ConstantTimeEq as _;
 
 use super::response::refuse;
 
-/// What the page may load: only its own files.
+/// The page may load only its own files.
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
     font-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 /// Headers of every response.
@@ -38,7 +38,7 @@ pub(super) struct Guard {
     port: u16,
 }
 
-/// Why a request is refused.
+/// The reason why a request is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Refusal {
     /// `Host` doesn't name the loopback interface.

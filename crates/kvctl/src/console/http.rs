@@ -243,7 +243,7 @@ async fn send_pictures(
     }
 }
 
-/// Which events the page lacks.
+/// The events that the page lacks.
 #[derive(Deserialize)]
 struct After {
     #[serde(default)]

@@ -1,4 +1,4 @@
-//! What the console knows about a running cluster. It learns something only while somebody watches: a page,
+//! The state of a running cluster in the console. It is updated only while it has a reader: a page,
 //! or a recording.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +17,7 @@ use views::world::World;
 use wire::v1::TraceLine;
 
 use super::events::{self, Events};
-use super::report::{self, Answers, News, Reports};
+use super::report::{self, Answers, PendingEvent, Reports};
 use crate::admin::nodes::Node;
 use crate::output;
 
@@ -42,7 +42,7 @@ pub(super) struct Live {
 
 struct State {
     clock: Clock,
-    /// When the console began to watch.
+    /// The time at which the console began to watch.
     began: u64,
     merger: Merger,
     world: World,
@@ -50,7 +50,7 @@ struct State {
     reports: Reports,
     /// The nodes that were found.
     nodes: Vec<Node>,
-    /// Why no node was found yet.
+    /// The reason why no node was found yet.
     problem: Option<String>,
     /// The nodes whose traces are being read.
     traced: BTreeSet<u32>,
@@ -93,7 +93,10 @@ impl Live {
     fn begin_anew(&self, state: &mut State) {
         let new = State::new(self.bytes_max);
         let State { pages, focus, traced, .. } = std::mem::replace(state, new);
-        (state.pages, state.focus, state.traced, state.is_over) = (pages, focus, traced, false);
+        state.pages = pages;
+        state.focus = focus;
+        state.traced = traced;
+        state.is_over = false;
         self.newest.send_replace(0);
     }
 
@@ -191,10 +194,13 @@ impl Live {
     }
 
     /// Changes the reports, and adds the resulting events.
-    pub(super) fn report<N: IntoIterator<Item = News>>(&self, change: impl FnOnce(&mut Reports) -> N) {
+    pub(super) fn report<N: IntoIterator<Item = PendingEvent>>(
+        &self,
+        change: impl FnOnce(&mut Reports) -> N,
+    ) {
         let state = &mut *self.state.lock();
         let now = state.clock.now();
-        for News { at, group, what } in change(&mut state.reports) {
+        for PendingEvent { at, group, what } in change(&mut state.reports) {
             state.merger.own(now, &at, group, what);
         }
     }

@@ -130,7 +130,9 @@ impl Recorder<'_> {
     /// Writes all events that are kept, with the line that describes the recording.
     fn write_all(&mut self, live: &Live) -> Result<(), Failure> {
         let (last, lines) = live.recording();
-        (self.last, self.events, self.bytes) = (last, 0, 0);
+        self.last = last;
+        self.events = 0;
+        self.bytes = 0;
         for (index, line) in lines.enumerate() {
             self.append(&line)?;
             self.events = index;
@@ -149,7 +151,9 @@ impl Recorder<'_> {
         let replaced = durable::replace(self.path, &text);
         let file = replaced.and_then(|()| File::options().append(true).open(self.path));
         self.file = BufWriter::new(file.map_err(|error| self.failure(&error))?);
-        (self.last, self.events, self.bytes) = (last, events, text.len());
+        self.last = last;
+        self.events = events;
+        self.bytes = text.len();
         Ok(())
     }
 
@@ -175,7 +179,8 @@ impl Recorder<'_> {
             }
             for line in lines {
                 self.append(&line)?;
-                (self.last, self.events) = (self.last + 1, self.events + 1);
+                self.last = self.last + 1;
+                self.events = self.events + 1;
             }
         }
         self.flush()?;

@@ -36,14 +36,14 @@ pub(super) struct Answers {
 
 /// An event that has no time and number yet.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct News {
+pub(super) struct PendingEvent {
     /// The node, or `cluster`.
     pub(super) at: String,
     pub(super) group: Option<u32>,
     pub(super) what: What,
 }
 
-/// What was last reported.
+/// The last reported state.
 #[derive(Default)]
 pub(super) struct Reports {
     /// The id of the cluster. Empty until a node knows it.
@@ -112,13 +112,13 @@ impl Reports {
     }
 
     /// Takes the answers of a node.
-    pub(super) fn answered(&mut self, node: u32, answers: Answers) -> Vec<News> {
+    pub(super) fn answered(&mut self, node: u32, answers: Answers) -> Vec<PendingEvent> {
         let Answers { status, routing, transactions, faults, activity, logs } = answers;
         if self.cluster.is_empty() {
             self.cluster.clone_from(&status.cluster);
         }
         let condition = if is_healthy(&status) { String::new() } else { status.condition };
-        let mut news = self.node(node, true, condition);
+        let mut events = self.node(node, true, condition);
         self.replicas
             .retain(|(of, group), _| *of != node || status.replicas.iter().any(|now| now.group == *group));
         for replica in &status.replicas {
@@ -131,41 +131,45 @@ impl Reports {
             let now = replica_event(replica, logs.get(&replica.group));
             let before = self.replicas.insert((node, replica.group), now.clone());
             if before.as_ref() != Some(&now) {
-                news.push(News { at: name(node), group: Some(replica.group), what: What::Replica(now) });
+                events.push(PendingEvent {
+                    at: name(node),
+                    group: Some(replica.group),
+                    what: What::Replica(now),
+                });
             }
         }
         if let Some(routing) = routing
             && self.routing.as_ref().is_none_or(|known| known.version <= routing.version)
         {
             self.routing = Some(routing);
-            news.extend(self.map());
+            events.extend(self.map());
         }
         if let Some(transactions) = transactions {
             self.transactions.insert(node, transactions);
-            news.extend(self.locks());
+            events.extend(self.locks());
         }
         if self.activities.insert(node, activity.clone()).unwrap_or_default() != activity {
-            news.push(News { at: name(node), group: None, what: What::Activity(activity) });
+            events.push(PendingEvent { at: name(node), group: None, what: What::Activity(activity) });
         }
         if let Some(faults) = faults {
             self.faults.insert(node, faults);
         }
-        news
+        events
     }
 
     /// Notes that a node doesn't answer.
-    pub(super) fn silent(&mut self, node: u32, why: String) -> Vec<News> {
+    pub(super) fn silent(&mut self, node: u32, why: String) -> Vec<PendingEvent> {
         self.transactions.remove(&node);
         self.faults.remove(&node);
         self.node(node, false, why)
     }
 
-    fn node(&mut self, node: u32, up: bool, text: String) -> Vec<News> {
+    fn node(&mut self, node: u32, up: bool, text: String) -> Vec<PendingEvent> {
         let now = (up, text.clone());
         if self.nodes.insert(node, now.clone()).as_ref() == Some(&now) {
             return Vec::new();
         }
-        vec![News { at: name(node), group: None, what: What::Node { up, text } }]
+        vec![PendingEvent { at: name(node), group: None, what: What::Node { up, text } }]
     }
 
     /// Whether the change that made this ShardMap isn't known yet.
@@ -178,22 +182,22 @@ impl Reports {
         &mut self,
         migrations: &MigrationsResponse,
         map: Option<ShardMap>,
-    ) -> Vec<News> {
-        let mut news = Vec::new();
+    ) -> Vec<PendingEvent> {
+        let mut events = Vec::new();
         if let Some(map) = map {
             self.config = Some((map.config, map.change));
-            news.extend(self.map());
+            events.extend(self.map());
         }
         let moving: Vec<Move> = migrations.migrations.iter().map(move_event).collect();
         if moving != self.moving {
             self.moving.clone_from(&moving);
-            news.push(of_cluster(What::Moving { shards: moving }));
+            events.push(of_cluster(What::Moving { shards: moving }));
         }
-        news
+        events
     }
 
     /// Takes the nodes that the shardmaster knows.
-    pub(super) fn registered(&mut self, nodes: &[RegisteredNode]) -> Option<News> {
+    pub(super) fn registered(&mut self, nodes: &[RegisteredNode]) -> Option<PendingEvent> {
         let mut drained: Vec<u32> = nodes.iter().filter(|node| node.drained).map(|node| node.node).collect();
         drained.sort_unstable();
         if drained == self.drained {
@@ -204,12 +208,12 @@ impl Reports {
     }
 
     /// Takes the members of all groups.
-    pub(super) fn members(&mut self, members: Members) -> Option<News> {
+    pub(super) fn members(&mut self, members: Members) -> Option<PendingEvent> {
         let is_new = self.members.replace(members.clone()).as_ref() != Some(&members);
         is_new.then(|| of_cluster(What::Members(members)))
     }
 
-    fn map(&mut self) -> Option<News> {
+    fn map(&mut self) -> Option<PendingEvent> {
         let map = map_event(self.routing.as_ref()?, self.config.as_ref(), &self.shardmaster);
         if self.map.as_ref() == Some(&map) {
             return None;
@@ -218,7 +222,7 @@ impl Reports {
         Some(of_cluster(What::Map(map)))
     }
 
-    fn locks(&mut self) -> Option<News> {
+    fn locks(&mut self) -> Option<PendingEvent> {
         let locks = held_locks(self.transactions.values(), self.routing.as_ref());
         // The age of a transaction always changes.
         let same = |a: &Txn, b: &Txn| (&a.id, &a.keys, &a.parts) == (&b.id, &b.keys, &b.parts);
@@ -230,7 +234,7 @@ impl Reports {
 
     /// Reports the injected faults if they have changed. Nodes learn of a fault one after the other, so a
     /// change is reported only when the next call finds it again.
-    pub(super) fn links(&mut self) -> Option<News> {
+    pub(super) fn links(&mut self) -> Option<PendingEvent> {
         let now = links_text(&self.faults);
         let before = std::mem::replace(&mut self.links.1, now.clone());
         if now != before || now == self.links.0 {
@@ -247,8 +251,8 @@ pub(super) fn name(node: u32) -> String {
     format!("n{node}")
 }
 
-fn of_cluster(what: What) -> News {
-    News { at: "cluster".to_owned(), group: None, what }
+fn of_cluster(what: What) -> PendingEvent {
+    PendingEvent { at: "cluster".to_owned(), group: None, what }
 }
 
 fn ballot(round: u64, node: u32) -> String {
@@ -429,9 +433,12 @@ mod tests {
         let master = ReplicaStatus { voters: vec![1, 2, 3], generation: 1, ..ReplicaStatus::default() };
         let status = StatusResponse { replicas: vec![master], ..StatusResponse::default() };
         let routing = Some(Routing { version: 1, ..Routing::default() });
-        let news = reports.answered(1, Answers { status, routing, ..Answers::default() });
+        let events = reports.answered(1, Answers { status, routing, ..Answers::default() });
         let members = GroupMembers { id: 0, generation: 1, nodes: vec![1, 2, 3] };
-        assert!(matches!(&news.last().unwrap().what, What::Map(map) if map.groups == [members]), "{news:?}");
+        assert!(
+            matches!(&events.last().unwrap().what, What::Map(map) if map.groups == [members]),
+            "{events:?}"
+        );
     }
 
     #[test]
@@ -466,7 +473,7 @@ mod tests {
         };
         let mut reports = Reports::default();
         let answers = |routing| Answers { status: status(0), routing: Some(routing), ..Answers::default() };
-        let of = |news: Option<&News>| match news.map(|news| news.what.clone()) {
+        let of = |events: Option<&PendingEvent>| match events.map(|events| events.what.clone()) {
             Some(What::Map(map)) => (map.config, map.change, map.owners),
             other => panic!("{other:?}"),
         };
@@ -476,9 +483,9 @@ mod tests {
         let map = ShardMap { config: 1, change: "genesis".to_owned(), ..ShardMap::default() };
         let migration = Migration { shard: 2, from: 2, to: 1, copied: 1, total: 3, ..Migration::default() };
         let migrations = MigrationsResponse { migrations: vec![migration], ..MigrationsResponse::default() };
-        let news = reports.shardmaster(&migrations, Some(map));
-        assert_eq!(of(news.first()).1, "genesis");
-        assert!(matches!(&news[1].what, What::Moving { shards } if shards[0].percent == 33));
+        let events = reports.shardmaster(&migrations, Some(map));
+        assert_eq!(of(events.first()).1, "genesis");
+        assert!(matches!(&events[1].what, What::Moving { shards } if shards[0].percent == 33));
         assert_eq!(reports.shardmaster(&migrations, None), []);
         assert!(!reports.lacks_change(1));
         // A node that lags behind doesn't bring back an old table.
@@ -493,7 +500,7 @@ mod tests {
             for (node, faults) in (1..).zip(faults) {
                 reports.answered(node, Answers { faults: Some(faults.clone()), ..Answers::default() });
             }
-            reports.links().map(|news| news.what)
+            reports.links().map(|events| events.what)
         };
         let cut =
             |from: &[u32]| Faults { deaf_to: from.to_vec(), mute_to: from.to_vec(), ..Faults::default() };

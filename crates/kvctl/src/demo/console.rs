@@ -24,21 +24,25 @@ const STOP_WITHIN: Duration = Duration::from_secs(3);
 /// The console of a demo, which starts when somebody asks for its address.
 pub(crate) struct DemoConsole {
     home: DemoDirectory,
-    leash: Rc<ParentDeathPipe>,
+    parent_pipe: Rc<ParentDeathPipe>,
     /// The addresses of the first node. The console's port is next to them.
     first: Addresses,
     running: RefCell<Option<(Child, String)>>,
 }
 
-/// What `kvctl -o json console` prints.
+/// The output of `kvctl -o json console`.
 #[derive(Deserialize)]
 struct Announced {
     address: String,
 }
 
 impl DemoConsole {
-    pub(super) fn new(home: DemoDirectory, leash: Rc<ParentDeathPipe>, first: Addresses) -> DemoConsole {
-        DemoConsole { home, leash, first, running: RefCell::new(None) }
+    pub(super) fn new(
+        home: DemoDirectory,
+        parent_pipe: Rc<ParentDeathPipe>,
+        first: Addresses,
+    ) -> DemoConsole {
+        DemoConsole { home, parent_pipe, first, running: RefCell::new(None) }
     }
 
     /// Returns the address of the page. Starts the console if it doesn't run.
@@ -63,7 +67,7 @@ impl DemoConsole {
         // The console makes its own key and tells it through the pipe. Anybody could read arguments.
         command.args(["-o", "json", "console", "--exit-with-stdin", "--port"]);
         command.arg(ports::for_console(&self.first).to_string()).env("KVCTL_DEMO", self.home.path());
-        command.stdin(self.leash.for_stdin()?).stdout(Stdio::piped()).stderr(log);
+        command.stdin(self.parent_pipe.for_stdin()?).stdout(Stdio::piped()).stderr(log);
         // Ctrl-C at the terminal reaches only this process.
         command.process_group(0).kill_on_drop(true);
         let mut child = command.spawn().map_err(|e| Failure::local("cannot start the console", &e))?;

@@ -36,12 +36,13 @@ impl Intro<'_> {
         };
         // stdout is reserved for the output of the commands.
         let to_stderr = matches!(then, AfterStart::Exec(_));
-        output::write_in_background(move || match to_stderr {
-            true => {
+        output::write_in_background(move || {
+            if to_stderr {
                 output::message_raw(&text);
                 Ok(())
+            } else {
+                output::data(text.as_bytes())
             }
-            false => output::data(text.as_bytes()),
         })
         .await
     }

@@ -67,9 +67,9 @@ pub(crate) async fn run(args: &DemoArgs, flags: &Flags) -> Result<(), Failure> {
         None => AfterStart::Wait,
     };
 
-    let leash = Rc::new(ParentDeathPipe::new()?);
-    let console = DemoConsole::new(home.clone(), Rc::clone(&leash), configs[0].listen.clone());
-    let mut demo = Demo { home, leash, nodes: Vec::new(), console: Rc::new(console) };
+    let parent_pipe = Rc::new(ParentDeathPipe::new()?);
+    let console = DemoConsole::new(home.clone(), Rc::clone(&parent_pipe), configs[0].listen.clone());
+    let mut demo = Demo { home, parent_pipe, nodes: Vec::new(), console: Rc::new(console) };
     let began = Instant::now();
     let started = tokio::select! {
         started = demo.start(&configs, backup) => started,
@@ -158,7 +158,7 @@ async fn stop_leftovers(home: &DemoDirectory) -> Result<(), Failure> {
 /// The nodes of a running demo.
 struct Demo {
     home: DemoDirectory,
-    leash: Rc<ParentDeathPipe>,
+    parent_pipe: Rc<ParentDeathPipe>,
     /// The nodes as they were first started. Only `demo.json` lists later restarts.
     nodes: Vec<DemoNode>,
     console: Rc<DemoConsole>,
@@ -172,7 +172,7 @@ impl Demo {
     ) -> Result<(), Failure> {
         for config in configs {
             let Addresses { client, peer, http } = config.listen.clone();
-            let mut child = self.home.spawn(config.node, Some(&self.leash))?;
+            let mut child = self.home.spawn(config.node, Some(&self.parent_pipe))?;
             let pid = child.id().unwrap_or(0);
             let data_dir = config.data_dir.clone();
             self.nodes.push(DemoNode { id: config.node, pid, client, peer, http, data_dir });
@@ -204,12 +204,12 @@ impl Demo {
             "exited during startup".to_owned()
         };
         let tail = self.home.log_tail(node.id, TAIL_LINES);
-        let said = if tail.is_empty() {
+        let log_text = if tail.is_empty() {
             "its log is empty".to_owned()
         } else {
             format!("its log ends with:\n{tail}")
         };
-        Failure::new(Exit::Failed, "NOT_READY", format!("node {} {what}; {}", node.id, said.trim_end()))
+        Failure::new(Exit::Failed, "NOT_READY", format!("node {} {what}; {}", node.id, log_text.trim_end()))
     }
 
     /// Starts the console. The demo goes on without one.
@@ -229,18 +229,20 @@ impl Demo {
         flags: &Flags,
         stops: &mut ShutdownSignals,
     ) -> Result<(), Failure> {
-        let leash = Some(Rc::clone(&self.leash));
+        let parent_pipe = Some(Rc::clone(&self.parent_pipe));
         match then {
             AfterStart::Exec(commands) => {
-                let mut shell =
-                    Shell::new(flags, Some(self.home.path()), leash).with_stdin().with_console(&self.console);
+                let mut shell = Shell::new(flags, Some(self.home.path()), parent_pipe)
+                    .with_stdin()
+                    .with_console(&self.console);
                 tokio::select! {
                     done = shell.run_all(commands) => done,
                     () = stops.any() => Err(Failure::silent(Exit::Interrupted)),
                 }
             }
             AfterStart::Shell => {
-                let mut shell = Shell::new(flags, Some(self.home.path()), leash).with_console(&self.console);
+                let mut shell =
+                    Shell::new(flags, Some(self.home.path()), parent_pipe).with_console(&self.console);
                 tokio::select! {
                     done = shell.run_on_terminal() => done,
                     // The shell handles Ctrl-C: it ends a command, not the demo.
@@ -266,7 +268,7 @@ impl Demo {
 }
 
 async fn stop_nodes(home: &DemoDirectory, nodes: &[DemoNode]) {
-    let tell = async |node: &DemoNode, what: Signal| {
+    let send = async |node: &DemoNode, what: Signal| {
         if home.state(node) != State::Gone
             && let Err(failure) = process::signal(node.pid, what)
         {
@@ -274,9 +276,9 @@ async fn stop_nodes(home: &DemoDirectory, nodes: &[DemoNode]) {
         }
     };
     for node in nodes {
-        tell(node, Signal::TERM).await;
+        send(node, Signal::TERM).await;
         // A paused process handles SIGTERM only after SIGCONT.
-        tell(node, Signal::CONT).await;
+        send(node, Signal::CONT).await;
     }
     let end = Instant::now() + STOP_WITHIN;
     for node in nodes {
@@ -285,7 +287,7 @@ async fn stop_nodes(home: &DemoDirectory, nodes: &[DemoNode]) {
         if !process::wait_gone(node.pid, &config, left).await {
             let text = format!("node {} didn't stop in {} s: killed", node.id, STOP_WITHIN.as_secs());
             message_in_background(text).await;
-            tell(node, Signal::KILL).await;
+            send(node, Signal::KILL).await;
             process::wait_gone(node.pid, &config, STOP_WITHIN).await;
         }
     }

@@ -79,12 +79,12 @@ fn check_known(
         return Err(Failure::usage(message).hint("--restore needs a new --data-dir"));
     }
     let count = u32::try_from(count).unwrap_or(u32::MAX);
-    let told = [
+    let given = [
         ("nodes", args.nodes, count),
         ("groups", args.groups, config.groups),
         ("shards", args.shards, config.shards),
     ];
-    match told.into_iter().find(|(_, told, is)| told.is_some_and(|told| told != *is)) {
+    match given.into_iter().find(|(_, given, is)| given.is_some_and(|given| given != *is)) {
         Some((name, _, is)) => {
             Err(Failure::usage(format!("{} contains a cluster of {is} {name}", home.path().display()))
                 .hint(format!("omit --{name}, or choose another --data-dir")))

@@ -143,7 +143,7 @@ pub(crate) async fn run(args: &ImportArgs, context: &Context) -> Result<(), Fail
     };
     let ended = import.work(Reader::start(records), interrupts).await;
     import.bar.finish_and_clear();
-    import.pace.tell(context)?;
+    import.pace.print(context)?;
     ended
 }
 

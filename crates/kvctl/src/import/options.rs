@@ -2,7 +2,7 @@
 
 use super::format::Format;
 
-/// How to read the input.
+/// Options for reading the input.
 #[derive(clap::Args, Clone, Copy, Debug, Default)]
 pub(super) struct ReadOptions {
     /// Format of the file [default: detected from its name and content]
@@ -22,7 +22,7 @@ pub(super) struct ReadOptions {
     pub(super) allow_incomplete: bool,
 }
 
-/// What to do with a key that would have expired in another store.
+/// The treatment of a key that would have expired in another store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Leased {
     /// Leave them out

@@ -30,7 +30,7 @@ impl ImportSpeed {
         self.records += 1;
     }
 
-    pub(super) fn tell(&self, context: &Context) -> Result<(), Failure> {
+    pub(super) fn print(&self, context: &Context) -> Result<(), Failure> {
         let seconds = self.began.map_or(0.0, |began| began.elapsed().as_secs_f64());
         let rate = if seconds > 0.0 { (self.records as f64 / seconds).round() } else { 0.0 };
         let pause = self.longest_pause.as_millis();

@@ -166,7 +166,7 @@ struct Dialect {
     is_ambiguous: bool,
 }
 
-/// How well a delimiter fits, from best to worst.
+/// The fit of a delimiter, from best to worst.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Fit {
     Header,

@@ -48,7 +48,8 @@ impl Tracker {
     /// Begins a session in which the next record has this sequence.
     pub(super) fn begin_session(&mut self, sequence: Sequence) {
         assert!(self.open.is_empty(), "a session ends before the next begins");
-        (self.sequence, self.next_sequence) = (sequence, sequence);
+        self.sequence = sequence;
+        self.next_sequence = sequence;
     }
 
     /// Returns the number of records from the first that isn't done to the last that was begun.

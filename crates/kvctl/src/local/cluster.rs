@@ -230,7 +230,7 @@ impl DemoDirectory {
 
     /// Starts the process of a node in its own process group, so that Ctrl-C at the terminal reaches only
     /// `kvctl`.
-    pub(crate) fn spawn(&self, id: u32, leash: Option<&ParentDeathPipe>) -> Result<Child, Failure> {
+    pub(crate) fn spawn(&self, id: u32, parent_pipe: Option<&ParentDeathPipe>) -> Result<Child, Failure> {
         let server = server_path()?;
         let log_path = self.log_path(id);
         let open_log = || File::options().create(true).append(true).open(&log_path);
@@ -240,8 +240,8 @@ impl DemoDirectory {
         let mut command = Command::new(&server);
         command.arg("--config").arg(self.config_path(id)).stdin(Stdio::null()).stdout(out).stderr(err);
         command.process_group(0);
-        if let Some(leash) = leash {
-            command.arg("--exit-with-stdin").stdin(leash.for_stdin()?);
+        if let Some(parent_pipe) = parent_pipe {
+            command.arg("--exit-with-stdin").stdin(parent_pipe.for_stdin()?);
         }
         process::spawn_server(&mut command, &self.config_path(id))
             .map_err(|e| Failure::local(format!("cannot start {}", server.display()), &e))

@@ -33,7 +33,7 @@ const HISTORY_LINES: usize = 1000;
 pub(crate) struct Shell {
     flags: Flags,
     demo: Option<PathBuf>,
-    leash: Option<Rc<ParentDeathPipe>>,
+    parent_pipe: Option<Rc<ParentDeathPipe>>,
     stdin_is_free: bool,
     /// The console of the demo that this shell belongs to.
     console: Option<Rc<DemoConsole>>,
@@ -48,10 +48,10 @@ struct LineResult {
 
 impl Shell {
     /// Creates a shell for the demo cluster in `demo`, or for the cluster in the settings.
-    pub(crate) fn new(flags: &Flags, demo: Option<&Path>, leash: Option<Rc<ParentDeathPipe>>) -> Shell {
+    pub(crate) fn new(flags: &Flags, demo: Option<&Path>, parent_pipe: Option<Rc<ParentDeathPipe>>) -> Shell {
         let demo = demo.map(Path::to_owned);
         let (flags, connected) = (flags.clone(), Connected::default());
-        Shell { flags, demo, leash, stdin_is_free: false, console: None, connected }
+        Shell { flags, demo, parent_pipe, stdin_is_free: false, console: None, connected }
     }
 
     /// Lets the command `console` return the address of the demo's own console.
@@ -184,7 +184,7 @@ impl Shell {
             return console::announce(&console.address().await?, settings.output);
         }
         let connected = std::mem::take(&mut self.connected);
-        let context = Context::new(settings, connected, self.leash.clone(), self.stdin_is_free);
+        let context = Context::new(settings, connected, self.parent_pipe.clone(), self.stdin_is_free);
         let done = commands::run_until_interrupted(&cli.command, &context).await;
         self.connected = context.into_connected();
         done

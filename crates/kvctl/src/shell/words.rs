@@ -27,7 +27,7 @@ pub(crate) fn split_words(line: &str) -> Result<Vec<Vec<Word>>, Failure> {
             '\'' | '"' => {
                 let word = word.get_or_insert_default();
                 word.is_quoted = true;
-                quoted(&mut chars, c, &mut word.text)?;
+                read_quoted(&mut chars, c, &mut word.text)?;
             }
             '\\' => word.get_or_insert_default().text.extend(chars.next()),
             '#' if word.is_none() => break,
@@ -44,7 +44,7 @@ pub(crate) fn split_words(line: &str) -> Result<Vec<Vec<Word>>, Failure> {
     Ok(commands)
 }
 
-fn quoted(chars: &mut std::str::Chars, quote: char, word: &mut String) -> Result<(), Failure> {
+fn read_quoted(chars: &mut std::str::Chars, quote: char, word: &mut String) -> Result<(), Failure> {
     loop {
         match chars.next() {
             None => return Err(Failure::usage(format!("a {quote} isn't closed"))),

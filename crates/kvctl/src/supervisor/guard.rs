@@ -80,7 +80,8 @@ async fn run(program: &OsString, arguments: &[OsString]) -> io::Result<()> {
     } else {
         match spawn(program, arguments, stdin) {
             Ok(pid) => {
-                (guard.command, guard.group) = (Some(pid), Some(pid));
+                guard.command = Some(pid);
+                guard.group = Some(pid);
                 Report::Started(pid.as_raw_nonzero().get())
             }
             Err(error) => Report::Failed(error.raw_os_error().unwrap_or(Errno::INVAL.raw_os_error())),

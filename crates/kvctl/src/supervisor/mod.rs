@@ -54,7 +54,7 @@ const SEARCH_EVERY: Duration = Duration::from_millis(500);
 /// Pause after a confirmation of the claim has failed.
 const CONFIRM_RETRY: Duration = Duration::from_millis(100);
 
-/// What to run.
+/// The command to run.
 pub(crate) struct Job<'a> {
     /// The program and its arguments.
     pub(crate) command: &'a [OsString],
@@ -68,7 +68,7 @@ pub(crate) struct Job<'a> {
     pub(crate) format: Format,
 }
 
-/// How a job has ended.
+/// The result of a job.
 pub(crate) struct Ended {
     /// The exit code of the command, as a shell reports it.
     pub(crate) code: u8,
@@ -77,13 +77,13 @@ pub(crate) struct Ended {
     /// Whether the job was ended because its claim was at risk or lost.
     pub(crate) is_lost: bool,
     /// Whether Ctrl-C has reached only the job, although other processes share the group of `kvctl`.
-    owes_interrupt: bool,
+    must_forward_interrupt: bool,
 }
 
 impl Ended {
     /// Passes Ctrl-C on to the script that called `kvctl`, if it didn't have the terminal. Call this after the cleanup.
     pub(crate) fn interrupt_caller(&self) {
-        if self.owes_interrupt {
+        if self.must_forward_interrupt {
             let _alone = kill_current_process_group(Signal::INT);
         }
     }
@@ -104,13 +104,13 @@ struct Supervisor<'a> {
     phase: Phase,
     /// Completes when a suspended job may continue.
     confirmation: Option<Pin<Box<dyn Future<Output = ()> + 'a>>>,
-    /// How often the guard has reported [`Report::Suspended`].
+    /// Number of times that the guard has reported [`Report::Suspended`].
     suspensions: u64,
-    /// When a signal first asked `kvctl` to end.
+    /// The time at which a signal first asked `kvctl` to end.
     interrupted: Option<Instant>,
-    has_told_of_leftovers: bool,
+    has_reported_leftovers: bool,
     is_lost: bool,
-    owes_interrupt: bool,
+    must_forward_interrupt: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -142,8 +142,8 @@ pub(crate) async fn run(job: &Job<'_>, stops: &mut ShutdownSignals) -> Result<En
         suspensions: 0,
         interrupted: None,
         is_lost: false,
-        has_told_of_leftovers: false,
-        owes_interrupt: false,
+        has_reported_leftovers: false,
+        must_forward_interrupt: false,
     };
     let has_guard = supervisor.supervise(stops, &mut signals).await;
     supervisor.finish(has_guard).await
@@ -186,7 +186,9 @@ impl Supervisor<'_> {
     }
 
     async fn finish(self, has_guard: bool) -> Result<Ended, Failure> {
-        let Supervisor { job, guard, backstop, group, terminal, status, is_lost, owes_interrupt, .. } = self;
+        let Supervisor {
+            job, guard, backstop, group, terminal, status, is_lost, must_forward_interrupt, ..
+        } = self;
         if let Some(backstop) = backstop {
             backstop.dismiss().await;
         }
@@ -205,7 +207,7 @@ impl Supervisor<'_> {
                 return Err(Failure::new(Exit::Failed, "GUARD_KILLED", message));
             }
         };
-        Ok(Ended { code, is_interrupted: self.interrupted.is_some(), is_lost, owes_interrupt })
+        Ok(Ended { code, is_interrupted: self.interrupted.is_some(), is_lost, must_forward_interrupt })
     }
 
     async fn on_report(&mut self, report: Report) {
@@ -240,7 +242,7 @@ impl Supervisor<'_> {
             // The terminal has sent it to the group of the command, but not to `kvctl`.
             Some(signal @ (Signal::INT | Signal::QUIT)) if had_terminal => {
                 shutdown::record(signal);
-                self.owes_interrupt = signal == Signal::INT && getpgrp() != getpid();
+                self.must_forward_interrupt = signal == Signal::INT && getpgrp() != getpid();
                 self.interrupt(Order::SignalOthers(signal.as_raw())).await;
             }
             Some(signal) if self.passed.contains(&signal) => {
@@ -313,13 +315,13 @@ impl Supervisor<'_> {
         if self.phase == Phase::Running {
             self.end(Order::Signal(Signal::TERM.as_raw())).await;
         }
-        self.tell("can't be renewed; ending the command").await;
+        self.log("can't be renewed; ending the command").await;
     }
 
     async fn on_lost(&mut self) {
         self.kill().await;
         if !std::mem::replace(&mut self.is_lost, true) {
-            self.tell("is lost; killing the command").await;
+            self.log("is lost; killing the command").await;
         }
     }
 
@@ -335,10 +337,10 @@ impl Supervisor<'_> {
         }
         if let Some(Ok(_)) = self.status
             && self.phase == Phase::Running
-            && !std::mem::replace(&mut self.has_told_of_leftovers, true)
+            && !std::mem::replace(&mut self.has_reported_leftovers, true)
             && progress_is_seen()
         {
-            self.tell("is held until the background processes of the command have ended").await;
+            self.log("is held until the background processes of the command have ended").await;
         }
     }
 
@@ -355,7 +357,7 @@ impl Supervisor<'_> {
         self.end(order).await;
     }
 
-    /// Tells the processes to end, with an order that signals them.
+    /// Asks the processes to end, with an order that signals them.
     async fn end(&mut self, order: Order) {
         if self.phase == Phase::Running {
             self.phase = Phase::Ending(Instant::now() + GRACE);
@@ -366,7 +368,8 @@ impl Supervisor<'_> {
     }
 
     async fn kill(&mut self) {
-        (self.phase, self.confirmation) = (Phase::Killed, None);
+        self.phase = Phase::Killed;
+        self.confirmation = None;
         self.guard.send(Order::Kill).await;
     }
 
@@ -437,7 +440,7 @@ impl Supervisor<'_> {
     }
 
     /// Prints a notice about the claim. A reader of stderr that blocks doesn't block the supervisor.
-    async fn tell(&self, what: &str) {
+    async fn log(&self, what: &str) {
         if let Some(claim) = self.job.claim.filter(|_| self.job.format != Format::Json) {
             message_in_background(format!("{} {what}", quoted(claim.name()))).await;
         }

@@ -341,7 +341,7 @@ fn what_cannot_be_opened_is_named() {
 }
 
 #[test]
-fn a_console_ends_when_it_is_told_to() {
+fn a_console_ends_on_request() {
     let cluster = Fake::start(1);
     for signal in [Signal::INT, Signal::TERM] {
         let mut console = Console::start(&cluster, &[]);

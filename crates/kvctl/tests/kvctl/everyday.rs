@@ -208,9 +208,9 @@ fn assert_bench_works(workload: &[&str]) {
     args.extend(workload);
     let (code, stdout, stderr) = run(&cluster, &args);
     assert_eq!(code, 0, "{stderr}");
-    let told: serde_json::Value = serde_json::from_str(&stdout).unwrap();
-    let names: Vec<_> = told.as_object().unwrap().keys().cloned().collect();
+    let json: serde_json::Value = serde_json::from_str(&stdout).unwrap();
+    let names: Vec<_> = json.as_object().unwrap().keys().cloned().collect();
     assert_eq!(names, ["errors", "max_us", "ops_per_s", "p50_us", "p999_us", "p99_us", "v"]);
-    assert_eq!(told["errors"], 0);
-    assert!(told["ops_per_s"].as_f64() > Some(0.0), "{stdout}");
+    assert_eq!(json["errors"], 0);
+    assert!(json["ops_per_s"].as_f64() > Some(0.0), "{stdout}");
 }

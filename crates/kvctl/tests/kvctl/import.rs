@@ -64,15 +64,15 @@ impl Job {
 fn assert_each_once(cluster: &Fake, records: usize) {
     let (code, stdout, stderr) = run(cluster, &["-o", "json", "scan", "--keys-only"]);
     assert_eq!(code, 0, "{stderr}");
-    let told: Value = serde_json::from_str(&stdout).unwrap();
+    let json: Value = serde_json::from_str(&stdout).unwrap();
     let mut shards: BTreeMap<u16, (u64, u64)> = BTreeMap::new();
-    for pair in told["pairs"].as_array().unwrap() {
+    for pair in json["pairs"].as_array().unwrap() {
         let (keys, version) =
             shards.entry(shard_of(pair["key"].as_str().unwrap().as_bytes(), SHARDS).0).or_default();
         *keys += 1;
         *version = (*version).max(pair["version"].as_u64().unwrap());
     }
-    assert_eq!(told["count"].as_u64(), Some(records as u64));
+    assert_eq!(json["count"].as_u64(), Some(records as u64));
     for (shard, (keys, version)) in shards {
         assert_eq!(version, keys, "writes of shard {shard}");
     }

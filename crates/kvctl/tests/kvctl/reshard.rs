@@ -9,9 +9,9 @@ fn json_of(cluster: &Fake, args: &[&str]) -> Value {
     let args: Vec<&str> = ["-o", "json"].iter().chain(args).copied().collect();
     let (code, stdout, stderr) = run(cluster, &args);
     assert_eq!(code, 0, "{args:?}: {stderr}");
-    let told: Value = serde_json::from_str(&stdout).unwrap();
-    assert_eq!(told["v"], 1, "{stdout}");
-    told
+    let json: Value = serde_json::from_str(&stdout).unwrap();
+    assert_eq!(json["v"], 1, "{stdout}");
+    json
 }
 
 #[test]
@@ -140,7 +140,7 @@ fn maps_have_numbers_and_a_history() {
 }
 
 #[test]
-fn the_balance_is_told_and_set() {
+fn the_balance_is_shown_and_set() {
     let cluster = Fake::start(1);
     let args = [
         "rebalance",
@@ -167,8 +167,8 @@ fn the_balance_is_told_and_set() {
 #[test]
 fn locate_tells_the_epoch_and_status_the_migrations() {
     let cluster = Fake::start(2);
-    let told = json_of(&cluster, &["locate", "a"]);
-    let key = &told["keys"][0];
+    let json = json_of(&cluster, &["locate", "a"]);
+    let key = &json["keys"][0];
     assert_eq!((&key["epoch"], &key["generation"], &key["config"]), (&json!(1), &json!(1), &json!(1)));
     cluster.world.master.lock().slowness = usize::MAX;
     run(&cluster, &["shard", "move", "0", "--to", "2"]);
@@ -232,8 +232,8 @@ fn nodes_and_members_are_replaced() {
 
     let change = ["member", "replace", "--group", "1", "3", "--with", "4", "--wait"];
     let done = run(&cluster, &change);
-    let said = "group 1: members n1 n2 n3 -> n1 n2 n4; the data is first copied to n4\ndone\n";
-    assert_eq!(done, (0, said.into(), String::new()));
+    let expected = "group 1: members n1 n2 n3 -> n1 n2 n4; the data is first copied to n4\ndone\n";
+    assert_eq!(done, (0, expected.into(), String::new()));
     let groups = &json_of(&cluster, &["member", "list"])["groups"];
     assert_eq!((&groups[0]["voters"], &groups[1]["voters"]), (&json!([1, 2, 3]), &json!([1, 2, 4])));
     assert_eq!(

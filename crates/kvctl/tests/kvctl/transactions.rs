@@ -23,9 +23,9 @@ fn many_keys_at_once() {
         (3, "a\t1\nc\t\n", "error[NOT_FOUND]: \"none\" is absent\n")
     );
     let (code, stdout, _) = run(&cluster, &["-o", "json", "mget", "a", "none"]);
-    let told = json_of(&stdout);
+    let json = json_of(&stdout);
     assert_eq!(
-        (code, &told["keys"][0]["value"], &told["keys"][1]),
+        (code, &json["keys"][0]["value"], &json["keys"][1]),
         (3, &json!("1"), &json!({"key": "none", "found": false}))
     );
     assert_eq!(
@@ -61,13 +61,13 @@ fn a_transaction_from_stdin_a_file_and_the_line() {
     let file = directory.path().join("buy.txn");
     std::fs::write(&file, text).unwrap();
     let (code, stdout, _) = run(&cluster, &["txn", "-o", "json", file.to_str().unwrap()]);
-    let told = json_of(&stdout);
+    let json = json_of(&stdout);
     assert_eq!(
-        (code, &told["v"], &told["held"], &told["branch"]),
+        (code, &json["v"], &json["held"], &json["branch"]),
         (0, &json!(1), &json!(false), &json!("else"))
     );
-    assert_eq!(told["results"][0]["op"], "get");
-    assert_eq!((&told["results"][0]["value"], &told["results"][0]["found"]), (&json!("ann"), &json!(true)));
+    assert_eq!(json["results"][0]["op"], "get");
+    assert_eq!((&json["results"][0]["value"], &json["results"][0]["found"]), (&json!("ann"), &json!(true)));
 
     let (code, stdout, _) =
         run(&cluster, &["txn", "-c", "copy seat other; cas --absent new 1; del log; get nothing"]);
@@ -156,14 +156,14 @@ fn transactions_under_way_are_listed_also_when_a_node_is_down() {
     until("the list ends without waiting for the dead node", || list.try_wait().unwrap().is_some());
     let (code, stdout, stderr) = result_of(&list.wait_with_output().unwrap());
     assert_eq!(code, 0, "{stderr}");
-    let told = json_of(&stdout);
-    let first = &told["transactions"][0];
+    let json = json_of(&stdout);
+    let first = &json["transactions"][0];
     assert_eq!(
-        (&told["v"], &first["state"], &first["age_ms"]),
+        (&json["v"], &first["state"], &first["age_ms"]),
         (&json!(1), &json!("prepared"), &json!(1500))
     );
     assert_eq!(first["participants"][0]["keys"], json!(["k"]));
-    assert_eq!(told["problems"].as_array().unwrap().len(), 2, "{told}");
+    assert_eq!(json["problems"].as_array().unwrap().len(), 2, "{json}");
     let (_, stdout, _) = run(&cluster, &["txn", "list"]);
     assert!(stdout.contains("prepared") && stdout.contains("group 1: no leader is reachable"), "{stdout}");
 }

@@ -54,7 +54,7 @@ pub(super) struct Exchange {
     /// The shards that a transaction asked, and those that are done.
     asked: BTreeSet<u64>,
     done: BTreeSet<u64>,
-    /// When the last step was made.
+    /// The time of the last step.
     ended: Moment,
     is_over: bool,
     /// Whether steps may be missing in `steps`.

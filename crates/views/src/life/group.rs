@@ -14,7 +14,7 @@ const REFUSED_US: u64 = 20_000;
 /// Order of a refusal among what belongs to the event of asking.
 const REFUSAL: u8 = 2;
 
-/// What is needed to draw a life.
+/// The data that is needed to draw a life.
 pub(super) struct Scene<'a> {
     pub(super) history: &'a History,
     pub(super) nodes: &'a Nodes,
@@ -74,9 +74,10 @@ impl Write {
         if self.attempts > 1 {
             parts.push(format!("{} attempts", self.attempts));
         }
-        parts.push(match self.is_open {
-            true => format!("no answer for {}", duration(self.took_us())),
-            false => duration(self.took_us()),
+        parts.push(if self.is_open {
+            format!("no answer for {}", duration(self.took_us()))
+        } else {
+            duration(self.took_us())
         });
         parts.extend(match self.outcome {
             Some(Outcome::Done) => Some("executed once".to_owned()),

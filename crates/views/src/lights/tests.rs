@@ -1,4 +1,4 @@
-//! Tests of the judge: each violation that can be seen from outside, and what must not be called one.
+//! Tests of the checker: each violation that can be seen from outside, and what must not be called one.
 
 use super::*;
 use crate::event::Entry;
@@ -32,8 +32,8 @@ fn broken(lights: &Lights) -> Vec<(&'static str, String)> {
         .collect()
 }
 
-/// Judges two reports of group 1. Returns the broken property.
-fn judged(first: (u32, Replica), second: (u32, Replica)) -> Option<(&'static str, String)> {
+/// Checks two reports of group 1. Returns the broken property.
+fn violation(first: (u32, Replica), second: (u32, Replica)) -> Option<(&'static str, String)> {
     let mut lights = Lights::default();
     lights.replica(first.0, 1, &first.1);
     lights.replica(second.0, 1, &second.1);
@@ -46,31 +46,31 @@ fn judged(first: (u32, Replica), second: (u32, Replica)) -> Option<(&'static str
 
 #[test]
 fn violations_are_noticed_and_explained() {
-    let found = judged((1, numbers("b2.3", 5, "x")), (1, numbers("b2.2", 6, "y")));
+    let found = violation((1, numbers("b2.3", 5, "x")), (1, numbers("b2.2", 6, "y")));
     let text = "A promise is never taken back. Group 1: n1 had promised b2.3, now it reports b2.2.";
     assert_eq!(found, Some(("P1", text.into())));
-    let found = judged((1, slot('v', "b2.3", "x")), (2, slot('v', "b2.3", "y")));
+    let found = violation((1, slot('v', "b2.3", "x")), (2, slot('v', "b2.3", "y")));
     let text = "Group 1: n1 and n2 have different entries in slot 7 at ballot b2.3.";
     assert_eq!(found, Some(("P3", format!("A ballot has one entry per slot. {text}"))));
-    let found = judged((1, slot('a', "b2.3", "x")), (2, slot('c', "b1.1", "y")));
+    let found = violation((1, slot('a', "b2.3", "x")), (2, slot('c', "b1.1", "y")));
     assert!(found.is_some_and(|(id, text)| id == "P4" && text.contains("in the chosen slot 7")));
-    let found = judged((1, numbers("b1.1", 5, "x")), (3, numbers("b1.1", 5, "y")));
+    let found = violation((1, numbers("b1.1", 5, "x")), (3, numbers("b1.1", 5, "y")));
     assert!(found.is_some_and(|(id, text)| id == "P5" && text.ends_with("different states after slot 4.")));
 }
 
 #[test]
 fn different_moments_are_no_violation() {
     // Replicas are at different slots, and the same replica goes on.
-    assert_eq!(judged((1, numbers("b1.1", 5, "x")), (2, numbers("b2.2", 6, "y"))), None);
-    assert_eq!(judged((2, numbers("b2.2", 6, "y")), (1, numbers("b1.1", 5, "x"))), None);
+    assert_eq!(violation((1, numbers("b1.1", 5, "x")), (2, numbers("b2.2", 6, "y"))), None);
+    assert_eq!(violation((2, numbers("b2.2", 6, "y")), (1, numbers("b1.1", 5, "x"))), None);
     // Other ballots may have other entries, until one is chosen.
-    assert_eq!(judged((1, slot('v', "b1.1", "x")), (2, slot('v', "b2.2", "y"))), None);
-    assert_eq!(judged((1, slot('v', "b1.1", "x")), (2, slot('a', "b2.2", "y"))), None);
+    assert_eq!(violation((1, slot('v', "b1.1", "x")), (2, slot('v', "b2.2", "y"))), None);
+    assert_eq!(violation((1, slot('v', "b1.1", "x")), (2, slot('a', "b2.2", "y"))), None);
     // A replica that voted for one entry, and learned that another one was chosen, still reports its vote's ballot.
-    assert_eq!(judged((1, slot('v', "b1.1", "x")), (2, slot('a', "b1.1", "y"))), None);
+    assert_eq!(violation((1, slot('v', "b1.1", "x")), (2, slot('a', "b1.1", "y"))), None);
     // A stopped replica reports nothing of value.
     let stopped = Replica { role: "stopped".into(), ..numbers("b0.0", 0, "z") };
-    assert_eq!(judged((1, numbers("b1.1", 5, "x")), (1, stopped)), None);
+    assert_eq!(violation((1, numbers("b1.1", 5, "x")), (1, stopped)), None);
 }
 
 #[test]

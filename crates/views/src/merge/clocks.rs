@@ -12,7 +12,7 @@ const NEAR_US: i64 = 100_000;
 /// Smaller differences between nodes are noise.
 const CLOSE_US: i64 = 500;
 /// Minimum change that is reported.
-const TOLD_US: i64 = 1000;
+const REPORTED_US: i64 = 1000;
 
 /// The clocks of all nodes, compared with that of this machine.
 #[derive(Clone, Debug, Default)]
@@ -21,10 +21,10 @@ pub(super) struct Clocks {
     arrivals: BTreeMap<u32, Least>,
     /// From the sender's time of a message to the receiver's time, by sender and receiver.
     ways: BTreeMap<(u32, u32), Least>,
-    /// How much each clock is ahead.
+    /// The offset of each clock.
     ahead: BTreeMap<u32, i64>,
     /// The same, as reported.
-    told: BTreeMap<u32, i64>,
+    reported: BTreeMap<u32, i64>,
     is_new: bool,
 }
 
@@ -115,14 +115,15 @@ impl Clocks {
             }
         }
         self.ahead = ahead;
-        let is_told = |node: &u32, ahead: i64| (self.told.get(node).unwrap_or(&0) - ahead).abs() < TOLD_US;
+        let is_reported =
+            |node: &u32, ahead: i64| (self.reported.get(node).unwrap_or(&0) - ahead).abs() < REPORTED_US;
         let changed: Vec<(u32, i64)> = self
             .ahead
             .iter()
-            .filter(|(node, ahead)| !is_told(node, **ahead))
+            .filter(|(node, ahead)| !is_reported(node, **ahead))
             .map(|(n, a)| (*n, *a))
             .collect();
-        self.told.extend(changed.iter().copied());
+        self.reported.extend(changed.iter().copied());
         changed
     }
 
@@ -132,7 +133,7 @@ impl Clocks {
         if (0..=NEAR_US).contains(&delay) { 0 } else { -delay }
     }
 
-    /// How much the clock of `b` is ahead of that of `a`, if they have exchanged messages.
+    /// The offset of the clock of `b` from that of `a`, if they have exchanged messages.
     fn between(&self, a: u32, b: u32) -> Option<i64> {
         let (there, back) = (self.ways.get(&(a, b))?.get(), self.ways.get(&(b, a))?.get());
         let half = (there - back) / 2;

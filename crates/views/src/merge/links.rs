@@ -68,16 +68,16 @@ struct Stream {
 struct Sent {
     event: Traced,
     detail: Detail,
-    /// When a later message arrived.
+    /// The time at which a later message arrived.
     overtaken: Option<u64>,
 }
 
-/// Which events the trace of a node has.
+/// The events that the trace of a node contains.
 #[derive(Clone, Debug, Default)]
 struct Completeness {
     /// The last changes of the sample: the time, and the number by which the slots in it are divisible.
     samples: VecDeque<(u64, u64)>,
-    /// When it last became clear that events are missing.
+    /// The time at which it last became clear that events are missing.
     incomplete: Option<u64>,
 }
 

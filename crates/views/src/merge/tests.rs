@@ -29,11 +29,11 @@ impl Merged {
     }
 
     /// An event that arrives when it happens.
-    fn tell(&mut self, t: u64, node: u32, what: What) {
-        self.tell_late(t, t, node, what);
+    fn emit(&mut self, t: u64, node: u32, what: What) {
+        self.emit_late(t, t, node, what);
     }
 
-    fn tell_late(&mut self, arrives: u64, t: u64, node: u32, what: What) {
+    fn emit_late(&mut self, arrives: u64, t: u64, node: u32, what: What) {
         self.merger.traced(BEGAN + arrives, node, BEGAN + t, 1, what);
     }
 
@@ -60,14 +60,14 @@ impl Merged {
 #[test]
 fn events_are_held_until_earlier_ones_have_arrived() {
     let mut merged = Merged::new();
-    merged.tell_late(1000, 900, 2, got(1, "Accept", 1));
-    merged.tell_late(1500, 800, 1, sent(2, "Accept", 1));
+    merged.emit_late(1000, 900, 2, got(1, "Accept", 1));
+    merged.emit_late(1500, 800, 1, sent(2, "Accept", 1));
     merged.take(40_000);
     assert!(merged.events.is_empty());
     merged.take(60_000);
     assert_eq!(merged.lines(), ["800 n1 -> n2 1", "900 n2 <- n1 1 by 1"]);
     // Too late for its place: time doesn't run backwards.
-    merged.tell_late(60_100, 5000, 1, sent(2, "Accept", 2));
+    merged.emit_late(60_100, 5000, 1, sent(2, "Accept", 2));
     merged.take(200_000);
     assert_eq!(merged.events[2].t, 10_000);
     assert_eq!(merged.events.iter().map(|event| event.n).collect::<Vec<_>>(), [1, 2, 3]);
@@ -77,9 +77,9 @@ fn events_are_held_until_earlier_ones_have_arrived() {
 fn a_message_that_was_overtaken_is_lost() {
     let mut merged = Merged::new();
     for slot in 1..=2 {
-        merged.tell(slot * 100, 1, sent(2, "Accept", slot));
+        merged.emit(slot * 100, 1, sent(2, "Accept", slot));
     }
-    merged.tell(400, 2, got(1, "Accept", 2));
+    merged.emit(400, 2, got(1, "Accept", 2));
     merged.take(60_000);
     assert_eq!(merged.events.len(), 3, "it may still arrive");
     merged.take(200_000);
@@ -89,10 +89,10 @@ fn a_message_that_was_overtaken_is_lost() {
 #[test]
 fn a_message_without_a_successor_is_lost_after_two_seconds() {
     let mut merged = Merged::new();
-    merged.tell(100, 1, sent(2, "Accept", 1));
+    merged.emit(100, 1, sent(2, "Accept", 1));
     // The other stream of the link is independent.
-    merged.tell(200, 1, sent(2, "Accepted", 1));
-    merged.tell(300, 2, got(1, "Accepted", 1));
+    merged.emit(200, 1, sent(2, "Accepted", 1));
+    merged.emit(300, 2, got(1, "Accepted", 1));
     merged.take(2_000_000);
     assert_eq!(merged.events.len(), 3);
     merged.take(2_100_000);
@@ -102,20 +102,20 @@ fn a_message_without_a_successor_is_lost_after_two_seconds() {
 #[test]
 fn the_copy_that_arrived_is_the_one_that_took_as_long_as_others() {
     let mut merged = Merged::new();
-    merged.tell(100, 1, sent(2, "Accept", 1));
-    merged.tell(300, 2, got(1, "Accept", 1));
-    merged.tell(1000, 1, sent(2, "Accept", 2));
-    merged.tell(101_000, 1, sent(2, "Accept", 2));
-    merged.tell(101_300, 2, got(1, "Accept", 2));
+    merged.emit(100, 1, sent(2, "Accept", 1));
+    merged.emit(300, 2, got(1, "Accept", 1));
+    merged.emit(1000, 1, sent(2, "Accept", 2));
+    merged.emit(101_000, 1, sent(2, "Accept", 2));
+    merged.emit(101_300, 2, got(1, "Accept", 2));
     merged.take(160_000);
     assert_eq!(merged.events[4].cause, Some(4), "the first copy was lost");
     // If the link has become slow, the older copy is the right one.
     let mut slow = Merged::new();
-    slow.tell(0, 1, sent(2, "Accept", 1));
-    slow.tell(120_000, 2, got(1, "Accept", 1));
-    slow.tell(200_000, 1, sent(2, "Accept", 2));
-    slow.tell(300_000, 1, sent(2, "Accept", 2));
-    slow.tell(320_000, 2, got(1, "Accept", 2));
+    slow.emit(0, 1, sent(2, "Accept", 1));
+    slow.emit(120_000, 2, got(1, "Accept", 1));
+    slow.emit(200_000, 1, sent(2, "Accept", 2));
+    slow.emit(300_000, 1, sent(2, "Accept", 2));
+    slow.emit(320_000, 2, got(1, "Accept", 2));
     slow.take(400_000);
     let last = slow.events.iter().rfind(|event| matches!(event.what, What::Got { .. })).unwrap();
     assert_eq!(last.cause, Some(3));
@@ -124,9 +124,9 @@ fn the_copy_that_arrived_is_the_one_that_took_as_long_as_others() {
 #[test]
 fn a_message_may_arrive_twice() {
     let mut merged = Merged::new();
-    merged.tell(100, 1, sent(2, "Accept", 1));
-    merged.tell(300, 2, got(1, "Accept", 1));
-    merged.tell(350, 2, got(1, "Accept", 1));
+    merged.emit(100, 1, sent(2, "Accept", 1));
+    merged.emit(300, 2, got(1, "Accept", 1));
+    merged.emit(350, 2, got(1, "Accept", 1));
     merged.take(3_000_000);
     assert_eq!(merged.lines(), ["100 n1 -> n2 1", "300 n2 <- n1 1 by 1", "350 n2 <- n1 1 by 1"]);
 }
@@ -135,12 +135,12 @@ fn a_message_may_arrive_twice() {
 fn nothing_is_called_lost_because_a_node_told_less() {
     let mut merged = Merged::new();
     // The sample of n2 has every second slot, that of n1 all of them.
-    merged.tell(500, 2, What::Sample { every: 2 });
+    merged.emit(500, 2, What::Sample { every: 2 });
     for slot in 1..=40 {
         let t = slot * 1000;
-        merged.tell(t, 1, sent(2, "Accept", slot));
+        merged.emit(t, 1, sent(2, "Accept", slot));
         if slot % 2 == 0 {
-            merged.tell(t + 200, 2, got(1, "Accept", slot));
+            merged.emit(t + 200, 2, got(1, "Accept", slot));
         }
     }
     merged.take(5_000_000);
@@ -149,24 +149,24 @@ fn nothing_is_called_lost_because_a_node_told_less() {
 
     // It had fewer slots until shortly after the message arrived.
     let mut merged = Merged::new();
-    merged.tell(100, 2, What::Sample { every: 4 });
-    merged.tell(1000, 1, sent(2, "Accept", 2));
-    merged.tell(1500, 2, What::Sample { every: 2 });
-    merged.tell(2000, 1, sent(2, "Accept", 6));
+    merged.emit(100, 2, What::Sample { every: 4 });
+    merged.emit(1000, 1, sent(2, "Accept", 2));
+    merged.emit(1500, 2, What::Sample { every: 2 });
+    merged.emit(2000, 1, sent(2, "Accept", 6));
     merged.take(5_000_000);
     assert_eq!(lost(&merged), 1, "only slot 6: {:?}", merged.lines());
 
     // Its events of a moment are missing.
     let mut merged = Merged::new();
-    merged.tell(100, 1, sent(2, "Accept", 1));
-    merged.tell(200, 2, What::Gap { events: 5 });
+    merged.emit(100, 1, sent(2, "Accept", 1));
+    merged.emit(200, 2, What::Gap { events: 5 });
     merged.take(5_000_000);
     assert_eq!(merged.events.len(), 2);
 
     // It tells nothing, but it answers.
     let mut merged = Merged::new();
-    merged.tell(100, 1, sent(2, "Accept", 1));
-    merged.tell(300, 1, got(2, "Accepted", 1));
+    merged.emit(100, 1, sent(2, "Accept", 1));
+    merged.emit(300, 1, got(2, "Accepted", 1));
     merged.take(5_000_000);
     assert_eq!(merged.events.len(), 2);
 }
@@ -174,11 +174,11 @@ fn nothing_is_called_lost_because_a_node_told_less() {
 #[test]
 fn gaps_of_a_moment_are_one() {
     let mut merged = Merged::new();
-    merged.tell(100, 1, What::Gap { events: 5 });
-    merged.tell(200, 2, What::Gap { events: 1 });
-    merged.tell(300, 1, What::Gap { events: 7 });
+    merged.emit(100, 1, What::Gap { events: 5 });
+    merged.emit(200, 2, What::Gap { events: 1 });
+    merged.emit(300, 1, What::Gap { events: 7 });
     merged.take(60_000);
-    merged.tell(60_100, 1, What::Gap { events: 2 });
+    merged.emit(60_100, 1, What::Gap { events: 2 });
     merged.take(200_000);
     assert_eq!(merged.lines(), ["100 n1 gap 12", "200 n2 gap 1", "60100 n1 gap 2"]);
     assert_eq!(merged.events[0].g, None);
@@ -247,9 +247,9 @@ fn shuffled_late_and_doubled_lines_end_up_in_order() {
         let mut arrivals: Vec<(u64, u64, u32, What)> = Vec::new();
         for slot in 1..=100 {
             let t = slot * 500;
-            let mut tell = |at: u64, node, what| arrivals.push((at + random(40_000), at, node, what));
-            tell(t, 1, sent(2, "Accept", slot));
-            tell(t + 200, 2, got(1, "Accept", slot));
+            let mut emit = |at: u64, node, what| arrivals.push((at + random(40_000), at, node, what));
+            emit(t, 1, sent(2, "Accept", slot));
+            emit(t + 200, 2, got(1, "Accept", slot));
         }
         arrivals.extend(arrivals.iter().filter(|_| random(10) == 0).cloned().collect::<Vec<_>>());
         // The events of a node arrive in order, but not those of several nodes.
@@ -262,7 +262,7 @@ fn shuffled_late_and_doubled_lines_end_up_in_order() {
         arrivals.sort_by_key(|(arrives, ..)| *arrives);
         let mut merged = Merged::new();
         for (arrives, t, node, what) in arrivals {
-            merged.tell_late(arrives, t, node, what);
+            merged.emit_late(arrives, t, node, what);
             merged.take(arrives);
         }
         merged.take(10_000_000);

@@ -15,7 +15,7 @@ struct Cluster {
     lights: Vec<Light>,
     stopped: Vec<(u32, OutageCause)>,
     failing: BTreeSet<u32>,
-    unheard: Vec<u32>,
+    unprobed: Vec<u32>,
     links: Option<&'static str>,
     leaderless: Option<u32>,
     change: Option<LeaderChange>,
@@ -41,7 +41,7 @@ impl Cluster {
             lights: Vec::new(),
             stopped: Vec::new(),
             failing: BTreeSet::new(),
-            unheard: Vec::new(),
+            unprobed: Vec::new(),
             links: None,
             leaderless: None,
             change: None,
@@ -71,7 +71,7 @@ impl Cluster {
             lights: &self.lights,
             stopped: &self.stopped,
             failing: &self.failing,
-            unheard: &self.unheard,
+            unprobed: &self.unprobed,
             links: self.links,
             leaderless: self.leaderless,
             change: self.change.as_ref(),
@@ -196,7 +196,7 @@ fn a_cluster_that_just_started_says_what_it_waits_for() {
     assert_eq!(cluster.says(), [text, "Write a key: put greeting hello"]);
     cluster.leaderless = Some(1);
     assert_eq!(cluster.says()[0], "calm: Group 1 is electing a leader. Until then, its writes wait.");
-    cluster.unheard = vec![2, 3];
+    cluster.unprobed = vec![2, 3];
     assert_eq!(cluster.says()[0], "calm: Waiting for n2 and n3. The others have answered.");
     cluster.nodes.clear();
     assert_eq!(cluster.says()[0], "calm: Waiting for the nodes. None has answered yet.");

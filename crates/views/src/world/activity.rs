@@ -1,4 +1,4 @@
-//! What clients have going on: keys that expire, locks, watches, and the newest snapshot.
+//! The activity of clients: keys that expire, locks, watches, and the newest snapshot.
 //!
 //! A snapshot closes a group for milliseconds, which only the trace shows. Under load the trace leaves out most slots,
 //! so the nodes also report the snapshots that their groups keep.
@@ -29,7 +29,7 @@ pub(super) struct Activities {
     steps: BTreeMap<u32, Steps>,
 }
 
-/// When a leader proposed the entries of a snapshot.
+/// The times at which a leader proposed the entries of a snapshot.
 #[derive(Clone, Copy, Debug, Default)]
 struct Steps {
     closed: Option<u64>,

@@ -25,7 +25,7 @@ pub(super) struct LastMinute {
     /// Number of the first bucket since the beginning.
     first: u64,
     marks: VecDeque<Mark>,
-    /// When the clients last went on after a time in which the console itself didn't run.
+    /// The time at which the clients last went on after a time in which the console itself didn't run.
     interrupted: Option<u64>,
     missing: u64,
     twice: u64,

@@ -15,7 +15,7 @@ pub(super) struct Shards {
     map: Map,
     moves: Vec<Move>,
     txns: Vec<Txn>,
-    /// When the transactions were reported.
+    /// The time at which the transactions were reported.
     txns_at: u64,
 }
 

@@ -118,7 +118,7 @@ impl Cluster {
         self.events.push(Told { t, at: at.into(), group, is_traced: false, what });
     }
 
-    fn tell(&mut self, t: u64, node: u32, group: u32, what: What) {
+    fn emit(&mut self, t: u64, node: u32, group: u32, what: What) {
         if self.down.get(&node).is_none_or(|since| t < *since) {
             self.events.push(Told { t, at: node_name(node), group: Some(group), is_traced: true, what });
         }
@@ -165,16 +165,16 @@ impl Cluster {
             synced,
         };
         if !requests.is_empty() {
-            self.tell(t, leader, id, What::Proposed { requests, more: 0 });
+            self.emit(t, leader, id, What::Proposed { requests, more: 0 });
         }
         let followers: Vec<u32> = followers.into_iter().filter(|node| *node != leader).collect();
         for follower in &followers {
-            self.tell(t, leader, id, sent(*follower, &accept, false));
+            self.emit(t, leader, id, sent(*follower, &accept, false));
         }
-        self.tell(t, leader, id, What::Wrote { detail: vote.clone() });
+        self.emit(t, leader, id, What::Wrote { detail: vote.clone() });
         let own = t + self.sync();
-        self.tell(own, leader, id, sent(leader, &accepted, true));
-        self.tell(own, leader, id, What::Got { peer: node_name(leader), detail: accepted.clone() });
+        self.emit(own, leader, id, sent(leader, &accepted, true));
+        self.emit(own, leader, id, What::Got { peer: node_name(leader), detail: accepted.clone() });
         let mut votes = vec![own];
         let mut voters = Vec::new();
         for follower in followers {
@@ -182,12 +182,12 @@ impl Cluster {
             if self.down.get(&follower).is_some_and(|since| arrives >= *since) {
                 continue;
             }
-            self.tell(arrives, follower, id, What::Got { peer: node_name(leader), detail: accept.clone() });
-            self.tell(arrives, follower, id, What::Wrote { detail: vote.clone() });
+            self.emit(arrives, follower, id, What::Got { peer: node_name(leader), detail: accept.clone() });
+            self.emit(arrives, follower, id, What::Wrote { detail: vote.clone() });
             let durable = arrives + self.sync();
-            self.tell(durable, follower, id, sent(leader, &accepted, true));
+            self.emit(durable, follower, id, sent(leader, &accepted, true));
             let back = durable + self.way();
-            self.tell(back, leader, id, What::Got { peer: node_name(follower), detail: accepted.clone() });
+            self.emit(back, leader, id, What::Got { peer: node_name(follower), detail: accepted.clone() });
             votes.push(back);
             voters.push(follower);
         }
@@ -198,7 +198,7 @@ impl Cluster {
         }
         let later = chosen + 20 * MS + self.random(20 * MS);
         for (node, at) in voters.into_iter().map(|node| (node, later)).chain([(leader, chosen)]) {
-            self.tell(at, node, id, What::Chosen { s: slot, text: text.clone() });
+            self.emit(at, node, id, What::Chosen { s: slot, text: text.clone() });
             if let Some(applied) = self.groups.get_mut(&id).and_then(|group| group.applied.get_mut(&node)) {
                 applied.push((at, slot));
                 applied.drain(..applied.len().saturating_sub(100));
@@ -257,37 +257,39 @@ impl Cluster {
         let detail =
             |kind: &str, text: String| Detail { kind: kind.into(), b: Some(b.clone()), s: None, text };
         let role = |name: &str| What::Role { role: name.into(), b: b.clone() };
-        self.tell(t - 2 * MS, winner, id, What::Timer { name: "LeaderSilent".into() });
-        self.tell(t, winner, id, What::Timer { name: "Election".into() });
+        self.emit(t - 2 * MS, winner, id, What::Timer { name: "LeaderSilent".into() });
+        self.emit(t, winner, id, What::Timer { name: "Election".into() });
         for (question, answer, words, is_durable) in [
             ("PreVote", "PreVoteResponse", "yes promised=b1.1".to_owned(), false),
             ("Prepare", "Promise", format!("chosen_end=s{last} [s{last}:b1.1=…]"), true),
         ] {
             if is_durable {
-                self.tell(t, winner, id, What::Wrote { detail: detail("Promised", String::new()) });
+                self.emit(t, winner, id, What::Wrote { detail: detail("Promised", String::new()) });
                 t += self.sync();
             }
             for peer in all.iter().filter(|node| **node != winner) {
                 let (peer, detail) = (node_name(*peer), detail(question, format!("chosen_end=s{last}")));
-                self.tell(t, winner, id, What::Sent { peer, detail, synced: is_durable });
+                self.emit(t, winner, id, What::Sent { peer, detail, synced: is_durable });
             }
             t += self.way();
             let question = detail(question, format!("chosen_end=s{last}"));
-            self.tell(t, voter, id, What::Got { peer: node_name(winner), detail: question });
+            self.emit(t, voter, id, What::Got { peer: node_name(winner), detail: question });
             if is_durable {
-                self.tell(t, voter, id, What::Wrote { detail: detail("Promised", String::new()) });
+                self.emit(t, voter, id, What::Wrote { detail: detail("Promised", String::new()) });
                 t += self.sync();
             }
             let answer = detail(answer, words);
             let peer = node_name(winner);
-            self.tell(t, voter, id, What::Sent { peer, detail: answer.clone(), synced: is_durable });
+            self.emit(t, voter, id, What::Sent { peer, detail: answer.clone(), synced: is_durable });
             t += self.way();
-            self.tell(t, winner, id, What::Got { peer: node_name(voter), detail: answer });
+            self.emit(t, winner, id, What::Got { peer: node_name(voter), detail: answer });
         }
-        self.tell(t, winner, id, role("leader"));
+        self.emit(t, winner, id, role("leader"));
         let group = self.groups.get_mut(&id)?;
         group.before.push((t, group.leader, group.ballot));
-        (group.leader, group.ballot, group.since) = (winner, (round, winner), t);
+        group.leader = winner;
+        group.ballot = (round, winner);
+        group.since = t;
         let was_chosen = group.applied.get(&old).is_some_and(|slots| slots.iter().any(|(_, s)| *s == last));
         // The last slot may have been chosen, so it is proposed again.
         if !was_chosen {
@@ -329,7 +331,7 @@ impl Cluster {
     pub(crate) fn poll(&mut self, t: u64) {
         for id in self.groups.keys().copied().collect::<Vec<_>>() {
             for node in self.groups[&id].nodes.clone() {
-                let (read, told) = (t + self.random(100 * MS), 2 * MS + self.random(10 * MS));
+                let (read, delay) = (t + self.random(100 * MS), 2 * MS + self.random(10 * MS));
                 if self.down.get(&node).is_some_and(|since| read >= *since) {
                     continue;
                 }
@@ -360,7 +362,7 @@ impl Cluster {
                     entries: (from..applied).map(entry).collect(),
                 };
                 if self.reported.insert((node, id), numbers.clone()).as_ref() != Some(&numbers) {
-                    self.own(read + told, &node_name(node), Some(id), What::Replica(numbers));
+                    self.own(read + delay, &node_name(node), Some(id), What::Replica(numbers));
                 }
             }
         }
@@ -450,7 +452,7 @@ impl Cluster {
     pub(crate) fn merged(mut self) -> Vec<Event> {
         let mut merger = Merger::new(BEGAN);
         let mut merged = Vec::new();
-        self.events.sort_by_key(|told| told.t);
+        self.events.sort_by_key(|event| event.t);
         let mut taken = 0;
         for Told { t, at, group, is_traced, what } in self.events {
             let now = BEGAN + t;

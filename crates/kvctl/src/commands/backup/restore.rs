@@ -55,11 +55,10 @@ pub(super) async fn run(args: &RestoreArgs, context: &Context) -> Result<(), Fai
     let client = context.client().await?;
     let already = !restore_all(&args.file, &contents, Some(args.rate), &client).await?;
     let took = began.elapsed();
-    let mut text = match already {
-        true => format!("the cluster was already restored from {}; nothing was changed", name(&args.file)),
-        false => {
-            format!("restored {} in {}: {}", name(&args.file), human_duration(took), described(&contents))
-        }
+    let mut text = if already {
+        format!("the cluster was already restored from {}; nothing was changed", name(&args.file))
+    } else {
+        format!("restored {} in {}: {}", name(&args.file), human_duration(took), described(&contents))
     };
     let moves = if args.map { assign_shards(&contents.header, &client).await } else { Ok(0) };
     let moves = moves.map_err(|failure| failure.at("the data is restored, but --map failed").partly())?;

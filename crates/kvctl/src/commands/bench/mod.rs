@@ -191,7 +191,7 @@ async fn measure(
     };
     let seconds = began.elapsed().as_secs_f64();
     let stats = stats.lock();
-    ended.and(stats.tell(seconds, (args.watchers > 0).then_some(watchers.finish()?), context))
+    ended.and(stats.print(seconds, (args.watchers > 0).then_some(watchers.finish()?), context))
 }
 
 /// Creates the transaction generator of the `txn` workload.
@@ -337,7 +337,7 @@ impl Stats {
         }
     }
 
-    fn tell(&self, seconds: f64, watch_events: Option<u64>, context: &Context) -> Result<(), Failure> {
+    fn print(&self, seconds: f64, watch_events: Option<u64>, context: &Context) -> Result<(), Failure> {
         if let Some(error) = &self.first {
             message(format!(
                 "{} failed; first error: [{}] {error}",

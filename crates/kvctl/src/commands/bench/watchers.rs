@@ -48,7 +48,9 @@ impl Watchers {
 async fn count(mut watch: Watch, events: Arc<AtomicU64>) -> Error {
     loop {
         match watch.next().await {
-            Ok(_) => drop(events.fetch_add(1, Ordering::Relaxed)),
+            Ok(_) => {
+                events.fetch_add(1, Ordering::Relaxed);
+            }
             Err(error) if error.kind == ErrorKind::Unavailable => {}
             Err(error) => return error,
         }

@@ -2,11 +2,11 @@
 //! history is then checked.
 //!
 //! `rounds` chooses the keys, `work` runs the operations of a client, `faults` and `moves` disturb the
-//! cluster, `judge` checks the history during the run, and `verdict` reports the result. However a run ends,
+//! cluster, `checker` checks the history during the run, and `verdict` reports the result. However a run ends,
 //! the cluster is restored.
 
+mod checker;
 mod faults;
-mod judge;
 mod moves;
 mod rounds;
 mod verdict;
@@ -26,8 +26,8 @@ use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output::{self, message};
 use crate::shutdown::ShutdownSignals;
+use checker::Checker;
 use faults::{FaultInjector, Faults};
-use judge::Judge;
 use moves::Mover;
 use rounds::{Rounds, TEAM};
 use verdict::Report;
@@ -120,7 +120,7 @@ pub(crate) async fn run(command: &CheckCommand, context: &Context) -> Result<(),
             return Err(failure);
         }
     };
-    let (text, end) = report.tell(context.is_json());
+    let (text, end) = report.render(context.is_json());
     output::data(text.as_bytes())?;
     end
 }
@@ -171,7 +171,7 @@ impl<'a> Run<'a> {
 
     /// Runs the clients, the faults and the moves, and returns the checked result.
     async fn drive(&mut self) -> Result<Report, Failure> {
-        let judge = Judge::start();
+        let checker = Checker::start();
         let mut clients = Vec::new();
         for _ in 0..self.args.clients {
             clients.push(Client::connect(self.context.client_options()?).await?);
@@ -187,10 +187,10 @@ impl<'a> Run<'a> {
         });
         let mut callers = JoinSet::new();
         for (who, client) in (0..).zip(clients) {
-            let caller = Caller::new(who, client, rng(self.seed, who + 2), shared.clone(), judge.sender());
+            let caller = Caller::new(who, client, rng(self.seed, who + 2), shared.clone(), checker.sender());
             callers.spawn(caller.work());
         }
-        let found = judge.found();
+        let found = checker.found();
         tokio::select! {
             done = self.go_on(&shared) => done?,
             // After a violation there is no need to continue.
@@ -207,7 +207,7 @@ impl<'a> Run<'a> {
             last.look_at_rest(shared.rounds.iter().flat_map(Rounds::rest).collect()).await;
         }
         Ok(Report {
-            tally: judge.finish().await?,
+            tally: checker.finish().await?,
             faults: self.trouble.fired(),
             moves: self.mover.as_ref().map(Mover::moves),
             unread: shared.unread.load(Ordering::Relaxed),

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::judge::RunTotals;
+use super::checker::RunTotals;
 use crate::failure::{Exit, Failure};
 use crate::output;
 
@@ -26,7 +26,7 @@ pub(super) struct Report {
 pub(super) type CommandResult = (String, Result<(), Failure>);
 
 impl Report {
-    pub(super) fn tell(&self, as_json: bool) -> CommandResult {
+    pub(super) fn render(&self, as_json: bool) -> CommandResult {
         let doubts = self.inconclusive_reasons();
         let (verdict, end) = match (&self.tally.violation, doubts.is_empty()) {
             (Some(_), _) => (
@@ -119,7 +119,7 @@ impl Report {
 
 #[cfg(test)]
 mod tests {
-    use super::super::judge::tests::stale_read;
+    use super::super::checker::tests::stale_read;
     use super::*;
 
     fn right() -> Report {
@@ -127,27 +127,27 @@ mod tests {
         Report { tally, clients: 2, groups: 2, seed: 7, ..Report::default() }
     }
 
-    fn exit(told: &CommandResult) -> u8 {
-        told.1.as_ref().err().map_or(0, |failure| failure.exit() as u8)
+    fn exit(result: &CommandResult) -> u8 {
+        result.1.as_ref().err().map_or(0, |failure| failure.exit() as u8)
     }
 
     #[test]
     fn a_planted_stale_read_is_exit_9_with_its_window() {
         let mut report = right();
         report.tally.add(&stale_read());
-        let told = report.tell(false);
-        assert_eq!(exit(&told), 9);
-        assert!(told.0.starts_with("violation: 6 operations"), "{}", told.0);
+        let result = report.render(false);
+        assert_eq!(exit(&result), 9);
+        assert!(result.0.starts_with("violation: 6 operations"), "{}", result.0);
         for line in ["no order of these operations", "before: k = \"newer\"", "get k -> \"old\""] {
-            assert!(told.0.contains(line), "{line}: {}", told.0);
+            assert!(result.0.contains(line), "{line}: {}", result.0);
         }
-        let words = told.1.unwrap_err().report();
+        let words = result.1.unwrap_err().report();
         assert!(words.starts_with("error[VIOLATION]: the history is not linearizable\n"), "{words}");
         // A violation takes precedence over inconclusive results.
         report.faults = vec![("kill", 0)];
-        let told = report.tell(true);
-        assert_eq!(exit(&told), 9);
-        let object: serde_json::Value = serde_json::from_str(&told.0).unwrap();
+        let result = report.render(true);
+        assert_eq!(exit(&result), 9);
+        let object: serde_json::Value = serde_json::from_str(&result.0).unwrap();
         assert_eq!((&object["v"], &object["verdict"]), (&json!(1), &json!("violation")));
         assert!(object["window"].as_str().unwrap().contains("get k -> \"old\""));
     }
@@ -155,14 +155,15 @@ mod tests {
     #[test]
     fn a_right_history_is_exit_0() {
         let mut report = right();
-        (report.faults, report.moves) = (vec![("kill", 2), ("loss", 1)], Some(3));
-        let told = report.tell(false);
-        assert_eq!(exit(&told), 0);
+        report.faults = vec![("kill", 2), ("loss", 1)];
+        report.moves = Some(3);
+        let result = report.render(false);
+        assert_eq!(exit(&result), 0);
         let expected = "linearizable: 3 operations by 2 clients in 0.0 s\n  \
             rounds of keys: 1, groups: 2, outcomes unknown: 1, not executed: 0\n  \
             faults: 2 kill, 1 loss\n  shard moves: 3\n  checked in 0.00 s; seed 7\n";
-        assert_eq!(told.0, expected);
-        assert!(report.tell(true).0.starts_with("{\"v\":1,"));
+        assert_eq!(result.0, expected);
+        assert!(report.render(true).0.starts_with("{\"v\":1,"));
     }
 
     #[test]
@@ -175,11 +176,11 @@ mod tests {
         let words =
             ["no pause", "no move", "failed in 2 rounds", "gave up on 1 of 1 round", "got a response"];
         for (report, words) in [never, still, unread, undecided, idle].into_iter().zip(words) {
-            let told = report.tell(false);
-            assert_eq!(exit(&told), 10, "{words}");
-            assert!(told.0.starts_with("undecided: "), "{}", told.0);
-            let told = told.1.unwrap_err().report();
-            assert!(told.contains(words), "{words}: {told}");
+            let result = report.render(false);
+            assert_eq!(exit(&result), 10, "{words}");
+            assert!(result.0.starts_with("undecided: "), "{}", result.0);
+            let result = result.1.unwrap_err().report();
+            assert!(result.contains(words), "{words}: {result}");
         }
     }
 }

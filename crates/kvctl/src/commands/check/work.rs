@@ -56,7 +56,7 @@ pub(super) struct Caller {
     pub(super) client: Client,
     pub(super) random: SmallRng,
     pub(super) shared: Arc<Shared>,
-    pub(super) judge: mpsc::Sender<History>,
+    pub(super) checker: mpsc::Sender<History>,
     memory: Memory,
 }
 
@@ -75,9 +75,9 @@ impl Caller {
         client: Client,
         random: SmallRng,
         shared: Arc<Shared>,
-        judge: mpsc::Sender<History>,
+        checker: mpsc::Sender<History>,
     ) -> Caller {
-        Caller { who, client, random, shared, judge, memory: Memory::default() }
+        Caller { who, client, random, shared, checker, memory: Memory::default() }
     }
 
     /// Runs operations until the run is stopped.
@@ -103,14 +103,14 @@ impl Caller {
 
     /// Runs one operation. Returns what to record, and whether to wait before the next operation.
     async fn once(&mut self, txn: Txn) -> (Option<Operation>, bool) {
-        let patience = match self.random.random_range(0..ABANDONED_OF) {
+        let time_limit = match self.random.random_range(0..ABANDONED_OF) {
             0 => Duration::from_micros(self.random.random_range(0..ABANDONED_WITHIN_US)),
             _ => Duration::MAX,
         };
         let invoked = self.shared.now();
         // A timeout drops the call. Its response is lost, but the request may still take effect.
         let asked = ask(&self.client, &txn, self.shared.consistency);
-        let answer = tokio::time::timeout(patience, asked).await.ok();
+        let answer = tokio::time::timeout(time_limit, asked).await.ok();
         let returned = self.shared.now();
         if let Some(Ok(reply)) = &answer {
             self.memory.learn(&txn, reply);
@@ -162,7 +162,7 @@ impl Caller {
 
     async fn hand_in(&self, closed: Closed) {
         // The receiver is gone if the run was cancelled.
-        let _ = self.judge.send(closed.history).await;
+        let _ = self.checker.send(closed.history).await;
     }
 
     /// Returns the next random operation.

@@ -198,7 +198,7 @@ mod tests {
     }
 
     /// Whether a message from `a` reaches `b`.
-    fn hears(faults: &[Faults], a: u32, b: u32) -> bool {
+    fn is_reachable(faults: &[Faults], a: u32, b: u32) -> bool {
         let of = |node: u32| &faults[node as usize - 1];
         !of(a).mute_to.contains(&b) && !of(b).deaf_to.contains(&a)
     }
@@ -219,17 +219,17 @@ mod tests {
     #[test]
     fn a_partition_leaves_the_unnamed_alone() {
         let faults = after(5, &[LinkFault::Partition(parts("1,2|3,4").unwrap())]);
-        assert!(hears(&faults, 1, 2) && hears(&faults, 3, 4));
+        assert!(is_reachable(&faults, 1, 2) && is_reachable(&faults, 3, 4));
         for (a, b) in [(1, 3), (3, 1), (2, 4), (4, 2)] {
-            assert!(!hears(&faults, a, b));
+            assert!(!is_reachable(&faults, a, b));
         }
-        assert!((1..5).all(|other| hears(&faults, 5, other) && hears(&faults, other, 5)));
+        assert!((1..5).all(|other| is_reachable(&faults, 5, other) && is_reachable(&faults, other, 5)));
     }
 
     #[test]
     fn isolation_cuts_both_ways_at_both_ends() {
         let faults = after(3, &[LinkFault::Isolate(2)]);
-        assert!(hears(&faults, 1, 3) && hears(&faults, 3, 1));
+        assert!(is_reachable(&faults, 1, 3) && is_reachable(&faults, 3, 1));
         for end in [&faults[0], &faults[2]] {
             assert_eq!((end.deaf_to.as_slice(), end.mute_to.as_slice()), (&[2][..], &[2][..]));
         }
@@ -239,7 +239,7 @@ mod tests {
     #[test]
     fn oneway_loses_one_direction() {
         let faults = after(3, &[LinkFault::Oneway { from: 1, to: 2 }]);
-        assert!(!hears(&faults, 1, 2) && hears(&faults, 2, 1) && hears(&faults, 1, 3));
+        assert!(!is_reachable(&faults, 1, 2) && is_reachable(&faults, 2, 1) && is_reachable(&faults, 1, 3));
     }
 
     #[test]

@@ -214,7 +214,7 @@ impl Demo<'_> {
         })
     }
 
-    fn told(&self, did: &str) -> Result<(), Failure> {
+    fn print_result(&self, did: &str) -> Result<(), Failure> {
         if self.is_aside {
             if !did.is_empty() {
                 message(did);
@@ -239,7 +239,7 @@ impl Demo<'_> {
         if self.cut_those_who_run(fault).await? == 0 {
             return Err(Failure::new(Exit::Unavailable, "UNAVAILABLE", "no node is running"));
         }
-        self.told(&fault.to_string())
+        self.print_result(&fault.to_string())
     }
 
     /// Changes the links of every running node, and returns the number of these nodes.
@@ -306,7 +306,7 @@ impl Demo<'_> {
 
     async fn list(&self) -> Result<(), Failure> {
         let mut table = output::table(["node", "pid", "process", "links"]);
-        let mut told = Vec::new();
+        let mut entries = Vec::new();
         for node in &self.file.nodes {
             let state = self.home.state(node);
             let faults = if state == State::Running { self.faults(node).await.ok() } else { None };
@@ -321,7 +321,7 @@ impl Demo<'_> {
                 if state == State::Running { "running" } else { name }.to_owned(),
                 faults.as_ref().map_or_else(|| "?".to_owned(), links::describe),
             ]);
-            told.push(json!({
+            entries.push(json!({
                 "id": node.id,
                 "pid": node.pid,
                 "process": name,
@@ -329,7 +329,7 @@ impl Demo<'_> {
             }));
         }
         if self.context.is_json() {
-            output::object(json!({ "nodes": told }))
+            output::object(json!({ "nodes": entries }))
         } else {
             output::line(table.to_string())
         }

@@ -40,7 +40,7 @@ impl Demo<'_> {
                     .hint(format!("`kvctl fault kill n{}` ends it", node.id)));
             }
         }
-        self.told_of(&running, did)
+        self.print_nodes(&running, did)
     }
 
     pub(crate) fn pause(&self, ids: &[u32]) -> Result<(), Failure> {
@@ -48,7 +48,7 @@ impl Demo<'_> {
         running
             .iter()
             .try_for_each(|node| process::set_paused(node.pid, &self.home.config_path(node.id), true))?;
-        self.told_of(&running, "paused")
+        self.print_nodes(&running, "paused")
     }
 
     pub(crate) fn resume(&self, ids: &[u32]) -> Result<(), Failure> {
@@ -56,14 +56,14 @@ impl Demo<'_> {
         paused
             .iter()
             .try_for_each(|node| process::set_paused(node.pid, &self.home.config_path(node.id), false))?;
-        self.told_of(&paused, "resumed")
+        self.print_nodes(&paused, "resumed")
     }
 
     pub(crate) async fn start(&self, ids: &[u32]) -> Result<(), Failure> {
         let down = self.in_state(ids, |state| state == State::Gone, "is already running")?;
         let mut started = Vec::new();
         for node in &down {
-            let mut child = self.home.spawn(node.id, self.context.leash.as_deref())?;
+            let mut child = self.home.spawn(node.id, self.context.parent_pipe.as_deref())?;
             let pid = child.id().unwrap_or(0);
             // Collects the exit code. If this process ends first, init does so.
             tokio::spawn(async move { child.wait().await });
@@ -90,7 +90,7 @@ impl Demo<'_> {
                     .hint("`kvctl fault list` and `kvctl status` show what else is broken"));
             }
         }
-        self.told_of(&started.iter().collect::<Vec<_>>(), "is ready")
+        self.print_nodes(&started.iter().collect::<Vec<_>>(), "is ready")
     }
 
     /// Returns the nodes whose state fits the command. For each of the others it prints a notice that nothing
@@ -118,9 +118,13 @@ impl Demo<'_> {
         self.file.nodes.iter().filter(runs).count() > self.file.nodes.len() / 2
     }
 
-    fn told_of(&self, nodes: &[&DemoNode], did: &str) -> Result<(), Failure> {
+    fn print_nodes(&self, nodes: &[&DemoNode], did: &str) -> Result<(), Failure> {
         let lines: Vec<String> =
             nodes.iter().map(|node| format!("node {} (pid {}) {did}", node.id, node.pid)).collect();
-        if lines.is_empty() && !self.context.is_json() { Ok(()) } else { self.told(&lines.join("\n")) }
+        if lines.is_empty() && !self.context.is_json() {
+            Ok(())
+        } else {
+            self.print_result(&lines.join("\n"))
+        }
     }
 }

@@ -142,12 +142,12 @@ pub(crate) async fn elect(args: &ElectArgs, context: &Context) -> Result<(), Fai
     let mut holder = Holder::new(&args.name, args.value.as_bytes().to_vec(), &args.work, context)?;
     loop {
         let claim = holder.claim(Some(Duration::MAX)).await?;
-        holder.tell(format!("elected as {}, token {}", quoted(holder.name), claim.token()));
+        holder.log(format!("elected as {}, token {}", quoted(holder.name), claim.token()));
         let ended = holder.work(claim).await?;
         if !ended.is_lost || ended.is_interrupted {
             return Failure::of_command(ended.code);
         }
-        holder.tell(format!("no longer {}; standing for election again", quoted(holder.name)));
+        holder.log(format!("no longer {}; standing for election again", quoted(holder.name)));
     }
 }
 
@@ -182,7 +182,7 @@ impl<'a> Holder<'a> {
     async fn claim(&mut self, wait: Option<Duration>) -> Result<Claim, Failure> {
         let Holder { name, value, work, context, stops } = self;
         let mut candidate =
-            Candidate { name, context, began: Instant::now(), wait, has_told_of_outage: false };
+            Candidate { name, context, began: Instant::now(), wait, has_reported_outage: false };
         let client = tokio::select! {
             biased;
             () = stops.any() => return Err(Failure::silent(Exit::Interrupted)),
@@ -203,7 +203,7 @@ impl<'a> Holder<'a> {
         Err(Failure::silent(Exit::Interrupted))
     }
 
-    fn tell(&self, text: String) {
+    fn log(&self, text: String) {
         if !self.context.is_json() {
             message(text);
         }
@@ -274,7 +274,7 @@ struct Candidate<'a> {
     context: &'a Context,
     began: Instant,
     wait: Option<Duration>,
-    has_told_of_outage: bool,
+    has_reported_outage: bool,
 }
 
 impl Candidate<'_> {
@@ -320,7 +320,7 @@ impl Candidate<'_> {
         if !failure.is_temporary() || self.time_left().is_zero() {
             return Err(failure);
         }
-        if !std::mem::replace(&mut self.has_told_of_outage, true) && !self.context.is_json() {
+        if !std::mem::replace(&mut self.has_reported_outage, true) && !self.context.is_json() {
             message(format!("{}; waiting for the cluster", failure.message()));
         }
         Ok(())

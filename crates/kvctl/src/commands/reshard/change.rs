@@ -98,10 +98,12 @@ fn text(what: &str, change: &ChangeResponse, args: &ChangeArgs) -> String {
     if change.already {
         return format!("{what}: already done (config {config})\n");
     }
-    match args.wait {
-        true => format!("{what}: config {config}, {shards} moved\n"),
-        false if count == 0 => format!("{what}: config {config}, no shards need to move\n"),
-        false => format!("{what}: config {config}, {shards} will move (`kvctl migration watch`)\n"),
+    if args.wait {
+        format!("{what}: config {config}, {shards} moved\n")
+    } else if count == 0 {
+        format!("{what}: config {config}, no shards need to move\n")
+    } else {
+        format!("{what}: config {config}, {shards} will move (`kvctl migration watch`)\n")
     }
 }
 

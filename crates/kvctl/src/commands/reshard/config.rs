@@ -111,11 +111,11 @@ fn ranges(desired: &[u32], group: u32) -> String {
 
 fn history(lines: &[HistoryLine], context: &Context) -> Result<(), Failure> {
     if context.is_json() {
-        let told: Vec<_> = lines
+        let entries: Vec<_> = lines
             .iter()
             .map(|line| json!({ "config": line.config, "change": line.change, "made_at_ms": line.made_at }))
             .collect();
-        return output::object(json!({ "configs": told }));
+        return output::object(json!({ "configs": entries }));
     }
     let mut table = output::table(["config", "change"]);
     for line in lines {

@@ -41,8 +41,8 @@ pub(crate) async fn run(command: &MigrationCommand, context: &Context) -> Result
 }
 
 fn all_json(migrations: &MigrationsResponse) -> Json {
-    let told: Vec<_> = migrations.migrations.iter().map(migration_json).collect();
-    json!({ "config": migrations.config, "paused": migrations.paused, "migrations": told })
+    let list: Vec<_> = migrations.migrations.iter().map(migration_json).collect();
+    json!({ "config": migrations.config, "paused": migrations.paused, "migrations": list })
 }
 
 async fn list(migrations: &MigrationsResponse, context: &Context) -> Result<(), Failure> {
@@ -107,7 +107,7 @@ async fn watch(until_done: bool, context: &Context) -> Result<(), Failure> {
         if on_bars {
             bars.show(&now);
         } else if before.as_ref() != Some(&now) {
-            news(before.as_ref(), &now, context)?;
+            print_changes(before.as_ref(), &now, context)?;
         }
         if until_done && now.migrations.is_empty() {
             bars.show(&now);
@@ -119,7 +119,7 @@ async fn watch(until_done: bool, context: &Context) -> Result<(), Failure> {
 }
 
 /// Prints the changes since `before`, one per line.
-fn news(
+fn print_changes(
     before: Option<&MigrationsResponse>,
     now: &MigrationsResponse,
     context: &Context,

@@ -95,19 +95,19 @@ impl BalanceBy {
     }
 }
 
-fn show(told: &RebalanceResponse, context: &Context) -> Result<(), Failure> {
-    let policy = told.policy.clone().unwrap_or_default();
+fn show(response: &RebalanceResponse, context: &Context) -> Result<(), Failure> {
+    let policy = response.policy.clone().unwrap_or_default();
     if context.is_json() {
         return output::object(json!({
-            "paused": told.paused,
+            "paused": response.paused,
             "policy": {
                 "by": policy.by,
                 "tolerance_percent": policy.tolerance_percent,
                 "cooldown_ms": policy.cooldown_ms,
                 "p99_max_us": policy.p99_max_us,
             },
-            "last": told.last,
-            "planned": told.planned.iter().map(change::change_json).collect::<Vec<_>>(),
+            "last": response.last,
+            "planned": response.planned.iter().map(change::change_json).collect::<Vec<_>>(),
         }));
     }
     let mut text = format!(
@@ -117,18 +117,18 @@ fn show(told: &RebalanceResponse, context: &Context) -> Result<(), Failure> {
         Duration::from_millis(policy.cooldown_ms),
         Duration::from_micros(policy.p99_max_us),
     );
-    text += &match (told.paused, policy.by.as_str()) {
+    text += &match (response.paused, policy.by.as_str()) {
         (true, _) => "rebalancing is paused (undo with `kvctl rebalance resume`)\n".to_owned(),
         (false, "none" | "") => "rebalancing is off\n".to_owned(),
-        _ if told.planned.is_empty() => {
-            let why = if told.last.is_empty() { "the groups are balanced" } else { &told.last };
+        _ if response.planned.is_empty() => {
+            let why = if response.last.is_empty() { "the groups are balanced" } else { &response.last };
             format!("no moves are planned: {why}\n")
         }
         _ => format!(
             "{} will move{}\n{}\n",
-            output::plural(told.planned.len() as u64, "shard"),
-            after(&told.last),
-            change::table(&told.planned)
+            output::plural(response.planned.len() as u64, "shard"),
+            after(&response.last),
+            change::table(&response.planned)
         ),
     };
     output::data(text.as_bytes())

@@ -94,7 +94,7 @@ fn show(shards: &Shards, context: &Context) -> Result<(), Failure> {
     let routing = &shards.routing;
     let rows = (0_u32..).zip(routing.owners.iter().zip(&routing.epochs).enumerate());
     if context.is_json() {
-        let told: Vec<_> = rows
+        let entries: Vec<_> = rows
             .map(|(id, (shard, (owner, epoch)))| {
                 let load = shards.loads.get(&id);
                 json!({
@@ -110,7 +110,7 @@ fn show(shards: &Shards, context: &Context) -> Result<(), Failure> {
                 })
             })
             .collect();
-        return output::object(json!({ "config": shards.map.config, "shards": told }));
+        return output::object(json!({ "config": shards.map.config, "shards": entries }));
     }
     let mut table =
         output::table(["shard", "group", "epoch", "desired", "state", "keys", "bytes", "writes", "reads"]);

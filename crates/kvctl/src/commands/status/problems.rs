@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn injected_faults_are_told() {
+    fn injected_faults_are_reported() {
         let faults = Faults {
             deaf_to: vec![2, 3],
             mute_to: vec![2, 4],

@@ -140,10 +140,13 @@ mod tests {
             node.address = format!("192.168.100.{}:17101", 100 + node.id.unwrap_or_default());
         }
         for status in picture.answers.iter_mut().flatten() {
-            (status.memory_bytes, status.log_disk_bytes, status.uptime_ms) =
-                (999 << 30, 999 << 30, 99 * 86_400_000);
+            status.memory_bytes = 999 << 30;
+            status.log_disk_bytes = 999 << 30;
+            status.uptime_ms = 99 * 86_400_000;
             let replica = &mut status.replicas[0];
-            (replica.keys, replica.shards, replica.promised_round) = (100_000_000, 4096, 1000);
+            replica.keys = 100_000_000;
+            replica.shards = 4096;
+            replica.promised_round = 1000;
             replica.chosen_end += 100_000_000;
             replica.applied_end += 100_000_000;
         }

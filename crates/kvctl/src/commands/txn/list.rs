@@ -29,18 +29,18 @@ pub(crate) async fn run(context: &Context) -> Result<(), Failure> {
     let reach = nodes::reach(context);
     let tables =
         nodes::on_all(&all, &reach, |mut node| async move { node.get_routing(RoutingRequest {}).await });
-    let told =
+    let responses =
         nodes::on_all(
             &all,
             &reach,
             |mut node| async move { node.transactions(TransactionsRequest {}).await },
         );
-    let (tables, told) = tokio::join!(tables, told);
-    if told.iter().all(Result::is_err) {
-        return Err(nodes::nobody(&all, told.iter().find_map(|answer| answer.as_ref().err())));
+    let (tables, responses) = tokio::join!(tables, responses);
+    if responses.iter().all(Result::is_err) {
+        return Err(nodes::nobody(&all, responses.iter().find_map(|answer| answer.as_ref().err())));
     }
     let routing = tables.into_iter().flatten().max_by_key(|table| table.version);
-    let list = List::new(&all, &told, &routing.unwrap_or_default());
+    let list = List::new(&all, &responses, &routing.unwrap_or_default());
     if context.is_json() { output::object(list.json()) } else { output::data(list.text().as_bytes()) }
 }
 
@@ -49,8 +49,8 @@ pub(crate) async fn lock_on(key: &[u8], context: &Context) -> Option<String> {
     let all = nodes::discover(context).await.ok()?;
     let ask =
         |mut node: AdminClient<Authorized>| async move { node.transactions(TransactionsRequest {}).await };
-    let told = nodes::on_all(&all, &nodes::reach(context), ask).await;
-    let mut locks = told.iter().flatten().flat_map(|told| &told.transactions);
+    let responses = nodes::on_all(&all, &nodes::reach(context), ask).await;
+    let mut locks = responses.iter().flatten().flat_map(|response| &response.transactions);
     let lock = locks
         .find(|txn| txn_state(txn) == TxnState::Prepared && txn.keys.iter().any(|locked| *locked == key))?;
     let age = human_duration(Duration::from_millis(lock.since_ms));
@@ -62,15 +62,14 @@ pub(crate) async fn lock_on(key: &[u8], context: &Context) -> Option<String> {
 
 /// Returns the transactions that have locked keys, the oldest first, for the console.
 pub(crate) fn held_locks<'a>(
-    told: impl Iterator<Item = &'a TransactionsResponse>,
+    responses: impl Iterator<Item = &'a TransactionsResponse>,
     routing: Option<&Routing>,
 ) -> Vec<views::event::Txn> {
-    let told: Vec<_> = told.cloned().map(Ok).collect();
-    let list = List::new(&[], &told, routing.unwrap_or(&Routing::default()));
-    let tries = list
-        .tries
-        .iter()
-        .filter(|(_, entry)| entry.participants.values().any(|said| txn_state(said) == TxnState::Prepared));
+    let responses: Vec<_> = responses.cloned().map(Ok).collect();
+    let list = List::new(&[], &responses, routing.unwrap_or(&Routing::default()));
+    let tries = list.tries.iter().filter(|(_, entry)| {
+        entry.participants.values().any(|report| txn_state(report) == TxnState::Prepared)
+    });
     let mut held: Vec<views::event::Txn> = tries.map(|(name, entry)| list.event(name, entry)).collect();
     held.sort_by_key(|txn| std::cmp::Reverse(txn.since_ms));
     held.truncate(LOCKS_MAX);
@@ -104,19 +103,19 @@ struct List {
 }
 
 impl List {
-    fn new(nodes: &[Node], told: &[Result<TransactionsResponse, Failure>], routing: &Routing) -> List {
+    fn new(nodes: &[Node], responses: &[Result<TransactionsResponse, Failure>], routing: &Routing) -> List {
         let mut tries: BTreeMap<Name, Try> = BTreeMap::new();
-        for said in told.iter().flatten().flat_map(|told| &told.transactions) {
-            let name = (said.home, said.attempt, said.client.to_vec(), said.sequence);
+        for report in responses.iter().flatten().flat_map(|response| &response.transactions) {
+            let name = (report.home, report.attempt, report.client.to_vec(), report.sequence);
             let entry = tries.entry(name).or_default();
-            if matches!(txn_state(said), TxnState::Prepared | TxnState::Waiting) {
-                entry.participants.entry(said.shard).or_insert_with(|| said.clone());
+            if matches!(txn_state(report), TxnState::Prepared | TxnState::Waiting) {
+                entry.participants.entry(report.shard).or_insert_with(|| report.clone());
             } else {
-                entry.coordinator.get_or_insert_with(|| said.clone());
+                entry.coordinator.get_or_insert_with(|| report.clone());
             }
         }
         let spoke: BTreeSet<u32> =
-            told.iter().flatten().flat_map(|told| told.groups.iter().copied()).collect();
+            responses.iter().flatten().flat_map(|response| response.groups.iter().copied()).collect();
         let silent = routing.groups.iter().map(|group| group.id).filter(|id| {
             // The shardmaster has no keys, and so no transactions.
             *id != shardmaster::ids::SHARDMASTER.0 && !spoke.contains(id)
@@ -124,7 +123,7 @@ impl List {
         let mut problems: Vec<String> = silent
             .map(|id| format!("group {id}: no leader is reachable, so its transactions aren't shown"))
             .collect();
-        for (node, answer) in nodes.iter().zip(told) {
+        for (node, answer) in nodes.iter().zip(responses) {
             if let Err(failure) = answer {
                 problems.push(format!("{} doesn't answer: {}", node.name(), failure.message()));
             }
@@ -134,8 +133,8 @@ impl List {
 
     /// Returns the group of a shard, according to the shard's report or else to the routing table.
     fn group(&self, entry: &Try, shard: u32) -> Option<u32> {
-        let said = entry.said().find(|said| said.shard == shard).map(|said| said.group);
-        said.or_else(|| self.owners.get(usize::try_from(shard).ok()?).copied())
+        let report = entry.reports().find(|report| report.shard == shard).map(|report| report.group);
+        report.or_else(|| self.owners.get(usize::try_from(shard).ok()?).copied())
     }
 
     fn text(&self) -> String {
@@ -183,12 +182,12 @@ impl List {
     fn event(&self, (home, _, client, sequence): &Name, entry: &Try) -> views::event::Txn {
         let shards: BTreeSet<u32> = entry.shards().into_iter().chain([*home]).collect();
         let part = |shard: u32| {
-            let said = entry.participants.get(&shard);
+            let report = entry.participants.get(&shard);
             let coordinator = entry.coordinator.as_ref().filter(|_| shard == *home);
             views::event::TxnPart {
                 shard,
                 group: self.group(entry, shard).unwrap_or_default(),
-                state: said.or(coordinator).map_or(TxnState::Waiting, txn_state),
+                state: report.or(coordinator).map_or(TxnState::Waiting, txn_state),
             }
         };
         views::event::Txn {
@@ -203,13 +202,13 @@ impl List {
     fn json(&self) -> Json {
         let tries = self.tries.iter().map(|((home, attempt, client, sequence), entry)| {
             let participants = entry.shards().into_iter().map(|shard| {
-                let said = entry.participants.get(&shard);
+                let report = entry.participants.get(&shard);
                 json!({
                     "shard": shard,
                     "group": self.group(entry, shard),
-                    "state": said.map(|said| &said.state),
-                    "age_ms": said.map(|said| said.since_ms),
-                    "keys": said.map(|said| said.keys.iter().map(|key| json_bytes(key)).collect::<Vec<_>>()),
+                    "state": report.map(|report| &report.state),
+                    "age_ms": report.map(|report| report.since_ms),
+                    "keys": report.map(|report| report.keys.iter().map(|key| json_bytes(key)).collect::<Vec<_>>()),
                 })
             });
             json!({
@@ -228,24 +227,24 @@ impl List {
 }
 
 impl Try {
-    fn said(&self) -> impl Iterator<Item = &Transaction> {
+    fn reports(&self) -> impl Iterator<Item = &Transaction> {
         self.coordinator.iter().chain(self.participants.values())
     }
 
     /// Returns the coordinator's state. Without it, a participant that waits is more informative than one
     /// that doesn't.
     fn state(&self) -> &str {
-        let waits = || self.participants.values().find(|said| txn_state(said) == TxnState::Waiting);
-        let said = self.coordinator.as_ref().or_else(waits).or_else(|| self.participants.values().next());
-        said.map_or("", |said| &said.state)
+        let waits = || self.participants.values().find(|report| txn_state(report) == TxnState::Waiting);
+        let report = self.coordinator.as_ref().or_else(waits).or_else(|| self.participants.values().next());
+        report.map_or("", |report| &report.state)
     }
 
     fn age_ms(&self) -> u64 {
-        self.said().map(|said| said.since_ms).max().unwrap_or(0)
+        self.reports().map(|report| report.since_ms).max().unwrap_or(0)
     }
 
     fn waits_for(&self) -> &[u32] {
-        self.coordinator.as_ref().map(|said| &said.waits_for[..]).unwrap_or_default()
+        self.coordinator.as_ref().map(|report| &report.waits_for[..]).unwrap_or_default()
     }
 
     /// Returns the shards that take part, as far as they are known.
@@ -254,7 +253,7 @@ impl Try {
     }
 
     fn keys(&self) -> impl Iterator<Item = &[u8]> {
-        self.participants.values().flat_map(|said| said.keys.iter().map(|key| &key[..]))
+        self.participants.values().flat_map(|report| report.keys.iter().map(|key| &key[..]))
     }
 }
 
@@ -265,7 +264,7 @@ mod tests {
     use super::*;
     use crate::failure::Exit;
 
-    fn said(group: u32, shard: u32, state: &str, waits_for: &[u32], keys: &[&str]) -> Transaction {
+    fn report(group: u32, shard: u32, state: &str, waits_for: &[u32], keys: &[&str]) -> Transaction {
         Transaction {
             group,
             shard,
@@ -282,14 +281,14 @@ mod tests {
 
     fn list() -> List {
         let node = |id: u32| Node { id: Some(id), address: format!("h:{id}") };
-        let told =
+        let responses =
             |groups: &[u32], transactions| Ok(TransactionsResponse { transactions, groups: groups.to_vec() });
         let answers = [
-            told(&[1], vec![said(1, 5, "undecided", &[7, 8], &[])]),
+            responses(&[1], vec![report(1, 5, "undecided", &[7, 8], &[])]),
             // This node also led group 1 before, and still reports its transactions.
-            told(
+            responses(
                 &[1, 2],
-                vec![said(1, 5, "undecided", &[7, 8], &[]), said(2, 7, "prepared", &[], &["a", "b"])],
+                vec![report(1, 5, "undecided", &[7, 8], &[]), report(2, 7, "prepared", &[], &["a", "b"])],
             ),
             Err(Failure::new(Exit::Unavailable, "TIMEOUT", "no answer in 900 ms")),
         ];
@@ -327,10 +326,12 @@ mod tests {
 
     #[test]
     fn the_console_gets_the_transactions_that_hold_locks() {
-        let waiting =
-            TransactionsResponse { transactions: vec![said(2, 7, "waiting", &[], &["k"])], groups: vec![2] };
+        let waiting = TransactionsResponse {
+            transactions: vec![report(2, 7, "waiting", &[], &["k"])],
+            groups: vec![2],
+        };
         assert_eq!(held_locks([waiting].iter(), None), []);
-        let transactions = vec![said(1, 5, "undecided", &[7], &[]), said(2, 7, "prepared", &[], &["k"])];
+        let transactions = vec![report(1, 5, "undecided", &[7], &[]), report(2, 7, "prepared", &[], &["k"])];
         let held = held_locks([TransactionsResponse { transactions, groups: vec![1, 2] }].iter(), None);
         let part = |shard, group, state: &str| views::event::TxnPart { shard, group, state: state.into() };
         let parts = vec![part(5, 1, "undecided"), part(7, 2, "prepared")];
@@ -340,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_seen_is_said() {
+    fn invisible_properties_are_marked() {
         let list = list();
         let silent = "group 3: no leader is reachable, so its transactions aren't shown";
         assert_eq!(list.problems, [silent, "n3 doesn't answer: no answer in 900 ms"]);
@@ -350,7 +351,7 @@ mod tests {
     #[test]
     fn a_participant_alone_is_shown_too() {
         let answers = [Ok(TransactionsResponse {
-            transactions: vec![said(2, 7, "waiting", &[], &["k"])],
+            transactions: vec![report(2, 7, "waiting", &[], &["k"])],
             groups: vec![2],
         })];
         let list = List::new(&[], &answers, &Routing::default());

@@ -83,7 +83,7 @@ pub(crate) struct Script {
     pub(crate) txn: Txn,
     /// The compares of numbers.
     pub(crate) numbers: Vec<NumberCompare>,
-    /// When keys expire.
+    /// The expiry times of keys.
     pub(crate) expiries: Vec<KeyExpiry>,
     /// Whether there is an `else:` block, even an empty one.
     pub(crate) has_else: bool,

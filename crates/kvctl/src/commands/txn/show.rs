@@ -65,22 +65,22 @@ fn object(op: &TxnOp, result: &TxnResult) -> Json {
         TxnOp::Cas { .. } => "cas",
         TxnOp::Copy { .. } => "copy",
     };
-    let mut told = json!({ "op": verb, "key": json_bytes(op.key()) });
+    let mut json = json!({ "op": verb, "key": json_bytes(op.key()) });
     match result {
         TxnResult::Value(found) => {
-            told["found"] = json!(found.is_some());
+            json["found"] = json!(found.is_some());
             if let Some((value, version)) = found {
-                told["value"] = json_bytes(value);
+                json["value"] = json_bytes(value);
                 // A value that the transaction itself wrote has no version yet.
-                told["version"] = json!((*version != 0).then_some(version));
+                json["version"] = json!((*version != 0).then_some(version));
             }
         }
-        TxnResult::Written { length } => told["length"] = json!(length),
-        TxnResult::Deleted { existed } | TxnResult::Copied { existed } => told["existed"] = json!(existed),
-        TxnResult::Number { value } => told["value"] = json!(value),
+        TxnResult::Written { length } => json["length"] = json!(length),
+        TxnResult::Deleted { existed } | TxnResult::Copied { existed } => json["existed"] = json!(existed),
+        TxnResult::Number { value } => json["value"] = json!(value),
     }
     if let TxnOp::Copy { from, .. } = op {
-        told["from"] = json_bytes(from);
+        json["from"] = json_bytes(from);
     }
-    told
+    json
 }

@@ -68,7 +68,7 @@ pub(super) async fn run(options: ClientOptions, live: Arc<Live>, mut pace: Pace)
         let mut ticks = interval(MEASURE_EVERY);
         loop {
             ticks.tick().await;
-            shared.tell_measurements();
+            shared.report_measurements();
         }
     };
     tokio::select! {
@@ -111,7 +111,7 @@ fn key(index: usize) -> Vec<u8> {
     format!("demo/k{}", index + 1).into_bytes()
 }
 
-/// What all clients share.
+/// The state that all clients share.
 struct Shared {
     live: Arc<Live>,
     /// The ids of the clients that write.
@@ -176,7 +176,7 @@ impl Shared {
         measured.faults.twice += faults.twice;
     }
 
-    fn tell_measurements(&self) {
+    fn report_measurements(&self) {
         let Measured { since, writes, reads, errors, faults, latencies_us } =
             std::mem::take(&mut *self.measured.lock());
         let load = event::Load {

@@ -1,4 +1,4 @@
-//! What the clients must find if every acknowledged write was executed once. A write without an answer may
+//! The values that the clients must find if every acknowledged write was executed once. A write without an answer may
 //! have been executed or not.
 
 /// Writes that are missing, and writes that were executed twice.

@@ -45,7 +45,7 @@ pub(super) struct Load {
     is_taken: AtomicBool,
 }
 
-/// Why the rate can't be changed.
+/// The reason why the rate can't be changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NoLoad {
     /// The rate is out of bounds.

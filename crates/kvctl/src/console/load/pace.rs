@@ -12,7 +12,7 @@ const LANE_RATE: f64 = 100.0;
 /// Maximum requests per second of the clients that have only one lane.
 const SINGLE_RATE_MAX: f64 = 50.0;
 
-/// Tells a client when to send its next request.
+/// Schedules the requests of a client.
 #[derive(Clone)]
 pub(super) struct Pace {
     /// Requests per second of all clients together.

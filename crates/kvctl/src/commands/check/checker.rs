@@ -72,28 +72,28 @@ impl RunTotals {
 }
 
 /// The background thread that checks rounds.
-pub(super) struct Judge {
+pub(super) struct Checker {
     sender: mpsc::Sender<History>,
     thread: JoinHandle<RunTotals>,
     found: Arc<Notify>,
 }
 
-impl Judge {
-    pub(super) fn start() -> Judge {
+impl Checker {
+    pub(super) fn start() -> Checker {
         let (sender, mut receiver) = mpsc::channel::<History>(WAITING_MAX);
         let found = Arc::new(Notify::new());
-        let tell = found.clone();
+        let notify = found.clone();
         let thread = tokio::task::spawn_blocking(move || {
             let mut tally = RunTotals::default();
             while let Some(history) = receiver.blocking_recv() {
                 tally.add(&history);
                 if tally.violation.is_some() {
-                    tell.notify_one();
+                    notify.notify_one();
                 }
             }
             tally
         });
-        Judge { sender, thread, found }
+        Checker { sender, thread, found }
     }
 
     /// Returns a sender for finished rounds.
@@ -131,15 +131,15 @@ pub(super) mod tests {
     }
 
     #[tokio::test]
-    async fn a_violation_is_told_at_once_and_kept() {
-        let judge = Judge::start();
-        let (sender, found) = (judge.sender(), judge.found());
+    async fn a_violation_is_reported_at_once_and_kept() {
+        let checker = Checker::start();
+        let (sender, found) = (checker.sender(), checker.found());
         sender.send(History::default()).await.unwrap();
         sender.send(stale_read()).await.unwrap();
         found.notified().await;
         sender.send(History::default()).await.unwrap();
         drop(sender);
-        let tally = judge.finish().await.unwrap();
+        let tally = checker.finish().await.unwrap();
         assert_eq!((tally.rounds, tally.operations, tally.undecided), (3, 3, 0));
         assert!(tally.violation.unwrap().to_string().contains("get k -> \"old\""));
     }
