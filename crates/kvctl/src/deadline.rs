@@ -55,11 +55,16 @@ impl Deadline {
         if left.is_zero() {
             return false;
         }
+        self.explain(reason);
+        sleep(left.min(RETRY_EVERY)).await;
+        true
+    }
+
+    /// Prints the reason for waiting, unless one was printed before.
+    pub(crate) fn explain(&self, reason: &str) {
         if self.must_explain.take() {
             output::message(format!("waiting: {reason}"));
         }
-        sleep(left.min(RETRY_EVERY)).await;
-        true
     }
 }
 

@@ -1,7 +1,7 @@
 //! Changes the members of groups, and waits until the groups have them. The cluster carries out a change by itself,
 //! so a command can be interrupted and repeated at any time.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use client::Shardmaster;
 use serde_json::json;
@@ -16,6 +16,8 @@ use crate::output;
 use crate::settings::duration;
 
 const POLL: Duration = Duration::from_millis(200);
+/// Time after which a command without a progress bar prints the reason why it still waits.
+const EXPLAIN_AFTER: Duration = Duration::from_secs(5);
 
 /// Flags of the commands that change members.
 #[derive(clap::Args, Clone, Debug)]
@@ -128,6 +130,7 @@ async fn wait(
     shardmaster: &Shardmaster,
 ) -> Result<(), Failure> {
     let bar = output::spinner();
+    let began = Instant::now();
     loop {
         let left = match shardmaster.members().await {
             Ok(MembersResponse { groups, .. }) => {
@@ -146,6 +149,9 @@ async fn wait(
             return Ok(());
         };
         bar.set_message(first.clone());
+        if bar.is_hidden() && began.elapsed() >= EXPLAIN_AFTER {
+            deadline.explain(first);
+        }
         if deadline.has_passed() {
             bar.finish_and_clear();
             let message = format!("the change is still in progress: {}", left.join("; "));

@@ -32,6 +32,11 @@ pub(crate) fn text(mut error: clap::Error, words: &[String]) -> String {
     if let Some(hint) = wait_hint(command, words) {
         return Failure::usage("--wait takes no value here").hint(hint).report();
     }
+    if let Some(time) = unexpected.and(detached_wait_time(command, words)) {
+        return Failure::usage("the time of --wait needs an equals sign")
+            .hint(format!("use --wait={time}"))
+            .report();
+    }
     if let Some(word) = unexpected {
         if let Some(hint) = hints::find(&path, word) {
             let message = if error.kind() == ErrorKind::InvalidSubcommand {
@@ -92,6 +97,13 @@ fn wait_hint(command: &clap::Command, words: &[String]) -> Option<String> {
     let mut values = separate.chain(words.iter().filter_map(|word| word.strip_prefix("--wait=")));
     let time = values.find(|value| duration(value).is_ok())?;
     Some(format!("use --wait --wait-timeout {}", time.trim()))
+}
+
+/// Returns the time in `--wait 30s`, for a command that takes `--wait=30s`.
+fn detached_wait_time<'a>(command: &clap::Command, words: &'a [String]) -> Option<&'a str> {
+    command.get_arguments().find(|flag| flag.get_long() == Some("wait") && flag.is_require_equals_set())?;
+    let own = words.split(|word| word == "--").next()?;
+    own.windows(2).find(|pair| pair[0] == "--wait" && duration(&pair[1]).is_ok()).map(|pair| pair[1].as_str())
 }
 
 /// Replaces the parser's tips, which are often far-fetched, by those that are likely to be right.
@@ -193,6 +205,8 @@ mod tests {
             ("member list -w table", "-o json"),
             ("node drain n1 --wait 30s", "--wait --wait-timeout 30s"),
             ("group leave g3 --wait=1m", "--wait --wait-timeout 1m"),
+            ("lock a --wait 10s -- true", "--wait=10s"),
+            ("lock --wait 10s a -- true", "--wait=10s"),
             ("gett a", "'get'"),
             ("SET a 1", "'put'"),
             ("node lsit", "'list'"),

@@ -169,6 +169,12 @@ fn what_is_exported_is_imported_byte_for_byte() {
 }
 
 #[test]
+fn an_empty_backup_is_called_empty() {
+    let (code, _, stderr) = run_with(&Fake::start(1), &["backup", "restore", "-"], b"");
+    assert!(code == 9 && stderr.starts_with("error[BAD_BACKUP]: the input is empty\n"), "{code} {stderr}");
+}
+
+#[test]
 fn a_closed_pipe_is_no_failure() {
     let cluster = Fake::start(1);
     run(&cluster, &["put", "a", "b"]);

@@ -1,7 +1,7 @@
 //! Reads a backup from a file or a pipe, with a progress bar.
 
 use std::fs::File;
-use std::io::{self, BufReader, IsTerminal as _, Read, Seek as _, Write as _};
+use std::io::{self, BufRead as _, BufReader, IsTerminal as _, Read, Seek as _, Write as _};
 use std::os::fd::AsFd as _;
 use std::path::Path;
 use std::sync::Arc;
@@ -72,8 +72,15 @@ impl<'a> Source<'a> {
             }
             _ => ProgressBar::hidden(),
         };
-        let reader = in_background(|| BackupReader::new(BufReader::new(input))).await;
-        let reader = reader.map_err(|error| unreadable(path, &error))?;
+        let read_header = || {
+            let mut input = BufReader::new(input);
+            if input.fill_buf()?.is_empty() { Ok(None) } else { BackupReader::new(input).map(Some) }
+        };
+        let reader = in_background(read_header).await.map_err(|error| unreadable(path, &error))?;
+        let reader = reader.ok_or_else(|| {
+            Failure::new(Exit::CheckFailed, "BAD_BACKUP", format!("{} is empty", name(path)))
+                .hint("check whether the command that should have written the backup has failed")
+        })?;
         Ok(Source { path, reader: Arc::new(Mutex::new(reader)), progress })
     }
 
