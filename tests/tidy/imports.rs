@@ -8,6 +8,8 @@ use super::{PURE_CRATES, Tree, assert_none, shipped, the_tree};
 /// The crates that are checked besides the pure ones.
 const OTHER_CRATES: &[&str] = &[
     // One per line.
+    "crates/client",
+    "crates/kvctl",
     "crates/runtime",
     "crates/kvserver",
     "crates/wire",
