@@ -329,6 +329,7 @@ fn refused(refusal: v1::Refusal) -> Refused {
     Refused {
         code: refusal.code(),
         unknown: refusal.outcome_or_unknown() != v1::Outcome::NotExecuted,
+        state_full: refusal.state_full,
         message: refusal.message,
         leader: (refusal.leader != 0).then_some((NodeId(refusal.leader), refusal.leader_address)),
         owner,

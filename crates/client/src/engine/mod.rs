@@ -87,6 +87,8 @@ pub(crate) struct Refused {
     /// For `WrongGroup`: the owner of the shard, with epoch 0 if the epoch is unknown.
     pub(crate) owner: Option<Owner>,
     pub(crate) unknown: bool,
+    /// For `TooLarge`: whether a node has no memory for more data.
+    pub(crate) state_full: bool,
 }
 
 /// An event for the caller of a call.
@@ -723,6 +725,9 @@ impl Engine {
             call.attempts.unknown();
         }
         let setback = match refused.code {
+            Code::TooLarge if refused.state_full => {
+                return self.fail_with(key, Cause::StateFull, &refused.message);
+            }
             Code::TooLarge => return self.fail(key, ErrorKind::TooLarge, refused.message),
             // The client has validated the request, so the node doesn't know its kind.
             Code::Invalid if self.cluster.is_old(link) && call.is_new_kind() => {

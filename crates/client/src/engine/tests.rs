@@ -177,7 +177,14 @@ fn error_of(
 
 fn refusal(code: v1::Code, leader: Option<(NodeId, String)>) -> Response {
     let message = "the node's message".to_string();
-    Response::Refused(Box::new(Refused { code, message, leader, owner: None, unknown: false }))
+    Response::Refused(Box::new(Refused {
+        code,
+        message,
+        leader,
+        owner: None,
+        unknown: false,
+        state_full: false,
+    }))
 }
 
 #[test]

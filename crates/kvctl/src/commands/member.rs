@@ -5,8 +5,9 @@ use std::time::{Duration, Instant};
 use client::Authorized;
 use serde_json::json;
 use wire::v1::admin_client::AdminClient;
-use wire::v1::{StatusResponse, TransferLeaderRequest};
+use wire::v1::{Code, StatusResponse, TransferLeaderRequest};
 
+use crate::admin::legacy::transfer_refusal;
 use crate::admin::members::{self, Change, MembersArgs};
 use crate::admin::names::{self, NodeList, NodeName, group_name};
 use crate::admin::nodes::{self, Node, call_node, leader_of, statuses};
@@ -180,7 +181,7 @@ async fn transfer_leader(group: u32, to: Option<u32>, context: &Context) -> Resu
             refusal = match call_node(all[at].clone(), reach.clone(), ask).await {
                 Ok(answer) if answer.started => None,
                 // A leader that has given up a transfer prepares again, and leads a moment later.
-                Ok(answer) if answer.message.contains("doesn't lead") => Some(answer.message),
+                Ok(answer) if transfer_refusal(&answer) == Code::NotLeader => Some(answer.message),
                 Ok(answer) if leader_of(group, &statuses(&all, &reach).await) == leader => {
                     return Err(Failure::new(Exit::Failed, "NOT_STARTED", answer.message));
                 }
