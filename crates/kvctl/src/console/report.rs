@@ -531,12 +531,8 @@ mod tests {
             synced: true,
             ..TraceEvent::default()
         };
-        let detail = Detail {
-            kind: "Accept".to_owned(),
-            b: Some("b1.1".to_owned()),
-            s: Some(512),
-            text: String::new(),
-        };
+        let detail =
+            Detail { kind: "Accept".into(), b: Some("b1.1".to_owned()), s: Some(512), text: String::new() };
         assert_eq!(traced(event.clone()), Some(What::Sent { peer: "n2".to_owned(), detail, synced: true }));
         assert_eq!(traced(TraceEvent { kind: "of a later release".to_owned(), ..event.clone() }), None);
         let long = traced(TraceEvent { text: "é".repeat(9999), ..event });

@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use super::options::ReadOptions;
 use super::reader::Records;
 use super::source::Text;
-use crate::export::Format;
+use crate::commands::export::Format;
 use crate::records::Record;
 
 #[derive(Parser)]
