@@ -138,7 +138,11 @@ impl Fake {
     /// Starts three nodes in memory, and this number of groups. The first node leads all groups. Every run is
     /// the same if the test's clock is paused.
     pub fn in_memory(groups: u32) -> Fake {
-        let world = World::new(7, groups, (1..=3).map(|node| format!("node-{node}:1")).collect());
+        let world = World::new(
+            u128::from_be_bytes([7; 16]),
+            groups,
+            (1..=3).map(|node| format!("node-{node}:1")).collect(),
+        );
         let dialer = Some(Dialer(Arc::new(Memory(world.clone()))));
         Fake { world, dialer, runtime: None, clients: AtomicU64::new(0) }
     }
