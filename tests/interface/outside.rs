@@ -1,4 +1,4 @@
-//! Uses Synod from outside of this workspace, by a git URL. Installs the programs with the command in
+//! Uses Synod from outside of this workspace. Installs the programs with the commands in
 //! `docs/how-to/install.md`, and runs a demo with them. Builds a crate from the examples in `docs/how-to/embed.md`: its
 //! tests must pass, and a deliberate bug must be found, with a seed that reproduces it.
 
@@ -163,15 +163,18 @@ fn installed() -> &'static Path {
     static BIN: OnceLock<PathBuf> = OnceLock::new();
     BIN.get_or_init(|| {
         let page = page("docs/how-to/install.md");
-        let line = page.lines().find(|line| line.starts_with("cargo install ")).expect("the page says how");
-        let mut cargo = tests::cargo();
-        cargo.args(line.split(' ').skip(1).map(|word| if word == "ADDRESS" { url() } else { word }));
-        cargo.args(["--offline", "--root"]).arg(place()).arg("--target-dir").arg(place().join("target"));
-        // An optimized build would take much longer.
-        for (setting, value) in [("OPT_LEVEL", "0"), ("LTO", "off"), ("DEBUG", "false")] {
-            cargo.env(format!("CARGO_PROFILE_DIST_{setting}"), value);
+        let lines: Vec<&str> = page.lines().filter(|line| line.starts_with("cargo install ")).collect();
+        assert_eq!(lines.len(), 2, "the page says how to install both programs");
+        for line in lines {
+            let mut cargo = tests::cargo();
+            cargo.args(line.split(' ').skip(1)).args(["--offline", "--force", "--root"]).arg(place());
+            cargo.arg("--target-dir").arg(place().join("target"));
+            // An optimized build would take much longer.
+            for (setting, value) in [("OPT_LEVEL", "0"), ("LTO", "off"), ("DEBUG", "false")] {
+                cargo.env(format!("CARGO_PROFILE_DIST_{setting}"), value);
+            }
+            run(cargo.current_dir(root()));
         }
-        run(cargo.current_dir(std::env::temp_dir()));
         place().join("bin")
     })
 }
@@ -179,7 +182,12 @@ fn installed() -> &'static Path {
 /// Writes the crate of the page, and the test with the bug.
 fn write_crate(dir: &Path) {
     let page = page("docs/how-to/embed.md");
-    let mut manifest = block(&page, "toml").replace("ADDRESS", url());
+    let mut manifest = block(&page, "toml").to_string();
+    // The page offers a git URL instead of its paths. That also works without a clone beside the crate.
+    for name in ["testcluster", "client"] {
+        let path = format!("path = \"../synod/crates/{name}\"");
+        manifest = manifest.replace(&path, &format!("git = \"{}\"", url()));
+    }
     assert!(manifest.contains(url()), "the page says where the crates are");
     let _ = writeln!(manifest, "scripted = {{ git = \"{}\" }}", url());
     manifest.push_str(FEATURES);

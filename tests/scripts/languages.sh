@@ -16,7 +16,7 @@ block() {
     $0 == heading { inside = 1 }
     inside && $0 == "```" && taken { exit }
     taken { print }
-    inside && $0 == fence { taken = 1 }' "$root/docs/clients.md"
+    inside && $0 == fence { taken = 1 }' "$root/docs/how-to/other-languages.md"
 }
 
 expect() {
@@ -40,9 +40,9 @@ block Python sh | PIP_DISABLE_PIP_VERSION_CHECK=1 bash -e
 block Python python >store.py
 expect Python "$(python3 store.py "$addresses")" $'hello\n1'
 pip install --quiet --disable-pip-version-check ruff==0.14.0 mypy==1.18.2
-ruff check --no-cache --line-length 120 "$root/tests/python"
-mypy --disallow-untyped-defs --ignore-missing-imports --follow-imports=skip "$root/tests/python"
-PYTHONPATH=$PWD python3 -B "$root/tests/python/watch_test.py"
+ruff check --no-cache --line-length 120 "$root/tests/scripts/python"
+mypy --disallow-untyped-defs --ignore-missing-imports --follow-imports=skip "$root/tests/scripts/python"
+PYTHONPATH=$PWD python3 -B "$root/tests/scripts/python/watch_test.py"
 
 # Debian installs Go libraries in a GOPATH, not as modules.
 cd "$work/src/shop"
