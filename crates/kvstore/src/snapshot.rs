@@ -7,6 +7,25 @@
 //! transactions in the order of their numbers, and its changelog if it is watched. Restoring recomputes all
 //! hashes, and refuses pages whose state hash differs from the header's. So lost, duplicate and damaged pages
 //! are detected (P5).
+//!
+//! | page key | body |
+//! |---|---|
+//! | empty | the membership and the pieces of an incomplete long request, if changed or present |
+//! | `00` | format version, limits, shard count, log time, unreadable batches, retired flag, state hash |
+//! | `00 01` | led time and the offsets of shard times; from format version 4 |
+//! | `00 02` | ids and deadlines of cluster snapshots, and the restored backup; from version 6 |
+//! | `01 shard(2) 00 index(4)` | the `ShardSlot`, and the scalars of its copy |
+//! | `01 shard(2) 01 index(4)` | pairs: key, version, value |
+//! | `01 shard(2) 02 index(4)` | session rows |
+//! | `01 shard(2) 03 index(4)` | the dirty index |
+//! | `01 shard(2) 04 index(4)` | one record of a transaction |
+//! | `01 shard(2) 05 index(4)` | one lock |
+//! | `01 shard(2) 06 index(4)` | one parked request |
+//! | `01 shard(2) 07 index(4)` | the changelog: its scalars, then its changes; from version 5 |
+//!
+//! A state is written with the lowest version that can hold it, at least 3. Restoring accepts pages only in
+//! this order. It checks that each key belongs to its shard, and that no version exceeds the shard's
+//! revision. Another format version and other limits each have an error of their own.
 
 use std::collections::BTreeMap;
 use std::iter::{self, Peekable};

@@ -1,5 +1,11 @@
 //! The models in which the members of a group change. Each change takes a ballot, so they have more ballots than the
 //! other models of replicas. To make up for it, they begin late, and some of their messages arrive at once.
+//!
+//! A node catches up in one event, and only where the bounds allow it. The two models with clocks also lose
+//! most messages of a ballot once their receiver has promised a higher one. A node may learn at any later
+//! time that it was dismissed, or that it is a member again. It drops its replica only when a quorum of the
+//! other members knows that it is out. A leader has received an answer from all new members before it is
+//! asked for them, so it may propose any change.
 
 use paxos::ids::Slot;
 use paxos::io::Timer;

@@ -3,6 +3,9 @@
 //!
 //! There is a true time, which both clients read. The led time of the group follows it, but may lose any part of it, as
 //! it does without a leader. It runs ahead only if the clock of a leader jumps.
+//!
+//! A lock lives for 3 ms, a holder stops 2 ms after it first sent its last renewal, and a clock jumps once by
+//! 1 ms. So the bound is met exactly, and a jump of 2 ms violates P13.
 
 use std::fmt;
 use std::hash::Hash;

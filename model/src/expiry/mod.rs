@@ -2,6 +2,9 @@
 //!
 //! All clocks follow the true time. A leader reads its clock when it builds a batch. The time since its last reading is
 //! lost when another leader takes over, and a batch of a leader that was deposed may be chosen late.
+//!
+//! The next leader but one may then adopt that batch, with time that others have counted already. A renewal
+//! that arrives before the key is removed is in time, and doesn't change the version.
 
 use std::fmt;
 use std::hash::Hash;

@@ -3,6 +3,15 @@
 //! The groups are [applied states](crate::groups), and the shardmaster is the shipped `Master`. A message
 //! that arrives is chosen and applied in one step. The network keeps every message that was ever due, as the
 //! shipped `duties` say, so it makes no difference who leads, or how often leaders change.
+//!
+//! For P9, the digest of the newest copy is compared with that of a group that never moved. The digest covers
+//! keys, values, versions, session rows and the revision, and the values are also compared with a plain map.
+//! To find dead ends, the checker runs the shipped code from each state until nothing is left to do. The
+//! network doesn't matter for this, so it is done once for each state of the groups and the shardmaster.
+//!
+//! A pull is assumed to be answered from the current state. An older answer would change nothing: a chunk
+//! that starts at another position than the staged copy has reached has no effect, and positions don't move
+//! back as long as no copy differs from its seal.
 
 use std::fmt;
 use std::sync::Arc;

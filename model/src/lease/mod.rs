@@ -8,6 +8,10 @@
 //!
 //! Reads need no events of their own: in each state, a node that holds a lease could answer one, so its
 //! answer is checked. Only rounds of heartbeats are events.
+//!
+//! The driver is assumed to read the clock after the state, as `serve_by_lease` does. A pause between the two
+//! can only make it refuse a lease that was still valid. In `lease-reads`, the next leader is elected by
+//! nodes that never received a message from the old one.
 
 use std::fmt;
 use std::sync::Arc;

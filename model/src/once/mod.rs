@@ -7,6 +7,12 @@
 //!
 //! Times are small numbers, and all of them are tried. The stamp of a request is any log time that a client
 //! may have seen, in this group or in another one that is ahead.
+//!
+//! A client's stamps never decrease. It doesn't wait for an answer before it sends the next request, as far
+//! as the shard's window allows. It acknowledges the answers that it received, and may give requests up.
+//!
+//! A refusal must have one of three reasons: the request was acknowledged, it is older than the TTL, or its
+//! stamp is too far ahead. It leaves no trace, except that expired rows may be removed in the same step.
 
 use std::collections::BTreeSet;
 use std::fmt;

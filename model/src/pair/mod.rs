@@ -3,6 +3,10 @@
 //! A client appends 1, then 2 and so on to one key, and sends each request to all servers. Servers crash, and
 //! may be taken for dead at any time, whether they are or not. As in [`crate::network`], a message may arrive
 //! at any time, repeatedly, or never.
+//!
+//! In naive replication, an operator promotes the copy only when the primary is dead. So the only mistake is
+//! the order: first the answer, then the copy. Primary and backup has a dead end: if the primary dies before
+//! it has acknowledged its view, a server with all data may not take over.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Debug};

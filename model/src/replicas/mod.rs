@@ -1,4 +1,45 @@
 //! The replicas of one group, without clocks: three values of [`paxos::Replica`], their disks and a network.
+//!
+//! A node is a replica, its disk, and the steps that wait for the disk. Timers may fire at any time, and
+//! leases are off.
+//!
+//! # Why the bounds are as they are
+//!
+//! - **Ballots.** The set of messages only grows, so it is finite only if the number of ballots is. A third
+//!   ballot multiplies the number of states by twenty. Two ballots of two nodes are enough for every conflict
+//!   in "Paxos Made Simple". `leader-change-back` has a third.
+//! - **Starting states.** `leader-change` starts with an elected leader, which makes two slots in flight
+//!   affordable. `snapshot` starts with a wrong vote on the disk of a node that may need a snapshot (ADR 6).
+//! - **Checkpoints** hold the applied state. Each node writes one at any time, and trims its log to it at any
+//!   later time. Taking and installing a snapshot is one event, but the snapshot may be any that the sender
+//!   could have taken before.
+//! - **Syncs.** Without crashes, a step and its sync are one event, because a slow disk looks like a late
+//!   message. With crashes, the messages of a step leave at once and its writes wait. The node does nothing
+//!   more until they are synced or lost, except in `recovery-queue`, where two steps may wait. Writes that
+//!   need no sync of their own wait for the next one. A vote whose sync was never reported isn't modelled:
+//!   for all other nodes it is the same as a late answer.
+//! - **Lost messages.** Losing a message is always legal. Heartbeats arrive only in `learning`. Their
+//!   acknowledgements, refusals and negative answers to a pre-vote never arrive. Where each node has one
+//!   ballot, a refusal only changes numbers that nobody reads again. Acknowledgements serve reads,
+//!   check-quorum and compaction, which these models lack.
+//! - **Timers.** Resends aren't needed, since every message may arrive again. `Heartbeat` fires where
+//!   followers learn from it, `CatchUp` where they request missing entries, and `LeaderSilent` where they are
+//!   sticky.
+//! - **Pre-vote and stickiness** only matter for liveness while leases are off. They are on only in
+//!   `canvass`, which shows that they don't change what can be chosen. Fields that the receiver ignores are
+//!   cleared, so that equal messages compare equal.
+//!
+//! # Predicates
+//!
+//! - P0: after each step, replaying the writes gives the replica's state, and no assertion fails.
+//! - P1: every ballot that a `Promise` or `Accepted` confirms is promised on its sender's disk.
+//! - P2: no vote on disk is above the promise, and no `Accepted` is below a `Promise` of its sender that
+//!   doesn't report it.
+//! - P3: over all `Accept` messages ever sent, there is one entry per ballot and slot.
+//! - P4, P5: over all `Accepted` messages, quorums choose at most one entry per slot. Every replica applies
+//!   that entry, also when it starts from a checkpoint or a snapshot.
+//! - P6: the disks of a quorum hold every chosen entry, in a checkpoint or as a vote at that or a higher
+//!   ballot.
 
 use std::fmt;
 use std::sync::Arc;

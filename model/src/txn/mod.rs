@@ -4,6 +4,15 @@
 //! The network keeps every message that was ever due, as the shipped `txn_duties` and `due` say. What a
 //! leader logs after an answer is what `TxnDuty::take` says. It is in the network too, since leaders change,
 //! and may act twice.
+//!
+//! `TxnDuty::expire` ends an attempt that takes too long. Requests that are refused or answered from the
+//! session table may arrive any number of times.
+//!
+//! For P9, writes that are decided but not installed count as installed. Values, versions and answers are
+//! compared with plain maps that execute all orders of all subsets of the operations. A client receives an
+//! answer in the step that made it, and a transaction that only reads must return the values of that step.
+//! With these operations, a value, a version or an answer shows if a later request is ordered before an
+//! earlier one. So the order is strict.
 
 use std::fmt;
 use std::sync::Arc;

@@ -3,6 +3,14 @@
 //!
 //! Any replica may answer a watcher, however far behind it is. So each question may go to any state that either group
 //! has ever had.
+//!
+//! The owner begins to record changes at any time. The client watches one key or both, from now or from the
+//! start. After a gap it reads the shard page by page, and the shipped `kvstore::resync` selects the changes
+//! that it then needs. After the move, the new owner must still have the last changes, unless they were
+//! dropped faster than the move copied them.
+//!
+//! The model itself drops the oldest change, since the real limit is 64 MiB. The loop that asks for changes
+//! and pages is the model's own, written after the one in the node.
 
 use std::fmt;
 use std::hash::Hash;

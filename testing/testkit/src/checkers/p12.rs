@@ -2,6 +2,8 @@
 //! entry that removed the key is at least that time, less the errors of the clocks.
 //!
 //! The clients check that keys don't stay for too long.
+//!
+//! The allowed errors are 1 % for drift, and up to 2 s for each jump.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

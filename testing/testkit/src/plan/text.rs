@@ -11,6 +11,53 @@
 //! at 1500ms cut 1 | 2,3
 //! client 3: append log0
 //! ```
+//!
+//! The first six lines are required. `lost`, `doubled` and `reordered` are percentages of the messages
+//! between nodes. `keep` is the amount of log that a node keeps in memory for lagging replicas, and
+//! `checkpoint` the size of the log at which it writes a checkpoint, both in bytes. `patience` is the timeout
+//! of a client's operation. At `calm` all faults end. `spares=1` in the line `cluster` adds a node without
+//! replicas.
+//!
+//! # Events
+//!
+//! A node is named by its number, or as `leader-2`, the leader of group 2 at that moment. Group 0 is the
+//! shardmaster. Without `for`, a fault lasts until `calm`.
+//!
+//! - `crash 1,leader-2`: the nodes lose power, and restart afterwards. Unsynced data survives, is lost or is
+//!   torn.
+//! - `crash-at leader-1 prepared`: the node crashes at this step of a transaction. An unknown step is refused
+//!   with a list of all steps.
+//! - `pause 1`: the node stops while its clock goes on.
+//! - `cut 1 | 2,3`: no messages pass between the two sides, and connections break.
+//! - `one-way 1 2`, `clog 1 2`: messages from node 1 to node 2 are lost, or held back until the fault ends.
+//! - `slow 1 2 50ms`: messages between the two nodes take longer.
+//! - `stall 1`, `fill 1`: the disk completes no operation, or is full.
+//! - `fail-sync 1`: the next sync fails, which ends the node.
+//! - `drift 1 9000ppm`: the clock runs fast, or slow if the number is negative.
+//! - `jump 1 5000ms`: the clock jumps forward. Leases don't tolerate this, so the plan should have no
+//!   `get-leased`.
+//! - `members 1 2,3,4`, `replace 1 4`: group 1 gets these members, or node 4 replaces node 1.
+//! - `join 3`, `leave 1`, `move 0 2`: a group joins or leaves, or shard 0 moves to group 2.
+//! - `heal`: all current faults end.
+//! - `restore 1`: the node's disk is copied now, and the node starts from that copy after the last fault.
+//!
+//! # Steps of clients
+//!
+//! Each client executes its steps in order, and chooses a unique value for each write.
+//!
+//! - `wait 50ms`, `get K`, `get-leased K`, `put K`, `append K`, `delete K`, `incr K 1`.
+//! - `create K`: sets a key that has no value.
+//! - `transfer K K 3`, `swap K K`, `look K K`: transactions. The last one only reads.
+//! - `lend K 300ms`, `renew K 300ms`: sets a key that expires, and reads it until it is gone. `renew` extends
+//!   its life once.
+//! - `hold L 5000ms`: takes a lock and holds it.
+//! - `nap L 9000ms`: takes a lock, is paused, and then writes with its token.
+//! - `watch K`, `watch P* start previous`: watches a key or a prefix in the background, optionally with all
+//!   existing keys and with previous values.
+//! - `unwatch`: kills the watch. The same `watch` again resumes from its cursor.
+//! - `snapshot 50ms`: takes a cluster snapshot, and reads it after this time.
+//! - `backup`: takes a backup. After the run, it is restored into a cluster with one more group, under the
+//!   same faults.
 
 use std::fmt;
 use std::str::FromStr;
