@@ -10,7 +10,7 @@
 //!
 //! | page key | body |
 //! |---|---|
-//! | empty | the membership and the pieces of an incomplete long request, if changed or present |
+//! | empty | the membership, if it ever changed, and the pieces of an incomplete long request |
 //! | `00` | format version, limits, shard count, log time, unreadable batches, retired flag, state hash |
 //! | `00 01` | led time and the offsets of shard times; from format version 4 |
 //! | `00 02` | ids and deadlines of cluster snapshots, and the restored backup; from version 6 |
