@@ -148,7 +148,7 @@ fn seeds(count: u64, at: At<'_>, run: impl Fn(u64) -> Result<(), String>) -> Res
 }
 
 fn cluster(seed: u64) -> Result<(), String> {
-    let options = testkit::run::Options { canary: false, trace: testkit::watch::Trace::Off };
+    let options = testkit::run::Options { canary: false, trace: testkit::observer::Trace::Off };
     let report = testkit::run::run(&testkit::plan::draw(seed), &options);
     report.violation.map_or(Ok(()), |broken| Err(broken.to_string()))
 }
