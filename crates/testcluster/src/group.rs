@@ -246,7 +246,7 @@ impl<S: StateMachine> TestGroup<S> {
         let began = Instant::now();
         loop {
             let replicas = self.replicas().await;
-            let leads = replicas.iter().filter(|(_, replica)| replica.role == "leader");
+            let leads = replicas.iter().filter(|(_, replica)| replica.leads);
             // If there are two, the one with the lower ballot was replaced.
             if let Some((node, _)) = leads.max_by_key(|(_, replica)| replica.promised) {
                 return Ok(*node);

@@ -47,7 +47,7 @@ pub(crate) trait Node: Send + Sync {
 
     /// Changes when a state or a leader changes.
     fn updates(&self) -> watch::Receiver<()> {
-        self.handle().news()
+        self.handle().updates()
     }
 
     /// Returns the generation of the group's replica on this node.

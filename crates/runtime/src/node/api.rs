@@ -423,7 +423,7 @@ impl<S: StateMachine> Handle<S> {
     }
 
     /// Notifies when a state on this node changed, or when a group's known leader changed.
-    pub fn news(&self) -> watch::Receiver<()> {
+    pub fn updates(&self) -> watch::Receiver<()> {
         self.shared.updates.subscribe()
     }
 

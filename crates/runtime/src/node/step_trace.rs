@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use paxos::io::{Input, Output};
 use paxos::message::{Command, Envelope, Payload};
+use paxos::replica::RoleKind;
 use paxos::rsm::state_machine::StateMachine;
 use paxos::trace::{Event, Topic, Writer};
 
@@ -15,9 +16,9 @@ use crate::node::trace::TraceLine;
 const REQUESTS_MAX: usize = 16;
 
 impl<S: StateMachine> Node<S> {
-    /// Reports the input of a step. Returns the name of the replica's role before the step, or `None` if
+    /// Reports the input of a step. Returns the replica's role before the step, or `None` if
     /// nobody reads the trace.
-    pub(super) fn trace_input(&mut self, index: usize, input: &Input<Payload>) -> Option<&'static str> {
+    pub(super) fn trace_input(&mut self, index: usize, input: &Input<Payload>) -> Option<RoleKind> {
         if !self.shared.trace.is_read() {
             return None;
         }
@@ -32,15 +33,15 @@ impl<S: StateMachine> Node<S> {
             }
             event
         });
-        Some(replica.role_name())
+        Some(replica.role_kind())
     }
 
     /// Reports the output of a step, except the messages that wait for the disk. `role_before` is the result
     /// of [`Node::trace_input`].
-    pub(super) fn trace_output(&mut self, index: usize, role_before: &str, out: &Output<Payload>) {
+    pub(super) fn trace_output(&mut self, index: usize, role_before: RoleKind, out: &Output<Payload>) {
         let replica = &self.hosted[index].replica;
         let (name, ballot) = (replica.role_name(), replica.promised());
-        if name != role_before {
+        if replica.role_kind() != role_before {
             self.report(index, Topic::Other, |_| Event::Role { name, ballot });
         }
         for envelope in &out.sends {

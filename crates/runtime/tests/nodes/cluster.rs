@@ -173,7 +173,7 @@ impl Cluster {
     }
 
     pub(crate) async fn leader_of(&self, group: GroupId) -> u32 {
-        let leads = |s: &&NodeStatus| s.replicas.iter().any(|r| r.group == group && r.role == "leader");
+        let leads = |s: &&NodeStatus| s.replicas.iter().any(|r| r.group == group && r.leads);
         let leader = async || self.statuses().await.iter().find(leads).map(|status| status.node.0);
         self.until_some(&format!("no leader of {group}"), leader).await
     }

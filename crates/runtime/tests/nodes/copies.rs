@@ -4,6 +4,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use runtime::api::Health;
 use runtime::options::Bounds;
 
 use crate::cluster::Cluster;
@@ -42,7 +43,7 @@ impl Cluster {
         self.write(number, 10).await;
         self.settle().await;
         tokio::time::sleep(Duration::from_millis(300)).await;
-        assert_eq!(self.handle(id).status().await.unwrap().condition, "ok");
+        assert_eq!(self.handle(id).status().await.unwrap().health, Health::Ok);
     }
 
     /// A follower of the group.

@@ -1,7 +1,7 @@
 //! Tests of nodes that join a running cluster, and of nodes whose address changes.
 
 use paxos::ids::{GroupId, NodeId};
-use runtime::api::ReadConsistency;
+use runtime::api::{Health, ReadConsistency};
 use runtime::hosting::{HostError, HostSpec, Peer};
 use runtime::options::Bounds;
 
@@ -47,7 +47,7 @@ async fn a_guest_votes_in_groups_that_were_made_with_it() {
     cluster.write_to(MIXED, 10, 10).await;
     cluster.settle_in(MIXED).await;
     let status = cluster.handle(guest).status().await.unwrap();
-    assert_eq!(status.condition, "ok");
+    assert_eq!(status.health, Health::Ok);
     assert_eq!(status.replicas.iter().map(|r| r.group).collect::<Vec<_>>(), [MIXED]);
     cluster.stop_node(guest).await;
     cluster.write_to(MIXED, 11, 10).await;
@@ -80,7 +80,7 @@ async fn a_guest_with_a_wiped_directory_is_nobody() {
     cluster.write_to(MIXED, 11, 10).await;
     cluster.write(2, 10).await;
     let replica = cluster.replica(1, GroupId(10)).await.unwrap();
-    assert_ne!(replica.role, "leader", "the other one isn't admitted");
+    assert!(!replica.leads, "the other one isn't admitted");
     cluster.finish().await;
 }
 

@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use paxos::ids::{Generation, GroupId, Incarnation, NodeId};
-use runtime::api::{CallResult, ReadConsistency, RefusedReason};
+use runtime::api::{CallResult, Health, ReadConsistency, RefusedReason};
 use runtime::hosting::{HostError, HostSpec};
 use runtime::options::Bounds;
 
@@ -170,7 +170,7 @@ async fn a_node_that_was_away_while_its_group_was_made_again_brings_no_old_votes
     assert_eq!(entries, (500..=550).collect::<Vec<_>>());
     cluster.settle_in(LATER).await;
     let statuses = cluster.statuses().await;
-    assert!(statuses.iter().all(|s| s.condition == "ok"), "{statuses:#?}");
+    assert!(statuses.iter().all(|s| s.health == Health::Ok), "{statuses:#?}");
     cluster.finish().await;
 }
 

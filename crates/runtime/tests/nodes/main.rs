@@ -14,7 +14,7 @@ mod upgrade;
 mod waiting;
 
 use paxos::ids::Slot;
-use runtime::api::{CallResult, NodeStatus, ReadConsistency, RefusedReason};
+use runtime::api::{CallResult, Health, NodeStatus, ReadConsistency, RefusedReason};
 use runtime::options::Bounds;
 
 use cluster::{Cluster, GROUP, ask};
@@ -79,7 +79,7 @@ async fn a_node_that_was_away_catches_up_from_the_log_or_by_snapshot() {
     cluster.start_node(away).await;
     cluster.settle().await;
     let statuses = cluster.statuses().await;
-    assert!(statuses.iter().all(|s| s.condition == "ok"), "{statuses:#?}");
+    assert!(statuses.iter().all(|s| s.health == Health::Ok), "{statuses:#?}");
     assert_eq!(cluster.read(ReadConsistency::Quorum).await.len(), 60);
     assert!(
         cluster.handle(away).counters().snapshots.load(std::sync::atomic::Ordering::Relaxed) > 0,

@@ -7,7 +7,7 @@ use paxos::ids::{Generation, NodeId, Slot};
 use paxos::io::MembersProgress;
 use paxos::quorum::DesiredMembers;
 use paxos::rsm::formats::Formats;
-use runtime::api::ReadConsistency;
+use runtime::api::{Health, ReadConsistency};
 use runtime::hosting::{Dismissal, HostError, JoinSpec, MembersError, MembersReport, Peer};
 use runtime::options::Bounds;
 
@@ -161,7 +161,7 @@ async fn a_node_leaves_a_group_and_joins_it_again() {
     cluster.settle().await;
     assert_eq!(cluster.read(ReadConsistency::Quorum).await, [1, 2, 3, 4, 5]);
     let statuses = cluster.statuses().await;
-    assert!(statuses.iter().all(|status| status.condition == "ok"), "{statuses:#?}");
+    assert!(statuses.iter().all(|status| status.health == Health::Ok), "{statuses:#?}");
     cluster.finish().await;
 }
 

@@ -150,11 +150,11 @@ async fn a_notification_comes_when_something_is_applied_and_not_without_a_cause(
     let cluster = Cluster::simulated(Bounds::default()).await;
     cluster.write(1, 0).await;
     cluster.settle().await;
-    let mut news = cluster.handle(cluster.leader().await % 3 + 1).news();
-    let idle = tokio::time::timeout(Duration::from_secs(1), news.changed()).await;
+    let mut updates = cluster.handle(cluster.leader().await % 3 + 1).updates();
+    let idle = tokio::time::timeout(Duration::from_secs(1), updates.changed()).await;
     assert!(idle.is_err(), "heartbeats cause no notification");
     cluster.write(2, 0).await;
-    let notified = tokio::time::timeout(Duration::from_secs(10), news.changed()).await;
+    let notified = tokio::time::timeout(Duration::from_secs(10), updates.changed()).await;
     notified.expect("a follower has applied it").unwrap();
     cluster.finish().await;
 }
