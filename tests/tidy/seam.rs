@@ -64,7 +64,7 @@ fn leaks(tree: &Tree) -> Vec<String> {
 }
 
 #[test]
-fn nodes_and_clients_take_time_luck_and_tasks_from_the_seam_alone() {
+fn nodes_and_clients_take_time_random_numbers_and_tasks_only_from_the_environment() {
     let tree = the_tree();
     for path in ROOTS.iter().chain(MAY).chain(MAY_SELECT) {
         assert!(tree.has(path), "{path} isn't there");
