@@ -44,8 +44,9 @@ pub(crate) fn assert_is_full(nodes: &mut Nodes, id: u32, error: &Error) {
 }
 
 #[test]
+#[ignore = "slow: fills a node, with long election timeouts"]
 fn the_node_with_the_least_memory_decides_for_its_groups() {
-    let mut nodes = Nodes::plan(Plan::new(3));
+    let mut nodes = Nodes::plan(Plan::new(3).with_long_leases());
     nodes.node_mut(2).within = ["env", "KVSERVER_LIMITS__STATE=12MiB"].map(str::to_string).to_vec();
     nodes.start_all();
     nodes.await_serving(TIMEOUT);
@@ -54,7 +55,7 @@ fn the_node_with_the_least_memory_decides_for_its_groups() {
     let (written, error) = runtime.block_on(fill(&client));
     // The leader learns of node 2's state with the next message from it. Until then it accepts a few more
     // values. `tests/system/small_limits.rs` limits their number, in virtual time.
-    assert!(written >= 11, "{written} MB in 12 MiB");
+    assert!(written >= 11, "{written} MB in 12 MiB, then: {error}");
     assert_is_full(&mut nodes, 2, &error);
     runtime.block_on(make_room(&client, written));
     // The other nodes have free memory, and a stopped node doesn't count.

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use client::{Client, ClientOptions};
+use kvserver::config::Config;
 use testcluster::{Builder, Mode, TestCluster};
 use tokio::time::{Instant, sleep};
 use wire::v1::TransferLeaderRequest;
@@ -24,6 +25,16 @@ pub fn on_processes() -> Builder {
 /// Options of a simulated cluster.
 pub fn simulated() -> Builder {
     TestCluster::builder().mode(Mode::Sim).seed(1).timeout(TIMEOUT)
+}
+
+/// Makes the timeouts of elections so long that a large value doesn't cost a leader its lease on a busy machine.
+pub fn long_leases(config: &mut Config) {
+    let limits = &mut config.limits;
+    limits.check_quorum_us = 2_000_000;
+    limits.lease_us = 2_000_000;
+    limits.election_min_us = 2_000_000;
+    limits.election_max_us = 3_000_000;
+    limits.transfer_us = 2_000_000;
 }
 
 /// Connects a client with this timeout for each operation.

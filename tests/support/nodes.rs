@@ -76,6 +76,13 @@ impl Plan {
         self
     }
 
+    /// Sets the timeouts of [`crate::cluster::long_leases`].
+    #[must_use]
+    pub fn with_long_leases(self) -> Plan {
+        let timings = ["check_quorum=2s", "lease=2s", "election_min=2s", "election_max=3s", "transfer=2s"];
+        timings.iter().fold(self, |plan, timing| plan.with(&format!("--timing.{timing}")))
+    }
+
     /// Puts a proxy in front of each node.
     #[must_use]
     pub fn proxied(mut self) -> Plan {

@@ -191,7 +191,10 @@ impl Running {
     /// Waits for this number of further acknowledged writes.
     pub async fn await_writes(&self, count: usize) {
         let before = self.acked();
-        cluster::until(&format!("{count} writes"), || self.acked() >= before + count).await;
+        // The timeout applies to each write, so that it doesn't demand a throughput.
+        for done in before..before + count {
+            cluster::until("another write", || self.acked() > done).await;
+        }
     }
 
     /// Waits until each client has finished this number of further operations.

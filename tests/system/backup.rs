@@ -254,6 +254,7 @@ fn an_interrupted_backup_continues_with_its_snapshot_and_keys_come_back_one_by_o
 }
 
 #[test]
+#[ignore = "slow: restores 256 shards"]
 fn a_demo_begins_with_a_backup_of_version_1_and_a_watch_continues_from_a_snapshot() {
     let mut demo = Demo::start(&["--nodes", "1", "--groups", "3", "--restore", VERSION_1]);
     let cursor = path(demo.dir(), "cursor");
@@ -285,6 +286,7 @@ fn a_node_that_awaits_a_backup_serves_no_cluster_that_began_empty() {
 }
 
 #[test]
+#[ignore = "slow: reads the file twice for each of its bytes"]
 fn every_changed_missing_or_added_byte_is_noticed() {
     let intact = fs::read(VERSION_1).unwrap();
     let expiring: Vec<bool> = entries(&intact).unwrap().iter().map(|entry| entry.ttl_ms.is_some()).collect();

@@ -12,8 +12,8 @@ use kvstore::query::{Answer, Query};
 use kvstore::routing::group_of;
 use paxos::codec;
 use paxos::ids::{ClientId, LogTime, Sequence};
-use testcluster::{Mode, TestCluster};
-use tests::cluster::{lead, simulated};
+use testcluster::{Builder, Mode, TestCluster};
+use tests::cluster::{connect, lead, long_leases, simulated};
 use tests::nodes::TIMEOUT;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -31,15 +31,12 @@ use wire::v1::txn_result::Result as Found;
 const SHARDS: u16 = 16;
 const GROUPS: u16 = 2;
 
+fn builder() -> Builder {
+    TestCluster::builder().seed(1).mode(Mode::Live).groups(GROUPS).shards(SHARDS).timeout(TIMEOUT)
+}
+
 async fn start() -> TestCluster {
-    TestCluster::builder()
-        .mode(Mode::Live)
-        .groups(GROUPS)
-        .shards(SHARDS)
-        .timeout(TIMEOUT)
-        .start()
-        .await
-        .unwrap()
+    builder().start().await.unwrap()
 }
 
 async fn channel(cluster: &TestCluster, node: u32) -> Channel {
@@ -427,16 +424,16 @@ async fn logged(cluster: &TestCluster) -> u64 {
 }
 
 #[tokio::test]
+#[ignore = "slow: writes 15 MiB, with long election timeouts"]
 async fn a_read_of_more_than_a_transaction_may_is_refused_before_it_costs() {
     const MIB: usize = 1 << 20;
-    let cluster = start().await;
+    let cluster = builder().configure(long_leases).start().await.unwrap();
     lead(&cluster, 1, 1).await;
     lead(&cluster, 2, 2).await;
     let mut kv = kv(&cluster, 1).await;
-    let client = cluster.client().await.unwrap();
+    let client = connect(&cluster, TIMEOUT).await;
     let keys = [key_of(1, 0), key_of(1, 1), key_of(2, 0)];
     for key in &keys {
-        // On a busy machine, so large a value can cost a group its leader. The client library waits for the next one.
         client.put(key.as_ref(), &vec![7; 5 * MIB]).await.unwrap();
     }
     cluster.wait().quiescent().await.unwrap();

@@ -182,7 +182,8 @@ fn a_trace_shows_what_changes_something() {
 
 #[test]
 fn bad_usage_and_limits() {
-    let demo = Demo::start(&["--groups", "1"]);
+    // A single node stays the leader however long it needs for a large value.
+    let demo = Demo::start(&["--groups", "1", "--nodes", "1"]);
     for wrong in
         [&["put", "k"][..], &["--no-such-flag"], &["frobnicate"], &["get", "k", "--consistency", "sloppy"]]
     {
@@ -196,13 +197,13 @@ fn bad_usage_and_limits() {
     let file = demo.dir().join("value");
     let at_file = format!("@{}", file.display());
     std::fs::write(&file, vec![b'v'; 8 << 20]).unwrap();
-    demo.ok(&["put", "large", &at_file]);
-    assert_eq!(demo.ok(&["-o", "raw", "get", "large"]).len(), 8 << 20);
+    demo.ok(&["--timeout", "60s", "put", "large", &at_file]);
+    assert_eq!(demo.ok(&["--timeout", "60s", "-o", "raw", "get", "large"]).len(), 8 << 20);
     std::fs::write(&file, vec![b'v'; (8 << 20) + 1]).unwrap();
     let output = demo.kvctl(&["put", "large", &at_file]);
     assert_eq!(code(&output), 8, "{}", stderr(&output));
     assert!(stderr(&output).contains("outcome: not executed"), "{}", stderr(&output));
-    let output = demo.kvctl(&["append", "large", "!"]);
+    let output = demo.kvctl(&["--timeout", "60s", "append", "large", "!"]);
     assert_eq!(code(&output), 8, "an append past the limit: {}", stderr(&output));
     let output = demo.kvctl(&["import", "/no/such/file"]);
     assert!(matches!(code(&output), 1 | 2), "{}", stderr(&output));

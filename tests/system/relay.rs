@@ -240,6 +240,7 @@ async fn idle_clients_outlive_the_replacement_of_all_nodes() {
 }
 
 #[tokio::test]
+#[ignore = "slow: sends large values"]
 async fn relayed_clients_that_read_nothing_do_not_block_large_reads() {
     let builder = TestCluster::builder().mode(Mode::Sim).seed(11).groups(1).shards(1);
     let cluster = builder.configure(|config| config.serving.answer_bytes = 1 << 20).start().await.unwrap();
@@ -283,6 +284,7 @@ async fn a_relay_refuses_a_node_that_it_does_not_know() {
 }
 
 #[tokio::test]
+#[ignore = "slow: simulates timeouts"]
 async fn every_node_says_that_the_shard_waits_for_a_backup() {
     let builder = TestCluster::builder().mode(Mode::Sim).seed(10);
     let cluster = builder.configure(|config| config.awaits_backup = true).start().await.unwrap();

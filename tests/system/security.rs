@@ -73,8 +73,8 @@ impl Node {
 
     fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(tests::binaries().join("kvctl"));
-        command.args(["-e", &self.0.endpoint(1)]).args(arguments).env_clear().env("KVCTL_TIMEOUT", "20s");
-        command.envs([tests::NODE_TIMEOUT]).stdin(Stdio::null());
+        command.args(["-e", &self.0.endpoint(1)]).args(arguments).env_clear().env("KVCTL_TIMEOUT", "60s");
+        command.env(tests::NODE_TIMEOUT.0, "60s").stdin(Stdio::null());
         command
     }
 

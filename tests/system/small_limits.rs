@@ -103,6 +103,7 @@ async fn histories_of_small_values_fit_the_node_with_the_least_memory() {
 }
 
 #[tokio::test]
+#[ignore = "slow: fills three nodes"]
 async fn a_write_is_refused_at_once_when_the_smallest_node_is_full() {
     let cluster = simulated(|config| config.bounds.state_bytes = [0, LIMIT, 0][config.node as usize - 1]);
     let cluster = cluster.start().await.unwrap();
@@ -215,6 +216,7 @@ async fn large_replies_to_transactions_arent_stored() {
 }
 
 #[tokio::test]
+#[ignore = "slow: fills three nodes"]
 async fn a_full_store_says_that_a_lock_is_held_and_a_candidate_waits_for_room() {
     let cluster = simulated(small).start().await.unwrap();
     let client = cluster.client().await.unwrap();

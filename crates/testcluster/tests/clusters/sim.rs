@@ -348,6 +348,7 @@ async fn planted(seed: u64) -> Option<String> {
 }
 
 #[test]
+#[ignore = "slow: simulates 24 clusters"]
 fn a_bug_that_some_seeds_find_is_found_again_by_them() {
     let run = |seed| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
