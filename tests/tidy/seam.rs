@@ -92,7 +92,8 @@ fn a_leak_in_the_seam_is_noticed() {
 fn simulating(tree: &Tree) -> Vec<String> {
     let may = ["testing/simulated/", "crates/testcluster/", "testing/testkit/", "tests/"];
     let manifests = tree.ending("Cargo.toml").filter(|(path, _)| !begins_with_any(path, &may));
-    let named = manifests.filter(|(path, text)| *path != "Cargo.toml" && text.contains("simulated"));
+    let ships = |section: &str| !section.starts_with("dev-dependencies]") && section.contains("simulated");
+    let named = manifests.filter(|(path, text)| *path != "Cargo.toml" && text.split("\n[").any(ships));
     named.map(|(path, _)| format!("{path}: what ships doesn't depend on simulated")).collect()
 }
 
@@ -107,6 +108,7 @@ fn a_simulation_that_ships_is_noticed() {
     let tree = Tree::of(&[
         ("crates/kvserver/Cargo.toml", dependency),
         ("crates/testcluster/Cargo.toml", dependency),
+        ("crates/runtime/Cargo.toml", "[package]\n[dev-dependencies]\nsimulated.workspace = true\n"),
     ]);
     assert_eq!(simulating(&tree).len(), 1);
 }
