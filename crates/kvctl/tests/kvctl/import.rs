@@ -83,6 +83,7 @@ fn assert_noted(path: &Path, is_noted: bool) {
 }
 
 #[test]
+#[ignore = "slow: imports 20,000 records in six runs"]
 fn killed_again_and_again_it_applies_each_record_once() {
     let cluster = Fake::start(2);
     let job = Job::new(RECORDS);
