@@ -1,5 +1,5 @@
 //! Long tests and measurements on real processes. Each takes minutes, so they run only by name.
-//! `docs/contributing/testing.md` lists them with the variables that set their size.
+//! `tests/faults.md` lists them with the variables that set their size.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers, too")]
 

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use client::Client;
 use kvstore::key::shard_of;
-use kvstore::limits::HISTORY_BYTES_MAX;
+use kvstore::limits::CHANGELOG_BYTES_MAX;
 use serde_json::Value;
 use tests::nodes::{Nodes, Plan, TIMEOUT, until};
 use tests::work::{connect, env_or, runtime};
@@ -189,7 +189,7 @@ fn a_watcher_that_is_killed_and_moved_gets_each_change_once() {
 
     // Now the watcher stays away for more changes than a history holds.
     let large = vec![0; 1 << 20];
-    for _ in 0..HISTORY_BYTES_MAX / large.len() as u64 + 2 {
+    for _ in 0..CHANGELOG_BYTES_MAX / large.len() as u64 + 2 {
         runtime.block_on(client.put(b"large", &large)).unwrap();
     }
     nodes.await_agreement(&nodes.ids());

@@ -252,7 +252,7 @@ fn snapshots() -> Vec<Call> {
     use v1::snapshot_call_request::Kind;
     let command = |command: GroupCommand| Kind::Command(codec::encode(&command).into());
     let kinds = [
-        command(GroupCommand::Cut(ClusterSnapshotCommand::Keep(ClusterSnapshotId(7)))),
+        command(GroupCommand::ClusterSnapshot(ClusterSnapshotCommand::Keep(ClusterSnapshotId(7)))),
         command(GroupCommand::Restore(RestoreCommand::Load {
             backup: ClusterSnapshotId(7),
             part: Box::default(),

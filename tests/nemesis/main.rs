@@ -1,4 +1,4 @@
-//! Tests of real `kvserver` processes with real faults. Each file is a kind of fault. `docs/contributing/testing.md` lists
+//! Tests of real `kvserver` processes with real faults. Each file is a kind of fault. `tests/faults.md` lists
 //! the tests and what must hold.
 //!
 //! `recovery.rs` asserts the time limits for these faults, in virtual time. Environment variables set the length of the tests. The defaults are short.

@@ -144,7 +144,7 @@ impl Load {
     }
 }
 
-/// `KEYS` and `BEFORE_SECONDS` make it a measurement, see `docs/explanation/performance.md`.
+/// `KEYS` and `BEFORE_SECONDS` make it a measurement, see `bench/results/features.md`.
 #[test]
 #[ignore = "slow: restores a backup into five processes"]
 fn a_backup_under_load_is_one_moment_and_comes_back_in_a_larger_cluster() {

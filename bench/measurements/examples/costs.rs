@@ -2,7 +2,7 @@
 //! `SYNOD_PROGRAMS=$PWD/target/dist cargo run -p measurements --example costs -- [COMPARISON…]`.
 //!
 //! Each comparison runs `kvctl bench` with and without its subject, in turn, and prints a row for
-//! `docs/explanation/performance.md`. This program only starts the others, so it needn't be optimized. `ROUNDS` and `KEYS` change
+//! `bench/results/features.md`. This program only starts the others, so it needn't be optimized. `ROUNDS` and `KEYS` change
 //! the size, and `BASELINE` names a directory with other programs than those of the previous release.
 
 use std::io::{self, BufRead as _, BufReader, Write as _};

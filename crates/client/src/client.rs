@@ -671,7 +671,7 @@ fn failed(reply: &Reply) -> Error {
         | Reply::Handoff(_)
         | Reply::Txn(_)
         | Reply::Expires { .. }
-        | Reply::Cut(_)
+        | Reply::ClusterSnapshot(_)
         | Reply::Restore(_)
         | Reply::TxnFailed { .. }
         | Reply::Between(_)

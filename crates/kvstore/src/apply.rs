@@ -17,7 +17,7 @@ use crate::btree::Pairs;
 use crate::command::{BusyReason, NOBODY, Op, Refusal, Reply, Request, is_group_request};
 use crate::entry::{GroupCommand, GroupRequest};
 use crate::handoff::NotServing;
-use crate::limits::HISTORY_BYTES_MAX;
+use crate::limits::CHANGELOG_BYTES_MAX;
 use crate::query::{Answer, LARGE_BYTES, Query, ShardChanges};
 use crate::session::{Context, Head};
 use crate::store::Store;
@@ -103,7 +103,7 @@ fn apply_entry(store: &mut Store, bytes: &[u8], formats: Formats, reply: &mut dy
         apply_request(store, bytes, formats, &mut step);
     }
     settle(store, &mut step);
-    if store.changelog_bytes() > HISTORY_BYTES_MAX {
+    if store.changelog_bytes() > CHANGELOG_BYTES_MAX {
         watch::free_memory(store);
     }
 }
@@ -124,11 +124,13 @@ fn apply_group_request(store: &mut Store, bytes: &[u8], formats: Formats, step: 
             watch::begin(store, &shards, previous);
             Reply::Acked
         }
-        GroupCommand::TrimHistories(through) => {
+        GroupCommand::TrimChangelogs(through) => {
             watch::trim(store, &through);
             Reply::Acked
         }
-        GroupCommand::Cut(command) => Reply::Cut(cluster_snapshot::apply(store, command)),
+        GroupCommand::ClusterSnapshot(command) => {
+            Reply::ClusterSnapshot(cluster_snapshot::apply(store, command))
+        }
         GroupCommand::Restore(command) => Reply::Restore(Box::new(backup::apply(store, command))),
     };
     step.reply(id, reply);
@@ -244,7 +246,10 @@ fn prefetch_queries<'a>(store: &Store, queries: impl Iterator<Item = &'a Query>)
         queries.filter_map(|query| match query {
             Query::Get { shard, key } | Query::Ttl { shard, key } => Some((*shard, &key[..])),
             Query::Scan { .. } | Query::ScanTtls { .. } | Query::Pull { .. } => None,
-            Query::Changes { .. } | Query::State { .. } | Query::CutCount | Query::InCut(..) => None,
+            Query::Changes { .. }
+            | Query::State { .. }
+            | Query::ClusterSnapshotCount
+            | Query::InClusterSnapshot(..) => None,
             Query::Duties | Query::Copies | Query::TxnDuties | Query::Txns | Query::Activity => None,
         }),
     );
@@ -271,8 +276,8 @@ impl StateMachine for Store {
     fn is_long(query: &Query) -> bool {
         match query {
             Query::Scan { .. } | Query::ScanTtls { .. } | Query::Pull { .. } | Query::State { .. } => true,
-            Query::InCut(..) => true,
-            Query::Changes { .. } | Query::CutCount => false,
+            Query::InClusterSnapshot(..) => true,
+            Query::Changes { .. } | Query::ClusterSnapshotCount => false,
             Query::Get { .. } | Query::Ttl { .. } | Query::Duties | Query::Copies => false,
             Query::TxnDuties | Query::Txns | Query::Activity => false,
         }
@@ -303,7 +308,7 @@ impl StateMachine for Store {
             Query::Duties => Answer::Duties(self.duties()),
             Query::Activity => Answer::Activity {
                 expiring: expiry::sample(self),
-                cuts: self.cluster_snapshots.ids().collect(),
+                cluster_snapshots: self.cluster_snapshots.ids().collect(),
             },
             Query::Copies => Answer::Copies(self.copies()),
             Query::TxnDuties => Answer::TxnDuties(self.txn_duties()),
@@ -318,9 +323,9 @@ impl StateMachine for Store {
                 Some(state) => scan::state(state, *shard, keys, after.as_deref()),
                 None => Answer::Awaiting { shard: *shard },
             },
-            Query::CutCount => Answer::CutCount(self.cluster_snapshots.count()),
-            Query::InCut(id, query) => {
-                cluster_snapshot::read(self, *id, query).map_or(Answer::Invalid, Answer::InCut)
+            Query::ClusterSnapshotCount => Answer::ClusterSnapshotCount(self.cluster_snapshots.count()),
+            Query::InClusterSnapshot(id, query) => {
+                cluster_snapshot::read(self, *id, query).map_or(Answer::Invalid, Answer::InClusterSnapshot)
             }
         }
     }
@@ -376,7 +381,9 @@ impl StateMachine for Store {
     }
 
     fn withholds(&self, reply: &Reply) -> bool {
-        self.is_closed() && !matches!(reply, Reply::Cut(_)) && !mutants::is_on(Mutant::RepliesWhileClosed)
+        self.is_closed()
+            && !matches!(reply, Reply::ClusterSnapshot(_))
+            && !mutants::is_on(Mutant::RepliesWhileClosed)
     }
 
     fn prefetch(&self, queries: &mut dyn Iterator<Item = &Query>) {
@@ -388,7 +395,7 @@ impl StateMachine for Store {
     /// before the transaction.
     fn is_blocked(&self, query: &Query, waits_already: bool) -> bool {
         if self.is_closed() {
-            return !matches!(query, Query::InCut(..));
+            return !matches!(query, Query::InClusterSnapshot(..));
         }
         if self.is_idle() {
             return false;
@@ -413,7 +420,7 @@ impl StateMachine for Store {
             | Query::Activity => false,
             // The pending writes of a transaction come as later changes.
             Query::Changes { .. } | Query::State { .. } => false,
-            Query::CutCount | Query::InCut(..) => false,
+            Query::ClusterSnapshotCount | Query::InClusterSnapshot(..) => false,
         }
     }
 

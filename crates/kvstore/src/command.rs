@@ -277,7 +277,7 @@ pub enum Reply {
         exists: bool,
     },
     /// To a command about a cluster snapshot.
-    Cut(ClusterSnapshotReply),
+    ClusterSnapshot(ClusterSnapshotReply),
     /// To a command of a restore.
     Restore(Box<RestoreReply>),
 }

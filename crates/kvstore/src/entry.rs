@@ -45,12 +45,12 @@ pub enum GroupCommand {
         previous: bool,
     },
     /// From a node that takes a cluster snapshot, or whose client reads one.
-    Cut(ClusterSnapshotCommand),
+    ClusterSnapshot(ClusterSnapshotCommand),
     /// From a node whose client restores a backup.
     Restore(RestoreCommand),
     /// From a node that lacks memory or disk space for the changelogs: drops the changes of each of these
     /// shards through a version, in whatever copy the group holds.
-    TrimHistories(Vec<(ShardId, u64)>),
+    TrimChangelogs(Vec<(ShardId, u64)>),
 }
 
 impl From<HandoffCommand> for GroupCommand {
@@ -89,9 +89,9 @@ impl GroupRequest {
         match &self.command {
             GroupCommand::Handoff(command) => command.formats(),
             GroupCommand::Txn(command) => command.formats(),
-            GroupCommand::Watch { .. } => Formats::HISTORIES,
-            GroupCommand::Cut(_) | GroupCommand::Restore(_) => Formats::SNAPSHOTS,
-            GroupCommand::TrimHistories(_) => Formats::HISTORY_TRIMS,
+            GroupCommand::Watch { .. } => Formats::CHANGELOGS,
+            GroupCommand::ClusterSnapshot(_) | GroupCommand::Restore(_) => Formats::SNAPSHOTS,
+            GroupCommand::TrimChangelogs(_) => Formats::CHANGELOG_TRIMS,
         }
     }
 

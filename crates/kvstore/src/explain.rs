@@ -195,12 +195,13 @@ fn master_line(request: &[u8]) -> String {
         Command::ReplaceNode { old, new } => format!("replace {old} by {new}"),
         Command::Place { removes: Some(node), .. } => format!("remove {node}"),
         Command::Place { changes, removes: None } => {
-            let groups: Vec<String> = changes.iter().map(|change| change.at.group.to_string()).collect();
+            let groups: Vec<String> =
+                changes.iter().map(|change| change.group_ref.group.to_string()).collect();
             format!("place the replicas of {}", groups.join(", "))
         }
         Command::SetPinned { group, pinned: true } => format!("pin {group}"),
         Command::SetPinned { group, pinned: false } => format!("unpin {group}"),
-        Command::ReportMembers { at, present, saved } => {
+        Command::ReportMembers { group_ref: at, present, saved } => {
             let saved = if saved { ", saved" } else { "" };
             format!("{at} has members {}{saved}", present.members)
         }
@@ -213,11 +214,15 @@ fn group_line(request: &[u8]) -> String {
         GroupCommand::Handoff(command) => handoff_line(command),
         GroupCommand::Txn(command) => txn_line(&command),
         GroupCommand::Watch { shards, .. } => format!("watch {} shards", shards.len()),
-        GroupCommand::TrimHistories(shards) => format!("trim the histories of {} shards", shards.len()),
-        GroupCommand::Cut(ClusterSnapshotCommand::Close { id, .. }) => format!("snapshot {id}: close"),
-        GroupCommand::Cut(ClusterSnapshotCommand::Open(id)) => format!("snapshot {id}: open"),
-        GroupCommand::Cut(ClusterSnapshotCommand::Keep(id)) => format!("snapshot {id}: keep"),
-        GroupCommand::Cut(ClusterSnapshotCommand::Release(id)) => format!("snapshot {id}: release"),
+        GroupCommand::TrimChangelogs(shards) => format!("trim the histories of {} shards", shards.len()),
+        GroupCommand::ClusterSnapshot(ClusterSnapshotCommand::Close { id, .. }) => {
+            format!("snapshot {id}: close")
+        }
+        GroupCommand::ClusterSnapshot(ClusterSnapshotCommand::Open(id)) => format!("snapshot {id}: open"),
+        GroupCommand::ClusterSnapshot(ClusterSnapshotCommand::Keep(id)) => format!("snapshot {id}: keep"),
+        GroupCommand::ClusterSnapshot(ClusterSnapshotCommand::Release(id)) => {
+            format!("snapshot {id}: release")
+        }
         GroupCommand::Restore(RestoreCommand::Begin { backup, .. }) => format!("restore {backup}: begin"),
         GroupCommand::Restore(RestoreCommand::Load { backup, part }) => {
             let last = if part.last { ", the last" } else { "" };

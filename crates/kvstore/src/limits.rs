@@ -31,23 +31,23 @@ pub const TTL_MS_MAX: u64 = 10 * 365 * 24 * 3_600_000;
 /// keys expire at once. `apply` uses it, so it is the same in all releases.
 pub(crate) const EXPIRED_MAX: usize = 1024;
 /// Maximum memory of all changelogs of a group, in bytes. `apply` uses it, so it is the same in all releases.
-pub const HISTORY_BYTES_MAX: u64 = 64 << 20;
+pub const CHANGELOG_BYTES_MAX: u64 = 64 << 20;
 /// Time for which a shard stays watched after the last command to watch it, in ms of led time. `apply` uses
 /// it, so it is the same in all releases.
-pub const HISTORY_KEEP_MS: u64 = 600_000;
+pub const CHANGELOG_KEEP_MS: u64 = 600_000;
 /// Maximum time for which a group stays closed for a cluster snapshot, in ms of led time. `apply` uses it, so
 /// it is the same in all releases.
-pub const CUT_HOLD_MS_MAX: u64 = 2_400;
+pub const CLUSTER_SNAPSHOT_HOLD_MS_MAX: u64 = 2_400;
 /// Time for which a group keeps a new cluster snapshot until the first command to keep it, in ms of led time.
 /// It is short, because the client may never learn of the cluster snapshot. `apply` uses it, so it is the
 /// same in all releases.
-pub const CUT_FIRST_KEEP_MS: u64 = 5_000;
+pub const CLUSTER_SNAPSHOT_FIRST_KEEP_MS: u64 = 5_000;
 /// Time for which a group keeps a cluster snapshot after the last command to keep it, in ms of led time.
 /// `apply` uses it, so it is the same in all releases.
-pub const CUT_KEEP_MS: u64 = 60_000;
+pub const CLUSTER_SNAPSHOT_KEEP_MS: u64 = 60_000;
 /// Maximum number of cluster snapshots that a group keeps. Each may come to take as much memory as the state.
 /// `apply` uses it, so it is the same in all releases.
-pub const CUTS_MAX: usize = 2;
+pub const CLUSTER_SNAPSHOTS_MAX: usize = 2;
 /// Memory for one recorded outcome, in bytes.
 pub(crate) const OUTCOME_BYTES: usize = 56;
 

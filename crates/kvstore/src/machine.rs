@@ -49,7 +49,7 @@ pub enum Query {
     /// has received.
     ReadSoFar(Attempt),
     /// A query for a store on this node: which changes its changelogs contain.
-    Histories,
+    Changelogs,
 }
 
 /// The answer to a query.
@@ -68,9 +68,9 @@ pub enum Answer {
     },
     /// To [`Query::ReadSoFar`], in bytes.
     ReadSoFar(u64),
-    /// To [`Query::Histories`]: for each shard with recorded changes, the version before the first of them and that of
+    /// To [`Query::Changelogs`]: for each shard with recorded changes, the version before the first of them and that of
     /// the last.
-    Histories(Vec<(ShardId, Range<u64>)>),
+    Changelogs(Vec<(ShardId, Range<u64>)>),
 }
 
 /// The id of a request between groups, which matches its reply, and the formats that a release must support
@@ -92,7 +92,7 @@ impl Query {
             Query::Master(query) => codec::encode(query),
             Query::Store(query) => codec::encode(query),
             // These queries are never sent to another node.
-            Query::SizeLimited(_) | Query::Large(_) | Query::ReadSoFar(_) | Query::Histories => Vec::new(),
+            Query::SizeLimited(_) | Query::Large(_) | Query::ReadSoFar(_) | Query::Changelogs => Vec::new(),
         }
     }
 
@@ -129,7 +129,7 @@ impl Answer {
         match self {
             Answer::Master(answer) => codec::encode(answer),
             Answer::Store(answer) => codec::encode(answer),
-            Answer::Large { .. } | Answer::ReadSoFar(_) | Answer::Histories(_) => Vec::new(),
+            Answer::Large { .. } | Answer::ReadSoFar(_) | Answer::Changelogs(_) => Vec::new(),
         }
     }
 
@@ -233,7 +233,7 @@ impl StateMachine for Machine {
             Query::Master(query) => Master::is_long(query),
             Query::Store(query) | Query::SizeLimited(query) => Store::is_long(query),
             Query::Large(_) => true,
-            Query::ReadSoFar(_) | Query::Histories => false,
+            Query::ReadSoFar(_) | Query::Changelogs => false,
         }
     }
 
@@ -241,7 +241,7 @@ impl StateMachine for Machine {
         if let Machine::Store(store) = self {
             store.prefetch(&mut queries.filter_map(|query| match query {
                 Query::Store(query) | Query::SizeLimited(query) => Some(query),
-                Query::Master(_) | Query::Large(_) | Query::ReadSoFar(_) | Query::Histories => None,
+                Query::Master(_) | Query::Large(_) | Query::ReadSoFar(_) | Query::Changelogs => None,
             }));
         }
     }
@@ -258,7 +258,7 @@ impl StateMachine for Machine {
             (Machine::Store(store), Query::ReadSoFar(attempt)) => {
                 Answer::ReadSoFar(store.read_so_far(attempt))
             }
-            (Machine::Store(store), Query::Histories) => Answer::Histories(watch::spans(store)),
+            (Machine::Store(store), Query::Changelogs) => Answer::Changelogs(watch::spans(store)),
             // A query names its group, so the following combinations don't occur.
             (
                 Machine::Master(_),
@@ -266,7 +266,7 @@ impl StateMachine for Machine {
                 | Query::SizeLimited(_)
                 | Query::Large(_)
                 | Query::ReadSoFar(_)
-                | Query::Histories,
+                | Query::Changelogs,
             ) => Answer::Store(query::Answer::Invalid),
             (Machine::Store(_), Query::Master(_)) => Answer::Store(query::Answer::Invalid),
         }

@@ -98,9 +98,9 @@ pub enum Query {
         after: Option<Vec<u8>>,
     },
     /// Number of times that the group was closed for a cluster snapshot.
-    CutCount,
+    ClusterSnapshotCount,
     /// Reads the group's part of a cluster snapshot.
-    InCut(ClusterSnapshotId, Box<ClusterSnapshotQuery>),
+    InClusterSnapshot(ClusterSnapshotId, Box<ClusterSnapshotQuery>),
     /// A sample of the group's expiring keys and its cluster snapshots, for display.
     Activity,
 }
@@ -213,16 +213,16 @@ pub enum Answer {
         /// Whether no watched key follows these pairs.
         end: bool,
     },
-    /// To `CutCount`.
-    CutCount(u64),
-    /// To `InCut`.
-    InCut(ClusterSnapshotAnswer),
+    /// To `ClusterSnapshotCount`.
+    ClusterSnapshotCount(u64),
+    /// To `InClusterSnapshot`.
+    InClusterSnapshot(ClusterSnapshotAnswer),
     /// To `Activity`.
     Activity {
         /// A few keys that expire, beginning with the next one.
         expiring: Vec<ExpiringKey>,
         /// The cluster snapshots that the group keeps.
-        cuts: Vec<ClusterSnapshotId>,
+        cluster_snapshots: Vec<ClusterSnapshotId>,
     },
 }
 

@@ -33,7 +33,7 @@ impl Pages {
     }
 
     /// Whether a change is newer than the page that its key belongs to. Keys after the last page belong to it.
-    pub fn is_news(&self, change: &Change) -> bool {
+    pub fn is_newer(&self, change: &Change) -> bool {
         let page = self.ends.partition_point(|(end, _)| *end < change.key);
         self.ends.get(page).or(self.ends.last()).is_none_or(|(_, revision)| change.version > *revision)
     }

@@ -67,7 +67,7 @@ impl Salvage {
                     self.note_owner(shard, master.owner(shard));
                 }
                 let nodes = |group: &shardmaster::group::Group| {
-                    (group.at, group.members.iter().map(|member| member.node).collect())
+                    (group.group_ref, group.members.iter().map(|member| member.node).collect())
                 };
                 self.members.extend(master.groups().map(nodes));
             }

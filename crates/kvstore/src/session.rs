@@ -164,9 +164,11 @@ fn reply_numbers(reply: &Reply) -> [u64; 3] {
         Reply::NotANumber => [5, 0, 0],
         Reply::ValueTooLarge => [6, 0, 0],
         // These are never recorded.
-        Reply::Refused(_) | Reply::Handoff(_) | Reply::Between(_) | Reply::Cut(_) | Reply::Restore(_) => {
-            [7, 0, 0]
-        }
+        Reply::Refused(_)
+        | Reply::Handoff(_)
+        | Reply::Between(_)
+        | Reply::ClusterSnapshot(_)
+        | Reply::Restore(_) => [7, 0, 0],
         Reply::TxnFailed { op, error } => [9, u64::from(op), error as u64],
         Reply::Expires { exists } => [10, u64::from(exists), 0],
     }

@@ -11,7 +11,7 @@ use shardmaster::ids::ShardId;
 
 use crate::changelog::Changelog;
 use crate::handoff::{NotServing, ShardSlot};
-use crate::limits::{HISTORY_BYTES_MAX, HISTORY_KEEP_MS};
+use crate::limits::{CHANGELOG_BYTES_MAX, CHANGELOG_KEEP_MS};
 use crate::query::{Answer, CHANGES_BYTES_MAX, Change, ChangeKind, KeyFilter, ShardChanges, WatchedKeys};
 use crate::shard::Shard;
 use crate::store::Store;
@@ -23,7 +23,7 @@ const FREED_BYTES: u64 = 64 << 10;
 
 /// Records the changes of these shards from now on, as far as they are served here.
 pub(crate) fn begin(store: &mut Store, shards: &[ShardId], previous: bool) {
-    let until_ms = store.led_time.ms.saturating_add(HISTORY_KEEP_MS);
+    let until_ms = store.led_time.ms.saturating_add(CHANGELOG_KEEP_MS);
     for shard in shards.iter().take(usize::from(store.shard_count())) {
         let _served = store.open(*shard, |open| open.watch(until_ms, previous));
     }
@@ -46,11 +46,11 @@ pub(crate) fn end_changelogs(store: &mut Store, before_ms: u64) {
 
 /// Drops the oldest changes of the longest changelogs, until all of them fit into the memory for changelogs.
 pub(crate) fn free_memory(store: &mut Store) {
-    while store.changelog_bytes() > HISTORY_BYTES_MAX {
+    while store.changelog_bytes() > CHANGELOG_BYTES_MAX {
         let bytes =
             store.slots().map(|(id, slot)| (slot.changelog().map_or(0, Changelog::changelog_bytes), id));
         let Some((_, longest)) = bytes.max() else { return };
-        let excess = store.changelog_bytes() - HISTORY_BYTES_MAX;
+        let excess = store.changelog_bytes() - CHANGELOG_BYTES_MAX;
         store.forget_changes(longest, excess.saturating_add(FREED_BYTES));
     }
 }

@@ -84,8 +84,8 @@ impl Master {
             Command::ReplaceNode { old, new } => self.replace_node(*old, *new),
             Command::Place { changes, removes } => self.place(changes, *removes),
             Command::SetPinned { group, pinned } => self.set_pinned(*group, *pinned),
-            Command::ReportMembers { at, present, saved } => {
-                self.on_members(*at, present, *saved);
+            Command::ReportMembers { group_ref, present, saved } => {
+                self.on_members(*group_ref, present, *saved);
                 Ok(Reply::Done)
             }
         };

@@ -40,8 +40,8 @@ impl Master {
         if self.groups.len() as u64 >= max {
             return Err(Refusal::TooManyGroups { max });
         }
-        let at = GroupRef { group, generation: Generation(self.history.next().0) };
-        self.groups.insert(group, Group { at, state: GroupState::Joining, members });
+        let group_ref = GroupRef { group, generation: Generation(self.history.next().0) };
+        self.groups.insert(group, Group { group_ref, state: GroupState::Joining, members });
         Ok(self.make_even(format!("join {}", group.0)))
     }
 
@@ -64,7 +64,8 @@ impl Master {
         if !present.state.takes_shards() {
             return Ok(self.already());
         }
-        let other_active = |other: &Group| other.at.group != group && other.state == GroupState::Active;
+        let other_active =
+            |other: &Group| other.group_ref.group != group && other.state == GroupState::Active;
         if !self.groups.values().any(other_active) {
             return Err(Refusal::LastActiveGroup(group));
         }
@@ -129,7 +130,7 @@ impl Master {
         }
         let was_other = |m: &Member| m.node == info.node && m.incarnation != info.incarnation;
         if let Some(group) = self.groups.values().find(|group| group.members.iter().any(was_other)) {
-            return Err(Refusal::OtherIncarnation { node: info.node, group: group.at.group });
+            return Err(Refusal::OtherIncarnation { node: info.node, group: group.group_ref.group });
         }
         self.check_incarnation(info)?;
         let max = self.limits.nodes_max;
@@ -169,7 +170,7 @@ impl Master {
 
     fn make_even(&mut self, made_by: String) -> Reply {
         let takers = self.groups.values().filter(|group| group.state.takes_shards());
-        let takers: Vec<GroupId> = takers.map(|group| group.at.group).collect();
+        let takers: Vec<GroupId> = takers.map(|group| group.group_ref.group).collect();
         self.make_map(made_by, balance::even(&self.placements(), &takers))
     }
 

@@ -87,7 +87,7 @@ pub enum Command {
     /// Reports the present members of a group.
     ReportMembers {
         /// The group.
-        at: GroupRef,
+        group_ref: GroupRef,
         /// Its membership, according to its leader.
         present: Membership,
         /// Whether the disks of a majority hold this membership.

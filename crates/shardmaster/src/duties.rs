@@ -25,8 +25,8 @@ impl Master {
     /// retires. Linear in their number and in the number of groups.
     pub fn duties(&self) -> Vec<Duty> {
         let groups = self.groups.values().filter_map(|group| match group.state {
-            GroupState::Joining => Some(Duty { to: group.at, order: Order::Greet }),
-            GroupState::Retiring => Some(Duty { to: group.at, order: Order::Retire }),
+            GroupState::Joining => Some(Duty { to: group.group_ref, order: Order::Greet }),
+            GroupState::Retiring => Some(Duty { to: group.group_ref, order: Order::Retire }),
             GroupState::Active | GroupState::Leaving => None,
         });
         let moves = self.moves.values().map(Move::duty);
@@ -54,10 +54,10 @@ impl Move {
 
 impl OrphanedCopy {
     fn duty(&self) -> Duty {
-        let OrphanedCopy { shard, at, epoch, kind } = *self;
+        let OrphanedCopy { shard, group_ref, epoch, kind } = *self;
         match kind {
-            RemnantKind::Frozen => Duty { to: at, order: Order::Release { shard, epoch } },
-            RemnantKind::Staged => Duty { to: at, order: Order::Abandon { shard, epoch } },
+            RemnantKind::Frozen => Duty { to: group_ref, order: Order::Release { shard, epoch } },
+            RemnantKind::Staged => Duty { to: group_ref, order: Order::Abandon { shard, epoch } },
         }
     }
 }

@@ -33,7 +33,7 @@ pub enum GroupState {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
 pub struct Group {
     /// Its id and generation.
-    pub at: GroupRef,
+    pub group_ref: GroupRef,
     /// The state.
     pub state: GroupState,
     /// The replicas, by ascending node.

@@ -24,7 +24,7 @@ const WHOLE_EVERY: u64 = 64;
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
 pub struct MapGroup {
     /// Its id and generation.
-    pub at: GroupRef,
+    pub group_ref: GroupRef,
     /// Its state at that time.
     pub state: GroupState,
     /// The nodes of its replicas, in ascending order.
@@ -173,6 +173,6 @@ fn is_whole(config: ConfigNum) -> bool {
 impl MapGroup {
     fn new(group: &Group) -> MapGroup {
         let nodes = group.members.iter().map(|member| member.node).collect();
-        MapGroup { at: group.at, state: group.state, nodes }
+        MapGroup { group_ref: group.group_ref, state: group.state, nodes }
     }
 }

@@ -54,15 +54,20 @@ impl Master {
     }
 
     fn check_group(&self, id: GroupId, group: &Group) -> Result<(), String> {
-        holds(id == group.at.group && id.0 != 0, || format!("{} stands under {id}", group.at))?;
-        holds(group.at.generation.0 <= self.history.latest().0, || format!("{} is of the future", group.at))?;
+        holds(id == group.group_ref.group && id.0 != 0, || format!("{} stands under {id}", group.group_ref))?;
+        holds(group.group_ref.generation.0 <= self.history.latest().0, || {
+            format!("{} is of the future", group.group_ref)
+        })?;
         let distinct = group.members.windows(2).all(|pair| pair[0].node < pair[1].node);
-        holds(distinct, || format!("{} has a member twice", group.at))?;
+        holds(distinct, || format!("{} has a member twice", group.group_ref))?;
         let idle = group.state != GroupState::Retiring
-            || (self.rows.iter().all(|row| row.owner.group != group.at)
-                && self.moves.values().all(|moving| moving.from != group.at && moving.to != group.at)
-                && self.remnants.values().all(|remnant| remnant.at != group.at));
-        holds(idle, || format!("A7: {} retires with a copy", group.at))
+            || (self.rows.iter().all(|row| row.owner.group != group.group_ref)
+                && self
+                    .moves
+                    .values()
+                    .all(|moving| moving.from != group.group_ref && moving.to != group.group_ref)
+                && self.remnants.values().all(|remnant| remnant.group_ref != group.group_ref));
+        holds(idle, || format!("A7: {} retires with a copy", group.group_ref))
     }
 
     fn check_moves(&self) -> Result<(), String> {
@@ -88,18 +93,24 @@ impl Master {
     }
 
     fn check_remnants(&self) -> Result<(), String> {
-        for ((shard, at), remnant) in &self.remnants {
+        for ((shard, group_ref), remnant) in &self.remnants {
             let row = self.row(*shard).ok_or_else(|| format!("a remnant of {shard}, which there isn't"))?;
-            holds(*shard == remnant.shard && *at == remnant.at, || format!("{shard}: a misplaced remnant"))?;
-            holds(self.lives(*at), || format!("a copy of {shard} is left at {at}, which is gone"))?;
-            holds(*at != row.owner.group, || format!("{shard} is to be dropped by {at}, which serves it"))?;
+            holds(*shard == remnant.shard && *group_ref == remnant.group_ref, || {
+                format!("{shard}: a misplaced remnant")
+            })?;
+            holds(self.lives(*group_ref), || {
+                format!("a copy of {shard} is left at {group_ref}, which is gone")
+            })?;
+            holds(*group_ref != row.owner.group, || {
+                format!("{shard} is to be dropped by {group_ref}, which serves it")
+            })?;
             holds(remnant.epoch < row.next_epoch, || format!("A2: a remnant of {shard} of the future"))?;
         }
         Ok(())
     }
 
-    fn lives(&self, at: GroupRef) -> bool {
-        self.groups.get(&at.group).is_some_and(|group| group.at == at)
+    fn lives(&self, group_ref: GroupRef) -> bool {
+        self.groups.get(&group_ref.group).is_some_and(|group| group.group_ref == group_ref)
     }
 
     /// Checks the invariants between an earlier state and this one.
@@ -155,7 +166,7 @@ mod tests {
 
     #[test]
     fn a_broken_state_is_noticed() {
-        let of_two = |master: &Master| master.groups[&GroupId(2)].at;
+        let of_two = |master: &Master| master.groups[&GroupId(2)].group_ref;
         assert_eq!(broken(|m| m.rows[1].next_epoch = Epoch(1)), "A2: shard 1 has epoch e1, the next is e1");
         assert_eq!(broken(|m| m.rows[1].desired = GroupId(1)), "B6: the latest ShardMap is what is desired");
         assert_eq!(
@@ -173,9 +184,9 @@ mod tests {
         };
         assert_eq!(broken(retire), "shard 0 is desired at a group that takes no shards");
         let leave_copy = |m: &mut Master| {
-            let (shard, at) = (ShardId(0), of_two(m));
-            let remnant = OrphanedCopy { shard, at, epoch: Epoch(1), kind: RemnantKind::Frozen };
-            m.remnants.insert((shard, at), remnant);
+            let (shard, group_ref) = (ShardId(0), of_two(m));
+            let remnant = OrphanedCopy { shard, group_ref, epoch: Epoch(1), kind: RemnantKind::Frozen };
+            m.remnants.insert((shard, group_ref), remnant);
         };
         assert_eq!(broken(leave_copy), "B5: shard 0 moves to g2.1, which holds an older copy");
     }

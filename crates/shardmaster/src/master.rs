@@ -84,14 +84,15 @@ impl Master {
         assert!(shards > 0 && owners.len() == usize::from(shards), "a Genesis names an owner for each shard");
         assert!(owners.iter().all(|owner| groups.contains(owner)), "a Genesis names each owner as a group");
         assert!(!groups.contains(&SHARDMASTER), "group 0 is the shardmaster's own");
-        let at = |group: GroupId| GroupRef { group, generation: Generation(1) };
+        let group_ref = |group: GroupId| GroupRef { group, generation: Generation(1) };
         let mut members = members.to_vec();
         members.sort_unstable();
-        let group =
-            |id: &GroupId| (*id, Group { at: at(*id), state: GroupState::Active, members: members.clone() });
+        let group = |id: &GroupId| {
+            (*id, Group { group_ref: group_ref(*id), state: GroupState::Active, members: members.clone() })
+        };
         let row = |id: GroupId| Row {
             desired: id,
-            owner: Owner { group: at(id), epoch: Epoch(1) },
+            owner: Owner { group: group_ref(id), epoch: Epoch(1) },
             next_epoch: Epoch(2),
         };
         let mut master = Master {

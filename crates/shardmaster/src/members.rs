@@ -14,9 +14,9 @@ use crate::placement::Change;
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
 pub struct GroupMembers {
     /// The group.
-    pub at: GroupRef,
+    pub group_ref: GroupRef,
     /// Number of the request for the desired members; 0 if nobody has changed them.
-    pub number: u64,
+    pub request_number: u64,
     /// The members that the group should have, in ascending order.
     pub desired: Vec<Member>,
     /// The membership that the group's leader last reported.
@@ -40,7 +40,7 @@ impl GroupMembers {
     pub fn is_settled(&self) -> bool {
         let present = &self.present.members;
         let is_desired = self.desired.iter().map(|member| member.node).eq(present.voters.iter());
-        self.saved && present.desired == self.number && present.standbys.is_empty() && is_desired
+        self.saved && present.desired == self.request_number && present.standbys.is_empty() && is_desired
     }
 
     /// Whether a node should be a member.
@@ -79,8 +79,8 @@ pub struct Layout {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
 pub struct PlannedChange {
     /// The group.
-    pub at: GroupRef,
-    /// The [`GroupMembers::number`] that the planner saw.
+    pub group_ref: GroupRef,
+    /// The [`GroupMembers::request_number`] that the planner saw.
     pub after: u64,
     /// The new members.
     pub add: Vec<NodeId>,
@@ -91,14 +91,19 @@ pub struct PlannedChange {
 impl Layout {
     /// The groups that aren't leaving.
     pub fn staying(&self) -> impl Iterator<Item = &GroupMembers> + '_ {
-        self.groups.iter().filter(|members| !self.leaving.contains(&members.at.group))
+        self.groups.iter().filter(|members| !self.leaving.contains(&members.group_ref.group))
     }
 
     /// Ties changes to the desired members for which they were planned.
     pub fn planned(&self, changes: &[Change]) -> Vec<PlannedChange> {
         let planned = |Change { group, add, remove }: &Change| {
-            let members = self.groups.iter().find(|members| members.at.group == *group)?;
-            Some(PlannedChange { at: members.at, after: members.number, add: add.clone(), remove: *remove })
+            let members = self.groups.iter().find(|members| members.group_ref.group == *group)?;
+            Some(PlannedChange {
+                group_ref: members.group_ref,
+                after: members.request_number,
+                add: add.clone(),
+                remove: *remove,
+            })
         };
         changes.iter().filter_map(planned).collect()
     }

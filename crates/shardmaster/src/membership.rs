@@ -31,12 +31,12 @@ impl Master {
         if let Some(known) = self.members.get(&group) {
             return Some(known.clone());
         }
-        let (at, members) = match group {
+        let (group_ref, members) = match group {
             SHARDMASTER => (GroupRef { group, generation: Generation(1) }, &self.founders),
-            _ => self.groups.get(&group).map(|group| (group.at, &group.members))?,
+            _ => self.groups.get(&group).map(|group| (group.group_ref, &group.members))?,
         };
         let present = Membership::first(Voters::new(members.iter().map(|member| member.node)));
-        Some(GroupMembers { at, number: 0, desired: members.clone(), present, saved: true })
+        Some(GroupMembers { group_ref, request_number: 0, desired: members.clone(), present, saved: true })
     }
 
     /// The nodes that are being replaced, or are gone.
@@ -48,8 +48,10 @@ impl Master {
     pub fn layout(&self) -> Layout {
         let groups = self.members();
         // An operator has named the nodes of each group that isn't one of the cluster's first.
-        let is_pinned = |at: &GroupRef| {
-            self.pins.get(&at.group).map_or(at.generation > Generation(1), |(_, pinned)| *pinned)
+        let is_pinned = |group_ref: &GroupRef| {
+            self.pins
+                .get(&group_ref.group)
+                .map_or(group_ref.generation > Generation(1), |(_, pinned)| *pinned)
         };
         let leaving = self.groups.values().filter(|group| !group.state.takes_shards());
         // One of the first nodes may have been lost before it registered.
@@ -57,8 +59,13 @@ impl Master {
         let registered = self.nodes.values().map(|info| (info.node, info.incarnation));
         let is_removed = |node: &NodeId| self.former.get(node).is_some_and(|former| former.is_replaced);
         Layout {
-            pinned: groups.iter().map(|members| members.at).filter(is_pinned).map(|at| at.group).collect(),
-            leaving: leaving.map(|group| group.at.group).collect(),
+            pinned: groups
+                .iter()
+                .map(|members| members.group_ref)
+                .filter(is_pinned)
+                .map(|group_ref| group_ref.group)
+                .collect(),
+            leaving: leaving.map(|group| group.group_ref.group).collect(),
             nodes: registered.chain(members).filter(|(node, _)| !is_removed(node)).collect(),
             drained: self.drained.iter().copied().collect(),
             groups,
@@ -115,7 +122,7 @@ impl Master {
         let concerned: Vec<GroupMembers> =
             self.layout().staying().filter(|members| members.wants(old)).cloned().collect();
         if let Some(both) = concerned.iter().find(|members| members.wants(new.node)) {
-            return Err(Refusal::MemberAlready { node: new.node, group: both.at.group });
+            return Err(Refusal::MemberAlready { node: new.node, group: both.group_ref.group });
         }
         let member = self.known(old)?;
         for members in concerned {
@@ -134,15 +141,18 @@ impl Master {
         removes: Option<NodeId>,
     ) -> Result<Reply, Refusal> {
         let mut next = self.clone();
-        for PlannedChange { at, after, add, remove } in changes {
-            if next.members_of(at.group).is_none_or(|members| (members.at, members.number) != (*at, *after)) {
-                return Err(Refusal::OutdatedPlan(at.group));
+        for PlannedChange { group_ref, after, add, remove } in changes {
+            if next
+                .members_of(group_ref.group)
+                .is_none_or(|members| (members.group_ref, members.request_number) != (*group_ref, *after))
+            {
+                return Err(Refusal::OutdatedPlan(group_ref.group));
             }
-            next.change_members(at.group, add, remove.as_slice())?;
+            next.change_members(group_ref.group, add, remove.as_slice())?;
         }
         if let Some(node) = removes {
             if let Some(members) = next.layout().staying().find(|members| members.wants(node)) {
-                return Err(Refusal::OutdatedPlan(members.at.group));
+                return Err(Refusal::OutdatedPlan(members.group_ref.group));
             }
             next.remove_node(self.known(node)?);
         }
@@ -179,18 +189,21 @@ impl Master {
                 let former = FormerMember { member: *member, is_replaced: false };
                 self.former.entry(member.node).or_insert(former);
             }
-            let number = members.number + 1;
-            self.members.insert(members.at.group, GroupMembers { number, desired, ..members });
+            let request_number = members.request_number + 1;
+            self.members.insert(members.group_ref.group, GroupMembers { request_number, desired, ..members });
             self.routing_version += 1;
         }
     }
 
     /// Handles the report of a group's leader.
-    pub(crate) fn on_members(&mut self, at: GroupRef, present: &Membership, saved: bool) {
-        let Some(known) = self.members.get(&at.group).filter(|known| known.at == at) else { return };
+    pub(crate) fn on_members(&mut self, group_ref: GroupRef, present: &Membership, saved: bool) {
+        let Some(known) = self.members.get(&group_ref.group).filter(|known| known.group_ref == group_ref)
+        else {
+            return;
+        };
         let is_newer = (present.since, saved) > (known.present.since, known.saved);
         let is_possible = present.since > Slot(0)
-            && present.members.desired <= known.number
+            && present.members.desired <= known.request_number
             && !present.voters().is_empty();
         if !is_newer || !is_possible {
             return;
@@ -203,8 +216,8 @@ impl Master {
         };
         let voters: Vec<Member> = present.voters().iter().map(member).collect();
         let reported = GroupMembers { present: present.clone(), saved, ..known.clone() };
-        self.members.insert(at.group, reported);
-        if let Some(group) = self.groups.get_mut(&at.group) {
+        self.members.insert(group_ref.group, reported);
+        if let Some(group) = self.groups.get_mut(&group_ref.group) {
             *group = Group { members: voters, ..group.clone() };
         }
         self.forget_gone();
@@ -215,7 +228,7 @@ impl Master {
     pub(crate) fn forget_gone(&mut self) {
         let groups = self.members();
         let is_needed =
-            |node: NodeId| groups.iter().any(|it| it.involves(node) || (!it.saved && it.number > 0));
+            |node: NodeId| groups.iter().any(|it| it.involves(node) || (!it.saved && it.request_number > 0));
         let replaced = self.former.values().filter(|former| former.is_replaced).map(|former| former.member);
         let gone: Vec<Member> = replaced.filter(|member| !is_needed(member.node)).collect();
         for Member { node, incarnation } in gone {
@@ -236,7 +249,9 @@ impl Master {
             members.incarnation(info.node).is_some_and(|known| known != info.incarnation)
         };
         match self.members.values().find(is_other) {
-            Some(members) => Err(Refusal::OtherIncarnation { node: info.node, group: members.at.group }),
+            Some(members) => {
+                Err(Refusal::OtherIncarnation { node: info.node, group: members.group_ref.group })
+            }
             None => Ok(()),
         }
     }
@@ -244,24 +259,24 @@ impl Master {
     /// Checks the invariants of the members.
     pub(crate) fn check_members(&self) -> Result<(), String> {
         for (group, members) in &self.members {
-            let at = members.at;
-            let is_there =
-                *group == SHARDMASTER || self.groups.get(group).is_some_and(|group| group.at == at);
-            if *group != at.group || !is_there {
-                return Err(format!("{at} has members, but is gone"));
+            let group_ref = members.group_ref;
+            let is_there = *group == SHARDMASTER
+                || self.groups.get(group).is_some_and(|group| group.group_ref == group_ref);
+            if *group != group_ref.group || !is_there {
+                return Err(format!("{group_ref} has members, but is gone"));
             }
             let distinct = members.desired.windows(2).all(|pair| pair[0].node < pair[1].node);
-            if !distinct || members.desired.is_empty() || members.number == 0 {
-                return Err(format!("{at} should have impossible members"));
+            if !distinct || members.desired.is_empty() || members.request_number == 0 {
+                return Err(format!("{group_ref} should have impossible members"));
             }
-            if members.present.members.desired > members.number {
-                return Err(format!("{at} follows a request that nobody made"));
+            if members.present.members.desired > members.request_number {
+                return Err(format!("{group_ref} follows a request that nobody made"));
             }
             let voters = self.groups.get(group).map(|group| group.members.iter().map(|member| member.node));
             if members.present.since > Slot(0)
                 && voters.is_some_and(|voters| !voters.eq(members.present.voters().iter()))
             {
-                return Err(format!("{at} has other members than reported"));
+                return Err(format!("{group_ref} has other members than reported"));
             }
         }
         Ok(())

@@ -56,7 +56,7 @@ pub struct OrphanedCopy {
     /// The shard.
     pub shard: ShardId,
     /// The group with the copy.
-    pub at: GroupRef,
+    pub group_ref: GroupRef,
     /// The epoch of the move that left the copy.
     pub epoch: Epoch,
     /// The kind of the copy.

@@ -193,7 +193,7 @@ impl Master {
     fn routed(&self, group: &Group) -> Group {
         let has_changed = |members: &GroupMembers| members.present.since > Slot(0);
         let mut group = group.clone();
-        if self.members.get(&group.at.group).is_some_and(has_changed) {
+        if self.members.get(&group.group_ref.group).is_some_and(has_changed) {
             for member in &mut group.members {
                 member.incarnation = Incarnation(0);
             }
@@ -222,18 +222,18 @@ impl Master {
     }
 
     fn dropping(&self, remnant: &OrphanedCopy) -> Migration {
-        let owner = self.owner(remnant.shard).map_or(remnant.at.group, |owner| owner.group.group);
-        let group = remnant.at.group.0;
+        let owner = self.owner(remnant.shard).map_or(remnant.group_ref.group, |owner| owner.group.group);
+        let group = remnant.group_ref.group.0;
         let (from, to, state, reason) = match remnant.kind {
             RemnantKind::Frozen => (
-                remnant.at.group,
+                remnant.group_ref.group,
                 owner,
                 MigrationState::Releasing,
                 format!("group {group} still has to drop its old copy"),
             ),
             RemnantKind::Staged => (
                 owner,
-                remnant.at.group,
+                remnant.group_ref.group,
                 MigrationState::Dropping,
                 format!("group {group} still has to drop its partial copy: the move was cancelled"),
             ),

@@ -165,8 +165,8 @@ impl Master {
         let is_active = |group: &&Group| group.state == GroupState::Active;
         let view = View {
             places: self.placements(),
-            active: self.groups.values().filter(is_active).map(|group| group.at.group).collect(),
-            changing: self.groups.values().find(|group| !is_active(group)).map(|group| group.at.group),
+            active: self.groups.values().filter(is_active).map(|group| group.group_ref.group).collect(),
+            changing: self.groups.values().find(|group| !is_active(group)).map(|group| group.group_ref.group),
             moving: (self.moves.len() + self.misplaced_shards().len()) as u64,
             paused: self.paused,
         };

@@ -25,7 +25,7 @@ pub(crate) enum Wait {
     Paused,
     Joining(GroupId),
     NotActive(GroupId),
-    Remnant { at: GroupId, epoch: Epoch },
+    Remnant { group: GroupId, epoch: Epoch },
     Pair { from: GroupId, to: GroupId, moves: u64 },
 }
 
@@ -35,8 +35,8 @@ impl fmt::Display for Wait {
             Wait::Paused => write!(f, "moves are paused"),
             Wait::Joining(group) => write!(f, "group {} is joining: no leader has reported yet", group.0),
             Wait::NotActive(group) => write!(f, "group {} isn't active", group.0),
-            Wait::Remnant { at, epoch } => {
-                write!(f, "group {} hasn't released its older copy {epoch}", at.0)
+            Wait::Remnant { group, epoch } => {
+                write!(f, "group {} hasn't released its older copy {epoch}", group.0)
             }
             Wait::Pair { from, to, moves } => {
                 write!(f, "{moves} moves from group {} to group {} go first", from.0, to.0)
@@ -69,7 +69,7 @@ impl Master {
 
     fn on_active(&mut self, from: GroupRef) {
         if let Some(group) = self.groups.get_mut(&from.group)
-            && group.at == from
+            && group.group_ref == from
             && group.state == GroupState::Joining
         {
             group.state = GroupState::Active;
@@ -78,7 +78,7 @@ impl Master {
     }
 
     fn on_retired(&mut self, from: GroupRef) {
-        let retiring = |group: &Group| group.at == from && group.state == GroupState::Retiring;
+        let retiring = |group: &Group| group.group_ref == from && group.state == GroupState::Retiring;
         if self.groups.get(&from.group).is_some_and(retiring) {
             self.groups.remove(&from.group);
             self.members.remove(&from.group);
@@ -88,8 +88,8 @@ impl Master {
         }
     }
 
-    fn drop_remnant(&mut self, at: GroupRef, shard: ShardId, epoch: Epoch, kind: RemnantKind) -> bool {
-        let place = (shard, at);
+    fn drop_remnant(&mut self, group_ref: GroupRef, shard: ShardId, epoch: Epoch, kind: RemnantKind) -> bool {
+        let place = (shard, group_ref);
         let there = self.remnants.get(&place).is_some_and(|r| r.epoch == epoch && r.kind == kind);
         if there {
             self.remnants.remove(&place);
@@ -109,7 +109,12 @@ impl Master {
             }
             Step::Complete => {
                 self.moves.remove(&shard);
-                self.leave_behind(OrphanedCopy { shard, at: moving.from, epoch, kind: RemnantKind::Frozen });
+                self.leave_behind(OrphanedCopy {
+                    shard,
+                    group_ref: moving.from,
+                    epoch,
+                    kind: RemnantKind::Frozen,
+                });
                 self.set_owner(shard, Owner { group: moving.to, epoch });
             }
             Step::End { staged } => {
@@ -117,7 +122,7 @@ impl Master {
                 if staged {
                     self.leave_behind(OrphanedCopy {
                         shard,
-                        at: moving.to,
+                        group_ref: moving.to,
                         epoch,
                         kind: RemnantKind::Staged,
                     });
@@ -129,7 +134,7 @@ impl Master {
     /// Records an orphaned copy. A group has at most one of a shard, because the shard can't move to it again
     /// before that copy is dropped.
     fn leave_behind(&mut self, remnant: OrphanedCopy) {
-        let before = self.remnants.insert((remnant.shard, remnant.at), remnant);
+        let before = self.remnants.insert((remnant.shard, remnant.group_ref), remnant);
         assert!(before.is_none(), "A2: a group holds one copy of a shard that it is to drop");
     }
 
@@ -170,7 +175,7 @@ impl Master {
     }
 
     fn start_move(&mut self, shard: ShardId, row: &Row) {
-        let Some(to) = self.groups.get(&row.desired).map(|group| group.at) else { return };
+        let Some(to) = self.groups.get(&row.desired).map(|group| group.group_ref) else { return };
         let moving = Move { shard, epoch: row.next_epoch, from: row.owner.group, to, phase: Phase::Ordered };
         self.moves.insert(shard, moving);
         if let Some(row) = self.rows.get_mut(usize::from(shard.0)) {
@@ -205,8 +210,8 @@ impl Master {
             GroupState::Leaving | GroupState::Retiring => return Some(Wait::NotActive(row.desired)),
             GroupState::Active => {}
         }
-        if let Some(remnant) = self.remnants.get(&(shard, group.at)) {
-            return Some(Wait::Remnant { at: row.desired, epoch: remnant.epoch });
+        if let Some(remnant) = self.remnants.get(&(shard, group.group_ref)) {
+            return Some(Wait::Remnant { group: row.desired, epoch: remnant.epoch });
         }
         let (from, to) = (row.owner.group.group, row.desired);
         let moves = pairs.get(&(from, to)).copied().unwrap_or_default();
@@ -224,7 +229,7 @@ impl Master {
             busy.extend([row.desired, row.owner.group.group]);
         }
         busy.extend(self.moves.values().flat_map(|moving| [moving.from.group, moving.to.group]));
-        busy.extend(self.remnants.values().map(|remnant| remnant.at.group));
+        busy.extend(self.remnants.values().map(|remnant| remnant.group_ref.group));
         let idle =
             |(id, group): (&GroupId, &Group)| (leaving(group.state) && !busy.contains(id)).then_some(*id);
         let idle: Vec<GroupId> = self.groups.iter().filter_map(idle).collect();

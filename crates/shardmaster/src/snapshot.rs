@@ -241,11 +241,13 @@ fn emptied(fresh: Master, scalars: &Scalars) -> Master {
 fn take(master: &mut Master, page: &Page, shards: usize) -> Result<(), RestoreError> {
     match page.key.first().copied() {
         Some(ROWS) => master.rows.extend(records::<Row>(page)?),
-        Some(GROUPS) => master.groups.extend(records::<Group>(page)?.into_iter().map(|g| (g.at.group, g))),
+        Some(GROUPS) => {
+            master.groups.extend(records::<Group>(page)?.into_iter().map(|g| (g.group_ref.group, g)))
+        }
         Some(NODES) => master.nodes.extend(records::<NodeInfo>(page)?.into_iter().map(|n| (n.node, n))),
         Some(MOVES) => master.moves.extend(records::<Move>(page)?.into_iter().map(|m| (m.shard, m))),
         Some(REMNANTS) => {
-            let placed = |remnant: OrphanedCopy| ((remnant.shard, remnant.at), remnant);
+            let placed = |remnant: OrphanedCopy| ((remnant.shard, remnant.group_ref), remnant);
             master.remnants.extend(records::<OrphanedCopy>(page)?.into_iter().map(placed));
         }
         Some(MEMORY) => {
@@ -263,7 +265,7 @@ fn take(master: &mut Master, page: &Page, shards: usize) -> Result<(), RestoreEr
         Some(DRAINED) => master.drained.extend(records::<NodeId>(page)?),
         Some(MEMBERS) => {
             let members = records::<GroupMembers>(page)?.into_iter();
-            master.members.extend(members.map(|members| (members.at.group, members)));
+            master.members.extend(members.map(|members| (members.group_ref.group, members)));
         }
         Some(FORMER) => {
             let former = records::<FormerMember>(page)?.into_iter();

@@ -144,7 +144,7 @@ impl Machines {
                 out.sent.extend(chunk.map(|chunk| Hashed::new((1 - at, Input::Handoff(chunk)))));
                 return Vec::new();
             }
-            Input::ClusterSnapshot(_, command) => batch.push(&entry(GroupCommand::Cut(*command))),
+            Input::ClusterSnapshot(_, command) => batch.push(&entry(GroupCommand::ClusterSnapshot(*command))),
             Input::Txn(command) => batch.push(&entry(command.clone())),
             Input::Handoff(command) => batch.push(&entry(command.clone())),
             Input::Pass(ms) => step_ms = *ms,
@@ -157,7 +157,7 @@ impl Machines {
     /// Does what the receiver of a reply does.
     fn on_reply(&self, at: usize, input: &Input, id: RequestId, reply: Reply, out: &mut Output) {
         match (reply, input) {
-            (Reply::Cut(reply), _) => out.to_coordinator = Some(reply),
+            (Reply::ClusterSnapshot(reply), _) => out.to_coordinator = Some(reply),
             (Reply::Between(answer), Input::Txn(command)) => {
                 let next = txn_duty(command).take(*answer);
                 out.sent.extend(next.into_iter().flat_map(|next| self.addressed(next)));

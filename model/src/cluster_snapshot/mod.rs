@@ -139,7 +139,9 @@ impl ClusterSnapshot {
     fn begin(&self, state: &mut State) -> Checked<()> {
         let mut counts = BTreeMap::new();
         for at in 0..state.active {
-            let Answer::CutCount(count) = state.groups[at].store.query(&Query::CutCount) else {
+            let Answer::ClusterSnapshotCount(count) =
+                state.groups[at].store.query(&Query::ClusterSnapshotCount)
+            else {
                 return Err("a group doesn't report the number of its snapshots".into());
             };
             counts.insert(group(at), count);

@@ -1,4 +1,4 @@
-//! The properties of a handoff, as predicates over one state. `docs/reference/glossary.md` defines their ids.
+//! The properties of a handoff, as predicates over one state. `ARCHITECTURE.md` defines their ids.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! The properties of leases, as predicates over one state. `docs/reference/glossary.md` defines their ids.
+//! The properties of leases, as predicates over one state. `ARCHITECTURE.md` defines their ids.
 
 use paxos::ids::{Ballot, NodeId, Slot};
 use paxos::invariants;

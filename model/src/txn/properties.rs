@@ -1,4 +1,4 @@
-//! The properties of transactions, as predicates over one state. `docs/reference/glossary.md` defines their ids.
+//! The properties of transactions, as predicates over one state. `ARCHITECTURE.md` defines their ids.
 
 use kvstore::command::{Op, ShardId};
 use kvstore::handoff::{CopyPhase, CopyStatus};

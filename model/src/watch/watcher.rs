@@ -104,7 +104,7 @@ impl Watcher {
         if !changes.is_sorted_by_key(|change| change.version) {
             return Err("P11: the changes of an answer aren't in order".into());
         }
-        for change in changes.iter().filter(|change| pages.is_news(change)) {
+        for change in changes.iter().filter(|change| pages.is_newer(change)) {
             self.on_event(change, log)?;
         }
         if through < pages.synced_at() {

@@ -433,8 +433,8 @@ impl World {
             | Query::Activity
             | Query::Changes { .. }
             | Query::State { .. }
-            | Query::CutCount
-            | Query::InCut(..) => {
+            | Query::ClusterSnapshotCount
+            | Query::InClusterSnapshot(..) => {
                 panic!("clients may not send this query: {query:?}")
             }
         };

@@ -1,5 +1,5 @@
 //! Makes fsync fail with EIO in a real process. The node must end at once with an error message. `strace`
-//! injects the error. The simulated disk does the same at every sync of the log, see docs/faults.md.
+//! injects the error. The simulated disk does the same at every sync of the log, see tests/faults.md.
 //!
 //! `SYNCS` sets the number of different calls that fail.
 

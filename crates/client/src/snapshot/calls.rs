@@ -9,7 +9,7 @@ use bytes::Bytes;
 use kvstore::cluster_snapshot::{ClusterSnapshotAnswer, ClusterSnapshotId, ClusterSnapshotQuery};
 use kvstore::command::Reply;
 use kvstore::entry::GroupCommand;
-use kvstore::limits::CUT_HOLD_MS_MAX;
+use kvstore::limits::CLUSTER_SNAPSHOT_HOLD_MS_MAX;
 use kvstore::query::Answer;
 use parking_lot::Mutex;
 use paxos::codec;
@@ -52,7 +52,7 @@ impl Calls {
             let hold_ms = hold.load(Ordering::Relaxed);
             let answer = node.take(v1::TakeSnapshotRequest { cluster: self.cluster(), hold_ms, watch }).await;
             if answer.as_ref().is_err_and(|status| status.code() == Code::Aborted) {
-                hold.store((2 * hold_ms).min(CUT_HOLD_MS_MAX), Ordering::Relaxed);
+                hold.store((2 * hold_ms).min(CLUSTER_SNAPSHOT_HOLD_MS_MAX), Ordering::Relaxed);
             }
             answer
         })
@@ -72,11 +72,11 @@ impl Calls {
     ) -> Result<ClusterSnapshotAnswer, Error> {
         let result = self.submit(to, Kind::Query(codec::encode(&(id, query)).into())).await?;
         match codec::decode(&result) {
-            Ok(Answer::InCut(ClusterSnapshotAnswer::Gone)) => {
+            Ok(Answer::InClusterSnapshot(ClusterSnapshotAnswer::Gone)) => {
                 let message = format!("no replica of group {} has it", to.group.0);
                 Err(Cause::SnapshotGone.error(&message))
             }
-            Ok(Answer::InCut(answer)) => Ok(answer),
+            Ok(Answer::InClusterSnapshot(answer)) => Ok(answer),
             Ok(_) | Err(_) => Err(unexpected()),
         }
     }

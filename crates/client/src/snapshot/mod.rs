@@ -16,7 +16,7 @@ use kvstore::cluster_snapshot::{
 };
 use kvstore::cursor::Cursor;
 use kvstore::entry::GroupCommand;
-use kvstore::limits::{CUT_KEEP_MS, KEY_BYTES_MAX};
+use kvstore::limits::{CLUSTER_SNAPSHOT_KEEP_MS, KEY_BYTES_MAX};
 use paxos::ids::{Generation, GroupId};
 use shardmaster::ids::GroupRef;
 use tokio::task::JoinSet;
@@ -32,7 +32,7 @@ pub use file::{BackupFileError, BackupReader, BackupWriter};
 pub use restore::Restore;
 
 /// Interval between requests to the groups to keep the snapshot.
-const KEEP_EVERY: Duration = Duration::from_millis(CUT_KEEP_MS / 12);
+const KEEP_EVERY: Duration = Duration::from_millis(CLUSTER_SNAPSHOT_KEEP_MS / 12);
 /// How long [`Snapshot::release`] waits for the groups.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -148,7 +148,9 @@ impl Hold {
             keepers.spawn(async move {
                 loop {
                     // If the snapshot is lost, the next read says so.
-                    let _kept = calls.command(at, GroupCommand::Cut(ClusterSnapshotCommand::Keep(id))).await;
+                    let _kept = calls
+                        .command(at, GroupCommand::ClusterSnapshot(ClusterSnapshotCommand::Keep(id)))
+                        .await;
                     sleep(KEEP_EVERY).await;
                 }
             });
@@ -195,7 +197,8 @@ impl Hold {
         let (calls, id, groups) = (self.calls.clone(), self.id, std::mem::take(&mut self.groups));
         let (done, released) = tokio::sync::oneshot::channel::<()>();
         self.connection.spawn(async move {
-            let release = |at| calls.command(at, GroupCommand::Cut(ClusterSnapshotCommand::Release(id)));
+            let release =
+                |at| calls.command(at, GroupCommand::ClusterSnapshot(ClusterSnapshotCommand::Release(id)));
             // A group that doesn't get the command drops the cut by itself.
             call::all(groups.into_iter().map(release)).await;
             drop(done);

@@ -179,8 +179,8 @@ impl Recorder<'_> {
             }
             for line in lines {
                 self.append(&line)?;
-                self.last = self.last + 1;
-                self.events = self.events + 1;
+                self.last += 1;
+                self.events += 1;
             }
         }
         self.flush()?;

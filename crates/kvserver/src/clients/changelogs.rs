@@ -79,8 +79,8 @@ impl ChangelogTrimmer {
     async fn check(&mut self, status: &NodeStatus, usage: Usage) {
         let mut groups = Vec::new();
         for replica in status.replicas.iter().filter(|replica| replica.reclaimable_bytes > 0) {
-            if let Some(Answer::Histories(spans)) =
-                self.groups.context.read(replica.group, Query::Histories).await
+            if let Some(Answer::Changelogs(spans)) =
+                self.groups.context.read(replica.group, Query::Changelogs).await
             {
                 groups.push((GroupRef { group: replica.group, generation: replica.generation }, spans));
             }
@@ -102,7 +102,7 @@ impl ChangelogTrimmer {
 fn send(groups: &Arc<GroupClient>, to: GroupRef, through: Vec<(ShardId, u64)>) {
     let client = groups.clone();
     groups.context.env.spawn(async move {
-        if let Err(error) = client.command(to, GroupCommand::TrimHistories(through)).await {
+        if let Err(error) = client.command(to, GroupCommand::TrimChangelogs(through)).await {
             tracing::debug!(group = %to, %error, "failed to trim the changelogs");
         }
     });

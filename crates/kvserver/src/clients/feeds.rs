@@ -488,7 +488,7 @@ impl Feeds {
             }
             state.shards.keys().copied().collect()
         };
-        if let Some(old) = self.context.too_old_for(Formats::HISTORIES, None) {
+        if let Some(old) = self.context.too_old_for(Formats::CHANGELOGS, None) {
             return Some(status_of(&old_release(old)));
         }
         let of_group = self.by_owner(shards, |shard| *shard).into_iter();

@@ -51,7 +51,7 @@ pub(crate) fn status_of_reply(reply: &Reply, only_try: bool) -> Status {
         | Reply::Acked
         | Reply::Txn(_)
         | Reply::Expires { .. }
-        | Reply::Cut(_)
+        | Reply::ClusterSnapshot(_)
         | Reply::Restore(_)
         | Reply::Between(_)
         | Reply::Handoff(_) => status(

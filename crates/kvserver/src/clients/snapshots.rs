@@ -8,7 +8,7 @@ use kvstore::cluster_snapshot::{
     ClusterSnapshotCommand, ClusterSnapshotFailure, ClusterSnapshotId, ClusterSnapshotQuery,
 };
 use kvstore::entry::GroupCommand;
-use kvstore::limits::CUT_HOLD_MS_MAX;
+use kvstore::limits::CLUSTER_SNAPSHOT_HOLD_MS_MAX;
 use paxos::codec;
 use paxos::ids::{Generation, GroupId};
 use paxos::rsm::formats::Formats;
@@ -65,7 +65,7 @@ impl SnapshotService {
     async fn command(&self, to: GroupRef, bytes: &[u8]) -> Result<Vec<u8>, Status> {
         // Other commands are only sent between groups, through the peer port.
         let Ok(
-            command @ (GroupCommand::Cut(
+            command @ (GroupCommand::ClusterSnapshot(
                 ClusterSnapshotCommand::Keep(_) | ClusterSnapshotCommand::Release(_),
             )
             | GroupCommand::Restore(_)),
@@ -94,8 +94,8 @@ impl Snapshots for SnapshotService {
     ) -> Result<Response<v1::TakeSnapshotResponse>, Status> {
         let v1::TakeSnapshotRequest { cluster, hold_ms, watch } = request.into_inner();
         let cluster = self.admit(&cluster)?;
-        if !(1..=CUT_HOLD_MS_MAX).contains(&hold_ms) {
-            return Err(invalid(&format!("hold_ms must be between 1 and {CUT_HOLD_MS_MAX}")));
+        if !(1..=CLUSTER_SNAPSHOT_HOLD_MS_MAX).contains(&hold_ms) {
+            return Err(invalid(&format!("hold_ms must be between 1 and {CLUSTER_SNAPSHOT_HOLD_MS_MAX}")));
         }
         let turn = self.taking.clone().acquire_owned().await;
         let (groups, (sender, taken)) = (self.groups.clone(), oneshot::channel());

@@ -435,8 +435,8 @@ fn size_of_answer(answer: &Answer) -> usize {
         | Answer::Ttl(_)
         | Answer::Changes(_)
         | Answer::State { .. }
-        | Answer::CutCount(_)
-        | Answer::InCut(_) => 0,
+        | Answer::ClusterSnapshotCount(_)
+        | Answer::InClusterSnapshot(_) => 0,
     }
 }
 

@@ -324,7 +324,7 @@ impl Watcher {
                 continue;
             }
             let pages = resync.and_then(|resync| resync.pages.get(&shard));
-            let is_new = |change: &Change| pages.is_none_or(|pages| pages.is_news(change));
+            let is_new = |change: &Change| pages.is_none_or(|pages| pages.is_newer(change));
             events.extend(changes.into_iter().filter(is_new).map(event_of));
         }
         self.end_resync(&mut events);

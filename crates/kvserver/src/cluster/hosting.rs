@@ -152,7 +152,7 @@ impl GroupHosting {
         let hosted = self.handle.hosted();
         let mut all = true;
         for members in members.groups.iter().filter(|members| members.present.since > Slot(0)) {
-            let GroupRef { group, generation } = members.at;
+            let GroupRef { group, generation } = members.group_ref;
             let done = match (members.present.contains(me), hosted.contains(&(group, generation))) {
                 (true, false) => {
                     let membership = Arc::new(members.present.clone());
@@ -177,13 +177,13 @@ impl GroupHosting {
 
     /// Asks the leader of a group that this node doesn't belong to any more, and drops the replica if it agrees.
     async fn leave(&mut self, members: &GroupMembers) -> Result<(), HostError> {
-        let GroupRef { group, generation } = members.at;
+        let GroupRef { group, generation } = members.group_ref;
         let needed = Err(HostError::StillNeeded { group });
         if self.dismissed.get(&group).is_some_and(|at| at.elapsed() < ASK) {
             return needed;
         }
         self.dismissed.insert(group, Instant::now());
-        let Ok(LeaderReport { report, .. }) = self.groups.step_members(members.at, None).await else {
+        let Ok(LeaderReport { report, .. }) = self.groups.step_members(members.group_ref, None).await else {
             return needed;
         };
         // Only the membership that the shardmaster knows to be on the disks of a majority counts.
@@ -265,8 +265,8 @@ impl GroupHosting {
 fn table_of(routing: RoutingTable) -> Table {
     let group = |group: &shardmaster::group::Group| {
         let members = group.members.iter().map(|member| (member.node, member.incarnation)).collect();
-        let entry = GroupEntry { generation: group.at.generation, members };
-        (group.at.group, entry)
+        let entry = GroupEntry { generation: group.group_ref.generation, members };
+        (group.group_ref.group, entry)
     };
     Table {
         version: routing.version,

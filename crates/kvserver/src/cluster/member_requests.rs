@@ -44,7 +44,7 @@ impl MemberRequest {
         let is_repeated = self.removed().is_some_and(|node| !layout.nodes.contains_key(&node));
         match self {
             MemberRequest::Change { group, add, remove } => {
-                let concerned = layout.staying().filter(|members| members.at.group == group);
+                let concerned = layout.staying().filter(|members| members.group_ref.group == group);
                 let groups = concerned.map(|members| edited(members, &add, &remove)).collect();
                 Ok(Prepared { command: Command::ChangeMembers { group, add, remove }, groups })
             }
@@ -70,9 +70,10 @@ fn removal(node: NodeId, is_repeated: bool, layout: &Layout, cluster: &Cluster) 
         is_up(cluster, node)
             || 2 * voters.iter().filter(|voter| is_up(cluster, *voter)).count() <= voters.len()
     };
-    let mut leaving = layout.groups.iter().filter(|members| layout.leaving.contains(&members.at.group));
+    let mut leaving =
+        layout.groups.iter().filter(|members| layout.leaving.contains(&members.group_ref.group));
     if let Some(members) = leaving.find(|members| members.involves(node) && is_needed(members)) {
-        let group = group_name(members.at.group);
+        let group = group_name(members.group_ref.group);
         return Err(precondition(&format!(
             "{group} is leaving, and needs {node} until its shards have moved"
         )));
@@ -88,7 +89,7 @@ fn removal(node: NodeId, is_repeated: bool, layout: &Layout, cluster: &Cluster) 
     })?;
     let groups = layout.staying().filter_map(|members| {
         let is_open = members.involves(node) || (!members.is_settled() && (is_repeated || !members.saved));
-        match changes.iter().find(|change| change.group == members.at.group) {
+        match changes.iter().find(|change| change.group == members.group_ref.group) {
             Some(change) => Some(edited(members, &change.add, &[node])),
             None => is_open.then(|| members.clone()),
         }
@@ -101,7 +102,7 @@ impl Prepared {
     /// Checks that new members answer and aren't drained, and that each group that changes would keep a majority.
     pub(super) fn check(&self, cluster: &Cluster) -> Result<(), Status> {
         for before in &cluster.groups {
-            let Some(after) = self.groups.iter().find(|it| it.at.group == before.id) else { continue };
+            let Some(after) = self.groups.iter().find(|it| it.group_ref.group == before.id) else { continue };
             let desired: BTreeSet<NodeId> = after.desired.iter().map(|member| member.node).collect();
             if desired == before.desired {
                 continue;

@@ -72,7 +72,7 @@ impl MemberChanges {
 
     /// Makes the next step of one group.
     async fn step(&self, known: GroupMembers) {
-        let at = known.at;
+        let at = known.group_ref;
         let LeaderReport { report, .. } = match self.groups.step_members(at, Some(&known)).await {
             Ok(answer) => answer,
             Err(error) => return tracing::debug!(%at, %error, "the members can't change yet"),
@@ -85,7 +85,11 @@ impl MemberChanges {
             return;
         }
         let members = present.members.to_string();
-        match self.groups.submit(Command::ReportMembers { at, present, saved }, Duration::ZERO).await {
+        match self
+            .groups
+            .submit(Command::ReportMembers { group_ref: at, present, saved }, Duration::ZERO)
+            .await
+        {
             Ok(_) => tracing::info!(%at, %members, saved, "members reported"),
             Err(error) => tracing::debug!(%at, %error, "failed to report the members to the shardmaster"),
         }
@@ -93,7 +97,7 @@ impl MemberChanges {
 
     /// Whether the checkpoints of a majority contain this membership. The others are asked for one.
     async fn is_saved(&self, known: &GroupMembers, present: &Membership) -> bool {
-        let group = known.at.group.0;
+        let group = known.group_ref.group.0;
         let mut asked = JoinSet::new();
         for node in present.voters().iter() {
             let groups = self.groups.clone();

@@ -140,7 +140,7 @@ pub(super) async fn survey(context: &NodeContext, balancer: &Balancer, layout: &
         (*id, Node { is_up, silent_for, is_drained: layout.drained.contains(id), zone, room_bytes })
     };
     let group = |members: &GroupMembers| {
-        let id = members.at.group;
+        let id = members.group_ref.group;
         let replicas = loads.iter().flat_map(|(node, load)| load.groups.iter().map(move |it| (node, it)));
         let replicas = replicas.filter(|(_, replica)| replica.group == id.0);
         Group {

@@ -93,10 +93,9 @@ impl ShardmasterService {
             return Ok(map);
         };
         map.groups.retain_mut(|group| {
-            let now = routing
-                .groups
-                .iter()
-                .find(|now| (now.at.group.0, now.at.generation.0) == (group.id, group.generation));
+            let now = routing.groups.iter().find(|now| {
+                (now.group_ref.group.0, now.group_ref.generation.0) == (group.id, group.generation)
+            });
             if let Some(now) = now {
                 group.state = now.state.word().to_string();
             }
@@ -186,16 +185,19 @@ impl ShardmasterService {
         for members in layout.groups.iter().cloned() {
             let (groups, mut listed) = (self.groups.clone(), members_of(&members, layout));
             asked.spawn(async move {
-                listed.leader = groups.context.leader_of(members.at.group).map_or(0, |leader| leader.0);
+                listed.leader =
+                    groups.context.leader_of(members.group_ref.group).map_or(0, |leader| leader.0);
                 if !members.is_settled() {
                     // The next step is due anyway, and its answer says what it waits for.
                     let answer =
-                        timeout(PROGRESS_TIMEOUT, groups.step_members(members.at, Some(&members))).await;
+                        timeout(PROGRESS_TIMEOUT, groups.step_members(members.group_ref, Some(&members)))
+                            .await;
                     listed.leader = answer.iter().flatten().next().map_or(0, |answer| answer.leader.0);
                     listed.progress = answer.as_ref().map_or("looks for a leader".to_string(), progress);
-                } else if groups.context.node.generation(members.at.group).is_none() {
+                } else if groups.context.node.generation(members.group_ref.group).is_none() {
                     // Without a replica, this node knows no leader.
-                    let answer = timeout(PROGRESS_TIMEOUT, groups.step_members(members.at, None)).await;
+                    let answer =
+                        timeout(PROGRESS_TIMEOUT, groups.step_members(members.group_ref, None)).await;
                     listed.leader = answer.iter().flatten().next().map_or(0, |answer| answer.leader.0);
                 }
                 listed
@@ -223,12 +225,12 @@ impl ShardmasterService {
 fn members_of(members: &GroupMembers, layout: &Layout) -> v1::GroupMembers {
     let present = &members.present.members;
     v1::GroupMembers {
-        group: members.at.group.0,
+        group: members.group_ref.group.0,
         voters: present.voters.iter().map(|node| node.0).collect(),
         standbys: present.standbys.iter().map(|node| node.0).collect(),
         desired: members.desired.iter().map(|member| member.node.0).collect(),
         settled: members.is_settled(),
-        pinned: layout.pinned.contains(&members.at.group),
+        pinned: layout.pinned.contains(&members.group_ref.group),
         ..v1::GroupMembers::default()
     }
 }
@@ -265,8 +267,8 @@ fn unanswered(error: &GroupClientError) -> Status {
 
 fn map_of(map: &ShardMap, newest: ConfigNum) -> v1::ShardMap {
     let groups = map.groups.iter().map(|group| v1::MapGroup {
-        id: group.at.group.0,
-        generation: group.at.generation.0,
+        id: group.group_ref.group.0,
+        generation: group.group_ref.generation.0,
         state: group.state.word().to_string(),
         nodes: group.nodes.iter().map(|node| node.0).collect(),
     });

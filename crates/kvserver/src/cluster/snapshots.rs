@@ -51,8 +51,9 @@ pub(crate) async fn take(
     // These reads also find the leaders. So no group is closed in vain while another one is down.
     let mut counts = BTreeMap::new();
     for at in &snapshot.groups {
-        let answer = client.query_store(*at, Query::CutCount).await;
-        let Answer::CutCount(count) = answer.map_err(|error| ClusterSnapshotError::NoGroup(*at, error))?
+        let answer = client.query_store(*at, Query::ClusterSnapshotCount).await;
+        let Answer::ClusterSnapshotCount(count) =
+            answer.map_err(|error| ClusterSnapshotError::NoGroup(*at, error))?
         else {
             return Err(ClusterSnapshotError::Unexpected);
         };
@@ -81,7 +82,7 @@ async fn drive(client: &Arc<GroupClient>, mut coordinator: Coordinator) -> Resul
             Action::Send(commands) => {
                 let mut replies = send_all(client, commands);
                 while let Some((at, reply)) = replies.recv().await {
-                    let Reply::Cut(reply) =
+                    let Reply::ClusterSnapshot(reply) =
                         reply.map_err(|error| ClusterSnapshotError::NoGroup(at, error))?
                     else {
                         return Err(ClusterSnapshotError::Unexpected);
@@ -105,7 +106,7 @@ fn send_all(
     for (at, command) in commands {
         let (own, sender) = (client.clone(), sender.clone());
         client.context.env.spawn(async move {
-            let reply = own.command(at, GroupCommand::Cut(command)).await;
+            let reply = own.command(at, GroupCommand::ClusterSnapshot(command)).await;
             // The attempt may have failed already.
             let _gone = sender.try_send((at, reply));
         });

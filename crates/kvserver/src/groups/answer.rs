@@ -116,7 +116,7 @@ fn admit(context: &NodeContext, call: v1::GroupCall) -> Result<(GroupId, Call<Ma
         Some(Kind::Read(query)) => {
             let query = machine::Query::decode(group, &query).ok_or(Rejected::Invalid("not a query"))?;
             // A cluster snapshot never changes, so any replica may answer.
-            let is_in_snapshot = matches!(query, machine::Query::Store(Query::InCut(..)));
+            let is_in_snapshot = matches!(query, machine::Query::Store(Query::InClusterSnapshot(..)));
             Call::Read {
                 query,
                 consistency: if is_in_snapshot { ReadConsistency::Stale } else { ReadConsistency::Lease },

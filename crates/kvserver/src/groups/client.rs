@@ -253,15 +253,17 @@ impl GroupClient {
         id: ClusterSnapshotId,
         query: ClusterSnapshotQuery,
     ) -> Result<Answer, GroupClientError> {
-        const GONE: Answer = Answer::InCut(ClusterSnapshotAnswer::Gone);
-        let query = machine::Query::Store(Query::InCut(id, Box::new(query)));
+        const GONE: Answer = Answer::InClusterSnapshot(ClusterSnapshotAnswer::Gone);
+        let query = machine::Query::Store(Query::InClusterSnapshot(id, Box::new(query)));
         let call = GroupCall::One(Kind::Read(query.encode().into()));
         let (mut members, leader) = (self.members(to), self.last_leader(to.group));
         members.sort_by_key(|node| (*node != self.context.directory.node, Some(*node) != leader));
         let (mut without, mut why) = (0, format!("{to} isn't known here"));
         for node in &members {
             match self.call_node(*node, to, &call).await.map(|answers| found_in(to.group, answers)) {
-                Ok(Some(machine::Answer::Store(Answer::InCut(ClusterSnapshotAnswer::Gone)))) => without += 1,
+                Ok(Some(machine::Answer::Store(Answer::InClusterSnapshot(ClusterSnapshotAnswer::Gone)))) => {
+                    without += 1
+                }
                 Ok(Some(machine::Answer::Store(answer))) => return Ok(answer),
                 Ok(_) => why = unreadable(),
                 Err(failure) => why = format!("{node}: {}", failure.why),
@@ -273,7 +275,7 @@ impl GroupClient {
         // This node's routing table may be too old to tell.
         match self.query(shardmaster::query::Query::Routing { newer_than: 0 }, Duration::ZERO).await {
             Ok(shardmaster::query::Answer::Routing(table))
-                if table.groups.iter().all(|group| group.at != to) =>
+                if table.groups.iter().all(|group| group.group_ref != to) =>
             {
                 Ok(GONE)
             }

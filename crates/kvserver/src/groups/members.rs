@@ -81,7 +81,7 @@ impl GroupClient {
         let context = &*self.context;
         let from = context.directory.node;
         let (number, members) =
-            desired.map_or((0, &[][..]), |desired| (desired.number, &desired.desired[..]));
+            desired.map_or((0, &[][..]), |desired| (desired.request_number, &desired.desired[..]));
         if node == from {
             let members = members.iter().map(|member| (member.node, member.incarnation));
             let desired = DesiredMembers::new(number, members);

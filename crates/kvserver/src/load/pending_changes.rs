@@ -39,7 +39,7 @@ impl PendingChanges {
             node.silent_for.take_if(|_| reachable.contains(*id));
         }
         cluster.groups.retain_mut(|group| {
-            let Some(members) = layout.staying().find(|members| members.at.group == group.id) else {
+            let Some(members) = layout.staying().find(|members| members.group_ref.group == group.id) else {
                 return false;
             };
             group.desired = members.desired.iter().map(|member| member.node).collect();

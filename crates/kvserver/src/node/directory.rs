@@ -196,7 +196,7 @@ impl Directory {
     /// The nodes that have the replicas of the shardmaster.
     pub(crate) fn masters(&self) -> Vec<NodeId> {
         let members = self.members();
-        let known = members.groups.iter().find(|members| members.at == MASTER);
+        let known = members.groups.iter().find(|members| members.group_ref == MASTER);
         known.map_or_else(|| self.founders.clone(), |known| known.present.voters().iter().collect())
     }
 

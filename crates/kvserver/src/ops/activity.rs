@@ -22,9 +22,11 @@ pub(super) async fn activity(feeds: &Feeds) -> Result<v1::ActivityResponse, Stat
             continue;
         }
         let found = context.read(replica.group, machine::Query::Store(Query::Activity)).await;
-        let Some(machine::Answer::Store(Answer::Activity { expiring, cuts })) = found else { continue };
+        let Some(machine::Answer::Store(Answer::Activity { expiring, cluster_snapshots })) = found else {
+            continue;
+        };
         let expiring = expiring.into_iter().map(|key| expiring_key(key, replica.idle_ms)).collect();
-        let snapshots = cuts.iter().map(ToString::to_string).collect();
+        let snapshots = cluster_snapshots.iter().map(ToString::to_string).collect();
         groups.push(v1::GroupActivity { group: replica.group.0, expiring, snapshots });
     }
     let (watchers, watched) = feeds.watched(WATCHED_MAX);

@@ -31,9 +31,10 @@ pub enum ClusterSnapshotCommand {
         /// snapshot.
         watch: bool,
     },
-    /// Opens the group, and keeps the clone for [`CUT_FIRST_KEEP_MS`](crate::limits::CUT_FIRST_KEEP_MS).
+    /// Opens the group, and keeps the clone for
+    /// [`CLUSTER_SNAPSHOT_FIRST_KEEP_MS`](crate::limits::CLUSTER_SNAPSHOT_FIRST_KEEP_MS).
     Open(ClusterSnapshotId),
-    /// Keeps the clone for another [`CUT_KEEP_MS`](crate::limits::CUT_KEEP_MS).
+    /// Keeps the clone for another [`CLUSTER_SNAPSHOT_KEEP_MS`](crate::limits::CLUSTER_SNAPSHOT_KEEP_MS).
     Keep(ClusterSnapshotId),
     /// Drops the clone. Opens the group if it is closed for this cluster snapshot.
     Release(ClusterSnapshotId),
@@ -46,7 +47,8 @@ pub enum ClusterSnapshotReply {
     Closed,
     /// To `Close`: another cluster snapshot came first.
     Busy,
-    /// To `Close`: the group keeps [`CUTS_MAX`](crate::limits::CUTS_MAX) cluster snapshots already.
+    /// To `Close`: the group keeps [`CLUSTER_SNAPSHOTS_MAX`](crate::limits::CLUSTER_SNAPSHOTS_MAX) cluster
+    /// snapshots already.
     Full,
     /// To `Open` and `Keep`: the group was closed until the first `Open`, and keeps the clone.
     Kept,

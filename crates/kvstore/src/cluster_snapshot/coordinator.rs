@@ -72,11 +72,12 @@ impl Coordinator {
             GroupState::Active | GroupState::Leaving => true,
             GroupState::Joining | GroupState::Retiring => false,
         };
-        groups.into_iter().filter(may_hold_shards).map(|group| group.at).collect()
+        groups.into_iter().filter(may_hold_shards).map(|group| group.group_ref).collect()
     }
 
     /// Begins an attempt. `groups` are the [participants](Coordinator::participants), each with its answer to
-    /// [`Query::CutCount`](crate::query::Query::CutCount). See [`ClusterSnapshotCommand::Close`] for the rest.
+    /// [`Query::ClusterSnapshotCount`](crate::query::Query::ClusterSnapshotCount). See
+    /// [`ClusterSnapshotCommand::Close`] for the rest.
     pub fn new(
         id: ClusterSnapshotId,
         groups: BTreeMap<GroupRef, u64>,

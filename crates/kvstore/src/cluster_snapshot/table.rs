@@ -6,7 +6,10 @@ use std::sync::Arc;
 use bincode::{Decode, Encode};
 
 use crate::cluster_snapshot::command::{ClusterSnapshotId, ClusterSnapshotReply};
-use crate::limits::{CUT_FIRST_KEEP_MS, CUT_HOLD_MS_MAX, CUT_KEEP_MS, CUTS_MAX};
+use crate::limits::{
+    CLUSTER_SNAPSHOT_FIRST_KEEP_MS, CLUSTER_SNAPSHOT_HOLD_MS_MAX, CLUSTER_SNAPSHOT_KEEP_MS,
+    CLUSTER_SNAPSHOTS_MAX,
+};
 
 /// The replicated part of [`ClusterSnapshots`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -60,24 +63,24 @@ impl<S> ClusterSnapshots<S> {
         } else if closed.is_some() || after != *count {
             Some(ClusterSnapshotReply::Busy)
         } else {
-            (deadlines.len() >= CUTS_MAX).then_some(ClusterSnapshotReply::Full)
+            (deadlines.len() >= CLUSTER_SNAPSHOTS_MAX).then_some(ClusterSnapshotReply::Full)
         }
     }
 
     pub(crate) fn close(&mut self, id: ClusterSnapshotId, state: S, now_ms: u64, hold_ms: u64) {
         self.table.count = self.table.count.wrapping_add(1);
         self.table.closed = Some(id);
-        self.table.deadlines.insert(id, now_ms.saturating_add(hold_ms.min(CUT_HOLD_MS_MAX)));
+        self.table.deadlines.insert(id, now_ms.saturating_add(hold_ms.min(CLUSTER_SNAPSHOT_HOLD_MS_MAX)));
         self.states.insert(id, Arc::new(state));
     }
 
     pub(crate) fn open(&mut self, id: ClusterSnapshotId, now_ms: u64) -> ClusterSnapshotReply {
         self.table.closed.take_if(|closed| *closed == id);
-        self.keep_until(id, now_ms.saturating_add(CUT_FIRST_KEEP_MS))
+        self.keep_until(id, now_ms.saturating_add(CLUSTER_SNAPSHOT_FIRST_KEEP_MS))
     }
 
     pub(crate) fn keep(&mut self, id: ClusterSnapshotId, now_ms: u64) -> ClusterSnapshotReply {
-        self.keep_until(id, now_ms.saturating_add(CUT_KEEP_MS))
+        self.keep_until(id, now_ms.saturating_add(CLUSTER_SNAPSHOT_KEEP_MS))
     }
 
     /// Postpones the deadline of a cluster snapshot, unless the group is still closed for it.

@@ -133,7 +133,7 @@ impl Chunk {
     fn formats(&self) -> Formats {
         let of_changelog = |base: &CopyPosition| matches!(base, CopyPosition::Changelog(_));
         if of_changelog(&self.from.base) || of_changelog(&self.to.base) {
-            return Formats::HISTORIES;
+            return Formats::CHANGELOGS;
         }
         if self.shard_ms().is_some() { Formats::EXPIRY } else { Formats::BASE }
     }

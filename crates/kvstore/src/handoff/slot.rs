@@ -21,7 +21,7 @@ use crate::command::{BusyReason, HandoffReply, Refusal, Reply, Request};
 use crate::digest::{StateDigest, Table, hash_bytes, hash_numbers};
 use crate::handoff::{Chunk, CopyPosition, Dirty, DirtyItem, Item, MISMATCHES_MAX, Position, Seal};
 use crate::key::{Key, shard_of};
-use crate::limits::{HISTORY_KEEP_MS, Limits};
+use crate::limits::{CHANGELOG_KEEP_MS, Limits};
 use crate::query::{Answer, CopyPhase, CopyStatus, Duty};
 use crate::session::{Context, Head, SessionRow, Sweep};
 use crate::shard::{CHANGES_MAX, COUNT_MAX, Shard};
@@ -783,7 +783,7 @@ impl ShardSlot {
         };
         copy.set_scalars(seal.revision, sweep(seal), seal.tickets);
         if copy.digest().hash == seal.digest {
-            copy.finish_changelog(changelog, led_ms.saturating_add(HISTORY_KEEP_MS));
+            copy.finish_changelog(changelog, led_ms.saturating_add(CHANGELOG_KEEP_MS));
             *phase = Phase::Serving;
             let report = Report::Moved { shard: id, epoch };
             return (HandoffReply::applied(Some(report)), Some(seal.log_time), None);

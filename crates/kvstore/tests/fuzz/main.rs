@@ -132,8 +132,8 @@ fn fuzz_queries() {
         entries,
         ClusterSnapshotQuery::Sessions { shard, after: None },
     ];
-    queries.extend(in_snapshot.map(|query| Query::InCut(SNAPSHOT, query.into())));
-    queries.push(Query::CutCount);
+    queries.extend(in_snapshot.map(|query| Query::InClusterSnapshot(SNAPSHOT, query.into())));
+    queries.push(Query::ClusterSnapshotCount);
     queries.extend(groups().iter().flat_map(Store::duties).map(|duty| duty.pull()));
     let stores = [groups(), vec![served]].concat();
     Target::new("store_query", queries.iter().map(codec::encode).collect()).run(|bytes| {

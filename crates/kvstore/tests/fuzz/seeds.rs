@@ -123,7 +123,7 @@ pub(crate) fn entries() -> Vec<Vec<u8>> {
         ClusterSnapshotCommand::Keep(SNAPSHOT),
         ClusterSnapshotCommand::Release(SNAPSHOT),
     ];
-    entries.extend(cluster_snapshots.map(|command| between_groups(GroupCommand::Cut(command))));
+    entries.extend(cluster_snapshots.map(|command| between_groups(GroupCommand::ClusterSnapshot(command))));
     let entry = Entry { key: key(0, 1), value: b"v".to_vec(), version: 3, ttl_ms: Some(300) };
     let part = Part { entries: vec![entry], last: true, ..Part::default() };
     entries.push(begin_restore());
@@ -184,7 +184,7 @@ pub(crate) fn groups() -> Vec<Store> {
     }
     let mut batch = BatchBuilder::default();
     for command in [CLOSE, ClusterSnapshotCommand::Open(SNAPSHOT)] {
-        batch.push(&between_groups(GroupCommand::Cut(command)));
+        batch.push(&between_groups(GroupCommand::ClusterSnapshot(command)));
     }
     batch.need(Formats::NEWEST);
     apply_bytes(&mut stores[0], &batch.finish(LogTime(2)));

@@ -22,8 +22,8 @@ use crate::expiry::Group;
 const ID: ClusterSnapshotId = ClusterSnapshotId(1);
 
 fn command(group: &mut Group, command: ClusterSnapshotCommand) -> ClusterSnapshotReply {
-    match group.log(0, &[between_groups(GroupCommand::Cut(command))]).pop() {
-        Some(Reply::Cut(reply)) => reply,
+    match group.log(0, &[between_groups(GroupCommand::ClusterSnapshot(command))]).pop() {
+        Some(Reply::ClusterSnapshot(reply)) => reply,
         other => panic!("{other:?}"),
     }
 }
@@ -39,8 +39,8 @@ struct Snapshot {
 }
 
 fn read(stores: &[Store], at: GroupRef, query: ClusterSnapshotQuery) -> ClusterSnapshotAnswer {
-    match stores[at.group.0 as usize].query(&Query::InCut(ID, Box::new(query))) {
-        Answer::InCut(answer) => answer,
+    match stores[at.group.0 as usize].query(&Query::InClusterSnapshot(ID, Box::new(query))) {
+        Answer::InClusterSnapshot(answer) => answer,
         other => panic!("{other:?}"),
     }
 }

@@ -8,7 +8,7 @@ use kvstore::command::{Op, Refusal, Reply, ShardId};
 use kvstore::entry::GroupCommand;
 use kvstore::handoff::{CopyPhase, HandoffCommand};
 use kvstore::key::shard_of;
-use kvstore::limits::{HISTORY_BYTES_MAX, HISTORY_KEEP_MS, Limits};
+use kvstore::limits::{CHANGELOG_BYTES_MAX, CHANGELOG_KEEP_MS, Limits};
 use kvstore::query::{Answer, Change, ChangeKind, KeyFilter, Query, ShardChanges, WatchedKeys};
 use kvstore::store::Store;
 use kvstore::txn::{Txn, TxnOp};
@@ -152,9 +152,9 @@ fn a_changelog_ends_when_nobody_watches_any_more() {
     watch(&mut group, false);
     assert!(group.store.counts_time() && group.store.wakes_in_ms().is_none(), "an idle group rests");
     let seconds = |group: &mut Group, count| (0..count).for_each(|_| group.pass(1_000));
-    seconds(&mut group, HISTORY_KEEP_MS / 1_000 - 1);
+    seconds(&mut group, CHANGELOG_KEEP_MS / 1_000 - 1);
     watch(&mut group, false);
-    seconds(&mut group, HISTORY_KEEP_MS / 1_000 - 1);
+    seconds(&mut group, CHANGELOG_KEEP_MS / 1_000 - 1);
     group.ask(0, append(&key, "1"));
     assert_eq!(changes(&group.store, shard, 0).len(), 1);
     seconds(&mut group, 2);
@@ -171,11 +171,11 @@ fn the_longest_changelog_gives_way_when_there_is_too_much() {
         group.ask(0, put(1, 100));
     }
     let before = group.store.state_bytes();
-    let count = 2 * HISTORY_BYTES_MAX / (1 << 20);
+    let count = 2 * CHANGELOG_BYTES_MAX / (1 << 20);
     for _ in 0..count {
         group.ask(0, put(2, 1 << 20));
     }
-    assert!(group.store.state_bytes() <= before + HISTORY_BYTES_MAX + (1 << 20), "values and changelogs");
+    assert!(group.store.state_bytes() <= before + CHANGELOG_BYTES_MAX + (1 << 20), "values and changelogs");
     assert_eq!(read_changes(&group.store, ShardId(2), 0, everything(), false), ShardChanges::Gap);
     assert_eq!(changes(&group.store, ShardId(2), count - 1).len(), 1);
     assert_eq!(changes(&group.store, ShardId(1), 0).len(), 10);
@@ -456,7 +456,7 @@ fn a_trim_drops_the_changes_through_its_version_and_no_others() {
         group.ask(0, append(&key, "x"));
     }
     let mut trim = |through| {
-        let command = GroupCommand::TrimHistories(vec![(shard, through), (ShardId(SHARDS), 1)]);
+        let command = GroupCommand::TrimChangelogs(vec![(shard, through), (ShardId(SHARDS), 1)]);
         assert_eq!(group.log(0, &[between_groups(command)]), [Reply::Acked]);
         let is_gap =
             |after: &u64| read_changes(&group.store, shard, *after, everything(), false) == ShardChanges::Gap;

@@ -100,7 +100,7 @@ impl<C: Command> Replica<C> {
     }
 
     /// The members that have answered this leader recently. None if this replica doesn't lead.
-    pub fn members_heard(&self) -> NodeSet {
+    pub fn reachable_members(&self) -> NodeSet {
         let leader = self.leader().into_iter();
         leader.flat_map(|leader| leader.responded.iter().chain(leader.responded_before.iter())).collect()
     }

@@ -23,7 +23,10 @@ impl Formats {
     /// Adds keys that expire, and the [`Tick`](crate::rsm::led_time::Tick) at the end of a batch.
     pub const EXPIRY: Formats = Formats(2);
     /// Adds the changelogs of watched shards.
-    pub const HISTORIES: Formats = Formats(3);
+    pub const CHANGELOGS: Formats = Formats(3);
+    /// The former name of [`Formats::CHANGELOGS`].
+    #[deprecated(since = "0.3.0", note = "use `CHANGELOGS`")]
+    pub const HISTORIES: Formats = Formats::CHANGELOGS;
     /// Adds changes of the members of groups.
     pub const MEMBERS: Formats = Formats(4);
     /// Adds pinned groups, and changes of members that the cluster has planned.
@@ -31,9 +34,12 @@ impl Formats {
     /// Adds snapshots of the whole cluster, and restores of backups.
     pub const SNAPSHOTS: Formats = Formats(5);
     /// Adds the command that trims the changelogs of watched shards.
-    pub const HISTORY_TRIMS: Formats = Formats(6);
+    pub const CHANGELOG_TRIMS: Formats = Formats(6);
+    /// The former name of [`Formats::CHANGELOG_TRIMS`].
+    #[deprecated(since = "0.3.0", note = "use `CHANGELOG_TRIMS`")]
+    pub const HISTORY_TRIMS: Formats = Formats::CHANGELOG_TRIMS;
     /// The newest formats that this release can read.
-    pub const NEWEST: Formats = Formats::HISTORY_TRIMS;
+    pub const NEWEST: Formats = Formats::CHANGELOG_TRIMS;
 
     /// Returns the formats of a batch version, and whether the batch begins with a piece of a long request.
     /// Returns `None` for a version that this release can't read.

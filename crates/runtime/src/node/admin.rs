@@ -21,7 +21,7 @@ impl<S: StateMachine> Node<S> {
         let stopped = self.stop_reason.is_some();
         let (health, condition) = self.health();
         let reachable: Vec<NodeSet> =
-            self.hosted.iter().map(|hosted| hosted.replica.members_heard()).collect();
+            self.hosted.iter().map(|hosted| hosted.replica.reachable_members()).collect();
         NodeStatus {
             node: self.options.node,
             incarnation: self.identity.incarnation(),

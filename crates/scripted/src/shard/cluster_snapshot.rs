@@ -80,8 +80,12 @@ impl KeptClusterSnapshot<'_> {
     }
 
     fn ask(&self, at: GroupRef, query: ClusterSnapshotQuery) -> ClusterSnapshotAnswer {
-        match self.stores.get(&at).map(|store| store.query(&Query::InCut(self.id, Box::new(query)))) {
-            Some(Answer::InCut(answer)) => answer,
+        match self
+            .stores
+            .get(&at)
+            .map(|store| store.query(&Query::InClusterSnapshot(self.id, Box::new(query))))
+        {
+            Some(Answer::InClusterSnapshot(answer)) => answer,
             _ => ClusterSnapshotAnswer::Gone,
         }
     }

@@ -40,10 +40,10 @@ pub fn master(master: &Master) -> View {
             RemnantKind::Staged => "staged",
         };
         let name = format!("{} left {}", remnant.shard, remnant.epoch);
-        view.insert(name, format!("{kind} at {}", text::group(remnant.at)));
+        view.insert(name, format!("{kind} at {}", text::group(remnant.group_ref)));
     }
     for group in master.groups() {
-        view.insert(text::group(group.at), group.state.word().to_string());
+        view.insert(text::group(group.group_ref), group.state.word().to_string());
     }
     view
 }

@@ -184,7 +184,7 @@ impl World {
             violation: None,
             hostile: None,
         };
-        for at in world.master.groups().map(|group| group.at) {
+        for at in world.master.groups().map(|group| group.group_ref) {
             let owned = (0..*shards).filter(|shard| owner(*shard) == at.group).map(ShardId);
             world.groups.insert(at, Group::new(limits, *shards, &owned.collect::<Vec<_>>()));
         }
@@ -245,7 +245,7 @@ impl World {
 
     /// Nodes host exactly the groups that the shardmaster names.
     fn host_groups(&mut self) {
-        let named: Vec<GroupRef> = self.master.groups().map(|group| group.at).collect();
+        let named: Vec<GroupRef> = self.master.groups().map(|group| group.group_ref).collect();
         self.groups.retain(|at, _| named.contains(at));
         for at in named {
             let new = || Group::new(&self.limits, self.master.shard_count(), &[]);

@@ -116,7 +116,7 @@ fn a_group_that_never_began_is_gone_when_it_leaves() {
     assert!(master.is_at_rest());
     assert_eq!(refused(master, &leave(3)), Refusal::UnknownGroup(GroupId(3)));
     assert!(!already(master, &join(3, &[5])));
-    let generations: Vec<u64> = master.groups().map(|group| group.at.generation.0).collect();
+    let generations: Vec<u64> = master.groups().map(|group| group.group_ref.generation.0).collect();
     assert_eq!(generations, vec![1, 1, 4]);
     come_to_rest(master);
 }

@@ -38,7 +38,7 @@ fn commands() -> Vec<Command> {
         Command::Place { changes: Vec::new(), removes: Some(NodeId(5)) },
         Command::SetPinned { group: GroupId(1), pinned: true },
         Command::ReportMembers {
-            at: from,
+            group_ref: from,
             present: Membership::first(Voters::new([NodeId(1)])),
             saved: true,
         },

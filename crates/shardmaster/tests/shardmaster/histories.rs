@@ -55,7 +55,8 @@ fn any_report(shards: u16) -> impl Strategy<Value = Report> {
 
 /// The number of shards that each group should serve.
 fn parts(master: &Master) -> Vec<usize> {
-    let takers = master.groups().filter(|group| group.state.takes_shards()).map(|group| group.at.group);
+    let takers =
+        master.groups().filter(|group| group.state.takes_shards()).map(|group| group.group_ref.group);
     let shards = || (0..master.shard_count()).map(ShardId);
     takers.map(|group| shards().filter(|s| master.desired(*s) == Some(group)).count()).collect()
 }
@@ -78,7 +79,7 @@ proptest! {
                 prop_assert!(parts.iter().max().unwrap() - parts.iter().min().unwrap() <= 1, "{:?}", parts);
             }
             let from = GroupRef { group: GroupId(group), generation: Generation(generation) };
-let exists = master.groups().any(|group| group.at == from);
+let exists = master.groups().any(|group| group.group_ref == from);
 let routing = master.routing();
             command(&mut master, &Command::Report { from, report });
             prop_assert!(exists || master.routing() == routing, "a group that doesn't exist changes nothing");

@@ -41,11 +41,11 @@ fn desired(master: &Master, group: GroupId) -> Vec<u32> {
 
 /// The report that a group has these voters, by the change in slot `since`.
 fn report(master: &Master, group: GroupId, since: u64, voters: &[u32], saved: bool) -> Command {
-    let GroupMembers { at, number, .. } = members(master, group);
+    let GroupMembers { group_ref, request_number, .. } = members(master, group);
     let directories = voters.iter().map(|node| (NodeId(*node), member(*node).incarnation)).collect();
     let voters = Voters::new(voters.iter().copied().map(NodeId));
-    let members = Members { voters, directories, desired: number, ..Members::default() };
-    Command::ReportMembers { at, present: Membership { since: Slot(since), members }, saved }
+    let members = Members { voters, directories, desired: request_number, ..Members::default() };
+    Command::ReportMembers { group_ref, present: Membership { since: Slot(since), members }, saved }
 }
 
 #[test]
@@ -54,12 +54,15 @@ fn a_group_gets_other_members_when_it_reports_them() {
     assert!(members(&master, GROUP).is_settled());
     assert_eq!(command(&mut master, &change(GROUP, &[4], &[3])), Reply::Done);
     let wanted = members(&master, GROUP);
-    assert_eq!((desired(&master, GROUP), wanted.number, wanted.is_settled()), (vec![1, 2, 4], 1, false));
+    assert_eq!(
+        (desired(&master, GROUP), wanted.request_number, wanted.is_settled()),
+        (vec![1, 2, 4], 1, false)
+    );
     assert_eq!(command(&mut master, &change(GROUP, &[4], &[3])), Reply::Done);
     assert_eq!(members(&master, GROUP), wanted, "it was so already");
 
     let nodes = |master: &Master| {
-        let group = master.groups().find(|group| group.at.group == GROUP).unwrap();
+        let group = master.groups().find(|group| group.group_ref.group == GROUP).unwrap();
         group.members.iter().map(|member| member.node.0).collect::<Vec<_>>()
     };
     assert_eq!(nodes(&master), [1, 2, 3], "clients still find the old ones");

@@ -9,7 +9,7 @@ use client::{
     Transaction, TxnReply, TxnResult,
 };
 use history::{Operation, Outcome};
-use kvstore::limits::CUT_KEEP_MS;
+use kvstore::limits::CLUSTER_SNAPSHOT_KEEP_MS;
 use parking_lot::Mutex;
 use paxos::invariants::Violation;
 use testcluster::Recorder;
@@ -19,7 +19,7 @@ use super::cluster::Cluster;
 
 /// Maximum time for which attempts may fail without a fault, in µs. Snapshots that couldn't be released must
 /// end first.
-const FAILS_US_MAX: u64 = (CUT_KEEP_MS + 20_000) * 1_000;
+const FAILS_US_MAX: u64 = (CLUSTER_SNAPSHOT_KEEP_MS + 20_000) * 1_000;
 /// Timeout of each call. It is independent of the plan's, because a snapshot needs many round trips.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after a failed attempt.

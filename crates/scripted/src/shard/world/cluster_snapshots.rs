@@ -33,9 +33,12 @@ pub(super) struct SnapshotAttempt {
 impl World {
     pub(in crate::shard) fn begin_cluster_snapshot(&mut self) -> Result<(), String> {
         let id = ClusterSnapshotId(self.cluster_snapshot.as_ref().map_or(1, |last| last.id.0 + 1));
-        let count = |at: GroupRef| match self.groups.get(&at).map(|group| group.store.query(&Query::CutCount))
+        let count = |at: GroupRef| match self
+            .groups
+            .get(&at)
+            .map(|group| group.store.query(&Query::ClusterSnapshotCount))
         {
-            Some(Answer::CutCount(count)) => Ok((at, count)),
+            Some(Answer::ClusterSnapshotCount(count)) => Ok((at, count)),
             _ => Err(format!("{at} doesn't answer")),
         };
         let groups = Coordinator::participants(self.master.groups()).into_iter().map(count);
@@ -152,7 +155,7 @@ impl World {
 
     fn log_snapshot_command(&mut self, at: GroupRef, command: ClusterSnapshotCommand) -> Result<(), String> {
         let end = self.groups.get(&at).filter(|group| group.up).ok_or_else(|| format!("{at} is down"))?.end;
-        let Some(Reply::Cut(reply)) = self.log(at, GroupCommand::Cut(command)) else {
+        let Some(Reply::ClusterSnapshot(reply)) = self.log(at, GroupCommand::ClusterSnapshot(command)) else {
             return Err("no answer".to_string());
         };
         self.note(format!("{} {end} <- {}: {reply:?}", text::group(at), text::variant(&command)));
