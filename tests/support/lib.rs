@@ -18,7 +18,6 @@ pub mod proxy;
 pub mod released;
 pub mod replacement;
 pub mod root;
-mod signals;
 pub mod work;
 
 /// Returns a command that runs cargo without the variables that cargo sets for this test. With them, build

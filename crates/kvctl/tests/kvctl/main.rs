@@ -9,8 +9,6 @@ mod files;
 mod import;
 mod lock;
 mod reshard;
-#[path = "../../../../tests/support/signals.rs"]
-mod signals;
 mod transactions;
 
 use std::ffi::OsStr;

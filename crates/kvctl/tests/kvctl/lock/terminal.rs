@@ -23,7 +23,7 @@ struct Terminal {
 
 impl Terminal {
     fn open(cluster: &Fake, job: &str) -> Terminal {
-        crate::signals::restore_for_children();
+        signals::restore_for_children();
         let directory = tempfile::tempdir().unwrap();
         fs::write(directory.path().join("job"), job).unwrap();
         let (program, endpoints) = (env!("CARGO_BIN_EXE_kvctl"), cluster.endpoints().join(","));

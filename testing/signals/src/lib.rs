@@ -9,7 +9,7 @@ use rustix::process::Signal;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Gives SIGHUP, SIGINT, SIGQUIT and SIGTSTP their default action in all later child processes. Needs Linux.
-pub(crate) fn restore_for_children() {
+pub fn restore_for_children() {
     static ONCE: Once = Once::new();
     // A runtime can't be dropped on a thread of another one.
     ONCE.call_once(|| std::thread::spawn(catch_ignored).join().expect("signals can be caught"));
