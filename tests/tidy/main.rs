@@ -496,7 +496,8 @@ fn unknown_verbs(tree: &Tree) -> Vec<String> {
         })
     };
     let mut found = Vec::new();
-    for (path, text) in tree.ending(".md") {
+    // This page is generated from the definition, and quotes help texts in which `kvctl` is the subject.
+    for (path, text) in tree.ending(".md").filter(|(path, _)| *path != "docs/reference/kvctl.md") {
         let unknown = verbs_in(text).into_iter().filter(|verb| !is_defined(verb));
         found.extend(unknown.map(|verb| format!("{path} shows `kvctl {verb}`, which isn't defined")));
     }

@@ -1,7 +1,7 @@
 //! Defines the command line. The arguments of a command are defined in its own file, and its place in the help
 //! in `headings`.
 
-mod headings;
+pub(crate) mod headings;
 pub(crate) mod usage;
 
 use clap::{Parser, Subcommand};

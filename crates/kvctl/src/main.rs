@@ -18,6 +18,8 @@ mod import;
 mod local;
 mod output;
 mod records;
+#[cfg(test)]
+mod reference;
 mod settings;
 mod shell;
 mod shutdown;

@@ -23,6 +23,7 @@
 mod clients;
 mod cluster;
 pub mod config;
+pub mod exit;
 #[cfg(test)]
 mod fake;
 mod groups;

@@ -18,6 +18,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use crate::config::keys::KEYS;
 use crate::config::layers::{Layers, Origin};
 use crate::config::{Config, ConfigError};
+use crate::exit::Exit;
 use crate::log_output::LogOutput;
 use crate::ports::connections::raise_descriptors;
 use crate::ports::security::Security;
@@ -42,7 +43,7 @@ struct Args {
 
 #[derive(Subcommand)]
 enum Command {
-    /// About configuration files.
+    /// Checks and prints configuration files.
     #[command(subcommand)]
     Config(ConfigCommand),
     /// Prints the records in data directories, if the majority of the nodes is lost for good.
@@ -52,13 +53,18 @@ enum Command {
 
 #[derive(Subcommand)]
 enum ConfigCommand {
-    /// Says what is wrong with a file, if anything.
+    /// Reports the errors in a file, and warns about unsafe settings.
     Check {
-        /// The file.
+        /// The configuration file.
         file: PathBuf,
     },
     /// Prints a file with every key at its default.
     Default,
+}
+
+/// Returns the definition of the command line, without the flags of configuration keys.
+pub fn command() -> clap::Command {
+    Args::command()
 }
 
 /// Runs the program with the arguments and the environment of this process.
@@ -73,7 +79,7 @@ pub fn main() -> ExitCode {
     // Settings without a file are also a valid command line.
     let only_settings = others.is_empty() && std::env::args().len() > 1;
     let words = std::iter::once(program).chain(others);
-    let command = Args::command().arg_required_else_help(!only_settings).after_help(keys_help());
+    let command = command().arg_required_else_help(!only_settings).after_help(keys_help());
     let args = match command.try_get_matches_from(words).and_then(|found| Args::from_arg_matches(&found)) {
         Ok(args) => args,
         Err(error) => error.exit(),
@@ -115,13 +121,13 @@ fn keys_help() -> String {
 
 fn refuse(error: &ConfigError) -> ExitCode {
     eprintln!("error: {error}");
-    ExitCode::from(2)
+    Exit::Usage.into()
 }
 
 fn print(text: &str) -> ExitCode {
     match io::stdout().write_all(text.as_bytes()) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(_) => ExitCode::FAILURE,
+        Ok(()) => Exit::Done.into(),
+        Err(_) => Exit::Failed.into(),
     }
 }
 
@@ -226,7 +232,7 @@ fn run(config: Config, exit_with_stdin: bool) -> ExitCode {
         Ok(started) => started,
         Err(error) => {
             eprintln!("error: {error}");
-            return ExitCode::FAILURE;
+            return Exit::Failed.into();
         }
     };
     abort_on_panic(log.clone());
@@ -246,11 +252,11 @@ fn run(config: Config, exit_with_stdin: bool) -> ExitCode {
     let result = runtime.block_on(serve_until_told(config, exit_with_stdin, &log));
     runtime.shutdown_timeout(Duration::from_millis(200));
     let code = match result {
-        Ok(()) => ExitCode::SUCCESS,
+        Ok(()) => Exit::Done.into(),
         Err(error) => {
             // This never fails: the line is queued, or counted as dropped.
             let _taken = log.write_all(format!("error: {error:#}\n").as_bytes());
-            ExitCode::FAILURE
+            Exit::Failed.into()
         }
     };
     log.flush_within(LAST_LINES);

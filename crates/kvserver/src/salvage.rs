@@ -21,6 +21,8 @@ use runtime::salvage::{SalvageError, SalvagedGroup, Survivors};
 use shardmaster::ids::{GroupRef, SHARDMASTER};
 use textfile::Record;
 
+use crate::exit::Exit;
+
 /// Shown at the end of `kvserver salvage --help`.
 pub(crate) const EXAMPLE: &str = "\
 Example, if only node 3 is left:
@@ -72,7 +74,7 @@ pub(crate) fn run(args: &SalvageArgs) -> ExitCode {
     if !args.data_will_be_lost {
         let dirs: Vec<String> = args.dirs.iter().map(|dir| dir.display().to_string()).collect();
         say(&format!("{WARNING}  kvserver salvage {} --data-will-be-lost > records.jsonl", dirs.join(" ")));
-        return ExitCode::from(2);
+        return Exit::Usage.into();
     }
     let progress = progress();
     let done = salvage(&args.dirs, &progress);
@@ -80,11 +82,11 @@ pub(crate) fn run(args: &SalvageArgs) -> ExitCode {
     match done {
         Ok(records) => {
             say(&format!("salvaged {}", plural(records, "record")));
-            ExitCode::SUCCESS
+            Exit::Done.into()
         }
         Err(error) => {
             say(&format!("error: {error:#}"));
-            let Some(error) = error.downcast_ref::<SalvageError>() else { return ExitCode::FAILURE };
+            let Some(error) = error.downcast_ref::<SalvageError>() else { return Exit::Failed.into() };
             let (hint, code) = advice(error, args.dirs.len());
             say(&format!("hint: {hint}"));
             ExitCode::from(code)
@@ -98,23 +100,23 @@ fn say(line: &str) {
 }
 
 /// Returns what to do about an error, and the exit code.
-fn advice(error: &SalvageError, dirs: usize) -> (&'static str, u8) {
+fn advice(error: &SalvageError, dirs: usize) -> (&'static str, Exit) {
     match error {
         SalvageError::InUse(_) => (
             "stop the node first; if a majority of the nodes can run, start them instead, and nothing is lost",
-            4,
+            Exit::InUse,
         ),
-        SalvageError::NoData(_) => ("name the `data_dir` of a node's configuration", 2),
-        SalvageError::SameNode(..) => ("one is a copy of the other; name only the newer one", 2),
-        SalvageError::OtherCluster(..) => ("salvage each cluster by itself", 2),
+        SalvageError::NoData(_) => ("name the `data_dir` of a node's configuration", Exit::Usage),
+        SalvageError::SameNode(..) => ("one is a copy of the other; name only the newer one", Exit::Usage),
+        SalvageError::OtherCluster(..) => ("salvage each cluster by itself", Exit::Usage),
         SalvageError::Unreadable { .. } | SalvageError::Entries { .. } if error.is_other_release() => {
-            ("use the `kvserver` of the release that last ran on the directory", 1)
+            ("use the `kvserver` of the release that last ran on the directory", Exit::Failed)
         }
         SalvageError::Unreadable { .. } if dirs > 1 => {
-            ("the other directories may be enough: try again without this one", 1)
+            ("the other directories may be enough: try again without this one", Exit::Failed)
         }
         SalvageError::Unreadable { .. } | SalvageError::Entries { .. } => {
-            ("the directory of another node may be intact", 1)
+            ("the directory of another node may be intact", Exit::Failed)
         }
     }
 }

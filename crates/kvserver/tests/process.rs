@@ -3,6 +3,8 @@
 // Clippy doesn't recognise the helpers of tests as tests.
 #![allow(clippy::unwrap_used)]
 
+mod reference;
+
 use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
 use std::path::Path;

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use clap::Command;
 
 /// The headings with their commands, in the order in which users need them.
-const HEADINGS: [(&str, &[&str]); 8] = [
+pub(crate) const HEADINGS: [(&str, &[&str]); 8] = [
     ("Key commands", &["get", "put", "append", "del", "cas", "incr", "scan", "expire", "persist", "ttl"]),
     ("Transaction commands", &["mget", "mput", "swap", "txn"]),
     ("Coordination commands", &["watch", "lock", "elect"]),

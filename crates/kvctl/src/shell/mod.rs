@@ -26,6 +26,8 @@ use crate::settings::{self, Endpoints, Flags, Settings};
 use crate::{commands, console};
 use complete::Verbs;
 
+/// The commands that end the shell. All others are those of `kvctl`.
+pub(crate) const EXIT_COMMANDS: [&str; 2] = ["exit", "quit"];
 const PROMPT: &str = "synod> ";
 const HISTORY_LINES: usize = 1000;
 
@@ -144,7 +146,7 @@ impl Shell {
             }
         };
         for words in commands {
-            if matches!(words[0].as_str(), "exit" | "quit") {
+            if EXIT_COMMANDS.contains(&words[0].as_str()) {
                 return LineResult { code, is_exit: true };
             }
             // The line may be copied from a script or the documentation.

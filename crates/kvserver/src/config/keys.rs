@@ -140,7 +140,7 @@ pub const KEYS: &[Key<Config>] = &[
     key!("shards", Count, 1, SHARDS_MAX as u64, shards, "Number of shards in the cluster. Fixed at its first start, and the same on every node."),
     key!("groups", Count, 1, GROUPS_MAX as u64, groups, "Number of groups at the cluster's first start, at most one per shard. The same on every node."),
     key!("awaits_backup", Flag, 0, 0, awaits_backup, "Whether a new cluster serves nothing until `kvctl backup restore` has loaded a backup. Set it on every node before the first start. It may be removed afterwards."),
-    key!("joins", Flag, 0, 0, joins, "Whether this node joins an existing cluster. `[[nodes]]` then lists the cluster's first nodes and this one. The node learns the others by itself."),
+    key!("joins", Flag, 0, 0, joins, "Whether this node joins an existing cluster. `[[nodes]]` then lists this node and the members of the shardmaster, usually the cluster's first nodes. The node learns the others by itself."),
     key!("spread_leaders", Flag, 0, 0, spread_leaders, "Whether the cluster spreads the leaders of groups evenly over the nodes by itself. The same on every node."),
     key!("spread_after", Time, 0, 720 * 3600 * S, spread_after_us, "How long the same nodes must be up before the cluster spreads replicas over them. `0s` means never. The same on every node."),
     key!("replace_after", Time, 0, 720 * 3600 * S, replace_after_us, "How long a node must be silent before other nodes get its replicas. `0s` means never. The same on every node."),
@@ -198,6 +198,13 @@ pub const NODE_KEYS: &[Key<NodeEntry>] = &[
     key!("peer", Address, 0, 0, peer, "Address of its peer port, as other nodes reach it."),
     key!("http", Address, 0, 0, http, "Address of its HTTP port."),
 ];
+
+impl Key<Config> {
+    /// Formats the default value; empty if there is none.
+    pub fn show_default(&self) -> String {
+        self.show(&(self.get)(&Config::default()))
+    }
+}
 
 impl<T> Key<T> {
     /// Converts a TOML value and checks it against the bounds.
@@ -285,12 +292,12 @@ impl<T> Key<T> {
 
 fn name(text: &str) -> Result<Value, String> {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
-    match text.len() <= NAME_BYTES_MAX && text.chars().all(is_allowed) {
-        true => Ok(Value::Text(text.to_string())),
-        false => {
-            Err(format!("a name has up to {NAME_BYTES_MAX} letters, digits, dots, dashes and underscores"))
-        }
+    if text.len() > NAME_BYTES_MAX || !text.chars().all(is_allowed) {
+        return Err(format!(
+            "a name has up to {NAME_BYTES_MAX} letters, digits, dots, dashes and underscores"
+        ));
     }
+    Ok(Value::Text(text.to_string()))
 }
 
 fn address(text: &str) -> Result<Value, String> {

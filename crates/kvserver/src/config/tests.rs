@@ -1,5 +1,4 @@
-//! Tests that every class of error names file, key and reason, that sources override each other in order, and
-//! that the documentation lists the keys correctly.
+//! Tests that every class of error names file, key and reason, and that sources override each other in order.
 
 use std::fs::{self, Permissions};
 
@@ -239,41 +238,6 @@ fn other_arguments_and_foreign_variables_are_left_alone() {
     let others = layers.flags(args.iter().map(ToString::to_string)).unwrap();
     assert_eq!(others, ["--config", "node.toml", "--exit-with-stdin"]);
     assert!(layered(&[("KVSERVER_SERVICE_HOST", "10.0.0.1"), ("KVSERVER_LOG", "info")], &[]).is_ok());
-}
-
-/// Returns the rows that docs/reference/configuration.md must contain, one per key.
-fn documented_rows() -> Vec<String> {
-    let defaults = Config::default();
-    let required = ["node", "data_dir"];
-    let row = |name: &str, kind: keys::Kind, default: String, bounds: String, about: &str| {
-        let kind = format!("{kind:?}").to_lowercase();
-        format!("| `{name}` | {kind} | {default} | {bounds} | {about} |")
-    };
-    let mut rows: Vec<String> = Vec::new();
-    for key in KEYS {
-        let default = match (key.show(&(key.get)(&defaults)), required.contains(&key.name)) {
-            (_, true) => "required".to_string(),
-            (text, false) if text.is_empty() => String::new(),
-            (text, false) => format!("`{text}`"),
-        };
-        rows.push(row(key.name, key.kind, default, key.bounds(), key.about));
-    }
-    for key in NODE_KEYS {
-        let name = format!("nodes.N.{}", key.name);
-        rows.push(row(&name, key.kind, "required".to_string(), key.bounds(), key.about));
-    }
-    rows
-}
-
-#[test]
-fn the_documentation_has_a_row_for_every_key_as_it_is() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/configuration.md");
-    let text = fs::read_to_string(path).unwrap();
-    let rows = documented_rows();
-    let missing: Vec<_> = rows.iter().filter(|row| !text.contains(row.as_str())).cloned().collect();
-    assert!(missing.is_empty(), "docs/reference/configuration.md lacks these rows:\n{}", missing.join("\n"));
-    let documented = text.lines().filter(|line| line.starts_with("| `")).count();
-    assert_eq!(documented, rows.len(), "docs/reference/configuration.md has rows for keys that don't exist");
 }
 
 #[test]

@@ -64,13 +64,13 @@ type OfReplica = fn(&ReplicaStatus) -> u64;
 const REPLICA_GAUGES: &[(&str, &str, OfReplica)] = &[
     ("replica_leads", "Whether this replica leads its group", |r| u64::from(r.leads)),
     ("replica_has_leader", "Whether this replica knows a leader", |r| u64::from(r.leader.is_some())),
-    ("replica_promised_round", "Round of its promise", |r| r.promised.round),
-    ("replica_chosen_end", "End of the chosen prefix", |r| r.chosen_end.0),
-    ("replica_applied_end", "End of the applied prefix", |r| r.applied_end.0),
-    ("replica_compacted_end", "Start of the log in memory", |r| r.compacted_end.0),
-    ("replica_durable_end", "Applied end of the checkpoint on disk", |r| r.durable_end.0),
-    ("replica_log_bytes", "Entries held in memory", |r| r.log_bytes),
-    ("replica_state_bytes", "Size of the state", |r| r.state_bytes),
+    ("replica_promised_round", "Round of the ballot that this replica has promised", |r| r.promised.round),
+    ("replica_chosen_end", "First slot after the chosen prefix of the log", |r| r.chosen_end.0),
+    ("replica_applied_end", "First slot that this replica hasn't applied", |r| r.applied_end.0),
+    ("replica_compacted_end", "First slot of the log that is still in memory", |r| r.compacted_end.0),
+    ("replica_durable_end", "First slot that the checkpoint on disk doesn't contain", |r| r.durable_end.0),
+    ("replica_log_bytes", "Size of the log entries in memory", |r| r.log_bytes),
+    ("replica_state_bytes", "Size of the data of this replica", |r| r.state_bytes),
 ];
 
 impl Collector for NodeCollector {
@@ -83,8 +83,8 @@ impl Collector for NodeCollector {
         let streams = &self.stats.traffic;
         let open = streams.streams_opened.load(Ordering::Relaxed);
         let open = open.saturating_sub(streams.streams_closed.load(Ordering::Relaxed));
-        gauge(&mut encoder, "streams_open", "Client streams", open)?;
-        gauge(&mut encoder, "memory_bytes", "Memory of the process", memory_bytes())?;
+        gauge(&mut encoder, "streams_open", "Open client streams", open)?;
+        gauge(&mut encoder, "memory_bytes", "Resident memory of the process", memory_bytes())?;
         let Some(status) = status.as_ref() else { return Ok(()) };
         gauge(
             &mut encoder,
@@ -92,15 +92,20 @@ impl Collector for NodeCollector {
             "Whether the node votes, serves, and has room for more data",
             u64::from(status.health == Health::Ok),
         )?;
-        gauge(&mut encoder, "boot", "How often the data directory was started", status.boot)?;
+        gauge(&mut encoder, "boot", "Number of starts with this data directory", status.boot)?;
         let uptime = ConstGauge::new(seconds(status.uptime_ms));
-        let help = "Time since the start";
+        let help = "Time since the node started";
         uptime.encode(encoder.encode_descriptor("uptime_seconds", help, None, MetricType::Gauge)?)?;
-        gauge(&mut encoder, "log_disk_bytes", "Log on disk", status.log_disk_bytes)?;
+        gauge(&mut encoder, "log_disk_bytes", "Size of the log on disk", status.log_disk_bytes)?;
         if let Some(limit) = status.state_bytes_max {
             let used: u64 = status.replicas.iter().map(|replica| replica.state_bytes).sum();
-            gauge(&mut encoder, "state_bytes", "Size of all states", used)?;
-            gauge(&mut encoder, "state_limit_bytes", "Largest size that writes may bring them to", limit)?;
+            gauge(&mut encoder, "state_bytes", "Size of the data of all replicas on this node", used)?;
+            gauge(
+                &mut encoder,
+                "state_limit_bytes",
+                "Size of the data at which the node refuses writes (limits.state)",
+                limit,
+            )?;
         }
         for (name, help, value) in REPLICA_GAUGES {
             let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
@@ -109,7 +114,7 @@ impl Collector for NodeCollector {
                 as_gauge(value(replica)).encode(family.encode_family(&labels)?)?;
             }
         }
-        let help = "Log time: the clock of a group, which stands in its log";
+        let help = "Log time: the clock of the group, as recorded in its log";
         let mut family =
             encoder.encode_descriptor("replica_log_time_seconds", help, None, MetricType::Gauge)?;
         for replica in &status.replicas {
@@ -138,40 +143,52 @@ impl NodeCollector {
         let port = &self.stats.traffic;
         let closed = &self.ports.closed;
         [
-            ("batches", "Batches proposed", &node.batches),
-            ("requests", "Requests proposed", &node.requests),
-            ("applied", "Slots applied", &node.applied),
+            ("batches", "Batches proposed by leaders on this node", &node.batches),
+            ("requests", "Requests in the proposed batches", &node.requests),
+            ("applied", "Log slots applied by replicas on this node", &node.applied),
             ("lease_reads", "Reads answered under a lease", &node.lease_reads),
-            ("quorum_reads", "Reads answered by a round of heartbeats", &node.quorum_reads),
-            ("stale_reads", "Reads answered from whatever was applied", &node.stale_reads),
+            ("quorum_reads", "Reads confirmed by a round of heartbeats", &node.quorum_reads),
+            ("stale_reads", "Stale reads, answered from the applied state of a replica", &node.stale_reads),
             ("refused", "Calls refused by the node", &node.refused),
             ("syncs", "Frames of the log synced", &node.syncs),
             ("log_written_bytes", "Bytes written to the log", &node.log_bytes),
-            ("sent", "Envelopes sent to peers", &node.sent),
-            ("received", "Envelopes received from peers", &node.received),
-            ("dropped", "Envelopes dropped since an outbox was full", &node.dropped),
-            ("elected", "Times a replica here became leader", &node.elected),
+            ("sent", "Messages sent to other nodes", &node.sent),
+            ("received", "Messages received from other nodes", &node.received),
+            (
+                "dropped",
+                "Messages to other nodes dropped because their queue was full (limits.outbox)",
+                &node.dropped,
+            ),
+            ("elected", "Times that a replica on this node became leader", &node.elected),
             ("checkpoints", "Checkpoints completed", &node.checkpoints),
-            ("snapshots", "Snapshots installed from a peer", &node.snapshots),
+            ("snapshots", "Snapshots installed from another node", &node.snapshots),
             ("streams_opened", "Client streams opened", &port.streams_opened),
             ("streams_closed", "Client streams closed", &port.streams_closed),
             (
                 "streams_too_slow",
-                "Client streams ended since their answers weren't read",
+                "Client streams closed because the client didn't read its replies",
                 &port.streams_too_slow,
             ),
-            ("frames_received", "Frames of calls received", &port.frames_received),
-            ("frames_sent", "Frames of answers sent", &port.frames_sent),
+            ("frames_received", "Frames with calls received on client streams", &port.frames_received),
+            ("frames_sent", "Frames with replies sent on client streams", &port.frames_sent),
             ("calls", "Calls on streams", &port.calls),
-            ("calls_rejected", "Calls on streams that were never handed to the node", &port.calls_rejected),
-            ("unary_calls", "Unary calls", &port.unary_calls),
+            (
+                "calls_rejected",
+                "Calls on client streams rejected before they reached a replica",
+                &port.calls_rejected,
+            ),
+            ("unary_calls", "Unary gRPC calls", &port.unary_calls),
             ("group_calls", "Calls to other groups about transactions", &port.group_calls),
-            ("group_entries", "What was asked in them", &port.group_entries),
-            ("connections_refused", "Connections over the limit", &closed.refused),
-            ("connections_silent", "Connections closed since nothing came", &closed.silent),
+            ("group_entries", "Entries in the calls to other groups", &port.group_entries),
+            (
+                "connections_refused",
+                "Connections refused because limits.connections was reached",
+                &closed.refused,
+            ),
+            ("connections_silent", "Connections closed because the client sent nothing", &closed.silent),
             (
                 "connections_idle",
-                "Connections closed since others needed their place or memory",
+                "Connections closed because other clients needed their place or memory",
                 &closed.idle,
             ),
         ]

@@ -91,16 +91,20 @@ impl Outcomes {
     /// Returns the name, the description and the counter of each outcome.
     pub(crate) fn all(&self) -> [(&'static str, &'static str, &AtomicU64); 8] {
         [
-            ("txns_ran", "Transactions that ran", &self.ran),
-            ("txns_failed", "Transactions without effect, since an operation couldn't be done", &self.failed),
-            ("txns_older", "Transactions given up for an older one", &self.older),
-            ("txns_moving", "Transactions given up since a shard is about to move", &self.moving),
-            ("txns_timed_out", "Transactions given up since a vote took too long", &self.timed_out),
-            ("txns_full", "Transactions given up since a shard had too many", &self.full),
-            ("txns_given_up", "Transactions given up by their client", &self.given_up),
+            ("txns_ran", "Transactions executed", &self.ran),
+            ("txns_failed", "Transactions without effect because an operation failed", &self.failed),
+            ("txns_older", "Transactions aborted in favor of an older one", &self.older),
+            ("txns_moving", "Transactions aborted because a shard was about to move", &self.moving),
+            (
+                "txns_timed_out",
+                "Transactions aborted because a vote took longer than timing.prepare",
+                &self.timed_out,
+            ),
+            ("txns_full", "Transactions aborted because a shard had too many in progress", &self.full),
+            ("txns_given_up", "Transactions abandoned by their client", &self.given_up),
             (
                 "txns_unreachable",
-                "Transactions refused since a group with one of their keys doesn't answer",
+                "Transactions refused because a group with one of their keys didn't answer",
                 &self.unreachable,
             ),
         ]

@@ -1,0 +1,137 @@
+//! Compares the pages in docs/reference with the code: configuration keys, the command line, exit codes, gRPC errors
+//! and metrics.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream};
+use std::time::{Duration, Instant};
+
+use docgen::markdown::{code, table, text};
+use docgen::{Page, commands, source};
+use kvserver::config::keys::{KEYS, Key, NODE_KEYS};
+use kvserver::config::{Config, Listen};
+use kvserver::exit::Exit;
+
+const CONFIGURATION: Page = Page("configuration.md");
+const ERRORS: Page = Page("errors.md");
+const METRICS: Page = Page("metrics.md");
+const SOURCE: &str = "crates/kvserver/src";
+
+/// Returns the row of a key.
+fn row<T>(name: &str, key: &Key<T>, default: String) -> [String; 4] {
+    assert!(!key.about.is_empty(), "{name} has no description");
+    let variable = format!("KVSERVER_{}", name.to_uppercase().replace('.', "__"));
+    let kind = format!("{:?}", key.kind).to_lowercase();
+    let bounds = key.bounds();
+    let value = if bounds.is_empty() { kind } else { format!("{kind}, {bounds}") };
+    [format!("`{name}`<br>`{variable}`"), value, default, text(key.about)]
+}
+
+#[test]
+fn every_configuration_key_has_an_entry() {
+    let mut blocks: BTreeMap<&str, Vec<[String; 4]>> = BTreeMap::new();
+    for key in KEYS {
+        let block = match key.name.split_once('.') {
+            None | Some(("listen", _)) => "cluster",
+            Some(("tls" | "auth", _)) => "security",
+            Some((section, _)) => section,
+        };
+        let is_required = ["node", "data_dir"].contains(&key.name);
+        let default = if is_required { "required".to_owned() } else { code(&key.show_default()) };
+        blocks.entry(block).or_default().push(row(key.name, key, default));
+    }
+    for key in NODE_KEYS {
+        let row = row(&format!("nodes.N.{}", key.name), key, "required".to_owned());
+        blocks.entry("cluster").or_default().push(row);
+    }
+    for (block, rows) in blocks {
+        CONFIGURATION.check(block, &table(&["key and variable", "value", "default", "meaning"], rows));
+    }
+}
+
+#[test]
+fn every_command_and_flag_has_an_entry() {
+    let mut command = kvserver::process::command();
+    command.build();
+    CONFIGURATION.check("commands", &commands::sections(&command, 3));
+}
+
+#[test]
+fn every_other_variable_has_an_entry() {
+    let names: BTreeSet<String> =
+        source::files(SOURCE).iter().flat_map(|file| source::capitals(file)).collect();
+    let is_variable = |name: &&String| name.strip_prefix("KVSERVER_").is_some_and(|rest| !rest.is_empty());
+    CONFIGURATION.check_rows("variables", names.iter().filter(is_variable));
+}
+
+#[test]
+fn every_exit_code_has_an_entry() {
+    ERRORS.check_rows("exit codes of kvserver", Exit::ALL.map(|exit| exit as u8));
+}
+
+#[test]
+fn every_grpc_error_has_an_entry() {
+    let refusals = (1..).map_while(|number| wire::v1::Code::try_from(number).ok());
+    let mut codes: BTreeSet<String> = refusals.map(|code| code.as_str_name().to_owned()).collect();
+    // The other codes are literals in the files that give an error its outcome.
+    for file in source::files(SOURCE).iter().filter(|file| file.contains("Outcome::")) {
+        codes.extend(source::capitals(file));
+    }
+    ERRORS.check_rows("grpc errors", codes);
+}
+
+fn get_metrics(address: SocketAddr) -> String {
+    let mut stream = TcpStream::connect(address).unwrap();
+    stream.write_all(b"GET /metrics HTTP/1.0\r\nHost: localhost\r\n\r\n").unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    response
+}
+
+/// Starts a cluster of one node, and returns its metrics once it has replicas.
+async fn metrics_of_a_node() -> String {
+    let directory = tempfile::tempdir().unwrap();
+    let any_port = || "127.0.0.1:0".to_owned();
+    let listen = Listen { client: any_port(), peer: any_port(), http: any_port() };
+    let mut config = Config { data_dir: directory.path().to_owned(), listen, ..Config::example() };
+    config.nodes.truncate(1);
+    config.bounds.state_bytes = 64 << 20;
+    let node = kvserver::serve(config).await.unwrap();
+    let (address, deadline) = (node.http_addr, Instant::now() + Duration::from_secs(120));
+    loop {
+        let metrics = tokio::task::spawn_blocking(move || get_metrics(address)).await.unwrap();
+        if metrics.contains("{group=") {
+            node.stop().await;
+            return metrics;
+        }
+        assert!(Instant::now() < deadline, "the node has no replicas:\n{metrics}");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
+#[tokio::test]
+async fn every_metric_has_an_entry() {
+    let metrics = metrics_of_a_node().await;
+    let after = |prefix: String| metrics.lines().find_map(|line| line.strip_prefix(&prefix));
+    let mut rows = BTreeMap::new();
+    for (name, kind) in metrics.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' ')) {
+        let help = after(format!("# HELP {name} ")).unwrap_or_default().trim_end_matches('.');
+        assert!(!help.is_empty(), "{name} has no description");
+        let labels = after(format!("{name}{{")).unwrap_or_default().split(',');
+        let labels: Vec<String> = labels.filter_map(|label| Some(code(label.split_once('=')?.0))).collect();
+        rows.insert(name, [code(name), kind.to_owned(), labels.join(", "), format!("{}.", text(help))]);
+    }
+    METRICS.check("metrics", &table(&["metric", "type", "labels", "meaning"], rows.values()));
+
+    // A metric that appears only under some condition must appear on the node of this test.
+    for file in source::files(SOURCE).iter().filter(|file| file.contains("encode_descriptor(")) {
+        let names = [source::arguments(file, "encode_descriptor", 0), source::arguments(file, "gauge", 1)];
+        for name in names.concat().into_iter().filter_map(source::literal) {
+            let is_listed = |suffix| rows.contains_key(format!("synod_{name}{suffix}").as_str());
+            assert!(is_listed("") || is_listed("_total"), "the node of this test doesn't report {name}");
+        }
+    }
+    for name in METRICS.text().split('`').filter(|word| word.starts_with("synod_") && !word.ends_with('*')) {
+        assert!(rows.contains_key(name), "metrics.md names {name}, which is no metric");
+    }
+}
