@@ -8,7 +8,7 @@ use paxos::ids::{ClientId, LogTime, Sequence, Slot};
 use paxos::rsm::state_machine::{Page, RequestId, RestoreError, StateMachine};
 use testcluster::{Error, GroupError, Mode, TestGroup};
 
-#[path = "../../examples/queue.rs"]
+#[path = "../../../../examples/queue.rs"]
 mod queue;
 
 use queue::{Queue, request};

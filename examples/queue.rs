@@ -1,7 +1,7 @@
 //! A replicated job queue with a state machine of its own. A job that a worker received belongs to that
 //! worker, even if nodes crash in the meantime.
 //!
-//! Run it with `cargo run -p testcluster --example queue`. A state machine has two duties: it must recognise
+//! Run it with `cargo run -p examples --example queue`. A state machine has two duties: it must recognise
 //! retried requests ([`Queue::known`]), and its hash and its pages must contain its whole state.
 
 use std::collections::{BTreeMap, VecDeque};

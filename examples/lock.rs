@@ -1,0 +1,31 @@
+//! Two workers take turns with a lock. Its fencing token protects their writes, even if a worker is paused.
+//!
+//! Start `cargo demo`, then run `cargo run -p examples --example lock [ADDRESS]`.
+
+use client::{ClaimOptions, Client, ClientOptions, Error, Transaction};
+
+async fn work(client: &Client, name: &str) -> Result<(), Error> {
+    // Waits until the lock is free. The client renews it in the background, and it expires if this process dies.
+    let claim = client.lock(b"locks/report", ClaimOptions::default()).await?;
+    println!("{name} has the lock, with token {}", claim.token());
+
+    // The guard compares the token, so the write has no effect once another worker has the lock.
+    let write = claim.guard(Transaction::new().put("report", name));
+    if client.transact(write).await?.held {
+        println!("{name} wrote the report");
+    } else {
+        println!("{name} has lost the lock");
+    }
+    claim.release().await?;
+    Ok(())
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<(), Error> {
+    let address = std::env::args().nth(1).unwrap_or_else(|| "127.0.0.1:7101".to_owned());
+    let client =
+        Client::connect(ClientOptions { endpoints: vec![address], ..ClientOptions::default() }).await?;
+    tokio::try_join!(work(&client, "ann"), work(&client, "max"))?;
+    client.close().await;
+    Ok(())
+}
