@@ -76,8 +76,7 @@ impl Error {
         Cause::StateFull.explains(self)
     }
 
-    /// Whether a change is [too large](ErrorKind::TooLarge) because the cluster has the maximum number of groups or
-    /// nodes.
+    /// Whether a change is [too large](ErrorKind::TooLarge) because the cluster has the maximum number of groups.
     pub fn is_cluster_full(&self) -> bool {
         Cause::ClusterFull.explains(self)
     }

@@ -15,7 +15,7 @@ pub(crate) enum Reason {
     AnotherCluster,
     Busy,
     DiskFull,
-    /// The maximum number of groups or nodes is reached.
+    /// The maximum number of groups is reached.
     Limit,
     NoLeader,
     StateFull,

@@ -313,7 +313,7 @@ fn refused(address: &str, status: &Status) -> Refused {
         }
         Code::InvalidArgument | Code::OutOfRange => (ErrorKind::Invalid, Next::Nothing),
         Code::PermissionDenied => (ErrorKind::NotAllowed, Next::NotHere),
-        // The maximum number of groups or nodes is reached, so waiting doesn't help.
+        // The maximum number of groups is reached, so waiting doesn't help.
         Code::ResourceExhausted if metadata::reason(status) == Some(Reason::Limit) => {
             let lost = metadata::outcome(status).is_some_and(|outcome| outcome != Outcome::NotExecuted);
             return Refused { error: Cause::ClusterFull.error(status.message()), lost, next: Next::Nothing };

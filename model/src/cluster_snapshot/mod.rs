@@ -5,6 +5,11 @@
 //! keeps every message that was ever due. An operation begins when it first has an effect, and ends when its
 //! answer leaves the group. No client can see it take less time, so a cluster snapshot that fits this history
 //! fits every slower one.
+//!
+//! A leader is assumed to send no reply that `Store::withholds`, and to answer no read that
+//! `Store::is_blocked`. The shardmaster is reduced to its list of active groups and the two orders of a move.
+//! If the coordinators die, all groups must open, drop their clones, finish their duties and answer every
+//! operation.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

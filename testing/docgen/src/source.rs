@@ -60,7 +60,7 @@ mod tests {
     #[test]
     fn names_are_found_outside_of_tests_and_comments() {
         let file = "// \"OLD\"\nfail(\n  1,\n  \"BUSY\",\n); f('\"', \"B64\", b\"MAGIC\", env!(\"CARGO\"), \"Text\");\n\
-                    #[cfg(test)]\nmod tests { fail(2, \"TEST\") }";
+                    #[cfg(test)]\nmod tests {\nfail(2, \"TEST\") }";
         let code = without_tests(file);
         assert_eq!(capitals(&code), ["BUSY", "B64"]);
         assert_eq!(arguments(&code, "fail", 1), ["\"BUSY\""]);

@@ -17,7 +17,7 @@ pub(crate) enum Cause {
     SnapshotGone,
     /// A node has no memory for more data.
     StateFull,
-    /// The cluster has the maximum number of groups or nodes.
+    /// The cluster has the maximum number of groups.
     ClusterFull,
 }
 
