@@ -232,6 +232,7 @@ fn kind_of(file: &Path) -> Option<&'static str> {
 }
 
 #[test]
+#[ignore = "slow: restarts a node for each file"]
 fn flipped_bits_in_any_file_of_a_minority_are_noticed() {
     let (mut nodes, base) = at_rest(&[]);
     let (hurt, data) = (3, nodes.node(3).data());

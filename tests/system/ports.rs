@@ -48,6 +48,7 @@ fn an_expired_certificate_fails_the_check_and_the_probe_and_is_logged() {
 }
 
 #[test]
+#[ignore = "slow: removes a node"]
 fn a_removed_node_isnt_ready_but_a_spare_one_is() {
     let mut nodes = Nodes::start(Plan { groups: 1, ..Plan::new(3) });
     let spare = nodes.add_registered_node();

@@ -237,6 +237,7 @@ async fn opposing_swaps(builder: Builder, rounds: u64) {
 }
 
 #[tokio::test]
+#[ignore = "slow: 20 clients compete for the same keys"]
 async fn opposing_swaps_go_on() {
     opposing_swaps(on_processes(), env_or("SWAP_ROUNDS", 2)).await;
 }

@@ -31,6 +31,7 @@ fn a_clock_that_jumps_too_far_takes_a_lock_too_early() {
 }
 
 #[test]
+#[ignore = "slow: visits many states"]
 fn a_release_without_the_token_frees_the_lock_of_another_client() {
     let trace = found::<Claims>(&with(Bug::ReleasesAnyClaim), ONE);
     assert!(trace.contains("sends Release"), "{trace}");

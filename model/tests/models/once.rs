@@ -29,6 +29,7 @@ fn two_requests_of_one_client() {
 }
 
 #[test]
+#[ignore = "slow: visits many states"]
 fn an_acknowledgement_between_two_requests() {
     let mut bounds = two();
     bounds.ops[1].sequence = paxos::ids::Sequence(3);

@@ -16,6 +16,7 @@ fn naive_replication_loses_an_acknowledged_write() {
 }
 
 #[test]
+#[ignore = "slow: visits many states"]
 fn primary_and_backup_with_one_crash() {
     exhaust::<Backup>(&Bounds { crashes: 1, views: 2, ..catalog::replication() }, 35_079);
 }

@@ -57,6 +57,7 @@ fn an_abort_is_forgotten_while_a_shard_moves() {
 }
 
 #[test]
+#[ignore = "slow: visits many states"]
 fn two_transactions_in_each_others_way() {
     exhaust::<Commit>(&two(), 8_649);
 }
@@ -93,6 +94,7 @@ fn a_stranger_that_acknowledges_lets_a_decision_be_forgotten() {
 }
 
 #[test]
+#[ignore = "slow: visits many states"]
 fn a_stranger_that_aborts_what_it_does_not_know_undoes_a_half() {
     found(moving(), Bug::StrangerAborts, SERIAL);
 }

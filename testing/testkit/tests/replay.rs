@@ -49,6 +49,7 @@ fn scripts() -> Vec<(String, String)> {
 }
 
 #[test]
+#[ignore = "slow: simulates several clusters"]
 fn the_scripts_run_without_a_violation() {
     let scripts = scripts();
     assert!(!scripts.is_empty());

@@ -303,7 +303,8 @@ fn another_process_gives_the_same_run() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("trace");
     let mut test = Command::new(std::env::current_exe().unwrap());
-    test.args(["--exact", "sim::another_process_gives_the_same_run"]).env(TRACE_TO, &path);
+    test.args(["--exact", "--include-ignored", "sim::another_process_gives_the_same_run"]);
+    test.env(TRACE_TO, &path);
     let output = test.output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
     assert_same(&traced(7), &std::fs::read_to_string(path).unwrap());
