@@ -52,7 +52,7 @@ const RECORD_AGAIN: Duration = Duration::from_secs(1);
 pub(crate) const LEADERLESS: Duration = Duration::from_secs(2);
 /// How long a watcher waits for a shard that can't be read before it is sent to another node.
 pub(crate) const STUCK: Duration = Duration::from_secs(5);
-/// How long a watcher waits if a node seems to run a release without changelogs.
+/// Delay of a watcher if a node seems to run a release without changelogs.
 pub(crate) const OLD_RELEASE: Duration = Duration::from_secs(1);
 /// First and longest pause before such a shard is read again. The pause doubles each time.
 pub(crate) const RETRY_MIN: Duration = Duration::from_millis(5);

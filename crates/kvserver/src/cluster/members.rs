@@ -22,7 +22,7 @@ use crate::groups::members::{LeaderReport, Unchanged};
 use crate::lifecycle::Phase;
 use crate::node::context::NodeContext;
 
-/// How often the node that leads the shardmaster polls for changes.
+/// Interval at which the shardmaster's leader polls for changes.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Pause between two steps of a change.
 const STEP: Duration = Duration::from_millis(100);

@@ -25,7 +25,7 @@ use crate::lifecycle::Phase;
 use crate::load::pending_changes::{PendingChanges, PendingPlan};
 use crate::node::context::NodeContext;
 
-/// How often the node that leads the shardmaster polls all nodes.
+/// Interval at which the shardmaster's leader polls all nodes.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum time that one poll counts for. While this node was paused, it couldn't receive any answer.
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(5);

@@ -30,7 +30,7 @@ use crate::refusal::{old_release, status, status_of};
 const LEADER_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long to wait for a leader that says what a change waits for. `kvctl status` doesn't wait much longer.
 const PROGRESS_TIMEOUT: Duration = Duration::from_millis(400);
-/// How long a change of members waits for this node to learn of a new node, and how often it checks.
+/// Maximum time that a change of members waits for this node to learn of a new node, and its poll interval.
 const TABLE_TIMEOUT: Duration = Duration::from_secs(1);
 const TABLE_POLL: Duration = Duration::from_millis(20);
 

@@ -85,7 +85,7 @@ pub(crate) struct Duties {
     groups: Arc<GroupClient>,
     crash: Arc<Crash>,
     moves: Moves,
-    /// How long an attempt of a transaction waits for its votes.
+    /// Maximum time that an attempt of a transaction waits for its votes.
     prepare_timeout: Duration,
     tasks: Mutex<HashMap<Task, RetryState>>,
     /// Notified when a move can continue.

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use paxos::ids::{GroupId, NodeId};
 use tokio::time::Instant;
 
-/// How long a leader that an operator has chosen stays.
+/// Time for which a leader that an operator has chosen stays in place.
 const PLACED_FOR: Duration = Duration::from_secs(3600);
 
 /// How long an operator's transfer may take.
