@@ -8,13 +8,16 @@ use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
 use paxos::invariants::Violation;
+use paxos::mutants::Mutant;
 
 /// The reason why a command failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ScriptError {
     /// A property was violated.
+    #[error("violated {0}")]
     Broken(String),
     /// The command is invalid.
+    #[error("error: {0}")]
     Unknown(String),
 }
 
@@ -30,6 +33,15 @@ impl From<String> for ScriptError {
     }
 }
 
+/// The state that scripts of all languages have.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RunState {
+    /// Whether a property was violated. No command runs after that.
+    pub broken: bool,
+    /// The seeded bug that is on while commands run.
+    pub bug: Option<Mutant>,
+}
+
 /// The command language of a script.
 pub trait Language: Default {
     /// Runs a command. `lines` receives its own output.
@@ -41,36 +53,54 @@ pub trait Language: Default {
     /// Returns the trace since the last call.
     fn trace(&mut self) -> Vec<String>;
 
-    /// Whether a property was violated. No command runs after that.
-    fn broken(&mut self) -> &mut bool;
+    /// Returns the state that scripts of all languages have.
+    fn state(&mut self) -> &mut RunState;
 
-    /// Runs one line and returns its output.
-    fn run(&mut self, line: &str) -> Vec<String> {
-        if *self.broken() {
-            return vec!["not run".to_string()];
+    /// Runs a command, or switches a seeded bug with `bug NAME` or `bug off`. Returns the output and the outcome.
+    fn execute(&mut self, words: &[&str]) -> (Vec<String>, Result<(), ScriptError>) {
+        if let ["bug", name] = words {
+            return (Vec::new(), bug(name).map(|bug| self.state().bug = bug).map_err(ScriptError::Unknown));
         }
-        let mut words: Vec<&str> = line.split_whitespace().collect();
-        let quiet = words.first() == Some(&"quiet");
-        if quiet {
-            words.remove(0);
-        }
+        #[cfg(feature = "mutants")]
+        let _on = self.state().bug.filter(|bug| !paxos::mutants::is_on(*bug)).map(paxos::mutants::switch_on);
         let mut output = Vec::new();
-        let outcome = self.command(&words, &mut output);
+        let outcome = self.command(words, &mut output);
+        self.state().broken |= matches!(outcome, Err(ScriptError::Broken(_)));
         // The trace comes first, because the command's own output describes the state after it.
         let mut lines = self.trace();
         lines.append(&mut output);
+        (lines, outcome)
+    }
+
+    /// Runs one line and returns its output.
+    fn run(&mut self, line: &str) -> Vec<String> {
+        if self.state().broken {
+            return vec!["not run".to_string()];
+        }
+        let (words, quiet) = command_words(line);
+        let (mut lines, outcome) = self.execute(&words);
         if quiet {
             lines.clear();
         }
-        match outcome {
-            Ok(()) => {}
-            Err(ScriptError::Broken(violation)) => {
-                *self.broken() = true;
-                lines.push(format!("violated {violation}"));
-            }
-            Err(ScriptError::Unknown(reason)) => lines.push(format!("error: {reason}")),
-        }
+        lines.extend(outcome.err().map(|error| error.to_string()));
         lines
+    }
+}
+
+/// Returns the words of a command without the prefix `quiet`, and whether it has this prefix.
+pub fn command_words(line: &str) -> (Vec<&str>, bool) {
+    let mut words = line.split_whitespace().peekable();
+    let quiet = words.next_if_eq(&"quiet").is_some();
+    (words.collect(), quiet)
+}
+
+fn bug(name: &str) -> Result<Option<Mutant>, String> {
+    match name {
+        "off" => Ok(None),
+        _ if cfg!(feature = "mutants") => {
+            Mutant::named(name).map(Some).ok_or(format!("{name} is no seeded bug"))
+        }
+        _ => Err("this build has no seeded bugs; open the script with `cargo lab FILE`".to_string()),
     }
 }
 

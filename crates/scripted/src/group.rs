@@ -53,6 +53,13 @@ pub struct ReplicaLifetime {
     timers: BTreeMap<Timer, u64>,
 }
 
+impl ReplicaLifetime {
+    /// Returns the timers that are set, each with its true time.
+    pub fn timers(&self) -> &BTreeMap<Timer, u64> {
+        &self.timers
+    }
+}
+
 /// A node. Its disk survives crashes.
 #[derive(Clone, Debug)]
 pub struct Node {

@@ -65,6 +65,16 @@ impl Net {
         self.cuts.insert((from, to));
     }
 
+    /// Whether a link is cut in this direction.
+    pub fn is_cut(&self, from: NodeId, to: NodeId) -> bool {
+        self.cuts.contains(&(from, to))
+    }
+
+    /// Whether a node's disk syncs only on request.
+    pub fn has_slow_disk(&self, node: NodeId) -> bool {
+        self.slow_disks.contains(&node)
+    }
+
     /// Restores all links.
     pub fn heal(&mut self) {
         self.cuts.clear();
@@ -85,7 +95,7 @@ impl Net {
 
     fn carry(&mut self, envelope: Envelope<Text>) -> Result<(), Violation> {
         let (from, to) = (envelope.from, envelope.to);
-        if self.cuts.contains(&(from, to)) || self.group.replica(to).is_none() {
+        if self.is_cut(from, to) || self.group.replica(to).is_none() {
             if self.group.tracing {
                 let message = trace::message(&envelope.message);
                 self.group.lines.push(format!("{to} lost {from} {message}"));

@@ -36,6 +36,14 @@ impl<M: Clone> Queue<M> {
         self.held.len() - held
     }
 
+    /// Queues copies of messages behind all others. Returns their number.
+    pub fn duplicate(&mut self, mut selector: impl FnMut(&M) -> bool) -> usize {
+        let copies: Vec<M> = self.messages.iter().filter(|message| selector(message)).cloned().collect();
+        let count = copies.len();
+        self.messages.extend(copies);
+        count
+    }
+
     /// Sends all messages that were held back.
     pub fn release(&mut self) {
         self.messages.append(&mut self.held);

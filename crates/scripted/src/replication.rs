@@ -8,7 +8,7 @@ use replication::net::{Envelope, Name, Net, Node};
 use replication::pair::{self, Machine, Server};
 use replication::store::{Op, Request};
 
-use crate::golden::{Language, ScriptError};
+use crate::golden::{Language, RunState, ScriptError};
 
 const HELP: &str = "\
 naive before-copying                  start n1 with its copy n2; n1 answers before it copies
@@ -40,7 +40,7 @@ enum World {
 pub struct Script {
     world: Option<World>,
     clients: Clients,
-    broken: bool,
+    state: RunState,
 }
 
 impl Language for Script {
@@ -81,8 +81,8 @@ impl Language for Script {
         Vec::new()
     }
 
-    fn broken(&mut self) -> &mut bool {
-        &mut self.broken
+    fn state(&mut self) -> &mut RunState {
+        &mut self.state
     }
 }
 

@@ -13,7 +13,7 @@ use paxos::quorum::DesiredMembers;
 use paxos::trace;
 
 use crate::command::{State, Text};
-use crate::golden::{Language, ScriptError};
+use crate::golden::{Language, RunState, ScriptError};
 use crate::group::{Dismissal, Fetch, Group, Jitter};
 use crate::net::Net;
 use crate::words::{self, number};
@@ -30,8 +30,9 @@ join n4                               n4 gets a replica, as the newest members s
 dismiss n3, leave n3                  the leader says that n3 isn't a member; n3 receives this, and drops its replica
 room n4 100                           n4 may hold so many bytes that it can't apply yet
 take n4, install n4                   the snapshot that n4 asked for is taken, and arrives
-deliver [n1->n2] [Accept] [s1] [first=1]
-                                      what is queued now arrives, in order
+deliver [n1->n2] [Accept] [s1] [first=1] [#3]
+                                      what is queued now arrives, in order; #3 is the third message of the queue
+duplicate [..]                        a copy of it is queued
 drop, copy, hold [..]                 it is lost; a copy of it is kept; it is kept
 release                               what was copied or held is queued
 reverse                               the queue turns around
@@ -49,13 +50,14 @@ tick 300ms, run 300ms                 time passes, timers fire; with run, messag
 drift n1 -10000                       n1's clock runs so many parts per million fast
 forge n9->n1 Accepted b1.1 s1         a message that nobody sent
 status, log n1, queue                 what replicas, a log and the network hold
+bug NAME, bug off                     switches a seeded bug on or off, in builds that have them
 quiet COMMAND                         without its trace";
 
 /// A running script.
 #[derive(Default)]
 pub struct Script {
     net: Option<Net>,
-    broken: bool,
+    state: RunState,
     /// The members that were requested last, and the number of this request.
     desired: (BTreeSet<NodeId>, u64),
     /// The dismissals that haven't arrived.
@@ -101,7 +103,7 @@ impl Language for Script {
                 net.group.step(up(net, id)?, Input::Transfer(Some(words::node(to)?)))?;
             }
             ["members", id, members] => {
-                let members = members.split(',').map(words::node).collect::<Result<_, _>>()?;
+                let members = members.split(',').map(|word| known(net, word)).collect::<Result<_, _>>()?;
                 if self.desired.0 != members {
                     self.desired = (members, self.desired.1 + 1);
                 }
@@ -147,21 +149,22 @@ impl Language for Script {
                 let (_, survive) = words::setting(survive)?;
                 net.group.crash(up(net, id)?, number(survive)?)?;
             }
-            ["restart", id] => net.group.start(words::node(id)?)?,
+            ["restart", id] => net.group.start(down(net, id)?)?,
             ["checkpoint", id] => net.group.checkpoint(up(net, id)?, false),
             ["trim", id] => net.group.checkpoint(up(net, id)?, true),
             ["lose-checkpoint", id] => {
-                let id = words::node(id)?;
-                let node = net.group.nodes.get_mut(&id).ok_or(format!("{id} is no node here"))?;
-                node.disk.lose_checkpoint();
+                let id = down(net, id)?;
+                net.group.nodes.entry(id).and_modify(|node| node.disk.lose_checkpoint());
             }
             ["drift", id, ppm] => {
-                net.group.set_drift(up(net, id)?, number(ppm)?);
+                let ppm = Some(number(ppm)?).filter(|ppm| (-999_999..=1_000_000).contains(ppm));
+                let ppm = ppm.ok_or("a drift is between -999999 and 1000000".to_string())?;
+                net.group.set_drift(up(net, id)?, ppm);
             }
             ["disk", id, speed @ ("slow" | "fast")] => net.set_slow_disk(up(net, id)?, *speed == "slow"),
             ["sync", id] => net.group.sync(up(net, id)?, usize::MAX)?,
             ["sync", id, steps] => net.group.sync(up(net, id)?, number(steps)?)?,
-            _ => return network(net, words, lines),
+            _ => return network(net, words),
         }
         Ok(net.settle()?)
     }
@@ -170,12 +173,27 @@ impl Language for Script {
         self.net.as_mut().map(|net| std::mem::take(&mut net.group.lines)).unwrap_or_default()
     }
 
-    fn broken(&mut self) -> &mut bool {
-        &mut self.broken
+    fn state(&mut self) -> &mut RunState {
+        &mut self.state
     }
 }
 
 impl Script {
+    /// Returns the group and its network, once the script has started them.
+    pub fn net(&self) -> Option<&Net> {
+        self.net.as_ref()
+    }
+
+    /// Returns the nodes whose dismissal hasn't arrived.
+    pub fn dismissed(&self) -> impl Iterator<Item = NodeId> {
+        self.dismissals.iter().map(|dismissal| dismissal.node)
+    }
+
+    /// Returns the snapshots that were taken and haven't arrived.
+    pub fn snapshots(&self) -> &[(Fetch, State)] {
+        &self.snapshots
+    }
+
     fn cluster(&mut self, settings: &[&str]) -> Result<(), ScriptError> {
         let (mut nodes, mut voters) = (3, None);
         let mut limits = Limits { leases: false, ..Limits::default() };
@@ -187,7 +205,11 @@ impl Script {
             }
         }
         limits.validate().map_err(|e| e.to_string())?;
-        let mut group = Group::new(nodes, voters.unwrap_or(nodes), &limits, Jitter::Staggered);
+        let voters = voters.unwrap_or(nodes);
+        if !(1..=nodes.min(7)).contains(&voters) {
+            return Err("a group has 1 to 7 voters, and a node for each".to_string().into());
+        }
+        let mut group = Group::new(nodes, voters, &limits, Jitter::Staggered);
         group.tracing = false;
         for node in (1..=nodes).map(NodeId) {
             group.start(node)?;
@@ -195,18 +217,19 @@ impl Script {
         group.tracing = true;
         let mut net = Net::new(group);
         net.settle()?;
-        self.net = Some(net);
+        *self = Script { net: Some(net), state: self.state, ..Script::default() };
         Ok(())
     }
 }
 
 /// Runs the commands about messages.
-fn network(net: &mut Net, words: &[&str], lines: &mut Vec<String>) -> Result<(), ScriptError> {
+fn network(net: &mut Net, words: &[&str]) -> Result<(), ScriptError> {
     match words {
-        ["deliver", which @ ..] => nothing(net.deliver(selector(which)?)?, lines),
-        ["drop", which @ ..] => nothing(net.queue.take(selector(which)?).len(), lines),
-        ["copy", which @ ..] => nothing(net.queue.copy(selector(which)?), lines),
-        ["hold", which @ ..] => nothing(net.queue.hold(selector(which)?), lines),
+        ["deliver", which @ ..] => any(net.deliver(selector(which)?)?)?,
+        ["drop", which @ ..] => any(net.queue.take(selector(which)?).len())?,
+        ["copy", which @ ..] => any(net.queue.copy(selector(which)?))?,
+        ["hold", which @ ..] => any(net.queue.hold(selector(which)?))?,
+        ["duplicate", which @ ..] => any(net.queue.duplicate(selector(which)?))?,
         ["release"] => net.queue.release(),
         ["reverse"] => net.queue.messages.reverse(),
         ["stabilize"] => net.stabilize()?,
@@ -239,15 +262,23 @@ fn network(net: &mut Net, words: &[&str], lines: &mut Vec<String>) -> Result<(),
 }
 
 /// A command that matches no message is a mistake in the script.
-fn nothing(count: usize, lines: &mut Vec<String>) {
-    if count == 0 {
-        lines.push("error: no such message is queued".to_string());
-    }
+fn any(count: usize) -> Result<(), String> {
+    if count == 0 { Err("no such message is queued".to_string()) } else { Ok(()) }
 }
 
 fn up(net: &Net, word: &str) -> Result<NodeId, String> {
-    let id = words::node(word)?;
+    let id = known(net, word)?;
     net.group.replica(id).map(|_| id).ok_or(format!("{id} is down"))
+}
+
+fn down(net: &Net, word: &str) -> Result<NodeId, String> {
+    let id = known(net, word)?;
+    if net.group.replica(id).is_some() { Err(format!("{id} is up; crash it first")) } else { Ok(id) }
+}
+
+fn known(net: &Net, word: &str) -> Result<NodeId, String> {
+    let id = words::node(word)?;
+    if net.group.nodes.contains_key(&id) { Ok(id) } else { Err(format!("{id} is no node here")) }
 }
 
 fn propose(net: &mut Net, id: &str, name: &str, bytes: u64) -> Result<(), ScriptError> {
@@ -258,9 +289,12 @@ fn propose(net: &mut Net, id: &str, name: &str, bytes: u64) -> Result<(), Script
 /// Returns a filter for messages that match all these words.
 fn selector(words: &[&str]) -> Result<impl FnMut(&Envelope<Text>) -> bool, String> {
     let (mut link, mut kind, mut slot, mut left) = (None, None, None, usize::MAX);
+    let (mut position, mut seen) = (None, 0_usize);
     for word in words {
         if let Some(most) = word.strip_prefix("first=") {
             left = number(most)?;
+        } else if let Some(nth) = word.strip_prefix('#') {
+            position = Some(number(nth)?);
         } else if let Ok(found) = words::link(word) {
             link = Some(found);
         } else if let Ok(found) = words::slot(word) {
@@ -270,7 +304,9 @@ fn selector(words: &[&str]) -> Result<impl FnMut(&Envelope<Text>) -> bool, Strin
         }
     }
     Ok(move |envelope: &Envelope<Text>| {
-        let fits = link.is_none_or(|link| link == (envelope.from, envelope.to))
+        seen += 1;
+        let fits = position.is_none_or(|position: usize| position == seen)
+            && link.is_none_or(|link| link == (envelope.from, envelope.to))
             && kind.as_ref().is_none_or(|word| word == trace::kind(&envelope.message))
             && (slot.is_none() || slot == slot_of(&envelope.message))
             && left > 0;

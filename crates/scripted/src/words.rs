@@ -36,7 +36,7 @@ pub(crate) fn micros(word: &str) -> Result<u64, String> {
     let units = [("us", 1), ("ms", 1_000), ("s", 1_000_000)];
     let parsed = units.iter().find_map(|(unit, us)| {
         let number: u64 = word.strip_suffix(unit)?.parse().ok()?;
-        Some(number * us)
+        number.checked_mul(*us)
     });
     parsed.ok_or_else(|| format!("{word} is no time"))
 }

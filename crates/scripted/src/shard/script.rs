@@ -10,7 +10,7 @@ use shardmaster::command::Command;
 use shardmaster::ids::{Epoch, GroupRef};
 use shardmaster::orders::Order;
 
-use crate::golden::{Language, ScriptError};
+use crate::golden::{Language, RunState, ScriptError};
 use crate::shard::clients::Reading;
 use crate::shard::message::{Body, Message, Party};
 use crate::shard::world::{MakeBatch, Settings, World};
@@ -71,13 +71,14 @@ leader g1 dies                what it had under way is lost
 pause g1, resume g1           a leader stops, and another leads; it goes on, and knows nothing of that
 tick 100, behind g2 50        time passes, in ms; a clock is late
 show [0], queue, migrations   what all hold, of a shard; what is under way; moves, and why they wait
+bug NAME, bug off             switches a seeded bug on or off, in builds that have them
 quiet COMMAND                 without its trace";
 
 /// A running script.
 #[derive(Default)]
 pub struct Script {
     world: Option<World>,
-    broken: bool,
+    state: RunState,
 }
 
 impl Script {
@@ -110,8 +111,8 @@ impl Language for Script {
         self.world.as_mut().map(|world| std::mem::take(&mut world.lines)).unwrap_or_default()
     }
 
-    fn broken(&mut self) -> &mut bool {
-        &mut self.broken
+    fn state(&mut self) -> &mut RunState {
+        &mut self.state
     }
 }
 
