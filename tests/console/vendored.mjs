@@ -4,6 +4,7 @@ import { readdir, readFile } from "node:fs/promises";
 
 const vendored = new URL("../../crates/kvctl/web/vendor/lit-html/", import.meta.url);
 for (const name of await readdir(vendored)) {
+  if (name.endsWith(".d.ts")) continue;
   const [ours, theirs] = await Promise.all(
     [vendored, new URL("node_modules/lit-html/", import.meta.url)].map((folder) =>
       readFile(new URL(name, folder)),

@@ -1,9 +1,10 @@
 // Draws the life of a write, an election, a move or a transaction: its messages, from left to right. The
 // horizontal axis is the order of the events, because an election takes a thousand times as long as a vote.
+// The laboratory uses this module too, so it imports nothing that knows the console.
 
-import { html, nothing, svg } from "/vendor/lit-html/lit-html.js";
 import { isBold, place } from "./captions.js";
-import { duration, shape } from "./shapes.js";
+import { duration, shape } from "./drawing.js";
+import { html, nothing, svg } from "./vendor/lit-html/lit-html.js";
 
 /** @import { Arrow, Life, Mark } from "/picture" */
 /** @import { Line } from "./captions.js" */

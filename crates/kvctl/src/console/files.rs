@@ -19,9 +19,11 @@ macro_rules! embedded {
 const FILES: &[(&str, &[u8])] = embedded![
     "app.css",
     "app.js",
+    "base.css",
     "board.js",
     "captions.js",
     "control.js",
+    "drawing.js",
     "files.js",
     "header.js",
     "replica-logs.js",
@@ -104,7 +106,8 @@ mod tests {
     #[test]
     fn all_files_of_the_page_are_embedded() {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("web");
-        let there: BTreeSet<String> = paths(&folder, "").into_iter().collect();
+        let is_served = |path: &String| !path.ends_with(".d.ts");
+        let there: BTreeSet<String> = paths(&folder, "").into_iter().filter(is_served).collect();
         let embedded: BTreeSet<String> = FILES.iter().map(|(path, _)| (*path).to_owned()).collect();
         assert_eq!(embedded, there, "FILES must list the files of crates/kvctl/web");
     }
