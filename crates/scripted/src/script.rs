@@ -13,6 +13,7 @@ use paxos::quorum::DesiredMembers;
 use paxos::trace;
 
 use crate::command::{State, Text};
+use crate::disk::Disk;
 use crate::golden::{Language, RunState, ScriptError};
 use crate::group::{Dismissal, Fetch, Group, Jitter};
 use crate::net::Net;
@@ -45,6 +46,7 @@ crash n1 [survive=1]                  n1 dies; some unsynced writes may have rea
 restart n1                            it starts from its disk
 checkpoint n1, trim n1                its state is on disk; and its log below that is cut
 lose-checkpoint n1                    a node that is down loses its checkpoint
+wipe n1                               it loses its whole disk; unlike a real node, it can restart and vote
 expire n1 Election                    a timer fires now
 tick 300ms, run 300ms                 time passes, timers fire; with run, messages arrive at once
 drift n1 -10000                       n1's clock runs so many parts per million fast
@@ -155,6 +157,10 @@ impl Language for Script {
             ["lose-checkpoint", id] => {
                 let id = down(net, id)?;
                 net.group.nodes.entry(id).and_modify(|node| node.disk.lose_checkpoint());
+            }
+            ["wipe", id] => {
+                let id = down(net, id)?;
+                net.group.nodes.entry(id).and_modify(|node| node.disk = Disk::new(node.disk.first().clone()));
             }
             ["drift", id, ppm] => {
                 let ppm = Some(number(ppm)?).filter(|ppm| (-999_999..=1_000_000).contains(ppm));
