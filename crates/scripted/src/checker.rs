@@ -42,8 +42,13 @@ fn violation<T>(property: &'static str, detail: String) -> Result<T, Violation> 
 impl<C: Command> GroupChecker<C> {
     /// Creates a checker with an empty history, for a group that begins with these voters.
     pub fn new(voters: Voters) -> GroupChecker<C> {
+        GroupChecker::with_members(Membership::first(voters))
+    }
+
+    /// Like [`GroupChecker::new`], for a group that may also begin with standbys.
+    pub fn with_members(first: Membership) -> GroupChecker<C> {
         GroupChecker {
-            first: Membership::first(voters),
+            first,
             chosen: BTreeMap::new(),
             changes: BTreeMap::new(),
             voters: BTreeMap::new(),
@@ -209,18 +214,23 @@ impl<C: Command> GroupChecker<C> {
 }
 
 impl GroupChecker {
+    /// Returns the result of the chosen entries below `end`, up to the first hole.
+    pub fn state_at(&self, end: Slot) -> State {
+        let mut state = State::new(self.first.clone());
+        for (slot, entry) in self.chosen.range(..end) {
+            if *slot == state.end {
+                state.apply(*slot, entry);
+            }
+        }
+        state
+    }
+
     /// Checks a recovered state, or one from a snapshot.
     ///
     /// # Errors
     /// P5: it differs from the result of the chosen entries.
     pub fn state(&self, node: NodeId, state: &State) -> Result<(), Violation> {
-        let mut expected = State::new(self.first.clone());
-        for (slot, entry) in self.chosen.range(expected.end..state.end) {
-            if *slot != expected.end {
-                break;
-            }
-            expected.apply(*slot, entry);
-        }
+        let expected = self.state_at(state.end);
         if expected == *state {
             return Ok(());
         }

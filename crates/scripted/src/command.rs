@@ -69,6 +69,11 @@ impl State {
         }
     }
 
+    /// Returns the membership, unless it is still just the first voters. A real state stores none then.
+    pub fn stored_membership(&self) -> Option<&Arc<Membership>> {
+        Some(&self.membership).filter(|known| ***known != Membership::first(known.voters().clone()))
+    }
+
     /// Returns the names of all commands, as in `[a b c]`.
     pub fn summary(&self) -> String {
         let names: Vec<String> = self.applied.iter().map(Command::summary).collect();

@@ -73,8 +73,7 @@ impl Disk {
 
     /// Returns what the replica restarts with.
     pub fn recovered(&self, restarted: bool) -> Recovered<Text> {
-        let in_state =
-            Some(&self.checkpoint.membership).filter(|membership| membership.since > Slot::default());
+        let in_state = self.checkpoint.stored_membership();
         let newest = in_state.into_iter().chain(&self.joined).max_by_key(|membership| membership.since);
         Recovered {
             durable: self.durable.clone(),

@@ -73,6 +73,8 @@ pub struct Node {
     lives: u64,
     /// Deviation of its clock from true time, in parts per million. Positive if the clock is too fast.
     drift_ppm: i64,
+    /// Time by which its clock was advanced alone, in µs.
+    ahead_us: u64,
     config: Arc<Config>,
 }
 
@@ -104,6 +106,8 @@ pub struct Group {
     pub lines: Vec<String>,
     /// Whether a trace is written.
     pub tracing: bool,
+    /// Whether the messages of a node to itself go into the outbox. Otherwise they arrive at once.
+    pub loopback: bool,
     /// Number of answered reads.
     pub reads_answered: u64,
     /// Number of refused reads.
@@ -114,26 +118,43 @@ pub struct Group {
 }
 
 /// Initial reading of all clocks. It isn't 0, so that a lease calculated from time 0 would be noticed.
-const CLOCK_START_US: u64 = 1_000_000_000;
+pub const CLOCK_START_US: u64 = 1_000_000_000;
 
 impl Group {
     /// Creates a group of this number of new nodes, numbered from 1. The first `voters` are its first members.
     pub fn new(nodes: u32, voters: u32, limits: &Limits, jitter: Jitter) -> Group {
-        let first = Voters::new((1..=voters).map(NodeId));
-        let state = State::new(Membership::first(first.clone()));
+        Group::with_members(nodes, &Membership::first(Voters::new((1..=voters).map(NodeId))), limits, jitter)
+    }
+
+    /// Like [`Group::new`], for a group that may also begin with standbys.
+    pub fn with_members(nodes: u32, first: &Membership, limits: &Limits, jitter: Jitter) -> Group {
+        let state = State::new(first.clone());
         let node = |me: NodeId| {
-            let config = Arc::new(Config { me, voters: first.clone(), limits: limits.clone() });
+            let config = Arc::new(Config { me, voters: first.voters().clone(), limits: limits.clone() });
             let (disk, hosts) = (Disk::new(state.clone()), first.contains(me));
-            (me, Node { disk, life: None, hosts, left: Left::default(), lives: 0, drift_ppm: 0, config })
+            (
+                me,
+                Node {
+                    disk,
+                    life: None,
+                    hosts,
+                    left: Left::default(),
+                    lives: 0,
+                    drift_ppm: 0,
+                    ahead_us: 0,
+                    config,
+                },
+            )
         };
         Group {
             nodes: (1..=nodes).map(NodeId).map(node).collect(),
-            checker: GroupChecker::new(first.clone()),
+            checker: GroupChecker::with_members(first.clone()),
             now: 0,
             outbox: Vec::new(),
             fetches: Vec::new(),
             lines: Vec::new(),
             tracing: true,
+            loopback: false,
             reads_answered: 0,
             reads_refused: 0,
             reads: BTreeMap::new(),
@@ -147,10 +168,15 @@ impl Group {
         self.node_mut(node).drift_ppm = ppm;
     }
 
+    /// Advances the clock of one node. True time stands still, so no timer fires.
+    pub fn advance_clock(&mut self, node: NodeId, micros: u64) {
+        self.node_mut(node).ahead_us += micros;
+    }
+
     /// Returns the reading of a node's clock.
     pub fn clock(&self, node: NodeId) -> MonotonicTime {
         let elapsed = i128::from(self.now) * i128::from(1_000_000 + self.node(node).drift_ppm) / 1_000_000;
-        MonotonicTime(CLOCK_START_US + u64::try_from(elapsed).unwrap_or(0))
+        MonotonicTime(CLOCK_START_US + self.node(node).ahead_us + u64::try_from(elapsed).unwrap_or(0))
     }
 
     /// Returns a node of the group.
@@ -349,7 +375,7 @@ impl Group {
     }
 
     /// Syncs the oldest `steps` on a node's disk, and sends the messages that waited for them. The node
-    /// receives messages to itself at once.
+    /// receives messages to itself at once, unless [`Group::loopback`] is set.
     ///
     /// # Errors
     /// The first violated property.
@@ -358,7 +384,7 @@ impl Group {
         self.durable(id, &synced.writes)?;
         let life = (id, self.node(id).lives);
         for envelope in synced.released {
-            if envelope.to == id {
+            if envelope.to == id && !self.loopback {
                 self.step(id, Input::Receive(envelope))?;
             } else {
                 self.send(life, vec![envelope])?;
@@ -425,10 +451,8 @@ impl Group {
         if snapshot.end < least || snapshot.end == life.state.end {
             return Ok(());
         }
-        let (end, membership) = (snapshot.end, snapshot.membership.clone());
+        let (end, membership) = (snapshot.end, snapshot.stored_membership().cloned());
         life.state = snapshot;
-        // A state contains the members only if they have changed.
-        let membership = Some(membership).filter(|membership| membership.since > Slot::default());
         self.step(fetch.node, Input::Installed(end, membership))
     }
 

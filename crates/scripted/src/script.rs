@@ -5,12 +5,12 @@
 
 use std::collections::BTreeSet;
 
-use paxos::ids::{Incarnation, NodeId, Slot};
+use paxos::ids::{Ballot, Incarnation, NodeId, Slot};
 use paxos::io::{Input, Timer};
 use paxos::limits::Limits;
-use paxos::message::{Entry, Envelope, Message};
-use paxos::quorum::DesiredMembers;
-use paxos::trace;
+use paxos::message::{Command, Entry, Envelope, Message};
+use paxos::quorum::{DesiredMembers, Members, Membership, Voters};
+use paxos::trace::{self, Writer};
 
 use crate::command::{State, Text};
 use crate::disk::Disk;
@@ -22,16 +22,18 @@ use crate::words::{self, number};
 const HELP: &str = "\
 cluster nodes=3 [voters=2] [window_slots=4 ..]
                                       start a group; limits by the names of their fields
+cluster .. standbys=1 request=1       the next nodes are standbys; the first members follow this request
+cluster .. loopback=queued            a node's messages to itself are queued too
 campaign n1                           its election timer fires
 propose n1 x [bytes=100]              a client's command arrives
 read n1 [lease]                       a read arrives, confirmed by a round or under the lease
 transfer n1 [n2]                      n1 is asked to hand over
-members n1 n1,n2,n4                   n1 is asked to bring the group closer to these members
-join n4                               n4 gets a replica, as the newest members say
+members n1 n1,n2,n4 [request=1]       n1 is asked to bring the group closer to these members
+join n4 [n1]                          n4 gets a replica, as the newest members say, or those that n1 knows
 dismiss n3, leave n3                  the leader says that n3 isn't a member; n3 receives this, and drops its replica
 room n4 100                           n4 may hold so many bytes that it can't apply yet
-take n4, install n4                   the snapshot that n4 asked for is taken, and arrives
-deliver [n1->n2] [Accept] [s1] [first=1] [#3]
+take n4 [s3], install n4              the snapshot that n4 asked for is taken, or an older one at s3; it arrives
+deliver [n1->n2] [Accept] [b1.1] [s1] [first=1] [#3]
                                       what is queued now arrives, in order; #3 is the third message of the queue
 duplicate [..]                        a copy of it is queued
 drop, copy, hold [..]                 it is lost; a copy of it is kept; it is kept
@@ -45,15 +47,20 @@ sync n1 [1]                           a slow disk syncs its oldest steps
 crash n1 [survive=1]                  n1 dies; some unsynced writes may have reached the disk
 restart n1                            it starts from its disk
 checkpoint n1, trim n1                its state is on disk; and its log below that is cut
+trim-log n1                           its log is cut below its last checkpoint
 lose-checkpoint n1                    a node that is down loses its checkpoint
 wipe n1                               it loses its whole disk; unlike a real node, it can restart and vote
 expire n1 Election                    a timer fires now
 tick 300ms, run 300ms                 time passes, timers fire; with run, messages arrive at once
 drift n1 -10000                       n1's clock runs so many parts per million fast
+advance n1 75ms                       only n1's clock advances, and no timer fires
 forge n9->n1 Accepted b1.1 s1         a message that nobody sent
 status, log n1, queue                 what replicas, a log and the network hold
 bug NAME, bug off                     switches a seeded bug on or off, in builds that have them
 quiet COMMAND                         without its trace";
+
+/// Maximum time by which one command advances a clock.
+const ADVANCE_US_MAX: u64 = 3_600_000_000;
 
 /// A running script.
 #[derive(Default)]
@@ -104,9 +111,13 @@ impl Language for Script {
             ["transfer", id, to] => {
                 net.group.step(up(net, id)?, Input::Transfer(Some(words::node(to)?)))?;
             }
-            ["members", id, members] => {
+            ["members", id, members, request @ ..] if request.len() <= 1 => {
                 let members = members.split(',').map(|word| known(net, word)).collect::<Result<_, _>>()?;
-                if self.desired.0 != members {
+                if let [request] = request {
+                    let number = request.strip_prefix("request=").and_then(|word| word.parse().ok());
+                    let number = number.filter(|number: &u32| *number > 0);
+                    self.desired = (members, number.ok_or(format!("{request} is no request"))?.into());
+                } else if self.desired.0 != members {
                     self.desired = (members, self.desired.1 + 1);
                 }
                 let directories = self.desired.0.iter().map(|node| (*node, Incarnation(u64::from(node.0))));
@@ -118,6 +129,12 @@ impl Language for Script {
                 let id = words::node(id)?;
                 let membership = net.group.membership().filter(|membership| membership.contains(id));
                 net.group.join(id, membership.ok_or(format!("{id} isn't a member"))?)?;
+            }
+            ["join", id, other] => {
+                let (id, other) = (known(net, id)?, up(net, other)?);
+                let membership = net.group.replica(other).map(|replica| replica.membership().clone());
+                let membership = membership.filter(|membership| membership.contains(id));
+                net.group.join(id, membership.ok_or(format!("{other} knows no member {id}"))?)?;
             }
             ["dismiss", id] => {
                 let id = words::node(id)?;
@@ -131,11 +148,15 @@ impl Language for Script {
                 net.group.leave(self.dismissals.remove(index))?;
             }
             ["room", id, bytes] => net.group.step(up(net, id)?, Input::HoldBytes(number(bytes)?))?,
-            ["take", id] => {
+            ["take", id, end @ ..] if end.len() <= 1 => {
                 let id = up(net, id)?;
                 let wanted = net.group.fetches.iter().find(|fetch| fetch.node == id).copied();
                 let wanted = wanted.ok_or(format!("{id} wants no snapshot"))?;
-                self.snapshots.extend(net.group.take_snapshot(wanted)?.map(|state| (wanted, state)));
+                let snapshot = match end {
+                    [end] => Some(older_snapshot(&net.group, words::slot(end)?)?),
+                    _ => net.group.take_snapshot(wanted)?,
+                };
+                self.snapshots.extend(snapshot.map(|state| (wanted, state)));
                 // Several nodes may have offered one.
                 net.group.fetches.retain(|fetch| fetch.node != id);
             }
@@ -154,6 +175,10 @@ impl Language for Script {
             ["restart", id] => net.group.start(down(net, id)?)?,
             ["checkpoint", id] => net.group.checkpoint(up(net, id)?, false),
             ["trim", id] => net.group.checkpoint(up(net, id)?, true),
+            ["trim-log", id] => {
+                let id = up(net, id)?;
+                net.group.nodes.entry(id).and_modify(|node| node.disk.trim());
+            }
             ["lose-checkpoint", id] => {
                 let id = down(net, id)?;
                 net.group.nodes.entry(id).and_modify(|node| node.disk.lose_checkpoint());
@@ -166,6 +191,11 @@ impl Language for Script {
                 let ppm = Some(number(ppm)?).filter(|ppm| (-999_999..=1_000_000).contains(ppm));
                 let ppm = ppm.ok_or("a drift is between -999999 and 1000000".to_string())?;
                 net.group.set_drift(up(net, id)?, ppm);
+            }
+            ["advance", id, time] => {
+                let micros = Some(words::micros(time)?).filter(|micros| *micros <= ADVANCE_US_MAX);
+                let micros = micros.ok_or("a clock advances by an hour at most".to_string())?;
+                net.group.advance_clock(known(net, id)?, micros);
             }
             ["disk", id, speed @ ("slow" | "fast")] => net.set_slow_disk(up(net, id)?, *speed == "slow"),
             ["sync", id] => net.group.sync(up(net, id)?, usize::MAX)?,
@@ -202,11 +232,15 @@ impl Script {
 
     fn cluster(&mut self, settings: &[&str]) -> Result<(), ScriptError> {
         let (mut nodes, mut voters) = (3, None);
+        let (mut standbys, mut request, mut loopback) = (0_u32, 0_u32, false);
         let mut limits = Limits { leases: false, ..Limits::default() };
         for setting in settings {
             match words::setting(setting)? {
                 ("nodes", value) => nodes = number(value)?,
                 ("voters", value) => voters = Some(number(value)?),
+                ("standbys", value) => standbys = number(value)?,
+                ("request", value) => request = number(value)?,
+                ("loopback", "queued") => loopback = true,
                 (name, value) => words::set_limit(&mut limits, name, value)?,
             }
         }
@@ -215,7 +249,18 @@ impl Script {
         if !(1..=nodes.min(7)).contains(&voters) {
             return Err("a group has 1 to 7 voters, and a node for each".to_string().into());
         }
-        let mut group = Group::new(nodes, voters, &limits, Jitter::Staggered);
+        if standbys > nodes - voters {
+            return Err("each standby needs a node".to_string().into());
+        }
+        let members = Members {
+            voters: Voters::new((1..=voters).map(NodeId)),
+            standbys: (voters + 1..=voters + standbys).map(NodeId).collect(),
+            desired: request.into(),
+            ..Members::default()
+        };
+        let first = Membership { since: Slot::default(), members };
+        let mut group = Group::with_members(nodes, &first, &limits, Jitter::Staggered);
+        group.loopback = loopback;
         group.tracing = false;
         for node in (1..=nodes).map(NodeId) {
             group.start(node)?;
@@ -223,7 +268,8 @@ impl Script {
         group.tracing = true;
         let mut net = Net::new(group);
         net.settle()?;
-        *self = Script { net: Some(net), state: self.state, ..Script::default() };
+        let desired = (BTreeSet::new(), request.into());
+        *self = Script { net: Some(net), state: self.state, desired, ..Script::default() };
         Ok(())
     }
 }
@@ -287,6 +333,15 @@ fn known(net: &Net, word: &str) -> Result<NodeId, String> {
     if net.group.nodes.contains_key(&id) { Ok(id) } else { Err(format!("{id} is no node here")) }
 }
 
+/// Returns a snapshot that a node could have taken when it had applied the slots below `end`.
+fn older_snapshot(group: &Group, end: Slot) -> Result<State, String> {
+    let is_applied =
+        group.live().into_iter().filter_map(|id| group.replica(id)).any(|it| it.applied_end() >= end);
+    is_applied
+        .then(|| group.checker.state_at(end))
+        .ok_or(format!("no node has applied the slots below {end}"))
+}
+
 fn propose(net: &mut Net, id: &str, name: &str, bytes: u64) -> Result<(), ScriptError> {
     let id = up(net, id)?;
     Ok(net.group.step(id, Input::Propose(Text::new(name, bytes)))?)
@@ -295,7 +350,7 @@ fn propose(net: &mut Net, id: &str, name: &str, bytes: u64) -> Result<(), Script
 /// Returns a filter for messages that match all these words.
 fn selector(words: &[&str]) -> Result<impl FnMut(&Envelope<Text>) -> bool, String> {
     let (mut link, mut kind, mut slot, mut left) = (None, None, None, usize::MAX);
-    let (mut position, mut seen) = (None, 0_usize);
+    let (mut ballot, mut position, mut seen) = (None, None, 0_usize);
     for word in words {
         if let Some(most) = word.strip_prefix("first=") {
             left = number(most)?;
@@ -305,6 +360,8 @@ fn selector(words: &[&str]) -> Result<impl FnMut(&Envelope<Text>) -> bool, Strin
             link = Some(found);
         } else if let Ok(found) = words::slot(word) {
             slot = Some(found);
+        } else if let Ok(found) = words::ballot(word) {
+            ballot = Some(found);
         } else {
             kind = Some((*word).to_string());
         }
@@ -315,6 +372,7 @@ fn selector(words: &[&str]) -> Result<impl FnMut(&Envelope<Text>) -> bool, Strin
             && link.is_none_or(|link| link == (envelope.from, envelope.to))
             && kind.as_ref().is_none_or(|word| word == trace::kind(&envelope.message))
             && (slot.is_none() || slot == slot_of(&envelope.message))
+            && (ballot.is_none() || ballot == Writer(&Text::summary).message(&envelope.message).ballot)
             && left > 0;
         left -= usize::from(fits);
         fits
@@ -348,6 +406,21 @@ fn forged(words: &[&str]) -> Result<Message<Text>, String> {
             entry: Entry::Batch(Text::new(name, 1)),
             chosen_end,
         }),
+        ["PreVoteResponse", ballot] => Ok(Message::PreVoteResponse {
+            ballot: words::ballot(ballot)?,
+            granted: true,
+            promised: Ballot::ZERO,
+            leader: None,
+            chosen_end,
+            compacted_end: chosen_end,
+        }),
+        ["HeartbeatAck", ballot, end] => Ok(Message::HeartbeatAck {
+            ballot: words::ballot(ballot)?,
+            round: 0,
+            sent_at: None,
+            chosen_end: words::slot(end)?,
+        }),
+        ["CatchUp", from] => Ok(Message::CatchUp { from: words::slot(from)?, held: Vec::new() }),
         ["Transfer", ballot] => Ok(Message::Transfer { ballot: words::ballot(ballot)? }),
         _ => Err(format!("can't forge {}", words.join(" "))),
     }
