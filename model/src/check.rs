@@ -7,11 +7,8 @@ use std::time::{Duration, Instant};
 
 use stateright::{Checker, Expectation, HasDiscoveries, Model};
 
-use crate::search::{Search, World};
-use crate::steps::{Panics, record_panics};
-
-/// Interval between checks of a search for panics and against its time limit.
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
+use crate::search::{Run, Search, World};
+use crate::steps::{POLL_INTERVAL, Panics, record_panics};
 
 /// Options of a search.
 #[derive(Clone, Copy, Debug)]
@@ -71,8 +68,16 @@ impl Outcome {
     }
 }
 
+/// A violated property, and a run that violates it.
+pub type Violation<W> = (&'static str, Run<W>);
+
 /// Searches all states of a model.
 pub fn run<W: World>(bounds: &W::Bounds, options: Options) -> Outcome {
+    search::<W>(bounds, options).0
+}
+
+/// Like [`run`], but also returns the actions of the counterexample.
+pub fn search<W: World>(bounds: &W::Bounds, options: Options) -> (Outcome, Option<Violation<W>>) {
     record_panics();
     let began = Instant::now();
     let panics = Arc::default();
@@ -99,7 +104,7 @@ fn attempt<W: World>(
     threads: usize,
     options: Options,
     began: Instant,
-) -> Option<Outcome> {
+) -> Option<(Outcome, Option<Violation<W>>)> {
     let recorded = panics.count();
     let until = match options.sought {
         Some(property) => HasDiscoveries::AllOf([property].into_iter().collect()),
@@ -145,12 +150,17 @@ fn attempt<W: World>(
     let violated =
         verdicts.iter().filter(|(_, verdict)| *verdict == Verdict::Violated).map(|(name, _)| *name);
     let shown = violated.clone().find(|name| options.sought.is_none_or(|sought| sought == *name));
-    let counterexample = shown.and_then(|name| discoveries.get(name)).map(|path| {
-        let steps = path.clone().into_vec();
-        let acted = steps.iter().filter_map(|(state, action)| Some((state, action.as_ref()?)));
-        acted.flat_map(|(state, action)| search.trace(state, action)).collect()
+    let shown = shown.and_then(|name| discoveries.get_key_value(name));
+    let path = shown.map(|(_, path)| path.clone().into_vec()).unwrap_or_default();
+    let acted = || path.iter().filter_map(|(state, action)| Some((state, action.as_ref()?)));
+    let counterexample =
+        shown.map(|_| acted().flat_map(|(state, action)| search.trace(state, action)).collect());
+    let violation = shown.map(|(property, path)| {
+        let mut steps = search.opening();
+        steps.extend(acted().map(|(state, action)| (W::State::clone(state), action.clone())));
+        (*property, Run { steps, end: W::State::clone(path.last_state()) })
     });
-    Some(Outcome {
+    let outcome = Outcome {
         states: checker.unique_state_count(),
         generated: checker.state_count(),
         depth: checker.max_depth().saturating_sub(1),
@@ -159,5 +169,6 @@ fn attempt<W: World>(
         exhausted: in_time && violated.count() == 0,
         verdicts,
         counterexample,
-    })
+    };
+    Some((outcome, violation))
 }

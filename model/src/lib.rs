@@ -11,8 +11,8 @@
 //!
 //! Each is a [`search::World`], which says what a state is and what can happen in it, and has a file with its
 //! bounds and one with its properties. [`catalog`] names the models and their sizes, and [`check`] searches
-//! one. [`hashed`], [`memo`], [`network`] and [`steps`] keep the search fast: states share their parts, and
-//! each step of the shipped code runs once.
+//! one. [`counterexample`] writes a violation as a golden script. [`hashed`], [`memo`], [`network`] and [`steps`]
+//! keep the search fast: states share their parts, and each step of the shipped code runs once.
 //!
 //! This crate contains no protocol: a replica does what `Replica::step` does, and a group does what `apply`,
 //! `query`, `duties` and `txn_duties` of its state machine do. [`bugs`] has bugs in the code around them, to
@@ -23,6 +23,7 @@ pub mod catalog;
 pub mod check;
 pub mod claims;
 pub mod cluster_snapshot;
+pub mod counterexample;
 pub mod expiry;
 pub mod groups;
 pub mod handoff;

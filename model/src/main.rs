@@ -2,6 +2,7 @@
 
 use std::io::{self, Write};
 use std::net::{SocketAddr, TcpListener};
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use anyhow::{Context, Result};
 use clap::{Parser, Subcommand, ValueEnum};
 use model::catalog::{self, Named};
 use model::check::{Options, Outcome, Verdict};
+use model::counterexample::{self, Ending, Recording};
 use paxos::mutants::Mutant;
 
 const USAGE: u8 = 2;
@@ -28,16 +30,7 @@ enum Command {
     /// Names the models.
     List,
     /// Searches all states of a model, or of all models one after another.
-    Check {
-        /// A name from `list`, or `all`.
-        name: String,
-        /// Longest time for each model, such as 500ms, 60s or 5m.
-        #[arg(long, default_value = "60s", value_parser = scripted::budget::duration)]
-        budget: Duration,
-        /// Threads that search; all cores unless given.
-        #[arg(long)]
-        threads: Option<usize>,
-    },
+    Check(Check),
     /// Walks through a model in the browser.
     Explore {
         /// A name from `list`.
@@ -48,6 +41,25 @@ enum Command {
     },
     /// Switches seeded bugs on, one after the other, and tells which layer of the suite catches each.
     Mutants(Mutants),
+}
+
+#[derive(clap::Args)]
+struct Check {
+    /// A name from `list`, or `all`.
+    name: String,
+    /// Longest time for each model, such as 500ms, 60s or 5m.
+    #[arg(long, default_value = "60s", value_parser = scripted::budget::duration)]
+    budget: Duration,
+    /// Threads that search; all cores unless given.
+    #[arg(long)]
+    threads: Option<usize>,
+    /// Switches a seeded bug on.
+    #[arg(long, value_name = "BUG", value_parser = scripted::mutants::named)]
+    mutant: Option<Mutant>,
+    /// Writes the counterexample to this file, as a golden script that the laboratory opens. For one model of
+    /// replicas, members or leases.
+    #[arg(long, value_name = "FILE")]
+    script: Option<PathBuf>,
 }
 
 #[derive(clap::Args)]
@@ -78,7 +90,7 @@ enum Format {
 fn main() -> ExitCode {
     let done = match Arguments::parse().command {
         Command::List => list(),
-        Command::Check { name, budget, threads } => check_named(&name, budget, threads),
+        Command::Check(which) => check(&which),
         Command::Explore { name, address } => explore(&name, address),
         Command::Mutants(which) => mutants(&which),
     };
@@ -99,25 +111,63 @@ fn list() -> Result<u8> {
     Ok(0)
 }
 
-fn check_named(name: &str, budget: Duration, threads: Option<usize>) -> Result<u8> {
+fn check(which: &Check) -> Result<u8> {
+    let name = which.name.as_str();
     let models = match (name, catalog::named(name)) {
         (_, Some(model)) => vec![model],
         ("all", None) => catalog::all(),
         (_, None) => return unknown(name),
     };
+    if which.script.is_some() && !models.iter().all(|model| counterexample::is_supported(&model.kind)) {
+        return no_script(name);
+    }
+    if which.mutant.is_some() && cfg!(not(feature = "mutants")) {
+        return scripted::mutants::instead("model", "bin", "model").context("starting cargo");
+    }
+    #[cfg(feature = "mutants")]
+    let _on = which.mutant.map(paxos::mutants::switch_on);
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let options = Options { budget, threads: threads.unwrap_or(cores).max(1), sought: None };
+    let threads = which.threads.unwrap_or(cores).max(1);
+    let options = Options { budget: which.budget, threads, sought: None };
     let mut codes = Vec::new();
     for model in models {
-        let outcome = model.kind.check(options);
-        codes.push(report(&model, &outcome, budget)?);
+        if let Some(path) = &which.script {
+            let (outcome, recording) = counterexample::check(&model, which.mutant, options);
+            codes.push(report(&model, &outcome, which)?);
+            save(path, recording)?;
+        } else {
+            let outcome = model.kind.check(options);
+            codes.push(report(&model, &outcome, which)?);
+            if outcome.counterexample.is_some() && counterexample::is_supported(&model.kind) {
+                let name = model.name;
+                writeln!(
+                    io::stdout(),
+                    "hint: `check {name}` with `--script FILE` saves this run for the laboratory"
+                )?;
+            }
+        }
     }
     // One violation outweighs any number of models without a decision.
     let worst = [VIOLATED, UNDECIDED].into_iter().find(|code| codes.contains(code));
     Ok(worst.unwrap_or(0))
 }
 
-fn report(model: &Named, outcome: &Outcome, budget: Duration) -> Result<u8> {
+fn save(path: &Path, recording: Option<Recording>) -> Result<()> {
+    let file = path.display();
+    let Some(Recording { text, ending }) = recording else {
+        return Ok(writeln!(io::stdout(), "script: there is no counterexample, so {file} wasn't written")?);
+    };
+    std::fs::write(path, text).with_context(|| format!("writing {file}"))?;
+    let remark = match ending {
+        Ending::Violated => "",
+        Ending::Panicked(_) => "; its last command fails an assertion",
+        Ending::Unnoticed | Ending::Diverged(_) => "; it reports no violation, and its last comment says why",
+    };
+    Ok(writeln!(io::stdout(), "script: wrote {file}{remark}")?)
+}
+
+fn report(model: &Named, outcome: &Outcome, which: &Check) -> Result<u8> {
+    let Check { budget, mutant, .. } = which;
     let mut out = io::stdout().lock();
     let name = model.name;
     let seconds = outcome.time.as_secs_f64().max(0.001);
@@ -150,13 +200,18 @@ fn report(model: &Named, outcome: &Outcome, budget: Duration) -> Result<u8> {
     }
     match outcome.failed() {
         Some(property) => {
-            writeln!(out, "{name}: violated, {property}\nreplay: cargo x replay model {name}")?;
+            let replay = match mutant {
+                Some(bug) => format!("cargo run --release -p model -- check {name} --mutant {bug}"),
+                None => format!("cargo x replay model {name}"),
+            };
+            writeln!(out, "{name}: violated, {property}\nreplay: {replay}")?;
         }
         None if !outcome.exhausted => {
             writeln!(out, "{name}: not decided within {budget:?}, {states} states so far")?;
             return Ok(UNDECIDED);
         }
-        None if *states != model.states => {
+        // A seeded bug changes the number of states.
+        None if *states != model.states && mutant.is_none() => {
             let expected = model.states;
             writeln!(
                 out,
@@ -208,6 +263,14 @@ fn mutants(which: &Mutants) -> Result<u8> {
 #[cfg(not(feature = "mutants"))]
 fn mutants(_: &Mutants) -> Result<u8> {
     scripted::mutants::instead("model", "bin", "model").context("starting cargo")
+}
+
+fn no_script(name: &str) -> Result<u8> {
+    let supported = catalog::all().into_iter().filter(|model| counterexample::is_supported(&model.kind));
+    let names: Vec<&str> = supported.map(|model| model.name).collect();
+    let reason = format!("--script needs one model of replicas, members or leases, not {name}");
+    writeln!(io::stderr(), "error: {reason}\nhint: one of {}", names.join(", "))?;
+    Ok(USAGE)
 }
 
 fn unknown(name: &str) -> Result<u8> {

@@ -25,6 +25,11 @@ pub trait World: Send + Sync + Sized + 'static {
     /// The first state.
     fn start(&self) -> Self::State;
 
+    /// The actions that lead to the first state, each with the state before it.
+    fn opening(&self) -> Vec<(Self::State, Self::Action)> {
+        Vec::new()
+    }
+
     /// All actions that are possible in a state.
     fn actions(&self, state: &Self::State, actions: &mut Vec<Self::Action>);
 
@@ -51,6 +56,14 @@ pub trait World: Send + Sync + Sized + 'static {
 
     /// Number of different steps of the shipped code taken.
     fn steps_taken(&self) -> usize;
+}
+
+/// A sequence of actions of a model, from its [opening](World::opening) on.
+pub struct Run<W: World> {
+    /// The actions, each with the state before it.
+    pub steps: Vec<(W::State, W::Action)>,
+    /// The last state. If the last action fails, this is the state before it.
+    pub end: W::State,
 }
 
 /// A state that a search reached.

@@ -9,9 +9,13 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::hash::Hash;
 use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError};
+use std::time::Duration;
 
 use crate::hashed::hash_of;
 use crate::memo::Memo;
+
+/// Interval between checks of a running thread for panics and against its time limit.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A result, or what is wrong with the step that should have led to it.
 pub type Checked<T> = Result<T, Arc<str>>;
@@ -84,6 +88,26 @@ fn caught<T>(step: impl FnOnce() -> T) -> Result<T, Panicked> {
 #[cfg(not(panic = "unwind"))]
 fn caught<T>(step: impl FnOnce() -> T) -> Result<T, Panicked> {
     Ok(step())
+}
+
+/// Returns the result of work that takes [`Steps`], also where a panic puts its thread to sleep. Then the work
+/// starts again.
+pub(crate) fn despite_panics<T: Send + 'static>(
+    work: impl Fn(&Arc<Panics>) -> T + Send + Sync + 'static,
+) -> T {
+    record_panics();
+    let (work, panics) = (Arc::new(work), Arc::<Panics>::default());
+    loop {
+        let recorded = panics.count();
+        let (work, known) = (work.clone(), panics.clone());
+        let thread = std::thread::spawn(move || work(&known));
+        while cfg!(not(panic = "unwind")) && !thread.is_finished() && panics.count() == recorded {
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        if cfg!(panic = "unwind") || thread.is_finished() {
+            return thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+        }
+    }
 }
 
 /// From now on, a panic in a step is recorded instead of ending the process.

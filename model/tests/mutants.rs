@@ -1,15 +1,19 @@
 //! Every seeded bug is caught, as the table in `model/mutants.md` says. `UPDATE_MUTANTS=1` records the table
-//! again.
+//! again. The counterexamples of the models of consensus become scripts that violate a property, too.
 #![cfg(feature = "mutants")]
 
 use std::path::Path;
 use std::process::Command;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use model::catalog;
 use model::check::{Options, Verdict};
+use model::counterexample::{self, Ending, Recording};
 use model::{cluster_snapshot, lease, replicas, watch};
 use paxos::mutants::{Mutant, switch_on};
+use scripted::golden::replay;
+use scripted::script::Script;
 use serde_json::Value;
 
 const BEGIN: &str = "<!-- recorded by model/tests/mutants.rs -->\n";
@@ -82,8 +86,33 @@ fn every_bug_is_caught() {
     }
 }
 
-/// Golden scripts catch most of these bugs first, but a script knows where to look. This is the only test that switches
-/// bugs on in its own process.
+/// A bug is on in the whole process, so each test that runs shipped code in this process holds this guard.
+fn alone() -> MutexGuard<'static, ()> {
+    static ALONE: Mutex<()> = Mutex::new(());
+    ALONE.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Searches until the bug violates the property. Returns the script, if the model writes one.
+fn found(mutant: Mutant, name: &str, property: &'static str) -> Option<Recording> {
+    let _on = switch_on(mutant);
+    let options = Options { budget: Duration::from_secs(300), threads: 1, sought: Some(property) };
+    let model = catalog::named(name).expect("a model of the catalog");
+    let (outcome, recording) = counterexample::check(&model, Some(mutant), options);
+    assert_eq!(outcome.verdict(property), Some(Verdict::Violated), "{mutant} in {name}: {property}");
+    assert_eq!(recording.is_some(), counterexample::is_supported(&model.kind), "{name}");
+    recording
+}
+
+/// Checks that a script replays to the byte, and violates a property only with its bug.
+fn assert_needs_its_bug(mutant: Mutant, Recording { text, ending }: &Recording) {
+    assert_eq!(*ending, Ending::Violated, "{text}");
+    assert!(text.lines().last().is_some_and(|line| line.starts_with("violated P")), "{text}");
+    assert_eq!(replay::<Script>(text), *text);
+    let without = replay::<Script>(&text.replace(&format!("> bug {mutant}\n"), ""));
+    assert!(!without.contains("\nviolated "), "{without}");
+}
+
+/// Golden scripts catch most of these bugs first, but a script knows where to look.
 #[test]
 fn the_models_of_members_watches_and_cluster_snapshots_find_the_bugs_of_their_rules() {
     use cluster_snapshot::properties::P14;
@@ -111,12 +140,69 @@ fn the_models_of_members_watches_and_cluster_snapshots_find_the_bugs_of_their_ru
         (Mutant::ReopenedCounts, "cut", P14),
         (Mutant::HalvesLeftOut, "cut-commit", P14),
     ];
+    let _alone = alone();
     for (mutant, name, property) in cases {
-        let _on = switch_on(mutant);
-        let options = Options { budget: Duration::from_secs(300), threads: 1, sought: Some(property) };
-        let outcome = catalog::named(name).expect("a model of the catalog").kind.check(options);
-        assert_eq!(outcome.verdict(property), Some(Verdict::Violated), "{mutant} in {name}: {property}");
+        let Some(recording) = found(mutant, name, property) else { continue };
+        // Only the models check that a promise is on disk, and check a read before it is answered.
+        if [P1, lease::properties::P7_ROUND].contains(&property) {
+            assert_eq!(recording.ending, Ending::Unnoticed, "{}", recording.text);
+            assert!(recording.text.ends_with("because its checker has other checks.\n"));
+            assert_eq!(replay::<Script>(&recording.text), recording.text);
+        } else {
+            assert_needs_its_bug(mutant, &recording);
+        }
     }
+}
+
+#[test]
+fn counterexamples_of_consensus_violate_a_property_only_with_their_bug() {
+    use replicas::properties::{P0, P4};
+
+    let cases = [
+        (Mutant::MinorityQuorum, "consensus", P0),
+        (Mutant::DuplicateVotes, "consensus", P4),
+        (Mutant::VotesNotAdopted, "consensus", P4),
+        (Mutant::CaughtUpIsVote, "learning", P0),
+        (Mutant::UnappliedCompacted, "snapshot", P0),
+    ];
+    let _alone = alone();
+    for (mutant, name, property) in cases {
+        assert_needs_its_bug(mutant, &found(mutant, name, property).expect("a script"));
+    }
+}
+
+#[test]
+fn a_script_ends_with_the_command_that_fails_an_assertion() {
+    let _alone = alone();
+    let recording = found(Mutant::AcceptsBelowPromise, "consensus", replicas::properties::P0);
+    let text = recording.expect("a script").text;
+    let closing = "\n\n# The last command fails an assertion: only messages at or above the promise count\n";
+    let last = text.strip_suffix(closing).and_then(|commands| commands.lines().last());
+    assert!(last.is_some_and(|line| line.starts_with("> deliver ")), "{text}");
+    assert!(std::panic::catch_unwind(|| replay::<Script>(&text)).is_err(), "{text}");
+}
+
+/// The laboratory's tests open this file.
+#[test]
+fn the_command_writes_the_counterexample_of_the_laboratory() {
+    let kept = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tools/lab/tests/counterexample.txt");
+    let written = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("run-{}.txt", std::process::id()));
+    let check = |more: &[&std::ffi::OsStr]| {
+        let arguments =
+            ["check", "consensus", "--threads", "1", "--budget", "5m", "--mutant", "votes-not-adopted"];
+        let output = Command::new(env!("CARGO_BIN_EXE_model")).args(arguments).args(more).output();
+        let output = output.expect("the binary starts");
+        assert_eq!(output.status.code(), Some(9), "{}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    };
+    assert!(check(&[]).contains("--script FILE"));
+    assert!(check(&["--script".as_ref(), written.as_ref()]).contains("script: wrote "));
+    let fresh = std::fs::read_to_string(&written).expect("the script");
+    std::fs::remove_file(&written).expect("the script is removed");
+    if std::env::var_os("UPDATE_MUTANTS").is_some() {
+        std::fs::write(&kept, &fresh).expect("the script is kept");
+    }
+    assert_eq!(std::fs::read_to_string(&kept).ok(), Some(fresh), "UPDATE_MUTANTS=1 records it anew");
 }
 
 #[test]

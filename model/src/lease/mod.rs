@@ -28,7 +28,7 @@ use crate::lease::node::{Effects, Event, Node};
 use crate::network::{Network, Networks};
 use crate::replicas::bounds::{REPLICAS, kind, node_id};
 use crate::replicas::{sent_to, write_network};
-use crate::search::{Search, World};
+use crate::search::{Run, Search, World};
 use crate::steps::{Checked, Panics, Steps};
 
 pub mod bounds;
@@ -99,18 +99,45 @@ impl Lease {
         Ok(())
     }
 
-    /// Delivers all messages of a kind that were sent to a node.
-    fn deliver(&self, state: &mut State, at: usize, what: &str) -> Checked<()> {
-        let network = state.network.clone();
-        let mut selector = sent_to(&network, at).filter(|sent| kind(&sent.message) == what).cloned();
-        selector.try_for_each(|message| self.happens(state, at, &Event::Deliver(message)))
+    /// The first state of the search, and the actions that lead there.
+    fn open(&self) -> Run<Lease> {
+        let end = State {
+            nodes: std::array::from_fn(|at| Hashed::new(Node::new(&self.bounds, node_id(at)))),
+            network: Arc::default(),
+            ticks: 0,
+            acked: Slot::default(),
+            frozen: None,
+            reads: [None; REPLICAS],
+            stale: false,
+        };
+        let mut run = Run { steps: Vec::new(), end };
+        // The search meets a fault again.
+        let _fault = self.elect(&mut run);
+        // The late messages of this election are lost, but not the first heartbeats.
+        let heartbeats = run.end.network.iter().filter(|sent| kind(&sent.message) == "Heartbeat");
+        run.end.network = self.networks.send(&Arc::default(), heartbeats);
+        run
     }
 
     /// Elects node 1.
-    fn elect(&self, state: &mut State) -> Checked<()> {
-        self.happens(state, 0, &Event::Expired(Timer::Election))?;
-        self.deliver(state, 1, "Prepare")?;
-        self.deliver(state, 0, "Promise")
+    fn elect(&self, run: &mut Run<Lease>) -> Checked<()> {
+        self.extend(run, 0, Event::Expired(Timer::Election))?;
+        self.deliver(run, 1, "Prepare")?;
+        self.deliver(run, 0, "Promise")
+    }
+
+    /// Delivers all messages of a kind that were sent to a node.
+    fn deliver(&self, run: &mut Run<Lease>, at: usize, what: &str) -> Checked<()> {
+        let network = run.end.network.clone();
+        let mut selector = sent_to(&network, at).filter(|sent| kind(&sent.message) == what).cloned();
+        selector.try_for_each(|message| self.extend(run, at, Event::Deliver(message)))
+    }
+
+    fn extend(&self, run: &mut Run<Lease>, at: usize, event: Event) -> Checked<()> {
+        let before = run.end.clone();
+        self.happens(&mut run.end, at, &event)?;
+        run.steps.push((before, Action::At(at, event)));
+        Ok(())
     }
 }
 
@@ -124,21 +151,11 @@ impl World for Lease {
     }
 
     fn start(&self) -> State {
-        let mut state = State {
-            nodes: std::array::from_fn(|at| Hashed::new(Node::new(&self.bounds, node_id(at)))),
-            network: Arc::default(),
-            ticks: 0,
-            acked: Slot::default(),
-            frozen: None,
-            reads: [None; REPLICAS],
-            stale: false,
-        };
-        // The search meets a fault again.
-        let _fault = self.elect(&mut state);
-        // The late messages of this election are lost, but not the first heartbeats.
-        let heartbeats = state.network.iter().filter(|sent| kind(&sent.message) == "Heartbeat");
-        state.network = self.networks.send(&Arc::default(), heartbeats);
-        state
+        self.open().end
+    }
+
+    fn opening(&self) -> Vec<(State, Action)> {
+        self.open().steps
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {

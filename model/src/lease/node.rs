@@ -55,7 +55,8 @@ pub struct Spent {
     /// Crashes.
     pub crashes: u8,
     transfers: u8,
-    changes: u8,
+    /// Requests for other members.
+    pub changes: u8,
 }
 
 /// A node.

@@ -100,7 +100,7 @@ pub fn voters() -> Voters {
 
 /// All requests to change the members have this number, and so has the first membership. So the first step isn't
 /// to record the number.
-const REQUEST: u64 = 1;
+pub(crate) const REQUEST: u64 = 1;
 
 impl Changes {
     /// The membership with which the group begins.

@@ -56,7 +56,7 @@ use crate::network::{Network, Networks};
 use crate::replicas::bounds::{Before, Bounds, REPLICAS, kind, node_id};
 use crate::replicas::facts::Facts;
 use crate::replicas::node::{Event, Node, end_of};
-use crate::search::{Search, World};
+use crate::search::{Run, Search, World};
 use crate::steps::{Checked, Panics, Steps};
 
 pub mod bounds;
@@ -77,6 +77,9 @@ pub struct State {
     pub crashes: u8,
 }
 
+/// An action, with the state before it.
+pub type Step = (State, (usize, Event));
+
 /// The node after an event, and what leaves it; `None` if nothing changes.
 type Effect = Option<Arc<(Shared<Node>, Vec<Shared<Envelope<u8>>>)>>;
 
@@ -90,8 +93,23 @@ pub struct Replicas {
 }
 
 impl Replicas {
-    /// Does what happens before the search begins.
-    fn begin(&self, state: State, at: usize, before: Before) -> State {
+    /// The first state of the search, and the actions that lead there.
+    fn open(&self) -> Run<Replicas> {
+        let mut state = State {
+            nodes: std::array::from_fn(|at| Hashed::new(Node::new(&self.bounds, node_id(at)))),
+            network: Arc::default(),
+            facts: self.facts(&Arc::default()),
+            crashes: 0,
+        };
+        let mut steps = Vec::new();
+        for (at, before) in self.bounds.before {
+            state = self.begin(state, *at, *before, &mut steps);
+        }
+        Run { steps, end: state }
+    }
+
+    /// Does what happens before the search begins, and adds it to `steps`.
+    fn begin(&self, state: State, at: usize, before: Before, steps: &mut Vec<Step>) -> State {
         let events: Vec<Event> = match before {
             Before::Expired(timer) => vec![Event::Expired(timer)],
             Before::Propose => vec![Event::Propose],
@@ -108,8 +126,10 @@ impl Replicas {
             }
         };
         events.into_iter().fold(state, |state, event| {
-            let next = self.after(&state, &(at, event)).ok().flatten();
-            next.unwrap_or(state)
+            let action = (at, event);
+            let Ok(Some(next)) = self.after(&state, &action) else { return state };
+            steps.push((state, action));
+            next
         })
     }
 
@@ -170,13 +190,11 @@ impl World for Replicas {
     }
 
     fn start(&self) -> State {
-        let state = State {
-            nodes: std::array::from_fn(|at| Hashed::new(Node::new(&self.bounds, node_id(at)))),
-            network: Arc::default(),
-            facts: self.facts(&Arc::default()),
-            crashes: 0,
-        };
-        self.bounds.before.iter().fold(state, |state, (at, before)| self.begin(state, *at, *before))
+        self.open().end
+    }
+
+    fn opening(&self) -> Vec<Step> {
+        self.open().steps
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<(usize, Event)>) {

@@ -83,7 +83,8 @@ pub struct Node {
     campaigns: u8,
     proposals: u8,
     checkpoints: u8,
-    changes: u8,
+    /// Number of changes of the members that it has proposed.
+    pub changes: u8,
     /// Number of times that it has left or joined.
     pub moves: u8,
     /// The ballots at which this node could dismiss others, with its membership then. They may receive the
@@ -504,7 +505,7 @@ pub(crate) fn value(node: NodeId, number: u8) -> u8 {
 }
 
 /// Clears the fields that the receiver ignores, so that messages with the same effect are equal.
-fn simplify(message: &mut Message<u8>) {
+pub(crate) fn simplify<C>(message: &mut Message<C>) {
     if let Message::PreVote { chosen_end, .. } = message {
         *chosen_end = FIRST_SLOT;
     }

@@ -2,6 +2,7 @@
 
 mod bugs;
 mod claims;
+mod counterexamples;
 mod exhaust;
 mod exhaustive;
 mod expiry;
