@@ -19,6 +19,10 @@ pub enum ScriptError {
     /// The command is invalid.
     #[error("error: {0}")]
     Unknown(String),
+    /// The command selects no message. `quiet` hides this, so that a script can deliver a message that is only
+    /// sent with a seeded bug.
+    #[error("error: no such message is queued")]
+    NoMessage,
 }
 
 impl From<Violation> for ScriptError {
@@ -82,7 +86,8 @@ pub trait Language: Default {
         if quiet {
             lines.clear();
         }
-        lines.extend(outcome.err().map(|error| error.to_string()));
+        let error = outcome.err().filter(|error| !quiet || *error != ScriptError::NoMessage);
+        lines.extend(error.map(|error| error.to_string()));
         lines
     }
 }

@@ -314,8 +314,8 @@ fn network(net: &mut Net, words: &[&str]) -> Result<(), ScriptError> {
 }
 
 /// A command that matches no message is a mistake in the script.
-fn any(count: usize) -> Result<(), String> {
-    if count == 0 { Err("no such message is queued".to_string()) } else { Ok(()) }
+fn any(count: usize) -> Result<(), ScriptError> {
+    if count == 0 { Err(ScriptError::NoMessage) } else { Ok(()) }
 }
 
 fn up(net: &Net, word: &str) -> Result<NodeId, String> {
