@@ -1,0 +1,160 @@
+//! The lessons, puzzles and golden scripts that are compiled into the engine.
+
+use include_dir::{Dir, File, include_dir};
+use paxos::mutants::Mutant;
+use serde::Serialize;
+use serde_json::json;
+
+use crate::lesson::Lesson;
+use crate::script::{LINE_BYTES_MAX, STEPS_MAX, Script, WorldName};
+
+static LESSONS: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/../../docs/guide/lessons");
+static PUZZLES: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/../../docs/guide/puzzles");
+static GOLDEN: [(WorldName, Dir<'_>); 3] = [
+    (WorldName::Consensus, include_dir!("$CARGO_MANIFEST_DIR/../../tests/golden/consensus")),
+    (WorldName::Shard, include_dir!("$CARGO_MANIFEST_DIR/../../tests/golden/shard")),
+    (WorldName::Replication, include_dir!("$CARGO_MANIFEST_DIR/../../tests/golden/replication")),
+];
+
+/// The prefix of the names of puzzles. The rest is the name of the seeded bug.
+pub const PUZZLE: &str = "puzzles/";
+
+/// The beginnings of new sessions.
+const STARTS: [(&str, WorldName, &str); 6] = [
+    ("Three nodes", WorldName::Consensus, "cluster nodes=3"),
+    ("Three nodes, without pre-votes", WorldName::Consensus, "cluster nodes=3 pre_vote=false"),
+    ("Five nodes", WorldName::Consensus, "cluster nodes=5"),
+    ("Two groups with two shards", WorldName::Shard, "cluster shards=2 groups=2"),
+    ("A server with a copy", WorldName::Replication, "naive before-copying"),
+    ("Primary, backup and view service", WorldName::Replication, "pair"),
+];
+
+/// Everything that the page can open.
+#[derive(Debug, Serialize)]
+pub struct Catalog {
+    /// The lessons, in the order of the course.
+    pub lessons: Vec<Entry>,
+    /// The puzzles, in the order of their index.
+    pub puzzles: Vec<Entry>,
+    /// The golden scripts.
+    pub scripts: Vec<Entry>,
+    /// The beginnings of new sessions.
+    pub starts: Vec<Start>,
+    /// The seeded bugs that have a puzzle.
+    pub bugs: Vec<Bug>,
+    limits: serde_json::Value,
+}
+
+/// A lesson, a puzzle or a golden script.
+#[derive(Debug, Serialize)]
+pub struct Entry {
+    /// Its name in requests and links.
+    pub name: String,
+    /// Its title.
+    pub title: String,
+    /// Its world.
+    pub world: WorldName,
+}
+
+/// The beginning of a new session.
+#[derive(Debug, Serialize)]
+pub struct Start {
+    /// Its title.
+    pub title: &'static str,
+    /// Its commands.
+    pub script: Script,
+}
+
+/// A seeded bug.
+#[derive(Debug, Serialize)]
+pub struct Bug {
+    /// Its name in scripts.
+    pub name: &'static str,
+    /// The world in which it shows.
+    pub world: WorldName,
+    /// Its description.
+    pub text: &'static str,
+    /// The rule that it breaks.
+    pub rule: &'static str,
+}
+
+/// Returns the catalog.
+///
+/// # Errors
+/// If a lesson is malformed.
+pub fn catalog() -> Result<Catalog, String> {
+    let puzzles = puzzles()?;
+    let bug = |puzzle: &Entry| {
+        let mutant = Mutant::named(puzzle.name.strip_prefix(PUZZLE)?)?;
+        Some(Bug { name: mutant.name(), world: puzzle.world, text: mutant.bug(), rule: mutant.rule() })
+    };
+    let start = |(title, world, text)| Ok(Start { title, script: Script::parse(world, text)? });
+    Ok(Catalog {
+        lessons: entries(&LESSONS, "")?,
+        bugs: puzzles.iter().filter_map(bug).collect(),
+        puzzles,
+        scripts: scripts(),
+        starts: STARTS.into_iter().map(start).collect::<Result<_, String>>()?,
+        limits: json!({ "steps": STEPS_MAX, "line_bytes": LINE_BYTES_MAX, "request_bytes": crate::REQUEST_BYTES_MAX }),
+    })
+}
+
+/// Returns a lesson or a puzzle.
+///
+/// # Errors
+/// If there is none with this name, or it is malformed.
+pub fn lesson(name: &str) -> Result<Lesson, String> {
+    let (folder, stem) = name.strip_prefix(PUZZLE).map_or((&LESSONS, name), |stem| (&PUZZLES, stem));
+    let text = text(folder, &format!("{stem}.md")).ok_or(format!("there is no lesson {name}"))?;
+    Lesson::parse(name, text).map_err(|error| format!("{name}: {error}"))
+}
+
+/// Returns a golden script, such as `consensus/01_choose_one_value`.
+///
+/// # Errors
+/// If there is none with this name.
+pub fn golden(name: &str) -> Result<Script, String> {
+    let found = GOLDEN.iter().find_map(|(world, folder)| {
+        Some((*world, text(folder, name.strip_prefix(world.name())?.strip_prefix('/')?)?))
+    });
+    let (world, text) = found.ok_or(format!("there is no golden script {name}"))?;
+    Script::parse(world, text)
+}
+
+fn text(folder: &Dir<'static>, file: &str) -> Option<&'static str> {
+    folder.get_file(file)?.contents_utf8()
+}
+
+/// Returns the names of the files in a folder, sorted.
+fn names(folder: &Dir<'static>) -> Vec<&'static str> {
+    let mut names: Vec<&str> = folder.files().map(File::path).filter_map(|path| path.to_str()).collect();
+    names.retain(|name| !name.starts_with('.') && *name != "README.md");
+    names.sort_unstable();
+    names
+}
+
+fn entries(folder: &Dir<'static>, prefix: &str) -> Result<Vec<Entry>, String> {
+    let entry = |stem: &str| {
+        let Lesson { name, title, begin, .. } = lesson(&format!("{prefix}{stem}"))?;
+        Ok(Entry { name, title, world: begin.world })
+    };
+    names(folder).into_iter().filter_map(|file| file.strip_suffix(".md")).map(entry).collect()
+}
+
+fn puzzles() -> Result<Vec<Entry>, String> {
+    let index = text(&PUZZLES, "README.md").unwrap_or_default();
+    let mut puzzles = entries(&PUZZLES, PUZZLE)?;
+    puzzles.sort_by_key(|puzzle| index.find(&format!("({}.md)", puzzle.name.trim_start_matches(PUZZLE))));
+    Ok(puzzles)
+}
+
+fn scripts() -> Vec<Entry> {
+    let mut scripts = Vec::new();
+    for (world, folder) in &GOLDEN {
+        for file in names(folder) {
+            let title = file.split_once('_').map_or(file, |(_, words)| words).replace('_', " ");
+            scripts.push(Entry { name: format!("{}/{file}", world.name()), title, world: *world });
+        }
+    }
+    scripts
+}

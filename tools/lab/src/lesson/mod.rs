@@ -1,0 +1,194 @@
+//! Lessons and puzzles: their structure, read from Markdown. `docs/contributing/lessons.md` describes the format.
+
+mod check;
+mod condition;
+mod markdown;
+
+use serde::Serialize;
+
+use crate::script::{Script, WorldName};
+use crate::view::View;
+use condition::Condition;
+pub use markdown::{Block, Inline, InlineKind};
+use markdown::{Item, Part, plain};
+
+/// A lesson or a puzzle.
+#[derive(Debug, Serialize)]
+pub struct Lesson {
+    /// Its name in requests and links.
+    pub name: String,
+    /// Its title.
+    pub title: String,
+    /// The text before the first section.
+    pub intro: Vec<Block>,
+    /// The state in which the learner begins.
+    pub begin: Script,
+    /// Whether the learner is to find the seeded bug.
+    pub secret: bool,
+    /// The sections, in order.
+    pub sections: Vec<Section>,
+}
+
+/// A section of a lesson.
+#[derive(Debug, Serialize)]
+pub struct Section {
+    /// The word before the colon of its heading.
+    pub kind: SectionKind,
+    /// The rest of its heading.
+    pub title: Vec<Inline>,
+    /// Its text.
+    pub body: Vec<Block>,
+    /// The answers to its question.
+    pub choices: Vec<Choice>,
+    /// The hint for its task.
+    pub hint: Vec<Block>,
+    /// The whole branch that solves all tasks up to this one.
+    pub solution: Option<Script>,
+    /// The lines that lead there from the previous solution.
+    #[serde(skip)]
+    solve: Vec<String>,
+    #[serde(skip)]
+    until: Vec<Condition>,
+}
+
+/// The kind of a [`Section`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SectionKind {
+    /// A question before the tasks.
+    Predict,
+    /// A task.
+    Do,
+    /// A description of the picture.
+    See,
+    /// The reason.
+    Explain,
+    /// A question after the tasks.
+    Check,
+    /// An answer for an interview.
+    Interview,
+    /// Links to the course.
+    Links,
+}
+
+/// An answer to a question.
+#[derive(Debug, Serialize)]
+pub struct Choice {
+    /// The answer.
+    pub text: Vec<Inline>,
+    /// Whether it is right.
+    pub right: bool,
+    /// The reason why it is right or wrong.
+    pub reason: Vec<Inline>,
+}
+
+impl Lesson {
+    /// Reads a lesson.
+    ///
+    /// # Errors
+    /// The first mistake in its structure.
+    pub fn parse(name: &str, text: &str) -> Result<Lesson, String> {
+        let mut parts = markdown::parts(text, name).into_iter().peekable();
+        let Some(Part::Heading(title)) = parts.next() else { return Err("the title is missing".to_string()) };
+        let (mut intro, mut begin) = (Vec::new(), None);
+        while let Some(part) = parts.next_if(|part| !matches!(part, Part::Heading(_))) {
+            match part {
+                Part::Fence { info, text } if info.starts_with("begin") => {
+                    begin = Some(beginning(&info, &text)?)
+                }
+                part => intro.extend(part.into_blocks()),
+            }
+        }
+        let (begin, secret) = begin.ok_or("the block `begin` is missing")?;
+        let (mut sections, mut branch) = (Vec::<Section>::new(), begin.clone());
+        for part in parts {
+            match (part, sections.last_mut()) {
+                (Part::Heading(heading), _) => sections.push(Section::new(heading)?),
+                (part, Some(section)) => section.add(part, &mut branch)?,
+                (_, None) => {}
+            }
+        }
+        Ok(Lesson { name: name.to_string(), title: plain(&title), intro, begin, secret, sections })
+    }
+
+    /// Returns the sections that are tasks.
+    pub fn tasks(&self) -> impl Iterator<Item = &Section> {
+        self.sections.iter().filter(|section| section.kind == SectionKind::Do)
+    }
+}
+
+/// Reads a block such as `begin consensus secret`.
+fn beginning(info: &str, text: &str) -> Result<(Script, bool), String> {
+    let world = info.split_whitespace().nth(1).and_then(WorldName::named);
+    let world = world.ok_or("`begin` must name a world: consensus, shard or replication")?;
+    Ok((Script::parse(world, text)?, info.ends_with(" secret")))
+}
+
+impl Section {
+    fn new(mut title: Vec<Inline>) -> Result<Section, String> {
+        let heading = plain(&title);
+        let kind = match heading.split(':').next().unwrap_or_default() {
+            "Predict" => SectionKind::Predict,
+            "Do" => SectionKind::Do,
+            "See" => SectionKind::See,
+            "Explain" => SectionKind::Explain,
+            "Check" => SectionKind::Check,
+            "Interview" => SectionKind::Interview,
+            "Read on" => SectionKind::Links,
+            _ => return Err(format!("the heading \"{heading}\" begins with no known word")),
+        };
+        if let Some(first) = title.first_mut()
+            && let Some((_, rest)) = first.text.split_once(':')
+        {
+            first.text = rest.trim_start().to_string();
+        }
+        let (body, choices, hint, solve, until) = Default::default();
+        Ok(Section { kind, title, body, choices, hint, solution: None, solve, until })
+    }
+
+    /// Adds a part. `branch` is the solution of the tasks so far.
+    fn add(&mut self, part: Part, branch: &mut Script) -> Result<(), String> {
+        match part {
+            Part::Fence { info, text } if info == "solve" => {
+                self.solve = lines(&text).map(String::from).collect();
+                self.solve.iter().try_for_each(|line| play(branch, line))?;
+                self.solution = Some(branch.clone());
+            }
+            Part::Fence { info, text } if info == "until" => {
+                self.until = lines(&text).map(Condition::parse).collect::<Result<_, _>>()?;
+            }
+            Part::Quote(blocks) => self.hint.extend(blocks),
+            Part::List(items) if items.iter().any(|item| item.ticked.is_some()) => {
+                let choice = |item: Item| Choice {
+                    text: item.text,
+                    right: item.ticked == Some(true),
+                    reason: item.nested,
+                };
+                self.choices.extend(items.into_iter().map(choice));
+            }
+            part => self.body.extend(part.into_blocks()),
+        }
+        Ok(())
+    }
+
+    /// Whether all conditions of the task hold. `view` is the picture of `script`.
+    pub fn holds(&self, script: &Script, view: &View) -> bool {
+        self.until.iter().all(|condition| condition.holds(script, view))
+    }
+}
+
+fn lines(text: &str) -> impl Iterator<Item = &str> {
+    text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'))
+}
+
+/// Appends a line of a solution to a branch. `back LINE` goes back to before the last such line.
+fn play(branch: &mut Script, line: &str) -> Result<(), String> {
+    match line.strip_prefix("back ") {
+        Some(earlier) => {
+            let step = branch.steps.iter().rposition(|step| step.line == earlier);
+            branch.steps.truncate(step.ok_or(format!("`{line}`: there is no such step"))?);
+        }
+        None => branch.push(line),
+    }
+    Ok(())
+}

@@ -1,0 +1,118 @@
+//! The engine of the laboratory: one function, [`answer`], for the page in `web/`.
+//!
+//! The engine has no state. The page keeps the tree of steps, and each request replays one branch on the shipped
+//! code, as a golden script does. `cargo lab` and the site call the same function.
+
+pub mod catalog;
+pub mod diagram;
+mod layout;
+pub mod lesson;
+pub mod properties;
+mod replay;
+pub mod script;
+mod trace;
+pub mod view;
+mod worlds;
+
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use crate::script::{Script, WorldName};
+use crate::view::View;
+
+/// Maximum size of a request, in bytes.
+pub const REQUEST_BYTES_MAX: usize = 1 << 20;
+
+/// A request of the page. `web/protocol.d.ts` describes the responses.
+#[derive(Deserialize)]
+#[serde(tag = "op", rename_all = "snake_case")]
+enum Request {
+    Catalog,
+    Open { text: String, world: Option<WorldName> },
+    Golden { name: String },
+    View { script: Script, lesson: Option<String> },
+    Save { script: Script },
+    Lesson { name: String },
+}
+
+/// Answers a request. Both are JSON. A request that is refused gets `{"error": REASON}`.
+///
+/// # Panics
+/// If a seeded bug trips an assertion of the shipped code.
+pub fn answer(request: &str) -> String {
+    respond(request).unwrap_or_else(|error| json!({ "error": error }).to_string())
+}
+
+fn respond(request: &str) -> Result<String, String> {
+    if request.len() > REQUEST_BYTES_MAX {
+        return Err(format!("the laboratory opens at most {} KiB", REQUEST_BYTES_MAX >> 10));
+    }
+    match serde_json::from_str(request).map_err(|error| format!("the request is invalid: {error}"))? {
+        Request::Catalog => to_json(&catalog::catalog()?),
+        Request::Open { text, world } => to_json(&open(&text, world)?),
+        Request::Golden { name } => to_json(&catalog::golden(&name)?),
+        Request::View { script, lesson } => {
+            let mut view = view(&script)?;
+            if let Some(name) = lesson {
+                view.tasks = catalog::lesson(&name)?.tasks().map(|task| task.holds(&script, &view)).collect();
+            }
+            to_json(&view)
+        }
+        Request::Save { script } => to_json(&json!({ "text": save(&script)? })),
+        Request::Lesson { name } => to_json(&catalog::lesson(&name)?),
+    }
+}
+
+fn to_json(response: &impl Serialize) -> Result<String, String> {
+    serde_json::to_string(response).map_err(|error| error.to_string())
+}
+
+/// Reads a script. If no world is given, takes the one that refuses the fewest of its commands.
+///
+/// # Errors
+/// If the script exceeds a limit, or no world knows any of its commands.
+pub fn open(text: &str, world: Option<WorldName>) -> Result<Script, String> {
+    if let Some(world) = world {
+        return Script::parse(world, text);
+    }
+    let mut best: Option<(usize, Script)> = None;
+    for world in WorldName::ALL {
+        let script = Script::parse(world, text)?;
+        let view = view(&script)?;
+        if view.rows.is_empty() {
+            continue;
+        } else if view.errors.is_empty() {
+            return Ok(script);
+        } else if best.as_ref().is_none_or(|(errors, _)| view.errors.len() < *errors) {
+            best = Some((view.errors.len(), script));
+        }
+    }
+    let unknown = "this isn't a script that the laboratory can run: it needs a first command such as \
+                   `cluster nodes=3`, with at most 7 nodes";
+    best.map(|(_, script)| script).ok_or_else(|| unknown.to_string())
+}
+
+/// Returns the picture after the last step of a script.
+///
+/// # Errors
+/// If the script exceeds a limit.
+pub fn view(script: &Script) -> Result<View, String> {
+    Ok(run(script)?.view)
+}
+
+/// Returns a script as a golden script, with the output of each command.
+///
+/// # Errors
+/// If the script exceeds a limit.
+pub fn save(script: &Script) -> Result<String, String> {
+    Ok(script.text(&run(script)?.outputs))
+}
+
+fn run(script: &Script) -> Result<replay::Replay, String> {
+    match script.world {
+        WorldName::Consensus => replay::replay::<scripted::script::Script>(script),
+        WorldName::Shard | WorldName::Replication => {
+            Ok(replay::replay::<scripted::script::Script>(&Script { steps: Vec::new(), ..script.clone() })?)
+        }
+    }
+}

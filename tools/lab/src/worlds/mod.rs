@@ -1,0 +1,72 @@
+//! The three worlds. Each one is a language of golden scripts, and says how to draw its state.
+
+use scripted::golden::Language;
+
+use crate::diagram::{ArrowKind, Caption};
+use crate::trace::{self, Event};
+use crate::view::{Move, Row};
+
+mod consensus;
+
+/// A script language with a picture.
+pub(crate) trait World: Language {
+    /// The ids of the properties that the language checks.
+    const PROPERTIES: &'static [&'static str];
+    /// The heading of the rows' cells.
+    const CELLS_TITLE: &'static str;
+    /// The command that delivers everything.
+    const DELIVER_ALL: &'static str;
+
+    /// Refuses a command that would take too long, make the picture too large, or panic.
+    fn admit(&self, words: &[&str]) -> Result<(), String>;
+
+    /// Returns the names of the rows that are down. Runs after every step, so it must be cheap.
+    fn down(&self) -> Vec<String>;
+
+    /// Returns the messages in transit in the order of the queue, and then those that are held back.
+    fn messages(&self) -> Vec<Message>;
+
+    /// Returns the rows, without their messages.
+    fn rows(&self) -> Vec<Row>;
+
+    /// Returns the moves that belong to no row.
+    fn moves(&self) -> Vec<Move>;
+
+    /// Describes the present state in a sentence or two.
+    fn summary(&self) -> String;
+
+    /// Returns the events of a command with this trace.
+    fn events(_words: &[&str], trace: &[String]) -> Vec<Event> {
+        trace::events(trace)
+    }
+
+    /// Returns the mark of an event in the diagram, or `None` to leave out the event and the message that caused it.
+    fn caption(event: &Event) -> Option<Caption>;
+
+    /// Returns the style of the arrow of a message, given as in the trace.
+    fn arrow(message: &str) -> ArrowKind;
+}
+
+/// A message that hasn't arrived.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Message {
+    pub(crate) from: String,
+    pub(crate) to: String,
+    /// The message as in the trace.
+    pub(crate) text: String,
+    /// Its type, which is also the word that selects it in `deliver FROM->TO KIND`.
+    pub(crate) kind: String,
+    /// Its contents, for a learner.
+    pub(crate) detail: String,
+    pub(crate) held: bool,
+}
+
+/// Refuses a number above a limit. Other words pass, because the language reports them.
+pub(crate) fn at_most(word: &str, limit: u64, what: &str) -> Result<(), String> {
+    let digits = word.strip_prefix('+').unwrap_or(word);
+    let is_number = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
+    if is_number && !digits.parse::<u64>().is_ok_and(|number| number <= limit) {
+        return Err(format!("the laboratory allows at most {limit} {what}"));
+    }
+    Ok(())
+}

@@ -1,0 +1,83 @@
+//! Golden scripts and counterexamples open, step and save.
+
+use std::path::Path;
+
+use lab::catalog;
+use lab::script::{Script, WorldName};
+use lab::view::View;
+use serde_json::json;
+
+use crate::ask;
+
+fn read(path: &str) -> String {
+    std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).unwrap()
+}
+
+/// Checks that a diagram refers only to rows and places that exist.
+pub(crate) fn assert_drawable(view: &View) {
+    let diagram = &view.diagram;
+    let ends = diagram.arrows.iter().flat_map(|arrow| [arrow.from, arrow.to]);
+    let outages =
+        diagram.outages.iter().flat_map(|outage| [(outage.from, outage.row), (outage.to, outage.row)]);
+    for (x, row) in diagram.marks.iter().map(|mark| (mark.x, mark.row)).chain(ends).chain(outages) {
+        assert!(x <= diagram.width && row < view.rows.len(), "{diagram:?}");
+    }
+    assert!(diagram.arrows.iter().all(|arrow| arrow.from.0 < arrow.to.0), "{diagram:?}");
+}
+
+#[test]
+fn the_catalog_has_all_golden_scripts() {
+    let scripts = catalog::catalog().unwrap().scripts;
+    for world in WorldName::ALL {
+        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/golden").join(world.name());
+        let count = scripts.iter().filter(|script| script.world == world).count();
+        assert_eq!(count, scripted::golden::scripts(&folder).unwrap().len());
+    }
+}
+
+#[test]
+fn every_golden_script_opens_steps_and_saves_to_the_byte() {
+    for entry in catalog::catalog().unwrap().scripts {
+        let text = read(&format!("../../tests/golden/{}", entry.name));
+        let opened = ask(&json!({ "op": "open", "text": text }));
+        assert_eq!(opened, ask(&json!({ "op": "golden", "name": entry.name })), "{}", entry.name);
+        assert_eq!(ask(&json!({ "op": "save", "script": opened }))["text"], text, "{}", entry.name);
+        let mut script: Script = serde_json::from_value(opened).unwrap();
+        while !script.steps.is_empty() {
+            let view = lab::view(&script).unwrap();
+            assert_eq!((&view.errors[..], &view.violation), (&[][..], &None), "{}", entry.name);
+            assert_drawable(&view);
+            script.steps.pop();
+        }
+    }
+}
+
+#[test]
+fn a_file_opens_however_an_editor_saved_it() {
+    let text = read("../../tests/golden/consensus/03_new_leader_adopts_accepted");
+    let clean = lab::open(&text, None).unwrap();
+    for saved in [
+        format!("\u{feff}{text}"),
+        text.replace('\n', "\r\n"),
+        text.replace('\n', "\r"),
+        text.trim_end().into(),
+    ] {
+        assert_eq!(lab::open(&saved, None).unwrap(), clean);
+    }
+    let utf16: String = text.chars().flat_map(|c| [c, '\0']).collect();
+    assert!(lab::open(&utf16, None).unwrap_err().contains("isn't UTF-8"));
+}
+
+#[test]
+fn a_saved_session_with_a_bug_and_a_mistake_opens_as_it_was() {
+    let commands =
+        "cluster nodes=3\nbug canary\ndeliver n1->n2\n# a comment\nquiet campaign n1\nstatus\n# the end";
+    let script = lab::open(commands, None).unwrap();
+    let script = Script { steps: script.steps[..3].to_vec(), ..script };
+    let saved = lab::save(&script).unwrap();
+    assert_eq!(
+        saved,
+        "> cluster nodes=3\n> bug canary\n> deliver n1->n2\nerror: no such message is queued\n# the end\n"
+    );
+    assert_eq!(lab::open(&saved, None).unwrap(), script);
+}

@@ -1,0 +1,83 @@
+//! The picture of the consensus world shows what happened.
+
+use lab::script::WorldName;
+use lab::view::{CellState, Status, View};
+
+/// n1 has told its client that x is chosen, and is down. n3 has never heard of x.
+const X_IS_CHOSEN: &str = "cluster nodes=3; campaign n1; stabilize; quiet propose n1 x; drop n1->n3 Accept; stabilize; \
+                           crash n1; expire n2 LeaderSilent; expire n3 LeaderSilent";
+
+fn after_x(commands: &str) -> View {
+    crate::play(WorldName::Consensus, &format!("{X_IS_CHOSEN}; {commands}"))
+}
+
+fn captions(view: &View) -> Vec<String> {
+    let named = view.diagram.marks.iter().filter(|mark| !mark.caption.text.is_empty());
+    named.map(|mark| format!("{} {}", view.rows[mark.row].name, mark.caption.text)).collect()
+}
+
+#[test]
+fn a_promise_shows_its_votes_and_a_dead_node_its_disk() {
+    let view = after_x("campaign n3; deliver; deliver; deliver");
+    assert_eq!(view.summary, "No node leads, and n3 is a candidate. Chosen: x in slot 1.");
+    let promise = &view.rows[2].pending[0];
+    assert_eq!(
+        (&*promise.title, &*promise.detail),
+        ("Promise from n2", "b2.3, voted for x in slot 1 at b1.1")
+    );
+    assert_eq!(promise.moves[0].line, "deliver n2->n3 Promise");
+    let first = |row: usize| (view.rows[row].cells[0].state, view.rows[row].cells[0].note.as_str());
+    assert_eq!(
+        [0, 1, 2].map(first),
+        [(CellState::Chosen, "b1.1"), (CellState::Voted, "b1.1"), (CellState::Empty, "")]
+    );
+    assert_eq!(view.rows[0].status, Status::Down);
+}
+
+#[test]
+fn the_diagram_tells_the_story_also_of_quiet_steps() {
+    let view = after_x("campaign n3; stabilize");
+    let captions = captions(&view);
+    let mut told = captions.iter();
+    let story = [
+        "n1 leads",
+        "n1 proposes x",
+        "n2 votes for x",
+        "n1 x chosen",
+        "n1 crashes",
+        "n3 campaigns",
+        "n2 promises, reports x",
+        "n3 leads, proposes x",
+        "n3 x chosen",
+    ];
+    assert!(story.iter().all(|line| told.any(|caption| caption == line)), "{captions:#?}");
+    let dropped = view.diagram.arrows.iter().find(|arrow| arrow.lost).unwrap();
+    let proposal = view.diagram.marks.iter().find(|mark| mark.caption.text == "proposes x").unwrap();
+    assert_eq!((dropped.from, dropped.to.1), ((proposal.x, 0), 2));
+    assert_eq!((view.diagram.outages[0].row, view.diagram.outages[0].to), (0, view.diagram.width));
+}
+
+#[test]
+fn a_bug_breaks_one_light_and_marks_the_slots_that_contradict() {
+    let moves = "campaign n3; stabilize; propose n3 y; stabilize";
+    let conflicts = |view: &View| view.rows.iter().map(|row| row.cells[0].conflict).collect::<Vec<_>>();
+    let view = after_x(&format!("bug votes-not-adopted; {moves}; status"));
+    let broken: Vec<&str> =
+        view.properties.iter().filter(|property| property.broken).map(|p| p.name).collect();
+    assert_eq!((broken, conflicts(&view)), (vec!["Agreement"], vec![false, true, true]));
+    assert_eq!(view.output, ["not run"]);
+    let view = after_x(&format!("bug votes-not-adopted; bug off; {moves}"));
+    assert_eq!((conflicts(&view), view.violation), (vec![false; 3], None));
+}
+
+#[test]
+fn equal_messages_are_selected_by_their_place_and_share_their_origin() {
+    let start = "cluster nodes=3; campaign n1; duplicate n1->n3 PreVote";
+    let view = crate::play(WorldName::Consensus, start);
+    let lines: Vec<&str> =
+        view.rows[2].pending[..2].iter().map(|pending| pending.moves[0].line.as_str()).collect();
+    assert_eq!(lines, ["deliver #2", "deliver #3"]);
+    let view = crate::play(WorldName::Consensus, &format!("{start}; deliver #3; deliver #2"));
+    let arrows: Vec<_> = view.diagram.arrows.iter().map(|arrow| (arrow.from, arrow.to)).collect();
+    assert_eq!(arrows, [((0, 0), (1, 2)), ((0, 0), (2, 2))]);
+}

@@ -1,0 +1,185 @@
+// The requests of the page and the responses of `lab::answer`. A response is either what its request names, or a
+// Refusal.
+
+export type WorldName = "consensus" | "shard" | "replication";
+
+/** A command of a script, with the comments and empty lines before it. */
+export interface Step {
+  line: string;
+  notes?: string[];
+}
+
+export interface Script {
+  world: WorldName;
+  steps: Step[];
+  /** The comments after the last command. */
+  tail?: string[];
+}
+
+export type Request =
+  /** Answered with a Catalog. */
+  | { op: "catalog" }
+  /** Answered with a Script. The text is a golden script, or has one command on each line. */
+  | { op: "open"; text: string; world?: WorldName }
+  /** Answered with a Script. The name is one of `Catalog.scripts`. */
+  | { op: "golden"; name: string }
+  /** Answered with the View after the last step. With the name of a lesson, also checks its tasks. */
+  | { op: "view"; script: Script; lesson?: string }
+  /** Answered with `{ text }`: the script with the output of each command. */
+  | { op: "save"; script: Script }
+  /** Answered with a Lesson. */
+  | { op: "lesson"; name: string };
+
+export interface Refusal {
+  error: string;
+}
+
+export interface Catalog {
+  /** Names such as `05-adoption`, in the order of the course. */
+  lessons: Entry[];
+  /** Names such as `puzzles/votes-not-adopted`. A puzzle is a lesson with one task. */
+  puzzles: Entry[];
+  /** Names such as `consensus/01_choose_one_value`. */
+  scripts: Entry[];
+  /** Scripts for an empty session. */
+  starts: { title: string; script: Script }[];
+  /** The seeded bugs that have a puzzle. `bug NAME` switches one on, and `bug off` switches it off. */
+  bugs: { name: string; world: WorldName; text: string; rule: string }[];
+  limits: { steps: number; line_bytes: number; request_bytes: number };
+}
+
+export interface Entry {
+  name: string;
+  title: string;
+  world: WorldName;
+}
+
+export interface View {
+  /** The output of the last step, also if it was quiet. */
+  output: string[];
+  /** The steps that were refused, by index. The page doesn't keep a new step that is refused. */
+  errors: { step: number; text: string }[];
+  /** A sentence about the present state. */
+  summary: string;
+  /** No step runs after a violation. */
+  violation: { step: number; property: string; text: string } | null;
+  /** The properties that this world checks. */
+  properties: { id: string; name: string; text: string; broken: boolean }[];
+  bug: string | null;
+  /** The heading of the rows' cells, such as "Log". */
+  cells_title: string;
+  rows: Row[];
+  diagram: Diagram;
+  /** Moves that belong to no row. */
+  moves: Move[];
+  /** The command that delivers everything. */
+  deliver_all: string;
+  /** For each task of the lesson, whether its conditions hold. */
+  tasks: boolean[];
+}
+
+/** A node, a group or a client. */
+export interface Row {
+  name: string;
+  /** Such as "follower" or "primary". */
+  role: string;
+  status: "up" | "leader" | "down";
+  /** Short lines such as "promised b2.3". */
+  facts: string[];
+  cells: Cell[];
+  /** The messages to this row, oldest first, and then its timers and other work. */
+  pending: Pending[];
+  /** Such as "Crash" and "Propose x". */
+  moves: Move[];
+}
+
+/** A slot of a log, a shard or a key. */
+export interface Cell {
+  /** Such as "1" or "shard 0". Cells with the same label form a column. */
+  label: string;
+  /** The value. It may be long. */
+  text: string;
+  /** A short line below it, such as the ballot. */
+  note: string;
+  /** Drawn dotted, hatched, light, solid, and grey. */
+  state: "empty" | "voted" | "chosen" | "applied" | "compacted";
+  /** The state in words, for a legend or a screen reader. */
+  meaning: string;
+  /** Whether it contradicts another row. */
+  conflict: boolean;
+}
+
+export interface Pending {
+  kind: "message" | "held" | "timer" | "work";
+  /** Such as "Promise from n2". */
+  title: string;
+  /** The contents, such as "b2.3, voted for x in slot 1 at b1.1". */
+  detail: string;
+  /** The first one is the usual one. Those of a message are "Deliver", "Drop" and "Duplicate". */
+  moves: Move[];
+}
+
+export interface Move {
+  label: string;
+  line: string;
+}
+
+/** The newest events, in the form of the console's sequence diagram. `row` is an index into `View.rows`. */
+export interface Diagram {
+  /** Says which steps are drawn. */
+  text: string;
+  width: number;
+  /** `n` is the index of the step. */
+  marks: {
+    x: number;
+    row: number;
+    shape: "dot" | "chosen" | "crown" | "clock" | "cross" | "answer";
+    colour: "client" | "group" | "election" | "good" | "bad";
+    text: string;
+    n: number;
+  }[];
+  arrows: {
+    from: [x: number, row: number];
+    to: [x: number, row: number];
+    kind: "client" | "accept" | "prepare";
+    lost: boolean;
+    text: string;
+  }[];
+  outages: { row: number; from: number; to: number }[];
+}
+
+export interface Lesson {
+  name: string;
+  title: string;
+  intro: Block[];
+  /** The state in which the learner begins. */
+  begin: Script;
+  /** The learner is to find the seeded bug, so the page hides its name until the lesson is done. */
+  secret: boolean;
+  sections: Section[];
+}
+
+export interface Section {
+  kind: "predict" | "do" | "see" | "explain" | "check" | "interview" | "links";
+  /** The text after the colon of the heading, or the whole heading. */
+  title: Inline[];
+  body: Block[];
+  /** For "predict" and "check". */
+  choices: { text: Inline[]; right: boolean; reason: Inline[] }[];
+  /** For "do". */
+  hint: Block[];
+  /** For "do": the whole branch that solves all tasks up to this one. */
+  solution: Script | null;
+}
+
+export type Block =
+  | { kind: "paragraph"; text: Inline[] }
+  | { kind: "list"; items: Inline[][] }
+  | { kind: "code"; text: string };
+
+/** `href` is relative to the page: `../guide/05-one-decision.html#…` or `#lesson=NAME`. */
+export interface Inline {
+  kind: "text" | "code" | "strong" | "emphasis" | "link";
+  text: string;
+  href?: string;
+}
