@@ -190,6 +190,9 @@ async fn a_node_that_is_too_old_is_named() {
     cluster.formats = Formats::EXPIRY;
     cluster.stop_node(old).await;
     cluster.start_node(old).await;
+    // Until it has connected, the others remember the formats of its last start.
+    let knows = |node: u32| node == old || cluster.handle(node).formats_of(NodeId(old)) == Formats::EXPIRY;
+    cluster.until("the old node doesn't connect", async || (1..=3).all(knows)).await;
     cluster.settle().await;
     let desired = cluster.desired(1, &[1, 2, 3]);
     let refused = async || {
