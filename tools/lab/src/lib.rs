@@ -78,7 +78,9 @@ pub fn open(text: &str, world: Option<WorldName>) -> Result<Script, String> {
     let mut best: Option<(usize, Script)> = None;
     for world in WorldName::ALL {
         let script = Script::parse(world, text)?;
-        let view = view(&script)?;
+        // A seeded bug may fail an assertion, but the steps before that are worth seeing.
+        let steps = script.steps.iter().filter(|step| !step.line.starts_with("bug ")).cloned().collect();
+        let view = view(&Script { world, steps, tail: Vec::new() })?;
         if view.rows.is_empty() {
             continue;
         } else if view.errors.is_empty() {

@@ -70,14 +70,30 @@ fn a_file_opens_however_an_editor_saved_it() {
 
 #[test]
 fn a_saved_session_with_a_bug_and_a_mistake_opens_as_it_was() {
-    let commands =
-        "cluster nodes=3\nbug canary\ndeliver n1->n2\n# a comment\nquiet campaign n1\nstatus\n# the end";
-    let script = lab::open(commands, None).unwrap();
-    let script = Script { steps: script.steps[..3].to_vec(), ..script };
+    let script = lab::open("cluster nodes=3\nbug hole-skipped\ndeliver n1->n2\n# the end", None).unwrap();
     let saved = lab::save(&script).unwrap();
-    assert_eq!(
-        saved,
-        "> cluster nodes=3\n> bug canary\n> deliver n1->n2\nerror: no such message is queued\n# the end\n"
-    );
+    let lines = [
+        "> cluster nodes=3",
+        "> bug hole-skipped",
+        "> deliver n1->n2",
+        "error: no such message is queued",
+        "# the end",
+    ];
+    assert_eq!(saved.lines().collect::<Vec<_>>(), lines);
     assert_eq!(lab::open(&saved, None).unwrap(), script);
+}
+
+#[test]
+fn a_script_whose_bug_fails_an_assertion_opens() {
+    assert_eq!(lab::open("cluster nodes=3\nbug canary\ncampaign n1", None).unwrap().steps.len(), 3);
+}
+
+#[test]
+fn a_counterexample_of_the_model_checker_ends_with_its_violation() {
+    let text = read("tests/counterexample.txt");
+    let script = lab::open(&text, None).unwrap();
+    let view = lab::view(&script).unwrap();
+    assert_drawable(&view);
+    assert_eq!(view.violation.map(|violation| violation.step), Some(script.steps.len() - 1));
+    assert_eq!(lab::save(&script).unwrap(), text);
 }
