@@ -1,0 +1,9 @@
+// The page works in Firefox too.
+
+import { test } from "node:test";
+import { Firefox } from "../../../tests/console/firefox.mjs";
+import { learnAdoption, setUp } from "./learner.mjs";
+
+const { learner } = setUp(new Firefox());
+
+test("a learner completes the lesson on adoption by clicks in Firefox", () => learnAdoption(learner));

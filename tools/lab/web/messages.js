@@ -1,0 +1,101 @@
+// The messages and events so far, as the console's sequence diagram or as a list.
+
+import { sequenceDiagram } from "./console/sequence-diagram.js";
+import { html } from "./console/vendor/lit-html/lit-html.js";
+import { all, button } from "./controls.js";
+import { veil } from "./progress.js";
+import { change, state } from "./state.js";
+
+/** @import { Diagram, View } from "./protocol.js" */
+/** @import { Bench } from "./state.js" */
+
+/** Minimum and maximum distance between two events. */
+const [STEP_MIN, STEP_MAX] = [32, 60];
+/** The distance between two rows when the diagram is below the stage. */
+const ROW_HEIGHT = 62;
+/** The diagram's own margins, and the height of its ruler, which stays empty here. */
+const [MARGINS, RULER] = [52, 26];
+
+/** The sizes that the drawings need, in pixels. `rows` holds the middle of each row. */
+export const layout = { stage: 0, width: 0, height: 0, rows: [0] };
+
+/** Measures the page, and returns whether a size has changed. */
+export function measure() {
+  const [box] = all(".diagram");
+  const top = box?.getBoundingClientRect().top ?? 0;
+  const rows = all(".beside .party").map((row) => row.getBoundingClientRect());
+  const now = {
+    stage: all(".stage")[0]?.clientWidth ?? 0,
+    width: box?.clientWidth ?? 0,
+    height: rows.length > 0 ? (box?.clientHeight ?? 0) : 0,
+    rows: rows.map((row) => Math.round(row.top - top + row.height / 2)),
+  };
+  const hasChanged = JSON.stringify(now) !== JSON.stringify(layout);
+  Object.assign(layout, now);
+  return hasChanged;
+}
+
+export const toggleText = () => change({ asText: !state.asText });
+
+/** @param {View} view */
+export const messagesHeading = ({ diagram }) => html`
+  <div class="heading">
+    <h2>Messages <span>${diagram.text}</span></h2>
+    ${button(state.asText ? "As diagram" : "As text", toggleText, { key: "text", classes: "link" })}
+  </div>`;
+
+/** @type {(bench: Bench, isBeside: boolean) => unknown} */
+export function messages(bench, isBeside) {
+  const { view, session } = bench;
+  const position = [session.id, session.tree.at, layout.width, state.asText].join();
+  const names = view.rows.map(({ name }) => html`<b>${name}</b>`);
+  return html`
+    ${isBeside || state.asText ? "" : html`<div class="names" aria-hidden="true">${names}</div>`}
+    <div class="diagram" data-follow=${position} tabindex="0" role="group" aria-label="Messages">
+      ${state.asText ? list(bench) : drawing(bench, isBeside)}
+    </div>`;
+}
+
+/** @type {(bench: Bench, isBeside: boolean) => unknown} */
+function drawing(bench, isBeside) {
+  const { diagram, rows: parties } = bench.view;
+  const rows = parties.map((_, i) => (isBeside ? (layout.rows[i] ?? 0) : (i + 0.5) * ROW_HEIGHT + 6));
+  const height = isBeside ? Math.max(layout.height, RULER) : parties.length * ROW_HEIGHT + 6;
+  // A few events begin at the left, and leave room for the next ones.
+  const places = Math.max(diagram.width + 1, Math.floor((layout.width - MARGINS) / STEP_MAX));
+  const outages = diagram.outages.map((outage) =>
+    outage.to >= diagram.width && parties[outage.row].status === "down" ? { ...outage, to: places } : outage,
+  );
+  const marks = diagram.marks.map((mark) => ({ ...mark, text: veil(bench, mark.text) }));
+  const text = `A diagram of the messages: ${diagram.text}. The button “As text” lists them.`;
+  const padded = { ...diagram, text, marks, outages, width: places };
+  const width = Math.max(layout.width, MARGINS + places * STEP_MIN);
+  return html`<div class="canvas">${draw(padded, width, rows, height)}<i class="here"></i></div>`;
+}
+
+/**
+ * Calls the console's drawing code. A laboratory has no real time, so the parts that show it stay empty.
+ * @type {(diagram: Diagram, width: number, rows: number[], height: number) => unknown}
+ */
+export const draw = (diagram, width, rows, height) =>
+  sequenceDiagram(
+    { id: "", kind: "write", why: "", rows: [], disks: [], gaps: [], ticks: [], ...diagram },
+    { width, rows, height, names: null },
+  );
+
+/** @param {Bench} bench */
+function list(bench) {
+  const { diagram, rows } = bench.view;
+  const events = [
+    ...diagram.arrows.map(({ from, to, lost, text }) => ({
+      x: to[0],
+      text: `${rows[from[1]].name} to ${rows[to[1]].name}${lost ? ", lost" : ""}: ${text}`,
+    })),
+    ...diagram.marks
+      .filter(({ text }) => text)
+      .map(({ x, row, text }) => ({ x, text: `${rows[row].name}: ${text}` })),
+  ].sort((a, b) => a.x - b.x);
+  if (events.length === 0) return html`<p class="pad soft">Nothing has happened yet.</p>`;
+  return html`
+    <ol>${events.map(({ text }, i) => html`<li class=${i === events.length - 1 ? "here" : ""}>${veil(bench, text)}</li>`)}</ol>`;
+}

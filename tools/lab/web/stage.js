@@ -1,0 +1,98 @@
+// The stage: the buttons that move through time, and a row for each node with its state, messages and moves.
+
+import { fork, run, step, toggleComparison } from "./actions.js";
+import { comparison } from "./compare.js";
+import { html, nothing } from "./console/vendor/lit-html/lit-html.js";
+import { arrow, button } from "./controls.js";
+import { layout, messages, messagesHeading } from "./messages.js";
+import { moveButton, pending } from "./pending.js";
+import { veil } from "./progress.js";
+import { cells, cellsWidth, identity, legend } from "./rows.js";
+import { act, change } from "./state.js";
+
+/** @import { Bench } from "./state.js" */
+
+/** The width of the first and the last column together, as in stage.css. */
+const FIXED_WIDTH = 176 + 292;
+/** Minimum width of the diagram beside the rows. With less room, it goes below them. */
+const DIAGRAM_WIDTH_MIN = 330;
+
+/** @param {Bench} bench */
+export const deliverAll = (bench) => run(bench, bench.view.deliver_all);
+
+/** @param {Bench} bench */
+export const stage = (bench) => html`
+  <section class="stage card" aria-label="Cluster" data-region="stage" tabindex="-1">
+    ${bar(bench)} ${bench.other ? comparison(bench, bench.other) : rows(bench)}
+  </section>`;
+
+/** @param {Bench} bench */
+function bar(bench) {
+  const { view, session } = bench;
+  const { tree } = session;
+  const hasMessages = view.rows.some((row) => row.pending.some(({ kind }) => kind === "message"));
+  const bug = html`Seeded bug: <b>${veil(bench, view.bug ?? "off")}</b>`;
+  return html`
+    <div class="bar">
+      ${button(html`${arrow("left")}Back`, () => act((on) => step(on, -1)), {
+        key: "Back",
+        shortcut: "k",
+        isOff: tree.path(tree.at).length <= 1,
+      })}
+      ${button(html`Forward ${arrow("right")}`, () => act((on) => step(on, 1)), {
+        key: "Forward",
+        shortcut: "j",
+        isOff: tree.at === tree.tip,
+      })}
+      ${button("Deliver all", () => act(deliverAll), {
+        shortcut: "a",
+        classes: hasMessages ? "" : "next",
+        title: "Deliver messages until none is left",
+        isOff: view.violation !== null,
+      })}
+      ${button("Fork", () => act(fork), { shortcut: "f", title: "Try a different move, and keep this branch" })}
+      ${button("Compare", () => act(toggleComparison), {
+        shortcut: "c",
+        title: "Show two branches side by side",
+        isOff: tree.leaves().length < 2,
+        isPressed: bench.other !== undefined,
+      })}
+      <span class="grow"></span>
+      ${button(bug, () => change({ dialog: "bugs" }), { key: "bug", shortcut: "b", classes: view.bug ? "bug" : "" })}
+    </div>`;
+}
+
+/** @param {Bench} bench */
+function rows(bench) {
+  const { view } = bench;
+  if (view.rows.length === 0)
+    return html`<p class="pad soft">No cluster runs at this step. Go forward, or type a command below.</p>`;
+  const isBeside = layout.stage - FIXED_WIDTH - cellsWidth(view.rows) >= DIAGRAM_WIDTH_MIN;
+  const first = view.rows.flatMap((row) => row.pending).find(({ kind }) => kind === "message");
+  const ended = view.violation ? "ended" : "";
+  return html`
+    <div class=${`rows ${isBeside ? "beside" : ""} ${ended}`}>
+      <div class="headings">
+        <h2>${bench.session.world === "shard" ? "Groups and clients" : "Nodes"}</h2>
+        <h2>${view.cells_title}</h2>
+        ${isBeside ? messagesHeading(view) : nothing}
+        <h2>Pending <span>${ended ? "this branch has ended" : "you decide what happens next"}</span></h2>
+      </div>
+      ${view.rows.map(
+        (row) => html`
+          <div class=${`party is-${row.status}`} role="group" aria-label=${row.name}>
+            <div class="who">
+              ${identity(row)}
+              <div class="moves">${row.moves.map((move) => moveButton(view, move, row.name))}</div>
+            </div>
+            ${cells(row, view.rows)} ${pending(view, row, first)}
+          </div>`,
+      )}
+      ${isBeside ? messages(bench, true) : nothing}
+    </div>
+    <div class=${`foot ${ended}`}>
+      ${legend(view.rows)}
+      <div class="moves">${view.moves.map((move) => moveButton(view, move))}</div>
+    </div>
+    ${isBeside ? nothing : html`<div class="below">${messagesHeading(view)} ${messages(bench, false)}</div>`}`;
+}
