@@ -89,7 +89,10 @@ fn other(event: &Event, line: &str) -> Option<Caption> {
         event.effects.iter().any(|effect| effect.starts_with("not proposed") || effect.contains(" refused"));
     Some(match (word(line, 0), word(line, 1)) {
         ("expired", "Heartbeat" | "CheckQuorum") => return None,
-        ("expired", "Election") => Caption::new(Shape::Clock, Colour::Election, "campaigns"),
+        ("expired", "Resend") if event.sends.is_empty() => return None,
+        ("expired", "Election") if !event.sends.is_empty() => {
+            Caption::new(Shape::Clock, Colour::Election, "campaigns")
+        }
         ("expired", timer) => Caption::new(Shape::Clock, Colour::Election, timer),
         ("propose", value) if is_refused => request(format!("refuses {value}")),
         ("propose", value) => request(format!("proposes {value}")),
