@@ -35,9 +35,11 @@ export function lessonPanel(bench, lesson) {
   const position = [bench.session.id, open, bench.hint].join();
   return html`
     <aside class="lesson card" aria-label=${`The ${noun}`} data-region="lesson" tabindex="-1">
-      <div class="text" data-follow=${position}>
+      <hgroup>
         <p class="soft count">${noun} ${place + 1} of ${entries.length}</p>
         <h1>${lesson.title}</h1>
+      </hgroup>
+      <div class="text" data-follow=${position}>
         ${blocks(lesson.intro)}
         <div aria-live="polite">${shown.map((_, index) => section(bench, lesson, index, open))}</div>
         ${later.size > 0 ? html`<p class="soft later">Then: ${[...later].join(" · ")}</p>` : nothing}

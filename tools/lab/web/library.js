@@ -115,7 +115,7 @@ function golden(scripts) {
         .value=${state.filter} @input=${filter}>
       <span class="soft" role="status">${found.length} of ${scripts.length}</span>
       <ul>
-        ${found.map(({ name, title }) => html`<li><a href=${`#script=${name}`}><code>${name}</code><span>${title}</span></a></li>`)}
+        ${found.map(({ name }) => html`<li><a href=${`#script=${name}`}><code>${name}</code></a></li>`)}
       </ul>
     </section>`;
 }

@@ -47,16 +47,17 @@ function draw() {
   for (const box of all("[data-follow]")) reveal(box);
 }
 
-/** The value of `data-follow` when each box was last scrolled. */
+/** What each box followed when it was last scrolled. */
 const followed = new WeakMap();
 
 /**
- * Scrolls a box to its element `.here` when its `data-follow` has changed. The page itself doesn't scroll.
+ * Scrolls a box to its element `.here` when its `data-follow` or width has changed. The page itself doesn't scroll.
  * @param {HTMLElement} box
  */
 function reveal(box) {
-  if (followed.get(box) === box.dataset.follow) return;
-  followed.set(box, box.dataset.follow);
+  const subject = `${box.dataset.follow} ${box.offsetWidth}`;
+  if (followed.get(box) === subject) return;
+  followed.set(box, subject);
   const marked = all(".here", box).map((element) => element.getBoundingClientRect());
   const [first, last] = [marked[0], marked.at(-1)];
   if (!first || !last) return box.scrollTo(0, 0);

@@ -13,8 +13,8 @@ import { change, state } from "./state.js";
 const [STEP_MIN, STEP_MAX] = [32, 60];
 /** The distance between two rows when the diagram is below the stage. */
 const ROW_HEIGHT = 62;
-/** The diagram's own margins, and the height of its ruler, which stays empty here. */
-const [MARGINS, RULER] = [52, 26];
+/** The diagram's own margins. */
+const MARGINS = 52;
 
 /** The sizes that the drawings need, in pixels. `rows` holds the middle of each row. */
 export const layout = { stage: 0, width: 0, height: 0, rows: [0] };
@@ -59,8 +59,10 @@ export function messages(bench, isBeside) {
 /** @type {(bench: Bench, isBeside: boolean) => unknown} */
 function drawing(bench, isBeside) {
   const { diagram, rows: parties } = bench.view;
-  const rows = parties.map((_, i) => (isBeside ? (layout.rows[i] ?? 0) : (i + 0.5) * ROW_HEIGHT + 6));
-  const height = isBeside ? Math.max(layout.height, RULER) : parties.length * ROW_HEIGHT + 6;
+  // New rows are drawn and measured first.
+  if (isBeside && layout.rows.length !== parties.length) return "";
+  const rows = isBeside ? layout.rows : parties.map((_, i) => (i + 0.5) * ROW_HEIGHT + 6);
+  const height = isBeside ? layout.height : parties.length * ROW_HEIGHT + 6;
   // A few events begin at the left, and leave room for the next ones.
   const places = Math.max(diagram.width + 1, Math.floor((layout.width - MARGINS) / STEP_MAX));
   const outages = diagram.outages.map((outage) =>
@@ -70,7 +72,7 @@ function drawing(bench, isBeside) {
   const text = `A diagram of the messages: ${diagram.text}. The button “As text” lists them.`;
   const padded = { ...diagram, text, marks, outages, width: places };
   const width = Math.max(layout.width, MARGINS + places * STEP_MIN);
-  return html`<div class="canvas">${draw(padded, width, rows, height)}<i class="here"></i></div>`;
+  return html`<div class=${width > layout.width ? "canvas long" : "canvas"}>${draw(padded, width, rows, height)}<i class="here"></i></div>`;
 }
 
 /**

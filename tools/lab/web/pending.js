@@ -23,10 +23,10 @@ export function moveButton(view, move, row, item, classes) {
 export function pending(view, row, first) {
   const entry = (/** @type {Pending} */ item) => html`
     <li class=${`${item.kind} ${item === first ? "first" : ""}`}>
+      <b>${item.title}</b> <span class="detail" title=${item.detail}>${item.detail}</span>
       <span class="moves">
         ${item.moves.map((move, i) => moveButton(view, move, row.name, item, item === first && i === 0 ? "next" : ""))}
       </span>
-      <b>${item.title}</b> <span class="detail">${item.detail}</span>
     </li>`;
   return html`<ul class="pending" aria-label=${`Pending at ${row.name}`}>${row.pending.map(entry)}</ul>`;
 }

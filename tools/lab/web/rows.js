@@ -62,7 +62,7 @@ function cell({ label, text, note, state, meaning, conflict }, isDifferent) {
   return html`
     <div class=${isDifferent ? "slot differs" : "slot"} role="img" aria-label=${words} title=${words}>
       <small>${label}</small>
-      <div class=${`cell ${state} ${conflict ? "conflict" : ""}`}><span>${text}</span></div>
+      <div class=${`cell ${state} ${conflict ? "conflict" : ""}`}><span class=${text.length > 2 ? "long" : ""}>${text}</span></div>
       <small class="mono">${note}</small>
     </div>`;
 }

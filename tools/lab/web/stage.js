@@ -13,9 +13,9 @@ import { act, change } from "./state.js";
 /** @import { Bench } from "./state.js" */
 
 /** The width of the first and the last column together, as in stage.css. */
-const FIXED_WIDTH = 176 + 292;
+const FIXED_WIDTH = 194 + 282;
 /** Minimum width of the diagram beside the rows. With less room, it goes below them. */
-const DIAGRAM_WIDTH_MIN = 330;
+const DIAGRAM_WIDTH_MIN = 310;
 
 /** @param {Bench} bench */
 export const deliverAll = (bench) => run(bench, bench.view.deliver_all);

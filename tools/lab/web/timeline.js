@@ -17,7 +17,7 @@ import { bugIn, command, ROOT } from "./tree.js";
  * @typedef {{ id: number, x: number, y: number }} Point
  */
 
-const [LEFT, TOP, LANE_HEIGHT] = [34, 28, 50];
+const [LEFT, TOP, LANE_HEIGHT] = [34, 30, 56];
 /** Room for the name of a branch, right of its end. */
 const NAME_WIDTH = 190;
 /** Minimum and maximum distance between two steps. */
@@ -146,10 +146,12 @@ function placeLabels(bench, { points }) {
       .split(/\s+/)
       .filter((word) => !/=|->|#/.test(word));
     const text = cut(words.slice(0, words[0] === "bug" ? 1 : 3).join(" "), 22);
-    const half = text.length * 3.1;
+    const half = text.length * 2.9;
     const middle = Math.max(half + 6, Math.min(point.x, end - half));
-    const [from, to] = [middle - half - 5, middle + half + 5];
-    const dy = [22, -14].find((y) => !taken.some((one) => one.dy === y && one.from < to && from < one.to));
+    const [from, to] = [middle - half - 4, middle + half + 4];
+    const dy = (routine(point) ? [23] : [23, -15]).find(
+      (y) => !taken.some((one) => one.dy === y && one.from < to && from < one.to),
+    );
     if (dy === undefined) continue;
     taken.push({ dy, from, to });
     labels.set(point.id, { text, dx: middle - point.x, dy });
