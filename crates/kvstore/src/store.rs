@@ -10,7 +10,7 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use paxos::codec;
-use paxos::ids::LogTime;
+use paxos::ids::{ClientId, LogTime};
 use paxos::mutants::{self, Mutant};
 use paxos::rsm::led_time::LedTime;
 use shardmaster::ids::{Epoch, ShardId};
@@ -22,8 +22,8 @@ use crate::command::{Reply, Request};
 use crate::digest::{StateDigest, Table, hash_bytes, hash_numbers};
 use crate::handoff::{Discarded, NotServing, Open, ShardSlot};
 use crate::limits::Limits;
-use crate::query::{CopyStatus, Duty, TXNS_MAX};
-use crate::session::{Context, Head};
+use crate::query::{CopyStatus, Duty, Pair, TXNS_MAX};
+use crate::session::{Context, Head, SessionRow};
 use crate::shard::Shard;
 use crate::txn::{
     Attempt, Decision, Due, LastBatch, Lock, PreparedVote, Record, RecordState, TxnCommand, TxnDuty,
@@ -233,6 +233,24 @@ impl Store {
     /// The copies that this group holds, in ascending order of shards.
     pub fn copies(&self) -> Vec<CopyStatus> {
         self.slots().filter_map(|(id, slot)| slot.status(id)).collect()
+    }
+
+    /// The pairs in the copy of a shard, whatever its phase, each with whether it expires.
+    pub fn copy_pairs(&self, shard: ShardId) -> impl Iterator<Item = (Pair, bool)> + '_ {
+        self.copy(shard).into_iter().flat_map(|copy| copy.data().pairs.iter()).map(|(key, value)| {
+            let pair = Pair { key: key.to_vec(), value: value.as_bytes().to_vec(), version: value.version() };
+            (pair, value.deadline().is_some())
+        })
+    }
+
+    /// The session table in the copy of a shard, whatever its phase.
+    pub fn copy_sessions(&self, shard: ShardId) -> impl Iterator<Item = (ClientId, SessionRow)> + '_ {
+        let rows = self.copy(shard).into_iter().flat_map(|copy| &copy.sessions().rows);
+        rows.map(|(client, row)| (*client, row.record()))
+    }
+
+    fn copy(&self, id: ShardId) -> Option<&Shard> {
+        self.slot(id)?.copy.as_ref().map(|copy| &*copy.shard)
     }
 
     /// The highest epoch of a shard that this group ever staged, served or refused. A command with an older

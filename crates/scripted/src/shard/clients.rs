@@ -12,11 +12,22 @@ use shardmaster::ids::GroupRef;
 
 use crate::shard::text;
 
+/// A request, as its client sees it.
+#[derive(Clone, Debug)]
+pub struct Call {
+    /// The request.
+    pub request: Request,
+    /// Number of times that the client has sent it.
+    pub attempts: u32,
+    /// The latest reply. A retry discards a refusal that isn't final.
+    pub reply: Option<Reply>,
+}
+
 /// A client's session.
 #[derive(Debug, Default)]
 struct Client {
     /// All requests, by sequence.
-    requests: BTreeMap<u64, Request>,
+    calls: BTreeMap<u64, Call>,
     /// The requests without a final answer.
     open: BTreeSet<u64>,
     /// The highest log time in an answer.
@@ -29,6 +40,8 @@ pub(super) struct Clients {
     all: BTreeMap<ClientId, Client>,
     /// Requests without an answer yet, and the group whose leader is to answer each.
     waiting: BTreeSet<(GroupRef, ClientId, Sequence)>,
+    /// The clients whose next reply will be lost.
+    pub(super) losing: BTreeSet<ClientId>,
 }
 
 impl Clients {
@@ -36,13 +49,13 @@ impl Clients {
     pub(super) fn request(&mut self, id: ClientId, op: Op, shards: u16, now: LogTime) -> Request {
         let client =
             self.all.entry(id).or_insert_with(|| Client { newest_log_time: now, ..Client::default() });
-        let sequence = client.requests.len() as u64 + 1;
+        let sequence = client.calls.len() as u64 + 1;
         let first_key = match &op {
             Op::Txn(txn) => txn.first_key(),
             op => op.key(),
         };
         let shard = first_key.map_or(ShardId(0), |key| shard_of(key, shards));
-        let oldest = client.open.iter().find(|open| client.requests[open].shard == shard);
+        let oldest = client.open.iter().find(|open| client.calls[open].request.shard == shard);
         let request = Request {
             client: id,
             sequence: Sequence(sequence),
@@ -52,20 +65,38 @@ impl Clients {
             op,
         };
         client.open.insert(sequence);
-        client.requests.insert(sequence, request.clone());
+        client.calls.insert(sequence, Call { request: request.clone(), attempts: 0, reply: None });
         request
     }
 
     /// Returns a request as it was first sent; the last one if no sequence is given.
     pub(super) fn asked(&self, id: ClientId, sequence: Option<Sequence>) -> Option<Request> {
-        let requests = &self.all.get(&id)?.requests;
-        let sequence = sequence.unwrap_or(Sequence(requests.len() as u64));
-        requests.get(&sequence.0).cloned()
+        let calls = &self.all.get(&id)?.calls;
+        let sequence = sequence.unwrap_or(Sequence(calls.len() as u64));
+        calls.get(&sequence.0).map(|call| call.request.clone())
+    }
+
+    /// Returns the calls of each client, oldest first.
+    pub(super) fn calls(&self) -> BTreeMap<ClientId, Vec<&Call>> {
+        self.all.iter().map(|(id, client)| (*id, client.calls.values().collect())).collect()
+    }
+
+    fn call(&mut self, request: &Request) -> Option<&mut Call> {
+        self.all.get_mut(&request.client)?.calls.get_mut(&request.sequence.0)
+    }
+
+    /// A client sends a request, new or again.
+    pub(super) fn on_attempt(&mut self, request: &Request) {
+        if let Some(call) = self.call(request) {
+            call.attempts += 1;
+            call.reply.take_if(|reply| !is_final(reply));
+        }
     }
 
     /// Returns all requests without a final answer, oldest first.
     pub(super) fn open(&self) -> Vec<Request> {
-        let open = |client: &Client| client.open.iter().map(|open| client.requests[open].clone()).collect();
+        let open =
+            |client: &Client| client.open.iter().map(|open| client.calls[open].request.clone()).collect();
         let mut open: Vec<Request> = self.all.values().flat_map::<Vec<Request>, _>(open).collect();
         open.sort_by_key(|request| (request.sent_at, request.client, request.sequence));
         open
@@ -106,6 +137,9 @@ impl Clients {
         client.newest_log_time = client.newest_log_time.max(log_time);
         if is_final(reply) {
             client.open.remove(&request.sequence.0);
+        }
+        if let Some(call) = self.call(request) {
+            call.reply = Some(reply.clone());
         }
     }
 }

@@ -174,7 +174,7 @@ fn transaction(txn: &Txn, shards: u16) -> String {
 }
 
 /// `written length=1 v3`, `ran then [5 v3, number=7]`.
-pub(crate) fn reply(reply: &Reply) -> String {
+pub fn reply(reply: &Reply) -> String {
     match reply {
         Reply::Written { length, version } => format!("written length={length} v{version}"),
         Reply::Deleted { existed } => format!("deleted existed={existed}"),

@@ -52,7 +52,7 @@ impl Message {
     }
 
     /// Its first word.
-    pub(crate) fn kind(&self) -> String {
+    pub fn kind(&self) -> String {
         match &self.body {
             Body::Command(HandoffCommand::Order(order)) => text::variant(order),
             Body::Command(command) => text::variant(command),
@@ -72,7 +72,7 @@ impl Message {
     }
 
     /// The shard that it is about. For a transaction, this is the participant.
-    pub(crate) fn shard(&self) -> Option<ShardId> {
+    pub fn shard(&self) -> Option<ShardId> {
         self.txn().and_then(language::participant).or_else(|| self.about().map(|(shard, _)| shard))
     }
 

@@ -7,7 +7,7 @@
 //! - `follower` is a second replica of a group, which applies the log later;
 //! - [`cluster_snapshot`] reads and restores a cluster snapshot (`cut` in scripts), and `moments` checks it
 //!   (P14);
-//! - [`script`] is the language of the golden scripts; `text`, `language`, `message` and `view` have its
+//! - [`script`] is the language of the golden scripts; [`text`], `language`, `message` and `view` have its
 //!   words;
 //! - [`random`] generates whole scripts from a seed.
 
@@ -21,6 +21,9 @@ mod moments;
 pub mod random;
 mod reference;
 pub mod script;
-mod text;
+pub mod text;
 pub mod view;
 mod world;
+
+pub use clients::Call;
+pub use world::inspection::{GroupState, Inspection};

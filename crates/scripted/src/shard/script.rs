@@ -13,6 +13,7 @@ use shardmaster::orders::Order;
 use crate::golden::{Language, RunState, ScriptError};
 use crate::shard::clients::Reading;
 use crate::shard::message::{Body, Message, Party};
+use crate::shard::world::inspection::Inspection;
 use crate::shard::world::{MakeBatch, Settings, World};
 use crate::shard::{language, text};
 use crate::words::{self, number};
@@ -40,6 +41,7 @@ txn c1: if 0/a = 5, .. then OP, .. else OP, ..
                               compares: = != < > a value or a version (v3); number < 5; present, absent. Beside them: a key
                               expires 50 ms after the branch, or never: 0/a lives 50, 0/a lives forever [otherwise]
 retry c1 [#2] [at g2]         c1's last request again, or another one, bit for bit
+lose reply c1                 the next reply to c1 is lost
 give up c1                    c1 waits for no answer any more, and its next request says so
 get 0/a, scan 0 [at g2]       a read; waits for transactions that are about to change what it reads
 watch 0 [at g2]               the group records the changes of a shard
@@ -57,7 +59,9 @@ duties                        the pending messages
 send [m|g2]                   the pending messages are sent, unless they are in transit
 deliver [m->g2] [Stage] [0] [c1] [first=1]
                               what is under way now arrives, in order: of a link, a kind, a shard, a client's transaction
+deliver #4                    the fourth message of the queue arrives
 drop, copy, hold [..]         it is lost; a copy of it is kept; it is kept
+duplicate [..]                a copy of it joins the end of the queue
 redirect [..] to g2           what groups say about transactions goes to another group
 release                       what was kept is under way
 damage [..]                   a byte of it changes
@@ -74,6 +78,10 @@ show [0], queue, migrations   what all hold, of a shard; what is under way; move
 bug NAME, bug off             switches a seeded bug on or off, in builds that have them
 quiet COMMAND                 without its trace";
 
+const NO_MESSAGE: &str = "no such message is under way";
+/// Maximum time in a script, in ms. Leaders count it in µs, and add durations to it.
+const CLOCK_MS_MAX: u64 = 1 << 50;
+
 /// A running script.
 #[derive(Default)]
 pub struct Script {
@@ -82,6 +90,11 @@ pub struct Script {
 }
 
 impl Script {
+    /// Returns read-only access to the cluster, once there is one.
+    pub fn inspect(&self) -> Option<Inspection<'_>> {
+        self.world.as_ref().map(Inspection)
+    }
+
     /// Lets a test change the entries of groups: `make` builds the batch for each one. From then on only P5
     /// is checked. Needs a cluster.
     pub fn make_batches(&mut self, make: MakeBatch) {
@@ -160,7 +173,9 @@ fn run(world: &mut World, words: &[&str]) -> Result<(), String> {
         ["follower", ..] => return follower(world, words),
         ["cut", ..] => return cluster_snapshot(world, words),
         [words @ .., "at", group] => return ask(world, words, Some(text::group_id(group)?)),
-        ["deliver" | "drop" | "copy" | "hold" | "damage" | "redirect", ..] => return network(world, words),
+        ["deliver" | "drop" | "duplicate" | "copy" | "hold" | "damage" | "redirect", ..] => {
+            return network(world, words);
+        }
         ["duties"] => {
             let pending = world.duties();
             world.lines.extend(pending.iter().map(|message| format!("{} {message}", message.link())));
@@ -182,13 +197,19 @@ fn run(world: &mut World, words: &[&str]) -> Result<(), String> {
         ["finish"] => return world.finish(),
         ["expire", which] => world.expire(group(world, which)?, TxnDuty::expire),
         ["forget", which] => world.expire(group(world, which)?, TxnDuty::forget),
+        ["lose", "reply", client] => {
+            world.clients.losing.insert(text::client_id(client)?);
+        }
         ["give", "up", client] => world.clients.give_up(text::client_id(client)?),
         ["down", which] => world.set_up(party(world, which)?, false),
         ["up", which] => world.set_up(party(world, which)?, true),
         ["leader", which, "dies"] => world.leader_dies(party(world, which)?),
         ["pause", which] => world.pause(group(world, which)?),
         ["resume", which] => world.resume(group(world, which)?),
-        ["tick", ms] => world.pass(number(ms)?),
+        ["tick", ms] => match number(ms)? {
+            ms if ms <= CLOCK_MS_MAX - world.clock_ms => world.pass(ms),
+            _ => return Err(format!("the clock ends at {CLOCK_MS_MAX} ms")),
+        },
         ["behind", which, ms] => {
             let at = group(world, which)?;
             if let Some(group) = world.groups.get_mut(&at) {
@@ -328,17 +349,18 @@ fn network(world: &mut World, words: &[&str]) -> Result<(), String> {
         [verb, which @ ..] => (*verb, which, None),
         [] => return Err(unknown(words)),
     };
-    let selector = selector(which)?;
+    let selector = selector(which, &world.net.messages)?;
     let count = match (verb, to) {
         ("deliver", _) => world.deliver(selector),
         ("drop", _) => world.net.take(selector).len(),
+        ("duplicate", _) => world.net.duplicate(selector),
         ("copy", _) => world.net.copy(selector),
         ("hold", _) => world.net.hold(selector),
         ("damage", _) => world.damage(selector),
         (_, Some(to)) => world.redirect(to, selector),
         (_, None) => return Err("to whom?".to_string()),
     };
-    if count == 0 { Err("no such message is under way".to_string()) } else { Ok(()) }
+    if count == 0 { Err(NO_MESSAGE.to_string()) } else { Ok(()) }
 }
 
 /// Parses an order, or a message of the destination of a move to its source.
@@ -375,10 +397,18 @@ fn party(world: &World, word: &str) -> Result<Party, String> {
 }
 
 /// Returns a filter for messages that match all these words.
-fn selector(words: &[&str]) -> Result<impl FnMut(&Message) -> bool, String> {
+fn selector(words: &[&str], queue: &[Message]) -> Result<impl FnMut(&Message) -> bool + use<>, String> {
     let (mut link, mut kind, mut shard, mut client, mut left) = (None, None, None, None, usize::MAX);
+    let mut exact = None;
+    let mut earlier_copies = 0;
     for word in words {
-        if let Some(most) = word.strip_prefix("first=") {
+        if let Some(digits) = word.strip_prefix('#') {
+            let index = number::<usize>(digits)?.wrapping_sub(1);
+            let message = queue.get(index).ok_or(NO_MESSAGE)?;
+            exact = Some(message.clone());
+            earlier_copies = queue[..index].iter().filter(|other| *other == message).count();
+            left = 1;
+        } else if let Some(most) = word.strip_prefix("first=") {
             left = number(most)?;
         } else if word.contains("->") {
             link = Some((*word).to_string());
@@ -391,7 +421,12 @@ fn selector(words: &[&str]) -> Result<impl FnMut(&Message) -> bool, String> {
         }
     }
     Ok(move |message: &Message| {
-        let fits = link.as_ref().is_none_or(|link| *link == message.link())
+        if exact.as_ref() == Some(message) && earlier_copies > 0 {
+            earlier_copies -= 1;
+            return false;
+        }
+        let fits = exact.as_ref().is_none_or(|exact| exact == message)
+            && link.as_ref().is_none_or(|link| *link == message.link())
             && kind.as_ref().is_none_or(|kind| *kind == message.kind())
             && shard.is_none_or(|shard| message.shard() == Some(shard))
             && client.is_none_or(|client| message.client() == Some(client))
@@ -439,10 +474,27 @@ mod tests {
             "follower g1 applies",
             "join",
             "move x to 1",
+            "deliver #1",
+            "duplicate #x",
+            "tick 18446744073709551615",
         ];
         let found = run(&wrong);
         assert_eq!(found.len(), wrong.len() - 1, "all but one are mistakes: {found:?}");
         assert!(found.iter().all(|line| line.starts_with("error: ")), "{found:?}");
+    }
+
+    #[test]
+    fn a_message_is_selected_by_its_place_and_duplicated() {
+        let both = ["cluster", "quiet txn c1: swap 0/a 1/b", "quiet txn c2: swap 1/b 0/a"];
+        let found = run(&[&both[..], &["duplicate #2", "drop #1", "queue"]].concat());
+        assert_eq!(found, ["g2->g1 Prepare shard 0 c2 #1 try 1.1 [a rw]"; 2]);
+    }
+
+    #[test]
+    fn a_client_repeats_a_request_whose_reply_was_lost() {
+        let found = run(&["cluster", "lose reply c1", "append c1 0/a x", "finish"]);
+        let replies: Vec<&String> = found.iter().filter(|line| line.starts_with("  -> c1")).collect();
+        assert_eq!(replies, ["  -> c1 written length=1 v1: lost", "  -> c1 written length=1 v1"]);
     }
 
     #[test]

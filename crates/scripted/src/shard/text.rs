@@ -9,7 +9,7 @@ use paxos::ids::{ClientId, Generation, GroupId};
 use shardmaster::ids::{GroupRef, Owner, ShardId};
 
 /// `g1`, or `g3.2` for a group that the second ShardMap created.
-pub(crate) fn group(group: GroupRef) -> String {
+pub fn group(group: GroupRef) -> String {
     match group.generation {
         Generation(1) => group.group.to_string(),
         generation => format!("{}.{generation}", group.group),
@@ -23,7 +23,7 @@ pub(crate) fn group_id(word: &str) -> Result<GroupId, String> {
 }
 
 /// `c1`.
-pub(crate) fn client(client: ClientId) -> String {
+pub fn client(client: ClientId) -> String {
     format!("c{}", client.0)
 }
 
@@ -45,7 +45,7 @@ pub(crate) fn key(word: &str, shards: u16) -> Result<Vec<u8>, String> {
 }
 
 /// `a`: the key without its tag, where the shard is known.
-pub(crate) fn name(key: &[u8]) -> String {
+pub fn name(key: &[u8]) -> String {
     let text = lossy(key);
     text.split_once('}').map_or(text.clone(), |(_, name)| name.to_string())
 }
@@ -55,7 +55,8 @@ pub(crate) fn full_key(key: &[u8], shards: u16) -> String {
     format!("{}/{}", shard_of(key, shards).0, name(key))
 }
 
-pub(crate) fn lossy(value: &[u8]) -> String {
+/// A value as text.
+pub fn lossy(value: &[u8]) -> String {
     String::from_utf8_lossy(value).into_owned()
 }
 

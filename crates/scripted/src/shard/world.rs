@@ -29,6 +29,7 @@ use crate::shard::message::{Body, Message, Party};
 use crate::shard::{language, text, view};
 
 mod cluster_snapshots;
+pub(super) mod inspection;
 mod watches;
 
 /// The client id of all requests that don't come from clients.
@@ -308,6 +309,7 @@ impl World {
     /// Sends a request, new or again.
     pub(super) fn attempt(&mut self, request: &Request, at: Option<GroupId>) -> Result<(), String> {
         let at = self.asked(request.shard, at)?;
+        self.clients.on_attempt(request);
         let Some(group) = self.groups.get(&at) else { return Ok(()) };
         let op = language::request(&request.op, self.master.shard_count());
         let to = text::group(at);
@@ -397,18 +399,25 @@ impl World {
             }
             let (words, waited) = (language::reply(&reply), self.clients.stop_waiting(at, id));
             if own == Some(id) {
-                self.note(format!("  -> {client} {words}"));
+                self.send_reply(&request, &reply, &words, log_time);
             } else if waited {
-                self.note(format!("  -> {client} {} {words}", id.sequence));
+                self.send_reply(&request, &reply, &format!("{} {words}", id.sequence), log_time);
             } else if last != Some(id) {
                 self.note(format!("  nobody waits for {client} {}: {words}", id.sequence));
             }
-            if waited || own == Some(id) {
-                self.clients.on_answer(&request, &reply, log_time);
-                self.checker.on_answer_received(id);
-            }
             last = Some(id);
         }
+    }
+
+    /// Sends a reply. It arrives at once, unless the script has said that it is lost.
+    fn send_reply(&mut self, request: &Request, reply: &Reply, words: &str, log_time: LogTime) {
+        let client = text::client(request.client);
+        if self.clients.losing.remove(&request.client) {
+            return self.note(format!("  -> {client} {words}: lost"));
+        }
+        self.note(format!("  -> {client} {words}"));
+        self.clients.on_answer(request, reply, log_time);
+        self.checker.on_answer_received(RequestId { client: request.client, sequence: request.sequence });
     }
 
     // Groups.

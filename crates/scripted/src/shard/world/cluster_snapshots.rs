@@ -143,12 +143,12 @@ impl World {
     /// Sends the replies that a group no longer keeps back.
     pub(super) fn send_withheld(&mut self, at: GroupRef) {
         let Some(Group { store, withheld, .. }) = self.groups.get_mut(&at) else { return };
-        for (request, reply) in withheld.extract_if(.., |(_, reply)| !store.withholds(reply)) {
+        let free: Vec<_> = withheld.extract_if(.., |(_, reply)| !store.withholds(reply)).collect();
+        let log_time = store.log_time();
+        for (request, reply) in free {
             if self.clients.stop_waiting(at, id_of(&request)) {
-                let (client, words) = (text::client(request.client), language::reply(&reply));
-                self.lines.push(format!("  -> {client} {} {words}", request.sequence));
-                self.clients.on_answer(&request, &reply, store.log_time());
-                self.checker.on_answer_received(id_of(&request));
+                let words = format!("{} {}", request.sequence, language::reply(&reply));
+                self.send_reply(&request, &reply, &words, log_time);
             }
         }
     }

@@ -44,7 +44,7 @@ impl World {
         let Answer::Changes(shard_changes) = store.query(&query) else { return Err("no answer".to_string()) };
         for (_, shard_changes) in shard_changes {
             if let ShardChanges::Changes { through, changes, .. } = &shard_changes
-                && !changes.iter().map(|change| change.version).eq(after + 1..=*through)
+                && !changes.iter().map(|change| change.version).eq(after.saturating_add(1)..=*through)
             {
                 self.record_verdict(Err(format!("P11: the changes of {shard} after v{after} have holes")));
             }
