@@ -1,8 +1,6 @@
-//! The names of the properties, for their lights.
+//! The names of the properties, for their lights, and their violations.
 
 use serde::Serialize;
-
-use crate::view::Violation;
 
 /// The id of each property in `ARCHITECTURE.md`, a short name, and its statement.
 const PROPERTIES: [(&str, &str, &str); 15] = [
@@ -42,6 +40,24 @@ pub struct Property {
     pub text: &'static str,
     /// Whether the script has violated it.
     pub broken: bool,
+}
+
+/// A violated property.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Violation {
+    /// The index of the step.
+    pub step: usize,
+    /// The id of the property, such as `P4`.
+    pub property: String,
+    /// The checker's description.
+    pub text: String,
+}
+
+impl Violation {
+    /// Whether it violates this property. Some checks stand for several.
+    pub fn concerns(&self, id: &str) -> bool {
+        self.property.split(", ").any(|property| property == id)
+    }
 }
 
 /// Returns the lights of the properties that a world checks, and of any other that is violated.

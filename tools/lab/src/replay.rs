@@ -4,9 +4,10 @@ use std::sync::{Mutex, PoisonError};
 
 use scripted::golden::{ScriptError, command_words};
 
+use crate::properties::Violation;
 use crate::script::Script;
 use crate::trace::{Event, Input};
-use crate::view::{Move, Pending, PendingKind, Row, StepError, View, Violation};
+use crate::view::{Move, Pending, PendingKind, Row, StepError, View};
 use crate::worlds::{Message, World};
 use crate::{layout, properties};
 

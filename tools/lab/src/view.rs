@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use crate::diagram::Diagram;
-use crate::properties::Property;
+use crate::properties::{Property, Violation};
 
 /// A world after the last step of a script.
 #[derive(Debug, Serialize)]
@@ -52,24 +52,6 @@ pub struct StepError {
     pub step: usize,
     /// The reason.
     pub text: String,
-}
-
-/// A violated property.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Violation {
-    /// The index of the step.
-    pub step: usize,
-    /// The id of the property, such as `P4`.
-    pub property: String,
-    /// The checker's description.
-    pub text: String,
-}
-
-impl Violation {
-    /// Whether it violates this property. Some checks stand for several.
-    pub fn concerns(&self, id: &str) -> bool {
-        self.property.split(", ").any(|property| property == id)
-    }
 }
 
 /// A node, a group or a client.
