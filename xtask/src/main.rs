@@ -62,6 +62,20 @@ const VERBS: &[Verb] = &[
         run: demo,
     },
     Verb {
+        name: "lab",
+        arguments: "[FILE] [ARGS]",
+        about: "builds the laboratory, and opens it in a browser (also: cargo lab)",
+        help: None,
+        run: |args| run_tool("lab-server", args),
+    },
+    Verb {
+        name: "site",
+        arguments: "[FOLDER] [ARGS]",
+        about: "writes the course, the manual and the laboratory as a static website",
+        help: None,
+        run: |args| run_tool("site", args),
+    },
+    Verb {
         name: "ci",
         arguments: "[STEP...]",
         about: "runs what CI runs, or only the steps named",
@@ -159,7 +173,8 @@ fn lint() -> Result<(), u8> {
 
 fn fix() -> Result<(), u8> {
     cargo(&["clippy", "--fix", "--workspace", "--all-targets", "--allow-dirty", "--allow-staged"])?;
-    cargo(&["fmt", "--all"])
+    cargo(&["fmt", "--all"])?;
+    cargo(&["fmt", "--all", "--manifest-path", "tools/lab/Cargo.toml"])
 }
 
 fn replay(args: &[OsString]) -> Result<(), u8> {
@@ -205,6 +220,15 @@ fn demo(args: &[OsString]) -> Result<(), u8> {
     let mut kvctl = Command::new(target_dir().join("debug").join("kvctl"));
     kvctl.arg("demo").args(args);
     replace_by(&mut kvctl)
+}
+
+/// Builds and runs a program of the laboratory's workspace.
+fn run_tool(package: &str, args: &[OsString]) -> Result<(), u8> {
+    let mut command = in_root(cargo_path(), &["run", "--package", package, "--manifest-path"]);
+    command.arg(root().join("tools/lab/Cargo.toml")).arg("--target-dir").arg(target_dir().join("lab"));
+    // Runs in the user's directory, because relative paths refer to it.
+    command.current_dir(".").arg("--").args(args);
+    replace_by(&mut command)
 }
 
 fn ci(steps: &[OsString]) -> Result<(), u8> {

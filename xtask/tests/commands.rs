@@ -59,3 +59,13 @@ fn any_printed_seed_is_replayed() {
         assert_eq!(ran(&args).trim_end(), command);
     }
 }
+
+#[test]
+fn the_laboratory_and_the_site_are_built_in_their_own_workspace() {
+    for (verb, package) in [("lab", "lab-server"), ("site", "site")] {
+        let command = ran(&[verb, "a", "--help"]);
+        assert!(command.starts_with(&format!("run --package {package} --manifest-path ")), "{command}");
+        assert!(command.contains("tools/lab/Cargo.toml --target-dir "), "{command}");
+        assert!(command.ends_with("/lab -- a --help\n"), "{command}");
+    }
+}
