@@ -21,8 +21,7 @@ fn drawn(map: &str) -> Arrows<'_> {
 /// Returns the dependencies in the manifests, without those of tests.
 fn made(tree: &Tree) -> Arrows<'_> {
     let manifests = tree.ending("/Cargo.toml");
-    let crates: Vec<_> =
-        manifests.filter_map(|(path, text)| Some((path.rsplit('/').nth(1)?, text))).collect();
+    let crates: Vec<_> = manifests.filter_map(|(_, text)| Some((name_of(text)?, text))).collect();
     let mut arrows = Arrows::new();
     for (importer, text) in &crates {
         let mut section = "";
@@ -37,6 +36,12 @@ fn made(tree: &Tree) -> Arrows<'_> {
         }
     }
     arrows
+}
+
+/// Returns the name of a manifest's package.
+fn name_of(manifest: &str) -> Option<&str> {
+    let (_, package) = manifest.split_once("[package]")?;
+    package.lines().find_map(|line| line.strip_prefix("name = "))?.split('"').nth(1)
 }
 
 fn wrong_arrows(tree: &Tree) -> Vec<String> {
@@ -57,7 +62,11 @@ fn a_missing_arrow_and_an_invented_one_are_noticed() {
         [dependencies]\na.workspace = true\nb = { optional = true }\nx = \"1\"\n\
         [dev-dependencies]\nd.workspace = true\n";
     let tree = |map| {
-        let bare = ["crates/a/Cargo.toml", "crates/b/Cargo.toml", "d/Cargo.toml"].map(|path| (path, ""));
+        let bare = [
+            ("crates/a/Cargo.toml", "[package]\nname = \"a\""),
+            ("crates/other/Cargo.toml", "[package]\nname = \"b\""),
+            ("d/Cargo.toml", "[package]\nname = \"d\""),
+        ];
         Tree::of(&[&bare[..], &[("crates/c/Cargo.toml", manifest), (MAP, map)]].concat())
     };
     assert_none(&wrong_arrows(&tree("a, b <- c\n")));

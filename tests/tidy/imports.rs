@@ -13,6 +13,9 @@ const OTHER_CRATES: &[&str] = &[
     "crates/runtime",
     "crates/kvserver",
     "crates/wire",
+    "tools/lab",
+    "tools/lab/server",
+    "tools/site",
 ];
 
 /// The crates whose folders form layers, too.

@@ -8,6 +8,7 @@ mod arrows;
 mod ci;
 mod excerpts;
 mod imports;
+mod laboratory;
 mod logs;
 mod mutants;
 mod names;

@@ -1,7 +1,7 @@
 //! Checks that only builds that explicitly enable the seeded bugs contain them, and that each bug is in the
 //! listed file.
 
-use super::{Tree, assert_none, the_tree};
+use super::{Tree, assert_none, laboratory, the_tree};
 
 const FEATURE: &str = "mutants";
 const FLAG: &str = "--features";
@@ -10,10 +10,10 @@ pub(super) const LIST: &str = "crates/paxos/src/mutants.rs";
 const MAKER: &str = "crates/scripted/src/mutants.rs";
 
 /// Finds manifests that enable the seeded bugs other than by forwarding the feature, and commands that enable
-/// all features.
+/// all features. Only the laboratory always has the bugs.
 fn leaks(tree: &Tree) -> Vec<String> {
     let mut found = Vec::new();
-    for (path, text) in tree.ending("Cargo.toml") {
+    for (path, text) in tree.ending("Cargo.toml").filter(|(path, _)| *path != laboratory::MANIFEST) {
         // An array may have several lines. They belong to the last name before them.
         let (mut section, mut name) = ("", "");
         for line in text.lines().map(str::trim).filter(|line| !line.starts_with('#')) {
