@@ -25,8 +25,8 @@ const STARTS: [(&str, WorldName, &str); 6] = [
     ("Three nodes, without pre-votes", WorldName::Consensus, "cluster nodes=3 pre_vote=false"),
     ("Five nodes", WorldName::Consensus, "cluster nodes=5"),
     ("Two groups with two shards", WorldName::Shard, "cluster shards=2 groups=2"),
-    ("A server with a copy", WorldName::Replication, "naive before-copying"),
-    ("Primary, backup and view service", WorldName::Replication, "pair"),
+    ("A server with a copy", WorldName::Replication, "naive before-copying\ncheck"),
+    ("Primary, backup and view service", WorldName::Replication, "pair\ncheck\nping n1\nstabilize"),
 ];
 
 /// Everything that the page can open.

@@ -113,8 +113,7 @@ pub fn save(script: &Script) -> Result<String, String> {
 fn run(script: &Script) -> Result<replay::Replay, String> {
     match script.world {
         WorldName::Consensus => replay::replay::<scripted::script::Script>(script),
-        WorldName::Shard | WorldName::Replication => {
-            Ok(replay::replay::<scripted::script::Script>(&Script { steps: Vec::new(), ..script.clone() })?)
-        }
+        WorldName::Shard => replay::replay::<scripted::shard::script::Script>(script),
+        WorldName::Replication => replay::replay::<scripted::replication::Script>(script),
     }
 }

@@ -99,6 +99,8 @@ impl<W: World> Run<W> {
     }
 
     fn view(mut self) -> View {
+        // Some bugs change which messages are due, or which shards are served.
+        let _on = self.world.state().bug.map(paxos::mutants::switch_on);
         let mut rows = self.world.rows();
         add_messages(&mut rows, &self.messages);
         View {

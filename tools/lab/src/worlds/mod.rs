@@ -7,6 +7,8 @@ use crate::trace::{self, Event};
 use crate::view::{Move, Row};
 
 mod consensus;
+mod replication;
+mod shard;
 
 /// A script language with a picture.
 pub(crate) trait World: Language {

@@ -5,6 +5,7 @@ mod hostile;
 mod lessons;
 mod moves;
 mod pictures;
+mod worlds;
 
 use lab::script::{Script, WorldName};
 use lab::view::View;
