@@ -76,7 +76,8 @@ pub fn open(text: &str, world: Option<WorldName>) -> Result<Script, String> {
         return Script::parse(world, text);
     }
     let mut best: Option<(usize, Script)> = None;
-    for world in WorldName::ALL {
+    // Two languages accept a bare `cluster`, but only scripts about shards use it.
+    for world in [WorldName::Shard, WorldName::Consensus, WorldName::Replication] {
         let script = Script::parse(world, text)?;
         // A seeded bug may fail an assertion, but the steps before that are worth seeing.
         let steps = script.steps.iter().filter(|step| !step.line.starts_with("bug ")).cloned().collect();

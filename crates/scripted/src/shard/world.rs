@@ -843,7 +843,9 @@ impl World {
             let stores = self.groups.iter().map(|(at, group)| (*at, &group.store));
             self.checker.check_rest(&self.master, stores)
         } else {
-            let all_up = self.master_up && self.groups.values().all(|group| group.up);
+            // A group that is closed for a cluster snapshot sends nothing until it opens.
+            let all_up =
+                self.master_up && self.groups.values().all(|group| group.up && !group.store.is_closed());
             let stuck = txns.first().filter(|_| all_up && self.net.held.is_empty()).cloned();
             self.lines.extend(self.migrations().into_iter().chain(txns));
             stuck.map_or(Ok(()), |line| {

@@ -97,3 +97,12 @@ fn a_counterexample_of_the_model_checker_ends_with_its_violation() {
     assert_eq!(view.violation.map(|violation| violation.step), Some(script.steps.len() - 1));
     assert_eq!(lab::save(&script).unwrap(), text);
 }
+
+#[test]
+fn the_commands_of_a_script_select_its_world() {
+    let world = |text: &str| lab::open(text, None).unwrap().world;
+    assert_eq!(world("cluster\nbug dedup-off"), WorldName::Shard);
+    assert_eq!(world("cluster\ncampaign n1"), WorldName::Consensus);
+    assert_eq!(world("cluster nodes=3\nmistake"), WorldName::Consensus);
+    assert_eq!(world("pair"), WorldName::Replication);
+}

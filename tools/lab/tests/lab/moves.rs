@@ -56,3 +56,10 @@ fn every_button_works_and_breaks_no_property() {
         (0..seeds).for_each(|seed| click_at_random(script.clone(), seed));
     }
 }
+
+#[test]
+fn a_transaction_may_wait_for_a_group_that_is_closed_for_a_snapshot() {
+    let commands = "cluster ttl=1000000; txn c1: put 0/a x, put 1/b x; cut begin; cut to g1; settle";
+    let view = crate::play(WorldName::Shard, commands);
+    assert_eq!((view.errors, view.violation), (Vec::new(), None));
+}
