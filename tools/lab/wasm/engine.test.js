@@ -40,9 +40,11 @@ for (const world of ["consensus", "shard", "replication"]) {
   });
 }
 
-test("a panic is reported, and the next request is answered", () => {
-  assert.throws(() => instance.answer(Uint8Array.of(0xff)), /The engine stopped: a request is UTF-8/);
-  assert.ok(answer({ op: "catalog" }).scripts.length > 0);
+test("a panic is reported, and the next request is answered without the seeded bug", () => {
+  const script = answer({ op: "golden", name: "consensus/04_noop_fills_a_hole" });
+  const withBug = { ...script, steps: [{ line: "bug hole-skipped" }, ...script.steps] };
+  assert.throws(() => answer({ op: "view", script: withBug }), /The engine stopped: P5: /);
+  assert.equal(answer({ op: "view", script }).violation, null);
 });
 
 test("memory is bounded", () => {
