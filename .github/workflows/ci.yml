@@ -34,6 +34,8 @@ jobs:
             steps: slow slow-searches smoke course
           - name: docs and console
             steps: tour examples page languages
+          - name: laboratory
+            steps: lab site lab-page
           - name: searches
             steps: models schedules simulations
           - name: seeded bugs
@@ -46,7 +48,7 @@ jobs:
           persist-credentials: false
       - name: Let git use the checkout, which belongs to another user
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - if: matrix.name == 'lint'
+      - if: matrix.name == 'lint' || matrix.name == 'laboratory'
         uses: mamba-org/setup-micromamba@v2
       - run: .ci/run ${{ matrix.steps }}
 
