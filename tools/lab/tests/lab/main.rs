@@ -1,5 +1,7 @@
 //! Tests of the laboratory's engine.
 
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers, too")]
+
 mod golden;
 mod hostile;
 mod lessons;
