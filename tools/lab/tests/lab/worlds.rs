@@ -59,6 +59,7 @@ fn a_command_past_a_limit_is_refused() {
         ("cluster; fill c1 0/k 1201 for 100", "at most 1200 more keys"),
         ("cluster; fill c1 0/k 65 for 100; move 0 to 2", "moves no shards"),
         ("cluster; move 0 to 2; fill c1 0/k 65 for 100", "at most 64 more keys"),
+        ("cluster; fill c1 0/k 65 for 100; tick 1001", "at most 1000 ms"),
         ("cluster; down g1; finish", "have a majority"),
     ];
     let doubled = format!("cluster; move 0 to 2; send{}", "; duplicate".repeat(6));

@@ -120,6 +120,9 @@ fn admit(cluster: Inspection<'_>, words: &[&str]) -> Result<(), String> {
     }
     match words {
         ["round", count] => at_most(count, ROUNDS_MAX, "rounds in one step"),
+        ["tick", ms] if keys(cluster) > MOVING_KEYS_MAX => {
+            at_most(ms, 1_000, "ms in one step with so many keys")
+        }
         ["tick", ms] => at_most(ms, TICK_MS_MAX, "ms in one step"),
         ["fill", _, _, count, ..] => {
             let limit = if cluster.master().is_at_rest() { KEYS_MAX } else { MOVING_KEYS_MAX };
