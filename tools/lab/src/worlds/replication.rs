@@ -81,10 +81,10 @@ impl World for Script {
     }
 
     fn moves(&self) -> Vec<Move> {
-        let reply_first = Move::new("Start over: reply first", "naive before-copying");
-        let copy_first = Move::new("Start over: copy first", "naive after-copying");
+        let reply_first = Move::new("Reset: reply first", "naive before-copying");
+        let copy_first = Move::new("Reset: copy first", "naive after-copying");
         let mut moves = match self.world() {
-            None => vec![reply_first, copy_first, Move::new("Start over: primary and backup", "pair")],
+            None => vec![reply_first, copy_first, Move::new("Reset: primary and backup", "pair")],
             Some(Protocol::Naive(_)) => vec![reply_first, copy_first],
             Some(Protocol::Pair(net)) => {
                 let new = SERVERS
