@@ -498,6 +498,14 @@ mod tests {
     }
 
     #[test]
+    fn the_first_batch_of_a_leader_may_change_the_led_time_although_its_request_is_refused() {
+        for request in ["claim c2 1/b y for 50 at g1", "put c2 1/b y at g1"] {
+            let found = run(&["cluster", "put c1 0/a x for 50", "delete c1 0/a", "leader g1 dies", request]);
+            assert_eq!(found.last().unwrap(), "  -> c2 refused: was never here");
+        }
+    }
+
+    #[test]
     fn a_key_leads_to_the_shard_it_names() {
         for shard in 0..7 {
             let key = text::key(&format!("{shard}/a"), 7);

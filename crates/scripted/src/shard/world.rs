@@ -66,6 +66,9 @@ pub(super) struct Group {
     /// The ballot of its leader, and the clock with which the leader counts led time.
     ballot: Ballot,
     clock: LeaderClock,
+    /// The leader and the time of the last batch's tick, and whether that batch changed the led time.
+    last_tick: Option<(Ballot, MonotonicTime)>,
+    has_new_led_time: bool,
     /// A paused leader: its state, and its messages in transit.
     paused: Option<(Store, Vec<Message>)>,
     /// Another replica, if the script has started one.
@@ -115,6 +118,8 @@ impl Group {
             behind_ms: 0,
             ballot,
             clock,
+            last_tick: None,
+            has_new_led_time: false,
             paused: None,
             follower: None,
             withheld: Vec::new(),
@@ -144,6 +149,8 @@ impl Group {
         if has_begun || formats >= Formats::EXPIRY || self.store.counts_time() {
             batch.tick(self.clock.read(self.ballot, MonotonicTime(now_ms * 1000)));
         }
+        let tick = self.clock.last(self.ballot).map(|now| (self.ballot, now));
+        self.has_new_led_time = std::mem::replace(&mut self.last_tick, tick) != tick;
         batch.finish(time)
     }
 
@@ -337,9 +344,9 @@ impl World {
         Ok(())
     }
 
-    /// Checks that a request without an effect left the state unchanged, except for the log time.
+    /// Checks that a request without an effect left the state unchanged, except for the log time and the led time.
     fn check_unchanged(&mut self, at: GroupRef, before: &Store, what: &str) {
-        let store = self.groups.get(&at).map(|group| &group.store);
+        let store = self.groups.get(&at).filter(|group| !group.has_new_led_time).map(|group| &group.store);
         if store.is_some_and(|store| store != before && store.log_time() == before.log_time()) {
             self.record_verdict(Err(what.to_string()));
         }
