@@ -81,7 +81,8 @@ test("huge numbers and long scripts are refused", async () => {
     await learner.sees(".notice p");
     assert.deepEqual(await learner.steps(), ["cluster nodes=3"]);
   }
-  await visit(script("cluster nodes=4000000000"));
+  assert.ok(await visit(script("cluster nodes=4000000000")));
+  await visit(session({ nodes: [{ parent: 0, line: "cluster nodes=4000000000" }] }));
   await learner.sees(".lines", "refused");
   assert.match(await visit(script(`cluster nodes=3\n${"status\n".repeat(20_000)}`)), /at most/);
   const chain = Array.from({ length: 4999 }, (_, i) => ({ parent: i + 1, line: "status" }));

@@ -117,11 +117,12 @@ export class Learner {
     assert.deepEqual(await this.steps(), wanted);
   }
 
-  /** Works through the open lesson, with the first choice of each question. `solve` does a task. */
+  /** Works through the open lesson, with right predictions and wrong checks. `solve` does a task. */
   async complete(name, solve = () => this.use(".open button", "Show"), sectionsEnd = undefined) {
     const { sections } = await this.ask({ op: "lesson", name });
     for (const [index, section] of sections.slice(0, sectionsEnd).entries()) {
-      if (section.choices.length > 0) await this.use(`[data-key="choice ${index} 0"]`);
+      const choice = section.choices.findIndex(({ right }) => right === (section.kind === "predict"));
+      if (choice >= 0) await this.use(`[data-key="choice ${index} ${choice}"]`);
       if (section.kind !== "do") continue;
       const done = (await this.texts(".task.done")).length;
       assert.equal((await this.texts(".task")).length, done + 1, `${name}: section ${index} isn't open`);
@@ -162,7 +163,8 @@ export async function learnAdoption(learner) {
   });
   assert.doesNotMatch(banners[0], /broken/);
   assert.match(banners.join(), /\(P4\) is broken/);
-  await learner.sees(".verdict");
+  await learner.sees(".verdict.right", "Your prediction was right");
+  await learner.sees(".verdict.wrong", "The answer");
   await learner.sees(".finished");
   await learner.use("header nav a", "Lessons");
   await learner.sees(".lessons a[href$='05-adoption']", "Finished");

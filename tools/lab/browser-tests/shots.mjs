@@ -1,5 +1,5 @@
 // Takes screenshots of the built site: light and dark, 1,440 and 800 pixels wide.
-// Usage: npm run shots -- FOLDER [NAME…]. A name is `welcome`, `script`, `compare`, or that of a lesson.
+// Usage: npm run shots -- FOLDER [NAME…]. A name is `welcome`, `start`, `bugs`, `script`, `compare`, or that of a lesson.
 
 import { mkdir, writeFile } from "node:fs/promises";
 import { join } from "node:path";
@@ -16,6 +16,9 @@ const learner = await new Learner().start(site.page);
 /** Brings the page into the state with this name. A lesson stops at its first violation, or before its last task. */
 async function arrange(name) {
   if (name === "welcome") return learner.open();
+  if (name === "start") return learner.open(`#lesson=${LESSONS[0]}`);
+  if (name === "bugs")
+    return learner.open("#lesson=puzzles/votes-not-adopted").then(() => learner.press("b"));
   if (name === "script") {
     await learner.open("#script=consensus/03_new_leader_adopts_accepted");
     return learner.press(..."jjjjjjjjjj", ..."ddddd");
@@ -31,7 +34,9 @@ async function arrange(name) {
 }
 
 try {
-  for (const name of names.length > 0 ? names : ["welcome", "script", "compare", ...LESSONS]) {
+  for (const name of names.length > 0
+    ? names
+    : ["welcome", "start", "bugs", "script", "compare", ...LESSONS]) {
     await arrange(name);
     for (const width of [1440, 800]) {
       for (const scheme of ["light", "dark"]) {
@@ -40,7 +45,7 @@ try {
         const features = [{ name: "prefers-color-scheme", value: scheme }];
         await learner.browser.send("Emulation.setEmulatedMedia", { features });
         await learner.browser.run(
-          "new Promise((done) => requestAnimationFrame(() => requestAnimationFrame(done)))",
+          "scrollTo(0, 0), new Promise((done) => requestAnimationFrame(() => requestAnimationFrame(done)))",
         );
         await writeFile(
           join(folder, `${name.replace("/", "-")}-${width}-${scheme}.png`),

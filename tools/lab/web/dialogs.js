@@ -6,9 +6,8 @@ import { button } from "./controls.js";
 import { SHORTCUTS } from "./keys.js";
 import { library } from "./library.js";
 import { secret } from "./progress.js";
-import { act, change, sentence, state } from "./state.js";
+import { act, bugsOf, change, sentence, state } from "./state.js";
 
-/** @import { Catalog } from "./protocol.js" */
 /** @import { Bench } from "./state.js" */
 
 const close = () => change({ dialog: null });
@@ -30,7 +29,7 @@ function content() {
   if (name === "keys") return ["Keys", keys()];
   if (name === "link") return ["A link to this session", link()];
   if (name === "open" && catalog) return ["Open", html`<div class="library">${library(catalog)}</div>`];
-  if (name === "bugs" && catalog && bench) return ["Seeded bugs", bugs(bench, catalog)];
+  if (name === "bugs" && bench) return ["Seeded bugs", bugs(bench)];
   if (name === "properties" && bench) return ["Properties", properties(bench)];
   return undefined;
 }
@@ -50,9 +49,9 @@ function link() {
     <p role="status">${isCopied ? "It is on your clipboard." : "Copy it from this field."}</p>`;
 }
 
-/** @type {(bench: Bench, catalog: Catalog) => unknown} */
-function bugs(bench, catalog) {
-  const { view, session } = bench;
+/** @param {Bench} bench */
+function bugs(bench) {
+  const { view } = bench;
   const on = secret(bench) && view.bug === secret(bench) ? undefined : (view.bug ?? "off");
   const entry = (/** @type {string} */ name, /** @type {string} */ title, /** @type {string} */ text) => {
     const choose = () => {
@@ -68,7 +67,7 @@ function bugs(bench, catalog) {
     <p>Each bug removes one rule from the real code, from this step on. Switch one on to see why the rule exists.</p>
     <div class="choices">
       ${entry("off", "No bug", "The code as it ships.")}
-      ${catalog.bugs.filter(({ world }) => world === session.world).map(({ name, text }) => entry(name, name, sentence(text)))}
+      ${bugsOf(bench).map(({ name, text }) => entry(name, name, sentence(text)))}
     </div>`;
 }
 

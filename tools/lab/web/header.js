@@ -51,7 +51,7 @@ const lights = ({ view }) => html`
     ${view.properties.map(
       ({ id, name, text, broken }) => html`
         <span class=${broken ? "light broken" : "light"} title=${`${id}: ${text}`}
-          >${icon(broken ? "cross" : "tick")}${name}<span class="unseen">${broken ? " is broken" : " holds"}</span></span>`,
+          >${icon(broken ? "cross" : "tick")}${name} <small>${id}</small><span class="unseen">${broken ? " is broken" : " holds"}</span></span>`,
     )}
   </div>`;
 

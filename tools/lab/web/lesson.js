@@ -47,7 +47,7 @@ export function lessonPanel(bench, lesson) {
       </div>
       <nav aria-label=${`Other ${noun}s`}>
         ${previous ? html`<a class="button" href=${addressOf(previous)} title=${previous.title}>${arrow("left")}Previous</a>` : nothing}
-        ${button("Start over", () => act(startOver))}
+        ${button("Start over", () => act(startOver), { title: `Begin the ${noun} again` })}
         <span class="grow"></span>
         <a class=${isFinished(bench) ? "button main" : "button"} data-key="next" href=${next ? addressOf(next) : "#"}
           title=${next?.title ?? nothing}>${next ? `Next ${noun}` : "All lessons"} ${arrow("right")}</a>

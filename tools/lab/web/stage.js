@@ -8,14 +8,15 @@ import { layout, messages, messagesHeading } from "./messages.js";
 import { moveButton, pending } from "./pending.js";
 import { veil } from "./progress.js";
 import { cells, cellsWidth, identity, legend } from "./rows.js";
-import { act, change } from "./state.js";
+import { act, bugsOf, change } from "./state.js";
 
 /** @import { Bench } from "./state.js" */
 
 /** The width of the first and the last column together, as in stage.css. */
-const FIXED_WIDTH = 194 + 282;
+const FIXED_WIDTH = 170 + 282;
 /** Minimum width of the diagram beside the rows. With less room, it goes below them. */
 const DIAGRAM_WIDTH_MIN = 310;
+const PARTIES = { consensus: "Nodes", shard: "Groups and clients", replication: "Servers and clients" };
 
 /** @param {Bench} bench */
 export const deliverAll = (bench) => run(bench, bench.view.deliver_all);
@@ -32,6 +33,11 @@ function bar(bench) {
   const { tree } = session;
   const hasMessages = view.rows.some((row) => row.pending.some(({ kind }) => kind === "message"));
   const bug = html`Seeded bug: <b>${veil(bench, view.bug ?? "off")}</b>`;
+  const bugButton = button(bug, () => change({ dialog: "bugs" }), {
+    key: "bug",
+    shortcut: "b",
+    classes: view.bug ? "bug" : "",
+  });
   return html`
     <div class="bar">
       ${button(html`${arrow("left")}Back`, () => act((on) => step(on, -1)), {
@@ -58,7 +64,7 @@ function bar(bench) {
         isPressed: bench.other !== undefined,
       })}
       <span class="grow"></span>
-      ${button(bug, () => change({ dialog: "bugs" }), { key: "bug", shortcut: "b", classes: view.bug ? "bug" : "" })}
+      ${bugsOf(bench).length > 0 || view.bug ? bugButton : nothing}
     </div>`;
 }
 
@@ -73,7 +79,7 @@ function rows(bench) {
   return html`
     <div class=${`rows ${isBeside ? "beside" : ""} ${ended}`}>
       <div class="headings">
-        <h2>${bench.session.world === "shard" ? "Groups and clients" : "Nodes"}</h2>
+        <h2>${PARTIES[bench.session.world]}</h2>
         <h2>${view.cells_title}</h2>
         ${isBeside ? messagesHeading(view) : nothing}
         <h2>Pending <span>${ended ? "this branch has ended" : "you decide what happens next"}</span></h2>
@@ -81,11 +87,10 @@ function rows(bench) {
       ${view.rows.map(
         (row) => html`
           <div class=${`party is-${row.status}`} role="group" aria-label=${row.name}>
-            <div class="who">
-              ${identity(row)}
-              <div class="moves">${row.moves.map((move) => moveButton(view, move, row.name))}</div>
-            </div>
-            ${cells(row, view.rows)} ${pending(view, row, first)}
+            <div class="who">${identity(row)}</div>
+            ${row.cells.length > 0 ? cells(row, view.rows) : nothing}
+            <div class="moves">${row.moves.map((move) => moveButton(view, move, row.name))}</div>
+            ${pending(view, row, first)}
           </div>`,
       )}
       ${isBeside ? messages(bench, true) : nothing}

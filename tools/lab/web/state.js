@@ -37,6 +37,13 @@ export const state = {
   asText: false,
 };
 
+/**
+ * Returns the seeded bugs of a session's world.
+ * @param {Bench} bench
+ */
+export const bugsOf = ({ session }) =>
+  state.catalog?.bugs.filter(({ world }) => world === session.world) ?? [];
+
 /** The page draws itself when this sends `change`. */
 export const changes = new EventTarget();
 

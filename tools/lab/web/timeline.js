@@ -33,6 +33,8 @@ export function branchName(bench, leaf) {
   const { tree } = bench.session;
   const bug = bugIn(tree.steps(leaf));
   const number = `Branch ${tree.leaves().indexOf(leaf) + 1}`;
+  // The schemes of replication are examples for the course, and don't ship.
+  if (!bug && bench.session.world === "replication") return [number, ""];
   return bug ? [`${number}, with the bug`, veil(bench, bug)] : [`${number},`, "the shipped code"];
 }
 
@@ -99,7 +101,7 @@ function track(bench, lane) {
   return svg`
     <g class=${`branch ${colour(bench, lane)} ${isPresent ? "present" : ""}`}>
       <path d=${`${start}H${end}`}></path>
-      <text role="button" tabindex="0" data-key=${`branch ${leaf}`} y=${y - 2}
+      <text role="button" tabindex="0" data-key=${`branch ${leaf}`} y=${more ? y - 2 : y + 4}
         @click=${() => act((on) => go(on, leaf))}>
         <tspan x=${end + 20}>${name}</tspan> <tspan x=${end + 20} dy="14">${cut(more, 26)}</tspan>
       </text>
