@@ -90,31 +90,22 @@ test("huge numbers and long scripts are refused", async () => {
   await assertUsable();
 });
 
-test("an engine that panics or doesn't stop leaves a page that works", async () => {
-  // No known command does either. The real worker gets a request that traps its module, or an endless loop.
-  const worker = `
-    import "./worker.js?real";
-    const Instance = WebAssembly.Instance;
-    let request = "";
-    addEventListener("message", ({ data }) => { request = data; });
-    WebAssembly.Instance = function (module) {
-      const { exports } = new Instance(module);
-      const lab_answer = () => {
-        if (request.includes("crash n2")) throw new WebAssembly.RuntimeError("unreachable");
-        while (request.includes("crash n3"));
-        exports.lab_answer();
-      };
-      return { exports: { ...exports, lab_answer } };
-    };`;
-  site.replaced.set("lab/worker.js", worker);
-  await learner.open(script("cluster nodes=3\ncrash n2"));
+test("a panic of the engine leaves a page that works", async () => {
+  // This seeded bug fails an assertion.
+  await learner.open(script("cluster nodes=3\nbug canary\ncampaign n1\nstabilize\npropose n1 x\nstabilize"));
   await learner.sees(".notice", "The engine stopped");
-  await learner.press("j");
+  await learner.browser.click(".lines li:last-child");
   await learner.sees(".notice", "The engine stopped");
+  await learner.move("crash n1");
+  assert.deepEqual(await learner.steps(), ["cluster nodes=3", "crash n1"]);
+});
+
+test("an engine that computes for too long is stopped, and the page goes on", async () => {
+  // The engine refuses the commands that are known to be slow, so the real worker gets an endless loop.
+  const loop = `addEventListener("message", ({ data }) => { while (data.includes("crash n3")); });`;
+  site.replaced.set("lab/worker.js", `import "./worker.js?real"; ${loop}`);
+  await learner.open(script("cluster nodes=3"));
   await learner.browser.click("[title='crash n3']");
-  await learner.browser.press("?");
-  await learner.browser.until("document.querySelector('.busy dialog[open]')");
-  await learner.press("Escape");
   await learner.sees(".notice", "was stopped");
   await learner.move("crash n1");
   assert.deepEqual(await learner.steps(), ["cluster nodes=3", "crash n1"]);

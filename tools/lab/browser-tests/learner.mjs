@@ -165,7 +165,7 @@ export async function learnAdoption(learner) {
   assert.match(banners.join(), /\(P4\) is broken/);
   await learner.sees(".verdict.right", "Your prediction was right");
   await learner.sees(".verdict.wrong", "The answer");
-  await learner.sees(".finished");
+  await learner.sees(".finished", "You have finished");
   await learner.use("header nav a", "Lessons");
   await learner.sees(".lessons a[href$='05-adoption']", "Finished");
 }

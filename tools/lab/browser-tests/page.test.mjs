@@ -60,11 +60,12 @@ test("“Show me” leads through every lesson", async () => {
       );
     }
     await learner.complete(name);
-    await learner.sees(".finished");
+    await learner.sees(".finished", "You have seen a solution");
     await learner.use(".lesson nav a.main");
   }
   await learner.sees(".hero");
-  assert.equal((await learner.texts(".lessons .done")).length, lessons.length);
+  assert.equal((await learner.texts(".lessons .shown")).length, lessons.length);
+  assert.deepEqual(await learner.texts(".lessons .done"), []);
 });
 
 test("a puzzle's solution breaks a property, and the same moves without the bug break none", async () => {
@@ -75,6 +76,14 @@ test("a puzzle's solution breaks a property, and the same moves without the bug 
   assert.deepEqual(await learner.texts(".sentence.broken"), []);
   await learner.sees(".side:not(.bad)", "the shipped code");
   await learner.sees(".side.bad", "votes-not-adopted");
+
+  // Only the learner's own moves solve it.
+  await learner.sees(".finished", "You have seen a solution");
+  await learner.use("button", "Start over");
+  await learner.complete("puzzles/votes-not-adopted", async ({ steps }) => {
+    for (const { line } of steps.slice((await learner.steps()).length)) await learner.type(line);
+  });
+  await learner.sees(".finished", "You have finished");
 });
 
 test("a move in the past starts a branch, and a comparison marks the differences", async () => {

@@ -2,10 +2,10 @@
 // picture and the tree agree even if a request fails.
 
 import { pack } from "./encoding.js";
-import { before, isFinished, tick } from "./progress.js";
+import { before, isDone, isFinished, tick } from "./progress.js";
 import { flatten } from "./session.js";
 import { backlog, change, request, sentence, state } from "./state.js";
-import { finish, store } from "./storage.js";
+import { finish, idOfLesson, store } from "./storage.js";
 import { ROOT, switched } from "./tree.js";
 
 /** @import { Move, Script, Step, View } from "./protocol.js" */
@@ -32,8 +32,11 @@ export const place = { fragment: "" };
  * @param {Bench} bench
  */
 export function keep(bench) {
-  if (bench.lesson && isFinished(bench) && bench.session.changed) finish(bench.lesson.name);
-  const stored = store(bench.session);
+  const { lesson, session } = bench;
+  // A session from somebody's link doesn't count as the learner's own progress.
+  if (lesson && isFinished(bench) && session.id === idOfLesson(lesson.name))
+    finish(lesson.name, session.shown ? "shown" : "solved");
+  const stored = store(session);
   try {
     if (location.hash === place.fragment) history.replaceState(stored, "");
   } catch {
@@ -214,6 +217,7 @@ export async function play(bench, section) {
   const rest = path.slice(Math.max(sharedSteps(solution, before(lesson, section)) - 1, 0));
   const isStill = matchMedia("(prefers-reduced-motion: reduce)").matches;
   const pause_ms = isStill ? 0 : Math.min(PLAY_STEP_MS, PLAY_MS / rest.length);
+  session.shown ||= !isDone(bench, section);
   bench.isPlaying = true;
   try {
     for (const id of rest) {

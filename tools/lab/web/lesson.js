@@ -32,6 +32,9 @@ export function lessonPanel(bench, lesson) {
   const open = current(bench);
   const shown = open < 0 ? lesson.sections : lesson.sections.slice(0, open + 1);
   const later = new Set(lesson.sections.slice(shown.length).map(({ kind }) => LABELS[kind]));
+  const ending = bench.session.shown
+    ? html`<p class="finished">You have seen a solution. Start over to solve this ${noun} by your own moves.</p>`
+    : html`<p class="finished good">${icon("tick")}You have finished this ${noun}.</p>`;
   const position = [bench.session.id, open, bench.hint].join();
   return html`
     <aside class="lesson card" aria-label=${`The ${noun}`} data-region="lesson" tabindex="-1">
@@ -43,7 +46,7 @@ export function lessonPanel(bench, lesson) {
         ${blocks(lesson.intro)}
         <div aria-live="polite">${shown.map((_, index) => section(bench, lesson, index, open))}</div>
         ${later.size > 0 ? html`<p class="soft later">Then: ${[...later].join(" · ")}</p>` : nothing}
-        ${isFinished(bench) ? html`<p class="finished good">${icon("tick")}You have finished this ${noun}.</p>` : nothing}
+        ${isFinished(bench) ? ending : nothing}
       </div>
       <nav aria-label=${`Other ${noun}s`}>
         ${previous ? html`<a class="button" href=${addressOf(previous)} title=${previous.title}>${arrow("left")}Previous</a>` : nothing}
@@ -70,13 +73,14 @@ function section(bench, lesson, index, open) {
   const isTitled = title.map(({ text }) => text).join("") !== LABELS[kind];
   const heading =
     isTitled && kind !== "do" ? html`<p class="question">${inline(capitalized(title))}</p>` : nothing;
+  const nudge = kind === "predict" && index === open ? html`<span>choose an answer to go on</span>` : nothing;
   const verdicts = sections
     .map((_, question) => question)
     .filter((question) => verdictAt(sections, question) === index && isDone(bench, index))
     .map((question) => verdict(bench, sections[question], question, index === last));
   return html`
     <section class=${`${kind} ${index === open ? "open" : ""} ${isNew ? "here" : ""}`}>
-      ${kind === "do" && sections[index - 1]?.kind === "do" ? nothing : html`<h2>${LABELS[kind]}</h2>`}
+      ${kind === "do" && sections[index - 1]?.kind === "do" ? nothing : html`<h2>${LABELS[kind]} ${nudge}</h2>`}
       ${heading} ${kind === "do" ? task(bench, lesson, index) : blocks(body)} ${choices(bench, lesson, index)}
     </section>
     ${verdicts}`;

@@ -15,7 +15,7 @@ export const addressOf = ({ name }) => `#lesson=${name}`;
 
 /** @param {Catalog} catalog */
 export function welcome(catalog) {
-  const done = finished();
+  const done = [...finished("solved"), ...finished("shown")];
   const next = catalog.lessons.findIndex(({ name }) => !done.includes(name));
   const invitation = next === 0 ? "Start the first lesson" : `Continue with lesson ${next + 1}`;
   const begin = (/** @type {Entry} */ entry) =>
@@ -60,15 +60,18 @@ function illustration() {
 
 /** @param {Catalog} catalog */
 export function library({ lessons, puzzles, scripts, starts }) {
-  const done = finished();
-  const item = (/** @type {Entry} */ entry, /** @type {number} */ index) => html`
-    <li>
-      <a href=${addressOf(entry)}>
-        <span class=${done.includes(entry.name) ? "number done" : "number"}>
-          ${done.includes(entry.name) ? html`${icon("tick")}<span class="unseen">Finished:</span>` : index + 1}
-        </span>${entry.title}
-      </a>
-    </li>`;
+  const [solved, shown] = [finished("solved"), finished("shown")];
+  const item = (/** @type {Entry} */ entry, /** @type {number} */ index) => {
+    const isSolved = solved.includes(entry.name);
+    const tick = html`<span class="number done">${icon("tick")}<span class="unseen">Finished:</span></span>`;
+    return html`
+      <li>
+        <a href=${addressOf(entry)}>
+          ${isSolved ? tick : html`<span class="number">${index + 1}</span>`}${entry.title}
+          ${!isSolved && shown.includes(entry.name) ? html`<span class="soft shown">solution shown</span>` : nothing}
+        </a>
+      </li>`;
+  };
   const sessions = recent().map(({ id, title }) => html`<li><a href=${`#stored=${id}`}>${title}</a></li>`);
   return html`
     <section class="lessons">

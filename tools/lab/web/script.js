@@ -97,7 +97,7 @@ function output(bench) {
   const shown = lines.slice(-OUTPUT_MAX);
   const cutOff = shown.length < lines.length ? `, last ${OUTPUT_MAX} lines` : "";
   const line = (/** @type {string} */ text) =>
-    html`<p class=${/^(violated|error)\b/.test(text) ? "bad" : ""}>${veil(bench, text)}</p>`;
+    html`<p class=${/^(violated|error)\b/.test(text) ? "bad here" : ""}>${veil(bench, text)}</p>`;
   return html`
     <div>
       <div class="heading"><h2>Output <span>${bench.help ? "all commands" : `of this step${cutOff}`}</span></h2></div>

@@ -13,6 +13,7 @@ import { NODES_MAX, Tree } from "./tree.js";
  * @property {string | null} lesson
  * @property {number[]} answers The learner's choice in each section of the lesson, or -1.
  * @property {number} tasks Number of finished tasks.
+ * @property {boolean} shown Whether the page has played a solution.
  * @property {boolean} changed Whether it has work that is worth storing.
  */
 
@@ -35,7 +36,7 @@ export const newId = () => `${Date.now().toString(36)}-${Math.random().toString(
 export function create(title, script) {
   const tree = new Tree();
   tree.visit(tree.graft(script));
-  const progress = { lesson: null, answers: [], tasks: 0 };
+  const progress = { lesson: null, answers: [], tasks: 0, shown: false };
   return {
     id: newId(),
     title: title.slice(0, NAME_MAX),
@@ -47,11 +48,11 @@ export function create(title, script) {
 }
 
 /** @param {Session} session */
-export function flatten({ title, world, tree, lesson, answers, tasks }) {
+export function flatten({ title, world, tree, lesson, answers, tasks, shown }) {
   const nodes = tree.nodes
     .slice(1)
     .map(({ parent, step, tail, broken }) => ({ parent, ...step, tail, broken }));
-  return { version: VERSION, title, world, nodes, at: tree.at, tip: tree.tip, lesson, answers, tasks };
+  return { version: VERSION, title, world, nodes, at: tree.at, tip: tree.tip, lesson, answers, tasks, shown };
 }
 
 /**
@@ -60,7 +61,7 @@ export function flatten({ title, world, tree, lesson, answers, tasks }) {
  * @returns {Session}
  */
 export function restore(data) {
-  const { version, title, world, nodes, at, tip, lesson, answers, tasks } = fields(data);
+  const { version, title, world, nodes, at, tip, lesson, answers, tasks, shown } = fields(data);
   check(version === VERSION, "version");
   check(WORLDS.includes(text(world, NAME_MAX, "world")), "world");
   const tree = restoreTree(list(nodes, NODES_MAX, "list of steps"));
@@ -74,6 +75,7 @@ export function restore(data) {
     lesson: lesson === null ? null : text(lesson, NAME_MAX, "lesson"),
     answers: list(answers, SECTIONS_MAX, "progress").map((n) => integer(n, -1, SECTIONS_MAX, "progress")),
     tasks: integer(tasks, 0, SECTIONS_MAX, "progress"),
+    shown: shown === true,
     changed: false,
   };
 }

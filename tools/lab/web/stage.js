@@ -75,6 +75,8 @@ function rows(bench) {
     return html`<p class="pad soft">No cluster runs at this step. Go forward, or type a command below.</p>`;
   const isBeside = layout.stage - FIXED_WIDTH - cellsWidth(view.rows) >= DIAGRAM_WIDTH_MIN;
   const first = view.rows.flatMap((row) => row.pending).find(({ kind }) => kind === "message");
+  const isIdle = view.rows.every((row) => row.pending.length === 0);
+  const invitation = isIdle ? "nothing; make a move at the left" : "you decide what happens next";
   const ended = view.violation ? "ended" : "";
   return html`
     <div class=${`rows ${isBeside ? "beside" : ""} ${ended}`}>
@@ -82,7 +84,7 @@ function rows(bench) {
         <h2>${PARTIES[bench.session.world]}</h2>
         <h2>${view.cells_title}</h2>
         ${isBeside ? messagesHeading(view) : nothing}
-        <h2>Pending <span>${ended ? "this branch has ended" : "you decide what happens next"}</span></h2>
+        <h2>Pending <span>${ended ? "this branch has ended" : invitation}</span></h2>
       </div>
       ${view.rows.map(
         (row) => html`

@@ -54,11 +54,14 @@ export function load(id, remembered = null) {
 export const recent = () =>
   readList("recent").filter((entry) => typeof entry?.id === "string" && typeof entry.title === "string");
 
-/** @returns {string[]} */
-export const finished = () => readList("finished");
+/**
+ * Returns the lessons that the learner has finished: by their own moves, or after a solution was shown.
+ * @type {(how: "solved" | "shown") => string[]}
+ */
+export const finished = (how) => readList(how);
 
-/** @param {string} lesson */
-export const finish = (lesson) => write("finished", [...new Set([...finished(), lesson])]);
+/** @type {(lesson: string, how: "solved" | "shown") => void} */
+export const finish = (lesson, how) => write(how, [...new Set([...finished(how), lesson])]);
 
 /** @param {string} key */
 function readList(key) {

@@ -147,7 +147,7 @@ function placeLabels(bench, { points }) {
     const words = textOf(point)
       .split(/\s+/)
       .filter((word) => !/=|->|#/.test(word));
-    const text = cut(words.slice(0, words[0] === "bug" ? 1 : 3).join(" "), 22);
+    const text = cut(words.slice(0, words[0] === "bug" ? 1 : 4).join(" "), 20);
     const half = text.length * 2.9;
     const middle = Math.max(half + 6, Math.min(point.x, end - half));
     const [from, to] = [middle - half - 4, middle + half + 4];
