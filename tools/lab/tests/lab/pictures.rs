@@ -81,3 +81,11 @@ fn equal_messages_are_selected_by_their_place_and_share_their_origin() {
     let arrows: Vec<_> = view.diagram.arrows.iter().map(|arrow| (arrow.from, arrow.to)).collect();
     assert_eq!(arrows, [((0, 0), (1, 2)), ((0, 0), (2, 2))]);
 }
+
+#[test]
+fn a_long_log_shows_only_its_end() {
+    let writes: String = (1..=12).map(|n| format!("; propose n1 v{n}; stabilize")).collect();
+    let view = crate::play(WorldName::Consensus, &format!("cluster nodes=3; campaign n1; stabilize{writes}"));
+    assert_eq!(view.rows[0].facts[1], "state [… v5 v6 v7 v8 v9 v10 v11 v12]");
+    assert_eq!((view.rows[0].cells.len(), view.rows[0].cells[0].label.as_str()), (8, "5"));
+}

@@ -31,7 +31,7 @@ pub(super) fn pending(script: &Script, net: &Net, id: NodeId) -> Vec<Pending> {
     if let Some((fetch, state)) = script.snapshots().iter().find(|(fetch, _)| fetch.node == id) {
         pending.push(work(
             "Snapshot",
-            format!("state {} from {}", state.summary(), fetch.from),
+            format!("state {} from {}", super::rows::newest(state), fetch.from),
             "Install",
             "install",
         ));

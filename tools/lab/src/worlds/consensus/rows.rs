@@ -3,9 +3,9 @@
 use std::ops::RangeInclusive;
 
 use paxos::ids::{Ballot, NodeId, Slot};
-use paxos::message::Entry;
+use paxos::message::{Command, Entry};
 use paxos::replica::RoleKind;
-use scripted::command::Text;
+use scripted::command::{State, Text};
 use scripted::group::{Node, ReplicaLifetime};
 use scripted::net::Net;
 
@@ -63,7 +63,7 @@ fn facts(net: &Net, id: NodeId) -> Vec<String> {
 
 fn running(net: &Net, life: &ReplicaLifetime) -> Vec<String> {
     let (replica, membership) = (&life.replica, life.replica.membership());
-    let state = if replica.state_lost() { "lost".to_string() } else { life.state.summary() };
+    let state = if replica.state_lost() { "lost".to_string() } else { newest(&life.state) };
     let mut facts = vec![format!("state {state}")];
     if replica.lease_until().is_some_and(|until| net.group.clock(replica.node()) < until) {
         facts.push("holds a lease".to_string());
@@ -77,6 +77,13 @@ fn running(net: &Net, life: &ReplicaLifetime) -> Vec<String> {
         facts.extend((!standbys.is_empty()).then(|| format!("non-voters {standbys}")));
     }
     facts
+}
+
+/// Returns the commands of a state, as many as there are slots in the picture.
+pub(super) fn newest(state: &State) -> String {
+    let earlier = state.applied.len().saturating_sub(*SLOTS.end() as usize);
+    let names: Vec<String> = state.applied[earlier..].iter().map(Command::summary).collect();
+    format!("[{}{}]", if earlier > 0 { "… " } else { "" }, names.join(" "))
 }
 
 fn slots(net: &Net) -> RangeInclusive<u64> {
