@@ -82,6 +82,9 @@ test("huge numbers and long scripts are refused", async () => {
     assert.deepEqual(await learner.steps(), ["cluster nodes=3"]);
   }
   assert.ok(await visit(script("cluster nodes=4000000000")));
+  await visit(script(`cluster nodes=3\ncampaign n1\nstabilize\npropose n1 ${"v".repeat(200)}\nstabilize`));
+  await learner.press(..."jjjj");
+  await learner.sees(".fact", "v…v");
   await visit(session({ nodes: [{ parent: 0, line: "cluster nodes=4000000000" }] }));
   await learner.sees(".lines", "refused");
   assert.match(await visit(script(`cluster nodes=3\n${"status\n".repeat(20_000)}`)), /at most/);

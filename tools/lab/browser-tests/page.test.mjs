@@ -213,3 +213,39 @@ test("quick clicks are all made, each on the message that was clicked", async ()
   assert.equal((await learner.steps()).length, 9);
   assert.deepEqual(await learner.texts(".party:has(.cell.voted) .title b"), ["n1", "n3"]);
 });
+
+test("a click on the timeline goes to its step, and keys choose among the messages", async () => {
+  await openAtEnd(`${PROPOSED}crash n3\n`);
+  const middle = await learner.browser.run(`{
+    const dot = document.querySelectorAll(".step .dot")[3];
+    dot.scrollIntoView({ block: "center" });
+    const { x, y, width, height } = dot.getBoundingClientRect();
+    ({ x: x + width / 2, y: y + height / 2 });
+  }`);
+  for (const type of ["mousePressed", "mouseReleased"])
+    await learner.browser.send("Input.dispatchMouseEvent", {
+      type,
+      button: "left",
+      clickCount: 1,
+      ...middle,
+    });
+  await learner.sees(".timeline", "Step 4 of 5");
+  await learner.press("n", "u");
+  assert.equal((await learner.steps()).at(-1), "duplicate n1->n3 Accept");
+});
+
+test("a solution plays step by step, and stops when the learner does something else", async () => {
+  await learner.open("#lesson=puzzles/votes-not-adopted", { still: false });
+  const begin = await learner.steps();
+  // The pause between two steps lasts until the test ends it.
+  await learner.browser.run("window.setTimeout = (call, ms) => { if (ms < 1000) window.resume = call }; 0");
+  await learner.browser.click("button", "Show a solution");
+  await learner.browser.until("window.resume");
+  await learner.browser.run("{ const call = resume; resume = null; call() }");
+  await learner.browser.until("window.resume");
+  await learner.browser.click("button", "Stop");
+  await learner.browser.run("resume()");
+  await learner.sees("button", "Show a solution");
+  assert.equal((await learner.steps()).length, begin.length + 1);
+  assert.deepEqual(await learner.texts(".task.done"), []);
+});

@@ -69,7 +69,7 @@ function section(bench, lesson, index, open) {
   const { kind, title, body } = sections[index];
   // The panel scrolls to what the last answer or task has opened.
   const last = sections.findLastIndex((one, i) => ["predict", "do"].includes(one.kind) && isDone(bench, i));
-  const isNew = last >= 0 && (index === open || index === last + 1);
+  const isNew = last >= 0 && (index === open || index === last + 1 || (open < 0 && index === last));
   const isTitled = title.map(({ text }) => text).join("") !== LABELS[kind];
   const heading =
     isTitled && kind !== "do" ? html`<p class="question">${inline(capitalized(title))}</p>` : nothing;

@@ -89,7 +89,7 @@ export function library({ lessons, puzzles, scripts, starts }) {
     ${sessions.length > 0 ? html`<section><h2>Recent sessions</h2><ul class="entries">${sessions}</ul></section>` : nothing}
     <section>
       <h2>Puzzles <span>A bug is switched on. Find the steps that break a property.</span></h2>
-      <ol class="entries">${puzzles.map(item)}</ol>
+      <ol class="entries short">${puzzles.map(item)}</ol>
     </section>
     ${golden(scripts)}`;
 }

@@ -25,7 +25,11 @@ const laboratory = (bench) => html`
 
 function page() {
   const { bench, catalog, notice } = state;
-  const loading = html`<main class="welcome"><h1>${notice ? "The laboratory didn't load" : "Loading…"}</h1></main>`;
+  const loading = html`
+    <main class="welcome">
+      <h1>${notice ? "The laboratory didn't load" : "Loading…"}</h1>
+      <p>If this text stays, check the connection and reload the page.</p>
+    </main>`;
   const content = bench ? laboratory(bench) : catalog ? welcome(catalog) : loading;
   const dismiss = button("Dismiss", () => change({ notice: "" }));
   return html`
@@ -81,5 +85,6 @@ addEventListener("drop", (event) => {
   event.preventDefault();
   openFile(file);
 });
+document.body.replaceChildren();
 draw();
 follow();

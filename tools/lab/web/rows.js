@@ -13,6 +13,12 @@ const NARROW_TEXT_MAX = 4;
 const NARROW_NOTE_MAX = 6;
 /** Maximum number of cells that are aligned across the rows. */
 const COLUMNS_MAX = 6;
+/** Number of characters that a long fact keeps of its name, and of its newest values. */
+const [FACT_HEAD, FACT_TAIL] = [24, 60];
+
+/** @param {string} fact */
+const shortened = (fact) =>
+  fact.length > FACT_HEAD + FACT_TAIL ? `${fact.slice(0, FACT_HEAD)}…${fact.slice(1 - FACT_TAIL)}` : fact;
 
 /** @param {Row[]} rows */
 const labelsOf = (rows) => [...new Set(rows.flatMap((row) => row.cells.map(({ label }) => label)))];
@@ -37,7 +43,7 @@ export function identity({ name, role, status, facts }, other) {
   const sign = { up: nothing, leader: icon("crown"), down: icon("cross") }[status];
   return html`
     <p class="title"><b>${name}</b> <span>${sign}${marked(role, other && other.role !== role)}</span></p>
-    ${facts.map((fact) => html`<p class="fact">${marked(fact, other && !other.facts.includes(fact))}</p>`)}`;
+    ${facts.map((fact) => html`<p class="fact">${marked(shortened(fact), other && !other.facts.includes(fact))}</p>`)}`;
 }
 
 /** @type {(row: Row, rows: Row[], other?: Row) => unknown} */
