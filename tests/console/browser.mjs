@@ -99,6 +99,7 @@ export class Browser extends Page {
       Enter: 13,
       " ": 32,
       Escape: 27,
+      End: 35,
       ArrowLeft: 37,
       ArrowUp: 38,
       ArrowRight: 39,

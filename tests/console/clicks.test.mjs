@@ -128,6 +128,62 @@ test("a click on a second of the last minute shows its slowest write", async () 
   await browser.until("document.querySelector('select').value === 'w512'");
 });
 
+test("a command ends the choice of a drawing, and one on a key also that of the group", async () => {
+  const lastView = (view) =>
+    eventually(view, () => server.asked.findLast((it) => it.includes("/pictures")).endsWith(view));
+  await browser.press("2");
+  await browser.until("document.querySelector('.tab[aria-pressed=true]').textContent.includes('group 2')");
+  await browser.press("n");
+  await lastView("life=w511");
+  await browser.click(".offers button", "Lose messages");
+  await lastView("?group=2");
+  await browser.click(".offers button", "Read a key");
+  await lastView("/pictures");
+});
+
+test("the split cuts off the leader, and the transaction leaves the keys of the tour alone", async () => {
+  const line = (words) =>
+    browser.run(`document.querySelector('.offers [aria-label="${words}"]').dataset.line`);
+  assert.equal(await line("Split the network"), "kvctl fault partition '1|2,3'");
+  await browser.click(".offers button", "Kill the leader");
+  await says("n1 is down.");
+  assert.equal(await line("Split the network"), "kvctl fault partition '3|1,2'");
+  assert.doesNotMatch(await line("Run a transaction"), /\b(ann|max)\b/);
+});
+
+test("the buttons are on the screen of a narrow page, and above the board of a large cluster", async () => {
+  const areSeen = `[...document.querySelectorAll(".offers button")].every((button) => {
+    const { top, right, bottom } = button.getBoundingClientRect();
+    return top >= 0 && right <= innerWidth && bottom <= innerHeight;
+  })`;
+  server.picture = "large";
+  await browser.open("about:blank");
+  await browser.open(server.address, { width: 800, height: 600 });
+  await browser.until("document.querySelector('.board') && document.querySelector('.offers button')");
+  assert.ok(await browser.run(areSeen));
+  assert.ok(await browser.run(`(document.querySelector(".messages").scrollIntoView(), ${areSeen})`));
+});
+
+test("the log shows the slots of the drawing, and a dead node only those that it had", async () => {
+  const replica = (node, slots, earlier) => ({ node, role: "follower", up: node > 1, slots, earlier });
+  server.picture = "killed";
+  server.focus = {
+    from: 599,
+    replicas: [
+      replica(1, "............", [
+        [512, "a"],
+        [513, "c"],
+      ]),
+      replica(2, "aaaaaaaaaaac", [[599, "a"]]),
+      replica(3, "aaaaaaaaaaaa", [[599, "a"]]),
+    ],
+  };
+  const slot = (number) => `document.querySelector('.slot[aria-label^="Slot ${number}:"]')`;
+  await browser.until(`${slot(610)}?.ariaLabel === "Slot 610: n1 empty, n2 chosen, n3 applied"`);
+  await browser.until(`${slot(512)}.ariaLabel === "Slot 512: n1 chosen, n2 applied, n3 applied"`);
+  assert.ok(await browser.run(`${slot(513)}.matches(".marked")`));
+});
+
 test("the prompt runs commands and remembers them", async () => {
   await browser.run("document.querySelector('#line').focus()");
   for (const letter of "kvctl get n1") await browser.press(letter);
@@ -191,11 +247,14 @@ test("a recording is opened, and played event by event", async () => {
   );
   browser.errors = [];
   await drop(`{"v":1}\n${'{"n":1}\n'.repeat(60)}`);
-  await browser.until("document.querySelector('.player')?.textContent.includes('event 60 of 60')");
+  await browser.until("document.querySelector('.player')?.textContent.includes('event 3 of 60')");
+  await says("All is well");
+  await browser.run("document.querySelector('.milestone[aria-label=\"n1 down\"]').focus()");
+  await browser.press("Enter");
   await says("n1 is down.");
   assert.equal(await browser.run("document.querySelectorAll('.act, .sentence button').length"), 0);
   await browser.press("k");
-  await browser.until("document.querySelector('.player').textContent.includes('event 59 of 60')");
+  await browser.until("document.querySelector('.player').textContent.includes('event 49 of 60')");
   await browser.run(
     "{ const slider = document.querySelector('.player input'); slider.value = 10; slider.dispatchEvent(new Event('input')) }",
   );

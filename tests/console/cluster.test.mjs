@@ -12,6 +12,8 @@ import { eventually } from "./page.mjs";
 
 /** How long the nodes are watched to see that nobody calls them. */
 const QUIET_MS = 3000;
+/** How often the test of the failover kills the leader. */
+const KILLS = Number(process.env.KILLS ?? 2);
 
 let demo;
 let browser;
@@ -83,6 +85,46 @@ test("somebody sees a write, kills the leader, and sees the next one, by clicks 
   await seeFailover(browser, context, (words) => browser.click("button", words));
 });
 
+test("each kill of the leader draws the election and the retried write", async (context) => {
+  const round = "Number(/b(\\d+)/.exec(document.querySelector('.tab[aria-pressed=true]').textContent)?.[1])";
+  // The cluster moves leaders until each node leads one group. Until then, the button might name a follower.
+  const leaders =
+    "[...document.querySelectorAll('.tab span')].map((tab) => /n\\d/.exec(tab.textContent)?.[0])";
+  await browser.open(demo.address, { still: true });
+  for (let kill = 1; kill <= KILLS; kill++) {
+    await browser.until(`!${down} && new Set(${leaders}.filter(Boolean)).size === 3 && ${events}.length`);
+    const before = await browser.run(round);
+    await browser.click(".offers button", "Kill the leader");
+    // The drawing of an earlier kill has no ballot of a later round.
+    await browser.until(
+      `(window.drawn = ${events}).some((text) => /^prepares b(\\d+)/.exec(text)?.[1] > ${before}) &&
+       [/^retries/, /\\banswer\\b/].every((step) => drawn.some((text) => step.test(text))) && ${down}`,
+    );
+    const drawn = (await browser.run("window.drawn")).join("; ");
+    context.diagnostic(`kill ${kill}: ${drawn}`);
+    assert.match(drawn, /leads/, `kill ${kill}`);
+    await browser.click(".sentence button", "Start");
+  }
+  await browser.until(`${leader} && !${down}`);
+});
+
+test("the page draws reads, and the transaction of its button", async () => {
+  const describes = (pattern) =>
+    browser.until(`${pattern}.test(document.querySelector(".messages h3 span")?.textContent)`);
+  await browser.open(demo.address);
+  await browser.until(`${events}.includes("chosen")`);
+  await browser.click(".offers button", "Read a key");
+  await describes(/^get "demo.k1": a majority confirmed the leader/);
+  assert.ok(await browser.run(`${events}.includes("still follows")`));
+  // A leader that is starved of processor time loses its lease, and asks the others.
+  await eventually("a read under the lease", async () => {
+    await browser.click(".offers button", "Read with a lease");
+    return browser.run(`${events}.includes("answers under its lease")`);
+  });
+  await browser.click(".offers button", "Run a transaction");
+  await describes(/^txn "try.left"/);
+});
+
 test("the keyboard alone does the same", async (context) => {
   await seeFailover(browser, context, async (words) => {
     await browser.until(
@@ -127,8 +169,10 @@ test("the page opens a recording", async () => {
   await browser.until("document.querySelector('.chooser input')");
   await browser.choose(".chooser input", file);
   await browser.until(
-    `document.querySelector(".player")?.textContent.includes("event ${count} of ${count}")`,
+    `document.querySelector(".player")?.textContent.includes(" of ${count.toLocaleString("en")}")`,
   );
+  await browser.run("document.querySelector('.player input').focus()");
+  await browser.press("End");
   // The key belongs to group 2.
   await browser.press("2");
   await browser.until(`document.querySelector(".stage select")?.textContent.includes('put "recorded"')`);

@@ -20,6 +20,8 @@ const frozen = async (name) =>
 /** What a cluster and its console are at the moment. */
 export class Console {
   picture = "healthy";
+  /** Replaces fields of the group in focus. */
+  focus = {};
   demo = true;
   load = 20;
   /** The requests so far, without those for files. */
@@ -96,7 +98,8 @@ export class Console {
 
   open(body) {
     const events = body.trim().split("\n").length - 1;
-    this.worlds.push({ world: `f${this.worlds.length + 1}`, events, t: events * 1000 });
+    const milestones = [{ n: 50, text: "n1 down", kind: "fault" }];
+    this.worlds.push({ world: `f${this.worlds.length + 1}`, events, t: events * 1000, start: 3, milestones });
     return this.worlds.at(-1);
   }
 
@@ -119,7 +122,7 @@ export class Console {
       const picture = await frozen(this.picture);
       n += 1;
       const life = { ...picture.life, id: url.searchParams.get("life") ?? picture.life.id };
-      const change = { n, commands: this.commands, focus: { ...picture.focus, group }, life };
+      const change = { n, commands: this.commands, focus: { ...picture.focus, ...this.focus, group }, life };
       response.write(`${JSON.stringify({ ...picture, ...change })}\n`);
     };
     const timer = setInterval(send, 100);

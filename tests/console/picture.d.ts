@@ -64,6 +64,7 @@ export interface Node {
   silent_ms: number;
   problem: string;
   drained: boolean;
+  cut_off: boolean;
 }
 
 export interface Group {
@@ -93,7 +94,9 @@ export interface ReplicaRow {
   role: string;
   up: boolean;
   silent_ms: number;
-  from?: number;
+  promised: string;
+  end: number;
+  earlier: [end: number, letter: string][];
   slots: string;
   applied: number;
   hash: string;
@@ -113,16 +116,17 @@ export interface LifeName {
 
 export interface Life {
   id: string;
-  kind: "write" | "election" | "move" | "transaction";
+  kind: "write" | "read" | "election" | "move" | "transaction";
   why: string;
   text: string;
   rows: string[];
+  slots?: number[];
   width: number;
   marks: Mark[];
   arrows: Arrow[];
   disks: Span[];
   outages: Span[];
-  gaps: { x: number; us: number }[];
+  gaps: { x: number; us: number; pre_votes?: number }[];
   ticks: { x: number; text: string }[];
 }
 
@@ -176,6 +180,12 @@ export interface Minute {
   errors: number;
   missing: number;
   twice: number;
+}
+
+export interface Milestone {
+  n: number;
+  text: string;
+  kind: "fault" | "change" | "leader";
 }
 
 export interface Slowest {

@@ -13,7 +13,7 @@ import { shards } from "./ring.js";
 import { isLarge } from "./shapes.js";
 import { sheet } from "./sheets.js";
 import { stage } from "./stage.js";
-import { tries } from "./try.js";
+import { offers, tries } from "./try.js";
 
 /** @import { State } from "./control.js" */
 /** @import { Picture } from "/picture" */
@@ -32,6 +32,7 @@ function page() {
     <main class=${`${page} ${isOld ? "stale" : ""}`}>
       ${page === "files" ? files() : nothing}
       ${page === "live" || picture ? sentence() : nothing}
+      ${hasNodes && page === "live" ? offers() : nothing}
       ${hasNodes && isLarge() ? board() : nothing}
       ${hasNodes ? [stage(), shards(), minute(), page === "live" ? tries() : nothing, overview()] : nothing}
     </main>

@@ -39,6 +39,8 @@ import { get, post, reason, takeKey } from "./server.js";
 const LIFE_MS = 8000;
 /** Maximum number of refused commands that are kept. */
 const REFUSED_MAX = 20;
+/** Commands on keys. The console knows their groups, and shows them. */
+const ON_KEYS = /^(-\S+ +(\w+ +)?)*(get|put|append|del|cas|incr|mput|swap|txn) /;
 
 export class Control {
   /** @type {State} */
@@ -71,6 +73,8 @@ export class Control {
   live = new Live(this);
   player = new Player(this);
   #lifeSince = 0;
+  /** The time of the picture in which the life was chosen. */
+  #chosenAt = 0;
   /** Ends with the last command of the prompt. */
   #typed = Promise.resolve();
 
@@ -123,6 +127,17 @@ export class Control {
     const isGone = this.state.page === "live" && next.life?.id !== this.state.chosen;
     const chosen = isGone ? "" : this.state.chosen;
     this.change({ life: this.#lifeOf(next), chosen, clients, picture: next, link: "open", trouble: "" });
+    // A fault may also come from a terminal.
+    const fault = next.minute.marks.findLast((mark) => mark.kind === "fault");
+    const isNew = fault && next.t - fault.ago_ms * 1000 > this.#chosenAt;
+    if (isNew && this.state.page === "live") this.#release(this.state.group);
+  }
+
+  /** Lets the console choose the life again. @param {number | null} group */
+  #release(group) {
+    if (this.state.chosen === "" && group === this.state.group) return;
+    this.change({ chosen: "", group });
+    this.#view();
   }
 
   /** @param {Picture} next */
@@ -130,8 +145,8 @@ export class Control {
     const { life, picture, chosen, page } = this.state;
     const now = performance.now();
     const isSame = next.life?.id === life?.id;
-    // After a fault, a slower write comes at once: it shows more of what the fault caused.
-    const isLikeIt = next.life?.why === life?.why && !life?.why.startsWith("the slowest");
+    // The effect of a fault or a command comes at once.
+    const isLikeIt = next.life?.why === life?.why && life?.why.startsWith("the newest");
     const isRecent = now - this.#lifeSince < LIFE_MS && next.focus.group === picture?.focus.group;
     if (!isSame && isLikeIt && isRecent && chosen === "" && page === "live") return life;
     if (!isSame) this.#lifeSince = now;
@@ -156,6 +171,7 @@ export class Control {
    * @param {number} group
    */
   show(id, group = this.picture.focus.group) {
+    this.#chosenAt = this.picture.t;
     this.change({ chosen: id, group });
     this.#view();
   }
@@ -171,7 +187,7 @@ export class Control {
     if (this.state.page === "files") {
       void this.player.refresh();
     } else {
-      this.remember(`live/g${this.state.group}`);
+      this.remember(this.state.group === null ? "live" : `live/g${this.state.group}`);
       this.change({ paused: false });
       this.live.restart();
     }
@@ -214,6 +230,7 @@ export class Control {
     if (line === "" || running.includes(line)) return before;
     this.change({ running: [...running, line] });
     await before;
+    this.#release(ON_KEYS.test(line) ? null : this.state.group);
     try {
       await post("/v1/live/command", { line });
     } catch (error) {

@@ -1,6 +1,6 @@
 // The page for recordings: opens one, and steps through its events.
 
-import { html, nothing } from "/vendor/lit-html/lit-html.js";
+import { html, nothing, svg } from "/vendor/lit-html/lit-html.js";
 import { app } from "./control.js";
 import { ask } from "./server.js";
 import { clock, count, entered, hasCluster } from "./shapes.js";
@@ -18,7 +18,16 @@ export function files() {
       <button @click=${() => player.to(at - 1)} ?disabled=${at <= 1} aria-label="Previous event">Back<kbd>k</kbd></button>
       <button class="main" @click=${() => player.play()}>${isPlaying ? "Stop" : "Play"}<kbd>space</kbd></button>
       <button @click=${() => player.to(at + 1)} ?disabled=${at >= file.events} aria-label="Next event">Step<kbd>j</kbd></button>
-      <input type="range" min="1" max=${file.events} .value=${String(at)} aria-label="Event" @input=${slide}>
+      <div class="slider">
+        <input type="range" min="1" max=${file.events} .value=${String(at)} aria-label="Event" @input=${slide}>
+        <svg class="milestones" height="12" role="group" aria-label="Faults and new leaders">
+          ${file.milestones.map(
+            ({ n, text, kind }) => svg`
+            <rect class=${`milestone ${kind}`} x=${`${((100 * (n - 1)) / Math.max(file.events - 1, 1)).toFixed(2)}%`} width="5" height="12" rx="2"
+              transform="translate(-2.5)" role="button" tabindex="0" aria-label=${text} @click=${() => player.to(n)}><title>${text}</title></rect>`,
+          )}
+        </svg>
+      </div>
       <span class="soft">event ${count(at)} of ${count(file.events)}${picture ? `, ${clock(picture.t)}` : ""}</span>
       <button @click=${() => player.close()}>Close</button>
     </section>

@@ -3,9 +3,9 @@
 import { ask, get, reason } from "./server.js";
 
 /** @import { Control } from "./control.js" */
-/** @import { Picture } from "/picture" */
+/** @import { Milestone, Picture } from "/picture" */
 
-/** @typedef {{ name?: string, world: string, events: number, t: number }} Recording */
+/** @typedef {{ name?: string, world: string, events: number, t: number, start: number, milestones: Milestone[] }} Recording */
 
 /** Maximum size of a recording that the console takes. */
 const BYTES_MAX = 64 << 20;
@@ -39,7 +39,7 @@ export class Player {
       /** @type {{ worlds: Recording[] }} */
       const { worlds } = await get("/v1/worlds");
       const file = worlds.find((known) => known.world === world) ?? worlds.at(-1);
-      if (file) this.#show(file, Number.parseInt(at, 10) || file.events);
+      if (file) this.#show(file, Number.parseInt(at, 10) || file.start);
     } catch (error) {
       this.trouble = reason(error);
       this.app.draw();
@@ -69,7 +69,7 @@ export class Player {
     try {
       const headers = { "Content-Type": "application/json" };
       const world = await (await ask("/v1/worlds", { method: "POST", headers, body: file })).json();
-      this.#show({ ...world, name: file.name }, world.events);
+      this.#show({ ...world, name: file.name }, world.start);
     } catch (error) {
       this.trouble = `${file.name} can’t be opened. ${reason(error)}`;
     }
@@ -91,7 +91,8 @@ export class Player {
     if (next === this.at) return this.stop();
     this.at = next;
     this.app.remember(`files/${this.file.world}/${next}`);
-    this.app.draw();
+    // The drawing follows the events again.
+    this.app.change({ chosen: "" });
     this.refresh();
   }
 

@@ -4,7 +4,7 @@ import { html, nothing, svg } from "/vendor/lit-html/lit-html.js";
 import { app } from "./control.js";
 import { cut, duration, shape } from "./shapes.js";
 
-/** @import { ClientRow, Focus } from "/picture" */
+/** @import { ClientRow, Focus, ReplicaRow } from "/picture" */
 
 /** Width of a slot with the space to the next one. */
 export const SLOT = 28;
@@ -20,16 +20,45 @@ export const STATES = /** @type {Record<string, string>} */ ({
 });
 
 /**
+ * The slots of the log that are shown.
+ * @typedef {object} Columns
+ * @property {number[]} early The slots around those of the drawing, if they are no longer among the newest.
+ * @property {number[]} late The newest slots.
+ * @property {number[]} marked The slots of the drawing.
+ */
+
+/** @type {(from: number, end: number) => number[]} */
+const range = (from, end) => Array.from({ length: end - from }, (_, i) => from + i);
+
+/**
+ * Chooses the slots to show.
  * @param {Focus} focus
- * @param {number} slots How many slots there is room for. The newest ones are shown.
+ * @param {number} room Number of columns.
+ * @param {number[]} marked
+ * @returns {Columns}
+ */
+export function columns(focus, room, marked) {
+  const end = focus.from + focus.count;
+  const newest = (/** @type {number} */ count) => range(Math.max(end - count, focus.from), end);
+  if (marked.length === 0 || marked[0] >= end - room) return { early: [], late: newest(room), marked };
+  const first = Math.max(marked[0] - (room > 6 ? 2 : 0), 1);
+  const early = range(first, first + room / 3);
+  // One column separates the two parts.
+  return { early, late: newest(room - early.length - 1), marked };
+}
+
+/**
+ * @param {Focus} focus
+ * @param {Columns} shown
+ * @param {number} slots Number of columns.
  * @param {number[]} rows The height of each row: first the client, if there is one, then the replicas.
  * @param {number} height The height of the legend.
  */
-export function replicaLogs(focus, slots, rows, height) {
-  const skip = Math.max(focus.count - slots, 0);
-  const shown = Array.from({ length: focus.count - skip }, (_, i) => focus.from + skip + i);
+export function replicaLogs(focus, { early, late, marked }, slots, rows, height) {
   const replicas = rows.slice(rows.length - focus.replicas.length);
-  const toX = (/** @type {number} */ slot) => (slot - focus.from - skip) * SLOT + 8;
+  const skip = early.length ? early.length + 1 : 0;
+  const toX = (/** @type {number} */ slot) =>
+    (slot < late[0] ? slot - early[0] : slot - late[0] + skip) * SLOT + 8;
   return html`
     <svg class="log" width=${slots * SLOT + 16} height=${height + 26} role="group" aria-label="Slots of the log">
       <defs>
@@ -39,41 +68,55 @@ export function replicaLogs(focus, slots, rows, height) {
       </defs>
       ${rows.slice(1).map((y, i) => svg`<path class="line" d=${`M0 ${(y + rows[i]) / 2}H${slots * SLOT + 16}`}></path>`)}
       ${focus.client ? answers(focus.client, slots, rows[0]) : nothing}
-      ${shown.map((slot) => column(focus, slot, toX(slot), replicas))}
-      ${ballots(focus, shown[0], toX, replicas, height)}
-      ${focus.replicas.map(({ up, slots, silent_ms, from }, i) =>
-        up || !slots
+      ${[...early, ...late].map((slot) => column(focus, slot, marked, toX(slot), replicas))}
+      ${skip ? replicas.map((y) => svg`<text class="tick" x=${early.length * SLOT + 8 + CELL / 2} y=${y + 3}>…</text>`) : nothing}
+      ${ballots(focus, late[0], toX, replicas, height)}
+      ${focus.replicas.map((replica, i) =>
+        replica.up || !replica.slots
           ? nothing
-          : svg`
-        <text class="small seen" x="8" y=${replicas[i] + 29}>${from ? `up to slot ${from + slots.length - 1}, ` : ""}as last seen${silent_ms < 1000 ? "" : ` ${duration(Math.floor(silent_ms / 1000) * 1e6)} ago`}</text>`,
+          : svg`<text class="small seen" x="8" y=${replicas[i] + 29}>${lastSeen(replica, slots > 6)}</text>`,
       )}
       ${legend(focus, slots * SLOT, height + 17)}
     </svg>`;
 }
 
 /**
+ * Describes the log of a replica that doesn't answer.
+ * @param {ReplicaRow} replica
+ * @param {boolean} hasRoom
+ */
+function lastSeen({ end, silent_ms }, hasRoom) {
+  const ago = silent_ms < 1000 ? "" : ` ${duration(Math.floor(silent_ms / 1000) * 1e6)} ago`;
+  return `${hasRoom && end > 1 ? `ends at slot ${end - 1}, ` : ""}as last seen${ago}`;
+}
+
+/**
  * A slot in all logs, as one button.
  * @param {Focus} focus
  * @param {number} slot
+ * @param {number[]} marked
  * @param {number} x
  * @param {number[]} rows
  */
-function column(focus, slot, x, rows) {
-  // Every third number fits.
+function column(focus, slot, marked, x, rows) {
   const last = focus.from + focus.count - 1;
+  const isMarked = marked.includes(slot);
+  // Every third number fits.
+  const near = marked.find((other) => Math.abs(other - slot) < 2);
+  const isNumbered = near === undefined ? (last - slot) % 3 === 0 : near === slot;
   const entry = focus.entries.find(([at]) => at === slot)?.[1] ?? "";
-  const letters = focus.replicas.map((replica) => replica.slots[slot - focus.from] ?? ".");
-  // A replica that is down may show earlier slots.
-  const states = focus.replicas.map(
-    ({ node, from }, i) => `n${node} ${from ? "down" : (STATES[letters[i]] ?? "unknown")}`,
+  const letters = focus.replicas.map(
+    ({ slots, earlier }) =>
+      (slot < focus.from ? earlier.find(([end]) => slot < end)?.[1] : slots[slot - focus.from]) ?? ".",
   );
+  const states = focus.replicas.map(({ node }, i) => `n${node} ${STATES[letters[i]] ?? "unknown"}`);
   const top = rows[0] - 36;
   return svg`
-    <g class="slot" role="button" tabindex=${slot === last ? 0 : -1} aria-label=${`Slot ${slot}: ${states.join(", ")}`}
+    <g class=${isMarked ? "slot marked" : "slot"} role="button" tabindex=${slot === last ? 0 : -1} aria-label=${`Slot ${slot}: ${states.join(", ")}`}
       @click=${() => app.openSlot(focus.group, slot)}>
       <title>Slot ${slot}${entry ? `: ${cut(entry, 200)}` : ""}</title>
       <rect class="touch" x=${x - 2} y=${top} width=${SLOT} height=${rows[rows.length - 1] - top + 22} rx="5"></rect>
-      ${(last - slot) % 3 === 0 ? svg`<text class="tick mono" x=${x + CELL / 2} y=${top + 15}>${slot}</text>` : nothing}
+      ${isNumbered ? svg`<text class="tick mono" x=${x + CELL / 2} y=${top + 15}>${slot}</text>` : nothing}
       ${letters.map((letter, i) => cell(letter, x, rows[i], focus.replicas[i].up))}
     </g>`;
 }

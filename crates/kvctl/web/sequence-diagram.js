@@ -1,5 +1,5 @@
-// Draws the life of a write, an election, a move or a transaction: its messages, from left to right. The
-// horizontal axis is the order of the events, because an election takes a thousand times as long as a vote.
+// Draws the life of a write, a read, an election, a move or a transaction: its messages, from left to right.
+// The horizontal axis is the order of the events, because an election takes a thousand times as long as a vote.
 // The laboratory uses this module too, so it imports nothing that knows the console.
 
 import { isBold, place } from "./captions.js";
@@ -56,9 +56,9 @@ export function sequenceDiagram(life, { width: room, rows, height, names }) {
         <text x="14" y=${rows[row] + 13}>${more}</text>`,
       )}
       ${life.gaps.map(
-        ({ x, us }) => svg`
-        <rect class="silence" x=${toX(x) - 12} y="1" width="24" height=${height - 2}></rect>
-        <text class="silence" transform="translate(${toX(x) + 4} ${height / 2}) rotate(-90)">${duration(us)} without events</text>`,
+        (gap) => svg`
+        <rect class="silence" x=${toX(gap.x) - 12} y="1" width="24" height=${height - 2}></rect>
+        <text class="silence" transform="translate(${toX(gap.x) + 4} ${height / 2}) rotate(-90)">${silence(gap)}</text>`,
       )}
       ${life.disks.map(
         ({ row, from, to }) => svg`
@@ -74,6 +74,15 @@ export function sequenceDiagram(life, { width: room, rows, height, names }) {
       ${ruler(life, places)}
     </svg>`;
 }
+
+/**
+ * Describes a time in which nothing is drawn.
+ * @param {Life["gaps"][number]} gap
+ */
+export const silence = ({ us, pre_votes }) =>
+  pre_votes
+    ? `${duration(us)}, ${pre_votes} more failed pre-vote${pre_votes > 1 ? "s" : ""}`
+    : `${duration(us)} of waiting`;
 
 /** The heads of the arrows. */
 const markers = () => svg`

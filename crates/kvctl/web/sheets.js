@@ -16,12 +16,14 @@ const SIGNS = [
   ["applied", "the replica has executed the entry"],
   ["leader", "the replica that proposes entries. The others vote for them"],
   ["b2.3", "a ballot: round 2, by n3. Each new leader needs a higher one than all before"],
-  ["thin arrows", "ask for votes, and answer (phase 2 of Paxos)"],
+  ["promised", "the highest ballot that the replica has promised. It refuses all lower ones"],
+  ["adopts", "each promise reports the votes in open slots. The new leader proposes these entries again"],
+  ["thin arrows", "ask for votes, and answer (phase 2 of Paxos). For a read, they are heartbeats"],
   ["dashed ones", "elect a leader: a pre-vote, then promises (phase 1 of Paxos)"],
   ["thick ones", "the request of a client, and its answer"],
   [
     "grey bars",
-    "on one line, the replica waits for its disk. Across all lines, nothing happens for this time",
+    "on one line, the replica waits for its disk. Across all lines, the group waits for this time",
   ],
   [
     "circles",

@@ -2,7 +2,7 @@
 
 import { html, nothing } from "/vendor/lit-html/lit-html.js";
 import { app } from "./control.js";
-import { replicaLogs, SLOT } from "./replica-logs.js";
+import { columns, replicaLogs, SLOT } from "./replica-logs.js";
 import { sequenceDiagram } from "./sequence-diagram.js";
 import { cut, duration, entered, focused, icon, isLarge, short, tint } from "./shapes.js";
 import { logTable } from "./tables.js";
@@ -91,7 +91,10 @@ function drawing() {
   const names = [...first, ...focus.replicas.map((replica) => `n${replica.node}`)];
   const row = focus.replicas.length > 3 ? ROW_SMALL : ROW;
   const rows = names.map((_, i) => (i + 0.5) * row);
-  const end = focus.from + focus.count;
+  const shown = columns(focus, slots, life?.slots ?? []);
+  const ranges = [shown.early, shown.late]
+    .filter((part) => part.length)
+    .map((part) => `${part[0]} to ${part.at(-1)}`);
   const group = html`
     <div class="who">
       <h3>${client ? "Client and replicas" : "Replicas"}</h3>
@@ -102,8 +105,8 @@ function drawing() {
       ${focus.replicas.map((replica) => replicaRow(replica))}
     </div>
     <div class="logs">
-      <h3>Log <span>${focus.count ? `slots ${Math.max(focus.from, end - slots)} to ${end - 1}` : ""}</span></h3>
-      ${replicaLogs({ ...focus, client }, slots, rows, row * rows.length)}
+      <h3>Log <span>${focus.count ? `slots ${ranges.join(" and ")}` : ""}</span></h3>
+      ${replicaLogs({ ...focus, client }, shown, slots, rows, row * rows.length)}
     </div>`;
   if (!life)
     return html`<div class="rows">${group}<div class="messages"><h3>Messages</h3>${nothingYet()}</div></div>`;
@@ -163,7 +166,7 @@ function label(name) {
 /** @param {ReplicaRow} replica */
 function replicaRow(replica) {
   const id = replica.node;
-  const { problem, drained } = app.picture.nodes.find((node) => node.id === id) ?? { problem: "" };
+  const { problem, drained, cut_off } = app.picture.nodes.find((node) => node.id === id) ?? { problem: "" };
   const state = problem.includes("paused")
     ? "paused"
     : problem && !problem.includes("process")
@@ -175,16 +178,20 @@ function replicaRow(replica) {
       : html`<span>${ROLES[replica.role] ?? replica.role}</span>`;
   const acts =
     replica.up || state === "no answer"
-      ? ["kill", "pause", "cut off"]
+      ? ["kill", "pause", cut_off ? "heal" : "cut off"]
       : [state === "paused" ? "resume" : "start"];
   const line = (/** @type {string} */ verb) =>
-    verb === "cut off" ? `fault isolate ${id}` : `fault ${verb} --node ${id}`;
+    ({ "cut off": `fault isolate ${id}`, heal: "fault heal" })[verb] ?? `fault ${verb} --node ${id}`;
   return html`
     <div class=${`row ${replica.up ? "" : "down"}`}>
       <p class="one" title=${problem || nothing}>
         <b>n${id}</b> ${replica.up ? role : html`<span class="bad">${icon("cross")}${state}</span>`}
         ${drained ? html`<span class="tag" title="drained for maintenance, so it leads no group">drained</span>` : nothing}
         ${problem && replica.up ? html`<span class="warn">${problem}</span>` : nothing}
+      </p>
+      <p class="one promise">
+        ${replica.promised ? `promised ${replica.promised}` : nothing}
+        ${cut_off && replica.up ? html`<span class="tag bad" title="faults separate it from most other nodes">cut off</span>` : nothing}
       </p>
       ${app.canAct() ? html`<div class="acts">${acts.map((verb) => act(verb, line(verb), `${verb} n${id}`))}</div>` : nothing}
     </div>`;

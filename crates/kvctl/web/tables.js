@@ -3,6 +3,7 @@
 import { html, nothing } from "/vendor/lit-html/lit-html.js";
 import { app } from "./control.js";
 import { STATES } from "./replica-logs.js";
+import { silence } from "./sequence-diagram.js";
 import { count, cut, duration, focused, short } from "./shapes.js";
 
 /** @import { Life, Minute } from "/picture" */
@@ -23,10 +24,11 @@ export function logTable(life) {
   return html`
     <div>${table(
       `The replicas of ${focused()?.name}`,
-      ["node", "role", "applied below slot", "hash of the state"],
+      ["node", "role", "promised", "applied below slot", "hash of the state"],
       focus.replicas.map((replica) => [
         `n${replica.node}`,
         replica.up ? replica.role : "down",
+        replica.promised ?? "",
         count(replica.applied),
         replica.hash,
       ]),
@@ -36,7 +38,7 @@ export function logTable(life) {
       ["slot", ...focus.replicas.map((replica) => `n${replica.node}`), "entry"],
       slots.map((slot, i) => [
         slot,
-        ...focus.replicas.map(({ from, slots }) => (from ? "down" : state(slots[i]))),
+        ...focus.replicas.map(({ slots }) => state(slots[i])),
         cut(focus.entries.find(([at]) => at === slot)?.[1] ?? "", 80),
       ]),
     )}`;
@@ -52,7 +54,7 @@ function lifeTable(life) {
       who: `${rows[from[1]]} to ${rows[to[1]]}`,
       what: lost ? `${text} (lost)` : text,
     })),
-    ...gaps.map(({ x, us }) => ({ x, who: "", what: `${duration(us)} without events` })),
+    ...gaps.map((gap) => ({ x: gap.x, who: "", what: silence(gap) })),
   ];
   const time = (/** @type {number} */ x) => ticks.find((tick) => tick.x === x)?.text ?? "";
   const named = steps.filter(({ what }) => what).sort((a, b) => a.x - b.x);

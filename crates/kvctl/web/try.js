@@ -9,20 +9,28 @@ import { clock, count, entered, focused } from "./shapes.js";
 /** The speeds of the load, in writes and reads per second. */
 const RATES = [0, 2, 5, 10, 20, 50, 100, 200, 500, 1000, 2000];
 
+const lab = html`To step through the protocol message by message, run <code>cargo lab</code>.`;
+
+/** The buttons that run commands. */
+export const offers = () =>
+  app.state.info?.demo
+    ? html`<section class="offers" aria-label="Things to try">${commands().map(([text, line]) => act(text, line))}</section>`
+    : nothing;
+
 export function tries() {
   const { info } = app.state;
   if (!info) return nothing;
   if (!info.demo) {
     return html`<p class="watching soft">Only watching: this isn’t a demo cluster, so the page can’t change it. To try out
-      faults, run <code>kvctl demo</code>.</p>`;
+      faults, run <code>kvctl demo</code>. ${lab}</p>`;
   }
   return html`
     <section class="card try">
-      <h2>Try <span>each button runs a command</span></h2>
-      <div class="offers">${offers().map(([text, line]) => act(text, line))}</div>
+      <h2>Commands <span>each button above runs one</span></h2>
       ${prompt()}
       ${speed(info.load)}
       ${app.state.notice ? html`<p class="bad pad" role="alert">${app.state.notice}</p>` : nothing}
+      <p class="lab soft">${lab}</p>
     </section>`;
 }
 
@@ -40,30 +48,35 @@ export const act = (text, line, name = text) => html`
  * Commands for the cluster as it is. Those that make no sense at the moment are empty.
  * @returns {[text: string, line: string][]}
  */
-function offers() {
+function commands() {
   const { nodes, groups, ring } = app.picture;
   const ids = nodes.map((node) => node.id);
-  const few = ids.splice(0, (ids.length - 1) / 2);
-  const [first, second, third] = [...few, ...ids];
+  const [first, second, third] = ids;
   const shards = groups.map((group) => group.id).filter((id) => id > 0);
   // The first shard can move to any group but its own.
   const other = shards.find((id) => id !== ring.owners[0]?.[1]);
-  const { id, leader } = focused() ?? {};
+  const { id, leader, members = [] } = focused() ?? {};
+  // The leader is left with as many followers as are still no majority.
+  const followers = members.map((member) => member.node).filter((node) => node !== leader);
+  const few = [leader, ...followers.slice(0, Math.max(members.length - 3, 0) / 2)];
+  const rest = ids.filter((node) => !few.includes(node));
   return [
     ["Kill the leader", leader ? `fault kill --node ${leader}` : ""],
     ["Change the leader", leader ? `member transfer-leader --group ${id}` : ""],
     ["Slow a link", second ? `fault slow ${first} ${second} 60` : ""],
-    ["Split the network", second ? `fault partition '${few}|${ids}'` : ""],
+    ["Split the network", leader && second ? `fault partition '${few}|${rest}'` : ""],
     ["Lose messages", "fault loss 20"],
     ["Heal links", "fault heal"],
     ["Add a group", third ? `group join ${Math.max(0, ...shards) + 1} ${first} ${second} ${third}` : ""],
     ["Move a shard", other ? `shard move 0 --to ${other}` : ""],
-    ["Run a transaction", "txn -c 'incr max -5; incr ann 5'"],
+    ["Run a transaction", "txn -c 'incr try/left -1; incr try/right 1'"],
+    ["Read a key", "get demo/k1"],
+    ["Read with a lease", "get demo/k1 --consistency lease"],
   ];
 }
 
 function prompt() {
-  const commands = [...app.picture.commands, ...app.state.refused].sort((a, b) => a.t - b.t).slice(-50);
+  const all = [...app.picture.commands, ...app.state.refused].sort((a, b) => a.t - b.t).slice(-50);
   const submit = (/** @type {SubmitEvent} */ event) => {
     event.preventDefault();
     const input = /** @type {HTMLInputElement} */ (document.querySelector("#line"));
@@ -74,13 +87,13 @@ function prompt() {
   return html`
     <div class="terminal">
       <div class="past"><div role="log" aria-label="Commands and their output">
-        ${commands.map((command) => past(command))}
+        ${all.map((command) => past(command))}
         ${app.state.running.map((line) => html`<p><span class="soft">running</span> ${line}</p>`)}
       </div></div>
       <form @submit=${submit}>
         <label for="line">$ kvctl</label>
         <input id="line" name="line" autocomplete="off" spellcheck="false" maxlength="4000"
-          placeholder="put greeting hello" @keydown=${(/** @type {KeyboardEvent} */ event) => recall(event, commands)}>
+          placeholder="put greeting hello" @keydown=${(/** @type {KeyboardEvent} */ event) => recall(event, all)}>
       </form>
     </div>`;
 }

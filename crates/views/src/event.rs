@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::states::{MessageKind, MoveState, Role, TimerKind, TxnState};
+use crate::states::{MessageKind, MoveState, ReadKind, Role, TimerKind, TxnState};
 
 // Recordings have no field for these facts, only a text. The console writes it with these constants.
 /// The text of [`What::Node`] if the process of a demo's node has ended.
@@ -15,7 +15,7 @@ pub const PROCESS_ENDED: &str = "its process has ended";
 pub const PROCESS_PAUSED: &str = "its process is paused";
 /// The text of [`What::Fault`] when the last fault has ended.
 pub const LINKS_HEALED: &str = "links healed";
-/// The words after the name of an isolated node in [`What::Fault`].
+/// The words after the names of isolated nodes in [`What::Fault`].
 pub const CUT_OFF: &str = "cut off";
 
 /// An event.
@@ -200,6 +200,8 @@ pub enum What {
         /// Its exit code.
         exit: i32,
     },
+    /// The way in which the group answered the read of such a command.
+    Read(Read),
     /// Faults of the links between nodes were injected or ended, by whatever program.
     Fault {
         /// All present faults in words, such as `n1 cut off, 20 % lost`, or `links healed`.
@@ -257,6 +259,33 @@ pub enum Outcome {
     Failed,
     /// It may have been executed.
     Unknown,
+}
+
+/// A read in group [`Event::g`]. Its times are in µs since it reached the leader.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Read {
+    /// The request in words, such as `get "k7"`.
+    pub text: String,
+    /// The way in which it was answered.
+    pub kind: ReadKind,
+    /// The leader that answered. `None` for a stale read.
+    pub leader: Option<u32>,
+    /// The time at which a majority had confirmed the leader.
+    pub took_us: u64,
+    /// The followers that answered until then.
+    pub confirmations: Vec<Confirmation>,
+}
+
+/// The heartbeat with which a follower confirmed its leader for a [`Read`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Confirmation {
+    /// The follower.
+    pub node: u32,
+    /// The time at which it received the heartbeat.
+    pub got_us: u64,
+    /// The time at which the leader received its answer.
+    pub back_us: u64,
 }
 
 /// The numbers of a replica on node [`Event::at`], in group [`Event::g`].

@@ -95,6 +95,7 @@ struct Voted {
 #[derive(Clone, Debug, Default)]
 struct Held {
     role: Option<Role>,
+    promised: Option<Ballot>,
     chosen: u64,
     applied: u64,
     compacted: u64,
@@ -124,6 +125,14 @@ impl Held {
 
     fn end(&self) -> u64 {
         self.above.last_key_value().map_or(self.chosen, |(slot, _)| slot.saturating_add(1)).max(self.chosen)
+    }
+
+    /// The slots below `end`, as runs with the same state.
+    fn runs(&self, end: u64, every: u64) -> Vec<(u64, char)> {
+        let votes = self.above.keys().flat_map(|slot| [*slot, slot.saturating_add(1)]);
+        let ends = [self.compacted, self.applied, self.chosen].into_iter().chain(votes);
+        let ends: BTreeSet<u64> = ends.map(|it| it.min(end)).filter(|it| *it > 1).collect();
+        ends.into_iter().map(|end| (end, self.cell(end - 1, every))).collect()
     }
 
     fn voted(&mut self, slot: u64, letter: char) {
@@ -282,6 +291,7 @@ impl Groups {
             held.applied = 0;
             held.chosen = 0;
             held.above.clear();
+            held.promised = None;
         }
         held.role = Some(numbers.role.clone());
         held.applied = held.applied.max(numbers.applied);
@@ -309,7 +319,9 @@ impl Groups {
         ballot: Ballot,
     ) -> Option<LeaderChange> {
         let group = self.group(id)?;
-        group.replicas.entry(node).or_default().role = Some(role.clone());
+        let held = group.replicas.entry(node).or_default();
+        held.role = Some(role.clone());
+        held.promised = held.promised.max(Some(ballot));
         let leads = *role == Role::Leader;
         if let Some(leader) = &mut group.leader
             && (!leads || leader.ballot >= ballot)
@@ -357,6 +369,8 @@ impl Groups {
         let Some(group) = self.group(id) else { return };
         let held = group.replicas.entry(node).or_default();
         held.traced = Some(t);
+        // A vote is a promise, too.
+        held.promised = held.promised.max(record.b.as_deref().and_then(event::ballot));
         match (&record.kind, record.s) {
             (MessageKind::Accepted, Some(slot)) => held.voted(slot, 'v'),
             (MessageKind::Chosen, Some(slot)) => held.voted(slot, 'c'),
@@ -393,14 +407,18 @@ impl Groups {
         self.groups.get(&id).map(State::nodes).unwrap_or_default()
     }
 
+    /// Whether this node led a group at time `t`.
+    pub(crate) fn was_led_by(&self, id: u32, node: u32, t: u64) -> bool {
+        self.groups.get(&id).is_some_and(|group| {
+            let later = group.change.as_ref().filter(|change| change.t >= t).map(|change| change.before);
+            later.or(group.leader.map(|leader| leader.node)) == Some(node)
+        })
+    }
+
     /// The lowest shard group that this node led at time `t`, or else has a replica of.
     pub(crate) fn of_node(&self, node: u32, t: u64) -> Option<u32> {
         let shard_groups = || self.assigned().filter(|(id, _)| **id > 0);
-        let leads = |group: &State| {
-            let later = group.change.as_ref().filter(|change| change.t >= t).map(|change| change.before);
-            later.or(group.leader.map(|leader| leader.node)) == Some(node)
-        };
-        let led = shard_groups().find(|(_, group)| leads(group));
+        let led = shard_groups().find(|(id, _)| self.was_led_by(**id, node, t));
         led.or_else(|| shard_groups().find(|(_, group)| group.nodes().contains(&node))).map(|(id, _)| *id)
     }
 
@@ -489,16 +507,16 @@ fn row(node: u32, held: Option<&Held>, slots: &std::ops::Range<u64>, nodes: &Nod
     let Some(held) = held.filter(|held| held.role.is_some() || held.end() > 0) else {
         return ReplicaRow { node, role: Role::Unknown, up, silent_ms, ..ReplicaRow::default() };
     };
-    // The others may have gone on so far that the replica has none of these slots.
-    let from = (!up && held.end() <= slots.start).then(|| held.end().saturating_sub(SHOWN).max(1));
-    let shown = from.map_or(slots.clone(), |from| from..from.saturating_add(SHOWN));
+    let promised = held.promised.filter(|(round, _)| *round > 0);
     ReplicaRow {
         node,
         role: held.role.clone().unwrap_or(Role::Unknown),
         up,
         silent_ms,
-        from,
-        slots: shown.map(|slot| held.cell(slot, nodes.sample(node))).collect(),
+        promised: promised.map_or(String::new(), |(round, node)| format!("b{round}.{node}")),
+        end: held.end(),
+        earlier: held.runs(slots.start, nodes.sample(node)),
+        slots: slots.clone().map(|slot| held.cell(slot, nodes.sample(node))).collect(),
         applied: held.applied,
         hash: held.hash.clone(),
     }

@@ -1,36 +1,38 @@
 //! Finds the lives that can be shown, and chooses one.
 //!
-//! A life is the whole course of one write, election, move or transaction. Busy groups finish thousands of
+//! A life is the whole course of one write, read, election, move or transaction. Busy groups finish thousands of
 //! writes per second. So only the newest write of every two seconds and the slowest one of each second can be
 //! shown. They are drawn when somebody looks at them, or at the latest when their events are about to be
 //! dropped.
 
 mod between;
+mod election;
 mod group;
 mod history;
 mod layout;
+mod read;
 mod replicas;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use crate::event::{Detail, Event, Outcome, Request, What, ballot};
+use crate::event::{Detail, Event, Outcome, Read, Request, What, ballot};
 use crate::groups::Groups;
 use crate::nodes::{Moment, Nodes};
 use crate::picture::{Choice, Life, LifeName, Slowest};
 use crate::states::{LifeKind, MessageKind, Role};
 use crate::words::{key, title};
-use between::Between;
+use between::{Between, Exchange};
 use group::{Election, Scene, Write};
 use history::History;
-use replicas::{is_request, is_timer};
+use read::Reading;
 
 const SECOND_US: u64 = 1_000_000;
 /// How long the newest write is shown before another one takes its place.
 const SHOWN_US: u64 = 2_000_000;
 /// A write without a successor for this long is shown even before that time is over.
 const CALM_US: u64 = 300_000;
-/// How long the slowest write since the newest fault is shown.
+/// How long the effect of the newest fault is shown.
 const FAULT_US: u64 = 20_000_000;
 /// How long the result of a command is shown.
 const COMMAND_US: u64 = 10_000_000;
@@ -40,6 +42,8 @@ const ELECTION_US: u64 = 5_000_000;
 const BEFORE_COMMAND_US: u64 = 5_000_000;
 /// A write without an answer for this long may be the slowest one.
 const SLOW_US: u64 = 50_000;
+/// A write whose first attempt is this late has waited for a leader.
+const QUEUED_US: u64 = 100_000;
 /// The period whose slowest writes are listed, in seconds.
 const MINUTE_S: u64 = 60;
 /// The time at which the drawing of a life becomes final. Until then, lost messages may become known.
@@ -60,6 +64,8 @@ const OPEN_MAX: usize = 500;
 
 /// The caption of a life that the viewer chose.
 const CHOSEN: &str = "your choice";
+/// The caption of the election after a fault, with a write that waited for it if there is one.
+const FAILOVER: &str = "the failover after the last fault";
 
 /// The lives in all groups.
 #[derive(Clone, Debug, Default)]
@@ -75,13 +81,29 @@ pub(crate) struct Lives {
     others: BTreeMap<(u32, u64), Placed>,
     groups: BTreeMap<u32, OfGroup>,
     between: Between,
-    command: Option<(u64, Wanted)>,
-    /// The group that this command wrote to.
+    command: Option<Ran>,
+    /// The group that this command used.
     commanded: Option<u32>,
     /// The next time at which drawings are finished.
     finish_at: u64,
     /// No life without a finished drawing begins before this event.
     undrawn: u64,
+}
+
+/// The newest command that leads to a life.
+#[derive(Clone, Debug)]
+struct Ran {
+    /// The time at which it ended.
+    t: u64,
+    wanted: Wanted,
+    line: String,
+}
+
+impl Ran {
+    /// Whether the command names the key of a request.
+    fn names(&self, request: &str) -> bool {
+        key(request).is_some_and(|key| self.line.contains(key))
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -111,6 +133,8 @@ struct OfGroup {
     latest: Option<Kept>,
     slowest: VecDeque<Kept>,
     elections: VecDeque<Kept>,
+    /// For each election, a write of the page's clients that waited for it.
+    failovers: VecDeque<Kept>,
     /// The newest writes of other programs. A command may turn out to have made one of them.
     others: VecDeque<Write>,
     commanded: VecDeque<Kept>,
@@ -126,6 +150,7 @@ struct Kept {
 #[derive(Clone, Debug)]
 enum Subject {
     Write(Write),
+    Read(Reading),
     Election(Election),
 }
 
@@ -133,6 +158,7 @@ enum Subject {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Wanted {
     Write,
+    Read,
     Transaction,
     Move,
     Election,
@@ -161,6 +187,7 @@ impl Kept {
     fn id(&self) -> String {
         match &self.subject {
             Subject::Write(write) => write.id(),
+            Subject::Read(reading) => reading.id(),
             Subject::Election(election) => election.id(),
         }
     }
@@ -169,6 +196,9 @@ impl Kept {
         match &self.subject {
             Subject::Write(Write { begin, end, .. }) | Subject::Election(Election { begin, end, .. }) => {
                 (*begin, *end)
+            }
+            Subject::Read(Reading { read, at }) => {
+                (Moment { t: at.t.saturating_sub(read.took_us), ..*at }, *at)
             }
         }
     }
@@ -187,9 +217,20 @@ impl Kept {
         end.t.saturating_sub(begin.t)
     }
 
+    /// Whether it began before this time, and ended after it.
+    fn spans(&self, t: u64) -> bool {
+        let (begin, end) = self.period();
+        (begin.t..=end.t).contains(&t)
+    }
+
+    fn is_retried(&self) -> bool {
+        matches!(&self.subject, Subject::Write(write) if write.attempts > 1)
+    }
+
     fn name(&self) -> LifeName {
         let title = match &self.subject {
             Subject::Write(write) => title(&write.text).to_owned(),
+            Subject::Read(reading) => reading.read.text.clone(),
             Subject::Election(election) => format!("election {}", election.ballot),
         };
         LifeName { id: self.id(), title, took_us: self.took_us() }
@@ -200,6 +241,7 @@ impl Kept {
         match (&self.life, &self.subject) {
             (Some(life), _) => Life { why: why.to_owned(), ..(**life).clone() },
             (None, Subject::Write(write)) => write.draw(why, scene),
+            (None, Subject::Read(reading)) => reading.draw(why, &scene.members),
             (None, Subject::Election(election)) => election.draw(why, scene),
         }
     }
@@ -211,7 +253,11 @@ impl OfGroup {
             self.others.push_back(write.clone());
             self.others.drain(..self.others.len().saturating_sub(OTHERS_MAX));
         }
+        let is_own = write.name.is_some();
         let kept = Kept::new(Subject::Write(write));
+        if is_own {
+            self.keep_failover(&kept);
+        }
         match self.slowest.back_mut().filter(|last| last.second() == kept.second()) {
             Some(last) if last.took_us() >= kept.took_us() => {}
             Some(last) => *last = kept.clone(),
@@ -225,14 +271,24 @@ impl OfGroup {
         }
     }
 
+    /// Keeps the first write that waited for an election, and prefers one that its client sent again.
+    fn keep_failover(&mut self, write: &Kept) {
+        let Some(won) = self.elections.iter().map(Kept::end).find(|won| write.spans(*won)) else { return };
+        match self.failovers.iter_mut().find(|kept| kept.spans(won)) {
+            Some(kept) if write.is_retried() && !kept.is_retried() => *kept = write.clone(),
+            Some(_) => {}
+            None => push(&mut self.failovers, write.clone(), ELECTIONS_MAX),
+        }
+    }
+
     fn all(&self) -> impl Iterator<Item = &Kept> {
-        let lists = [&self.newest, &self.slowest, &self.elections, &self.commanded];
+        let lists = [&self.newest, &self.slowest, &self.elections, &self.failovers, &self.commanded];
         self.latest.iter().chain(lists.into_iter().flatten())
     }
 
     fn all_mut(&mut self) -> impl Iterator<Item = &mut Kept> {
-        let lists = [&mut self.newest, &mut self.slowest, &mut self.elections, &mut self.commanded];
-        self.latest.iter_mut().chain(lists.into_iter().flatten())
+        let OfGroup { newest, latest, slowest, elections, failovers, commanded, .. } = self;
+        latest.iter_mut().chain([newest, slowest, elections, failovers, commanded].into_iter().flatten())
     }
 
     /// The newest write that may be shown now.
@@ -271,8 +327,11 @@ impl Lives {
                 attempts: (*attempt).max(1),
                 outcome: None,
                 is_open: true,
+                was_queued: false,
+                is_commanded: false,
             }),
-            (What::Answered { client, sequence, attempts, outcome, .. }, _) => {
+            (What::Answered { client, sequence, attempts, took_us, outcome, .. }, _) => {
+                self.queued(client, *sequence, event.t.saturating_sub(*took_us));
                 self.answered(client, *sequence, *attempts, *outcome, now);
             }
             (What::Proposed { requests, .. }, Some(group)) => {
@@ -285,9 +344,11 @@ impl Lives {
                 self.chosen((event.node().unwrap_or_default(), now), group, (*s, text), nodes);
             }
             (What::Role { role: Role::Leader, b }, Some(group)) => {
-                self.elected(event.node().unwrap_or_default(), group, b, now, nodes);
+                self.elected(event, group, b, nodes, &groups.members(group));
             }
             (What::Command { line, exit: 0, .. }, _) => self.ran(event.t, line),
+            (What::Read(read), Some(group)) => self.read(group, read, now),
+            (What::Load(load), _) => load.clients.iter().for_each(|client| self.add_own(client)),
             (What::Map(map), _) => {
                 self.groups.retain(|id, _| *id == 0 || map.groups.iter().any(|group| group.id == *id));
             }
@@ -307,11 +368,27 @@ impl Lives {
         if self.open.len() >= OPEN_MAX {
             self.open.pop_first();
         }
+        self.add_own(&asked.client);
+        self.open.insert(asked.client.clone(), asked);
+    }
+
+    fn add_own(&mut self, client: &str) {
         if self.own.len() >= OPEN_MAX {
             self.own.pop_first();
         }
-        self.own.insert(asked.client.clone());
-        self.open.insert(asked.client.clone(), asked);
+        self.own.insert(client.to_owned());
+    }
+
+    /// Moves the beginning of a write to the time of the call. A client that knows no leader makes no attempt,
+    /// so the first event of the write may follow the election that it waited for.
+    fn queued(&mut self, client: &str, sequence: u64, called: u64) {
+        if let Some(write) = self.open.get_mut(client)
+            && write.sequence == sequence
+            && called.saturating_add(QUEUED_US) <= write.begin.t
+        {
+            write.begin = self.history.moment(called);
+            write.was_queued = true;
+        }
     }
 
     fn answered(&mut self, client: &str, sequence: u64, attempts: u32, outcome: Outcome, now: Moment) {
@@ -376,6 +453,8 @@ impl Lives {
                 attempts: 1,
                 outcome: None,
                 is_open: false,
+                was_queued: false,
+                is_commanded: false,
             };
             self.others.insert((group, slot), Placed { leader: node, entry: record.text.clone(), write });
         }
@@ -396,12 +475,10 @@ impl Lives {
     /// A command has ended. Its write is the newest one of another program with a key that it names.
     fn ran(&mut self, t: u64, line: &str) {
         let Some(wanted) = Wanted::by(line) else { return };
-        self.command = Some((t, wanted));
+        let ran = self.command.insert(Ran { t, wanted, line: line.to_owned() });
         self.commanded = None;
-        let is_its = |write: &&Write| {
-            write.end.t >= t.saturating_sub(BEFORE_COMMAND_US)
-                && key(&write.text).is_some_and(|key| line.contains(key))
-        };
+        let is_its =
+            |write: &&Write| write.end.t >= t.saturating_sub(BEFORE_COMMAND_US) && ran.names(&write.text);
         let found =
             self.groups.iter().filter_map(|(id, lives)| Some((*id, lives.others.iter().rfind(is_its)?)));
         let Some((id, write)) =
@@ -412,11 +489,24 @@ impl Lives {
         self.commanded = Some(id);
         self.undrawn = self.undrawn.min(write.begin.n);
         if let Some(lives) = self.group(id) {
-            push(&mut lives.commanded, Kept::new(Subject::Write(write)), COMMANDED_MAX);
+            let kept = Kept::new(Subject::Write(Write { is_commanded: true, ..write }));
+            for earlier in lives.all_mut().filter(|earlier| earlier.id() == kept.id()) {
+                *earlier = kept.clone();
+            }
+            push(&mut lives.commanded, kept, COMMANDED_MAX);
         }
     }
 
-    /// The group that the newest command wrote to.
+    fn read(&mut self, group: u32, read: &Read, now: Moment) {
+        self.command = Some(Ran { t: now.t, wanted: Wanted::Read, line: String::new() });
+        self.commanded = Some(group);
+        if let Some(lives) = self.group(group) {
+            let reading = Reading { read: read.clone(), at: now };
+            push(&mut lives.commanded, Kept::new(Subject::Read(reading)), COMMANDED_MAX);
+        }
+    }
+
+    /// The group that the newest command used.
     pub(crate) fn commanded(&self) -> Option<u32> {
         self.commanded
     }
@@ -433,21 +523,10 @@ impl Lives {
         is_known.then(|| self.groups.entry(id).or_default())
     }
 
-    fn elected(&mut self, node: u32, group: u32, ballot_text: &str, now: Moment, nodes: &Nodes) {
-        let at = format!("n{node}");
-        let earliest = now.t.saturating_sub(FINAL_US);
-        let before = self.history.range(0, now.n).rev().take_while(|event| event.t >= earliest);
-        let mut mine = before.filter(|event| event.g == Some(group) && event.at == at);
-        let first = mine.find(|event| is_timer(event) || is_request(event));
-        // A request to take over begins where it was sent.
-        let sent = first.and_then(|event| self.history.range(event.cause?, event.cause?).next());
-        let first = sent.or(first).map(|event| Moment { n: event.n, t: event.t });
-        drop(mine);
-        let Some(first) = first else { return };
-        // If a node stopped shortly before, the election is a part of its story.
-        let stopped = nodes.outages_since(first.t).map(|outage| outage.from).filter(|from| from.t <= first.t);
-        let begin = stopped.filter(|from| from.t >= earliest).max().unwrap_or(first);
-        let election = Election { group, node, ballot: ballot_text.to_owned(), begin, end: now };
+    fn elected(&mut self, won: &Event, group: u32, ballot_text: &str, nodes: &Nodes, members: &[u32]) {
+        let Some(begin) = election::beginning(won, &self.history, nodes, members) else { return };
+        let (node, end) = (won.node().unwrap_or_default(), Moment { n: won.n, t: won.t });
+        let election = Election { group, node, ballot: ballot_text.to_owned(), begin, end };
         self.undrawn = self.undrawn.min(begin.n);
         if ballot(ballot_text).is_some()
             && let Some(group) = self.group(group)
@@ -496,11 +575,14 @@ impl Lives {
             return Some(life);
         }
         let fault = nodes.fault().filter(|fault| fault.t.saturating_add(FAULT_US) > now.t);
-        let command = self.command.filter(|(t, _)| t.saturating_add(COMMAND_US) > now.t);
-        if let Some((t, wanted)) = command.filter(|(t, _)| fault.is_none_or(|fault| fault.t < *t))
-            && let Some(life) = self.of_command(t, wanted, group, &scene)
+        let command = self.command.as_ref().filter(|ran| ran.t.saturating_add(COMMAND_US) > now.t);
+        if let Some(ran) = command.filter(|ran| fault.is_none_or(|fault| fault.t < ran.t))
+            && let Some(life) = self.of_command(ran, group, &scene)
         {
             return Some(life);
+        }
+        if let Some(failover) = fault.and_then(|fault| self.failover(fault.t, group, now)) {
+            return Some(failover.draw(FAILOVER, &scene));
         }
         if let Some(fault) = fault
             && let Some(write) = self.slowest_since(fault.t, group, now)
@@ -533,21 +615,28 @@ impl Lives {
         self.between.newest().find(|exchange| exchange.id == id).map(|exchange| exchange.draw(CHOSEN))
     }
 
-    fn of_command(&self, t: u64, wanted: Wanted, group: u32, scene: &Scene<'_>) -> Option<Life> {
-        let since = t.saturating_sub(BEFORE_COMMAND_US);
+    fn of_command(&self, ran: &Ran, group: u32, scene: &Scene<'_>) -> Option<Life> {
+        let since = ran.t.saturating_sub(BEFORE_COMMAND_US);
         let why = "what the last command did";
+        // The page's clients and other programs run transactions at the same time.
+        let is_its = |exchange: &Exchange| {
+            exchange.kind == LifeKind::Move
+                || (exchange.began().t <= ran.t
+                    && ran.names(&exchange.title)
+                    && !self.own.iter().any(|client| exchange.is_of(client)))
+        };
         let exchange = |kind: LifeKind| {
-            let mut newest = self.between.newest();
-            let found = newest.find(|exchange| exchange.kind == kind && exchange.ended().t >= since);
+            let mut newest = self.between.newest().filter(|exchange| exchange.kind == kind);
+            let found = newest.find(|exchange| exchange.ended().t >= since && is_its(exchange));
             found.map(|exchange| exchange.draw(why))
         };
         let lives = self.groups.get(&group);
         let written = || {
-            let last = lives?.commanded.back().filter(|kept| kept.end() >= since);
+            let last = lives?.commanded.back().filter(|_| self.commanded == Some(group));
             last.map(|kept| kept.draw(why, scene))
         };
-        match wanted {
-            Wanted::Write => written(),
+        match ran.wanted {
+            Wanted::Write | Wanted::Read => written(),
             Wanted::Transaction => exchange(LifeKind::Transaction).or_else(written),
             Wanted::Move => exchange(LifeKind::Move),
             Wanted::Election => {
@@ -555,6 +644,17 @@ impl Lives {
                 last.map(|kept| kept.draw(why, scene))
             }
         }
+    }
+
+    /// The first election since `t`, within a write that waited for it if there is one.
+    fn failover(&self, t: u64, group: u32, now: Moment) -> Option<Kept> {
+        let lives = self.groups.get(&group)?;
+        let election = lives.elections.iter().find(|election| election.end() >= t)?;
+        let answered = lives.failovers.iter().find(|write| write.spans(election.end()));
+        let open = self.open.values().filter(|write| write.group == Some(group));
+        let mut open = open.map(|write| Kept::new(Subject::Write(Write { end: now, ..write.clone() })));
+        let write = answered.cloned().or_else(|| open.find(|write| write.spans(election.end())));
+        Some(write.unwrap_or_else(|| election.clone()))
     }
 
     /// The slowest write that was answered since `t`, or the one that has been waiting even longer.
@@ -603,7 +703,7 @@ impl Lives {
                 lives.slowest.iter().filter(|kept| kept.took_us() >= SLOW_US).collect();
             slowest.sort_by_key(|kept| std::cmp::Reverse(kept.took_us()));
             let slowest = slowest.into_iter().take(LISTED_SPECIAL_MAX);
-            let special = slowest.chain(&lives.elections).chain(&lives.commanded);
+            let special = slowest.chain(&lives.elections).chain(&lives.failovers).chain(&lives.commanded);
             special.for_each(|kept| add(kept.end(), kept.name()));
         }
         for kind in [LifeKind::Move, LifeKind::Transaction] {

@@ -13,7 +13,7 @@ use clocks::Clocks;
 use links::{Links, Traced};
 
 /// How long an event is held.
-const HOLD_US: u64 = 50_000;
+pub const HOLD_US: u64 = 50_000;
 /// Maximum number of events that are held. Further ones are dropped and counted in a `gap`.
 const WAITING_MAX: usize = 200_000;
 
@@ -34,6 +34,8 @@ pub struct Merger {
     dropped: u64,
     sources: BTreeMap<u32, Source>,
     clocks: Clocks,
+    /// Whether the nodes run on this machine.
+    shares_clock: bool,
     links: Links,
 }
 
@@ -70,14 +72,25 @@ impl Merger {
             dropped: 0,
             sources: BTreeMap::new(),
             clocks: Clocks::default(),
+            shares_clock: false,
             links: Links::default(),
         }
+    }
+
+    /// Notes that the nodes use the clock of this machine. On a busy machine, delays would otherwise pass for
+    /// differences of clocks.
+    pub fn share_clock(&mut self) {
+        self.shares_clock = true;
     }
 
     /// Adds an event from the trace of a node. `unix_us` is its time by the clock of the node, or 0 if the
     /// node doesn't tell it. `now_us` is the time of this machine.
     pub fn traced(&mut self, now_us: u64, node: u32, unix_us: u64, group: u32, what: What) {
-        let time = if unix_us == 0 { now_us } else { self.clocks.correct(now_us, node, unix_us) };
+        let time = match unix_us {
+            0 => now_us,
+            _ if self.shares_clock => unix_us,
+            _ => self.clocks.correct(now_us, node, unix_us),
+        };
         let source = self.sources.entry(node).or_default();
         // An event that is late still gets its place, unless later ones have been returned.
         let time = time.max(source.last).min(now_us).max(self.passed);

@@ -15,6 +15,8 @@ const OUTAGES_MAX: usize = 64;
 const ORDERED_US: u64 = 5_000_000;
 /// A node whose last event is at most this old when it stops answering, stopped after this event.
 const SILENT_US: u64 = 3_000_000;
+/// A node that answers too late within this time after a fault doesn't take that fault's place as the newest one.
+const FOLLOWS_US: u64 = 10_000_000;
 /// A later event of a node that was stopped shows that it runs again.
 const ALIVE_AFTER_US: u64 = 500_000;
 /// The same for the answer to a question, which may have been on its way.
@@ -42,6 +44,8 @@ pub(crate) struct Nodes {
     changed: u64,
     /// The time at which a replica first missed its leader, for detecting when a node stopped that was idle.
     alarm: Option<Moment>,
+    /// The time at which a replica last missed its leader.
+    missed: Option<u64>,
     /// The nodes that were drained for maintenance.
     drained: BTreeSet<u32>,
 }
@@ -72,10 +76,21 @@ pub(crate) struct Fault {
     pub(crate) t: u64,
     /// The node that it concerns, if it is a single one.
     pub(crate) node: Option<u32>,
-    /// `kill n1`, `20 % lost`.
+    /// `n1 down`, `20 % lost`.
     pub(crate) text: String,
     /// Whether it ended earlier faults.
     pub(crate) is_end: bool,
+    /// The earlier text of this fault, if it was reported before its cause was known.
+    pub(crate) replaces: Option<String>,
+}
+
+/// The state of a node during an outage. It is the same word however the console learns that a process has ended.
+pub(crate) fn state(cause: OutageCause) -> &'static str {
+    match cause {
+        OutageCause::Silent => "silent",
+        OutageCause::Killed | OutageCause::Stopped => "down",
+        OutageCause::Paused => "paused",
+    }
 }
 
 /// The action of a `fault` command.
@@ -150,7 +165,8 @@ impl Order {
         let nodes: Vec<u32> = if names_nodes { numbers.collect() } else { Vec::new() };
         let named: Vec<String> = nodes.iter().map(|node| format!("n{node}")).collect();
         let text = match action {
-            Action::Halt(_) | Action::Revive => format!("{verb} {}", named.join(" ")),
+            Action::Halt(cause) => format!("{} {}", named.join(", "), state(cause)),
+            Action::Revive => format!("{verb} {}", named.join(" ")),
             Action::Heal => "heal".to_owned(),
             Action::Isolate => format!("{} {CUT_OFF}", named.join(", ")),
             Action::Partition => format!("split {arguments}"),
@@ -196,6 +212,7 @@ impl Nodes {
             | What::Activity(_)
             | What::Txns { .. }
             | What::Command { .. }
+            | What::Read(_)
             | What::Load(_)
             | What::Gap { .. }
             | What::Unknown => {}
@@ -224,10 +241,11 @@ impl Nodes {
             known.is_probed = true;
         }
         self.runs(node, now, ALIVE_AFTER_US);
-        if matches!(what, What::Timer { name: TimerKind::LeaderSilent | TimerKind::Election })
-            && self.alarm.is_none_or(|alarm| alarm.t.saturating_add(SILENT_US) < now.t)
-        {
-            self.alarm = Some(Moment { n: now.n.saturating_sub(1), t: now.t });
+        if matches!(what, What::Timer { name: TimerKind::LeaderSilent | TimerKind::Election }) {
+            self.missed = Some(now.t);
+            if self.alarm.is_none_or(|alarm| alarm.t.saturating_add(SILENT_US) < now.t) {
+                self.alarm = Some(Moment { n: now.n.saturating_sub(1), t: now.t });
+            }
         }
     }
 
@@ -250,17 +268,44 @@ impl Nodes {
             self.runs(node, now, 0);
             return None;
         }
-        let recent = |moment: &Moment| moment.t.saturating_add(SILENT_US) >= now.t;
-        let last = known.last.filter(recent).into_iter().chain(self.alarm.filter(recent)).min();
-        let from = last.unwrap_or(now);
+        let from = self.last_sign(node, now);
         // On a demo cluster, the console sees the process of the node.
         let cause = match text {
             _ if text.contains(PROCESS_ENDED) => OutageCause::Stopped,
             _ if text.contains(PROCESS_PAUSED) => OutageCause::Paused,
             _ => OutageCause::Silent,
         };
-        self.stops(node, from, cause)
-            .then(|| self.happened(from.t, Some(node), format!("n{node} {cause}"), false))
+        if self.stops(node, from, cause) {
+            let before = self.fault.clone().filter(|fault| fault.t.saturating_add(FOLLOWS_US) > now.t);
+            let fault = self.happened(from.t, Some(node), format!("n{node} {}", state(cause)), false);
+            if cause == OutageCause::Silent && before.is_some() {
+                self.fault = before;
+            }
+            return Some(fault);
+        }
+        // A process that is being killed may still seem to run when it no longer answers.
+        let is_news = cause != OutageCause::Silent && self.outage(node)?.cause == OutageCause::Silent;
+        is_news.then(|| self.explain(node, cause))?
+    }
+
+    /// The moment after which a silent node stopped: its last event or, if it was idle, the first timeout of
+    /// another node.
+    fn last_sign(&self, node: u32, now: Moment) -> Moment {
+        let recent = |moment: &Moment| moment.t.saturating_add(SILENT_US) >= now.t;
+        let last = self.known.get(&node).and_then(|known| known.last);
+        last.filter(recent).or(self.alarm.filter(recent)).unwrap_or(now)
+    }
+
+    /// Sets the cause of the present outage of a node. Returns the fault if its text changes.
+    fn explain(&mut self, node: u32, cause: OutageCause) -> Option<Fault> {
+        let outage = self.outages.iter_mut().find(|outage| outage.node == node && outage.until.is_none())?;
+        let [before, text] = [outage.cause, cause].map(|cause| format!("n{node} {}", state(cause)));
+        let was_silent = std::mem::replace(&mut outage.cause, cause) == OutageCause::Silent;
+        let t = outage.from.t;
+        if was_silent {
+            self.happened(t, Some(node), text.clone(), false);
+        }
+        (before != text).then_some(Fault { t, node: Some(node), text, is_end: false, replaces: Some(before) })
     }
 
     /// Begins an outage. Returns false if the node is already down.
@@ -280,18 +325,19 @@ impl Nodes {
     fn ordered(&mut self, order: Order, now: Moment) -> Option<Fault> {
         let one = if let [node] = order.nodes[..] { Some(node) } else { None };
         if let Action::Halt(cause) = order.action {
-            let mut stopped = false;
-            for node in &order.nodes {
-                stopped |= self.stops(*node, now, cause);
-                // The silence of a node may be noticed before the command that caused it has ended.
-                let outage =
-                    self.outages.iter_mut().find(|outage| outage.node == *node && outage.until.is_none());
-                let is_recent = |outage: &&mut Outage| outage.from.t.saturating_add(SILENT_US) >= now.t;
-                if let Some(outage) = outage.filter(is_recent) {
-                    outage.cause = cause;
+            let (mut began, mut explained) = (None, None);
+            for &node in &order.nodes {
+                // On a busy machine, the command may end after the others have missed the node.
+                let last = self.known.get(&node).and_then(|known| known.last).map(|last| last.t);
+                let from = if self.missed > last { self.last_sign(node, now) } else { now };
+                if self.stops(node, from, cause) {
+                    began = began.or(Some(from.t));
+                } else if self.silent_ms(node, now.t) <= FOLLOWS_US / 1000 {
+                    // The console may also notice the silence before the command has ended.
+                    explained = self.explain(node, cause).or(explained);
                 }
             }
-            return stopped.then(|| self.happened(now.t, one, order.text, false));
+            return began.map(|t| self.happened(t, one, order.text, false)).or(explained);
         }
         match order.action {
             Action::Revive => {
@@ -315,13 +361,13 @@ impl Nodes {
         let was_cut = self.links(now.t).is_some();
         self.links = (!is_end).then(|| text.to_owned());
         self.ordered = None;
-        let node = text.split_whitespace().find_map(crate::event::node_id).filter(|_| text.contains(CUT_OFF));
+        let node = cut_off(text).next();
         (was_cut == is_end).then(|| self.happened(now.t, node, text.to_owned(), is_end))
     }
 
     fn happened(&mut self, t: u64, node: Option<u32>, text: String, is_end: bool) -> Fault {
         self.changed = self.changed.max(t);
-        let fault = Fault { t, node, text, is_end };
+        let fault = Fault { t, node, text, is_end, replaces: None };
         if !is_end {
             self.fault = Some(fault.clone());
         }
@@ -384,15 +430,23 @@ impl Nodes {
     }
 
     pub(crate) fn picture(&self, t: u64) -> Vec<Node> {
+        let cut_off: BTreeSet<u32> = cut_off(self.links(t).unwrap_or_default()).collect();
         let nodes = self.known.iter().map(|(id, known)| Node {
             id: *id,
             up: self.runs_now(*id),
             silent_ms: self.silent_ms(*id, t),
             problem: known.problem.clone(),
             drained: self.is_drained(*id),
+            cut_off: cut_off.contains(id),
         });
         nodes.collect()
     }
+}
+
+/// The nodes that are cut off according to the faults of the links: `n1, n2 cut off, 20 % lost`.
+fn cut_off(links: &str) -> impl Iterator<Item = u32> {
+    let names = links.split_once(CUT_OFF).map_or("", |(names, _)| names);
+    names.split([',', ' ']).filter_map(crate::event::node_id)
 }
 
 #[cfg(test)]

@@ -22,8 +22,8 @@ pub struct View {
 /// The life to show.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Choice {
-    /// The newest write or election of the group. After a fault, for 20 seconds, the slowest write since then.
-    /// After a command, for ten seconds, what it did.
+    /// The newest write or election of the group. After a fault, for 20 seconds, the failover that it caused, or
+    /// else the slowest write since then. After a command, for ten seconds, what it did.
     #[default]
     Auto,
     /// The one with this [`Life::id`]. If it isn't known any more, another one is chosen as for `Auto`.
@@ -105,6 +105,8 @@ pub struct Node {
     pub problem: String,
     /// Whether it was drained for maintenance, so that it should lead no group.
     pub drained: bool,
+    /// Whether injected faults separate it from the majority of the nodes.
+    pub cut_off: bool,
 }
 
 /// A group, for the tabs and the board.
@@ -169,10 +171,12 @@ pub struct ReplicaRow {
     pub up: bool,
     /// Time since it last answered, in ms.
     pub silent_ms: u64,
-    /// The first slot of `slots`, if it isn't [`Focus::from`]: a node that is down lacks the slots that the others
-    /// have agreed on since then. So its row shows the last slots that it had.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub from: Option<u64>,
+    /// The highest ballot that it has promised, such as `b2.3`. Empty if it isn't known.
+    pub promised: String,
+    /// Its log has no slots from this one on.
+    pub end: u64,
+    /// The slots below [`Focus::from`], as runs: the end of each run, and its letter. Further slots are empty.
+    pub earlier: Vec<(u64, char)>,
     /// One letter per slot: `.` empty, `v` voted, `c` chosen, `a` applied, `-` compacted. Empty if the replica
     /// hasn't reported anything yet.
     pub slots: String,
@@ -232,6 +236,8 @@ pub struct Life {
     pub text: String,
     /// The participants, from top to bottom: `c1`, `n1`, …; for a move or transaction `c1`, `shardmaster`, `g1`.
     pub rows: Vec<String>,
+    /// The slots of the group in focus that it concerns, in order.
+    pub slots: Vec<u64>,
     /// The largest `x`.
     pub width: f64,
     /// Points on the rows.
@@ -291,13 +297,15 @@ pub struct Span {
     pub to: f64,
 }
 
-/// A long time without an event.
+/// A long time in which nothing is drawn.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Silence {
     /// Its place.
     pub x: f64,
     /// Its length, in µs.
     pub us: u64,
+    /// Number of pre-votes that failed in this time.
+    pub pre_votes: usize,
 }
 
 /// A time on the ruler.
@@ -356,7 +364,18 @@ pub struct Minute {
 pub struct MinuteMark {
     /// How long ago, in ms.
     pub ago_ms: u64,
-    /// `join 3`, `kill n1`, `n3 leads`.
+    /// `join 3`, `n1 down`, `n3 leads`.
+    pub text: String,
+    /// Its kind.
+    pub kind: MinuteMarkKind,
+}
+
+/// A fault, a change of the shards or a new leader, with its place in a recording.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct Milestone {
+    /// Number of the event that reported it.
+    pub n: u64,
+    /// `join 3`, `n1 down`, `n3 leads group 1`.
     pub text: String,
     /// Its kind.
     pub kind: MinuteMarkKind,

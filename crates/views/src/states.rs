@@ -155,6 +155,18 @@ event_enum! {
 }
 
 event_enum! {
+    /// The way in which a group answered a read.
+    ReadKind {
+        /// A majority confirmed that the leader still leads.
+        Quorum = "quorum",
+        /// The leader relied on its lease.
+        Lease = "lease",
+        /// A replica answered from its own state.
+        Stale = "stale",
+    }
+}
+
+event_enum! {
     /// The state of a shard that moves.
     MoveState {
         /// The move hasn't started.
@@ -227,6 +239,8 @@ picture_enum! {
         /// A write to one group.
         #[default]
         Write = "write",
+        /// A read of one key.
+        Read = "read",
         /// An election of a leader.
         Election = "election",
         /// A move of a shard.

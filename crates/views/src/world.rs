@@ -5,14 +5,14 @@ mod clients;
 mod minute;
 mod shards;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use crate::event::{Event, Members, What, ballot};
 use crate::groups::{Groups, LeaderChange};
 use crate::life::Lives;
 use crate::lights::{Lights, Waits};
-use crate::nodes::{Moment, Nodes};
-use crate::picture::{Command, Minute, Picture, View};
+use crate::nodes::{Fault, Moment, Nodes};
+use crate::picture::{Command, Milestone, Minute, Picture, View};
 use crate::sentence::{Facts, HandedOver, change_of_members, sentence};
 use crate::states::{MessageKind, MinuteMarkKind, OutageCause};
 use crate::words::key;
@@ -43,7 +43,7 @@ pub struct World {
     now: Moment,
     nodes: Nodes,
     groups: Groups,
-    /// The group that the newest fault of a node concerns, or that the newest command wrote to.
+    /// The group that the newest fault of a node concerns, or that the newest command used.
     hit: Option<u32>,
     shards: Shards,
     minute: LastMinute,
@@ -66,15 +66,7 @@ impl World {
         self.now = Moment { n: event.n, t: event.t.max(self.now.t) };
         let t = event.t;
         if let Some(fault) = self.nodes.apply(event) {
-            let hit =
-                fault.node.filter(|_| !fault.is_end).and_then(|node| self.groups.of_node(node, fault.t));
-            self.hit = hit.or(self.hit);
-            self.minute.mark(
-                fault.t,
-                None,
-                fault.text,
-                if fault.is_end { MinuteMarkKind::Change } else { MinuteMarkKind::Fault },
-            );
+            self.faulted(fault);
         }
         let (node, group) = (event.node(), event.g);
         match &event.what {
@@ -121,7 +113,7 @@ impl World {
                 self.nodes.exist(map.groups.iter().flat_map(|group| group.nodes.iter().copied()));
                 self.groups.map(map);
                 if let Some(change) = self.shards.assigned(map) {
-                    self.minute.mark(t, None, change, MinuteMarkKind::Change);
+                    self.minute.mark(Moment { n: event.n, t }, None, change, MinuteMarkKind::Change);
                 }
             }
             What::Members(members) => {
@@ -151,20 +143,36 @@ impl World {
             | What::Timer { .. }
             | What::Node { .. }
             | What::Drained { .. }
+            | What::Read(_)
             | What::Fault { .. }
             | What::Sample { .. }
             | What::Clock { .. }
             | What::Unknown => {}
         }
         self.lives.apply(event, &self.nodes, &self.groups);
-        if matches!(event.what, What::Command { .. }) {
+        if matches!(event.what, What::Command { .. } | What::Read(_)) {
             self.hit = self.lives.commanded().or(self.hit);
         }
     }
 
+    fn faulted(&mut self, Fault { t, node, text, is_end, replaces }: Fault) {
+        if let Some(before) = replaces {
+            self.minute.correct(t, &before, text);
+            return;
+        }
+        if let Some(node) = node.filter(|_| !is_end && self.nodes.fault().is_some_and(|it| it.node == node)) {
+            // The viewer stays with a group that has lost its leader.
+            let shown = self.hit.filter(|group| self.groups.was_led_by(*group, node, t));
+            self.hit = shown.or_else(|| self.groups.of_node(node, t)).or(self.hit);
+        }
+        let kind = if is_end { MinuteMarkKind::Change } else { MinuteMarkKind::Fault };
+        self.minute.mark(Moment { n: self.now.n, t }, None, text, kind);
+    }
+
     fn led(&mut self, change: Option<LeaderChange>) {
         if let Some(LeaderChange { t, group, node, .. }) = change {
-            self.minute.mark(t, Some(group), format!("n{node} leads"), MinuteMarkKind::Leader);
+            let at = Moment { n: self.now.n, t };
+            self.minute.mark(at, Some(group), format!("n{node} leads"), MinuteMarkKind::Leader);
         }
     }
 
@@ -176,6 +184,17 @@ impl World {
         if self.commands.len() > COMMANDS_MAX {
             self.commands.pop_front();
         }
+    }
+
+    /// Returns the leader of each group that has one.
+    pub fn leaders(&self) -> BTreeMap<u32, u32> {
+        let groups = self.groups.picture(&self.nodes, self.now.t);
+        groups.iter().filter_map(|group| Some((group.id, group.leader?))).collect()
+    }
+
+    /// Returns the newest faults, changes of the shards and new leaders, oldest first.
+    pub fn milestones(&self) -> impl DoubleEndedIterator<Item = Milestone> {
+        self.minute.milestones()
     }
 
     /// The group in focus: the one that the viewer chose, or else the one where something happened last.

@@ -27,6 +27,13 @@ pub(crate) struct GetArgs {
     pub(crate) scan: ScanFlags,
 }
 
+impl GetArgs {
+    /// Returns the key, unless it is a prefix or is invalid.
+    pub(crate) fn decoded_key(&self) -> Option<Vec<u8>> {
+        self.form.read(&self.key).ok().filter(|_| !self.prefix)
+    }
+}
+
 /// The key and the value of `put` and `append`.
 #[derive(clap::Args, Debug)]
 pub(crate) struct WriteArgs {

@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use crate::cli::{Cli, Command, usage};
 use crate::commands::member::MemberCommand;
 use crate::failure::{Exit, Failure};
-use crate::settings::Flags;
+use crate::settings::{Flags, ReadConsistency};
 use crate::shell::words;
 
 /// Timeout of a command.
@@ -36,6 +36,8 @@ const WAITING_MAX: usize = 16;
 pub(super) struct Commands {
     demo: PathBuf,
     program: PathBuf,
+    /// The consistency of a read without a flag for it.
+    consistency: ReadConsistency,
     running: Semaphore,
     waiting: Semaphore,
 }
@@ -49,18 +51,45 @@ pub(super) struct Done {
     pub(super) exit: i32,
 }
 
+/// The commands that the console has to prepare.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Intent {
+    /// The kill of this node.
+    Kill(u32),
+    /// A read of this key.
+    Get(Vec<u8>, ReadConsistency),
+    Other,
+}
+
 impl Commands {
-    pub(super) fn new(demo: &Path) -> Result<Commands, Failure> {
+    pub(super) fn new(demo: &Path, consistency: ReadConsistency) -> Result<Commands, Failure> {
         let program =
             std::env::current_exe().map_err(|e| Failure::local("cannot find this executable", &e))?;
         let (running, waiting) = (Semaphore::new(AT_ONCE_MAX), Semaphore::new(WAITING_MAX));
-        Ok(Commands { demo: demo.to_owned(), program, running, waiting })
+        Ok(Commands { demo: demo.to_owned(), program, consistency, running, waiting })
+    }
+
+    /// Returns what a line of the page is going to do.
+    pub(super) fn intent(&self, line: &str) -> Intent {
+        let Ok((words, cli)) = check(line) else { return Intent::Other };
+        let words: Vec<&str> = words.iter().map(String::as_str).collect();
+        let intent = match (&cli.command, &words[..]) {
+            (Command::Get(args), _) => {
+                let consistency = cli.flags.consistency.unwrap_or(self.consistency);
+                args.decoded_key().map(|key| Intent::Get(key, consistency))
+            }
+            (_, ["fault", "kill", "--node", node] | ["fault", "kill", node]) => {
+                node.trim_start_matches('n').parse().ok().map(Intent::Kill)
+            }
+            _ => None,
+        };
+        intent.unwrap_or(Intent::Other)
     }
 
     /// Runs a line of the page. Returns `None` if too many commands are waiting.
     pub(super) async fn run(&self, line: &str) -> Option<Done> {
         let words = match check(line) {
-            Ok(words) => words,
+            Ok((words, _)) => words,
             Err(refused) => return Some(refused),
         };
         let _waiting = self.waiting.try_acquire().ok()?;
@@ -113,7 +142,7 @@ fn code(status: ExitStatus) -> i32 {
 }
 
 /// Splits a line into words as the shell does. Fails if it isn't exactly one command that a page may run.
-fn check(line: &str) -> Result<Vec<String>, Done> {
+fn check(line: &str) -> Result<(Vec<String>, Cli), Done> {
     let commands = words::split(line).map_err(|failure| Done::failed(&failure))?;
     let [words] = &commands[..] else {
         return Err(Done::failed(&Failure::usage("one command at a time")));
@@ -131,7 +160,7 @@ fn check(line: &str) -> Result<Vec<String>, Done> {
         }
     })?;
     match refusal(&cli) {
-        None => Ok(words.to_vec()),
+        None => Ok((words.to_vec(), cli)),
         Some(failure) => Err(Done::failed(&failure)),
     }
 }
@@ -180,7 +209,7 @@ mod tests {
 
     #[track_caller]
     fn refused(line: &str, why: &str) {
-        let refused = check(line).unwrap_err();
+        let refused = check(line).map(drop).unwrap_err();
         assert!(refused.exit != 0 && refused.output.contains(why), "{line}: {refused:?}");
     }
 
@@ -192,7 +221,7 @@ mod tests {
             "group join 3 1 2 3",
             "shard move 82 --to 3",
             "member transfer-leader --group 1",
-            "txn -c 'incr max -5; incr ann 5'",
+            "txn -c 'incr try/left -1; incr try/right 1'",
             "txn list",
             "status",
             "health",
@@ -206,10 +235,10 @@ mod tests {
             "cas --absent lock me",
             "-o json get @key",
         ] {
-            let words = check(line).unwrap_or_else(|refused| panic!("{line}: {refused:?}"));
+            let (words, _) = check(line).unwrap_or_else(|refused| panic!("{line}: {refused:?}"));
             assert_ne!(words[0], "kvctl");
         }
-        assert_eq!(check("put 'a b' \"c\"").unwrap(), ["put", "a b", "c"]);
+        assert_eq!(check("put 'a b' \"c\"").unwrap().0, ["put", "a b", "c"]);
     }
 
     #[test]
@@ -250,6 +279,6 @@ mod tests {
         refused("", "one command at a time");
         refused("put 'a", "isn't closed");
         refused("nonsense", "unrecognized subcommand");
-        assert_eq!(check("put --help").unwrap_err().exit, 0);
+        assert_eq!(check("put --help").map(drop).unwrap_err().exit, 0);
     }
 }

@@ -71,6 +71,7 @@ impl Subject {
             | What::Asked { .. }
             | What::Answered { .. }
             | What::Command { .. }
+            | What::Read(_)
             | What::Fault { .. }
             | What::Load(_)
             | What::Gap { .. }

@@ -285,7 +285,7 @@ impl Follower {
             if let Ok(Some(mut lines)) = timeout(self.reach.within, opened).await {
                 self.live.set_traced(self.node, true);
                 while let Ok(Some(line)) = lines.message().await {
-                    self.live.traced(self.node, line);
+                    self.live.traced(self.node, line, self.demo.is_some());
                 }
                 self.live.set_traced(self.node, false);
                 self.broken.notify_one();

@@ -21,7 +21,6 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
-use views::event::What;
 use views::picture::{Choice, View};
 use wire::v1::ExplainRequest;
 
@@ -31,6 +30,7 @@ use super::files;
 use super::guard::{Guard, admit_key, admit_page};
 use super::live::{Live, Watcher};
 use super::load::{Load, NoLoad};
+use super::observed::Observer;
 use super::opened::{Opened, Worlds};
 use super::response::refuse;
 use crate::admin::nodes::{self, CallOptions};
@@ -52,8 +52,6 @@ const BATCH_BYTES: usize = 64 << 10;
 /// Timeout for a page that doesn't read. Otherwise the page of a sleeping computer would keep its connection,
 /// and the console would go on calling the nodes.
 const READ_WITHIN: Duration = Duration::from_secs(30);
-/// Maximum size of the output of a command in its event.
-const SHOWN_OUTPUT_BYTES_MAX: usize = 4 << 10;
 
 /// The data behind the pages.
 pub(super) struct Site {
@@ -339,13 +337,8 @@ async fn command(
     site.demo()?;
     // The command runs to its end, even if the page is closed.
     let done = tokio::spawn(async move {
-        let done = site.demo().ok()?.0.run(&line).await?;
-        let mut output = done.output.clone();
-        output.truncate(output.floor_char_boundary(SHOWN_OUTPUT_BYTES_MAX));
-        if let Some((live, _)) = &site.live {
-            live.saw("cluster", None, What::Command { line, output, exit: done.exit });
-        }
-        Some(done)
+        let ((live, reach), (commands, load)) = (site.live().ok()?, site.demo().ok()?);
+        Observer { live, reach, commands, load }.run(&line).await
     });
     match done.await {
         Ok(Some(done)) => Ok(Json(done).into_response()),

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use views::event::What;
-use views::merge::Merger;
+use views::merge::{HOLD_US, Merger};
 use views::picture::{Picture, View};
 use views::recording::Head;
 use views::world::World;
@@ -28,6 +28,11 @@ const LINGER: Duration = Duration::from_secs(10);
 const TRACED_WITHIN: Duration = Duration::from_secs(3);
 /// Interval between checks whether all traces are being read.
 const TRACED_POLL: Duration = Duration::from_millis(20);
+/// How long events wait before the merger orders them. On a busy machine, the trace of a node arrives much later
+/// than the events of the console's own clients.
+const DELAY_US: u64 = 150_000;
+/// Maximum delay, if the traces of a demo arrive even later.
+const DELAY_US_MAX: u64 = 2_000_000;
 
 /// A running cluster, as far as it is watched.
 pub(super) struct Live {
@@ -44,6 +49,12 @@ struct State {
     clock: Clock,
     /// The time at which the console began to watch.
     began: u64,
+    /// The time at which events were last put in order.
+    advanced: u64,
+    /// The time that pictures show. It is a little behind the clock, as the events are.
+    shown: u64,
+    /// The present delay of events. It follows the latest traces, and shrinks slowly.
+    delay_us: u64,
     merger: Merger,
     world: World,
     events: Events,
@@ -120,6 +131,8 @@ impl Live {
     /// still be read.
     pub(super) fn end(&self) {
         let mut state = self.state.lock();
+        let now = state.clock.now();
+        self.show(&mut state, now + HOLD_US);
         state.is_over = *self.watchers.borrow() == 0;
     }
 
@@ -134,10 +147,15 @@ impl Live {
         state.merger.own(state.clock.at(time), at, group, what);
     }
 
-    /// Adds an event from the trace of a node.
-    pub(super) fn traced(&self, node: u32, line: TraceLine) {
-        let State { clock, merger, samples, .. } = &mut *self.state.lock();
+    /// Adds an event from the trace of a node. `is_local` means that the node runs on this machine.
+    pub(super) fn traced(&self, node: u32, line: TraceLine, is_local: bool) {
+        let State { clock, merger, samples, delay_us, .. } = &mut *self.state.lock();
         let (now, unix_us) = (clock.now(), line.unix_us);
+        if is_local && unix_us > 0 {
+            merger.share_clock();
+            let late_us = now.saturating_sub(clock.set_back).saturating_sub(unix_us);
+            *delay_us = late_us.saturating_mul(3).clamp(*delay_us, DELAY_US_MAX);
+        }
         if line.lost_before > 0 {
             merger.traced(now, node, unix_us, 0, What::Gap { events: line.lost_before });
         }
@@ -213,8 +231,17 @@ impl Live {
     /// Puts the events that are old enough into their final order, and shows them.
     pub(super) fn advance(&self) {
         let state = &mut *self.state.lock();
+        // If this process didn't run for a while, its connections hold events from that time. They have until the
+        // next call to arrive.
+        let until = std::mem::replace(&mut state.advanced, state.clock.now()).saturating_sub(state.delay_us);
+        state.delay_us = DELAY_US.max(state.delay_us - state.delay_us / 500);
+        self.show(state, until);
+    }
+
+    fn show(&self, state: &mut State, until: u64) {
         let mut newest = None;
-        for event in state.merger.take(state.clock.now()) {
+        state.shown = state.shown.max(until.saturating_sub(HOLD_US));
+        for event in state.merger.take(until) {
             state.world.apply(&event);
             state.events.push(&event);
             newest = Some(event.n);
@@ -269,6 +296,11 @@ impl Live {
         }
     }
 
+    /// Returns the leader of each group that has one.
+    pub(super) fn leaders(&self) -> BTreeMap<u32, u32> {
+        self.state.lock().world.leaders()
+    }
+
     /// Returns the groups that pages show.
     pub(super) fn groups_in_focus(&self) -> BTreeSet<u32> {
         self.state.lock().focus.values().flatten().copied().collect()
@@ -288,6 +320,9 @@ impl State {
         State {
             clock,
             began,
+            advanced: began,
+            shown: began,
+            delay_us: DELAY_US,
             merger: Merger::new(began),
             world: World::new(began),
             events: Events::new(head, bytes_max),
@@ -313,7 +348,7 @@ impl Watcher {
     /// Returns what a page shows now. The nodes are then asked for the log of the group in focus.
     pub(super) fn picture(&self, view: &View) -> Picture {
         let state = &mut *self.live.state.lock();
-        let picture = state.world.picture(view, state.clock.now().saturating_sub(state.began));
+        let picture = state.world.picture(view, state.shown.saturating_sub(state.began));
         state.focus.insert(self.page, vec![view.group.unwrap_or(picture.focus.group)]);
         picture
     }
@@ -358,7 +393,8 @@ impl Clock {
     }
 }
 
-fn unix_us(time: SystemTime) -> u64 {
+/// Converts a time to µs since 1970.
+pub(super) fn unix_us(time: SystemTime) -> u64 {
     u64::try_from(time.duration_since(UNIX_EPOCH).unwrap_or_default().as_micros()).unwrap_or(u64::MAX)
 }
 

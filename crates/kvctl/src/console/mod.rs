@@ -13,8 +13,10 @@ mod guard;
 mod http;
 mod live;
 mod load;
+mod observed;
 mod opened;
 mod overview;
+mod reads;
 mod record;
 mod report;
 mod response;
@@ -58,7 +60,7 @@ pub(crate) async fn run(args: &ConsoleArgs, context: &Context) -> Result<(), Fai
         let demo = DemoDirectory::open(demo)?;
         let clients = Arc::new(Load::new(demo.clone(), context)?);
         load = Some(Arc::clone(&clients));
-        site.demo = Some((Commands::new(demo.path())?, clients));
+        site.demo = Some((Commands::new(demo.path(), context.settings.consistency)?, clients));
     }
     let live = site.live.as_ref().map(|(live, _)| Arc::clone(live));
 

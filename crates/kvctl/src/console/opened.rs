@@ -1,6 +1,6 @@
 //! Recordings that were opened. The page steps through their events in both directions.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::io::Read as _;
 use std::path::Path;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::task::spawn_blocking;
 use views::event::Event;
-use views::picture::{Picture, View};
+use views::picture::{Milestone, Picture, View};
 use views::recording::BYTES_MAX;
 use views::world::World;
 
@@ -22,12 +22,17 @@ use crate::output::human_bytes;
 const WORLDS_MAX: usize = 4;
 /// Number of states that are kept for each recording. Others are computed from the one before.
 const STATES: usize = 64;
+/// Maximum number of milestones of a recording. Later ones are left out.
+const MILESTONES_MAX: usize = 200;
+/// A recording opens at this time, when all nodes have been asked for their state, in µs.
+const START_US: u64 = 600_000;
 
 /// A recording with some of the states that its events lead to.
 pub(super) struct Opened {
     /// The name of its file, if it was opened by the console itself.
     name: Option<String>,
     events: Vec<Event>,
+    milestones: Vec<Milestone>,
     /// The states after 0, `step`, 2 × `step` … events.
     states: Vec<World>,
     step: usize,
@@ -67,14 +72,21 @@ impl Opened {
         let step = events.len().div_ceil(STATES).max(1);
         let mut world = World::new(began);
         let mut states = Vec::new();
+        let mut milestones = BTreeMap::new();
         for (index, event) in events.iter().enumerate() {
             if index % step == 0 {
                 states.push(world.clone());
             }
             world.apply(event);
+            // The world keeps only the newest ones, and corrects their texts for a while.
+            let is_new = world.milestones().next_back().is_some_and(|newest| newest.n == event.n);
+            if (is_new || index + 1 == events.len()) && milestones.len() < MILESTONES_MAX {
+                milestones.extend(world.milestones().map(|milestone| (milestone.n, milestone)));
+            }
         }
+        let milestones = milestones.into_values().collect();
         let last = Mutex::new((events.len(), world));
-        Opened { name: None, events, states, step, last }
+        Opened { name: None, events, milestones, states, step, last }
     }
 
     /// Returns the picture after event number `at`, or after the last one.
@@ -136,12 +148,17 @@ pub(super) struct Summary {
     events: usize,
     /// Time of the last event, in µs since the beginning.
     t: u64,
+    /// Number of the event at which the page opens it.
+    start: usize,
+    milestones: Vec<Milestone>,
 }
 
 impl Summary {
     fn of((world, opened): &(String, Arc<Opened>)) -> Summary {
         let t = opened.events.last().map_or(0, |event| event.t);
-        Summary { world: world.clone(), name: opened.name.clone(), events: opened.events.len(), t }
+        let start = opened.events.partition_point(|event| event.t <= START_US);
+        let (name, milestones) = (opened.name.clone(), opened.milestones.clone());
+        Summary { world: world.clone(), name, events: opened.events.len(), t, start, milestones }
     }
 }
 
@@ -205,6 +222,17 @@ mod tests {
                 assert_eq!(&opened.picture_at(at, &View::default()), wanted, "{at} of {count}");
             }
         }
+    }
+
+    #[test]
+    fn a_recording_opens_near_its_beginning_and_has_marks_for_its_faults() {
+        let mut events = opened(2000).events;
+        for (n, text) in [(900, "20 % lost"), (1500, "links healed")] {
+            events[n - 1].what = What::Fault { text: text.to_owned() };
+        }
+        let summary = Worlds::default().add(Opened::new(5, events));
+        let marks: Vec<_> = summary.milestones.iter().map(|mark| (mark.n, mark.text.as_str())).collect();
+        assert_eq!((summary.start, marks), (600, vec![(900, "20 % lost"), (1500, "links healed")]));
     }
 
     #[test]

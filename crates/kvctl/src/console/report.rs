@@ -333,11 +333,13 @@ fn links_text(faults: &BTreeMap<u32, Faults>) -> String {
         |from: u32, to: u32| faults[&from].mute_to.contains(&to) || faults[&to].deaf_to.contains(&from);
     let others = |node: u32| faults.keys().copied().filter(move |other| *other != node);
     let is_cut_off = |node: &u32| {
-        faults.len() > 2 && others(*node).all(|other| is_lost(*node, other) && is_lost(other, *node))
+        let reached = others(*node).filter(|other| !is_lost(*node, *other) || !is_lost(*other, *node));
+        (reached.count() + 1) * 2 < faults.len()
     };
+    let cut_off: Vec<String> = faults.keys().copied().filter(is_cut_off).map(name).collect();
     let mut parts: Vec<String> = Vec::new();
-    if let Some(node) = faults.keys().copied().find(is_cut_off) {
-        parts.push(format!("n{node} {CUT_OFF}"));
+    if !cut_off.is_empty() {
+        parts.push(format!("{} {CUT_OFF}", cut_off.join(", ")));
     } else if faults.values().any(|faults| !faults.deaf_to.is_empty() || !faults.mute_to.is_empty()) {
         parts.push("links cut".to_owned());
     }
@@ -515,6 +517,15 @@ mod tests {
         assert_eq!(round([&bad; 3]), None);
         assert_eq!(round([&bad; 3]), fault("60 ms of delay, 20 % lost"));
         assert_eq!([round([&none; 3]), round([&none; 3])], [None, fault("links healed")]);
+    }
+
+    #[test]
+    fn all_nodes_of_a_minority_are_cut_off() {
+        let cut = |node| Faults {
+            deaf_to: if node <= 2 { vec![3, 4, 5] } else { vec![1, 2] },
+            ..Faults::default()
+        };
+        assert_eq!(links_text(&(1..=5).map(|node| (node, cut(node))).collect()), "n1, n2 cut off");
     }
 
     #[test]

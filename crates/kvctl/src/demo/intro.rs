@@ -79,6 +79,7 @@ impl Intro<'_> {
              endpoints   {}\n{moved}  http        {}\n{console}  data        {kept}\n\nTry:\n  \
              {prefix}put greeting hello\n  {prefix}status\n  \
              {prefix}fault kill --node 1      (then: get greeting; fault start --node 1)\n\n\
+             Laboratory: run `cargo lab` to step through the protocol message by message\n\
              Stop: {stop}\n",
             nodes.len(),
             self.first.groups,

@@ -110,17 +110,18 @@ fn a_replica_is_behind_only_if_it_lacks_old_slots() {
 }
 
 #[test]
-fn a_node_that_is_down_keeps_the_last_slots_that_it_had() {
+fn a_node_that_is_down_shows_only_the_slots_that_it_had() {
     let mut groups = groups();
     let down = nodes(&[("n3", What::Node { up: false, text: String::new() })]);
     let row = |groups: &Groups| {
         let focus = groups.focus(1, &down, 9 * S);
-        (focus.from, focus.replicas[2].from, focus.replicas[2].slots.clone())
+        (focus.from, focus.replicas[2].earlier.clone(), focus.replicas[2].slots.clone())
     };
     groups.reported(2 * S, 1, 1, &numbers("leader", "b1.1", 22, ""));
-    assert_eq!(row(&groups), (10, None, "aaaaaaaaaa..".into()), "it lacks two slots");
+    assert_eq!(row(&groups), (10, vec![(10, 'a')], "aaaaaaaaaa..".into()), "it lacks two slots");
+    groups.wrote(2 * S, 3, 1, &accepted(21, "b1.1"));
     groups.reported(4 * S, 1, 1, &numbers("leader", "b1.1", 900, ""));
-    assert_eq!(row(&groups), (888, Some(8), "aaaaaaaaaaaa".into()));
+    assert_eq!(row(&groups), (888, vec![(20, 'a'), (21, '.'), (22, 'v')], "............".into()));
     // A replica that is up shows what it lacks.
     assert_eq!(groups.focus(1, &down, 9 * S).replicas[1].slots, "............");
     // Nothing is known about a replica that has never answered.

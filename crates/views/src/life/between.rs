@@ -284,13 +284,18 @@ impl Exchange {
         self.steps.sort_by_key(|step| step.at);
     }
 
-    fn began(&self) -> Moment {
+    pub(super) fn began(&self) -> Moment {
         let asked = self.client.as_ref().map(|(_, asked, _)| *asked);
         asked.into_iter().chain(self.steps.first().map(|step| step.at)).min().unwrap_or_default()
     }
 
     pub(super) fn ended(&self) -> Moment {
         self.ended
+    }
+
+    /// Whether it is a transaction of the client with this id.
+    pub(super) fn is_of(&self, client: &str) -> bool {
+        self.id.starts_with(&format!("t-{}-", short(client)))
     }
 
     pub(super) fn took_us(&self) -> u64 {

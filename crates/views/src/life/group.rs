@@ -1,5 +1,6 @@
 //! The lives that take place among the replicas of one group: writes and elections.
 
+use super::election::{self, is_victory};
 use super::history::History;
 use super::layout::Placed;
 use super::replicas::{Replicas, Scope};
@@ -13,6 +14,8 @@ use crate::words::{self, duration, title};
 const REFUSED_US: u64 = 20_000;
 /// Order of a refusal among what belongs to the event of asking.
 const REFUSAL: u8 = 2;
+/// Order of the beginning of a client's wait among what follows the event before it.
+const WAIT: u8 = 3;
 
 /// The data that is needed to draw a life.
 pub(super) struct Scene<'a> {
@@ -42,6 +45,10 @@ pub(super) struct Write {
     /// `None` while it isn't answered, and for clients of other programs.
     pub(super) outcome: Option<Outcome>,
     pub(super) is_open: bool,
+    /// Whether it waited in its client before the first attempt, because the group had no leader.
+    pub(super) was_queued: bool,
+    /// Whether a command of the page made it.
+    pub(super) is_commanded: bool,
 }
 
 /// The election of a leader.
@@ -69,7 +76,11 @@ impl Write {
     }
 
     fn describe(&self) -> String {
-        let who = self.name.as_ref().map_or_else(|| short(&self.client), String::clone);
+        let who = match &self.name {
+            Some(name) => format!("client {name}, request {}", self.sequence),
+            None if self.is_commanded => "your command".to_owned(),
+            None => "another client".to_owned(),
+        };
         let mut parts = Vec::new();
         if self.attempts > 1 {
             parts.push(format!("{} attempts", self.attempts));
@@ -85,15 +96,20 @@ impl Write {
             Some(Outcome::Unknown) => Some("the client gave up and doesn't know the outcome".to_owned()),
             None => None,
         });
-        let (request, number) = (title(&self.text), self.sequence);
-        format!("{request} by client {who}, request {number}: {}", parts.join(", "))
+        format!("{} by {who}: {}", title(&self.text), parts.join(", "))
     }
 
     /// Draws the write.
     pub(super) fn draw(&self, why: &str, scene: &Scene<'_>) -> Life {
         let rows = rows(self.name.as_deref(), &scene.members);
         let group = self.group.unwrap_or_default();
-        let scope = Scope { group, begin: self.begin, end: self.end };
+        // An election that the write waited for is drawn from its beginning.
+        let mut events = scene.history.range(self.begin.n, self.end.n);
+        let won = events.find(|event| event.g == Some(group) && is_victory(event));
+        let elected =
+            won.and_then(|won| election::beginning(won, scene.history, scene.nodes, &scene.members));
+        let scope =
+            Scope { group, begin: elected.map_or(self.begin, |it| it.min(self.begin)), end: self.end };
         let mut drawing = Replicas::new(scene.history, scene.nodes, scope, &rows);
         let mut slots: Vec<u64> = self.proposals.iter().map(|(_, slot)| *slot).collect();
         slots.sort_unstable();
@@ -107,7 +123,7 @@ impl Write {
         for slot in &slots {
             drawing.slot(*slot, slots.len() > 1);
         }
-        drawing.elections(self.begin.n, &slots);
+        drawing.elections();
         drawing.outages(scene.nodes);
         if self.name.is_some() {
             self.draw_client(&mut drawing, scene);
@@ -115,9 +131,9 @@ impl Write {
         if self.is_open {
             drawing.goes_on(0);
         }
-        let text = self.describe() + &clocks(scene) + &drawing.gaps();
+        let text = self.describe() + &drawing.adoption() + &clocks(scene) + &drawing.gaps();
         let placed = drawing.place();
-        life(self.id(), LifeKind::Write, why, text, rows, placed)
+        Life { slots, ..life(self.id(), LifeKind::Write, why, text, rows, placed) }
     }
 
     /// Draws the client's attempts and the answer.
@@ -129,16 +145,22 @@ impl Write {
             matches!(&event.what, What::Proposed { requests, .. }
                 if requests.iter().any(|request| is_mine(&request.client, request.sequence)))
         };
+        if self.was_queued {
+            let at = drawing.drawing.at(self.begin, WAIT, 0);
+            let (colour, text) = (Colour::Client, format!("{} waits", title(&self.text)));
+            drawing.drawing.mark(at, Mark { colour, text, ..Mark::default() });
+        }
         for (index, ask) in asked.iter().enumerate() {
             let What::Asked { node, text, attempt, .. } = &ask.what else { continue };
             let until = asked.get(index + 1).map_or(u64::MAX, |next| next.n);
             let in_time = |event: &&&Event| event.n > ask.n && event.n < until && event.at == *node;
             let arrival = drawing.events.iter().filter(in_time).find(|event| proposes(event)).copied();
-            // Of the attempts that reached no leader, the first one is enough.
-            if index > 0 && arrival.is_none() {
+            // Of the attempts that reached no leader, the first and the last one are enough.
+            if index > 0 && index + 1 < asked.len() && arrival.is_none() {
                 continue;
             }
             let words = match attempt {
+                0 | 1 if self.was_queued => "sends it to the leader".to_owned(),
                 0 | 1 => title(text).to_owned(),
                 2 => "retries".to_owned(),
                 _ => format!("retries, attempt {attempt}"),
@@ -153,7 +175,10 @@ impl Write {
             let again = asked.get(index + 1);
             if end.is_none()
                 && again.is_some_and(|next| next.t < ask.t.saturating_add(REFUSED_US))
-                && node_id(node).is_some_and(|node| scene.nodes.runs_now(node))
+                && !scene
+                    .nodes
+                    .outages_since(ask.t)
+                    .any(|it| Some(it.node) == node_id(node) && it.from.t <= ask.t)
             {
                 let refused = drawing.drawing.at(Moment { n: ask.n, t: ask.t }, REFUSAL, to);
                 let mark = Mark {
@@ -217,22 +242,21 @@ impl Election {
         let rows = rows(None, &scene.members);
         let scope = Scope { group: self.group, begin: self.begin, end: self.end };
         let mut drawing = Replicas::new(scene.history, scene.nodes, scope, &rows);
-        if let Some(won) = drawing.events.iter().find(|event| event.n == self.end.n).copied() {
-            drawing.election(won, &[]);
-        }
+        drawing.elections();
         drawing.outages(scene.nodes);
         let took = duration(self.end.t.saturating_sub(self.begin.t));
         let group = words::group(self.group);
         let text =
             format!("how n{} became the leader of {group} with ballot {}: {took}", self.node, self.ballot);
-        let text = text + &clocks(scene) + &drawing.gaps();
+        let text = text + &drawing.adoption() + &clocks(scene) + &drawing.gaps();
+        let slots = drawing.adopted.keys().copied().collect();
         let placed = drawing.place();
-        life(self.id(), LifeKind::Election, why, text, rows, placed)
+        Life { slots, ..life(self.id(), LifeKind::Election, why, text, rows, placed) }
     }
 }
 
 /// The names of the rows, from top to bottom.
-fn rows(client: Option<&str>, members: &[u32]) -> Vec<String> {
+pub(super) fn rows(client: Option<&str>, members: &[u32]) -> Vec<String> {
     let nodes = members.iter().map(|node| format!("n{node}"));
     client.into_iter().map(str::to_owned).chain(nodes).collect()
 }
@@ -258,5 +282,6 @@ pub(super) fn life(
     placed: Placed,
 ) -> Life {
     let Placed { width, marks, arrows, disks, outages, gaps, ticks } = placed;
-    Life { id, kind, why: why.to_owned(), text, rows, width, marks, arrows, disks, outages, gaps, ticks }
+    let (why, slots) = (why.to_owned(), Vec::new());
+    Life { id, kind, why, text, rows, slots, width, marks, arrows, disks, outages, gaps, ticks }
 }

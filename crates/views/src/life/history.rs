@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use crate::event::{Detail, Event, What};
+use crate::nodes::Moment;
 use crate::states::{MessageKind, TimerKind};
 
 /// Maximum number of events. At 20,000 events per second, they cover two seconds.
@@ -81,6 +82,7 @@ impl History {
             | What::Activity(_)
             | What::Drained { .. }
             | What::Command { .. }
+            | What::Read(_)
             | What::Fault { .. }
             | What::Load(_)
             | What::Sample { .. }
@@ -98,6 +100,12 @@ impl History {
         let from = self.events.partition_point(|event| event.n < first);
         let to = self.events.partition_point(|event| event.n <= last);
         self.events.range(from..to.max(from)).map(Arc::as_ref)
+    }
+
+    /// The moment of a time: it follows all earlier events.
+    pub(super) fn moment(&self, t: u64) -> Moment {
+        let later = self.events.get(self.events.partition_point(|event| event.t < t));
+        Moment { n: later.map_or(0, |event| event.n.saturating_sub(1)), t }
     }
 
     pub(super) fn is_lost(&self, sent: u64) -> bool {

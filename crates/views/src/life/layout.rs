@@ -47,6 +47,8 @@ pub(super) struct Drawing {
     arrows: Vec<(At, Option<At>, Arrow)>,
     disks: Vec<(At, At, usize)>,
     outages: Vec<(Option<At>, Option<At>, usize)>,
+    /// The events at which the failed pre-votes began that have no mark. The silences count them.
+    pub(super) pre_votes: Vec<u64>,
 }
 
 /// The parts with their places.
@@ -111,7 +113,9 @@ impl Drawing {
         let (places, gaps) = self.moments();
         let x = |at: &At| places.get(at).copied().unwrap_or(0.0);
         let end = places.values().copied().fold(0.0, f64::max);
-        let mut width = end;
+        // Only the captions of the last step were given room to move inwards.
+        let earlier = self.marks.iter().filter(|(at, _)| x(at) < end);
+        let mut width = earlier.map(|(at, mark)| x(at) + width_of(mark) / 2.0 - 0.5).fold(end, f64::max);
         let arrows = self.arrows.iter().map(|(from, to, arrow)| {
             let from_x = x(from);
             let to_x = to.as_ref().map_or(from_x + steepest(arrow) + 0.3, x);
@@ -152,7 +156,9 @@ impl Drawing {
                 if us >= SILENCE_US && !self.is_busy(earlier, first) {
                     let free = captions.values().map(|(_, end)| *end).fold(earlier_x, f64::max);
                     let bar = (earlier_x + SILENCE / 2.0).max(free.min(earlier_x + SILENCE) + 0.3);
-                    gaps.push(Silence { x: round(bar), us });
+                    let pre_votes =
+                        self.pre_votes.iter().filter(|n| (earlier.n..first.n).contains(n)).count();
+                    gaps.push(Silence { x: round(bar), us, pre_votes });
                     x = bar + SILENCE / 2.0;
                 }
             }

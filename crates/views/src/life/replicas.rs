@@ -1,18 +1,19 @@
 //! Draws how the replicas of a group choose a slot, and how they elect a leader.
 //!
 //! Messages that lead to nothing are left out: those to replicas whose answer came too late, repeated ones,
-//! and those of candidates that lost.
+//! and those of candidates that lost. Failed pre-votes are marked or counted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use super::election::{self, Vote, is_request, is_timer, is_victory};
 use super::history::History;
 use super::layout::{At, Drawing, Placed};
 use crate::event::{Detail, Event, What};
-use crate::nodes::{Moment, Nodes};
+use crate::nodes::{self, Moment, Nodes};
 use crate::picture::Mark;
-use crate::states::{ArrowKind, Colour, MessageKind, Role, Shape};
-use crate::words::list;
+use crate::states::{ArrowKind, Colour, MessageKind, OutageCause, Shape};
+use crate::words::{list, title};
 
 /// Order of what belongs to the same event: an outage follows the last event of its node.
 const EVENT: u8 = 0;
@@ -36,6 +37,10 @@ pub(super) struct Replicas<'a> {
     rows: BTreeMap<&'a str, usize>,
     /// The rows that went down during the life, with the events between which they were down.
     stopped: BTreeMap<usize, Range<u64>>,
+    /// The replicas that have a mark for a failed pre-vote.
+    refused: BTreeSet<&'a str>,
+    /// The votes that the last new leader adopted, by slot.
+    pub(super) adopted: BTreeMap<u64, Vote>,
     pub(super) drawing: Drawing,
 }
 
@@ -47,16 +52,6 @@ struct Round<'a> {
     answer: MessageKind,
     from: u64,
     until: u64,
-}
-
-/// Whether the replica missed its leader.
-pub(super) fn is_timer(event: &Event) -> bool {
-    matches!(event.what, What::Timer { .. })
-}
-
-/// Whether the leader asked the replica to take over.
-pub(super) fn is_request(event: &Event) -> bool {
-    matches!(&event.what, What::Got { detail, .. } if detail.kind == MessageKind::Transfer)
 }
 
 fn moment(event: &Event) -> Moment {
@@ -92,7 +87,8 @@ impl<'a> Replicas<'a> {
                 Some((row(outage.node)?, outage.from.n..outage.until.map_or(u64::MAX, |until| until.n)))
             })
             .collect();
-        Replicas { scope, history, events, arrivals, rows, stopped, drawing: Drawing::default() }
+        let (refused, adopted, drawing) = Default::default();
+        Replicas { scope, history, events, arrivals, rows, stopped, refused, adopted, drawing }
     }
 
     pub(super) fn row(&self, name: &str) -> Option<usize> {
@@ -222,17 +218,22 @@ impl<'a> Replicas<'a> {
         self.mark(event, Shape::Chosen, Colour::Group, text);
     }
 
-    /// Draws the elections in the period, except for those before `after`.
-    pub(super) fn elections(&mut self, after: u64, slots: &[u64]) {
-        let leads =
-            |event: &&&Event| event.n > after && matches!(&event.what, What::Role { role: Role::Leader, .. });
-        for won in self.events.iter().filter(leads).copied().collect::<Vec<_>>() {
-            self.election(won, slots);
+    /// Draws the elections in the period, and the pre-votes that failed.
+    pub(super) fn elections(&mut self) {
+        for timer in election::failed_pre_votes(&self.events) {
+            if self.refused.insert(&timer.at) {
+                self.mark(timer, Shape::Clock, Colour::Election, "pre-vote fails".to_owned());
+            } else {
+                self.drawing.pre_votes.push(timer.n);
+            }
+        }
+        for won in self.events.iter().copied().filter(|event| is_victory(event)).collect::<Vec<_>>() {
+            self.election(won);
         }
     }
 
-    /// Draws how a replica became the leader. `slots` are those whose votes matter.
-    pub(super) fn election(&mut self, won: &'a Event, slots: &[u64]) {
+    /// Draws how a replica became the leader.
+    fn election(&mut self, won: &'a Event) {
         let What::Role { b: ballot, .. } = &won.what else { return };
         let candidate = won.at.as_str();
         let prepared = self.next(self.scope.begin.n, candidate, |what, detail, _| {
@@ -248,7 +249,8 @@ impl<'a> Replicas<'a> {
         let first = self.events.iter().rev().find(is_first).copied();
         match first {
             Some(timer) if is_timer(timer) => {
-                self.mark(timer, Shape::Clock, Colour::Election, "no heartbeat".to_owned());
+                let text = if self.refused.contains(candidate) { "tries again" } else { "no heartbeat" };
+                self.mark(timer, Shape::Clock, Colour::Election, text.to_owned());
             }
             Some(asked) => {
                 let sent = self.events.iter().find(|event| Some(event.n) == asked.cause).copied();
@@ -280,11 +282,32 @@ impl<'a> Replicas<'a> {
                 ..pre_vote
             };
             self.round(&prepare, |answer| {
-                let known = slots.iter().find(|slot| answer.text.contains(&format!("s{slot}:")));
-                known.map_or("promises".to_owned(), |slot| format!("promises, has {slot}"))
+                let slots = election::slots(&election::reported(&answer.text));
+                format!("promises, reports {}", slots.as_deref().unwrap_or("no vote"))
             });
         }
-        self.mark(won, Shape::Crown, Colour::Election, "leads".to_owned());
+        let promises = self.promises(won, ballot);
+        self.adopted = election::adopted(&promises);
+        let text = match election::slots(&self.adopted) {
+            Some(slots) => format!("leads, adopts {slots}"),
+            None if promises.len() > 1 => "leads, adopts nothing".to_owned(),
+            None => "leads".to_owned(),
+        };
+        self.mark(won, Shape::Crown, Colour::Election, text);
+    }
+
+    /// The texts of the promises that a new leader had, including its own.
+    fn promises(&self, won: &Event, ballot: &str) -> Vec<&'a str> {
+        let is_counted = |sent: &Event| {
+            sent.at == won.at || self.arrivals.get(&sent.n).is_some_and(|arrival| arrival.n <= won.n)
+        };
+        let promise = |event: &'a Event| match &event.what {
+            What::Sent { detail, .. } if detail.kind == MessageKind::Promise && is_counted(event) => {
+                (detail.b.as_deref() == Some(ballot)).then_some(detail.text.as_str())
+            }
+            _ => None,
+        };
+        self.events.iter().copied().filter_map(promise).collect()
     }
 
     /// Draws the questions of a candidate that were answered in time, with their answers.
@@ -330,7 +353,8 @@ impl<'a> Replicas<'a> {
             let until = until.map(|until| self.drawing.at(until, EVENT, row));
             self.drawing.outage(row, from, until);
             if let Some(at) = from {
-                let text = outage.cause.to_string();
+                let is_killed = outage.cause == OutageCause::Killed;
+                let text = if is_killed { "killed" } else { nodes::state(outage.cause) }.to_owned();
                 self.drawing.mark(
                     at,
                     Mark { row, shape: Shape::Cross, colour: Colour::Bad, text, ..Mark::default() },
@@ -342,6 +366,13 @@ impl<'a> Replicas<'a> {
     /// Notes that the life isn't over.
     pub(super) fn goes_on(&mut self, row: usize) {
         self.drawing.at(self.scope.end, OUTAGE, row);
+    }
+
+    /// Names the first entry that a new leader adopted.
+    pub(super) fn adoption(&self) -> String {
+        self.adopted.first_key_value().map_or(String::new(), |(slot, vote)| {
+            format!("; the new leader adopted {} in slot {slot}", title(&vote.entry))
+        })
     }
 
     /// Names the nodes whose events are incomplete in the period.

@@ -275,3 +275,12 @@ fn shuffled_late_and_doubled_lines_end_up_in_order() {
         }
     }
 }
+
+#[test]
+fn a_late_trace_of_a_local_node_keeps_its_times() {
+    let mut merger = Merger::new(1_000_000);
+    merger.share_clock();
+    merger.traced(1_900_000, 1, 1_000_100, 1, What::Timer { name: "Election".into() });
+    let times: Vec<u64> = merger.take(3_000_000).iter().map(|event| event.t).collect();
+    assert_eq!(times, [100]);
+}

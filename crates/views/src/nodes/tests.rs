@@ -38,11 +38,11 @@ fn a_killed_node_is_down_at_once_and_until_it_answers() {
         (100, "cluster", ran("fault kill --node 1")),
         (600, "n1", answers(false)),
     ]);
-    assert_eq!(faults, ["kill n1 at 100"], "the silence is no second fault");
+    assert_eq!(faults, ["n1 down at 100"], "the silence is no second fault");
     let shown = nodes.picture(1100 * MS).remove(0);
     assert_eq!(
         shown,
-        Node { id: 1, up: false, silent_ms: 1000, problem: "no answer".into(), drained: false }
+        Node { id: 1, up: false, silent_ms: 1000, problem: "no answer".into(), ..Node::default() }
     );
     assert_eq!(nodes.outage(1).unwrap().cause.as_str(), "killed");
 
@@ -58,7 +58,7 @@ fn a_killed_node_is_down_at_once_and_until_it_answers() {
 #[test]
 fn only_ids_in_a_command_are_taken_for_nodes() {
     let faults = |line| nodes(&[(100, "cluster", ran(line))]).1;
-    assert_eq!(faults("fault kill n1 --group g2"), ["kill n1 at 100"]);
+    assert_eq!(faults("fault kill n1 --group g2"), ["n1 down at 100"]);
     assert_eq!(faults("fault loss 20%"), ["20 % lost at 100"]);
     assert!(faults("fault kill leader --group g2").is_empty());
     assert!(faults("fault slow n1 n2 0ms").is_empty());
@@ -74,7 +74,7 @@ fn the_reason_of_an_outage_is_known_if_the_console_sees_the_process() {
     assert_eq!(word(&[(90, "n1", silent("no answer in 900 ms"))]), "silent");
     let kill = (100, "cluster", ran("fault kill --node 1"));
     assert_eq!(word(&[ended.clone(), kill.clone()]), "killed", "the command ends a little later");
-    assert_eq!(nodes(&[ended, kill]).1, ["n1 stopped at 90"]);
+    assert_eq!(nodes(&[ended, kill]).1, ["n1 down at 90"]);
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn a_paused_node_runs_again_when_it_tells_something() {
     assert!(nodes.runs_now(1));
     let (nodes, faults) = self::nodes(&[pause, (200, "cluster", ran("fault resume --node 1"))]);
     assert!(nodes.runs_now(1));
-    assert_eq!(faults, ["pause n1 at 100", "resume n1 at 200"]);
+    assert_eq!(faults, ["n1 paused at 100", "resume n1 at 200"]);
 }
 
 #[test]
@@ -122,6 +122,40 @@ fn faults_of_links_are_reported_once() {
     assert_eq!(nodes.links(4000 * MS), Some("n1 cut off, 20 % lost"));
     assert_eq!(nodes.fault().unwrap().node, Some(1));
     assert!(nodes.picture(0).iter().all(|node| node.up), "a node that is cut off still runs");
+}
+
+#[test]
+fn a_slow_node_does_not_hide_a_kill() {
+    let (nodes, faults) = nodes(&[(100, "cluster", ran("fault kill --node 1")), (900, "n2", answers(false))]);
+    assert_eq!((nodes.fault().unwrap().node, faults.len()), (Some(1), 2));
+    let kill = (950, "cluster", ran("fault kill --node 1"));
+    let (nodes, _) = self::nodes(&[(100, "n2", answers(false)), (900, "n1", answers(false)), kill]);
+    assert_eq!(nodes.fault().unwrap().text, "n1 down", "it was silent before the command had ended");
+}
+
+#[test]
+fn nodes_that_are_cut_off_are_marked() {
+    let marked = |what: What| {
+        let all = ["n1", "n2", "n3"].map(|node| (0, node, answers(true)));
+        let shown = nodes(&[&all[..], &[(1, "cluster", what)]].concat()).0.picture(MS);
+        shown.iter().filter(|node| node.cut_off).map(|node| node.id).collect::<Vec<_>>()
+    };
+    assert_eq!(marked(ran("fault isolate 2")), [2]);
+    assert_eq!(marked(links("n1, n3 cut off, 20 % lost")), [1, 3]);
+    assert!(marked(links("20 % lost")).is_empty());
+}
+
+#[test]
+fn an_outage_begins_after_the_last_event_of_its_node_and_before_the_election() {
+    let began = |events: &[(u64, &str, What)]| nodes(events).0.outage(1).unwrap().from.t / MS;
+    let (busy, missed) = ((2000, "n1", timer("CatchUp")), |ms| (ms, "n3", timer("Election")));
+    assert_eq!(
+        began(&[missed(500), busy.clone(), (2100, "n1", answers(false))]),
+        2000,
+        "an earlier election"
+    );
+    let late = (2400, "cluster", ran("fault kill --node 1"));
+    assert_eq!(began(&[missed(500), busy, missed(2300), late]), 2000, "a slow command");
 }
 
 #[test]

@@ -3,8 +3,10 @@
 use std::collections::VecDeque;
 
 use crate::event::Load;
-use crate::picture::{Minute, MinuteMark};
+use crate::nodes::Moment;
+use crate::picture::{Milestone, Minute, MinuteMark};
 use crate::states::MinuteMarkKind;
+use crate::words;
 
 /// Length of a bucket, in µs.
 const BUCKET_US: u64 = 500_000;
@@ -44,6 +46,8 @@ struct Bucket {
 
 #[derive(Clone, Debug)]
 struct Mark {
+    /// Number of the event that reported it.
+    n: u64,
     t: u64,
     group: Option<u32>,
     text: String,
@@ -131,11 +135,26 @@ impl LastMinute {
     }
 
     /// Adds a mark. `group` is the group that it concerns, if it is a single one.
-    pub(super) fn mark(&mut self, t: u64, group: Option<u32>, text: String, kind: MinuteMarkKind) {
-        self.marks.push_back(Mark { t, group, text, kind });
+    pub(super) fn mark(&mut self, at: Moment, group: Option<u32>, text: String, kind: MinuteMarkKind) {
+        self.marks.push_back(Mark { n: at.n, t: at.t, group, text, kind });
         if self.marks.len() > MARKS_MAX {
             self.marks.pop_front();
         }
+    }
+
+    /// Replaces the text of the mark at this time.
+    pub(super) fn correct(&mut self, t: u64, before: &str, text: String) {
+        if let Some(mark) = self.marks.iter_mut().find(|mark| mark.t == t && mark.text == before) {
+            mark.text = text;
+        }
+    }
+
+    /// The marks, oldest first.
+    pub(super) fn milestones(&self) -> impl DoubleEndedIterator<Item = Milestone> {
+        self.marks.iter().map(|Mark { n, group, text, kind, .. }| {
+            let text = group.map_or_else(|| text.clone(), |id| format!("{text} {}", words::group(id)));
+            Milestone { n: *n, text, kind: *kind }
+        })
     }
 
     /// The longest latency since a time, in µs. Zero if no write was answered.

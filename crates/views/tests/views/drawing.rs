@@ -64,7 +64,14 @@ pub(crate) fn draw(life: &Life) -> Vec<String> {
     }
     let mut ruler = Vec::new();
     life.ticks.iter().for_each(|tick| put(&mut ruler, column(tick.x), &tick.text));
-    lines.push(format!("{:names$}{}", "", ruler.into_iter().collect::<String>()));
+    if !ruler.is_empty() {
+        lines.push(format!("{:names$}{}", "", ruler.into_iter().collect::<String>()));
+    }
+    let hidden = life.gaps.iter().filter(|gap| gap.pre_votes > 0);
+    lines.extend(hidden.map(|gap| format!("{:5.1}        {} more failed pre-votes", gap.x, gap.pre_votes)));
+    if !life.slots.is_empty() {
+        lines.push(format!("slots: {:?}", life.slots));
+    }
     let name = |row: usize| &life.rows[row];
     let mut arrows: Vec<_> = life.arrows.iter().collect();
     arrows.sort_by(|a, b| a.from.0.total_cmp(&b.from.0));

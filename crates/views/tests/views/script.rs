@@ -49,6 +49,10 @@ impl Script {
         let (place, rest) = rest.split_once(' ')?;
         if let Some(group) = place.strip_prefix('g') {
             let (node, rest) = rest.split_once(' ')?;
+            if node == "cluster" {
+                self.merger.own(now, node, group.parse().ok(), serde_json::from_str(rest).ok()?);
+                return Some(());
+            }
             let (group, node) = (group.parse().ok()?, node.strip_prefix('n')?.parse().ok()?);
             if let Some(numbers) = rest.strip_prefix("replica ") {
                 self.merger.own(now, &format!("n{node}"), Some(group), What::Replica(replica(numbers)?));
@@ -124,7 +128,11 @@ impl Script {
         lines.push(format!("group {}, slots from {}: {}", focus.group, focus.from, ballots.join(", ")));
         for row in &focus.replicas {
             let down = if row.up { String::new() } else { format!(", down for {} ms", row.silent_ms) };
-            lines.push(format!("  n{} {}  {}{down}", row.node, row.slots, row.role));
+            let promised =
+                if row.promised.is_empty() { String::new() } else { format!(", promised {}", row.promised) };
+            let is_cut_off = picture.nodes.iter().any(|node| node.id == row.node && node.cut_off);
+            let cut_off = if is_cut_off { ", cut off" } else { "" };
+            lines.push(format!("  n{} {}  {}{promised}{cut_off}{down}", row.node, row.slots, row.role));
         }
         if let Some(client) = &focus.client {
             let request = |request: &views::picture::ClientRequest| {

@@ -2,7 +2,9 @@
 
 use std::path::Path;
 
-use views::event::{Detail, Event, Load, Map, Move, Outcome, Replica, Request, Txn, What};
+use views::event::{
+    Confirmation, Detail, Event, Load, Map, Move, Outcome, Read, Replica, Request, Txn, What,
+};
 use views::picture::{Choice, Life, Picture, View};
 use views::recording::{self, Head};
 use views::states::{Colour, LightState, Shape};
@@ -119,7 +121,7 @@ fn killed_leaders_leave_good_drawings_and_no_broken_property() {
 }
 
 #[test]
-fn the_slowest_write_is_shown_while_it_waits_and_for_a_while_after_a_fault() {
+fn a_write_is_shown_while_it_waits_and_with_its_election_for_a_while_after_a_fault() {
     let mut cluster = Cluster::new(5, 3, 1);
     // Node 3 leads group 1.
     cluster.kill(3 * S, 3);
@@ -133,8 +135,12 @@ fn the_slowest_write_is_shown_while_it_waits_and_for_a_while_after_a_fault() {
             shown.push((picture.t / S, life.why.clone()));
         }
     });
-    let expected =
-        [(0, "the newest write"), (3, "the slowest write since the last fault"), (23, "the newest write")];
+    let expected = [
+        (0, "the newest write"),
+        (3, "the slowest write since the last fault"),
+        (3, "the failover after the last fault"),
+        (23, "the newest write"),
+    ];
     assert_eq!(shown, expected.map(|(t, why)| (t, why.to_owned())));
     assert!((1..=5).contains(&waits), "{waits}");
 }
@@ -219,7 +225,7 @@ fn strange(cluster: &mut Cluster) -> What {
     };
     let (client, peer) = ("é".repeat((a % 9) as usize), format!("n{}", b as u32));
     let request = Request { client: client.clone(), sequence: b, text: text.clone() };
-    match cluster.random(20) {
+    match cluster.random(21) {
         0 => What::Sent { peer, detail, synced: true },
         1 => What::Got { peer, detail },
         2 => What::Lost { peer, detail },
@@ -252,6 +258,10 @@ fn strange(cluster: &mut Cluster) -> What {
         16 => What::Load(Load { period_us: a, writes: b, longest_us: c, errors: a, ..Load::default() }),
         17 => What::Sample { every: a },
         18 => What::Drained { nodes: vec![a as u32, b as u32] },
+        19 => {
+            let confirmations = vec![Confirmation { node: b as u32, got_us: c, back_us: a }];
+            What::Read(Read { text, leader: Some(a as u32), took_us: b, confirmations, ..Read::default() })
+        }
         _ => What::Clock { ahead_us: [i64::MIN, -1, 0, i64::MAX][(a % 4) as usize] },
     }
 }

@@ -1,5 +1,6 @@
 //! The clients: what each of them sends, and how it is measured.
 
+use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,7 +9,7 @@ use std::time::Duration;
 use client::{Attempt, Client, ClientOptions, Consistency, Error, Outcome, Transaction};
 use hdrhistogram::Histogram;
 use parking_lot::Mutex;
-use tokio::sync::mpsc;
+use tokio::sync::{RwLock, mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, interval, sleep};
 use views::event::{self, What};
@@ -34,23 +35,49 @@ const ACCOUNTS: [&str; 8] =
     ["demo/ann", "demo/max", "demo/eva", "demo/tom", "demo/ida", "demo/leo", "demo/mia", "demo/jan"];
 /// The first balance of the account that pays.
 const BALANCE: i64 = 1_000_000;
+/// Maximum number of keys that c5 tries in order to find one in a group.
+const ORDERED_KEYS_MAX: usize = 4096;
+
+/// An order for c5 to write to a group.
+pub(super) struct Order {
+    pub(super) group: u32,
+    pub(super) until: Until,
+    pub(super) reply: oneshot::Sender<()>,
+}
+
+/// The moment at which c5 replies to an order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::console) enum Until {
+    /// It has sent the write for the first time.
+    Sent,
+    /// The write has succeeded.
+    Answered,
+}
 
 /// Runs all clients until the load ends, and removes their keys.
-pub(super) async fn run(options: ClientOptions, live: Arc<Live>, mut pace: Pace) {
+pub(super) async fn run(
+    options: ClientOptions,
+    live: Arc<Live>,
+    mut pace: Pace,
+    reads: Arc<RwLock<()>>,
+    orders: mpsc::Receiver<Order>,
+) {
     // The first writes are shown with all their messages.
     tokio::select! {
         () = live.is_traced() => {}
         () = pace.is_over() => return,
     }
     let Some(clients) = connect(&options, &mut pace).await else { return };
-    let [c1, more, c2, c3, c4] = clients;
-    let ids = [&c1, &more, &c3, &c4].map(|client| format!("{:032x}", client.session().0.0));
+    let [c1, more, c2, c3, c4, c5] = clients;
+    let ids = [&c1, &more, &c3, &c4, &c5].map(|client| format!("{:032x}", client.session().0.0));
     let shared = Arc::new(Shared {
         live,
         clients: ids.to_vec(),
         measured: Mutex::default(),
         keys: Default::default(),
         next: AtomicU64::new(0),
+        reads,
+        ordered_keys: Mutex::default(),
     });
     let mut tasks = JoinSet::new();
     let caller = |name, client: &Client, pace: Pace| Caller::new(name, client, &shared, pace);
@@ -64,6 +91,7 @@ pub(super) async fn run(options: ClientOptions, live: Arc<Live>, mut pace: Pace)
     tasks.spawn(caller("c3", &c3, pace.clone()).append());
     let accounts = accounts(&c4).await;
     tasks.spawn(caller("c4", &c4, pace.clone()).pay(accounts));
+    tasks.spawn(caller("c5", &c5, pace.clone()).write_on_order(orders));
     let measure = async {
         let mut ticks = interval(MEASURE_EVERY);
         loop {
@@ -76,6 +104,8 @@ pub(super) async fn run(options: ClientOptions, live: Arc<Live>, mut pace: Pace)
         () = async { while tasks.join_next().await.is_some() {} } => {}
     }
     let keys = (0..KEYS).map(key).chain([LIST.to_vec()]).chain(accounts.map(|account| account.into()));
+    let ordered_keys = shared.ordered_keys.lock().clone();
+    let keys = keys.chain(ordered_keys.into_iter().map(String::into_bytes));
     let removal = keys.fold(Transaction::new(), |txn, key| txn.delete(key));
     while c1.transact(removal.clone()).await.is_err() {
         sleep(RETRY_EVERY).await;
@@ -83,11 +113,18 @@ pub(super) async fn run(options: ClientOptions, live: Arc<Live>, mut pace: Pace)
 }
 
 /// Connects the clients. Returns `None` if the load ends before.
-async fn connect(options: &ClientOptions, pace: &mut Pace) -> Option<[Client; 5]> {
+async fn connect(options: &ClientOptions, pace: &mut Pace) -> Option<[Client; 6]> {
     loop {
         let connected = async {
             let one = || Client::connect(options.clone());
-            Ok::<_, Error>([one().await?, one().await?, one().await?, one().await?, one().await?])
+            Ok::<_, Error>([
+                one().await?,
+                one().await?,
+                one().await?,
+                one().await?,
+                one().await?,
+                one().await?,
+            ])
         };
         tokio::select! {
             connected = connected => match connected {
@@ -120,6 +157,10 @@ struct Shared {
     keys: [Written; KEYS],
     /// Number of writes to these keys so far.
     next: AtomicU64,
+    /// Held for reading during each read.
+    reads: Arc<RwLock<()>>,
+    /// The keys that c5 has written.
+    ordered_keys: Mutex<BTreeSet<String>>,
 }
 
 /// A key whose values are growing numbers.
@@ -158,6 +199,12 @@ impl Default for Measured {
 }
 
 impl Shared {
+    /// Runs a read when no command of the page is reading.
+    async fn read<T>(&self, read: impl Future<Output = T>) -> T {
+        let _turn = self.reads.read().await;
+        read.await
+    }
+
     fn measure<T>(&self, began: Instant, result: &Result<T, Error>, is_write: bool) {
         let mut measured = self.measured.lock();
         match result {
@@ -247,7 +294,7 @@ impl Caller {
             index = (index + 1) % KEYS;
             let acknowledged = self.shared.keys[index].acknowledged.load(Ordering::Relaxed);
             let began = Instant::now();
-            let read = self.client.get(&key(index), Consistency::Linearizable).await;
+            let read = self.shared.read(self.client.get(&key(index), Consistency::Linearizable)).await;
             self.shared.measure(began, &read, false);
             if let Ok(found) = read
                 && number(found.as_ref().map(|found| &found.value[..])) < i128::from(acknowledged)
@@ -280,7 +327,7 @@ impl Caller {
             // An earlier append without an answer can't be executed any more after one with an answer.
             if appended.is_ok()
                 && list.len() % CHECK_EVERY == 0
-                && let Ok(found) = self.client.get(LIST, Consistency::Linearizable).await
+                && let Ok(found) = self.shared.read(self.client.get(LIST, Consistency::Linearizable)).await
             {
                 self.shared.found(list.check(&found.map(|found| found.value).unwrap_or_default()));
             }
@@ -319,10 +366,42 @@ impl Caller {
             payments += 1;
             if paid.is_ok()
                 && payments % CHECK_EVERY == 0
-                && let Ok(found) = self.client.multi_get(&[from, to]).await
+                && let Ok(found) = self.shared.read(self.client.multi_get(&[from, to])).await
             {
                 let balance = |at: usize| number(found[at].as_ref().map(|found| &found.value[..])) as i64;
                 self.shared.found(accounts.check((balance(0), balance(1))));
+            }
+        }
+    }
+
+    /// Writes a key for each order.
+    async fn write_on_order(mut self, mut orders: mpsc::Receiver<Order>) {
+        loop {
+            let order = tokio::select! {
+                order = orders.recv() => order,
+                () = self.pace.is_over() => None,
+            };
+            let Some(Order { group, until, reply }) = order else { return };
+            let client = self.client.clone();
+            let routing = client.routing().await;
+            let is_there =
+                |key: &String| routing.locate(key.as_bytes()).is_some_and(|it| it.group.0 == group);
+            let Some(key) = (1..=ORDERED_KEYS_MAX).map(|n| format!("demo/x{n}")).find(is_there) else {
+                continue;
+            };
+            self.shared.ordered_keys.lock().insert(key.clone());
+            let mut attempts = client.attempts();
+            let write =
+                self.send(key.as_bytes(), format!("put {key:?} (1 B)"), client.put(key.as_bytes(), b"1"));
+            let mut write = pin!(write);
+            tokio::select! {
+                Some(_) = attempts.recv(), if until == Until::Sent => {
+                    let _gone = reply.send(());
+                    let _measured = write.await;
+                }
+                result = &mut write => if result.is_ok() {
+                    let _gone = reply.send(());
+                },
             }
         }
     }

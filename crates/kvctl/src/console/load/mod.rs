@@ -3,7 +3,7 @@
 //! c1 writes the keys k1 to k9, c2 reads them, c3 appends 1, 2, 3 … to a list, and c4 pays from one account
 //! to another, if possible in another group. All keys begin with `demo/` and are removed at the end. The
 //! clients check all the time that every acknowledged write is there (P6), and that none was executed twice
-//! (P9).
+//! (P9). c5 writes only on request, see [`Load::write`].
 
 mod clients;
 mod expected;
@@ -14,7 +14,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use client::ClientOptions;
-use tokio::sync::watch;
+use parking_lot::Mutex;
+use tokio::sync::{RwLock, RwLockWriteGuard, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
@@ -24,6 +25,8 @@ use crate::durable::{self, FileLock};
 use crate::failure::Failure;
 use crate::local::cluster::DemoDirectory;
 use crate::output;
+use clients::Order;
+pub(super) use clients::Until;
 use pace::Pace;
 
 /// Requests per second at the start.
@@ -43,6 +46,10 @@ pub(super) struct Load {
     rate: watch::Sender<u32>,
     /// Whether another console has its clients on this cluster.
     is_taken: AtomicBool,
+    /// The clients hold it for reading while they read.
+    reads: Arc<RwLock<()>>,
+    /// Takes the orders for c5, once the clients were started.
+    orders: Mutex<Option<mpsc::Sender<Order>>>,
 }
 
 /// The reason why the rate can't be changed.
@@ -57,7 +64,26 @@ pub(super) enum NoLoad {
 impl Load {
     pub(super) fn new(demo: DemoDirectory, context: &Context) -> Result<Load, Failure> {
         let options = ClientOptions { timeout: REQUEST_WITHIN, ..context.client_options()? };
-        Ok(Load { options, demo, rate: watch::Sender::new(RATE), is_taken: AtomicBool::new(false) })
+        let (is_taken, reads, orders) = Default::default();
+        Ok(Load { options, demo, rate: watch::Sender::new(RATE), is_taken, reads, orders })
+    }
+
+    /// Returns the directory of the cluster.
+    pub(super) fn demo(&self) -> &DemoDirectory {
+        &self.demo
+    }
+
+    /// Waits until no client reads. None does until the result is dropped.
+    pub(super) async fn hold_reads(&self) -> RwLockWriteGuard<'_, ()> {
+        self.reads.write().await
+    }
+
+    /// Lets c5 write to a group. Returns `None` if the load is off, or the write fails.
+    pub(super) async fn write(&self, group: u32, until: Until) -> Option<()> {
+        let orders = self.orders.lock().clone().filter(|_| self.rate() > 0)?;
+        let (reply, replied) = oneshot::channel();
+        orders.send(Order { group, until, reply }).await.ok()?;
+        replied.await.ok()
     }
 
     /// Returns the number of requests per second.
@@ -86,7 +112,10 @@ impl Load {
         let lock = lock?;
         let over = watch::Sender::new(false);
         let pace = Pace::new(self.rate.subscribe(), over.subscribe());
-        let clients = clients::run(self.options.clone(), Arc::clone(live), pace);
+        let (sender, orders) = mpsc::channel(1);
+        *self.orders.lock() = Some(sender);
+        let clients =
+            clients::run(self.options.clone(), Arc::clone(live), pace, Arc::clone(&self.reads), orders);
         let task = tokio::spawn(async move {
             clients.await;
             drop(lock);

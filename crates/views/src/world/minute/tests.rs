@@ -25,7 +25,7 @@ fn a_minute_later_everything_is_forgotten_but_lost_writes() {
     let mut minute = LastMinute::default();
     minute.load(500_000, &Load { errors: 2, missing: 1, twice: 3, ..load(10) }, true);
     minute.answered(400_000, 318_000);
-    minute.mark(400_000, None, "kill n1".into(), MinuteMarkKind::Fault);
+    minute.mark(Moment { n: 1, t: 400_000 }, None, "n1 down".into(), MinuteMarkKind::Fault);
     let shown = minute.picture(30_000_000, 1);
     assert_eq!((shown.errors, shown.missing, shown.twice, shown.longest_us), (2, 1, 3, 318_000));
     assert_eq!((shown.marks.len(), shown.marks[0].ago_ms), (1, 29_600));
@@ -59,9 +59,9 @@ fn the_percentile_is_exact_to_a_tenth() {
 #[test]
 fn marks_of_other_groups_are_left_out() {
     let mut minute = LastMinute::default();
-    minute.mark(1, Some(1), "n3 leads".into(), MinuteMarkKind::Leader);
-    minute.mark(2, Some(2), "n2 leads".into(), MinuteMarkKind::Leader);
-    minute.mark(3, None, "join 3".into(), MinuteMarkKind::Change);
+    minute.mark(Moment { n: 1, t: 1 }, Some(1), "n3 leads".into(), MinuteMarkKind::Leader);
+    minute.mark(Moment { n: 1, t: 2 }, Some(2), "n2 leads".into(), MinuteMarkKind::Leader);
+    minute.mark(Moment { n: 1, t: 3 }, None, "join 3".into(), MinuteMarkKind::Change);
     let texts = |group| minute.picture(10, group).marks.into_iter().map(|mark| mark.text).collect::<Vec<_>>();
     assert_eq!(texts(1), ["n3 leads", "join 3"]);
     assert_eq!(texts(2), ["n2 leads", "join 3"]);

@@ -1,0 +1,151 @@
+//! Finds the facts of an election among the events: its beginning, the pre-votes that failed, and the votes that
+//! the promises report.
+
+use std::collections::BTreeMap;
+
+use super::history::History;
+use crate::event::{Event, What, ballot};
+use crate::nodes::{Moment, Nodes};
+use crate::states::{MessageKind, Role, TimerKind};
+
+/// Maximum time between two steps of one election: an outage, the timeouts of replicas, and the victory.
+const PAUSE_US: u64 = 3_000_000;
+
+/// Whether the replica missed its leader.
+pub(super) fn is_timer(event: &Event) -> bool {
+    matches!(event.what, What::Timer { .. })
+}
+
+/// Whether the leader asked the replica to take over.
+pub(super) fn is_request(event: &Event) -> bool {
+    matches!(&event.what, What::Got { detail, .. } if detail.kind == MessageKind::Transfer)
+}
+
+/// Whether the replica became the leader.
+pub(super) fn is_victory(event: &Event) -> bool {
+    matches!(event.what, What::Role { role: Role::Leader, .. })
+}
+
+/// Returns the beginning of the election that ends with `won`: the outage of a member that led to it, or else
+/// the first timeout, or the request to take over.
+pub(super) fn beginning(won: &Event, history: &History, nodes: &Nodes, members: &[u32]) -> Option<Moment> {
+    let is_near = |earlier: u64, later: u64| earlier.saturating_add(PAUSE_US) >= later;
+    let before = |n: u64| history.range(0, n.saturating_sub(1)).rev();
+    let mut recent = before(won.n).take_while(|event| is_near(event.t, won.t));
+    let mut first = recent
+        .find(|event| event.g == won.g && event.at == won.at && (is_timer(event) || is_request(event)))?;
+    if is_request(first) {
+        first = first.cause.and_then(|sent| history.range(sent, sent).next()).unwrap_or(first);
+    } else {
+        for event in before(first.n).filter(|event| event.g == won.g) {
+            if is_victory(event) || matches!(event.what, What::Chosen { .. }) || !is_near(event.t, first.t) {
+                break;
+            }
+            if is_timer(event) {
+                first = event;
+            }
+        }
+    }
+    let outages = nodes.outages_since(first.t).filter(|outage| members.contains(&outage.node));
+    let causes =
+        outages.map(|outage| outage.from).filter(|from| from.t <= first.t && is_near(from.t, first.t));
+    Some(causes.max().unwrap_or(Moment { n: first.n, t: first.t }))
+}
+
+/// Returns the timeouts after which a replica asked for pre-votes in vain.
+pub(super) fn failed_pre_votes<'a>(events: &[&'a Event]) -> Vec<&'a Event> {
+    // The last timeout of each replica, and whether it has asked the others since then.
+    let mut rounds: BTreeMap<&str, (&Event, bool)> = BTreeMap::new();
+    let mut failed = Vec::new();
+    for &event in events {
+        let at = event.at.as_str();
+        let lost = match &event.what {
+            What::Timer { name: TimerKind::Election } => rounds.insert(at, (event, false)),
+            What::Sent { detail, .. } if detail.kind == MessageKind::PreVote => {
+                rounds.entry(at).and_modify(|(_, has_asked)| *has_asked = true);
+                None
+            }
+            What::Wrote { detail } if detail.kind == MessageKind::Promised => {
+                let candidate = detail.b.as_deref().and_then(ballot).map(|(_, node)| node);
+                rounds.remove(at).filter(|_| candidate != event.node())
+            }
+            _ => None,
+        };
+        if let Some((timer, true)) = lost {
+            failed.push(timer);
+        }
+    }
+    failed.sort_by_key(|timer| timer.n);
+    failed
+}
+
+/// A vote that a promise reports.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Vote {
+    /// The ballot of the vote. A chosen entry outranks all ballots.
+    rank: (u64, u32),
+    /// The entry in words.
+    pub(super) entry: String,
+}
+
+/// Reads the votes of a promise, such as `chosen_end=s512 [s512:b1.1=put "k7" (3 B)]`, by slot.
+pub(super) fn reported(promise: &str) -> BTreeMap<u64, Vote> {
+    let list = promise.split_once('[').map_or("", |(_, list)| list);
+    let list = list.rsplit_once(']').map_or(list, |(list, _)| list);
+    let mut votes: Vec<(u64, Vote)> = Vec::new();
+    for word in list.split(' ') {
+        if let Some(vote) = first_word(word) {
+            votes.push(vote);
+        } else if let Some((_, vote)) = votes.last_mut() {
+            vote.entry.extend([" ", word]);
+        }
+    }
+    votes.into_iter().collect()
+}
+
+/// Reads the first word of a vote: `s512:b1.1=put` or `s512:chosen=put`.
+fn first_word(word: &str) -> Option<(u64, Vote)> {
+    let (slot, rest) = word.strip_prefix('s')?.split_once(':')?;
+    let (rank, entry) = rest.split_once('=')?;
+    let rank = if rank == "chosen" { (u64::MAX, u32::MAX) } else { ballot(rank)? };
+    Some((slot.parse().ok()?, Vote { rank, entry: entry.to_owned() }))
+}
+
+/// Returns what a leader adopts from these promises: in each slot that may not be chosen yet, the vote with the
+/// highest ballot.
+pub(super) fn adopted(promises: &[&str]) -> BTreeMap<u64, Vote> {
+    let chosen_end = |promise: &&str| promise.strip_prefix("chosen_end=s")?.split(' ').next()?.parse().ok();
+    let chosen_end: u64 = promises.iter().filter_map(chosen_end).max().unwrap_or(0);
+    let mut votes: Vec<(u64, Vote)> = promises.iter().flat_map(|promise| reported(promise)).collect();
+    votes.retain(|(slot, _)| *slot >= chosen_end);
+    votes.sort_by_key(|(_, vote)| vote.rank);
+    let mut adopted = BTreeMap::new();
+    for (slot, vote) in votes {
+        adopted.insert(slot, vote);
+    }
+    adopted
+}
+
+/// Names the slots of some votes: `512` or `512 to 514`.
+pub(super) fn slots(votes: &BTreeMap<u64, Vote>) -> Option<String> {
+    let (first, last) = (votes.keys().next()?, votes.keys().next_back()?);
+    Some(if first == last { first.to_string() } else { format!("{first} to {last}") })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_leader_adopts_the_highest_vote_of_each_slot_that_is_not_known_to_be_chosen() {
+        let adopted = adopted(&[
+            "chosen_end=s4 [s4:b1.1=put \"old\" (1 B) s5:b2.2=put \"a] b\" (1 B) s6:b9.1=noop]",
+            "chosen_end=s5 [s5:b1.1=put \"x\" (1 B) s6:chosen=delete \"k\"] chunk=1/2",
+            "chosen_end=s3 []",
+        ]);
+        let entries: Vec<&str> = adopted.values().map(|vote| vote.entry.as_str()).collect();
+        assert_eq!(entries, ["put \"a] b\" (1 B)", "delete \"k\""]);
+        assert_eq!(slots(&adopted).as_deref(), Some("5 to 6"));
+        assert_eq!(slots(&reported("chosen_end=s3 []")), None);
+    }
+}
