@@ -386,7 +386,9 @@ impl Caller {
             let routing = client.routing().await;
             let is_there =
                 |key: &String| routing.locate(key.as_bytes()).is_some_and(|it| it.group.0 == group);
-            let Some(key) = (1..=ORDERED_KEYS_MAX).map(|n| format!("demo/x{n}")).find(is_there) else {
+            let mut keys = (1..=ORDERED_KEYS_MAX).map(|n| format!("demo/x{n}")).filter(is_there);
+            // A new leader may adopt the answered write. With the same key, it would look like the lost one.
+            let Some(key) = keys.nth(usize::from(until == Until::Sent)) else {
                 continue;
             };
             self.shared.ordered_keys.lock().insert(key.clone());
