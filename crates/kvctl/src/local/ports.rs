@@ -1,6 +1,6 @@
 //! Chooses the ports of a new demo cluster.
 
-use std::net::TcpListener;
+use std::net::{TcpListener, UdpSocket};
 
 use rand::RngExt as _;
 
@@ -70,19 +70,22 @@ fn from_base(nodes: u32, base: u16) -> Result<Vec<Addresses>, Failure> {
 }
 
 fn free(nodes: u32) -> Result<Vec<Addresses>, Failure> {
-    // All ports are held until the last one is found, so that none is chosen twice.
-    let mut held = Vec::new();
-    let mut one = || {
+    let one = || {
         for _ in 0..1000 {
             let address = format!("127.0.0.1:{}", rand::rng().random_range(FREE_PORTS));
-            if let Ok(listener) = TcpListener::bind(&address) {
-                held.push(listener);
+            if reserve(&address) {
                 return Ok(address);
             }
         }
         Err(Failure::new(Exit::Failed, "PORT_TAKEN", "no free ports found"))
     };
     (0..nodes).map(|_| Ok(Addresses { client: one()?, peer: one()?, http: one()? })).collect()
+}
+
+/// Reserves a free port until this process ends, so that no other demo chooses it while its node is down. The
+/// reservation is the UDP port with the same number, which leaves the TCP port to the node.
+fn reserve(address: &str) -> bool {
+    UdpSocket::bind(address).ok().filter(|_| is_free(address)).map(std::mem::forget).is_some()
 }
 
 fn all(addresses: &Addresses) -> [&str; 3] {
@@ -102,6 +105,12 @@ mod tests {
         let (addresses, fell_back) = choose(5, Some(0)).unwrap();
         let ports: std::collections::BTreeSet<&str> = addresses.iter().flat_map(all).collect();
         assert_eq!((ports.len(), fell_back), (15, false));
+    }
+
+    #[test]
+    fn a_chosen_port_stays_reserved_while_no_node_listens_at_it() {
+        let (addresses, _) = choose(1, Some(0)).unwrap();
+        assert!(all(&addresses[0]).into_iter().all(|address| !reserve(address)));
     }
 
     #[test]
