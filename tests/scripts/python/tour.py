@@ -65,6 +65,8 @@ class Demo:
         self.is_running = True
         self.pid, self.terminal = pty.fork()
         if self.pid == 0:
+            # A background job ignores SIGINT, and kvctl would keep ignoring it.
+            signal.signal(signal.SIGINT, signal.SIG_DFL)
             os.chdir(directory)
             os.execve(kvctl, [kvctl, *timeouts, "demo", "--base-port", base_port], environment)
 
