@@ -32,7 +32,7 @@ const SECOND_US: u64 = 1_000_000;
 const SHOWN_US: u64 = 2_000_000;
 /// A write without a successor for this long is shown even before that time is over.
 const CALM_US: u64 = 300_000;
-/// How long the effect of the newest fault is shown.
+/// Time for which the effect of the newest fault is shown.
 const FAULT_US: u64 = 20_000_000;
 /// How long the result of a command is shown.
 const COMMAND_US: u64 = 10_000_000;

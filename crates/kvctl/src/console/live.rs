@@ -28,7 +28,7 @@ const LINGER: Duration = Duration::from_secs(10);
 const TRACED_WITHIN: Duration = Duration::from_secs(3);
 /// Interval between checks whether all traces are being read.
 const TRACED_POLL: Duration = Duration::from_millis(20);
-/// How long events wait before the merger orders them. On a busy machine, the trace of a node arrives much later
+/// Delay of events before the merger orders them. On a busy machine, the trace of a node arrives much later
 /// than the events of the console's own clients.
 const DELAY_US: u64 = 150_000;
 /// Maximum delay, if the traces of a demo arrive even later.

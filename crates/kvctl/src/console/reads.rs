@@ -19,7 +19,7 @@ use super::live::{Live, unix_us};
 use crate::admin::nodes::{self, CallOptions};
 use crate::settings::ReadConsistency;
 
-/// How long to wait for the last lines of a trace.
+/// Timeout for the last lines of a trace.
 const LAST_LINES_WITHIN: Duration = Duration::from_secs(1);
 /// Maximum number of events that are kept per node.
 const EVENTS_MAX: usize = 10_000;

@@ -23,7 +23,7 @@ use crate::{durable, files};
 
 /// Interval between writes to the file.
 const WRITE_EVERY: Duration = Duration::from_millis(200);
-/// How long the last events may take to arrive.
+/// Maximum delay of the last events.
 const LAST_EVENTS_WITHIN: Duration = Duration::from_millis(150);
 /// Maximum number of groups whose logs are recorded slot by slot.
 const GROUPS_MAX: usize = 8;
