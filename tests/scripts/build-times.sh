@@ -3,7 +3,7 @@
 # empty target directory. Prints one line per measurement: round, commit, subject, seconds and exit code.
 #
 #   tests/scripts/build-times.sh demo     `cargo demo` until the cluster is ready, and again after a change in the server
-#   tests/scripts/build-times.sh tests    `cargo test --workspace`
+#   tests/scripts/build-times.sh tests    the README's `cargo test`, with `--workspace` where the README has it
 #
 # BASELINE is the other commit [default: that of release 0.1.0], and ROUNDS the number of rounds [default: 3].
 set -euo pipefail
@@ -55,7 +55,8 @@ for round in $(seq "${ROUNDS:-3}"); do
       git checkout --quiet "$commit"
       cargo fetch --quiet --locked
       if [ "$subject" = tests ]; then
-        timed tests cargo test --workspace --no-fail-fast </dev/null
+        scope=$(grep -q 'cargo test --workspace' README.md && echo --workspace || true)
+        timed tests cargo test ${scope:+"$scope"} --no-fail-fast </dev/null
       else
         timed demo demo
         change_server
