@@ -1,5 +1,6 @@
 // The state of the page, and everything that changes it. Each change leads to a new rendering.
 
+import { replaceEntry } from "./history.js";
 import { Live } from "./live.js";
 import { Player } from "./player.js";
 import { get, post, reason, takeKey } from "./server.js";
@@ -113,7 +114,7 @@ export class Control {
    * @param {string} place
    */
   remember(place) {
-    history.replaceState(null, "", `#${place}`);
+    replaceEntry(null, `#${place}`);
   }
 
   /** @param {Picture} next */

@@ -12,3 +12,6 @@ declare module "*/console/drawing.js" {
 declare module "*/console/sequence-diagram.js" {
   export * from "console/sequence-diagram.js";
 }
+declare module "*/console/history.js" {
+  export * from "console/history.js";
+}

@@ -68,6 +68,18 @@ test("“Show me” leads through every lesson", async () => {
   assert.deepEqual(await learner.texts(".lessons .done"), []);
 });
 
+test("links still work after hundreds of quick steps, and the history has the last one", async () => {
+  await openAtEnd(PROPOSED);
+  // Each step does this. Without the engine's work in between, even a slow machine would reach the browser's limit.
+  await learner.browser.run(`(async () => {
+    const [{ keep }, { state }] = await Promise.all([import("./actions.js"), import("./state.js")]);
+    for (let step = 1; step <= 300; step++) keep({ ...state.bench, session: { ...state.bench.session, id: step } });
+  })()`);
+  await learner.browser.until("history.state.id === 300");
+  await learner.use("header nav a", "Lessons");
+  await learner.sees(".hero");
+});
+
 test("a puzzle's solution breaks a property, and the same moves without the bug break none", async () => {
   await learner.open("#lesson=puzzles/votes-not-adopted");
   await learner.use(".lesson button", "Show a solution");

@@ -1,6 +1,7 @@
 // What the learner can do in a session. An action changes the position only after the engine has answered, so the
 // picture and the tree agree even if a request fails.
 
+import { replaceEntry } from "./console/history.js";
 import { pack } from "./encoding.js";
 import { before, isDone, isFinished, tick } from "./progress.js";
 import { flatten } from "./session.js";
@@ -37,11 +38,7 @@ export function keep(bench) {
   if (lesson && isFinished(bench) && session.id === idOfLesson(lesson.name))
     finish(lesson.name, session.shown ? "shown" : "solved");
   const stored = store(session);
-  try {
-    if (location.hash === place.fragment) history.replaceState(stored, "");
-  } catch {
-    // Browsers limit how often a page may do this. The storage has the session too.
-  }
+  if (location.hash === place.fragment) replaceEntry(stored);
 }
 
 /** @type {(bench: Bench, id: number, view: View, hasMoved: boolean) => void} */

@@ -26,6 +26,7 @@ const FILES: &[(&str, &[u8])] = embedded![
     "drawing.js",
     "files.js",
     "header.js",
+    "history.js",
     "replica-logs.js",
     "icon.svg",
     "index.html",
