@@ -24,6 +24,8 @@ const NAME_WIDTH = 190;
 const [STEP_MIN, STEP_MAX] = [18, 84];
 /** Steps that only move messages get their labels last. */
 const ROUTINE = /^(deliver|stabilize|status)\b/;
+/** The label of the step at which the learner begins. Lessons refer to it. */
+const START = "Start";
 
 /**
  * Returns the name of a branch, in two parts.
@@ -125,25 +127,39 @@ function steps(bench, lane, present) {
         <circle class=${id === parting ? "halo parts" : "halo"} r="11"></circle>
         <circle class=${broken ? "dot broken" : "dot"} r=${broken ? 8 : isHere ? 6 : 4}></circle>
         ${broken ? svg`<text class="sign" y="4">!</text>` : nothing}
-        ${label ? svg`<text class="caption" x=${label.dx} y=${label.dy}>${label.text}</text>` : nothing}
+        ${label ? svg`<text class=${label.text === START ? "caption start" : "caption"} x=${label.dx} y=${label.dy}>${label.text}</text>` : nothing}
       </g>`;
   };
   return svg`<g class=${colour(bench, lane)} aria-hidden="true">${lane.points.map(point)}</g>`;
 }
 
 /**
+ * Returns the last of the steps that prepare the lesson, if this branch has all of them.
+ * @type {(bench: Bench, leaf: number) => number | undefined}
+ */
+function startOf({ lesson, session: { tree } }, leaf) {
+  const prepared = lesson?.begin.steps ?? [];
+  const made = tree.steps(leaf);
+  const hasAll = prepared.every(({ line }, i) => line === made[i]?.line);
+  return hasAll ? tree.path(leaf)[prepared.length - 1] : undefined;
+}
+
+/**
  * Gives as many steps as possible a label, below or above the lane.
  * @type {(bench: Bench, lane: Lane) => Map<number, { text: string, dx: number, dy: number }>}
  */
-function placeLabels(bench, { points }) {
+function placeLabels(bench, { leaf, points }) {
   const { tree } = bench.session;
-  const textOf = (/** @type {Point} */ { id }) => veil(bench, command(tree.nodes[id].step));
+  const start = startOf(bench, leaf);
+  const textOf = (/** @type {Point} */ { id }) =>
+    id === start ? START : veil(bench, command(tree.nodes[id].step));
   const end = points[points.length - 1].x + 16;
   const labels = new Map();
   /** @type {{ dy: number, from: number, to: number }[]} */
   const taken = [];
   const routine = (/** @type {Point} */ point) => Number(ROUTINE.test(textOf(point)));
-  for (const point of points.toSorted((a, b) => routine(a) - routine(b))) {
+  const rank = (/** @type {Point} */ point) => (point.id === start ? -1 : routine(point));
+  for (const point of points.toSorted((a, b) => rank(a) - rank(b))) {
     const words = textOf(point)
       .split(/\s+/)
       .filter((word) => !/=|->|#/.test(word));
