@@ -29,6 +29,6 @@ export const blocks = (parts) =>
 export const capitalized = (parts) =>
   parts.map((part, i) =>
     i === 0 && part.kind === "text"
-      ? { ...part, text: part.text.replace(/^[a-z](?=[a-z']+\b)/, (letter) => letter.toUpperCase()) }
+      ? { ...part, text: part.text.replace(/^(a |[a-z](?=[a-z']+\b))/, (letter) => letter.toUpperCase()) }
       : part,
   );
