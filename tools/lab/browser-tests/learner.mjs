@@ -155,6 +155,7 @@ export async function learnAdoption(learner) {
   await learner.use(".lessons a[href$='05-adoption']");
   await learner.sees(".lesson h1");
   assert.deepEqual(await learner.texts(".task, .explain, .verdict"), []);
+  await learner.sees(".caption.start", "Start");
   const banners = [];
   await learner.complete("05-adoption", async (solution) => {
     if (banners.length === 0) assert.deepEqual(await learner.texts(".verdict"), []);

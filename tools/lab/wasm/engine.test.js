@@ -47,6 +47,11 @@ test("a panic is reported, and the next request is answered without the seeded b
   assert.equal(answer({ op: "view", script }).violation, null);
 });
 
+test("a module of another version is refused as such", () => {
+  const empty = new WebAssembly.Module(new Uint8Array([0, 97, 115, 109, 1, 0, 0, 0]));
+  assert.throws(() => new Instance(empty), /another version/);
+});
+
 test("memory is bounded", () => {
   assert.throws(() => instance.answer(new Uint8Array(600 << 20)), /ran out of memory/);
   assert.ok(answer({ op: "catalog" }).scripts.length > 0);

@@ -16,6 +16,8 @@ export class Instance {
 
   /** @param {WebAssembly.Module} module */
   constructor(module) {
+    if (!WebAssembly.Module.exports(module).some(({ name }) => name === "lab_answer"))
+      throw new Error("it belongs to another version of this page");
     this.#module = module;
   }
 
