@@ -33,7 +33,7 @@ jobs:
           - name: slow tests
             steps: slow slow-searches smoke course
           - name: docs and console
-            steps: tour examples page languages
+            steps: tour examples page languages security
           - name: laboratory
             steps: lab site lab-page
           - name: searches

@@ -307,6 +307,10 @@ fn peers(cluster: &Bytes) -> Vec<Call> {
         call("/synod.v1.Groups/SubmitMany", vec![many.encode_to_vec()]),
         call("/synod.v1.Groups/Forward", vec![forwarded.encode_to_vec()]),
         call("/synod.v1.Groups/Load", vec![load.encode_to_vec()]),
+        call(
+            "/synod.v1.Groups/LogTime",
+            vec![v1::LogTimeRequest { from: load.from, cluster: load.cluster }.encode_to_vec()],
+        ),
         call("/synod.v1.Groups/TransferLeader", vec![transfer.encode_to_vec()]),
         call("/synod.v1.Groups/StepMembers", vec![step.encode_to_vec()]),
         call("/synod.v1.Peer/Connect", vec![frame.encode_to_vec()]),

@@ -141,6 +141,15 @@ impl Demo {
         self.json()["nodes"][node - 1][which].as_str().expect("nodes have ports").to_string()
     }
 
+    /// Sends SIGHUP to a node.
+    ///
+    /// # Panics
+    /// If it doesn't run.
+    pub fn reload(&self, node: usize) {
+        let pid = self.json()["nodes"][node - 1]["pid"].as_i64().and_then(|pid| Pid::from_raw(pid as i32));
+        rustix::process::kill_process(pid.expect("nodes have a pid"), Signal::HUP).expect("the node runs");
+    }
+
     /// Client addresses of all nodes.
     pub fn endpoints(&self) -> Vec<String> {
         let json = self.json();

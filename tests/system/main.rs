@@ -19,6 +19,8 @@ mod moves;
 mod ports;
 mod relay;
 mod replacements;
+mod roles;
+mod rotation;
 mod salvage;
 mod security;
 mod short_terms;

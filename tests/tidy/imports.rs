@@ -12,6 +12,7 @@ const OTHER_CRATES: &[&str] = &[
     "crates/kvctl",
     "crates/runtime",
     "crates/kvserver",
+    "crates/security",
     "crates/wire",
     "tools/lab",
     "tools/lab/server",

@@ -1,4 +1,4 @@
-//! Measures what watchers, times to live, the console and a new build cost in throughput:
+//! Measures what watchers, times to live, the console, TLS and a new build cost in throughput:
 //! `SYNOD_PROGRAMS=$PWD/target/dist cargo run -p measurements --example costs -- [COMPARISON…]`.
 //!
 //! Each comparison runs `kvctl bench` with and without its subject, in turn, and prints a row for
@@ -20,8 +20,9 @@ use tests::nodes::{TIMEOUT, until};
 use tests::work::env_or;
 use tests::{Demo, binaries, released};
 
-const COMPARISONS: [(&str, fn()); 5] = [
+const COMPARISONS: [(&str, fn()); 6] = [
     ("builds", builds),
+    ("tls", tls),
     ("console", console),
     ("watchers", || watchers(env_or("KEYS", 1_000_000))),
     ("ttl", ttl),
@@ -51,11 +52,21 @@ const WITH: usize = 1;
 fn builds() {
     let previous = || released::binaries(released::Profile::Dist).to_path_buf();
     let baseline = env::var_os("BASELINE").map_or_else(previous, PathBuf::from);
-    let loads = [("put", 1), ("put", 256), ("get", 1), ("get", 256)];
-    let mut rows = loads.map(|_| Vec::new());
+    // Both get the same load generator, since the keys of `kvctl bench` differ between releases.
+    let start = |side: usize| Cluster::start([&baseline, binaries()][side], &baseline, &[]);
+    compare_clusters("this build", &[("put", 1), ("put", 256), ("get", 1), ("get", 256)], start);
+}
+
+fn tls() {
+    let start = |side| Cluster::start(binaries(), binaries(), if side == WITH { &["--tls"] } else { &[] });
+    compare_clusters("TLS on all ports", &[("put", 256), ("get", 256)], start);
+}
+
+/// Runs workloads, each with its number of callers, on two new clusters per round.
+fn compare_clusters(name: &str, loads: &[(&str, u32)], start_cluster: impl Fn(usize) -> Cluster) {
+    let mut rows: Vec<Vec<_>> = loads.iter().map(|_| Vec::new()).collect();
     for round in rounds() {
-        // Both get the same load generator, since the keys of `kvctl bench` differ between releases.
-        let clusters = both(round, |side| Cluster::start([&baseline, binaries()][side], &baseline));
+        let clusters = both(round, &start_cluster);
         for (row, (workload, callers)) in rows.iter_mut().zip(loads) {
             // The callers write all keys before they read, which takes a single one long.
             let load = format!("--workload {workload} --clients {callers} --keys {}", 40 * callers);
@@ -64,12 +75,12 @@ fn builds() {
         }
     }
     for (row, (workload, callers)) in rows.iter().zip(loads) {
-        print_row(&format!("this build: {workload}, {callers}"), row);
+        print_row(&format!("{name}: {workload}, {callers}"), row);
     }
 }
 
 fn console() {
-    let cluster = Cluster::start(binaries(), binaries());
+    let cluster = Cluster::start(binaries(), binaries(), &[]);
     let puts = |side| {
         let _page = (side == WITH).then(|| Page::open(&cluster.demo));
         cluster.bench("--clients 256", 2)
@@ -176,10 +187,10 @@ struct Cluster {
 }
 
 impl Cluster {
-    fn start(programs: &Path, generator: &Path) -> Cluster {
+    fn start(programs: &Path, generator: &Path, flags: &[&str]) -> Cluster {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let cluster = Cluster {
-            demo: Demo::start_with(programs, dir.path(), &[]),
+            demo: Demo::start_with(programs, dir.path(), flags),
             generator: generator.join("kvctl"),
             _dir: dir,
         };
@@ -190,7 +201,7 @@ impl Cluster {
 
     /// Starts a cluster, writes all keys of a load, and runs the load so that memory and logs reach their steady size.
     fn filled(arguments: &str) -> Cluster {
-        let cluster = Cluster::start(binaries(), binaries());
+        let cluster = Cluster::start(binaries(), binaries(), &[]);
         cluster.bench(&format!("{arguments} --fill --clients 4096"), 15);
         cluster
     }

@@ -360,7 +360,10 @@ async fn open_at(connection: &Connection, address: &str, request: v1::WatchReque
         KvClient::with_interceptor(open, access.bearer()).max_decoding_message_size(wire::MESSAGE_BYTES_MAX);
     let failed = |status: Status| {
         channels.remove(&channel);
-        let refused = access.refusal(address, &status).or_else(|| final_error(&status));
+        // Nodes have accepted this client before. So a connection that just breaks isn't a refusal.
+        let is_broken = std::error::Error::source(&status).is_some() && Access::alert(&status).is_none();
+        let refused =
+            access.refusal(address, &status).filter(|_| !is_broken).or_else(|| final_error(&status));
         refused.unwrap_or_else(|| {
             let why = match status.code() {
                 Code::Unimplemented => "it runs a release without watches",

@@ -8,6 +8,7 @@ use clap::{Parser, Subcommand};
 
 use crate::commands::backup::BackupCommand;
 use crate::commands::bench::BenchArgs;
+use crate::commands::certs::CertsCommand;
 use crate::commands::check::CheckCommand;
 use crate::commands::expiry::{ExpireArgs, KeyArgs};
 use crate::commands::export::ExportArgs;
@@ -26,6 +27,7 @@ use crate::commands::reshard::shard::ShardCommand;
 use crate::commands::scan::ScanArgs;
 use crate::commands::status::StatusArgs;
 use crate::commands::status::health::HealthArgs;
+use crate::commands::token::TokenCommand;
 use crate::commands::trace::TraceArgs;
 use crate::commands::txn::TxnArgs;
 use crate::commands::watch::WatchArgs;
@@ -228,6 +230,12 @@ pub(crate) enum Command {
     /// Inject faults into the processes and links of a demo cluster
     #[command(after_help = crate::commands::fault::HELP)]
     Fault(FaultArgs),
+    /// Create the certificates of nodes and users
+    #[command(subcommand)]
+    Certs(CertsCommand),
+    /// Create tokens for users
+    #[command(subcommand)]
+    Token(TokenCommand),
     /// Print the completion script for a shell
     #[command(after_help = "Example:\n  source <(kvctl completion bash)")]
     Completion {

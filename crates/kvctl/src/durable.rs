@@ -47,6 +47,15 @@ fn replace_with_mode(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     sync_name(&path)
 }
 
+/// Creates a whole file that only its owner can read. Fails if the path exists.
+pub(crate) fn create_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let mut file = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(path))?;
+    file.write_all(bytes)?;
+    sync(file.as_file())?;
+    file.persist_noclobber(path)?;
+    sync_name(path)
+}
+
 /// Returns the path that a chain of symbolic links ends at. No file needs to exist there.
 pub(crate) fn follow_links(path: &Path) -> io::Result<PathBuf> {
     let mut path = path.to_owned();

@@ -35,7 +35,7 @@ pub(crate) enum Exit {
 }
 
 /// The failure of a command.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Failure {
     exit: Exit,
     code: String,
@@ -270,12 +270,13 @@ fn exit_of(kind: ErrorKind, outcome: Outcome) -> Exit {
 fn hint_of(kind: ErrorKind, outcome: Outcome) -> Option<&'static str> {
     match (kind, outcome) {
         (_, Outcome::Unknown) => Some("it may still take effect; read the key before trying again"),
-        (ErrorKind::Unavailable, _) => {
-            Some("is the cluster running, and are the --endpoints right? `kvctl demo` starts one")
-        }
+        (ErrorKind::Unavailable, _) => Some(
+            "is the cluster running, and are the --endpoints right? `kvctl demo` starts one; one with TLS needs --cacert",
+        ),
         (ErrorKind::NotAuthenticated, _) => {
-            Some("check --token-file, --cacert, --cert and --key; see docs/how-to/install.md")
+            Some("check --token-file, --cacert, --cert and --key; see docs/how-to/secure.md")
         }
+        (ErrorKind::NotAllowed, _) => Some("docs/reference/security.md lists what each role allows"),
         (ErrorKind::Timeout | ErrorKind::NoLeader, _) => Some("`kvctl status` shows which replicas are up"),
         (ErrorKind::Busy, _) => Some("try again later, or with a longer --timeout"),
         (ErrorKind::DiskFull, _) => Some("the leader's disk is full: `kvctl status` shows which node"),

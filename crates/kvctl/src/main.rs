@@ -5,6 +5,7 @@
 //! manages the processes of a demo cluster.
 
 mod admin;
+mod authority;
 mod cli;
 mod commands;
 mod console;
@@ -78,6 +79,9 @@ fn main() -> ExitCode {
 async fn run(cli: Cli) -> Result<(), Failure> {
     match &cli.command {
         Command::Demo(args) => demo::run(args, &cli.flags).await,
+        // The configured credentials may not exist before these commands have run.
+        Command::Certs(command) => commands::certs::run(command, settings::format(&cli.flags)),
+        Command::Token(command) => commands::token::run(command, settings::format(&cli.flags)),
         Command::Shell => {
             Settings::load(&cli.flags, None)?;
             Shell::new(&cli.flags, None, None).run().await

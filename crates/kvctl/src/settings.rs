@@ -211,9 +211,8 @@ impl Settings {
             Endpoints::Listed(addresses(&given).map_err(|e| e.at(name))?)
         };
         let access = match &endpoints {
-            // A demo cluster needs no credentials, so those in the environment and the file, which are for
-            // other clusters, are ignored.
-            Endpoints::Demo(_) => flags.access_files(),
+            // The credentials in the environment and the file are for other clusters.
+            Endpoints::Demo(directory) => flags.access_files().or_of_demo(directory),
             Endpoints::Listed(_) => {
                 let of_file = AccessFiles {
                     cacert: file.cacert,

@@ -49,6 +49,8 @@ pub(crate) struct FakeNode {
     pub(crate) leader: Mutex<Option<NodeId>>,
     /// Whether the node restarted less than a lease ago.
     pub(crate) restarted: Mutex<bool>,
+    /// The peer address of all other nodes.
+    pub(crate) address: Option<String>,
     pub(crate) updates: watch::Sender<()>,
     pub(crate) trace: Trace,
     faults: Mutex<LinkFaults>,
@@ -65,6 +67,7 @@ impl Default for FakeNode {
             health: Mutex::new((Health::Ok, "ok")),
             leader: Mutex::new(Some(NodeId(2))),
             restarted: Mutex::default(),
+            address: None,
             updates: watch::Sender::default(),
             trace: Trace::new(4),
             faults: Mutex::default(),
@@ -78,7 +81,7 @@ impl FakeNode {
     pub(crate) fn parts(node: &Arc<FakeNode>, change: impl FnOnce(&mut Config)) -> Parts {
         let mut config = Config::example();
         change(&mut config);
-        Parts::new(Env::default(), node.clone(), &config)
+        Parts::new(Env::default(), node.clone(), &config, Arc::default())
     }
 
     pub(crate) fn submitted_numbers(&self) -> Vec<Vec<u64>> {
@@ -170,7 +173,7 @@ impl Node for FakeNode {
     }
 
     fn address_of(&self, _node: NodeId) -> Option<String> {
-        None
+        self.address.clone()
     }
 
     fn omits_cluster(&self, node: Option<NodeId>) -> bool {

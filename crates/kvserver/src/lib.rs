@@ -9,13 +9,14 @@
 //! | modules | job |
 //! |---|---|
 //! | `parts` | creates the parts of a node, and gives each service those that it needs |
-//! | `ops`, `peer_service` | status, metrics and HTTP pages; the calls of other nodes |
+//! | `ops`, `peer_service` | status, metrics, HTTP pages and reloads; the calls of other nodes |
 //! | `clients` | the calls of clients |
 //! | `cluster` | the shardmaster's service, rebalancing and placement |
 //! | `groups` | calls between groups: transactions and moves |
 //! | `load` | the report of this node's load and health |
 //! | `node`, `stats` | the replicas of this node and its routing table; counters |
-//! | `ports` | connections, TLS and tokens, for any services |
+//! | `rules` | the users who may make each call |
+//! | `ports` | connections and access control, for any services |
 //! | `config`, `lifecycle`, `log_output`, `refusal` | settings, shutdown, the log, and gRPC errors |
 //!
 //! `salvage` reads the data of stopped nodes.
@@ -37,6 +38,7 @@ mod peer_service;
 mod ports;
 pub mod process;
 mod refusal;
+mod rules;
 mod salvage;
 mod stats;
 
@@ -54,6 +56,8 @@ use runtime::api::Handle;
 use runtime::env::Env;
 use runtime::hosting::GroupInit;
 use runtime::options::NodeOptions;
+use security::Security;
+use security::loaded::Loaded;
 use shardmaster::group::NodeInfo;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -71,13 +75,14 @@ use crate::config::Config;
 use crate::groups::duties::Duties;
 use crate::lifecycle::{Lifecycle, Phase};
 use crate::ops::readiness::ReadinessProbe;
+use crate::ops::reload::{self, Triggers};
 use crate::ops::{pages, readiness};
 use crate::parts::{Parts, with_reflection};
 use crate::peer_service::InterGroupService;
 use crate::ports::backlog::KeepRoom;
 use crate::ports::hosts::AllowedHosts;
 use crate::ports::middleware::Middleware as _;
-use crate::ports::security::Security;
+use crate::ports::peer_port::PeerTransport;
 use crate::ports::startup::Startup;
 use crate::ports::{Bound, PortError, Ports, listen_error};
 
@@ -117,11 +122,8 @@ pub enum ServeError {
 }
 
 impl From<PortError> for ServeError {
-    fn from(error: PortError) -> ServeError {
-        match error {
-            PortError::Listen { key, address, error } => ServeError::Listen { key, address, error },
-            PortError::Tls(reason) => ServeError::Config { key: "tls.cert".to_string(), reason },
-        }
+    fn from(PortError { key, address, error }: PortError) -> ServeError {
+        ServeError::Listen { key, address, error }
     }
 }
 
@@ -170,12 +172,15 @@ pub async fn serve(config: Config) -> Result<Running, ServeError> {
 /// # Errors
 /// The same as for [`serve`].
 pub async fn serve_in(env: Env, config: Config) -> Result<Running, ServeError> {
+    start(env, config, Triggers::default()).await
+}
+
+async fn start(env: Env, config: Config, triggers: Triggers) -> Result<Running, ServeError> {
     let wrong = |(key, reason)| ServeError::Config { key, reason };
     config.validate().map_err(wrong)?;
-    let security = Security::load(&config).map_err(wrong)?;
-    for warning in security.warnings(&config, env.unix_ms() / 1000) {
-        tracing::warn!("{warning}");
-    }
+    let sources = config.security().read().map_err(wrong)?;
+    let security = Security::new(Loaded::new(sources, env.unix_ms() / 1000).map_err(wrong)?);
+    let env = env.with_transport(Arc::new(PeerTransport(security.clone())));
     let bound = match env.platform() {
         Some(_) => None,
         None => Some(Bound::new(&config).await?),
@@ -205,10 +210,10 @@ pub async fn serve_in(env: Env, config: Config) -> Result<Running, ServeError> {
     let startup = startup.map_err(|error| listen_error("listen.http", &config.listen.http, error))?;
     let handle = runtime::node::start_with(options, machine, on_peer_port).await?;
     drop(startup);
-    let parts = Parts::new(env.clone(), Arc::new(handle.clone()), &config);
+    let parts = Parts::new(env.clone(), Arc::new(handle.clone()), &config, security);
     between.begin(parts.peer_handlers());
 
-    let probe = ReadinessProbe::new(parts.context.clone(), &config, security.validity());
+    let probe = ReadinessProbe::new(parts.context.clone(), &config);
     let (health, health_service) = tonic_health::server::health_reporter();
     readiness::set_health(&health, false).await;
     let mut services = parts.client_services(&config, &relayed);
@@ -217,9 +222,8 @@ pub async fn serve_in(env: Env, config: Config) -> Result<Running, ServeError> {
         (Some(bound), _) => {
             services.all = with_reflection(services.all)?;
             let hosts = AllowedHosts::of(&config, http_addr.ip());
-            let tokens = security.tokens.clone();
-            let pages = pages::router(parts.context.clone(), probe.clone(), parts.metrics(), tokens, hosts);
-            bound.serve(&parts.ports, services, pages, security)?
+            let pages = pages::router(parts.context.clone(), probe.clone(), parts.metrics(), hosts);
+            bound.serve(&parts.ports, services, pages)?
         }
         (None, Some(machine)) => Ports::simulated(&**machine, &config.listen.client, services.all)?,
         (None, None) => Ports::Simulated(None),
@@ -227,6 +231,10 @@ pub async fn serve_in(env: Env, config: Config) -> Result<Running, ServeError> {
     let lifecycle = parts.context.lifecycle.clone();
     let mut tasks = Tasks { env, tasks: JoinSet::new() };
     tasks.spawn(probe.publish(health.clone()));
+    if tasks.env.platform().is_none() {
+        tasks.spawn(reload::run(parts.context.clone(), config.clone(), triggers));
+        tasks.spawn(parts.stamps.clone().run());
+    }
     spawn_background_work(&mut tasks, parts, &config, &handle);
     tracing::info!(node = config.node, %client_addr, %http_addr, "serving");
     Ok(Running { client_addr, http_addr, handle, lifecycle, health, ports, tasks })

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use runtime::env::Env;
+use security::Security;
 use tonic::service::Routes;
 use wire::v1;
 use wire::v1::admin_server::AdminServer;
@@ -18,6 +19,7 @@ use crate::clients::forward::Forwarder;
 use crate::clients::large::LargeAnswers;
 use crate::clients::relay::{Relay, RelayedCalls};
 use crate::clients::snapshots::SnapshotService;
+use crate::clients::stamps::StampLimit;
 use crate::clients::stream::Streams;
 use crate::clients::unary::Unary;
 use crate::cluster::balance::Balancer;
@@ -39,6 +41,7 @@ use crate::ports::call_queue::CALL_BYTES_MAX;
 use crate::ports::client_port::{Services, service_of};
 use crate::ports::context::PortContext;
 use crate::ports::middleware::Middleware as _;
+use crate::rules;
 use crate::stats::Stats;
 
 /// Maximum size of a message about nodes, groups and shards, in bytes. All shards of a cluster fit.
@@ -60,25 +63,41 @@ pub(crate) struct Parts {
     pub(crate) executor: Arc<Executor>,
     pub(crate) large: Arc<LargeAnswers>,
     pub(crate) feeds: Arc<Feeds>,
+    pub(crate) stamps: Arc<StampLimit>,
 }
 
 impl Parts {
-    pub(crate) fn new(env: Env, node: Arc<dyn Node>, config: &Config) -> Parts {
+    pub(crate) fn new(env: Env, node: Arc<dyn Node>, config: &Config, security: Arc<Security>) -> Parts {
         let Serving { connections, answer_bytes, .. } = config.serving;
         let lifecycle = Arc::new(Lifecycle::default());
-        let ports = Arc::new(PortContext::new(lifecycle.clone(), connections, answer_bytes));
+        let ports =
+            Arc::new(PortContext::new(lifecycle.clone(), security.clone(), connections, answer_bytes));
         let stats = Arc::new(Stats::default());
         let crash = Arc::new(Crash::new(env.clone()));
-        let context = Arc::new(NodeContext::new(env, node, Directory::new(config), lifecycle));
+        let context = Arc::new(NodeContext::new(env, node, Directory::new(config), lifecycle, security));
         let reporter = Arc::new(LoadReporter::new(context.clone(), stats.clone(), config.zone.clone()));
         let responder = Responder { context: context.clone(), stats: stats.clone(), crash: crash.clone() };
         let groups = GroupClient::new(responder.clone(), reporter.clone());
         let balancer = Balancer::new(groups.clone());
-        let executor = Arc::new(Executor::new(groups.clone()));
+        let stamps = StampLimit::new(groups.clone());
+        let executor = Arc::new(Executor::new(groups.clone(), stamps.clone()));
         let backlog = Backlog::new(answer_bytes, ports.connections.clone());
         let large = Arc::new(LargeAnswers::new(context.clone(), stats.clone(), backlog));
         let feeds = Feeds::new(groups.clone());
-        Parts { context, ports, stats, crash, reporter, responder, groups, balancer, executor, large, feeds }
+        Parts {
+            context,
+            ports,
+            stats,
+            crash,
+            reporter,
+            responder,
+            groups,
+            balancer,
+            executor,
+            large,
+            feeds,
+            stamps,
+        }
     }
 
     /// The parts that answer the calls of other nodes.
@@ -104,11 +123,12 @@ impl Parts {
         let unary = KvServer::new(self.unary())
             .max_decoding_message_size(CALL_BYTES_MAX)
             .max_encoding_message_size(max);
-        let streams = Streams::new(groups.clone(), stats.clone(), large.clone(), &config.serving);
+        let streams =
+            Streams::new(groups.clone(), stats.clone(), large.clone(), self.stamps.clone(), &config.serving);
         let streams = ClientServer::new(streams)
             .max_decoding_message_size(CALL_BYTES_MAX)
             .max_encoding_message_size(max);
-        let admin = Administration::new(feeds.clone(), reporter.clone(), crash.clone(), config.faults);
+        let admin = Administration::new(feeds.clone(), reporter.clone(), crash.clone(), config);
         let admin =
             AdminServer::new(admin).max_decoding_message_size(ORDER_BYTES_MAX).max_encoding_message_size(max);
         let shardmaster = ShardmasterServer::new(ShardmasterService::new(groups.clone(), balancer.clone()))
@@ -120,7 +140,7 @@ impl Parts {
         let per_node = Routes::new(relay.clone().around(streams)).add_service(relay.around(admin));
         relayed.begin(context.clone(), ports.connections.clone(), per_node.clone());
         let all = per_node.add_service(shardmaster).add_service(snapshots).add_service(unary.clone());
-        Services { unary, all, is_stream, streams_max: WATCHERS_MAX as u32 }
+        Services { unary, all, is_stream, streams_max: WATCHERS_MAX as u32, rule: rules::of_call }
     }
 
     pub(crate) fn unary(&self) -> Unary {

@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use kvstore::machine::{self, Machine};
 use paxos::ids::{Generation, GroupId, NodeId};
 use runtime::api::{Call, CallResult};
+use runtime::transport::Sender;
 use shardmaster::ids::SHARDMASTER;
 use tonic::{Request, Response, Status};
 use wire::v1;
@@ -45,16 +46,17 @@ impl InterGroupService {
         let _first = self.handlers.set(handlers);
     }
 
-    /// Returns the handlers if the call is meant for this cluster.
-    fn handlers(&self, from: u32, cluster: &[u8]) -> Result<&Handlers, Status> {
+    /// Returns the handlers if the call comes from the node that it names, and is meant for this cluster.
+    fn handlers(&self, sender: Sender, from: u32, cluster: &[u8]) -> Result<&Handlers, Status> {
+        sender.check(from)?;
         let handlers = self.handlers.get().ok_or_else(|| Status::unavailable("the node is starting"))?;
         check_cluster(&handlers.context, from, cluster)?;
         Ok(handlers)
     }
 
     /// Like `handlers`, for calls that injected faults can cut off.
-    fn linked(&self, from: u32, cluster: &[u8]) -> Result<&Handlers, Status> {
-        let handlers = self.handlers(from, cluster)?;
+    fn linked(&self, sender: Sender, from: u32, cluster: &[u8]) -> Result<&Handlers, Status> {
+        let handlers = self.handlers(sender, from, cluster)?;
         if handlers.context.is_partitioned_from(NodeId(from)) || handlers.context.is_lost() {
             return Err(Status::unavailable("the link is cut"));
         }
@@ -65,8 +67,9 @@ impl InterGroupService {
 #[tonic::async_trait]
 impl Groups for InterGroupService {
     async fn submit(&self, request: Request<v1::GroupCall>) -> Result<Response<v1::GroupAnswer>, Status> {
+        let sender = Sender::of(&request);
         let call = request.into_inner();
-        let handlers = self.linked(call.from, &call.cluster)?;
+        let handlers = self.linked(sender, call.from, &call.cluster)?;
         Ok(Response::new(handlers.responder.answer(call).await))
     }
 
@@ -74,8 +77,9 @@ impl Groups for InterGroupService {
         &self,
         request: Request<v1::GroupCalls>,
     ) -> Result<Response<v1::GroupAnswers>, Status> {
+        let sender = Sender::of(&request);
         let calls = request.into_inner();
-        let handlers = self.linked(calls.from, &calls.cluster)?;
+        let handlers = self.linked(sender, calls.from, &calls.cluster)?;
         Ok(Response::new(v1::GroupAnswers { answers: handlers.responder.answer_all(calls).await }))
     }
 
@@ -83,8 +87,9 @@ impl Groups for InterGroupService {
         &self,
         request: Request<v1::ForwardedCall>,
     ) -> Result<Response<v1::GroupAnswer>, Status> {
+        let sender = Sender::of(&request);
         let call = request.into_inner();
-        let handlers = self.linked(call.from, &call.cluster)?;
+        let handlers = self.linked(sender, call.from, &call.cluster)?;
         let context = &*handlers.context;
         let (group, call) = match admit(context, &handlers.stats, call) {
             Ok(admitted) => admitted,
@@ -108,8 +113,9 @@ impl Groups for InterGroupService {
         &self,
         request: Request<v1::GroupTransferRequest>,
     ) -> Result<Response<v1::TransferLeaderResponse>, Status> {
+        let sender = Sender::of(&request);
         let v1::GroupTransferRequest { group, generation, to, from, cluster } = request.into_inner();
-        let context = &self.linked(from, &cluster)?.context;
+        let context = &self.linked(sender, from, &cluster)?.context;
         let group = GroupId(group);
         if let Err(rejected) = check_group(context, group, Generation(generation)) {
             let v1::Refusal { code, message, .. } = refusal_of(&rejected);
@@ -122,14 +128,26 @@ impl Groups for InterGroupService {
         &self,
         request: Request<v1::StepMembersRequest>,
     ) -> Result<Response<v1::StepMembersResponse>, Status> {
+        let sender = Sender::of(&request);
         let request = request.into_inner();
-        let context = &self.linked(request.from, &request.cluster)?.context;
+        let context = &self.linked(sender, request.from, &request.cluster)?.context;
         Ok(Response::new(members::answer(context, request).await?))
     }
 
+    async fn log_time(
+        &self,
+        request: Request<v1::LogTimeRequest>,
+    ) -> Result<Response<v1::LogTimeResponse>, Status> {
+        let v1::LogTimeRequest { from, cluster } = request.get_ref();
+        let log_time = self.linked(Sender::of(&request), *from, cluster)?.context.log_time();
+        Ok(Response::new(v1::LogTimeResponse { log_time }))
+    }
+
     async fn load(&self, request: Request<v1::LoadRequest>) -> Result<Response<v1::LoadResponse>, Status> {
+        let sender = Sender::of(&request);
         let request = request.into_inner();
-        let load = self.handlers(request.from, &request.cluster)?.reporter.report(&request.unsaved).await;
+        let load =
+            self.handlers(sender, request.from, &request.cluster)?.reporter.report(&request.unsaved).await;
         Ok(Response::new(load.ok_or_else(|| Status::unavailable("the node is stopping"))?))
     }
 }
@@ -170,8 +188,51 @@ fn admit(
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use paxos::ids::{ClientId, Sequence};
+    use paxos::rsm::state_machine::RequestId;
+    use tonic::transport::Server;
+    use tonic::transport::server::TcpIncoming;
+    use wire::v1::groups_server::GroupsServer;
+
     use super::*;
+    use crate::config::Config;
     use crate::fake::{CLUSTER, FakeNode, OLDER};
+
+    #[tokio::test]
+    async fn a_node_with_roles_believes_a_timestamp_only_as_far_as_another_node_confirms_it() {
+        let (ahead, service) = (FakeNode::parts(&Arc::default(), |_| {}), InterGroupService::default());
+        ahead.context.raise_log_time(600_000);
+        service.begin(ahead.peer_handlers());
+        let incoming = TcpIncoming::bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let mut node = FakeNode::default();
+        node.address = Some(incoming.local_addr().unwrap().to_string());
+        tokio::spawn(Server::builder().add_service(GroupsServer::new(service)).serve_with_incoming(incoming));
+
+        let behind = FakeNode::parts(&Arc::new(node), |_| {});
+        let believed = || {
+            let id = RequestId { client: ClientId(1), sequence: Sequence(1) };
+            let mut call =
+                Call::Write { id, request: "".into(), sent_at: 900_000, flags: Default::default() };
+            behind.stamps.apply(&mut call);
+            let Call::Write { sent_at, .. } = call else { unreachable!() };
+            sent_at
+        };
+        assert_eq!(believed(), 900_000, "without roles, clients are trusted");
+        let (file, mut settings) = (tempfile::NamedTempFile::new().unwrap(), Config::example().security());
+        std::fs::write(&file, "users.shop.roles = []").unwrap();
+        settings.auth.file = file.path().to_owned();
+        assert!(behind.context.security.reload(settings.read(), 0));
+        assert_eq!(believed(), 0);
+        tokio::spawn(behind.stamps.clone().run());
+        let confirmed = async {
+            while believed() != 600_000 {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), confirmed).await.unwrap();
+    }
 
     #[test]
     fn a_call_of_another_cluster_is_refused_and_one_of_none_but_from_an_old_release() {

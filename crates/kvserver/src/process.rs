@@ -1,15 +1,18 @@
 //! The program `kvserver`. Exit codes: 0 after SIGTERM or SIGINT, 1 if the node can't serve, 2 if the
-//! configuration is invalid. Killing the process is always safe.
+//! configuration is invalid. SIGHUP reloads certificates and users. Killing the process is always safe.
 
 use std::io::{self, IsTerminal as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use runtime::env::Env;
+use security::loaded::Loaded;
+use security::settings::Invalid;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt as _;
@@ -20,8 +23,8 @@ use crate::config::layers::{Layers, Origin};
 use crate::config::{Config, ConfigError};
 use crate::exit::Exit;
 use crate::log_output::LogOutput;
+use crate::ops::reload::{Reread, Triggers};
 use crate::ports::connections::raise_descriptors;
-use crate::ports::security::Security;
 use crate::salvage::{self, SalvageArgs};
 
 /// How long the process waits at exit until the last lines of its log are written.
@@ -84,12 +87,16 @@ pub fn main() -> ExitCode {
         Ok(args) => args,
         Err(error) => error.exit(),
     };
+    if args.command.is_none() {
+        // A SIGHUP must not end a node that is still starting. It reads its files anyway.
+        let _best_effort = signal_hook::flag::register(signal_hook::consts::SIGHUP, Arc::default());
+    }
     match args.command {
         Some(Command::Config(ConfigCommand::Check { file })) => check(file),
         Some(Command::Salvage(args)) => salvage::run(&args),
         Some(Command::Config(ConfigCommand::Default)) => print(&Config::example().to_toml()),
-        None => match configuration(args.config, flags) {
-            Ok(config) => run(config, args.exit_with_stdin),
+        None => match configuration(args.config.as_deref(), flags.clone()) {
+            Ok(config) => run(config, reread(args.config, flags), args.exit_with_stdin),
             Err(error) => refuse(&error),
         },
     }
@@ -150,24 +157,31 @@ fn check(file: PathBuf) -> ExitCode {
 /// Returns the warnings about a configuration, or a problem that doesn't keep the node from starting, but keeps
 /// others from using it.
 fn warnings_of(config: &Config) -> Result<Vec<String>, (String, String)> {
-    let now_s = Env::default().unix_ms() / 1000;
-    let security = Security::load(config)?;
+    let security = load_security(config)?;
     config.check_reachable()?;
-    security.check_dates(config, now_s)?;
-    Ok([config.warnings(), security.warnings(config, now_s)].concat())
+    security.check_dates(now_s())?;
+    Ok([config.warnings(), security.warnings(now_s())].concat())
+}
+
+fn load_security(config: &Config) -> Result<Loaded, Invalid> {
+    Loaded::new(config.security().read()?, now_s())
+}
+
+fn now_s() -> u64 {
+    Env::default().unix_ms() / 1000
 }
 
 /// Reads a configuration and the files that it names.
 fn read(layers: Layers, origin: &Origin) -> Result<Config, ConfigError> {
     let config = Config::from_layers(layers, origin)?;
     let wrong = |(key, reason)| ConfigError { origin: origin.clone(), key, reason };
-    Security::load(&config).map_err(wrong).map(|_| config)
+    load_security(&config).map_err(wrong).map(|_| config)
 }
 
-/// Reads the configuration. Flags override the environment, which overrides the file.
-fn configuration(file: Option<PathBuf>, flags: Layers) -> Result<Config, ConfigError> {
+/// Collects the settings. Flags override the environment, which overrides the file.
+fn layers(file: Option<&Path>, flags: Layers) -> Result<(Layers, Origin), ConfigError> {
     let mut layers = Layers::default();
-    let origin = match &file {
+    let origin = match file {
         Some(file) => {
             layers.file(file)?;
             Origin::File(file.display().to_string())
@@ -179,8 +193,23 @@ fn configuration(file: Option<PathBuf>, flags: Layers) -> Result<Config, ConfigE
         std::env::vars_os().filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)));
     layers.environment(variables);
     layers.add(flags);
+    Ok((layers, origin))
+}
+
+/// Returns a function that reads the configuration again; `None` if it has no file, or comes from a pipe.
+fn reread(file: Option<PathBuf>, flags: Layers) -> Option<Reread> {
+    let file = file.filter(|file| file.is_file())?;
+    Some(Box::new(move || {
+        let (layers, origin) = layers(Some(&file), flags.clone())?;
+        Config::from_layers(layers, &origin)
+    }))
+}
+
+/// Reads the configuration at the start.
+fn configuration(file: Option<&Path>, flags: Layers) -> Result<Config, ConfigError> {
+    let (layers, origin) = layers(file, flags)?;
     let config = read(layers, &origin)?;
-    match file.as_deref().and_then(|file| data_beside(&config, file)) {
+    match file.and_then(|file| data_beside(&config, file)) {
         Some(found) => {
             let (dir, here) = (config.data_dir.display(), std::env::current_dir().unwrap_or_default());
             let reason = format!(
@@ -209,9 +238,9 @@ fn data_beside(config: &Config, file: &Path) -> Option<PathBuf> {
     (of_file.data_dir == config.data_dir).then_some(beside)
 }
 
-/// The crates whose names are log filters: `runtime` means `runtime=trace`.
-const LOGGED: [&str; 9] =
-    ["kvserver", "runtime", "paxos", "kvstore", "shardmaster", "tonic", "hyper", "h2", "sled"];
+/// The targets whose names are log filters: `runtime` means `runtime=trace`.
+const LOGGED: [&str; 10] =
+    ["audit", "kvserver", "runtime", "paxos", "kvstore", "shardmaster", "tonic", "hyper", "h2", "sled"];
 
 /// Parses the value of `KVSERVER_LOG`; `None` if it is invalid. A word without `=` must be a level or a
 /// crate: [`Targets`] would take a misspelled level for the name of a module, and the node would log nothing.
@@ -221,7 +250,7 @@ fn log_filter(value: &str) -> Option<Targets> {
     if value.split(',').all(is_known) { value.trim_end_matches(',').parse().ok() } else { None }
 }
 
-fn run(config: Config, exit_with_stdin: bool) -> ExitCode {
+fn run(config: Config, reread: Option<Reread>, exit_with_stdin: bool) -> ExitCode {
     let wanted = std::env::var("KVSERVER_LOG").unwrap_or_else(|_| "info".to_string());
     let filter = log_filter(&wanted);
     let is_valid = filter.is_some();
@@ -249,7 +278,7 @@ fn run(config: Config, exit_with_stdin: bool) -> ExitCode {
         );
     }
     raise_descriptors();
-    let result = runtime.block_on(serve_until_told(config, exit_with_stdin, &log));
+    let result = runtime.block_on(serve_until_told(config, reread, exit_with_stdin, &log));
     runtime.shutdown_timeout(Duration::from_millis(200));
     let code = match result {
         Ok(()) => Exit::Done.into(),
@@ -288,13 +317,33 @@ fn end_on_signal_during_start(log: LogOutput) -> io::Result<oneshot::Sender<()>>
     Ok(sender)
 }
 
-async fn serve_until_told(config: Config, exit_with_stdin: bool, log: &LogOutput) -> anyhow::Result<()> {
+/// Returns a notification of each SIGHUP.
+fn on_hangup() -> io::Result<Arc<Notify>> {
+    let mut hangups = signal(SignalKind::hangup())?;
+    let notify = Arc::new(Notify::new());
+    let sender = notify.clone();
+    tokio::spawn(async move {
+        while hangups.recv().await.is_some() {
+            tracing::info!("SIGHUP");
+            sender.notify_one();
+        }
+    });
+    Ok(notify)
+}
+
+async fn serve_until_told(
+    config: Config,
+    reread: Option<Reread>,
+    exit_with_stdin: bool,
+    log: &LogOutput,
+) -> anyhow::Result<()> {
     if let Err((key, reason)) = config.check_reachable() {
         tracing::warn!("{key}: {reason}");
     }
     config.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
+    let triggers = Triggers { reread, signal: on_hangup()? };
     let (stdin_ended, stdin) = oneshot::channel();
     let mut never_ends = Some(stdin_ended);
     if exit_with_stdin && let Some(stdin_ended) = never_ends.take() {
@@ -314,7 +363,7 @@ async fn serve_until_told(config: Config, exit_with_stdin: bool, log: &LogOutput
     tokio::pin!(told);
     let starting = end_on_signal_during_start(log.clone())?;
     let running = tokio::select! {
-        running = crate::serve(config) => running?,
+        running = crate::start(Env::default(), config, triggers) => running?,
         () = &mut told => return Ok(()),
     };
     drop(starting);

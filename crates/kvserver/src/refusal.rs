@@ -3,6 +3,7 @@
 
 use paxos::ids::{GroupId, NodeId};
 use runtime::hosting::TransferError;
+use security::caller::Denied;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Status};
 use wire::v1;
@@ -25,6 +26,8 @@ pub(crate) enum Rejected {
     TooLarge(&'static str),
     /// The call is invalid.
     Invalid(&'static str),
+    /// No role of the user allows the call.
+    NotAllowed(String),
     /// This node doesn't know the shards of its cluster yet.
     UnknownCluster,
     /// This node doesn't know the group.
@@ -59,10 +62,11 @@ pub(crate) fn old_release(node: NodeId) -> v1::Refusal {
 
 /// Encodes the refusal of a call that never reached the node.
 pub(crate) fn refusal_of(rejected: &Rejected) -> v1::Refusal {
-    let refusal = |code, message| refusal(code, message, v1::Outcome::NotExecuted);
+    let refusal = |code, message: &str| refusal(code, message, v1::Outcome::NotExecuted);
     match rejected {
         Rejected::TooLarge(what) => refusal(v1::Code::TooLarge, what),
         Rejected::Invalid(what) => refusal(v1::Code::Invalid, what),
+        Rejected::NotAllowed(why) => refusal(v1::Code::NotAllowed, why),
         Rejected::Busy => refusal(v1::Code::Busy, "too many calls in flight"),
         Rejected::Stopping => refusal(v1::Code::Stopping, "the node is stopping"),
         Rejected::UnknownCluster => refusal(v1::Code::NoLeader, "this node doesn't know its cluster yet"),
@@ -142,6 +146,7 @@ pub(crate) fn status_of(refusal: &v1::Refusal) -> Status {
         v1::Code::TooLarge if is_state_full => Code::ResourceExhausted,
         v1::Code::Invalid | v1::Code::TooLarge => Code::InvalidArgument,
         v1::Code::OldRelease => Code::FailedPrecondition,
+        v1::Code::NotAllowed => Code::PermissionDenied,
         v1::Code::Unspecified => Code::Internal,
     };
     let name = if is_state_full { "STATE_FULL" } else { refusal.code().as_str_name() };
@@ -176,9 +181,14 @@ pub(crate) fn status_invalid(message: &str) -> Status {
     status(Code::InvalidArgument, message, v1::Code::Invalid.as_str_name(), v1::Outcome::NotExecuted)
 }
 
-/// The status of a call without a valid token.
-pub(crate) fn status_not_authenticated(message: &str) -> Status {
-    status(Code::Unauthenticated, message, "NOT_AUTHENTICATED", v1::Outcome::NotExecuted)
+/// The status of a call that access control refuses or ends.
+pub(crate) fn status_denied(denied: Denied) -> Status {
+    let (code, name) = match denied {
+        Denied::NotAuthenticated(_) => (Code::Unauthenticated, "NOT_AUTHENTICATED"),
+        Denied::NotAllowed(_) => (Code::PermissionDenied, "NOT_ALLOWED"),
+        Denied::RolesChanged => (Code::Unavailable, "ROLES_CHANGED"),
+    };
+    status(code, &denied.to_string(), name, v1::Outcome::NotExecuted)
 }
 
 /// The status of a call that took too long.

@@ -12,7 +12,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use paxos::ids::{Generation, GroupId, MonotonicTime};
+use paxos::ids::{Generation, GroupId, MonotonicTime, NodeId};
 use paxos::rsm::state_machine::StateMachine;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -28,6 +28,7 @@ use crate::checkpoint::{self, CheckpointError, GroupState, SledStore};
 use crate::fs::{Fs, RealFs};
 use crate::observe::Observer;
 use crate::system;
+use crate::transport::{Plain, Transport};
 
 /// A task of a node.
 pub type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -95,18 +96,29 @@ impl Listening {
 pub struct Env {
     platform: Option<Arc<dyn Platform>>,
     observer: Option<Arc<dyn Observer>>,
+    transport: Option<Arc<dyn Transport>>,
 }
 
 impl Env {
     /// The environment of a simulated machine.
     pub fn on(machine: Arc<dyn Platform>) -> Env {
-        Env { platform: Some(machine), observer: None }
+        Env { platform: Some(machine), ..Env::default() }
     }
 
     /// Adds an observer.
     #[must_use]
     pub fn watched(self, observer: Arc<dyn Observer>) -> Env {
         Env { observer: Some(observer), ..self }
+    }
+
+    /// Replaces plain TCP between nodes. A simulated machine keeps its own network.
+    #[must_use]
+    pub fn with_transport(self, transport: Arc<dyn Transport>) -> Env {
+        Env { transport: Some(transport), ..self }
+    }
+
+    fn transport(&self) -> &dyn Transport {
+        self.transport.as_deref().unwrap_or(&Plain)
     }
 
     /// The observer, if there is one.
@@ -199,7 +211,10 @@ impl Env {
     }
 
     /// Runs a long computation on another thread and returns its result.
-    pub(crate) async fn run_blocking<T: Send + 'static>(
+    ///
+    /// # Errors
+    /// If the runtime stops first.
+    pub async fn run_blocking<T: Send + 'static>(
         &self,
         compute: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, String> {
@@ -257,46 +272,48 @@ impl Env {
         let resolved = tokio::net::lookup_host(address).await.map_err(|e| e.to_string())?.next();
         let resolved = resolved.ok_or("no such address")?;
         let incoming = TcpIncoming::bind(resolved).map_err(|e| e.to_string())?.with_nodelay(Some(true));
+        let server = Server::builder()
+            .initial_stream_window_size(8 << 20)
+            .initial_connection_window_size(16 << 20)
+            .http2_keepalive_interval(Some(Duration::from_secs(5)))
+            .add_routes(routes);
+        let server = self.transport().serve(server, incoming);
         let mut serving = JoinSet::new();
         serving.spawn(async move {
-            let server = Server::builder()
-                .initial_stream_window_size(8 << 20)
-                .initial_connection_window_size(16 << 20)
-                .http2_keepalive_interval(Some(Duration::from_secs(5)))
-                .add_routes(routes)
-                // When this task is dropped, its connections are closed properly. Without a shutdown signal
-                // to wait for they would outlive the task, and a node that restarts in the same process would
-                // receive no requests.
-                .serve_with_incoming_shutdown(incoming, std::future::pending())
-                .await;
-            if let Err(error) = server {
+            if let Err(error) = server.await {
                 tracing::error!(%error, "peer port ended");
             }
         });
         Ok(Listening::new(serving))
     }
 
-    /// Connects to `host:port`. `tune` applies to TCP only, except for its connect timeout.
+    /// Connects to `node` at `host:port`. `tune` applies to TCP only, except for its connect timeout.
     ///
     /// # Errors
     /// If the connection fails.
     pub(crate) async fn connect(
         &self,
+        node: NodeId,
         address: &str,
         tune: impl FnOnce(Endpoint) -> Endpoint,
     ) -> Result<Channel, StdError> {
         let endpoint = tune(Endpoint::from_shared(format!("http://{address}"))?);
         match &self.platform {
-            None => Ok(endpoint.connect().await?.into()),
+            None => Ok(self.transport().connect(node, endpoint).await?.into()),
             Some(machine) => machine.dial(address, Timeouts::of(&endpoint)).await,
         }
     }
 
     /// Like `connect`, but connects on first use. Returns `None` if the address is invalid.
-    pub fn connect_lazily(&self, address: &str, tune: impl FnOnce(Endpoint) -> Endpoint) -> Option<Channel> {
+    pub fn connect_lazily(
+        &self,
+        node: NodeId,
+        address: &str,
+        tune: impl FnOnce(Endpoint) -> Endpoint,
+    ) -> Option<Channel> {
         let endpoint = tune(Endpoint::from_shared(format!("http://{address}")).ok()?);
         Some(match &self.platform {
-            None => endpoint.connect_lazy().into(),
+            None => self.transport().connect_lazily(node, endpoint).into(),
             Some(machine) => machine.dial_lazily(address, Timeouts::of(&endpoint)),
         })
     }

@@ -23,5 +23,6 @@ mod peers;
 mod record;
 pub mod salvage;
 mod system;
+pub mod transport;
 
 pub use node::api;

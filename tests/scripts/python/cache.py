@@ -9,7 +9,7 @@ import grpc
 import synod_pb2 as pb
 import synod_pb2_grpc as rpc
 
-FINAL = (grpc.StatusCode.INVALID_ARGUMENT, grpc.StatusCode.UNAUTHENTICATED)
+FINAL = (grpc.StatusCode.INVALID_ARGUMENT, grpc.StatusCode.UNAUTHENTICATED, grpc.StatusCode.PERMISSION_DENIED)
 SILENCE_S = 15
 PAUSE_S = 0.05
 

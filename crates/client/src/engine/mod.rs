@@ -736,6 +736,7 @@ impl Engine {
                 return self.fail_with(key, Cause::OldRelease, &message);
             }
             Code::Invalid => return self.fail(key, ErrorKind::Invalid, refused.message),
+            Code::NotAllowed => return self.fail(key, ErrorKind::NotAllowed, refused.message),
             Code::OldRelease => return self.fail_with(key, Cause::OldRelease, &refused.message),
             _ if !acts => return,
             Code::WrongGroup => return self.wrong_group(key, refused.owner, refused.leader, now),

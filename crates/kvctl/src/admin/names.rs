@@ -153,7 +153,7 @@ pub(crate) async fn resolve(
         let all = nodes::discover(context).await?;
         let answers = nodes::statuses(&all, &nodes::reach(context)).await;
         if answers.iter().all(Result::is_err) {
-            return Err(nodes::nobody(&all, answers.iter().find_map(|answer| answer.as_ref().err())));
+            return Err(nodes::nobody(&all, nodes::reason(&answers)));
         }
         ids = ids_in(names, group, &answers);
         if ids.is_err() {

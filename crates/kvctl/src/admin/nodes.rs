@@ -251,17 +251,25 @@ where
     None
 }
 
-/// Returns the failure for the case that no node answered. `reason` is the first error.
+/// Returns the error that says most: a refusal of this client, or else the first one.
+pub(crate) fn reason<T>(answers: &[Result<T, Failure>]) -> Option<&Failure> {
+    answers
+        .iter()
+        .filter_map(|answer| answer.as_ref().err())
+        .min_by_key(|failure| failure.exit() != Exit::NotAllowed)
+}
+
+/// Returns the failure for the case that no node answered, with its [`reason`].
 pub(crate) fn nobody(nodes: &[Node], reason: Option<&Failure>) -> Failure {
     if let Some(refused) = reason.filter(|failure| failure.exit() == Exit::NotAllowed) {
-        return Failure::not_authenticated(refused.message());
+        return refused.clone();
     }
     let addresses = nodes.iter().map(|node| node.address.as_str()).collect::<Vec<_>>().join(", ");
     let why = reason.map(|failure| format!(": {}", failure.message())).unwrap_or_default();
     let hint = if reason.is_some_and(Failure::is_timeout) {
         "are the --endpoints right? If the nodes are busy or far away, raise --node-timeout"
     } else {
-        "is the cluster running, and are the --endpoints right? `kvctl demo` starts one"
+        "is the cluster running, and are the --endpoints right? `kvctl demo` starts one; one with TLS needs --cacert"
     };
     Failure::new(Exit::Unavailable, "UNAVAILABLE", format!("no node answers ({addresses}){why}")).hint(hint)
 }

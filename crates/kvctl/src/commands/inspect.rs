@@ -114,9 +114,7 @@ async fn replica_to_ask(group: u32, node: Option<u32>, context: &Context) -> Res
     });
     match found {
         Some((node, status)) => Ok(Node { id: Some(status.node), address: node.address.clone() }),
-        None if answers.iter().all(Result::is_err) => {
-            Err(nodes::nobody(&all, answers.iter().find_map(|answer| answer.as_ref().err())))
-        }
+        None if answers.iter().all(Result::is_err) => Err(nodes::nobody(&all, nodes::reason(&answers))),
         None => {
             let message = match wanted {
                 Some(node) => format!("n{node} doesn't answer, or isn't a node of this cluster"),

@@ -198,7 +198,7 @@ async fn transfer_leader(group: u32, to: Option<u32>, context: &Context) -> Resu
 /// Fails if it is pointless to wait for a leader, because no node answers or the group doesn't exist.
 fn check_group(group: u32, all: &[Node], answers: &[Result<StatusResponse, Failure>]) -> Result<(), Failure> {
     if answers.iter().all(Result::is_err) {
-        return Err(nodes::nobody(all, answers.iter().find_map(|answer| answer.as_ref().err())));
+        return Err(nodes::nobody(all, nodes::reason(answers)));
     }
     let groups: Vec<u32> = answers.iter().flatten().flat_map(|it| &it.replicas).map(|it| it.group).collect();
     // During the first start of a cluster, no node has replicas yet.

@@ -2,6 +2,7 @@
 
 pub(crate) mod backup;
 pub(crate) mod bench;
+pub(crate) mod certs;
 pub(crate) mod check;
 pub(crate) mod expiry;
 pub(crate) mod export;
@@ -17,6 +18,7 @@ pub(crate) mod prefix;
 pub(crate) mod reshard;
 pub(crate) mod scan;
 pub(crate) mod status;
+pub(crate) mod token;
 pub(crate) mod trace;
 pub(crate) mod txn;
 pub(crate) mod values;
@@ -152,6 +154,8 @@ async fn run(command: &Command, context: &Context) -> Result<(), Failure> {
         Command::Check(command) => check::run(command, context).await,
         Command::Fault(args) => fault::run(args, context).await,
         Command::Console(args) => console::run(args, context).await,
+        Command::Certs(command) => certs::run(command, context.settings.output),
+        Command::Token(command) => token::run(command, context.settings.output),
         Command::Completion { shell } => completion(*shell),
         Command::Version => version(context),
         Command::Demo(_) | Command::Shell => Err(Failure::usage("this is a shell already")),

@@ -248,7 +248,7 @@ impl Leaders {
         all.sort_by_key(|node| node.id);
         let answers = nodes::statuses(&all, &reach).await;
         if answers.iter().all(Result::is_err) {
-            return Err(nodes::nobody(&all, answers.iter().find_map(|answer| answer.as_ref().err())));
+            return Err(nodes::nobody(&all, nodes::reason(&answers)));
         }
         let drained = registered.iter().filter(|entry| entry.drained).map(|entry| NodeId(entry.node));
         Ok(Leaders { nodes: all, answers, drained: drained.collect() })

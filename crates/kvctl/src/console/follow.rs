@@ -231,6 +231,11 @@ impl Follower {
             self.logs(&mut d),
             e.activity(ActivityRequest {}),
         );
+        // A monitor gets the status, but neither traces nor logs. The page must say why.
+        let status = match &transactions {
+            Err(refused) if refused.code() == tonic::Code::PermissionDenied => Err(refused.clone()),
+            Ok(_) | Err(_) => status,
+        };
         let status = status.map_err(|status| match self.reach.access.refusal(&self.address, &status) {
             Some(refusal) => Failure::from(refusal),
             None => Failure::from(status),

@@ -11,6 +11,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 use views::recording::{BYTES_MAX, EVENTS_MAX};
+use wire::v1::TransactionsRequest;
 
 use super::follow;
 use super::live::Live;
@@ -33,9 +34,13 @@ pub(super) async fn run(path: &Path, context: &Context) -> Result<(), Failure> {
     let mut stops = ShutdownSignals::new().map_err(|e| Failure::local("cannot listen for signals", &e))?;
     // A recording of nothing would be noticed only when it is needed.
     let all = nodes::discover(context).await?;
-    let answers = nodes::statuses(&all, &nodes::reach(context)).await;
+    // Like the traces, this call needs the role admin.
+    let answers = nodes::on_all(&all, &nodes::reach(context), |mut node| async move {
+        node.transactions(TransactionsRequest {}).await
+    })
+    .await;
     if answers.iter().all(Result::is_err) {
-        return Err(nodes::nobody(&all, answers.iter().find_map(|answer| answer.as_ref().err())));
+        return Err(nodes::nobody(&all, nodes::reason(&answers)));
     }
     let live = Live::new();
     let watcher = live.watch();

@@ -26,6 +26,9 @@ pub(crate) struct DemoArgs {
     /// or free ports if any is taken]
     #[arg(long, value_name = "BASE")]
     pub(super) base_port: Option<u16>,
+    /// Encrypt all connections, and admit only the users in DIR/access.toml; commands run as admin
+    #[arg(long)]
+    pub(super) tls: bool,
     /// Run in the foreground until Ctrl-C or SIGTERM, without a shell
     #[arg(long)]
     pub(super) no_shell: bool,

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use serde_json::json;
 
+use super::tls::USER;
 use super::{AfterStart, ClusterDirectory, Demo};
 use crate::failure::Failure;
-use crate::local::cluster::{DemoNode, NodeConfig};
+use crate::local::cluster::{ACCESS_FILE, CERTS, DemoNode, NodeConfig};
 use crate::local::ports;
 use crate::output::{self, Format};
 
@@ -74,11 +75,21 @@ impl Intro<'_> {
             AfterStart::Exec(_) => ("kvctl ".to_owned(), "automatically, after the commands"),
             AfterStart::Wait => (format!("KVCTL_DEMO={path} kvctl "), "Ctrl-C, or SIGTERM"),
         };
+        let (users, as_user) = if self.demo.home.path().join(ACCESS_FILE).exists() && self.first.tls.is_some()
+        {
+            let user = format!("{path}/{CERTS}/{USER}");
+            (
+                format!("  users       {path}/{ACCESS_FILE} (commands use TLS, as admin)\n"),
+                format!("  {prefix}get greeting --cert {user}.pem --key {user}.key      (refused)\n"),
+            )
+        } else {
+            Default::default()
+        };
         format!(
             "Synod demo: {} nodes, {} shard groups, {} shards, ready in {:.1} s\n\n  \
-             endpoints   {}\n{moved}  http        {}\n{console}  data        {kept}\n\nTry:\n  \
+             endpoints   {}\n{moved}  http        {}\n{console}{users}  data        {kept}\n\nTry:\n  \
              {prefix}put greeting hello\n  {prefix}status\n  \
-             {prefix}fault kill --node 1      (then: get greeting; fault start --node 1)\n\n\
+             {prefix}fault kill --node 1      (then: get greeting; fault start --node 1)\n{as_user}\n\
              Laboratory: run `cargo lab` to step through the protocol message by message\n\
              Stop: {stop}\n",
             nodes.len(),

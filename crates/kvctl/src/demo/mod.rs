@@ -9,6 +9,7 @@ pub(crate) mod args;
 pub(crate) mod console;
 mod intro;
 mod plan;
+mod tls;
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -190,6 +191,7 @@ impl Demo {
             let options = ClientOptions {
                 endpoints: endpoints.clone(),
                 timeout: cluster::READY_WITHIN,
+                access: Settings::load(&Flags::default(), Some(self.home.path()))?.access,
                 ..ClientOptions::default()
             };
             backup::restore_all(path, &contents, None, &Client::connect(options).await?).await?;

@@ -52,8 +52,14 @@ fn plan_new(home: &DemoDirectory, args: &DemoArgs) -> Result<(Vec<NodeConfig>, b
         listen: peer.addresses.clone(),
         nodes: peers.clone(),
         faults: Faults { enabled: true },
+        cluster_name: None,
+        tls: None,
+        auth: None,
     };
-    let configs: Vec<NodeConfig> = peers.iter().map(config).collect();
+    let mut configs: Vec<NodeConfig> = peers.iter().map(config).collect();
+    if args.tls {
+        super::tls::secure(home, &mut configs)?;
+    }
     configs.iter().try_for_each(|config| home.write_config(config))?;
     Ok((configs, moved))
 }
@@ -77,6 +83,10 @@ fn check_known(
     if args.restore.is_some() && !config.awaits_backup {
         let message = format!("{} already contains a cluster", home.path().display());
         return Err(Failure::usage(message).hint("--restore needs a new --data-dir"));
+    }
+    if args.tls && config.tls.is_none() {
+        let message = format!("{} contains a cluster without TLS", home.path().display());
+        return Err(Failure::usage(message).hint("omit --tls, or choose another --data-dir"));
     }
     let count = u32::try_from(count).unwrap_or(u32::MAX);
     let given = [
@@ -108,6 +118,7 @@ mod tests {
             shards: None,
             data_dir: None,
             base_port: Some(0),
+            tls: false,
             no_shell: true,
             exec: None,
             console: false,

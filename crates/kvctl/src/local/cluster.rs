@@ -2,14 +2,16 @@
 //!
 //! `DIR/demo.json` lists the running nodes. `DIR/nN/node.toml` is the configuration of node N. It is written
 //! only once, so that the cluster restarts on the same ports. `DIR/nN/data` is the node's data directory, and
-//! `DIR/nN/kvserver.log` contains its output.
+//! `DIR/nN/kvserver.log` contains its output. An encrypted demo also has `DIR/certs` and `DIR/access.toml`.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File, TryLockError};
 use std::io::{self, PipeReader, PipeWriter};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
+use security::settings::Mode;
 use serde::{Deserialize, Serialize};
 use tokio::process::{Child, Command};
 
@@ -17,6 +19,9 @@ use crate::durable;
 use crate::failure::{Exit, Failure};
 use crate::local::process::{self, State};
 
+/// The directory with the certificates of an encrypted demo, and its access file.
+pub(crate) const CERTS: &str = "certs";
+pub(crate) const ACCESS_FILE: &str = "access.toml";
 /// Maximum time to wait for a node to be ready.
 pub(crate) const READY_WITHIN: Duration = Duration::from_secs(10);
 /// Interval between checks whether a node is ready.
@@ -50,9 +55,12 @@ pub(crate) struct NodeConfig {
     pub(crate) groups: u32,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) awaits_backup: bool,
+    pub(crate) cluster_name: Option<String>,
     pub(crate) listen: Addresses,
     pub(crate) nodes: Vec<Peer>,
     pub(crate) faults: Faults,
+    pub(crate) tls: Option<BTreeMap<String, String>>,
+    pub(crate) auth: Option<BTreeMap<String, String>>,
 }
 
 /// The addresses that a node listens on.
@@ -221,6 +229,14 @@ impl DemoDirectory {
         }
     }
 
+    /// Whether the first node's configuration says that clients can't use TLS.
+    pub(crate) fn is_plain(&self) -> bool {
+        let Ok(Some(config)) = self.read_config(1) else { return false };
+        config
+            .tls
+            .is_none_or(|tls| tls.get("clients").and_then(|mode| Mode::from_name(mode)) == Some(Mode::Off))
+    }
+
     pub(crate) fn write_config(&self, config: &NodeConfig) -> Result<(), Failure> {
         let directory = self.node_dir(config.node);
         fs::create_dir_all(&directory).map_err(|e| Failure::local(directory.display(), &e))?;
@@ -283,7 +299,7 @@ fn server_path() -> Result<PathBuf, Failure> {
     ))
 }
 
-fn replace_file(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
+pub(crate) fn replace_file(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
     durable::replace_public(path, bytes).map_err(|e| Failure::local(path.display(), &e))
 }
 
@@ -298,6 +314,9 @@ mod tests {
             http: "127.0.0.1:3".into(),
         };
         NodeConfig {
+            cluster_name: None,
+            tls: None,
+            auth: None,
             awaits_backup: false,
             node: 1,
             data_dir: "/d/n1/data".into(),

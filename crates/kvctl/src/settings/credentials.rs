@@ -4,8 +4,10 @@ use std::path::{Path, PathBuf};
 
 use client::{Access, Identity, Tls, Token};
 
+use crate::authority::{ADMIN, AUTHORITY, paths};
 use crate::failure::Failure;
 use crate::files;
+use crate::local::cluster::{CERTS, DemoDirectory};
 
 /// Paths of the credential files.
 #[derive(Clone, Debug, Default)]
@@ -39,6 +41,18 @@ impl AccessFiles {
             key: self.key.or(later.key),
             token_file: self.token_file.or(later.token_file),
         }
+    }
+
+    /// Adds the authority of an encrypted demo. Adds its administrator too, unless another user is given.
+    pub(super) fn or_of_demo(self, demo: &Path) -> AccessFiles {
+        let certs = demo.join(CERTS);
+        let cacert = paths(&certs, AUTHORITY).0;
+        if !cacert.exists() || DemoDirectory::open(demo).is_ok_and(|home| home.is_plain()) {
+            return self;
+        }
+        let has_user = self.cert.is_some() || self.key.is_some() || self.token_file.is_some();
+        let (cert, key) = (!has_user).then(|| paths(&certs, ADMIN)).unzip();
+        self.or(AccessFiles { cacert: Some(cacert), cert, key, token_file: None })
     }
 
     /// Reads the files.

@@ -9,27 +9,34 @@ use paxos::ids::GroupId;
 use runtime::api::{Call, CallResult, Refused, RefusedReason};
 
 use crate::clients::sessions::Dates;
+use crate::clients::stamps::StampLimit;
 use crate::groups::client::GroupClient;
 
 /// Executes unary calls, and dates their transactions.
 pub(crate) struct Executor {
     groups: Arc<GroupClient>,
+    stamps: Arc<StampLimit>,
     pub(super) dates: Dates,
 }
 
 impl Executor {
-    pub(crate) fn new(groups: Arc<GroupClient>) -> Executor {
-        Executor { groups, dates: Dates::default() }
+    pub(crate) fn new(groups: Arc<GroupClient>, stamps: Arc<StampLimit>) -> Executor {
+        Executor { groups, stamps, dates: Dates::default() }
     }
 
     /// Executes a client's call on the local replica. Returns `None` if the node stops first.
     ///
     /// A transaction that needs the vote of a group that doesn't answer is refused, so that it locks no keys.
-    pub(crate) async fn execute(&self, group: GroupId, call: Call<Machine>) -> Option<CallResult<Machine>> {
+    pub(crate) async fn execute(
+        &self,
+        group: GroupId,
+        mut call: Call<Machine>,
+    ) -> Option<CallResult<Machine>> {
         if let Some(silent) = self.groups.unreachable(&call) {
             let reason = RefusedReason::Unreachable(silent);
             return Some(CallResult::Refused(Refused { reason, leader: None, outcome_unknown: false }));
         }
+        self.stamps.apply(&mut call);
         let context = &self.groups.context;
         let Some(dated) = self.dates.date(&call, context.log_time()) else {
             return context.ask(group, call).await;

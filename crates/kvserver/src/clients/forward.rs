@@ -400,7 +400,9 @@ fn is_for_another(refused: &v1::Refusal) -> bool {
         // The groups of a stopping node elect new leaders.
         v1::Code::Stopping => true,
         v1::Code::Busy | v1::Code::DiskFull | v1::Code::TooLarge | v1::Code::Invalid => false,
-        v1::Code::OldRelease | v1::Code::GroupUnreachable | v1::Code::Unspecified => false,
+        v1::Code::NotAllowed | v1::Code::OldRelease | v1::Code::GroupUnreachable | v1::Code::Unspecified => {
+            false
+        }
     }
 }
 

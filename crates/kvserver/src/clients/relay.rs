@@ -5,7 +5,8 @@
 //! guarantees of a direct one. HTTP/2 flow control limits the bytes that the relay holds.
 //!
 //! A relayed call travels to the peer port of its destination, and is never relayed again. There it counts as a
-//! connection of a client, so the same limits apply.
+//! connection of a client, so the same limits apply. The relay authenticates the user, and checks the rule of the call.
+//! Only the destination sees the keys of a stream, so it checks those.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -19,6 +20,7 @@ use bytes::Bytes;
 use hyper::body::{Body as HttpBody, Frame};
 use parking_lot::Mutex;
 use paxos::ids::NodeId;
+use security::caller::{Caller, Credentials};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tonic::body::Body;
 use tonic::codegen::Service;
@@ -33,6 +35,7 @@ use wire::v1;
 
 use crate::lifecycle::Phase;
 use crate::node::context::NodeContext;
+use crate::ports::access::{guard_request, guard_response, restricted_caller};
 use crate::ports::backlog::keep_room;
 use crate::ports::connections::{Connection, Connections, UnderWay};
 use crate::ports::middleware::{GrpcService, Middleware, ResponseFuture};
@@ -40,7 +43,10 @@ use crate::refusal::{Rejected, refusal_of, status, status_invalid, status_of};
 
 /// On the peer port, this name precedes the path of a relayed call.
 const RELAYED: &str = "synod.v1.Relayed";
-/// The headers that are relayed. The token isn't, since the peer port is unencrypted.
+/// Between the two, this and a name stand for a user with limited rights. A release without roles would ignore a header,
+/// but refuses this path.
+const AS_USER: &str = "/as/";
+/// The headers that are relayed. The token isn't, since the peer port may be unencrypted.
 const HEADERS: [&str; 4] = ["content-type", "te", "grpc-timeout", NODE_KEY];
 /// Maximum number of calls that a node relays at the same time.
 const CALLS_MAX: u32 = 2048;
@@ -79,9 +85,12 @@ impl Relay {
         let (client, body) = request.into_parts();
         let connection = client.extensions.get::<Arc<Connection>>().cloned();
         let body = Body::new(RelayedBody { body, connection, _permit: None });
-        let mut relayed = Request::post(format!("/{RELAYED}{}", client.uri.path()))
-            .version(client.version)
-            .header(CLUSTER_KEY, cluster_value(context));
+        let user =
+            restricted_caller(&client.extensions).map(|caller| format!("{AS_USER}{}", caller.user.name));
+        let mut relayed =
+            Request::post(format!("/{RELAYED}{}{}", user.unwrap_or_default(), client.uri.path()))
+                .version(client.version)
+                .header(CLUSTER_KEY, cluster_value(context));
         for name in HEADERS {
             if let Some(value) = client.headers.get(name) {
                 relayed = relayed.header(name, value);
@@ -115,7 +124,7 @@ impl Relay {
                 .http2_keep_alive_interval(KEEP_ALIVE)
                 .keep_alive_timeout(KEEP_ALIVE)
         };
-        let channel = self.context.env.connect_lazily(&address, tuned)?;
+        let channel = self.context.env.connect_lazily(node, &address, tuned)?;
         channels.insert(node, (address, channel.clone()));
         Some(channel)
     }
@@ -171,12 +180,24 @@ impl RelayedCalls {
             started.ok_or_else(|| Status::unavailable("the node is starting"))?;
         check_destination(&context, request.headers())?;
         let path = request.uri().path().get(1 + RELAYED.len()..).unwrap_or_default();
+        let (user, path) = split_user(path);
+        let caller =
+            user.map(|user| Caller::new(&context.security, Credentials::Relayed(user.to_owned()), path));
+        // The relay knows the user, so this node's access file may only be a moment behind.
+        let caller =
+            caller.transpose().map_err(|denied| Status::unavailable(denied.to_string()))?.map(Arc::new);
         *request.uri_mut() = path.parse().map_err(|_| status_invalid("the path of the call is invalid"))?;
         let seat = Seat::take(context.directory.node, connections)?;
         request.extensions_mut().clear();
         request.extensions_mut().insert(seat.connection.clone());
         let under_way = UnderWay::new(seat.connection.clone());
-        let Ok(response) = services.call(request).await;
+        let Ok(response) = match caller {
+            Some(caller) => {
+                let response = services.call(guard_request(request, &caller)).await;
+                response.map(|response| guard_response(response, caller))
+            }
+            None => services.call(request).await,
+        };
         drop(under_way);
         let (head, body) = keep_room(response, Some(seat.connection.clone()), true).into_parts();
         let (frames, receiver) = mpsc::channel(1);
@@ -202,6 +223,13 @@ impl Service<Request<Body>> for RelayedCalls {
         let answer = self.clone().answer(request);
         Box::pin(async move { Ok(answer.await.unwrap_or_else(Status::into_http)) })
     }
+}
+
+/// Splits the path of a relayed call into the user, if it has one, and the original path.
+fn split_user(path: &str) -> (Option<&str>, &str) {
+    let Some(rest) = path.strip_prefix(AS_USER) else { return (None, path) };
+    let (user, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+    (Some(user), path)
 }
 
 /// The node that a call names, if it names one.

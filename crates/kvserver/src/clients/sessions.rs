@@ -136,9 +136,10 @@ pub(crate) struct Lent {
 
 #[derive(Default)]
 struct Pool {
-    free: Vec<Lent>,
-    /// Sessions in use, each with the time from which on it is free, ordered by that time.
-    lent: VecDeque<(Instant, Lent)>,
+    /// Sessions that aren't in use, by the user who had them.
+    free: HashMap<String, Vec<Lent>>,
+    /// Sessions in use, each with the time from which on it is free and its user, ordered by that time.
+    lent: VecDeque<(Instant, Lent, String)>,
 }
 
 /// Lends sessions to short-lived clients, one client after another.
@@ -150,30 +151,33 @@ struct Pool {
 /// earlier client still uses the session: it may get the error that its request was already acknowledged, but
 /// nothing is executed twice. The lending time only keeps clients apart; correctness doesn't depend on
 /// clocks.
+///
+/// A session stays with one user. A former borrower knows its id, and could acknowledge later writes in advance.
 #[derive(Default)]
 pub(crate) struct Lender(Mutex<Pool>);
 
 impl Pool {
-    fn take_back(&mut self, Lent { client, from }: Lent) {
+    fn take_back(&mut self, Lent { client, from }: Lent, user: String) {
         // A session without enough sequence numbers for another client is dropped.
         let next = from.0.checked_add(SEQUENCES).filter(|next| next.checked_add(SEQUENCES).is_some());
-        self.free.extend(next.map(|next| Lent { client, from: Sequence(next) }));
+        self.free.entry(user).or_default().extend(next.map(|next| Lent { client, from: Sequence(next) }));
     }
 }
 
 impl Lender {
     /// Lends a session that no other client uses now; `None` if too many are lent. The session that became
     /// free last is lent first, so that shards can forget the others.
-    pub(crate) fn lend(&self, now: Instant, draw: impl FnOnce() -> ClientId) -> Option<Lent> {
+    pub(crate) fn lend(&self, user: &str, now: Instant, draw: impl FnOnce() -> ClientId) -> Option<Lent> {
         let mut sessions = self.0.lock();
-        while let Some((_, lent)) = sessions.lent.pop_front_if(|(free_from, _)| *free_from <= now) {
-            sessions.take_back(lent);
+        while let Some((_, lent, user)) = sessions.lent.pop_front_if(|(free_from, ..)| *free_from <= now) {
+            sessions.take_back(lent, user);
         }
         if sessions.lent.len() >= LENT_MAX {
             return None;
         }
-        let lent = sessions.free.pop().unwrap_or_else(|| Lent { client: draw(), from: Sequence(1) });
-        sessions.lent.push_back((now + LENT_FOR + MARGIN, lent));
+        let free = sessions.free.get_mut(user).and_then(Vec::pop);
+        let lent = free.unwrap_or_else(|| Lent { client: draw(), from: Sequence(1) });
+        sessions.lent.push_back((now + LENT_FOR + MARGIN, lent, user.to_owned()));
         Some(lent)
     }
 
@@ -182,9 +186,9 @@ impl Lender {
     pub(crate) fn take_back(&self, ended: Lent) -> bool {
         let mut sessions = self.0.lock();
         // The session was most likely lent recently, so the search begins at the end.
-        let at = sessions.lent.iter().rposition(|(_, lent)| *lent == ended);
+        let at = sessions.lent.iter().rposition(|(_, lent, _)| *lent == ended);
         let lent = at.and_then(|at| sessions.lent.remove(at));
-        lent.map(|(_, lent)| sessions.take_back(lent)).is_some()
+        lent.map(|(_, lent, user)| sessions.take_back(lent, user)).is_some()
     }
 }
 
@@ -312,7 +316,7 @@ mod tests {
     #[test]
     fn a_session_is_lent_to_one_client_at_a_time_and_goes_on_where_no_other_can_have_been() {
         let (lender, now) = (Lender::default(), Instant::now());
-        let lend = |at, draw: fn() -> ClientId| lender.lend(at, draw).unwrap();
+        let lend = |at, draw: fn() -> ClientId| lender.lend("shop", at, draw).unwrap();
         let first = lend(now, || ClientId(1));
         let second = lend(now, || ClientId(2));
         assert_eq!((first.client, first.from, second.client), (ClientId(1), Sequence(1), ClientId(2)));
@@ -329,9 +333,9 @@ mod tests {
     fn no_more_are_lent_than_a_shard_has_room_for() {
         let (lender, now) = (Lender::default(), Instant::now());
         let mut ids = (1..).map(ClientId);
-        let lent = std::iter::from_fn(|| lender.lend(now, || ids.next().unwrap()));
+        let lent = std::iter::from_fn(|| lender.lend("shop", now, || ids.next().unwrap()));
         assert_eq!(lent.count(), LENT_MAX);
-        assert!(lender.lend(now + LENT_FOR + MARGIN, NOBODY_NEW).is_some());
+        assert!(lender.lend("shop", now + LENT_FOR + MARGIN, NOBODY_NEW).is_some());
     }
 
     fn incr(lent: Lent, sequence: u64) -> Vec<u8> {
@@ -366,8 +370,9 @@ mod tests {
         let (lender, now) = (Lender::default(), Instant::now());
         let (mut ids, mut late) = (1.., Vec::new());
         for round in 1..=CLIENTS / AT_ONCE {
-            let lent: Vec<Lent> =
-                (0..AT_ONCE).map(|_| lender.lend(now, || ClientId(ids.next().unwrap())).unwrap()).collect();
+            let lent: Vec<Lent> = (0..AT_ONCE)
+                .map(|_| lender.lend("shop", now, || ClientId(ids.next().unwrap())).unwrap())
+                .collect();
             let requests: Vec<_> = lent.iter().map(|lent| incr(*lent, lent.from.0)).collect();
             let replies = apply(&mut store, &requests);
             let number = |reply: &Reply| matches!(reply, Reply::Number { value, .. } if *value > 0);

@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use paxos::codec;
 use paxos::ids::GroupId;
 use runtime::api::{Call, CallResult, Sink};
+use security::caller::Caller;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use tonic::{Request, Response, Status, Streaming};
@@ -25,12 +26,15 @@ use wire::v1::client_server::Client;
 use crate::clients::admission::{Admitted, admit};
 use crate::clients::answers::{Answers, Kind, Outgoing};
 use crate::clients::large::{COPIES, LargeAnswers, bytes_of, connection_of, large_read};
+use crate::clients::permission::check_call;
 use crate::clients::rate_limit::Large;
+use crate::clients::stamps::StampLimit;
 use crate::config::Serving;
 use crate::groups::client::GroupClient;
 use crate::lifecycle::Phase;
 use crate::node::Numbered;
 use crate::node::context::{NodeContext, cluster_bytes};
+use crate::ports::access::restricted_caller;
 use crate::ports::backlog::BacklogPermit;
 use crate::ports::connections::Connection;
 use crate::refusal::{Rejected, refusal_of};
@@ -49,6 +53,7 @@ pub(crate) struct Streams {
     groups: Arc<GroupClient>,
     stats: Arc<Stats>,
     large: Arc<LargeAnswers>,
+    stamps: Arc<StampLimit>,
     /// Maximum number of calls in flight per stream and group.
     calls_max: u32,
     /// Maximum size of the queued answers of a stream, in bytes.
@@ -60,9 +65,17 @@ impl Streams {
         groups: Arc<GroupClient>,
         stats: Arc<Stats>,
         large: Arc<LargeAnswers>,
+        stamps: Arc<StampLimit>,
         serving: &Serving,
     ) -> Streams {
-        Streams { groups, stats, large, calls_max: serving.stream_calls, answer_bytes: serving.answer_bytes }
+        Streams {
+            groups,
+            stats,
+            large,
+            stamps,
+            calls_max: serving.stream_calls,
+            answer_bytes: serving.answer_bytes,
+        }
     }
 }
 
@@ -84,7 +97,8 @@ impl Client for Streams {
         answers.hello(hello, context.log_time());
         let outgoing = Outgoing::new(answers.clone(), self.stats.clone());
         let connection = connection_of(&request);
-        let incoming = Incoming { connection, ..Incoming::new(self.clone(), answers) };
+        let restricted = restricted_caller(request.extensions()).cloned();
+        let incoming = Incoming { connection, restricted, ..Incoming::new(self.clone(), answers) };
         context.env.spawn(read(incoming, request.into_inner(), is_named));
         Ok(Response::new(outgoing))
     }
@@ -145,6 +159,9 @@ struct Incoming {
     calls_max: u32,
     answers: Arc<Answers>,
     connection: Option<Arc<Connection>>,
+    /// The user, unless it may do everything.
+    restricted: Option<Arc<Caller>>,
+    stamps: Arc<StampLimit>,
     /// The calls to each group that the stream has called so far.
     by_group: Vec<GroupCalls>,
 }
@@ -160,7 +177,7 @@ struct GroupCalls {
 
 impl Incoming {
     fn new(service: Streams, answers: Arc<Answers>) -> Incoming {
-        let Streams { groups, stats, large, calls_max, .. } = service;
+        let Streams { groups, stats, large, stamps, calls_max, .. } = service;
         Incoming {
             context: groups.context.clone(),
             groups,
@@ -169,6 +186,8 @@ impl Incoming {
             calls_max,
             answers,
             connection: None,
+            restricted: None,
+            stamps,
             by_group: Vec::new(),
         }
     }
@@ -233,7 +252,11 @@ impl Incoming {
     fn take(&mut self, call: v1::Call) -> Result<(), Rejected> {
         let id = call.id;
         let group = GroupId(call.group);
-        let Admitted { call, about } = admit(self.context.directory.shards(), call)?;
+        let Admitted { mut call, about } = admit(self.context.directory.shards(), call)?;
+        if let Some(caller) = &self.restricted {
+            check_call(caller, id, &mut call).map_err(|denied| Rejected::NotAllowed(denied.to_string()))?;
+        }
+        self.stamps.apply(&mut call);
         if let Some(group) = self.groups.unreachable(&call) {
             return Err(Rejected::Unreachable(group));
         }
@@ -462,9 +485,14 @@ mod tests {
 
     fn rig(stream_calls: u32) -> Rig {
         let node = Arc::new(FakeNode::default());
-        let Parts { context, groups, stats, large, .. } = FakeNode::parts(&node, |_| {});
-        let service =
-            Streams::new(groups, stats, large, &Serving { stream_calls, ..Config::example().serving });
+        let Parts { context, groups, stats, large, stamps, .. } = FakeNode::parts(&node, |_| {});
+        let service = Streams::new(
+            groups,
+            stats,
+            large,
+            stamps,
+            &Serving { stream_calls, ..Config::example().serving },
+        );
         let answers = Arc::new(Answers::new(1 << 20));
         let incoming = Incoming::new(service, answers.clone());
         Rig { node, context, answers, incoming }

@@ -16,10 +16,11 @@ use paxos::codec;
 use paxos::ids::{ClientId, LogTime, Sequence};
 use rand::RngExt;
 use runtime::api::CallResult;
+use security::policy::Right;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep};
 use tonic::metadata::MetadataMap;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Code, Extensions, Request, Response, Status};
 use wire::v1;
 use wire::v1::kv_server::Kv;
 
@@ -28,6 +29,7 @@ use crate::clients::feeds::Feeds;
 use crate::clients::forward::{CallBudget, Destination, Forwarder, GroupAnswer};
 use crate::clients::large::{LargeAnswers, bytes_of, connection_of, with_room};
 use crate::clients::page::{Merge, fit_page, scan_response};
+use crate::clients::permission::{check_write, require};
 use crate::clients::rate_limit::Large;
 use crate::clients::reply_status::{status_of_reply, status_of_session};
 use crate::clients::sessions::{
@@ -37,9 +39,10 @@ use crate::clients::unary_txn::{TxnOptions, response_of, txn_of};
 use crate::clients::watch::{self, Responses};
 use crate::lifecycle::Phase;
 use crate::node::context::NodeContext;
+use crate::ports::access::{caller_of, restricted_caller};
 use crate::ports::backlog::BacklogPermit;
 use crate::ports::connections::Connection;
-use crate::refusal::{Rejected, refusal_of, status, status_invalid, status_of};
+use crate::refusal::{Rejected, refusal_of, status, status_denied, status_invalid, status_of};
 use crate::stats::Stats;
 use crate::stats::counters::count;
 
@@ -63,6 +66,19 @@ pub(crate) struct Unary {
     lender: Lender,
     room: Semaphore,
     feeds: Arc<Feeds>,
+}
+
+/// A request without its message.
+struct Head {
+    headers: MetadataMap,
+    extensions: Extensions,
+}
+
+impl Head {
+    fn split<T>(request: Request<T>) -> (Head, T) {
+        let (headers, extensions, message) = request.into_parts();
+        (Head { headers, extensions }, message)
+    }
 }
 
 impl Unary {
@@ -145,13 +161,11 @@ impl Unary {
     }
 
     /// Executes a write. Fails unless it took effect.
-    async fn write(
-        &self,
-        headers: &MetadataMap,
-        op: Op,
-        session: Option<v1::Session>,
-    ) -> Result<Reply, Status> {
-        let (_place, mut budget) = self.enter(headers)?;
+    async fn write(&self, head: &Head, op: Op, session: Option<v1::Session>) -> Result<Reply, Status> {
+        let (_place, mut budget) = self.enter(&head.headers)?;
+        if let Some(caller) = restricted_caller(&head.extensions) {
+            check_write(caller, &op).map_err(|denied| budget.end(status_denied(denied)))?;
+        }
         let shards = self.context.directory.shards();
         let shard = match &op {
             Op::Txn(txn) => shard_of(txn.first_key().unwrap_or_default(), shards),
@@ -172,7 +186,7 @@ impl Unary {
                 let (reply, _) = self.execute_in_time(request, |log_time| log_time, &mut budget).await?;
                 drop(ticket);
                 if is_stored && reply.is_large() {
-                    self.acknowledge(shard, CallBudget::new(headers)).await;
+                    self.acknowledge(shard, CallBudget::new(&head.headers)).await;
                 }
                 reply
             }
@@ -264,13 +278,8 @@ impl Unary {
         }
     }
 
-    async fn run(
-        &self,
-        headers: &MetadataMap,
-        txn: Txn,
-        session: Option<v1::Session>,
-    ) -> Result<TxnReply, Status> {
-        match self.write(headers, Op::Txn(Box::new(txn)), session).await? {
+    async fn run(&self, head: &Head, txn: Txn, session: Option<v1::Session>) -> Result<TxnReply, Status> {
+        match self.write(head, Op::Txn(Box::new(txn)), session).await? {
             Reply::Txn(reply) => Ok(*reply),
             _ => Err(mismatched()),
         }
@@ -278,7 +287,7 @@ impl Unary {
 
     async fn written(
         &self,
-        headers: &MetadataMap,
+        head: &Head,
         op: Op,
         session: Option<v1::Session>,
     ) -> Result<Response<v1::WriteResponse>, Status> {
@@ -286,7 +295,7 @@ impl Unary {
             Op::PutFor { ttl_ms, .. } | Op::Claim { ttl_ms, .. } => Some(ttl_ms),
             _ => None,
         };
-        match self.write(headers, op, session).await? {
+        match self.write(head, op, session).await? {
             Reply::Written { length, version } => Ok(Response::new(v1::WriteResponse {
                 length,
                 version,
@@ -415,6 +424,7 @@ fn request_of(session: v1::Session, shard: ShardId, op: Op) -> Result<Write, Sta
 #[tonic::async_trait]
 impl Kv for Unary {
     async fn get(&self, request: Request<v1::GetRequest>) -> Result<Response<v1::GetResponse>, Status> {
+        require(request.extensions(), Right::Read(&request.get_ref().key), "get")?;
         let (_place, mut budget) = self.enter(request.metadata())?;
         let connection = connection_of(&request);
         let v1::GetRequest { key, consistency } = request.into_inner();
@@ -442,29 +452,29 @@ impl Kv for Unary {
     }
 
     async fn put(&self, request: Request<v1::PutRequest>) -> Result<Response<v1::WriteResponse>, Status> {
-        let (headers, _, v1::PutRequest { key, value, session, ttl_ms }) = request.into_parts();
+        let (head, v1::PutRequest { key, value, session, ttl_ms }) = Head::split(request);
         let (key, value) = (key.into(), value.into());
         let op = match ttl_ms {
             Some(ttl_ms) => Op::PutFor { key, value, ttl_ms },
             None => Op::Put { key, value },
         };
-        self.written(&headers, op, session).await
+        self.written(&head, op, session).await
     }
 
     async fn append(
         &self,
         request: Request<v1::AppendRequest>,
     ) -> Result<Response<v1::WriteResponse>, Status> {
-        let (headers, _, v1::AppendRequest { key, value, session }) = request.into_parts();
-        self.written(&headers, Op::Append { key: key.into(), value: value.into() }, session).await
+        let (head, v1::AppendRequest { key, value, session }) = Head::split(request);
+        self.written(&head, Op::Append { key: key.into(), value: value.into() }, session).await
     }
 
     async fn delete(
         &self,
         request: Request<v1::DeleteRequest>,
     ) -> Result<Response<v1::DeleteResponse>, Status> {
-        let (headers, _, v1::DeleteRequest { key, session }) = request.into_parts();
-        match self.write(&headers, Op::Delete { key: key.into() }, session).await? {
+        let (head, v1::DeleteRequest { key, session }) = Head::split(request);
+        match self.write(&head, Op::Delete { key: key.into() }, session).await? {
             Reply::Deleted { existed } => {
                 Ok(Response::new(v1::DeleteResponse { existed, log_time: self.context.log_time() }))
             }
@@ -473,19 +483,19 @@ impl Kv for Unary {
     }
 
     async fn cas(&self, request: Request<v1::CasRequest>) -> Result<Response<v1::WriteResponse>, Status> {
-        let (headers, _, v1::CasRequest { key, expected, value, session, ttl_ms }) = request.into_parts();
+        let (head, v1::CasRequest { key, expected, value, session, ttl_ms }) = Head::split(request);
         let (key, value) = (key.into(), value.into());
         let op = match (expected.map(Vec::from), ttl_ms) {
             (expected, None) => Op::Cas { key, expected, value },
             (None, Some(ttl_ms)) => Op::Claim { key, value, ttl_ms },
             (Some(_), Some(_)) => return Err(status_invalid("ttl_ms is only for keys that must be absent")),
         };
-        self.written(&headers, op, session).await
+        self.written(&head, op, session).await
     }
 
     async fn incr(&self, request: Request<v1::IncrRequest>) -> Result<Response<v1::IncrResponse>, Status> {
-        let (headers, _, v1::IncrRequest { key, by, session }) = request.into_parts();
-        match self.write(&headers, Op::Incr { key: key.into(), by }, session).await? {
+        let (head, v1::IncrRequest { key, by, session }) = Head::split(request);
+        match self.write(&head, Op::Incr { key: key.into(), by }, session).await? {
             Reply::Number { value, version } => {
                 Ok(Response::new(v1::IncrResponse { value, version, log_time: self.context.log_time() }))
             }
@@ -497,8 +507,8 @@ impl Kv for Unary {
         &self,
         request: Request<v1::ExpireRequest>,
     ) -> Result<Response<v1::ExpireResponse>, Status> {
-        let (headers, _, v1::ExpireRequest { key, ttl_ms, session }) = request.into_parts();
-        match self.write(&headers, Op::Expire { key: key.into(), ttl_ms }, session).await? {
+        let (head, v1::ExpireRequest { key, ttl_ms, session }) = Head::split(request);
+        match self.write(&head, Op::Expire { key: key.into(), ttl_ms }, session).await? {
             Reply::Expires { exists } => {
                 Ok(Response::new(v1::ExpireResponse { exists, log_time: self.context.log_time() }))
             }
@@ -507,6 +517,7 @@ impl Kv for Unary {
     }
 
     async fn ttl(&self, request: Request<v1::TtlRequest>) -> Result<Response<v1::TtlResponse>, Status> {
+        require(request.extensions(), Right::Read(&request.get_ref().key), "ttl")?;
         let (_place, mut budget) = self.enter(request.metadata())?;
         let connection = connection_of(&request);
         let v1::TtlRequest { key, consistency } = request.into_inner();
@@ -528,14 +539,14 @@ impl Kv for Unary {
 
     async fn txn(&self, request: Request<v1::TxnRequest>) -> Result<Response<v1::TxnResponse>, Status> {
         let connection = connection_of(&request);
-        let (headers, _, mut request) = request.into_parts();
+        let (head, mut request) = Head::split(request);
         let session = request.session.take();
         let options = TxnOptions::of(&request);
         let respond = |reply| response_of(reply, options, self.context.log_time());
         let txn = txn_of(request)?;
         // A read-only transaction can be repeated when there is memory for its result.
         let again = txn.is_read_only().then(|| txn.clone());
-        let mut reply = self.run(&headers, txn, session.clone()).await?;
+        let mut reply = self.run(&head, txn, session.clone()).await?;
         let bytes = bytes_of(&reply);
         if bytes <= LARGE_BYTES {
             return Ok(Response::new(respond(reply)));
@@ -552,7 +563,7 @@ impl Kv for Unary {
             Some(txn) => {
                 reply.results = Vec::new();
                 let held = self.large.room(bytes, connection).await?;
-                reply = self.run(&headers, txn, session).await?;
+                reply = self.run(&head, txn, session).await?;
                 Some(held)
             }
         };
@@ -562,6 +573,7 @@ impl Kv for Unary {
     /// Returns a page in key order over all groups. Only the last page may end with the empty key, which
     /// `after` can't express.
     async fn scan(&self, request: Request<v1::ScanRequest>) -> Result<Response<v1::ScanResponse>, Status> {
+        require(request.extensions(), Right::Read(&request.get_ref().prefix), "scan")?;
         let held = self.large.room(SCAN_BYTES_MAX, connection_of(&request)).await?;
         let (_place, mut budget) = self.enter(request.metadata())?;
         let scan = request.into_inner();
@@ -589,9 +601,11 @@ impl Kv for Unary {
 
     async fn borrow_session(
         &self,
-        _: Request<v1::BorrowSessionRequest>,
+        request: Request<v1::BorrowSessionRequest>,
     ) -> Result<Response<v1::BorrowSessionResponse>, Status> {
-        let lent = self.lender.lend(Instant::now(), || random_client(self.context.env.rng()));
+        require(request.extensions(), Right::SomeKeys, "borrow a session")?;
+        let user = caller_of(request.extensions()).map_or("", |caller| &caller.user.name);
+        let lent = self.lender.lend(user, Instant::now(), || random_client(self.context.env.rng()));
         let lent = lent.ok_or_else(|| self.rejected(&Rejected::Busy))?;
         let client = Bytes::copy_from_slice(&lent.client.0.to_be_bytes());
         let for_ms = u32::try_from(LENT_FOR.as_millis()).unwrap_or(u32::MAX);

@@ -26,6 +26,7 @@ use kvstore::cursor::Cursor;
 use kvstore::limits::KEY_BYTES_MAX;
 use kvstore::query::{Answer, Change, ChangeKind, LARGE_BYTES, Pair, WatchedKeys};
 use kvstore::resync::Pages;
+use security::policy::Right;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use tokio_stream::wrappers::ReceiverStream;
@@ -35,6 +36,7 @@ use wire::v1;
 
 use crate::clients::feeds::{Feeds, Found, STUCK, Subscription, WATCHERS_MAX};
 use crate::clients::large::connection_of;
+use crate::clients::permission::require;
 use crate::lifecycle::Phase;
 use crate::node::context::cluster_bytes;
 use crate::ports::backlog::{Backlog, BacklogPermit};
@@ -74,8 +76,10 @@ pub(crate) fn begin(
     request: Request<v1::WatchRequest>,
 ) -> Result<Responses, Status> {
     let (connection, limit) = (connection_of(&request), limit_of(request.get_ref(), request.metadata()));
-    let v1::WatchRequest { keys, cursor, with_state, previous, max_response_bytes } = request.into_inner();
+    let (_, extensions, request) = request.into_parts();
+    let v1::WatchRequest { keys, cursor, with_state, previous, max_response_bytes } = request;
     let keys = keys_of(keys)?;
+    require(&extensions, Right::Read(keys.bytes()), "watch")?;
     let from = cursor_of(&cursor, &keys)?;
     let context = feeds.context.clone();
     let (shards, cluster) = (context.directory.shards(), context.node.cluster());

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use kvstore::routing::{GROUPS_MAX, SHARDS_MAX};
 use paxos::limits::ACCEPT_AHEAD_SLOTS_MAX;
+use security::settings::Mode;
 
 use super::units::{parse_size, parse_time, show_size, show_time};
 use super::{Config, NodeEntry};
@@ -29,6 +30,8 @@ pub enum Kind {
     Address,
     /// A short name; empty if there is none.
     Name,
+    /// The use of TLS on a port; empty for the default.
+    Mode,
 }
 
 /// The value of a key.
@@ -38,7 +41,7 @@ pub enum Value {
     Number(u64),
     /// Value of a `Flag`.
     Flag(bool),
-    /// Value of a `Path`, a `File`, an `Address` or a `Name`.
+    /// Value of a `Path`, a `File`, an `Address`, a `Name` or a `Mode`.
     Text(String),
 }
 
@@ -109,6 +112,16 @@ impl Field for PathBuf {
     }
 }
 
+impl Field for Option<Mode> {
+    fn get(&self) -> Value {
+        Value::Text(self.map_or("", Mode::name).to_owned())
+    }
+    fn set(&mut self, value: Value) {
+        let Value::Text(text) = value else { unreachable!("kinds are checked while parsing") };
+        *self = Mode::from_name(&text);
+    }
+}
+
 macro_rules! key {
     ($name:literal, $kind:ident, $min:expr, $max:expr, $($field:ident).+, $about:literal) => {
         Key {
@@ -145,6 +158,7 @@ pub const KEYS: &[Key<Config>] = &[
     key!("spread_after", Time, 0, 720 * 3600 * S, spread_after_us, "How long the same nodes must be up before the cluster spreads replicas over them. `0s` means never. The same on every node."),
     key!("replace_after", Time, 0, 720 * 3600 * S, replace_after_us, "How long a node must be silent before other nodes get its replicas. `0s` means never. The same on every node."),
     key!("zone", Name, 0, 0, zone, "Rack or data center of this node. The cluster keeps the replicas of a group in different zones where it can."),
+    key!("cluster_name", Name, 0, 0, cluster_name, "Name of the cluster in the certificates of its nodes and users: lowercase letters, digits and dashes. The same on every node."),
     key!("listen.client", Address, 0, 0, listen.client, "Address to listen on for clients (gRPC). Default: this node's `client` in `[[nodes]]`."),
     key!("listen.peer", Address, 0, 0, listen.peer, "Address to listen on for other nodes. Default: this node's `peer` in `[[nodes]]`."),
     key!("listen.http", Address, 0, 0, listen.http, "Address to listen on for HTTP (metrics, health, state). Default: this node's `http` in `[[nodes]]`."),
@@ -182,10 +196,15 @@ pub const KEYS: &[Key<Config>] = &[
     key!("timing.prepare", Time, 10 * MS, 60 * S, serving.prepare_timeout_us, "How long a transaction over several groups waits for their votes before it is aborted. An aborted transaction has no effect."),
     key!("timing.drift_ppm", Count, 0, 499_999, limits.drift_ppm, "Maximum drift between the clocks of two nodes, in parts per million. If nodes differ, the larger value counts."),
     key!("timing.leases", Flag, 0, 0, limits.leases, "Whether leaders answer reads under a lease. If not, a quorum confirms these reads, too."),
-    key!("tls.cert", File, 0, 0, tls.cert, "Certificate of the client port, with its chain (PEM). If set, clients must use TLS."),
+    key!("tls.cert", File, 0, 0, tls.cert, "Certificate of this node, with its chain (PEM)."),
     key!("tls.key", File, 0, 0, tls.key, "Private key of `tls.cert` (PEM)."),
-    key!("tls.client_ca", File, 0, 0, tls.client_ca, "CA certificate (PEM). If set, each client needs a certificate signed by this CA. Needs `tls.cert`."),
-    key!("auth.token_file", File, 0, 0, auth.token_file, "File of access tokens, one per line. If set, clients must send one of them. A token has at least 16 bytes; lines that start with `#` are comments."),
+    key!("tls.ca", File, 0, 0, tls.ca, "Certificates of the authorities that sign nodes (PEM)."),
+    key!("tls.client_ca", File, 0, 0, tls.client_ca, "Certificates of the authorities that sign clients (PEM). Without `auth.file`, every TLS client then needs a certificate. With it, the default is `tls.ca`."),
+    key!("tls.peers", Mode, 0, 0, tls.peers, "TLS between nodes: `off` (default), `accept`, `dial` or `require`. Nodes may differ by one step. Needs `tls.cert`, `tls.ca` and `cluster_name`."),
+    key!("tls.clients", Mode, 0, 0, tls.clients, "TLS on the client port: `off`, `accept` or `require`. Default: `require` if `tls.cert` is set."),
+    key!("tls.http", Mode, 0, 0, tls.http, "TLS on the HTTP port: `off` (default), `accept` or `require`. The probes also work without TLS."),
+    key!("auth.file", File, 0, 0, auth.file, "The access file, with users and roles. If set, clients may do only what their roles allow. The same contents on every node."),
+    key!("auth.token_file", File, 0, 0, auth.token_file, "Tokens of administrators, one per line. Without `auth.file`, clients must send one of them. A token has at least 16 bytes; lines that start with `#` are comments."),
     key!("faults.enabled", Flag, 0, 0, faults, "Whether clients may inject network faults and end the process. Only for demonstrations and tests."),
 ];
 
@@ -232,6 +251,10 @@ impl<T> Key<T> {
             (Kind::File, _) => Err(expected("a path in quotes")),
             (Kind::Name, toml::Value::String(text)) => name(text),
             (Kind::Name, _) => Err(expected("a name in quotes")),
+            (Kind::Mode, toml::Value::String(text)) if text.is_empty() || Mode::from_name(text).is_some() => {
+                Ok(Value::Text(text.clone()))
+            }
+            (Kind::Mode, _) => Err("expected \"off\", \"accept\", \"dial\" or \"require\"".to_string()),
             (Kind::Address, toml::Value::String(text)) => address(text),
             (Kind::Address, _) => Err(expected("an address in quotes, like \"127.0.0.1:7000\"")),
         }
@@ -245,7 +268,9 @@ impl<T> Key<T> {
         let raw = match self.kind {
             Kind::Count => word.parse().ok().map(toml::Value::Integer),
             Kind::Flag => word.parse().ok().map(toml::Value::Boolean),
-            Kind::Size | Kind::Time | Kind::Path | Kind::File | Kind::Address | Kind::Name => None,
+            Kind::Size | Kind::Time | Kind::Path | Kind::File | Kind::Address | Kind::Name | Kind::Mode => {
+                None
+            }
         };
         self.parse(&raw.unwrap_or_else(|| toml::Value::String(word.to_string())))
     }
@@ -264,7 +289,7 @@ impl<T> Key<T> {
                 let show = |number| self.show(&Value::Number(number));
                 format!("{} to {}", show(self.min), show(self.max))
             }
-            Kind::Flag | Kind::Path | Kind::File | Kind::Address | Kind::Name => String::new(),
+            Kind::Flag | Kind::Path | Kind::File | Kind::Address | Kind::Name | Kind::Mode => String::new(),
         }
     }
 
@@ -283,7 +308,7 @@ impl<T> Key<T> {
     pub fn show_toml(&self, value: &Value) -> String {
         match self.kind {
             Kind::Count | Kind::Flag => self.show(value),
-            Kind::Size | Kind::Time | Kind::Path | Kind::File | Kind::Address | Kind::Name => {
+            Kind::Size | Kind::Time | Kind::Path | Kind::File | Kind::Address | Kind::Name | Kind::Mode => {
                 toml::Value::String(self.show(value)).to_string()
             }
         }

@@ -18,6 +18,9 @@ use paxos::limits::Limits;
 use paxos::rsm::formats::Formats;
 use runtime::env::Env;
 use runtime::options::{Bounds, NodeAddress, NodeOptions};
+use security::identity::host_of;
+pub use security::settings::{Auth, TlsFiles};
+use security::settings::{Mode, Port, Settings, is_set};
 use shardmaster::ids::SHARDMASTER;
 
 use crate::config::keys::{KEYS, Key, NODE_KEYS};
@@ -68,6 +71,8 @@ pub struct Config {
     pub replace_after_us: u64,
     /// The zone of this node; empty if it names none.
     pub zone: String,
+    /// The name of the cluster in certificates; empty if it has none.
+    pub cluster_name: String,
     /// Addresses to listen on.
     pub listen: Listen,
     /// The nodes of the cluster. If this node joins, only the cluster's first nodes and this one.
@@ -78,7 +83,7 @@ pub struct Config {
     pub limits: Limits,
     /// Limits of the node's ports.
     pub serving: Serving,
-    /// TLS files of the client port.
+    /// Certificates, and the use of TLS on each port.
     pub tls: TlsFiles,
     /// Access control for the client port and the HTTP port.
     pub auth: Auth,
@@ -108,24 +113,6 @@ pub struct NodeEntry {
     pub peer: String,
     /// Address of the HTTP port.
     pub http: String,
-}
-
-/// PEM files for TLS on the client port. An empty path means that there is none.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct TlsFiles {
-    /// Certificate of the node, with its chain.
-    pub cert: PathBuf,
-    /// Private key of the certificate.
-    pub key: PathBuf,
-    /// CA certificate. If it is set, clients need a certificate that is signed by it.
-    pub client_ca: PathBuf,
-}
-
-/// Access control for the client port and the HTTP port.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Auth {
-    /// File with the access tokens; empty if there is none.
-    pub token_file: PathBuf,
 }
 
 /// Limits of a node's ports.
@@ -168,6 +155,7 @@ impl Default for Config {
             spread_after_us: 300_000_000,
             replace_after_us: 600_000_000,
             zone: String::new(),
+            cluster_name: String::new(),
             listen: Listen::default(),
             nodes: Vec::new(),
             bounds: Bounds::default(),
@@ -299,19 +287,18 @@ impl Config {
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         let (client, http) = (&self.listen.client, &self.listen.http);
-        let has_tokens = !self.auth.token_file.as_os_str().is_empty();
-        let has_tls = !self.tls.cert.as_os_str().is_empty();
-        let asks_clients = has_tokens || !self.tls.client_ca.as_os_str().is_empty();
+        let has_tokens = is_set(&self.auth.token_file) || is_set(&self.auth.file);
+        let has_tls = self.tls.mode(Port::Client) == Mode::Require;
+        let asks_clients = has_tokens || has_tls && is_set(&self.tls.client_ca);
         if is_open(client) {
             if !asks_clients {
                 warnings.push(format!(
-                    "listen.client: whoever reaches {client} can read and write all keys; auth.token_file or tls.client_ca \
-                     keeps others out"
+                    "listen.client: whoever reaches {client} can read and write all keys; auth.file keeps others out"
                 ));
             }
             if !has_tls {
                 warnings.push(format!(
-                    "listen.client: what passes through {client} can be read on its way{}; tls.cert and tls.key encrypt it",
+                    "listen.client: what passes through {client} can be read on its way{}; tls.clients = \"require\" encrypts it",
                     if has_tokens { ", tokens included" } else { "" }
                 ));
             }
@@ -324,6 +311,7 @@ impl Config {
                 "listen.http: whoever reaches {http} can read metrics and the trace, with keys"
             ));
         }
+        warnings.extend(peer_port_warning(&self.listen.peer, self.tls.mode(Port::Peer)));
         for (key, file) in [("tls.key", &self.tls.key), ("auth.token_file", &self.auth.token_file)] {
             if is_readable_by_all(file) {
                 let file = file.display();
@@ -333,6 +321,26 @@ impl Config {
             }
         }
         warnings
+    }
+
+    /// Returns the settings that a running node can reload.
+    pub(crate) fn security(&self) -> Settings {
+        let own = self.nodes.iter().find(|entry| entry.id == self.node);
+        Settings {
+            node: self.node,
+            cluster_name: self.cluster_name.clone(),
+            host: own.map_or("", |own| host_of(&own.client)).to_owned(),
+            tls: self.tls.clone(),
+            auth: self.auth.clone(),
+        }
+    }
+
+    /// Takes the settings that a running node can reload from `newer`. Also returns whether others differ.
+    pub(crate) fn reloaded(&self, newer: &Config) -> (Config, bool) {
+        let Config { cluster_name, tls, auth, .. } = newer.clone();
+        let reloaded = Config { cluster_name, tls, auth, ..self.clone() };
+        let needs_restart = reloaded != *newer;
+        (reloaded, needs_restart)
     }
 
     /// Returns the options of the runtime's node in `env`. `genesis` is the encoded configuration that the
@@ -414,18 +422,19 @@ fn unreachable(address: &str) -> Option<String> {
     })
 }
 
+/// Returns a warning if other machines may use a peer port without a certificate.
+pub(crate) fn peer_port_warning(address: &str, mode: Mode) -> Option<String> {
+    (is_open(address) && mode != Mode::Require).then(|| {
+        format!(
+            "listen.peer: whoever reaches {address} can read and write all keys until tls.peers = \"require\""
+        )
+    })
+}
+
 /// Whether other machines may reach a listen address.
 fn is_open(address: &str) -> bool {
     let host = host_of(address);
     host != "localhost" && !host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
-}
-
-/// Returns the host of `host:port`, `host` or `[IPv6 address]:port`, without brackets.
-pub(crate) fn host_of(address: &str) -> &str {
-    match address.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
-        Some((host, _)) => host,
-        None => address.rsplit_once(':').map_or(address, |(host, _)| host),
-    }
 }
 
 fn is_readable_by_all(file: &Path) -> bool {

@@ -266,4 +266,10 @@ fn open_ports_and_readable_secrets_are_named() {
     fs::set_permissions(&token, Permissions::from_mode(0o600)).unwrap();
     config.tls.cert = "cert.pem".into();
     assert_eq!(named(&config), Vec::<String>::new());
+    config.listen.peer = "0.0.0.0:7201".to_string();
+    config.tls.peers = Some(Mode::Dial);
+    config.tls.clients = Some(Mode::Accept);
+    assert_eq!(named(&config), ["listen.client", "listen.peer"]);
+    config.tls.peers = Some(Mode::Require);
+    assert_eq!(named(&config), ["listen.client"]);
 }

@@ -127,7 +127,7 @@ pub(crate) struct GroupClient {
     /// Identifies this process in requests between groups. It is only used to match replies.
     client: ClientId,
     last: AtomicU64,
-    channels: Mutex<HashMap<String, Channel>>,
+    channels: Mutex<HashMap<(NodeId, String), Channel>>,
     leaders: Mutex<HashMap<GroupId, NodeId>>,
     queues: Mutex<HashMap<GroupRef, Queue>>,
     pub(super) reachability: Reachability,
@@ -517,7 +517,7 @@ impl GroupClient {
             Err(status) if status.code() == Code::Unimplemented => {
                 // Release 0.1.0 has this call only on the client port. If that port needs credentials, the
                 // leader stays until its node is upgraded.
-                let channel = self.channel(context.directory.table().client_address(leader));
+                let channel = self.channel(leader, context.directory.table().client_address(leader));
                 let request = v1::TransferLeaderRequest { group, to: to.0 };
                 AdminClient::new(channel.ok_or("its leader has no address")?).transfer_leader(request).await
             }
@@ -528,15 +528,16 @@ impl GroupClient {
     }
 
     fn groups_on(&self, node: NodeId) -> Option<GroupsClient<Channel>> {
-        let channel = self.channel(&self.context.node.address_of(node)?)?;
+        let channel = self.channel(node, &self.context.node.address_of(node)?)?;
         let max = wire::MESSAGE_BYTES_MAX;
         Some(GroupsClient::new(channel).max_decoding_message_size(max).max_encoding_message_size(max))
     }
 
     /// The connection is established when it is first used.
-    fn channel(&self, address: &str) -> Option<Channel> {
+    fn channel(&self, node: NodeId, address: &str) -> Option<Channel> {
         let mut channels = self.channels.lock();
-        if let Some(channel) = channels.get(address) {
+        let key = (node, address.to_string());
+        if let Some(channel) = channels.get(&key) {
             return Some(channel.clone());
         }
         let tuned = |endpoint: Endpoint| {
@@ -548,8 +549,8 @@ impl GroupClient {
                 .http2_keep_alive_interval(KEEP_ALIVE)
                 .keep_alive_timeout(KEEP_ALIVE)
         };
-        let channel = self.context.env.connect_lazily(address, tuned)?;
-        channels.insert(address.to_string(), channel.clone());
+        let channel = self.context.env.connect_lazily(node, address, tuned)?;
+        channels.insert(key, channel.clone());
         Some(channel)
     }
 

@@ -11,6 +11,7 @@ use paxos::rsm::formats::Formats;
 use rand::RngExt as _;
 use runtime::api::{Call, CallResult, NodeStatus, ReadConsistency};
 use runtime::env::Env;
+use security::Security;
 use shardmaster::ids::SHARDMASTER;
 use tonic::Status;
 
@@ -27,6 +28,7 @@ pub(crate) struct NodeContext {
     pub(crate) node: Arc<dyn Node>,
     pub(crate) directory: Directory,
     pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) security: Arc<Security>,
     log_time: AtomicU64,
 }
 
@@ -36,8 +38,9 @@ impl NodeContext {
         node: Arc<dyn Node>,
         directory: Directory,
         lifecycle: Arc<Lifecycle>,
+        security: Arc<Security>,
     ) -> NodeContext {
-        NodeContext { env, node, directory, lifecycle, log_time: AtomicU64::new(0) }
+        NodeContext { env, node, directory, lifecycle, security, log_time: AtomicU64::new(0) }
     }
 
     /// Returns the highest log time received from any group. Clients receive it, and requests without a

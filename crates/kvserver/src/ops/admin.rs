@@ -21,12 +21,14 @@ use wire::v1::admin_server::Admin;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::clients::feeds::Feeds;
+use crate::config::Config;
 use crate::groups::failpoints::{Crash, Point};
 use crate::load::{LoadReporter, is_serving, phase_of};
 use crate::node::context::{NodeContext, cluster_bytes};
 use crate::ops::activity::activity;
 use crate::ops::last_write;
 use crate::ops::metrics::memory_bytes;
+use crate::ops::security_status;
 use crate::ops::trace::{Tracing, Wanted};
 use crate::refusal::transfer_response;
 
@@ -49,6 +51,7 @@ pub(crate) struct Administration {
     reporter: Arc<LoadReporter>,
     crash: Arc<Crash>,
     faults_enabled: bool,
+    listen_peer: String,
     /// Allows one search through a log at a time, since a search occupies the node's thread.
     search: Semaphore,
 }
@@ -58,14 +61,15 @@ impl Administration {
         feeds: Arc<Feeds>,
         reporter: Arc<LoadReporter>,
         crash: Arc<Crash>,
-        faults_enabled: bool,
+        config: &Config,
     ) -> Administration {
         Administration {
             context: feeds.context.clone(),
             feeds,
             reporter,
             crash,
-            faults_enabled,
+            faults_enabled: config.faults,
+            listen_peer: config.listen.peer.clone(),
             search: Semaphore::new(1),
         }
     }
@@ -244,6 +248,7 @@ impl Admin for Administration {
             log_disk_bytes: status.log_disk_bytes,
             condition: status.condition,
             zone: self.reporter.zone.clone(),
+            security: security_status::report(&self.context, &self.listen_peer),
         }))
     }
 
@@ -424,7 +429,7 @@ mod tests {
     fn service(faults: bool) -> (Arc<FakeNode>, Administration) {
         let node = Arc::new(FakeNode::default());
         let Parts { feeds, reporter, crash, .. } = FakeNode::parts(&node, |_| {});
-        (node, Administration::new(feeds, reporter, crash, faults))
+        (node, Administration::new(feeds, reporter, crash, &Config { faults, ..Config::example() }))
     }
 
     #[test]

@@ -13,6 +13,8 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 use runtime::api::{Health, NodeStatus, ReplicaStatus};
+use security::Security;
+use security::settings::Port;
 
 use crate::node::Node;
 use crate::ports::context::PortContext;
@@ -79,6 +81,7 @@ impl Collector for NodeCollector {
             let counter = ConstCounter::new(counter.load(Ordering::Relaxed));
             counter.encode(encoder.encode_descriptor(name, help, None, MetricType::Counter)?)?;
         }
+        encode_security(&mut encoder, &self.ports.security)?;
         let status = self.status.lock();
         let streams = &self.stats.traffic;
         let open = streams.streams_opened.load(Ordering::Relaxed);
@@ -125,6 +128,43 @@ impl Collector for NodeCollector {
     }
 }
 
+fn encode_security(encoder: &mut DescriptorEncoder<'_>, security: &Security) -> Result<(), fmt::Error> {
+    let loaded = security.loaded();
+    let help = "Reloads that changed certificates, modes or users";
+    let reloads = encoder.encode_descriptor("security_reloads", help, None, MetricType::Counter)?;
+    ConstCounter::new(security.reloads()).encode(reloads)?;
+    let help =
+        "Whether the node keeps its old certificates, modes and users because it can't load the new ones";
+    gauge(encoder, "security_reload_failed", help, u64::from(security.reload_error().is_some()))?;
+
+    let help = "Open connections without TLS";
+    let mut family = encoder.encode_descriptor("plain_connections", help, None, MetricType::Gauge)?;
+    for port in Port::ALL {
+        as_gauge(security.plain_connections(port) as u64)
+            .encode(family.encode_family(&[("port", port.name())])?)?;
+    }
+    if !loaded.certificates().is_empty() {
+        let help = "Time at which the first certificate of a file expires";
+        let mut family = encoder.encode_descriptor(
+            "certificate_expiry_timestamp_seconds",
+            help,
+            None,
+            MetricType::Gauge,
+        )?;
+        for (key, certificates) in loaded.certificates() {
+            if let Some(expiry_s) = certificates.expiry_s() {
+                as_gauge(expiry_s).encode(family.encode_family(&[("file", *key)])?)?;
+            }
+        }
+    }
+    if let Some(fingerprint) = loaded.access_fingerprint() {
+        let help = "Always 1; the label identifies the access file in use";
+        let mut family = encoder.encode_descriptor("access_file_info", help, None, MetricType::Gauge)?;
+        as_gauge(1).encode(family.encode_family(&[("fingerprint", fingerprint)])?)?;
+    }
+    Ok(())
+}
+
 fn seconds(ms: u64) -> f64 {
     ms as f64 / 1000.0
 }
@@ -138,11 +178,14 @@ fn gauge(encoder: &mut DescriptorEncoder<'_>, name: &str, help: &str, value: u64
 }
 
 impl NodeCollector {
-    fn counters(&self) -> [(&'static str, &'static str, &AtomicU64); 28] {
+    fn counters(&self) -> [(&'static str, &'static str, &AtomicU64); 30] {
         let node = self.node.counters();
         let port = &self.stats.traffic;
         let closed = &self.ports.closed;
+        let audit = &self.ports.security.audit;
         [
+            ("access_refusals", "Connections and calls refused by TLS or access control", &audit.refusals),
+            ("audit_suppressed", "Repeated or excess lines left out of the audit log", &audit.suppressed),
             ("batches", "Batches proposed by leaders on this node", &node.batches),
             ("requests", "Requests in the proposed batches", &node.requests),
             ("applied", "Log slots applied by replicas on this node", &node.applied),

@@ -6,4 +6,6 @@ mod last_write;
 pub(crate) mod metrics;
 pub(crate) mod pages;
 pub(crate) mod readiness;
+pub(crate) mod reload;
+mod security_status;
 pub(crate) mod trace;

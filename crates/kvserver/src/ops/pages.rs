@@ -19,8 +19,9 @@ use crate::node::context::NodeContext;
 use crate::ops::metrics::{Metrics, as_text_format, memory_bytes};
 use crate::ops::readiness::{Readiness, ReadinessProbe};
 use crate::ops::trace::{Traced, Tracing, Wanted};
+use crate::ports::access::{PageAccess, admit_page};
 use crate::ports::hosts::{AllowedHosts, admit_host};
-use crate::ports::security::{Tokens, admit_reader};
+use crate::rules;
 
 /// Maximum number of concurrent readers of events.
 const EVENT_READERS_MAX: usize = 64;
@@ -52,9 +53,9 @@ pub(crate) fn router(
     context: Arc<NodeContext>,
     probe: ReadinessProbe,
     metrics: Metrics,
-    tokens: Tokens,
     hosts: AllowedHosts,
 ) -> Router {
+    let access = PageAccess { security: context.security.clone(), rule: rules::of_page };
     let pages = Pages { context, probe, metrics, event_readers: Arc::new(Semaphore::new(EVENT_READERS_MAX)) };
     Router::new()
         .route("/api/v1/events", get(events))
@@ -62,11 +63,10 @@ pub(crate) fn router(
         // These pages show no keys, and monitoring may ask for them under any name.
         .route("/metrics", get(metrics_page))
         .route("/api/v1/state", get(state))
-        .route_layer(middleware::from_fn_with_state(tokens, admit_reader))
-        // These pages need no token, since process managers have none.
         .route("/", get(async || INDEX))
         .route("/livez", get(async || "ok\n"))
         .route("/readyz", get(readyz))
+        .route_layer(middleware::from_fn_with_state(access, admit_page))
         .with_state(Arc::new(pages))
 }
 
@@ -204,9 +204,9 @@ mod tests {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let address = listener.local_addr().unwrap();
             let config = Config::example();
-            let probe = ReadinessProbe::new(parts.context.clone(), &config, None);
+            let probe = ReadinessProbe::new(parts.context.clone(), &config);
             let hosts = AllowedHosts::of(&config, address.ip());
-            let pages = router(parts.context.clone(), probe, parts.metrics(), Tokens::default(), hosts);
+            let pages = router(parts.context.clone(), probe, parts.metrics(), hosts);
             let server = tokio::spawn(serve(PortListener::new(listener, Protocol::Http, parts.ports), pages));
             let result = test(address).await;
             server.abort();

@@ -17,7 +17,6 @@ use crate::config::Config;
 use crate::lifecycle::Phase;
 use crate::node::context::NodeContext;
 use crate::node::directory::GroupEntry;
-use crate::ports::certificate::Validity;
 
 /// How often readiness is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -61,17 +60,11 @@ pub(crate) struct ReadinessProbe {
     context: Arc<NodeContext>,
     /// Whether this is one of the cluster's first nodes.
     founds: bool,
-    /// The validity of the certificate of the client port, if it has one.
-    certificate: Option<Validity>,
 }
 
 impl ReadinessProbe {
-    pub(crate) fn new(
-        context: Arc<NodeContext>,
-        config: &Config,
-        certificate: Option<Validity>,
-    ) -> ReadinessProbe {
-        ReadinessProbe { context, founds: !config.joins, certificate }
+    pub(crate) fn new(context: Arc<NodeContext>, config: &Config) -> ReadinessProbe {
+        ReadinessProbe { context, founds: !config.joins }
     }
 
     /// Returns the readiness of the node, which has this status or doesn't answer.
@@ -127,8 +120,8 @@ impl ReadinessProbe {
     }
 
     fn certificate_problem(&self) -> Option<String> {
-        let problem = self.certificate?.problem(self.context.env.unix_ms() / 1000)?;
-        Some(format!("tls.cert: the certificate {problem}"))
+        let problem = self.context.security.loaded().date_problem(self.context.env.unix_ms() / 1000)?;
+        Some(format!("tls.cert: {problem}"))
     }
 
     /// Updates the health service until the process stops.
@@ -179,10 +172,10 @@ mod tests {
     fn readiness(joins: bool, change: impl FnOnce(&FakeNode, &NodeContext)) -> Readiness {
         let node = Arc::new(FakeNode::default());
         let config = Config { groups: 2, joins, ..Config::example() };
-        let context = Parts::new(Env::default(), node.clone(), &config).context;
+        let context = Parts::new(Env::default(), node.clone(), &config, Arc::default()).context;
         change(&node, &context);
         let status = run(context.status());
-        ReadinessProbe::new(context, &config, None).readiness(status.as_ref())
+        ReadinessProbe::new(context, &config).readiness(status.as_ref())
     }
 
     #[test]

@@ -1,10 +1,11 @@
-//! Checks the token of each call on the client port, and passes the call to its service.
+//! Checks the user of each call on the client port, and passes the call to its service.
 
 use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use security::Security;
 use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::codegen::http::{Request, Response};
@@ -12,15 +13,12 @@ use tonic::service::Routes;
 use tonic::{Code, Status};
 use wire::v1;
 
+use crate::ports::access::{self, AuditedCall, Rule};
 use crate::ports::backlog::keep_room;
 use crate::ports::call_queue::Turn;
 use crate::ports::connections::{Connection, UnderWay};
 use crate::ports::middleware::{GrpcService, ResponseFuture};
-use crate::ports::security::Tokens;
-use crate::refusal::status;
-
-/// The health service. It needs no token, since it is called by monitoring, not by clients.
-const HEALTH: &str = "grpc.health.v1.Health";
+use crate::refusal::{status, status_denied};
 
 /// Maximum number of characters in the message of an error. Each may take 12 bytes in a header, and gRPC libraries
 /// accept 8 KiB of headers.
@@ -37,12 +35,14 @@ pub(crate) struct Services<U> {
     pub(crate) is_stream: fn(&str) -> bool,
     /// Maximum number of such calls that the services accept.
     pub(crate) streams_max: u32,
+    /// The rule for the call with this path.
+    pub(crate) rule: fn(&str) -> Rule,
 }
 
-/// The services behind the check of tokens.
+/// The services behind access control.
 #[derive(Clone)]
 pub(crate) struct ClientPortService<U> {
-    pub(crate) tokens: Tokens,
+    pub(crate) security: Arc<Security>,
     pub(crate) services: Services<U>,
 }
 
@@ -105,7 +105,7 @@ impl<U: GrpcService> Service<Request<Body>> for ClientPortService<U> {
                 }
                 (refuse(status_over(max)), None)
             }
-            None => self.answer(request, connection.as_ref().filter(|_| !is_stream)),
+            None => self.admit(request, connection.as_ref().filter(|_| !is_stream)),
         };
         let under_way = connection.clone().map(UnderWay::new);
         Answering { answer, _under_way: under_way, _turn: turn, connection, is_stream }
@@ -135,19 +135,47 @@ async fn answer_in_turn(
 }
 
 impl<U: GrpcService> ClientPortService<U> {
+    /// Passes a call to its service if its user may make it.
+    fn admit(
+        &mut self,
+        request: Request<Body>,
+        queued_on: Option<&Arc<Connection>>,
+    ) -> (ResponseFuture, Option<Turn>) {
+        let is_unary = queued_on.is_some() && service_of(request.uri().path()) == U::NAME;
+        // Other calls need a caller even then: they are audited, or may outlast a reload.
+        if is_unary && !self.security.loaded().controls_access() {
+            return self.answer(request, queued_on);
+        }
+        let rule = (self.services.rule)(request.uri().path());
+        let caller = match access::admit(&self.security, rule, &request) {
+            Ok(Some(caller)) => caller,
+            Ok(None) => return self.answer(request, queued_on),
+            Err(denied) => return (refuse(status_denied(denied)), None),
+        };
+        let audited = AuditedCall::begin(&caller, rule, request.uri().path());
+        let (response, turn) = self.answer(access::guard_request(request, &caller), queued_on);
+        if !rule.is_endless && audited.is_none() {
+            return (response, turn);
+        }
+        let response = async move {
+            let response = response.await?;
+            if let Some(audited) = audited {
+                let code =
+                    Status::from_header_map(response.headers()).map_or(Code::Ok, |status| status.code());
+                audited.end(format!("{code:?}"));
+            }
+            Ok(if rule.is_endless { access::guard_response(response, caller) } else { response })
+        };
+        (Box::pin(response), turn)
+    }
+
     /// Passes a call to its service. Calls of the unary service take turns on the connection `queued_on`.
     fn answer(
         &mut self,
         request: Request<Body>,
         queued_on: Option<&Arc<Connection>>,
     ) -> (ResponseFuture, Option<Turn>) {
-        let service = service_of(request.uri().path());
-        if service != HEALTH
-            && let Err(refused) = self.tokens.admit_call(request.headers())
-        {
-            return (refuse(refused), None);
-        }
-        if service != U::NAME {
+        if service_of(request.uri().path()) != U::NAME {
             return (Box::pin(self.services.all.call(request)), None);
         }
         let Some(connection) = queued_on else { return (self.services.unary.call(request), None) };

@@ -2,12 +2,13 @@
 //! new one.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use security::link::Link;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
@@ -44,6 +45,8 @@ pub(crate) struct Connection {
     /// Free memory for large answers, in KiB.
     pub(crate) room: Arc<Semaphore>,
     pub(crate) queue: CallQueue,
+    /// Set after the handshake.
+    pub(crate) link: OnceLock<Arc<Link>>,
     /// The limit, if this connection exceeds it. Its calls are refused then.
     over: Option<usize>,
     closed: Notify,
@@ -185,6 +188,7 @@ impl Connections {
             waiting: AtomicUsize::new(0),
             room: Arc::new(Semaphore::new(self.room)),
             queue: CallQueue::new(),
+            link: OnceLock::new(),
             over,
             closed: Notify::new(),
         });

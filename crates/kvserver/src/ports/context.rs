@@ -3,12 +3,15 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
+use security::Security;
+
 use crate::lifecycle::Lifecycle;
 use crate::ports::connections::{Connections, room_for};
 
 /// The state that the ports of a server share.
 pub(crate) struct PortContext {
     pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) security: Arc<Security>,
     /// The connections of the client port.
     pub(crate) connections: Arc<Connections>,
     pub(crate) closed: ClosedConnections,
@@ -27,8 +30,13 @@ pub(crate) struct ClosedConnections {
 
 impl PortContext {
     /// Allows `connections_max` connections per port, each with up to `answer_bytes` of large answers.
-    pub(crate) fn new(lifecycle: Arc<Lifecycle>, connections_max: usize, answer_bytes: usize) -> PortContext {
+    pub(crate) fn new(
+        lifecycle: Arc<Lifecycle>,
+        security: Arc<Security>,
+        connections_max: usize,
+        answer_bytes: usize,
+    ) -> PortContext {
         let connections = Arc::new(Connections::new(room_for(connections_max), answer_bytes));
-        PortContext { lifecycle, connections, closed: ClosedConnections::default() }
+        PortContext { lifecycle, security, connections, closed: ClosedConnections::default() }
     }
 }

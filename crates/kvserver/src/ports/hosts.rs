@@ -8,11 +8,13 @@ use axum::extract::{Request, State};
 use axum::http::{StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use security::identity::host_of;
 
-use crate::config::{Config, host_of};
+use crate::config::Config;
+use crate::ports::access::caller_of;
 
 const REFUSAL: &str = "this page shows keys, so Host must be an IP address, localhost, or the node's name in its \
-                       configuration; with auth.token_file, any Host is accepted\n";
+                       configuration; with a token or certificate, any Host is accepted\n";
 
 /// The values of `Host` that a port accepts.
 #[derive(Clone, Default)]
@@ -24,10 +26,10 @@ pub(crate) enum AllowedHosts {
 }
 
 impl AllowedHosts {
-    /// A port that other machines can reach has names that the node can't know, and a web page has no token. So
-    /// only a port on a loopback address, without tokens, is restricted.
+    /// A port that other machines can reach has names that the node can't know. So only a port on a loopback
+    /// address is restricted.
     pub(crate) fn of(config: &Config, bound: IpAddr) -> AllowedHosts {
-        if !bound.to_canonical().is_loopback() || !config.auth.token_file.as_os_str().is_empty() {
+        if !bound.to_canonical().is_loopback() {
             return AllowedHosts::Any;
         }
         let advertised = config.nodes.iter().filter(|node| node.id == config.node).map(|node| &node.http);
@@ -43,10 +45,12 @@ impl AllowedHosts {
     }
 }
 
-/// Checks the `Host` of a request. Browsers always send it, so a request without one is accepted.
+/// Checks the `Host` of a request. Browsers always send it, so a request without one is accepted. So is
+/// one with credentials, which a web page lacks.
 pub(crate) async fn admit_host(State(hosts): State<AllowedHosts>, request: Request, next: Next) -> Response {
     let mut given = request.headers().get_all(header::HOST).iter();
-    if given.all(|host| hosts.allow(&String::from_utf8_lossy(host.as_bytes()))) {
+    let has_credentials = caller_of(request.extensions()).is_some_and(|caller| !caller.user.is_anonymous());
+    if has_credentials || given.all(|host| hosts.allow(&String::from_utf8_lossy(host.as_bytes()))) {
         next.run(request).await
     } else {
         (StatusCode::FORBIDDEN, REFUSAL).into_response()
@@ -81,10 +85,8 @@ mod tests {
     }
 
     #[test]
-    fn an_open_port_and_a_port_with_tokens_accept_any_name() {
-        let mut config = Config::example();
+    fn an_open_port_accepts_any_name() {
+        let config = Config::example();
         assert!(AllowedHosts::of(&config, [0, 0, 0, 0].into()).allow("db1.example"));
-        config.auth.token_file = "tokens".into();
-        assert!(AllowedHosts::of(&config, LOOPBACK).allow("db1.example"));
     }
 }

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use axum::Router;
+use axum::{Extension, Router};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use tokio::task::JoinSet;
+use tower::Layer as _;
 
-use crate::ports::listener::PortListener;
+use crate::ports::listener::{LimitedConnection, PortListener};
 
 /// How long a client may take to send the head of a request, and between two requests on a connection.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
@@ -18,16 +19,18 @@ pub(crate) async fn serve(listener: PortListener, router: Router) {
     loop {
         tokio::select! {
             connection = listener.next() => {
-                let service = TowerToHyperService::new(router.clone());
-                let mut http = hyper::server::conn::http1::Builder::new();
-                http.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT);
-                let connection = http.serve_connection(TokioIo::new(connection), service);
-                connections.spawn(async {
-                    // Invalid requests and broken connections have no effect.
-                    let _ended = connection.await;
-                });
+                connections.spawn(answer(connection, router.clone()));
             }
             Some(_) = connections.join_next() => {}
         }
     }
+}
+
+async fn answer(connection: LimitedConnection, router: Router) {
+    let Ok(opened) = connection.open().await else { return };
+    let service = TowerToHyperService::new(Extension(opened.1.clone()).layer(router));
+    let mut http = hyper::server::conn::http1::Builder::new();
+    http.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT);
+    // Invalid requests and broken connections have no effect.
+    let _ended = http.serve_connection(TokioIo::new(opened), service).await;
 }

@@ -2,17 +2,20 @@
 //! each client must soon send something, and all connections are closed when the process ends. If there are
 //! too many, the one that has been idle longest is closed. No input can end the process.
 
+use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::task::{Context as TaskContext, Poll};
 use std::time::Duration;
 
+use security::handshake;
+use security::link::Served;
+use security::settings::Port;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Sleep, sleep};
-use tonic::transport::server::Connected;
 
 use crate::lifecycle::Phase;
 use crate::ports::authority::AuthorityFilter;
@@ -104,8 +107,6 @@ pub(crate) struct LimitedConnection {
     /// Timer for the greeting; `None` once the greeting has arrived.
     silence: Option<Pin<Box<Sleep>>>,
     received_bytes: usize,
-    /// Whether received bytes count as greeting. The bytes of the TLS handshake don't.
-    listens: AtomicBool,
     /// Repairs the authority of calls; `None` once it is known that the client needs no repair.
     authority: Option<AuthorityFilter>,
     closing: Pin<Box<dyn Future<Output = ()> + Send>>,
@@ -133,15 +134,47 @@ impl LimitedConnection {
             context,
             silence: Some(Box::pin(sleep(SILENCE))),
             received_bytes: 0,
-            listens: AtomicBool::new(true),
             authority: (protocol == Protocol::Grpc).then(AuthorityFilter::new),
             closing,
         }
     }
 
-    /// Counts the greeting only after the TLS handshake. The time limit covers both.
-    pub(crate) fn before_tls(self) -> LimitedConnection {
-        LimitedConnection { listens: AtomicBool::new(false), authority: None, ..self }
+    /// Performs the TLS handshake, if there is one. The time limit for the greeting covers it.
+    pub(crate) async fn open(mut self) -> io::Result<Served<Arc<Connection>>> {
+        let (security, connection) = (self.context.security.clone(), self.place.connection.clone());
+        let port = match self.protocol {
+            Protocol::Grpc => Port::Client,
+            Protocol::Http => Port::Http,
+        };
+        let is_tls = match handshake::expects_tls(&security, port) {
+            Some(is_tls) => is_tls,
+            None => poll_fn(|cx| self.poll_first_byte(cx)).await? == handshake::FIRST_BYTE,
+        };
+        self.authority.take_if(|_| is_tls);
+        let address = self.stream.peer_addr()?.to_string();
+        let stream = handshake::accept(&security, port, Box::new(self), &address, is_tls).await?;
+        connection.link.get_or_init(|| stream.link.clone());
+        Ok(Served(stream, connection))
+    }
+
+    /// Returns the first byte without consuming it.
+    fn poll_first_byte(&mut self, cx: &mut TaskContext<'_>) -> Poll<io::Result<u8>> {
+        let mut byte = [0];
+        match self.stream.poll_peek(cx, &mut ReadBuf::new(&mut byte)) {
+            Poll::Ready(result) => Poll::Ready(result.map(|_| byte[0])),
+            Poll::Pending => self.poll_limits(cx).map(Err),
+        }
+    }
+
+    /// Returns an error when a limit ends the connection.
+    fn poll_limits(&mut self, cx: &mut TaskContext<'_>) -> Poll<io::Error> {
+        if self.is_silent(cx) {
+            return Poll::Ready(io::ErrorKind::TimedOut.into());
+        }
+        std::task::ready!(self.closing.as_mut().poll(cx));
+        // Polling a future after its end would panic.
+        self.closing = Box::pin(poll_fn(|_| Poll::Ready(())));
+        Poll::Ready(io::ErrorKind::ConnectionAborted.into())
     }
 
     /// Whether the time for the greeting is over.
@@ -162,7 +195,9 @@ impl LimitedConnection {
 
     fn on_received(&mut self, bytes: usize) {
         self.use_it(bytes);
-        if self.silence.is_some() && self.listens.load(Ordering::Relaxed) {
+        // The TLS handshake isn't a greeting. An HTTP/1 request may arrive with it, but has a time limit of its own.
+        let counts = || self.protocol == Protocol::Http || self.place.connection.link.get().is_some();
+        if self.silence.is_some() && counts() {
             self.received_bytes += bytes;
             if self.received_bytes >= GREETING_BYTES {
                 self.silence = None;
@@ -188,13 +223,7 @@ impl AsyncRead for LimitedConnection {
                 }
                 Poll::Ready(result)
             }
-            Poll::Pending if self.is_silent(cx) => Poll::Ready(Err(io::ErrorKind::TimedOut.into())),
-            Poll::Pending if self.closing.as_mut().poll(cx).is_ready() => {
-                // Polling a future after its end would panic.
-                self.closing = Box::pin(std::future::pending());
-                Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()))
-            }
-            Poll::Pending => Poll::Pending,
+            Poll::Pending => self.poll_limits(cx).map(Err),
         }
     }
 }
@@ -237,17 +266,6 @@ impl AsyncWrite for LimitedConnection {
     }
 }
 
-impl Connected for LimitedConnection {
-    type ConnectInfo = Arc<Connection>;
-
-    /// Called when the connection is established, with TLS after its handshake. Every HTTP/2 client sends
-    /// more than a greeting afterwards, since it acknowledges the server's settings.
-    fn connect_info(&self) -> Arc<Connection> {
-        self.listens.store(true, Ordering::Relaxed);
-        self.place.connection.clone()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::net::SocketAddr;
@@ -257,7 +275,7 @@ mod tests {
     use super::*;
 
     async fn port(connections: usize) -> (PortListener, SocketAddr, Arc<PortContext>) {
-        let context = Arc::new(PortContext::new(Arc::default(), connections, 1 << 20));
+        let context = Arc::new(PortContext::new(Arc::default(), Arc::default(), connections, 1 << 20));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         (PortListener::new(listener, Protocol::Http, context.clone()), address, context)

@@ -1,10 +1,10 @@
 //! Serves the client port and the HTTP port, over TCP or on a simulated machine. The caller provides the services
 //! and the pages; nothing here depends on the store.
 
+pub(crate) mod access;
 pub(crate) mod authority;
 pub(crate) mod backlog;
 pub(crate) mod call_queue;
-pub(crate) mod certificate;
 pub(crate) mod client_port;
 pub(crate) mod connections;
 pub(crate) mod context;
@@ -12,7 +12,7 @@ pub(crate) mod hosts;
 pub(crate) mod http;
 pub(crate) mod listener;
 pub(crate) mod middleware;
-pub(crate) mod security;
+pub(crate) mod peer_port;
 pub(crate) mod startup;
 
 use std::io;
@@ -23,11 +23,11 @@ use std::time::Duration;
 use axum::Router;
 use runtime::env::{Listening, Platform};
 use tokio::net::TcpListener;
-use tokio::task::{AbortHandle, JoinHandle};
+use tokio::task::{AbortHandle, JoinHandle, JoinSet};
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::service::Routes;
-use tonic::transport::{Server, ServerTlsConfig};
+use tonic::transport::Server;
 
 use crate::config::Config;
 use crate::lifecycle::Phase;
@@ -35,7 +35,6 @@ use crate::ports::client_port::{ClientPortService, Services};
 use crate::ports::context::PortContext;
 use crate::ports::listener::{PortListener, Protocol};
 use crate::ports::middleware::GrpcService;
-use crate::ports::security::Security;
 
 /// Flow control window of an HTTP/2 stream, in bytes.
 const STREAM_WINDOW: u32 = 4 << 20;
@@ -56,12 +55,11 @@ const PING_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long clients may take to read their last answers.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(400);
 
-/// The reason why a port can't be served.
-pub(crate) enum PortError {
-    /// The address in the configuration key `key` can't be bound.
-    Listen { key: &'static str, address: String, error: io::Error },
-    /// The TLS library rejects the certificates.
-    Tls(String),
+/// The reason why the address in a configuration key can't be bound.
+pub(crate) struct PortError {
+    pub(crate) key: &'static str,
+    pub(crate) address: String,
+    pub(crate) error: io::Error,
 }
 
 /// Ports that are bound, but not served yet.
@@ -100,22 +98,23 @@ impl Bound {
         context: &Arc<PortContext>,
         mut services: Services<impl GrpcService>,
         pages: Router,
-        security: Security,
     ) -> Result<Ports, PortError> {
-        let Security { tls, tokens, .. } = security;
         let (connections, incoming) = tokio::sync::mpsc::channel(1);
         let client = PortListener::new(self.client.0, Protocol::Grpc, context.clone());
-        let encrypted = tls.is_some();
-        let server = server(tls, services.streams_max + CONNECTION_CALLS)?;
+        let server = server(services.streams_max + CONNECTION_CALLS);
         services.all = services.all.prepare();
-        let front = ClientPortService { tokens, services };
+        let front = ClientPortService { security: context.security.clone(), services };
         let acceptor = tokio::spawn(async move {
+            // The limit of connections also limits the handshakes.
+            let mut handshakes = JoinSet::new();
             loop {
-                let connection = client.next().await;
-                let connection = if encrypted { connection.before_tls() } else { connection };
-                if connections.send(Ok::<_, io::Error>(connection)).await.is_err() {
-                    return;
-                }
+                let (connection, connections) = (client.next().await, connections.clone());
+                while handshakes.try_join_next().is_some() {}
+                handshakes.spawn(async move {
+                    if let Ok(opened) = connection.open().await {
+                        let _stopping = connections.send(Ok::<_, io::Error>(opened)).await;
+                    }
+                });
             }
         });
         let closing = context.lifecycle.clone();
@@ -188,20 +187,16 @@ async fn bind(key: &'static str, address: &str) -> Result<(TcpListener, SocketAd
     Ok((listener, bound))
 }
 
-fn server(tls: Option<ServerTlsConfig>, streams_max: u32) -> Result<Server, PortError> {
-    let server = Server::builder()
+fn server(streams_max: u32) -> Server {
+    Server::builder()
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_concurrent_streams(streams_max)
         .http2_max_pending_accept_reset_streams(Some(CANCELLED_MAX))
         .http2_keepalive_interval(Some(PING_AFTER))
-        .http2_keepalive_timeout(Some(PING_TIMEOUT));
-    match tls {
-        Some(tls) => server.tls_config(tls).map_err(|error| PortError::Tls(error.to_string())),
-        None => Ok(server),
-    }
+        .http2_keepalive_timeout(Some(PING_TIMEOUT))
 }
 
 pub(crate) fn listen_error(key: &'static str, address: &str, error: io::Error) -> PortError {
-    PortError::Listen { key, address: address.to_string(), error }
+    PortError { key, address: address.to_string(), error }
 }

@@ -93,9 +93,18 @@ async fn metrics_of_a_node() -> String {
     let directory = tempfile::tempdir().unwrap();
     let any_port = || "127.0.0.1:0".to_owned();
     let listen = Listen { client: any_port(), peer: any_port(), http: any_port() };
-    let mut config = Config { data_dir: directory.path().to_owned(), listen, ..Config::example() };
+    let mut config = Config { data_dir: directory.path().join("data"), listen, ..Config::example() };
     config.nodes.truncate(1);
     config.bounds.state_bytes = 64 << 20;
+    let file = |name: &str, text: &str| {
+        let path = directory.path().join(name);
+        std::fs::write(&path, text).unwrap();
+        path
+    };
+    let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    config.tls.cert = file("cert", &own.cert.pem());
+    config.tls.key = file("key", &own.signing_key.serialize_pem());
+    config.auth.file = file("access", "users.anonymous.roles = [\"monitor\"]");
     let node = kvserver::serve(config).await.unwrap();
     let (address, deadline) = (node.http_addr, Instant::now() + Duration::from_secs(120));
     loop {

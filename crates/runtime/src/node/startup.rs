@@ -382,7 +382,9 @@ async fn seek(options: &NodeOptions, me: (NodeId, Incarnation)) -> Result<Genesi
     loop {
         let mut voters = vec![me];
         for node in options.nodes.iter().filter(|node| node.id != me.0) {
-            let Ok((_, hello)) = identify(&options.env, &node.peer, IDENTIFY_FIRST).await else { continue };
+            let Ok((_, hello)) = identify(&options.env, node.id, &node.peer, IDENTIFY_FIRST).await else {
+                continue;
+            };
             if hello.node != node.id.0 {
                 // The address may now belong to a node of another cluster.
                 continue;

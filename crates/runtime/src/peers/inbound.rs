@@ -21,6 +21,7 @@ use crate::peers::memory::{Start, Vouched};
 use crate::peers::snapshot::SnapshotSource;
 use crate::peers::{Network, Refused, decode_promise};
 use crate::record::GroupInstance;
+use crate::transport::Sender;
 
 /// Readers of links pause while more than this waits to be handled by the node, in bytes.
 const WAITING_BYTES_MAX: usize = 256 << 20;
@@ -110,9 +111,11 @@ impl Peer for PeerService {
         &self,
         request: Request<Streaming<v1::PeerFrame>>,
     ) -> Result<Response<Self::ConnectStream>, Status> {
+        let sender = Sender::of(&request);
         let mut frames = request.into_inner();
         let mut first = frames.message().await?.unwrap_or_default();
         let hello = first.hello.take().ok_or_else(|| Status::invalid_argument("no hello"))?;
+        sender.check(hello.node)?;
         let admitted = self.network.admit(&hello);
         let peer = match &admitted {
             Ok(peer) => *peer,
@@ -159,8 +162,10 @@ impl Peer for PeerService {
         &self,
         request: Request<v1::SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
+        let sender = Sender::of(&request);
         let request = request.into_inner();
         let hello = request.hello.ok_or_else(|| Status::invalid_argument("no hello"))?;
+        sender.check(hello.node)?;
         self.network.admit(&hello).map_err(|refused| Status::failed_precondition(refused.to_string()))?;
         let instance = (GroupId(request.group), Generation(request.generation));
         let chunks = self.snapshots.stream(instance, request.at_least).await?;

@@ -188,8 +188,8 @@ impl Stream for Frames {
 }
 
 /// Connects to a peer port, with settings for frames of about 1 MiB.
-async fn connect(env: &Env, address: &str) -> Result<PeerClient<Channel>, String> {
-    let channel = env.connect(address, tuned).await.map_err(|e| e.to_string())?;
+async fn connect(env: &Env, peer: NodeId, address: &str) -> Result<PeerClient<Channel>, String> {
+    let channel = env.connect(peer, address, tuned).await.map_err(|e| e.to_string())?;
     let client = PeerClient::new(channel);
     Ok(client
         .max_decoding_message_size(wire::MESSAGE_BYTES_MAX)
@@ -207,13 +207,14 @@ fn tuned(endpoint: Endpoint) -> Endpoint {
         .keep_alive_while_idle(true)
 }
 
-/// Connects to an address and requests the identity of the node there.
+/// Connects to an address of `peer`, and requests the identity of the node there.
 pub(crate) async fn identify(
     env: &Env,
+    peer: NodeId,
     address: &str,
     within: Duration,
 ) -> Result<(PeerClient<Channel>, v1::PeerHello), String> {
-    let mut client = connect(env, address).await?;
+    let mut client = timeout(within, connect(env, peer, address)).await.map_err(|_| "no handshake")??;
     let asked = timeout(within, client.identify(v1::IdentifyRequest {})).await;
     let hello = asked.map_err(|_| "no answer".to_string())?.map_err(|e| e.message().to_string())?;
     Ok((client, hello.into_inner()))
@@ -229,7 +230,7 @@ pub(crate) struct Found {
 pub(crate) async fn find(network: &Network, peer: NodeId, within: Duration) -> Result<Found, String> {
     let mut met = Vec::new();
     for address in network.addresses.of(peer) {
-        let found = match identify(&network.env, &address, within).await {
+        let found = match identify(&network.env, peer, &address, within).await {
             Ok((client, hello)) => network.is_peer(peer, &hello).map(|()| {
                 // The formats must be known before messages are sent.
                 network.record_formats(peer, hello.formats);
@@ -289,7 +290,7 @@ async fn keep_sending(network: Arc<Network>, peer: NodeId, outbox: Arc<Outbox>, 
             Err(reason) if warns && !warned && silent.elapsed() > WARN_AFTER => {
                 warned = true;
                 within = IDENTIFY_LAST;
-                tracing::warn!(%peer, %reason, "the peer is unreachable; check its address in [[nodes]]");
+                tracing::warn!(%peer, %reason, "the peer is unreachable; check its address in [[nodes]], and its TLS settings");
             }
             Err(reason) => {
                 within = (within * 2).min(IDENTIFY_LAST);

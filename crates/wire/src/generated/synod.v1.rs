@@ -679,6 +679,47 @@ pub struct StatusResponse {
     /// empty if the node names none
     #[prost(string, tag = "11")]
     pub zone: ::prost::alloc::string::String,
+    /// absent from releases before 0.3.0
+    #[prost(message, optional, tag = "16")]
+    pub security: ::core::option::Option<SecurityStatus>,
+}
+/// The security settings that a node uses now.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SecurityStatus {
+    #[prost(message, optional, tag = "1")]
+    pub peers: ::core::option::Option<PortSecurity>,
+    #[prost(message, optional, tag = "2")]
+    pub clients: ::core::option::Option<PortSecurity>,
+    #[prost(message, optional, tag = "3")]
+    pub http: ::core::option::Option<PortSecurity>,
+    #[prost(message, repeated, tag = "4")]
+    pub certificates: ::prost::alloc::vec::Vec<CertificateFile>,
+    /// empty without an access file
+    #[prost(string, tag = "5")]
+    pub access_fingerprint: ::prost::alloc::string::String,
+    /// why the files on disk aren't in use; empty if they are
+    #[prost(string, tag = "6")]
+    pub reload_error: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "7")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PortSecurity {
+    #[prost(enumeration = "TlsMode", tag = "1")]
+    pub mode: i32,
+    #[prost(uint64, tag = "2")]
+    pub plain_connections: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CertificateFile {
+    /// in the configuration, such as tls.ca
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub fingerprint: ::prost::alloc::string::String,
+    /// of the certificate that expires first
+    #[prost(uint64, tag = "3")]
+    pub expiry_unix_s: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ShardLoad {
@@ -1379,6 +1420,20 @@ pub struct SnapshotCallResponse {
     #[prost(bytes = "bytes", tag = "1")]
     pub result: ::prost::bytes::Bytes,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LogTimeRequest {
+    /// the calling node
+    #[prost(uint32, tag = "1")]
+    pub from: u32,
+    /// as in LoadRequest
+    #[prost(bytes = "bytes", tag = "2")]
+    pub cluster: ::prost::bytes::Bytes,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LogTimeResponse {
+    #[prost(uint64, tag = "1")]
+    pub log_time: u64,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StepMembersRequest {
     #[prost(uint32, tag = "1")]
@@ -1821,6 +1876,8 @@ pub enum Code {
     OldRelease = 10,
     /// another group of the transaction doesn't answer; `message` names it
     GroupUnreachable = 11,
+    /// no role of the user allows the call; don't retry
+    NotAllowed = 12,
 }
 impl Code {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1841,6 +1898,7 @@ impl Code {
             Self::Awaiting => "AWAITING",
             Self::OldRelease => "OLD_RELEASE",
             Self::GroupUnreachable => "GROUP_UNREACHABLE",
+            Self::NotAllowed => "NOT_ALLOWED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1858,6 +1916,7 @@ impl Code {
             "AWAITING" => Some(Self::Awaiting),
             "OLD_RELEASE" => Some(Self::OldRelease),
             "GROUP_UNREACHABLE" => Some(Self::GroupUnreachable),
+            "NOT_ALLOWED" => Some(Self::NotAllowed),
             _ => None,
         }
     }
@@ -1970,6 +2029,38 @@ impl Relation {
             "NOT_EQUAL" => Some(Self::NotEqual),
             "LESS" => Some(Self::Less),
             "GREATER" => Some(Self::Greater),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum TlsMode {
+    Off = 0,
+    Accept = 1,
+    Dial = 2,
+    Require = 3,
+}
+impl TlsMode {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Off => "TLS_MODE_OFF",
+            Self::Accept => "TLS_MODE_ACCEPT",
+            Self::Dial => "TLS_MODE_DIAL",
+            Self::Require => "TLS_MODE_REQUIRE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "TLS_MODE_OFF" => Some(Self::Off),
+            "TLS_MODE_ACCEPT" => Some(Self::Accept),
+            "TLS_MODE_DIAL" => Some(Self::Dial),
+            "TLS_MODE_REQUIRE" => Some(Self::Require),
             _ => None,
         }
     }
@@ -2308,7 +2399,8 @@ pub mod kv_client {
     ///   ABORTED              Conflicts with other transactions lasted until the deadline. CONFLICT.
     ///   DEADLINE_EXCEEDED    No answer in time. TIMEOUT.
     ///   UNKNOWN              The call may have been executed. Any code; ALREADY_ACKNOWLEDGED.
-    ///   UNAUTHENTICATED      The token is missing or wrong. NOT_AUTHENTICATED.
+    ///   UNAUTHENTICATED      The credentials are missing, or belong to no user. NOT_AUTHENTICATED.
+    ///   PERMISSION_DENIED    No role of the user allows the call. NOT_ALLOWED.
     ///
     /// By default, gRPC libraries refuse messages of more than 4 MiB, but values can have 8 MiB. To stay within the
     /// limit, read large values with GetChunks, and set `max_response_bytes` to 4,194,304 in Scan, Txn and Watch. No
@@ -2593,8 +2685,8 @@ pub mod kv_client {
         ///      has `nodes`, keep them as well.
         ///   3. The call doesn't end by itself. If it fails, or if no response comes for 15 s, drop the collected
         ///      pieces, pause briefly, and send the same request with the last cursor to the next node. Try the last
-        ///      `nodes` and the addresses that you were configured with in turn. Only INVALID_ARGUMENT and
-        ///      UNAUTHENTICATED are final.
+        ///      `nodes` and the addresses that you were configured with in turn. Only INVALID_ARGUMENT,
+        ///      UNAUTHENTICATED and PERMISSION_DENIED are final.
         ///
         /// RESYNC can come at any time, and replaces changes that the node can't send: they are no longer kept, or the
         /// cursor comes from another cluster or from an unfinished resync. At SYNCED, you have every write that was
@@ -2780,8 +2872,8 @@ pub mod kv_server {
         ///      has `nodes`, keep them as well.
         ///   3. The call doesn't end by itself. If it fails, or if no response comes for 15 s, drop the collected
         ///      pieces, pause briefly, and send the same request with the last cursor to the next node. Try the last
-        ///      `nodes` and the addresses that you were configured with in turn. Only INVALID_ARGUMENT and
-        ///      UNAUTHENTICATED are final.
+        ///      `nodes` and the addresses that you were configured with in turn. Only INVALID_ARGUMENT,
+        ///      UNAUTHENTICATED and PERMISSION_DENIED are final.
         ///
         /// RESYNC can come at any time, and replaces changes that the node can't send: they are no longer kept, or the
         /// cursor comes from another cluster or from an unfinished resync. At SYNCED, you have every write that was
@@ -2846,7 +2938,8 @@ pub mod kv_server {
     ///   ABORTED              Conflicts with other transactions lasted until the deadline. CONFLICT.
     ///   DEADLINE_EXCEEDED    No answer in time. TIMEOUT.
     ///   UNKNOWN              The call may have been executed. Any code; ALREADY_ACKNOWLEDGED.
-    ///   UNAUTHENTICATED      The token is missing or wrong. NOT_AUTHENTICATED.
+    ///   UNAUTHENTICATED      The credentials are missing, or belong to no user. NOT_AUTHENTICATED.
+    ///   PERMISSION_DENIED    No role of the user allows the call. NOT_ALLOWED.
     ///
     /// By default, gRPC libraries refuse messages of more than 4 MiB, but values can have 8 MiB. To stay within the
     /// limit, read large values with GetChunks, and set `max_response_bytes` to 4,194,304 in Scan, Txn and Watch. No
@@ -6393,6 +6486,28 @@ pub mod groups_client {
                 .insert(GrpcMethod::new("synod.v1.Groups", "StepMembers"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns the highest log time that this node knows.
+        pub async fn log_time(
+            &mut self,
+            request: impl tonic::IntoRequest<super::LogTimeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::LogTimeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::PlainCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/synod.v1.Groups/LogTime");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("synod.v1.Groups", "LogTime"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -6443,6 +6558,11 @@ pub mod groups_server {
             tonic::Response<super::StepMembersResponse>,
             tonic::Status,
         >;
+        /// Returns the highest log time that this node knows.
+        async fn log_time(
+            &self,
+            request: tonic::Request<super::LogTimeRequest>,
+        ) -> std::result::Result<tonic::Response<super::LogTimeResponse>, tonic::Status>;
     }
     /// Calls between groups: commands and queries for the leader of a group, in the encodings of the state
     /// machines.
@@ -6769,6 +6889,49 @@ pub mod groups_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = StepMembersSvc(inner);
+                        let codec = crate::codec::PlainCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/synod.v1.Groups/LogTime" => {
+                    #[allow(non_camel_case_types)]
+                    struct LogTimeSvc<T: Groups>(pub Arc<T>);
+                    impl<T: Groups> tonic::server::UnaryService<super::LogTimeRequest>
+                    for LogTimeSvc<T> {
+                        type Response = super::LogTimeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::LogTimeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Groups>::log_time(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = LogTimeSvc(inner);
                         let codec = crate::codec::PlainCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -69,7 +69,9 @@ impl Mover {
         self.moved.insert(shard);
         match self.client.shardmaster().move_shards(&[shard], to, false).await {
             Ok(change) => self.moves += u32::from(!change.already),
-            Err(error) if error.kind == ErrorKind::NotAuthenticated => return Err(error.into()),
+            Err(error) if matches!(error.kind, ErrorKind::NotAuthenticated | ErrorKind::NotAllowed) => {
+                return Err(error.into());
+            }
             // The shardmaster has no leader at the moment, or this shard is already moving.
             Err(_) => {}
         }

@@ -2,6 +2,7 @@
 
 pub(crate) mod health;
 mod problems;
+mod security;
 mod text;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +19,7 @@ use crate::admin::json::{members_json, migration_json};
 use crate::admin::names::group_name;
 use crate::admin::nodes::{self, Node, leader_of};
 use crate::context::Context;
-use crate::failure::Failure;
+use crate::failure::{Exit, Failure};
 use crate::output::{self, hex};
 
 const REDRAW_EVERY: Duration = Duration::from_secs(1);
@@ -44,6 +45,9 @@ pub(crate) async fn run(args: &StatusArgs, context: &Context) -> Result<(), Fail
     let clear = if !context.is_json() && std::io::stdout().is_terminal() { CLEAR } else { "" };
     loop {
         let picture = ClusterStatus::take(context).await?;
+        if let Some(refused) = picture.nobody().filter(|failure| failure.exit() == Exit::NotAllowed) {
+            return Err(refused);
+        }
         picture.show(context, clear)?;
         tokio::time::sleep(REDRAW_EVERY).await;
     }
@@ -104,7 +108,7 @@ impl ClusterStatus {
     }
 
     fn nobody(&self) -> Option<Failure> {
-        let reason = self.answers.iter().find_map(|answer| answer.as_ref().err());
+        let reason = nodes::reason(&self.answers);
         self.answers.iter().all(Result::is_err).then(|| nodes::nobody(&self.nodes, reason))
     }
 
@@ -183,6 +187,7 @@ fn node_json(node: &Node, answer: &Result<StatusResponse, Failure>, drained: Opt
             "uptime_ms": status.uptime_ms,
             "memory_bytes": status.memory_bytes,
             "log_disk_bytes": status.log_disk_bytes,
+            "security": status.security.as_ref().map(security::json),
             "drained": drained,
         }),
         Err(failure) => json!({

@@ -105,6 +105,7 @@ impl ClusterStatus {
                 Ok(_) => {}
             }
         }
+        warnings.extend(super::security::warnings(&self.answers));
         for (node, groups) in self.strays() {
             let groups = groups.into_iter().map(group_name).collect::<Vec<_>>().join(", ");
             warnings.push(format!("n{node} is cut off: it doesn't follow the leader of {groups}"));

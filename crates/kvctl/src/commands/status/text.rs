@@ -23,6 +23,9 @@ const LAG_SLOTS: u64 = 10;
 impl ClusterStatus {
     pub(super) fn text(&self) -> String {
         let mut text = format!("{}\n\n{}\n", self.node_table(), self.group_table());
+        if let Some(table) = super::security::table(&self.answers) {
+            let _ = writeln!(text, "\n{table}");
+        }
         if let Some(moving) = self.migrations.as_ref().filter(|moving| !moving.migrations.is_empty()) {
             let paused = if moving.paused { ", rebalancing is paused" } else { "" };
             let _ = writeln!(

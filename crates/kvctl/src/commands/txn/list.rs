@@ -37,7 +37,7 @@ pub(crate) async fn run(context: &Context) -> Result<(), Failure> {
         );
     let (tables, responses) = tokio::join!(tables, responses);
     if responses.iter().all(Result::is_err) {
-        return Err(nodes::nobody(&all, responses.iter().find_map(|answer| answer.as_ref().err())));
+        return Err(nodes::nobody(&all, nodes::reason(&responses)));
     }
     let routing = tables.into_iter().flatten().max_by_key(|table| table.version);
     let list = List::new(&all, &responses, &routing.unwrap_or_default());

@@ -1,10 +1,10 @@
-//! Checks the dates and names of the node's own certificates. The TLS library checks only those of the other side, so
-//! a node would otherwise report that it is ready while every client refuses it.
+//! Reads the dates and names of certificates. The TLS library checks only those of the other side, and only during the
+//! handshake.
 
 use std::time::Duration;
 
-use rustls_pki_types::pem::PemObject as _;
-use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use tokio_rustls::rustls::pki_types::pem::PemObject as _;
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use webpki::{EndEntityCert, KeyUsage};
 
 const DAY_S: u64 = 24 * 60 * 60;
@@ -58,12 +58,41 @@ fn date(unix_s: u64) -> String {
 }
 
 /// The certificates of a PEM file, in its order.
-#[derive(Default)]
-pub(crate) struct Certificates(Vec<CertificateDer<'static>>);
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Certificates(pub(crate) Vec<CertificateDer<'static>>);
 
 impl Certificates {
-    pub(crate) fn parse(pem: &[u8]) -> Certificates {
-        Certificates(CertificateDer::pem_slice_iter(pem).flatten().collect())
+    /// Parses a PEM file.
+    ///
+    /// # Errors
+    /// If a certificate is damaged, as in a file that is still being written.
+    pub fn parse(pem: &[u8]) -> Result<Certificates, String> {
+        let all: Result<_, _> = CertificateDer::pem_slice_iter(pem).collect();
+        all.map(Certificates).map_err(|_| "a certificate is incomplete or damaged".to_owned())
+    }
+
+    /// The DNS names of the first certificate, in lower case.
+    pub fn names(&self) -> Vec<String> {
+        self.first().iter().flat_map(|first| first.valid_dns_names()).map(str::to_ascii_lowercase).collect()
+    }
+
+    /// The subject's public key in the first certificate, as DER.
+    pub fn public_key(&self) -> Option<Vec<u8>> {
+        Some(self.first()?.subject_public_key_info().to_vec())
+    }
+
+    /// The earliest time at which one of the certificates expires, in seconds since 1970.
+    pub fn expiry_s(&self) -> Option<u64> {
+        self.0.iter().filter_map(Validity::of).map(|validity| validity.not_after_s).min()
+    }
+
+    /// A short hash of all certificates. For a single one, it begins its usual SHA-256 fingerprint.
+    pub fn fingerprint(&self) -> String {
+        crate::identity::fingerprint(&self.0.iter().flat_map(|der| der.iter().copied()).collect::<Vec<_>>())
+    }
+
+    fn first(&self) -> Option<EndEntityCert<'_>> {
+        self.0.first()?.try_into().ok()
     }
 
     /// The validity of the first certificate. In a chain, this is the node's own.
@@ -72,7 +101,7 @@ impl Certificates {
     }
 
     /// Returns a sentence for each certificate that isn't valid at this time, or expires soon.
-    pub(crate) fn warnings(&self, now_s: u64) -> Vec<String> {
+    pub fn warnings(&self, now_s: u64) -> Vec<String> {
         let warning = |(number, certificate): (usize, &CertificateDer<'_>)| {
             let warning = Validity::of(certificate)?.warning(now_s)?;
             if self.0.len() == 1 {
@@ -85,9 +114,8 @@ impl Certificates {
     }
 
     /// Whether clients that connect to this host refuse the first certificate because it has other names.
-    pub(crate) fn lacks_name(&self, host: &str) -> bool {
-        let first = self.0.first().and_then(|first| EndEntityCert::try_from(first).ok());
-        let (Some(first), Ok(name)) = (first, ServerName::try_from(host)) else { return false };
+    pub fn lacks_name(&self, host: &str) -> bool {
+        let (Some(first), Ok(name)) = (self.first(), ServerName::try_from(host)) else { return false };
         first.verify_is_valid_for_subject_name(&name).is_err()
     }
 }
@@ -111,7 +139,7 @@ mod tests {
 
     #[test]
     fn a_certificate_is_valid_between_its_dates() {
-        let validity = Certificates::parse(pem(2021).as_bytes()).validity().unwrap();
+        let validity = Certificates::parse(pem(2021).as_bytes()).unwrap().validity().unwrap();
         assert_eq!(validity, Validity { not_before_s: YEAR_2020, not_after_s: YEAR_2021 });
         assert_eq!((validity.problem(YEAR_2020), validity.problem(YEAR_2021)), (None, None));
         assert_eq!(validity.problem(YEAR_2021 + 1).unwrap(), "expired on Fri, 01 Jan 2021 00:00:00 GMT");
@@ -123,7 +151,7 @@ mod tests {
 
     #[test]
     fn every_certificate_of_a_chain_gets_a_warning_two_weeks_before_its_end() {
-        let chain = Certificates::parse((pem(9999) + &pem(2021)).as_bytes());
+        let chain = Certificates::parse((pem(9999) + &pem(2021)).as_bytes()).unwrap();
         assert_eq!(chain.warnings(YEAR_2021 - 14 * DAY_S), [""; 0]);
         let warning = "certificate 2 of the file expires on Fri, 01 Jan 2021 00:00:00 GMT";
         assert_eq!(chain.warnings(YEAR_2021 - 13 * DAY_S), [warning]);
@@ -131,7 +159,7 @@ mod tests {
 
     #[test]
     fn names_and_addresses_are_compared() {
-        let certificates = Certificates::parse(pem(2021).as_bytes());
+        let certificates = Certificates::parse(pem(2021).as_bytes()).unwrap();
         let lacks =
             ["db1.example", "::1", "db2.example", "127.0.0.1"].map(|host| certificates.lacks_name(host));
         assert_eq!(lacks, [false, false, true, true]);
