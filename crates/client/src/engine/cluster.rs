@@ -111,6 +111,8 @@ struct Link {
     state: State,
     epoch: u64,
     failures: u32,
+    /// Whether the last connection worked before it ended.
+    was_up: bool,
     /// The reason why the node rejected the last connection, if it did.
     refused: Option<String>,
     /// The reason why the node turned the last connection away for now, if it gave a reason.
@@ -145,6 +147,7 @@ impl Link {
             state: State::Down,
             epoch: 0,
             failures: 0,
+            was_up: false,
             refused: None,
             busy: None,
             foreign: false,
@@ -516,6 +519,7 @@ impl Cluster {
     pub(super) fn down(&mut self, link: LinkId, refused: Option<String>) -> Duration {
         let broken = &mut self.links[link.0];
         let was_up = broken.is_up();
+        broken.was_up = was_up;
         broken.state = State::Down;
         broken.epoch += 1;
         broken.open = 0;
@@ -526,6 +530,12 @@ impl Cluster {
         self.wakers.extend(broken.writer.take());
         self.changed.raise(&mut self.wakers);
         let delay = backoff::CONNECT.next(&mut broken.failures, &mut self.random);
+        if broken.refused.is_some() {
+            // Finds out whether the other nodes still accept this client.
+            for other in self.links.iter_mut().filter(|other| other.was_up && !other.is_up()) {
+                other.want(&mut self.wakers);
+            }
+        }
         if was_up { Duration::ZERO } else { delay }
     }
 
@@ -568,9 +578,9 @@ impl Cluster {
     }
 
     /// Returns the reason if no node accepts this client: all links have failed, and at least one node
-    /// rejected its credentials.
+    /// rejected its credentials. The end of a stream isn't a failure: all streams end when the user's roles change.
     pub(crate) fn locked_out(&self) -> Option<String> {
-        let fails = |link: &Link| !link.is_up() && link.failures > 0;
+        let fails = |link: &Link| !link.is_up() && link.failures > 0 && !link.was_up;
         if !self.links.iter().all(fails) {
             return None;
         }

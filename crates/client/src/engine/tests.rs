@@ -61,6 +61,19 @@ fn a_cluster_of_another_id_is_not_spoken_to() {
 }
 
 #[test]
+fn one_refusal_locks_a_client_out_only_after_it_has_tried_the_other_nodes_again() {
+    let (mut engine, now) = (engine(), Instant::now());
+    assert!(connect(&mut engine, 1, 2, 1) && connect(&mut engine, 2, 3, 1));
+    engine.down(LinkId(2), None, now);
+    engine.down(LinkId(2), Some("unknown user".to_string()), now);
+    for expected in [None, Some("unknown user")] {
+        engine.down(LinkId(0), None, now);
+        engine.down(LinkId(1), None, now);
+        assert_eq!(engine.cluster.locked_out().as_deref(), expected);
+    }
+}
+
+#[test]
 fn nodes_that_change_places_are_found_again_and_endpoints_stay() {
     let mut engine = engine();
     let at = |engine: &Engine, node| {
