@@ -2,6 +2,8 @@
 //!
 //! It has no dependencies, so that `cargo demo` builds it in a second in a new checkout.
 
+mod package;
+
 use std::env;
 use std::ffi::OsString;
 use std::io;
@@ -74,6 +76,13 @@ const VERBS: &[Verb] = &[
         about: "writes the course, the manual and the laboratory as a static website",
         help: None,
         run: |args| run_tool("site", args),
+    },
+    Verb {
+        name: "package",
+        arguments: "[ARGS]",
+        about: "writes an archive, a Debian package, the Helm chart and their checksums",
+        help: Some(package::HELP),
+        run: package::package,
     },
     Verb {
         name: "ci",

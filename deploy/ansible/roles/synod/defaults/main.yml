@@ -1,0 +1,26 @@
+# The settings of the role. It also needs synod_version, and synod_node_id for each host in the group synod_nodes.
+
+# The archive of `cargo x package`, on the machine that runs Ansible.
+synod_archive_dir: "{{ playbook_dir }}/../../target/package"
+synod_archive: "{{ synod_archive_dir }}/synod-{{ synod_version }}-linux-{{ ansible_facts.architecture }}.tar.gz"
+
+# The inventory may give each host these variables:
+#   synod_address  the name or IP address for clients and other nodes; default: ansible_host, or the host's name
+#   synod_zone     the rack or data center; required in the group synod_monitors
+#   synod_joins    true for a node that is added after the cluster's first start
+
+synod_ports: { client: 7101, peer: 7201, http: 7301, monitor: 7401 }
+synod_data_dir: /var/lib/synod
+# Further keys of node.toml, such as {cluster_name: prod, limits: {state: 4GiB}}. Paths are relative to /etc/synod.
+synod_config: {}
+# Files for /etc/synod, each with its source, such as {ca.pem: certs/ca.pem}. They may be encrypted with Ansible Vault.
+synod_files: {}
+# The KVCTL_* variables of an administrator, for the role's own commands, and those of the monitors.
+synod_admin_env: {}
+synod_monitor_env: {}
+
+# Whether to drain a node before a restart, and to run `kvmon check` after a change. Both need three nodes.
+synod_drain: "{{ groups.synod_nodes | length >= 3 }}"
+synod_check: "{{ synod_drain }}"
+# Maximum time to wait for a drain, and for a node to become ready.
+synod_wait_seconds: 300

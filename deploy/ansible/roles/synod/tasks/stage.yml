@@ -1,0 +1,52 @@
+# Puts the new programs and files beside those in use, and checks them. A running node sees none of this.
+- name: Check the inventory
+  ansible.builtin.assert:
+    that:
+      - synod_version is defined
+      - synod_node_id is defined or 'synod_nodes' not in group_names
+      - synod_zone is defined or 'synod_monitors' not in group_names
+    quiet: true
+
+- name: Find the archive {{ synod_archive }}
+  ansible.builtin.stat: { path: "{{ synod_archive }}", checksum_algorithm: sha256, follow: true }
+  delegate_to: localhost
+  become: false
+  register: synod_archive_file
+  failed_when: not synod_archive_file.stat.exists
+
+- name: Create the user
+  ansible.builtin.user:
+    name: synod
+    system: true
+    home: /var/lib/synod
+    create_home: false
+    shell: /usr/sbin/nologin
+
+- name: Create the directories
+  ansible.builtin.file: { path: "{{ item }}", state: directory, mode: "0755" }
+  loop: ["{{ synod_release }}", "{{ synod_staged }}", /etc/synod]
+
+- name: Unpack the archive
+  ansible.builtin.unarchive:
+    src: "{{ synod_archive }}"
+    dest: "{{ synod_release }}"
+    extra_opts: [--strip-components=1]
+  when: not ansible_check_mode
+
+- name: Stage the files
+  ansible.builtin.import_tasks: files.yml
+  vars: { synod_directory: "{{ synod_staged }}" }
+
+- name: Check the configuration with the new program
+  ansible.builtin.command:
+    argv: [runuser, -u, synod, --, "{{ synod_release }}/bin/kvserver", config, check, node.toml]
+    chdir: "{{ synod_staged }}"
+  changed_when: false
+  when: "'synod_nodes' in group_names and not ansible_check_mode"
+
+- name: Find out whether a node runs # noqa: command-instead-of-module
+  ansible.builtin.command: systemctl is-active kvserver
+  register: synod_service
+  check_mode: false
+  changed_when: false
+  failed_when: synod_service.rc not in [0, 3, 4]

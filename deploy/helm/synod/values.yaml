@@ -1,0 +1,59 @@
+# The settings of the chart. Pods are numbered from 1.
+image:
+  repository: synod
+  tag: "" # Default: the chart's appVersion.
+  pullSecrets: []
+
+replicas: 3
+# Number of pods that start the cluster; all others join it. Keep it after the first start.
+founders: 3
+# The node ids of pods that have lost their volume, such as {2: 102}. Any other pod's id is its number.
+ids: {}
+# The zone of each pod's volume, such as {1: a, 2: b, 3: c}. Replica placement and monitors use it; scheduling doesn't.
+zones: {}
+
+# Further keys of node.toml. {id} in a value stands for the node's id. For IPv6, listen on [::].
+config:
+  listen: { client: "0.0.0.0:7101", peer: "0.0.0.0:7201", http: "0.0.0.0:7301" }
+# The name of a Secret with certificates and the access file. It is mounted at /etc/secret.
+secret: ""
+
+storage: { size: 10Gi, className: "" }
+# A node holds data up to a quarter of its memory limit.
+resources:
+  requests: { cpu: 500m, memory: 2Gi }
+  limits: { memory: 2Gi }
+# Time for a ready pod to catch up before a rolling update stops the next one.
+minReadySeconds: 30
+# No two nodes share a value of this label. If it is empty, they may share a machine.
+antiAffinityKey: kubernetes.io/hostname
+nodeSelector: {}
+tolerations: []
+clusterDomain: cluster.local
+# Set the three ids to null if the platform assigns them.
+podSecurityContext:
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  runAsNonRoot: true
+  seccompProfile: { type: RuntimeDefault }
+
+monitor:
+  # One kvmon runs in each of these zones. If zoneKey is empty, it may run on any machine.
+  zones: []
+  zoneKey: topology.kubernetes.io/zone
+  # Further variables such as KVCTL_CACERT, and a Secret for /etc/secret.
+  env: {}
+  secret: ""
+  resources:
+    requests: { cpu: 50m, memory: 64Mi }
+
+# Objects for the Prometheus Operator and Grafana's sidecar. Rules and dashboards cover all clusters: install them once.
+prometheus:
+  podMonitor: false
+  rules: false
+  dashboards: false
+  # The labels by which your Prometheus selects these objects.
+  labels: {}
+  # Fields of the nodes' scrape endpoint, such as scheme, tlsConfig and authorization.
+  endpoint: { interval: 15s }

@@ -1,0 +1,38 @@
+"""Paths, commands and waits that all deployment tests use."""
+
+import os
+import subprocess
+import time
+import tomllib
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+BIN = Path(os.environ["BIN"])
+PACKAGES = Path(os.environ["PACKAGES"])
+VERSION = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
+
+
+def run(*command, fails=False, **options):
+    """Returns the output of a command, with its messages if it is expected to fail."""
+    done = subprocess.run(list(map(str, command)), capture_output=True, text=True, timeout=1800, **options)
+    assert bool(done.returncode) == fails, f"{command}\n{done.stdout[-5000:]}\n{done.stderr[-3000:]}"
+    return done.stdout + done.stderr if fails else done.stdout.strip()
+
+
+def wait(condition):
+    """Repeats a function until it returns a true value."""
+    deadline = time.monotonic() + 300
+    while time.monotonic() < deadline:
+        try:
+            if value := condition():
+                return value
+        except (AssertionError, OSError) as error:
+            value = error
+        time.sleep(1)
+    raise TimeoutError(value)
+
+
+def write_and_read(*kvctl):
+    run(*kvctl, "health", "--wait")
+    run(*kvctl, "put", "greeting", "hello")
+    assert run(*kvctl, "get", "greeting") == "hello"

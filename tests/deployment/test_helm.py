@@ -1,0 +1,107 @@
+"""Installs the chart in a real control plane. Nothing runs pods, so the tests start their commands in the image."""
+
+import json
+import shutil
+from subprocess import DEVNULL
+from urllib.request import urlopen
+
+import pytest
+import yaml
+from support import PACKAGES, ROOT, VERSION, run, wait, write_and_read
+
+CHART = PACKAGES / f"synod-{VERSION}.tgz"
+API_SERVER = """kube-apiserver --etcd-servers=http://127.0.0.1:2379 --cert-dir=. --token-auth-file=tokens
+  --bind-address=127.0.0.1 --advertise-address=127.0.0.1 --endpoint-reconciler-type=none
+  --service-account-issuer=test --service-account-key-file=key --service-account-signing-key-file=key"""
+CONTROLLERS = """kube-controller-manager --kubeconfig=kubeconfig --leader-elect=false --secure-port=0
+  --controllers=statefulset,deployment,replicaset,serviceaccount"""
+
+
+@pytest.fixture
+def kubernetes(start, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("KUBECONFIG", str(tmp_path / "kubeconfig"))
+    run("openssl", "genrsa", "-out", "key")
+    (tmp_path / "tokens").write_text("test,test,1,system:masters\n")
+    start("etcd", stderr=DEVNULL)
+    wait(lambda: run("etcdctl", "put", "ready", "yes"))
+    start(*API_SERVER.split(), stderr=DEVNULL)
+    run(*"kubectl config set-cluster t --server=https://127.0.0.1:6443 --certificate-authority=apiserver.crt".split())
+    run(*"kubectl config set-credentials t --token=test".split())
+    run(*"kubectl config set-context t --cluster=t --user=t".split())
+    run(*"kubectl config use-context t".split())
+    wait(lambda: run("kubectl", "get", "--raw=/readyz"))
+    wait(lambda: run("kubectl", "label", "namespace", "default", "pod-security.kubernetes.io/enforce=restricted"))
+    start(*CONTROLLERS.split(), stderr=DEVNULL)
+
+
+def get(*name):
+    return json.loads(run("kubectl", "get", "--output=json", *name))
+
+
+@pytest.mark.parametrize("founders", [1, 3])
+def test_the_pods_form_a_cluster_grow_restart_and_replace_a_volume(founders, kubernetes, container, start, tmp_path):
+    release = "r" * 40
+    name = f"{release}-synod"
+    domain = f"{name}-pods.default.svc.cluster.local"
+    files = {"/etc/hosts": "".join(f"127.0.3.{n} {name}-{n}.{domain}\n" for n in range(1, 5))}
+    kvctl = [*container("client", files, {}), "kvctl", f"--endpoints={name}-1.{domain}:7101"]
+
+    def start_pod(number):
+        pod = wait(lambda: get("pod", f"{name}-{number}"))
+        (spec,) = pod["spec"]["containers"]
+        index = pod["metadata"]["labels"]["apps.kubernetes.io/pod-index"]
+        configs = {f"/etc/synod/{file}": text for file, text in get("configmap", name)["data"].items()}
+        # The pods share one network, so each listens on an address of its own.
+        env = {f"KVSERVER_LISTEN__{p['name'].upper()}": f"127.0.3.{index}:{p['containerPort']}" for p in spec["ports"]}
+        # As on platforms that assign user ids, only the group gives access to the volume.
+        inside = container(f"pod{number}", files | configs, env, user="123456:65532")
+        run("chmod", "-R", "g+rwX", tmp_path / f"pod{number}/var/lib/synod")
+        return start(*inside, *(word.replace("$(POD_INDEX)", index) for word in spec["command"]))
+
+    def await_node(node):
+        wait(lambda: node in [it["id"] for it in json.loads(run(*kvctl, "-ojson", "node", "list"))["nodes"]])
+
+    values = {"replicas": founders, "founders": founders, "config": {"limits": {"queue_requests": 1000000}}}
+    values |= {"secret": "keys", "monitor": {"zones": ["a", "b"], "secret": "keys"}, "prometheus": {"dashboards": True}}
+    run("helm", "install", release, CHART, "--values=-", input=json.dumps(values))
+    pods = {number: start_pod(number) for number in range(1, founders + 1)}
+    write_and_read(*kvctl)
+
+    template = get("statefulset", name)["spec"]["template"]
+    run("helm", "upgrade", release, CHART, "--reuse-values", "--set=replicas=4")
+    for number in range(founders + 1, 5):
+        pods[number] = start_pod(number)
+        await_node(number)
+
+    for pod in pods.values():
+        pod.terminate()
+        assert pod.wait(300) == 0
+    shutil.rmtree(tmp_path / "pod2/var/lib/synod/n2")
+    run("helm", "upgrade", release, CHART, "--reuse-values", "--set=ids.2=102")
+    assert get("statefulset", name)["spec"]["template"] == template, "Kubernetes would restart all pods"
+    pods = {number: start_pod(number) for number in pods}
+    await_node(102)
+    wait(lambda: run(*kvctl, "node", "replace", "2", "--with", "102", "--wait"))
+    assert run(*kvctl, "get", "greeting") == "hello"
+
+    (spec,) = wait(lambda: get("pods", "--selector=monitor=0")["items"])[0]["spec"]["containers"]
+    start(*container("monitor", files, {it["name"]: it["value"] for it in spec["env"]}), *spec["command"])
+    wait(lambda: b'target="n102"' in urlopen("http://127.0.0.1:7401/metrics", timeout=60).read())
+
+
+def test_the_chart_has_the_repositorys_version_rules_and_dashboards():
+    chart = yaml.safe_load((ROOT / "deploy/helm/synod/Chart.yaml").read_text())
+    assert chart["version"] == chart["appVersion"] == VERSION
+    options = [f"--set=prometheus.{name}=true" for name in ("podMonitor", "rules", "dashboards")]
+    objects = list(yaml.safe_load_all(run("helm", "template", "a", CHART, "--set=ids.2=102,zones.1=a", *options)))
+    rules = [yaml.safe_load(path.read_text()) for path in sorted(ROOT.glob("deploy/prometheus/rules/*.yml"))]
+    assert [it["spec"] for it in objects if it["kind"] == "PrometheusRule"] == rules != []
+    (dashboards,) = [it["data"] for it in objects if it["metadata"]["name"] == "a-synod-dashboards"]
+    assert set(dashboards.values()) == {path.read_text() for path in ROOT.glob("deploy/grafana/dashboards/*.json")}
+
+
+def test_the_chart_refuses_values_that_cant_work():
+    assert "at most 40" in run("helm", "template", "r" * 41, CHART, fails=True)
+    assert "founders must be" in run("helm", "template", CHART, "--set=replicas=2", fails=True)
+    assert "never used" in run("helm", "template", CHART, "--set=replicas=4,ids.2=4", fails=True)

@@ -1,0 +1,68 @@
+"""Tests the Debian package with dpkg, and the image with the commands of the Compose file."""
+
+import json
+from pathlib import Path
+from urllib.request import urlopen
+
+from support import PACKAGES, ROOT, VERSION, run, wait, write_and_read
+
+NODE = """node = 1
+data_dir = "/var/lib/synod"
+nodes = [{ id = 1, client = "127.0.0.1:7101", peer = "127.0.0.1:7201", http = "127.0.0.1:7301" }]"""
+MONITOR = "KVCTL_ENDPOINTS=127.0.0.1:7101\nSYNOD_MONITOR_ZONE=a\nSYNOD_MONITOR_LISTEN=127.0.0.1:7401"
+
+
+def test_the_checksums_cover_all_files():
+    assert run("sha256sum", "--check", f"synod-{VERSION}.sha256", cwd=PACKAGES).count(": OK") == 3
+
+
+def test_the_package_serves_and_neither_restarts_a_node_nor_deletes_its_data(new_host):
+    host = new_host()
+    install = [*host, "dpkg", "--install", *PACKAGES.glob("*.deb")]
+    run(*install)
+    assert run(*host, "sh", "-c", "systemd-analyze verify kvserver.service kvmon.service 2>&1") == ""
+    run(*host, "tee", "/etc/synod/node.toml", input=NODE)
+    run(*host, "tee", "/etc/synod/kvmon.env", input=MONITOR)
+    run(*host, "sh", "-ec", "systemctl start kvserver; systemctl start kvmon")
+    write_and_read(*host, "kvctl")
+    wait(lambda: b"synod_probe_total" in urlopen("http://127.0.0.1:7401/metrics", timeout=60).read())
+
+    process = Path("/proc", run(*host, "cat", "/run/kvserver.pid"))
+    assert "still runs the previous program" in run(*install)
+    assert process.exists()
+    run(*host, "dpkg", "--purge", "synod")
+    assert not process.exists()
+    run(*install)
+    run(*host, "systemctl", "is-active", "kvserver", fails=True)
+    run(*host, "systemctl", "start", "kvserver")
+    assert wait(lambda: run(*host, "kvctl", "get", "greeting")) == "hello"
+
+
+def test_the_image_runs_the_compose_services_without_root_or_a_shell(image, container, start, new_host):
+    assert {path.name for path in image.glob("rootfs/**/*bin/*")} == {"kvserver", "kvctl", "kvmon"}
+    compose = run("docker-compose", "--file", ROOT / "deploy/compose/compose.yml", "config", "--format=json")
+    services = json.loads(compose)["services"]
+    hosts = "".join(f"127.0.1.{number} {name}\n" for number, name in enumerate(services, 1))
+    mounts, processes = {}, []
+    for name, service in services.items():
+        assert all(port["host_ip"] == "127.0.0.1" for port in service.get("ports", []))
+        mounts[name] = {it["target"]: Path(it["source"]) for it in service.get("volumes", []) if it["type"] == "bind"}
+        assert all(source.exists() for source in mounts[name].values())
+        if "build" in service:
+            files = {target: source.read_text() for target, source in mounts[name].items()}
+            inside = container(name, {"/etc/hosts": hosts, **files}, service["environment"])
+            processes.append(start(*inside, *service["command"]))
+    write_and_read(*inside, "kvctl")
+    wait(lambda: run(*inside, "kvmon", "check"))
+    assert [Path(f"/proc/{process.pid}").stat().st_uid for process in processes] == [65532] * 4
+
+    host = new_host()
+    run(*host, "tee", "/etc/hosts", input=hosts)
+    run(*host, "mkdir", "-p", "/etc/prometheus")
+    for target, source in mounts["prometheus"].items():
+        run(*host, "cp", "-RT", source, target)
+    prometheus = run("which", "prometheus")
+    start(*host, prometheus, "--config.file=/etc/prometheus/prometheus.yml", "--storage.tsdb.path=/run/prometheus")
+    api = "http://127.0.0.1:9090/api/v1"
+    wait(lambda: json.load(urlopen(f"{api}/query?query=sum(up)==4", timeout=60))["data"]["result"])
+    assert json.load(urlopen(f"{api}/rules", timeout=60))["data"]["groups"]

@@ -1,0 +1,47 @@
+#!/usr/bin/env bash
+# Lints and tests the packages, the image, the Ansible role and the Helm chart. Needs root, Debian, micromamba and
+# Python 3.11, and installs all other tools. Arguments go to pytest, such as `-k helm`.
+#
+# BIN is the directory of kvserver, kvctl and kvmon [default: target/debug].
+# PREVIOUS_BIN, if set, has kvserver and kvctl of release 0.2.0, from which Ansible then upgrades.
+set -euo pipefail
+cd "$(dirname "$0")/../.."
+[ "$(id -u)" = 0 ] || { echo "run this script as root: the tests create namespaces" >&2; exit 1; }
+
+tools=$PWD/target/operations/tools venv=$PWD/target/operations/venv
+if ! ls "$tools"/bin/{helm,kubectl,kube-apiserver,etcd,buildah,docker-compose,prometheus} &>/dev/null; then
+  micromamba create -y -q -p "$tools" -c conda-forge \
+    kubernetes-helm kubernetes-client kubernetes-server etcd buildah docker-compose prometheus
+fi
+if ! ls "$venv"/bin/{ansible-lint,pytest,ruff} &>/dev/null; then
+  python3 -m venv "$venv"
+  "$venv/bin/pip" install --quiet 'ansible-core==2.19.*' ansible-lint pytest ruff==0.14.0
+fi
+debian=(dpkg-dev iproute2 netavark procps systemd umoci)
+if ! dpkg --status "${debian[@]}" &>/dev/null; then
+  apt-get -q update
+  DEBIAN_FRONTEND=noninteractive apt-get -q install -y --no-install-recommends "${debian[@]}"
+fi
+
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+export PATH=$venv/bin:$tools/bin:$PATH PACKAGES=$work/packages PYTHONPYCACHEPREFIX=$venv/cache LC_ALL=C.UTF-8
+BIN=$(realpath "${BIN:-target/debug}")
+export BIN
+
+ruff check --no-cache --line-length 120 tests/deployment
+ruff format --check --no-cache --line-length 120 tests/deployment
+helm lint --strict --quiet deploy/helm/synod
+# Lints a copy, because ansible-lint writes a cache into the project.
+cp -RL deploy/ansible "$work"
+(cd "$work/ansible" && HOME=$work ansible-lint --offline --profile production -q site.yml)
+cargo x package --programs "$BIN" --out "$PACKAGES"
+
+# The namespaces have only loopback, and their processes and mounts end with pytest. Their shell collects orphans.
+mkdir "$work/tests"
+# shellcheck disable=SC2016 # the inner shell expands the variables
+HOME=$work/tests unshare --net --pid --fork --kill-child --mount-proc bash -ec '
+  ip link set lo up
+  mount -t tmpfs tests "$HOME"
+  pytest -v -p no:cacheprovider --tb=short --basetemp "$HOME/pytest" tests/deployment "$@" &
+  wait $!' - "$@"

@@ -1,0 +1,85 @@
+//! `cargo x package`: writes the files of a release. This module checks the arguments and the tools, and builds
+//! the programs. `deploy/package/build.sh` lays the files out.
+
+use std::env;
+use std::ffi::OsString;
+use std::io;
+use std::path::{self, PathBuf};
+
+use crate::{cargo, in_root, run, say_to, target_dir, usage_error};
+
+pub(crate) const HELP: &str = concat!(
+    "  --programs DIR   takes kvserver, kvctl and kvmon from DIR instead of building them\n",
+    "  --out DIR        writes to DIR [default: target/package]\n\n",
+    "Needs Linux, Helm, and the Debian packages binutils and dpkg-dev. See docs/how-to/deploy.md."
+);
+
+const PROGRAMS: [&str; 3] = ["kvserver", "kvctl", "kvmon"];
+
+/// The tools that the script runs, each with the software that provides it.
+const TOOLS: &[(&str, &str)] = &[
+    ("strip", "binutils"),
+    ("tar", "tar"),
+    ("gzip", "gzip"),
+    ("sha256sum", "coreutils"),
+    ("dpkg-deb", "dpkg"),
+    ("dpkg-shlibdeps", "dpkg-dev"),
+    ("helm", "Helm"),
+];
+
+struct Options {
+    programs: Option<PathBuf>,
+    out: PathBuf,
+}
+
+pub(crate) fn package(args: &[OsString]) -> Result<(), u8> {
+    let Some(options) = parse(args) else {
+        return usage_error(&format!("usage: cargo x package [ARGS]\n\n{HELP}\n"));
+    };
+    // The build takes minutes, so a missing tool is reported first.
+    let missing = TOOLS.iter().filter(|(tool, _)| !is_installed(tool));
+    report(missing.map(|(tool, source)| format!("{tool} isn't in PATH; install {source}")))?;
+
+    let programs = options.programs.map_or_else(build, Ok)?;
+    let missing = PROGRAMS.iter().filter(|name| !programs.join(name).is_file());
+    report(missing.map(|name| format!("{} has no {name}; build it first", programs.display())))?;
+
+    let mut script = in_root("bash", &["deploy/package/build.sh", env!("CARGO_PKG_VERSION")]);
+    run(script.arg(programs).arg(options.out))
+}
+
+/// Makes all paths absolute, because the script runs in another directory.
+fn parse(args: &[OsString]) -> Option<Options> {
+    let mut options = Options { programs: None, out: target_dir().join("package") };
+    for pair in args.chunks(2) {
+        let directory = path::absolute(pair.get(1)?).ok()?;
+        match pair[0].to_str()? {
+            "--programs" => options.programs = Some(directory),
+            "--out" => options.out = directory,
+            _ => return None,
+        }
+    }
+    Some(options)
+}
+
+/// Builds the programs, and returns their directory.
+fn build() -> Result<PathBuf, u8> {
+    let mut args = vec!["build", "--locked", "--profile", "dist"];
+    args.extend(PROGRAMS.iter().flat_map(|name| ["-p", name]));
+    cargo(&args)?;
+    Ok(target_dir().join("dist"))
+}
+
+fn is_installed(tool: &str) -> bool {
+    env::split_paths(&env::var_os("PATH").unwrap_or_default()).any(|folder| folder.join(tool).is_file())
+}
+
+/// Prints the problems, and fails if there are any.
+fn report(problems: impl Iterator<Item = String>) -> Result<(), u8> {
+    let mut result = Ok(());
+    for problem in problems {
+        say_to(io::stderr(), &format!("xtask: {problem}\n"));
+        result = Err(1);
+    }
+    result
+}
