@@ -33,7 +33,7 @@ jobs:
           - name: slow tests
             steps: slow slow-searches smoke course
           - name: docs and console
-            steps: tour examples page languages security
+            steps: tour examples page languages security alert-rules kvmon
           - name: laboratory
             steps: lab site lab-page
           - name: searches

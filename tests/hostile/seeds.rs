@@ -64,7 +64,8 @@ fn frame() -> Vec<u8> {
         Kind::Read(codec::encode(&Query::Txns).into()),
     ];
     let call = |(id, kind)| v1::Call { id, group: 1 + id as u32 % 2, kind: Some(kind), consistency: 1 };
-    v1::ClientFrame { calls: (1..).zip(kinds).map(call).collect() }.encode_to_vec()
+    let traced = vec![v1::TracedCall { id: 1, traceparent: client::TraceParent::sampled(1, 2).to_string() }];
+    v1::ClientFrame { calls: (1..).zip(kinds).map(call).collect(), traced }.encode_to_vec()
 }
 
 fn txn() -> Vec<u8> {
@@ -199,6 +200,7 @@ fn admin() -> Vec<Call> {
             "/synod.v1.Admin/LastWrite",
             vec![v1::LastWriteRequest { group: 1, key: key() }.encode_to_vec()],
         ),
+        call("/synod.v1.Admin/Spans", vec![Vec::new()]),
         call("/synod.v1.Admin/Trace", vec![trace.encode_to_vec()]),
         call("/synod.v1.Admin/TransferLeader", vec![transfer.encode_to_vec()]),
         call("/synod.v1.Admin/Transactions", vec![Vec::new()]),

@@ -74,7 +74,7 @@ impl Streams {
             self.callers.lock().insert(id, (request.sequence.0, caller.clone()));
             v1::Call { id, group, kind: Some(v1::call::Kind::Write(bytes.clone())), consistency: 0 }
         };
-        v1::ClientFrame { calls: (0..copies).map(call).collect() }
+        v1::ClientFrame { calls: (0..copies).map(call).collect(), traced: Vec::new() }
     }
 
     fn on_frame(&self, frame: v1::ServerFrame) {

@@ -249,6 +249,15 @@ impl Nodes {
     /// # Panics
     /// If it can't be started.
     pub fn add_node(&mut self) -> u32 {
+        let oldest: Vec<u32> = self.nodes.iter().take(self.plan.nodes as usize).map(|node| node.id).collect();
+        self.add_node_that_lists(&oldest)
+    }
+
+    /// Like [`Nodes::add_node`], with only these other nodes in its file.
+    ///
+    /// # Panics
+    /// If it can't be started.
+    pub fn add_node_that_lists(&mut self, others: &[u32]) -> u32 {
         let id = self.last_id + 1;
         self.last_id = id;
         let ip = self.address(id);
@@ -262,8 +271,8 @@ impl Nodes {
             dir: self.dir().join(format!("n{id}")),
             child: None,
         };
-        let oldest = self.nodes.iter().take(self.plan.nodes as usize);
-        let entries: Vec<NodeEntry> = oldest.chain([&node]).map(|node| self.entry(node)).collect();
+        let others = others.iter().map(|id| self.node(*id));
+        let entries: Vec<NodeEntry> = others.chain([&node]).map(|node| self.entry(node)).collect();
         self.write_configuration(&node, &entries, "joins = true\n");
         self.nodes.push(node);
         self.start_node(id);

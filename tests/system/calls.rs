@@ -81,7 +81,7 @@ impl Stream {
     }
 
     async fn ask(&mut self, call: v1::Call) -> v1::answer::Result {
-        self.calls.send(v1::ClientFrame { calls: vec![call] }).await.unwrap();
+        self.calls.send(v1::ClientFrame { calls: vec![call], traced: Vec::new() }).await.unwrap();
         loop {
             let mut frame = self.frames.message().await.unwrap().unwrap();
             if let Some(answer) = frame.answers.pop() {
@@ -164,7 +164,11 @@ async fn a_large_value_is_read_whole_and_a_frame_of_too_many_calls_is_refused() 
         assert!(kv.get(get).await.unwrap().into_inner().value == value);
     }
     let mut stream = Stream::open(channel(&cluster, 1).await).await;
-    stream.calls.send(v1::ClientFrame { calls: vec![v1::Call::default(); 100_000] }).await.unwrap();
+    stream
+        .calls
+        .send(v1::ClientFrame { calls: vec![v1::Call::default(); 100_000], traced: Vec::new() })
+        .await
+        .unwrap();
     let status = loop {
         match stream.frames.message().await {
             Ok(frame) => assert!(frame.is_some(), "the stream ended without a reason"),

@@ -15,6 +15,7 @@ mod holders;
 mod lifecycle;
 mod limits;
 mod members;
+mod metrics;
 mod moves;
 mod ports;
 mod relay;

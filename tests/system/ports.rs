@@ -61,3 +61,15 @@ fn a_removed_node_isnt_ready_but_a_spare_one_is() {
     nodes.start_node(3);
     await_unready(&nodes, 3, "this node was removed from the cluster");
 }
+
+#[test]
+fn a_joining_node_gets_ready_though_its_file_lists_only_a_follower() {
+    let mut nodes = Nodes::start(Plan { groups: 1, ..Plan::new(3) }.with("--spread_leaders=false"));
+    let id = nodes.add_node_that_lists(&[nodes.await_leader(0) % 3 + 1]);
+    until("the node registers", TIMEOUT, || {
+        kvctl(&nodes.endpoints(), &["-o", "json", "node", "list"])
+            .contains(&format!("\"id\":{id},"))
+            .then_some(())
+    });
+    until("the node is ready", TIMEOUT, || readyz(&nodes, id).starts_with("HTTP/1.1 200").then_some(()));
+}

@@ -259,7 +259,8 @@ async fn relayed_clients_that_read_nothing_do_not_block_large_reads() {
     let mut unread = Vec::new();
     for _ in 0..2 {
         let channel = wire::relay::through(network.dial(PORT, Timeouts::default()).await.unwrap(), leader);
-        let frames = tokio_stream::once(v1::ClientFrame { calls: (0..100).map(get).collect() });
+        let frames =
+            tokio_stream::once(v1::ClientFrame { calls: (0..100).map(get).collect(), traced: Vec::new() });
         unread.push(ClientClient::new(channel).connect(frames.chain(tokio_stream::pending())).await.unwrap());
     }
     sleep(Duration::from_secs(10)).await;

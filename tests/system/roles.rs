@@ -62,7 +62,7 @@ impl Stream {
 
     async fn call(&mut self, id: u64, kind: Kind) -> Answered {
         let call = v1::Call { id, group: 1, kind: Some(kind), consistency: v1::Consistency::Stale.into() };
-        self.0.send(v1::ClientFrame { calls: vec![call] }).await.unwrap();
+        self.0.send(v1::ClientFrame { calls: vec![call], traced: Vec::new() }).await.unwrap();
         loop {
             if let Some(answer) = self.1.message().await.unwrap().unwrap().answers.pop() {
                 return answer.result.unwrap();

@@ -9,11 +9,14 @@ use super::{PURE_CRATES, Tree, assert_none, shipped, the_tree};
 const OTHER_CRATES: &[&str] = &[
     // One per line.
     "crates/client",
+    "crates/cmdline",
     "crates/kvctl",
+    "crates/monitoring",
     "crates/runtime",
     "crates/kvserver",
     "crates/security",
     "crates/wire",
+    "tools/kvmon",
     "tools/lab",
     "tools/lab/server",
     "tools/site",

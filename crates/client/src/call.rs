@@ -19,6 +19,7 @@ use tokio::time::Instant;
 use crate::engine::{Engine, Event, Key, Kind, RequestStamp, Response, Signal, Target};
 use crate::error::{Error, ErrorKind, Outcome};
 use crate::options::Consistency;
+use crate::trace;
 
 /// Maximum size of an encoded request without its key and value, in bytes.
 const OVERHEAD_BYTES: usize = 96;
@@ -73,6 +74,9 @@ impl<'a, E: FnMut(Option<RequestStamp>) -> Bytes> Calling<'a, E> {
         let now = Instant::now();
         let (key, event) = shared.with(|engine| {
             let key = engine.begin(target, kind, cost, now)?;
+            if let Some(parent) = trace::current() {
+                engine.trace(key, parent);
+            }
             Ok((key, engine.event(key)))
         })?;
         let mut calling = Calling { shared, key: Some(key), encode };

@@ -139,6 +139,7 @@ mod scan;
 mod shardmaster;
 mod snapshot;
 mod stream;
+mod trace;
 mod transaction;
 mod watch;
 mod watch_channels;
@@ -167,7 +168,9 @@ pub use snapshot::{
     Backup, BackupFileError, BackupReader, BackupWriter, Restore, Snapshot, SnapshotOptions, SnapshotScan,
 };
 pub use tonic::Status;
+pub use trace::traced;
 pub use transaction::{NumberCompare, Transaction, Txn};
 pub use watch::{Watch, WatchCursor, WatchEvent, WatchFrom, WatchKind, WatchOptions};
 pub use wire::channel::{Carry, Channel, Dial, Timeouts};
+pub use wire::traceparent::TraceParent;
 pub use wire::v1;

@@ -7,6 +7,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+pub(crate) use cmdline::demo::{ADMIN, AUTHORITY, paths};
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PublicKeyData as _,
@@ -17,10 +18,6 @@ use security::identity;
 use crate::failure::Failure;
 use crate::{durable, files};
 
-/// The name of the authority's files.
-pub(crate) const AUTHORITY: &str = "ca";
-/// The user whose certificate is made with those of the nodes.
-pub(crate) const ADMIN: &str = "admin";
 /// Number of days for which an authority is valid.
 pub(crate) const AUTHORITY_DAYS: u32 = 3650;
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -55,11 +52,6 @@ pub(crate) struct Authority {
     directory: PathBuf,
     cluster: String,
     issuer: Issuer<'static, KeyPair>,
-}
-
-/// Returns the paths of a certificate and its key.
-pub(crate) fn paths(directory: &Path, name: &str) -> (PathBuf, PathBuf) {
-    (directory.join(format!("{name}.pem")), directory.join(format!("{name}.key")))
 }
 
 impl Authority {

@@ -65,6 +65,9 @@ Exit codes:
 pub(crate) struct Cli {
     #[command(flatten)]
     pub(crate) flags: Flags,
+    /// Trace the reads and writes of this command, and print the trace id; `kvmon traces` exports the spans
+    #[arg(id = "distributed_trace", long = "trace", global = true)]
+    pub(crate) trace: bool,
     #[command(subcommand)]
     pub(crate) command: Command,
 }

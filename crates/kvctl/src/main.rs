@@ -1,8 +1,7 @@
 //! `kvctl`, the command line client of Synod.
 //!
-//! `cli` defines the command line and `commands` runs it. `settings` determines the value of each setting, `failure`
-//! defines error messages and exit codes, and `output` writes results. `admin` calls individual nodes, and `local`
-//! manages the processes of a demo cluster.
+//! `cli` defines the command line and `commands` runs it. `admin` calls individual nodes, and `local` manages the
+//! processes of a demo cluster. Settings, output and errors come from the package `cmdline`.
 
 mod admin;
 mod authority;
@@ -13,15 +12,11 @@ mod context;
 mod deadline;
 mod demo;
 mod durable;
-mod failure;
-mod files;
 mod import;
 mod local;
-mod output;
 mod records;
 #[cfg(test)]
 mod reference;
-mod settings;
 mod shell;
 mod shutdown;
 mod spreadsheet;
@@ -30,6 +25,7 @@ mod supervisor;
 use std::process::ExitCode;
 
 use clap::Parser as _;
+use cmdline::{failure, files, output, settings};
 
 use cli::{Cli, Command, usage};
 use context::{Connected, Context};
@@ -78,6 +74,8 @@ fn main() -> ExitCode {
 
 async fn run(cli: Cli) -> Result<(), Failure> {
     match &cli.command {
+        Command::Demo(_) | Command::Shell if cli.trace => Err(Failure::usage("--trace is for one command")
+            .hint("in the shell, add it to each command that you want to trace")),
         Command::Demo(args) => demo::run(args, &cli.flags).await,
         // The configured credentials may not exist before these commands have run.
         Command::Certs(command) => commands::certs::run(command, settings::format(&cli.flags)),
@@ -90,10 +88,10 @@ async fn run(cli: Cli) -> Result<(), Failure> {
             let settings = Settings::load(&cli.flags, None)?;
             let context = Context::new(settings, Connected::default(), None, true);
             if !commands::writes_briefly(command) {
-                return commands::run_until_interrupted(command, &context).await;
+                return commands::run_traced(command, &context, cli.trace).await;
             }
             let context = context.briefly();
-            let done = commands::run_until_interrupted(command, &context).await;
+            let done = commands::run_traced(command, &context, cli.trace).await;
             if done.is_ok() {
                 context.give_back().await;
             }

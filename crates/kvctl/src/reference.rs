@@ -17,7 +17,10 @@ use crate::{settings, shell};
 const KVCTL: Page = Page("kvctl.md");
 const SETTINGS: Page = Page("kvctl-toml.md");
 const ERRORS: Page = Page("errors.md");
-const SOURCE: &str = "crates/kvctl/src";
+
+fn sources() -> Vec<String> {
+    ["crates/kvctl/src", "crates/cmdline/src"].map(source::files).concat()
+}
 
 fn definition() -> Command {
     let mut command = Cli::command();
@@ -53,7 +56,7 @@ fn every_command_of_the_shell_has_an_entry() {
 #[test]
 fn every_variable_has_an_entry() {
     let mut names = BTreeSet::new();
-    for file in source::files(SOURCE) {
+    for file in sources() {
         let is_own = |name: &str| name.starts_with("KVCTL_") || name.starts_with("SYNOD_");
         names.extend(
             source::capitals(&file).into_iter().filter(|name| is_own(name) || file.contains("env::var")),
@@ -117,7 +120,7 @@ fn every_exit_code_has_an_entry() {
 fn error_codes() -> BTreeSet<String> {
     let library = source::files("crates/client/src/error.rs");
     let mut codes: BTreeSet<String> = source::capitals(&library[0]).into_iter().collect();
-    for file in source::files(SOURCE) {
+    for file in sources() {
         for argument in source::arguments(&file, "Failure::new", 1) {
             match source::literal(argument) {
                 Some("") => {}
@@ -133,7 +136,7 @@ fn error_codes() -> BTreeSet<String> {
 #[test]
 fn every_error_code_has_an_entry_with_its_exit_codes() {
     let rows = ERRORS.check_rows("error codes", error_codes());
-    for file in source::files(SOURCE) {
+    for file in sources() {
         let [exits, codes] = [0, 1].map(|index| source::arguments(&file, "Failure::new", index));
         for (exit, name) in exits.into_iter().zip(codes) {
             let exit = Exit::ALL.into_iter().find(|known| exit == format!("Exit::{known:?}"));

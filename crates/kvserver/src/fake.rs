@@ -100,6 +100,9 @@ impl FakeNode {
 
     fn replica(&self, group: GroupId) -> ReplicaStatus {
         ReplicaStatus {
+            reachable_voters: 3,
+            queued_requests: 0,
+            leader_changes: runtime::api::LeaderChanges::default(),
             group,
             generation: Generation(1),
             role: "follower",
@@ -219,6 +222,8 @@ impl Node for FakeNode {
             uptime_ms: 12,
             replicas: vec![self.replica(GroupId(1)), self.replica(GroupId(2))],
             log_disk_bytes: 4096,
+            disk: None,
+            peers: Vec::new(),
             state_bytes_max: Some(1000),
             health,
             condition: condition.to_string(),

@@ -14,7 +14,8 @@
 //! | `cluster` | the shardmaster's service, rebalancing and placement |
 //! | `groups` | calls between groups: transactions and moves |
 //! | `load` | the report of this node's load and health |
-//! | `node`, `stats` | the replicas of this node and its routing table; counters |
+//! | `node` | the replicas of this node and its routing table |
+//! | `stats` | counters, and the spans of traced calls |
 //! | `rules` | the users who may make each call |
 //! | `ports` | connections and access control, for any services |
 //! | `config`, `lifecycle`, `log_output`, `refusal` | settings, shutdown, the log, and gRPC errors |
@@ -76,7 +77,7 @@ use crate::groups::duties::Duties;
 use crate::lifecycle::{Lifecycle, Phase};
 use crate::ops::readiness::ReadinessProbe;
 use crate::ops::reload::{self, Triggers};
-use crate::ops::{pages, readiness};
+use crate::ops::{consul, pages, readiness};
 use crate::parts::{Parts, with_reflection};
 use crate::peer_service::InterGroupService;
 use crate::ports::backlog::KeepRoom;
@@ -234,6 +235,9 @@ async fn start(env: Env, config: Config, triggers: Triggers) -> Result<Running, 
     if tasks.env.platform().is_none() {
         tasks.spawn(reload::run(parts.context.clone(), config.clone(), triggers));
         tasks.spawn(parts.stamps.clone().run());
+        if !config.consul.address.is_empty() {
+            tasks.spawn(consul::run(parts.context.clone(), config.clone()));
+        }
     }
     spawn_background_work(&mut tasks, parts, &config, &handle);
     tracing::info!(node = config.node, %client_addr, %http_addr, "serving");

@@ -17,6 +17,7 @@ use crate::clients::executor::Executor;
 use crate::clients::feeds::{Feeds, WATCHERS_MAX};
 use crate::clients::forward::Forwarder;
 use crate::clients::large::LargeAnswers;
+use crate::clients::metering::Metering;
 use crate::clients::relay::{Relay, RelayedCalls};
 use crate::clients::snapshots::SnapshotService;
 use crate::clients::stamps::StampLimit;
@@ -40,7 +41,7 @@ use crate::ports::backlog::Backlog;
 use crate::ports::call_queue::CALL_BYTES_MAX;
 use crate::ports::client_port::{Services, service_of};
 use crate::ports::context::PortContext;
-use crate::ports::middleware::Middleware as _;
+use crate::ports::middleware::{Middleware as _, Wrapped};
 use crate::rules;
 use crate::stats::Stats;
 
@@ -117,18 +118,20 @@ impl Parts {
         &self,
         config: &Config,
         relayed: &RelayedCalls,
-    ) -> Services<KvServer<Unary>> {
+    ) -> Services<Wrapped<Metering, KvServer<Unary>>> {
         let Parts { context, ports, stats, crash, reporter, groups, balancer, large, feeds, .. } = self;
         let max = wire::MESSAGE_BYTES_MAX;
         let unary = KvServer::new(self.unary())
             .max_decoding_message_size(CALL_BYTES_MAX)
             .max_encoding_message_size(max);
+        let unary = Metering { context: context.clone(), stats: stats.clone() }.around(unary);
         let streams =
             Streams::new(groups.clone(), stats.clone(), large.clone(), self.stamps.clone(), &config.serving);
         let streams = ClientServer::new(streams)
             .max_decoding_message_size(CALL_BYTES_MAX)
             .max_encoding_message_size(max);
-        let admin = Administration::new(feeds.clone(), reporter.clone(), crash.clone(), config);
+        let admin =
+            Administration::new(feeds.clone(), reporter.clone(), stats.clone(), crash.clone(), config);
         let admin =
             AdminServer::new(admin).max_decoding_message_size(ORDER_BYTES_MAX).max_encoding_message_size(max);
         let shardmaster = ShardmasterServer::new(ShardmasterService::new(groups.clone(), balancer.clone()))
@@ -149,7 +152,7 @@ impl Parts {
     }
 
     pub(crate) fn metrics(&self) -> Metrics {
-        Metrics::new(self.context.node.clone(), self.stats.clone(), self.ports.clone())
+        Metrics::new(self.feeds.clone(), self.stats.clone(), self.ports.clone())
     }
 }
 

@@ -2,9 +2,9 @@
 
 use std::sync::{Arc, OnceLock};
 
-use kvstore::machine::{self, Machine};
+use kvstore::machine;
 use paxos::ids::{Generation, GroupId, NodeId};
-use runtime::api::{Call, CallResult};
+use runtime::api::CallResult;
 use runtime::transport::Sender;
 use shardmaster::ids::SHARDMASTER;
 use tonic::{Request, Response, Status};
@@ -12,15 +12,17 @@ use wire::v1;
 use wire::v1::group_answer::Result as Answered;
 use wire::v1::groups_server::Groups;
 
-use crate::clients::admission;
+use crate::clients::admission::{self, Admitted};
 use crate::clients::executor::Executor;
 use crate::clients::large::{LargeAnswers, with_room};
 use crate::groups::answer::{Responder, answered_by, check_group};
 use crate::groups::members;
 use crate::load::LoadReporter;
 use crate::node::context::{NodeContext, cluster_bytes};
-use crate::refusal::{Rejected, refusal_of, transfer_response};
+use crate::refusal::{Rejected, leader_in, refusal_of, transfer_response};
 use crate::stats::Stats;
+use crate::stats::calls::ResultCode;
+use crate::stats::spans::CallSpan;
 
 /// The service between groups. It is on the port before the node has started.
 #[derive(Clone, Default)]
@@ -70,7 +72,14 @@ impl Groups for InterGroupService {
         let sender = Sender::of(&request);
         let call = request.into_inner();
         let handlers = self.linked(sender, call.from, &call.cluster)?;
-        Ok(Response::new(handlers.responder.answer(call).await))
+        let is_for_master = GroupId(call.group) == SHARDMASTER;
+        let mut answer = handlers.responder.answer(call).await;
+        if is_for_master && let Some(Answered::Refusal(refusal)) = &answer.result {
+            answer.leader_peer = leader_in(refusal)
+                .and_then(|leader| handlers.context.node.address_of(leader))
+                .unwrap_or_default();
+        }
+        Ok(Response::new(answer))
     }
 
     async fn submit_many(
@@ -88,17 +97,23 @@ impl Groups for InterGroupService {
         request: Request<v1::ForwardedCall>,
     ) -> Result<Response<v1::GroupAnswer>, Status> {
         let sender = Sender::of(&request);
-        let call = request.into_inner();
+        let (headers, _, call) = request.into_parts();
         let handlers = self.linked(sender, call.from, &call.cluster)?;
         let context = &*handlers.context;
-        let (group, call) = match admit(context, &handlers.stats, call) {
+        let (group, Admitted { call, op, .. }) = match admit(context, &handlers.stats, call) {
             Ok(admitted) => admitted,
             Err(rejected) => {
                 let result = Some(Answered::Refusal(refusal_of(&rejected)));
-                return Ok(Response::new(v1::GroupAnswer { result, log_time: 0 }));
+                return Ok(Response::new(v1::GroupAnswer { result, ..Default::default() }));
             }
         };
-        let (result, held) = match handlers.executor.execute(group, call).await {
+        let header = headers.get(wire::traceparent::KEY).and_then(|value| value.to_str().ok());
+        let span = header.and_then(|header| handlers.stats.spans.begin(&context.env, op, header));
+        let result = CallSpan::scope(span.clone(), handlers.executor.execute(group, call)).await;
+        if let Some(span) = span {
+            span.end(result.as_ref().map_or(ResultCode::Unavailable, ResultCode::of_result));
+        }
+        let (result, held) = match result {
             Some(CallResult::Found(machine::Answer::Large { query, bytes })) => {
                 let (result, held) = handlers.large.fetch(group, (query, bytes), None).await?;
                 (result, Some(held))
@@ -106,7 +121,7 @@ impl Groups for InterGroupService {
             result => (result, None),
         };
         let result = Some(answered_by(context, result));
-        Ok(with_room(v1::GroupAnswer { result, log_time: context.log_time() }, held))
+        Ok(with_room(v1::GroupAnswer { result, log_time: context.log_time(), ..Default::default() }, held))
     }
 
     async fn transfer_leader(
@@ -173,7 +188,7 @@ fn admit(
     context: &NodeContext,
     stats: &Stats,
     call: v1::ForwardedCall,
-) -> Result<(GroupId, Call<Machine>), Rejected> {
+) -> Result<(GroupId, Admitted), Rejected> {
     let v1::ForwardedCall { call, generation, .. } = call;
     let call = call.ok_or(Rejected::Invalid("no call"))?;
     let group = GroupId(call.group);
@@ -183,7 +198,7 @@ fn admit(
     check_group(context, group, Generation(generation))?;
     let admitted = admission::admit(context.directory.shards(), call)?;
     admitted.about.count(&stats.loads);
-    Ok((group, admitted.call))
+    Ok((group, admitted))
 }
 
 #[cfg(test)]
@@ -192,6 +207,7 @@ mod tests {
 
     use paxos::ids::{ClientId, Sequence};
     use paxos::rsm::state_machine::RequestId;
+    use runtime::api::Call;
     use tonic::transport::Server;
     use tonic::transport::server::TcpIncoming;
     use wire::v1::groups_server::GroupsServer;

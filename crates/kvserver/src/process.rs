@@ -160,6 +160,7 @@ fn warnings_of(config: &Config) -> Result<Vec<String>, (String, String)> {
     let security = load_security(config)?;
     config.check_reachable()?;
     security.check_dates(now_s())?;
+    config.consul.token().map_err(|error| ("consul.token_file".to_owned(), error.to_string()))?;
     Ok([config.warnings(), security.warnings(now_s())].concat())
 }
 

@@ -15,7 +15,7 @@ pub(crate) fn of_call(path: &str) -> Rule {
         ("synod.v1.Admin", "GetRouting")
         | ("grpc.reflection.v1.ServerReflection", "ServerReflectionInfo")
         | ("grpc.reflection.v1alpha.ServerReflection", "ServerReflectionInfo") => Audience::Users,
-        ("synod.v1.Admin", "Status" | "GetFaults")
+        ("synod.v1.Admin", "Status" | "GetFaults" | "Spans")
         | ("synod.v1.Shardmaster", "Query" | "History" | "Migrations" | "Nodes" | "Members") => {
             Audience::Monitors
         }
@@ -28,7 +28,7 @@ pub(crate) fn of_call(path: &str) -> Rule {
         | ("synod.v1.Snapshots", "Take") => Audience::Admins,
         _ => Audience::AdminTools,
     };
-    Rule { audience, is_endless: matches!(call.1, "Connect" | "Watch" | "Trace") }
+    Rule { audience, is_endless: matches!(call.1, "Connect" | "Watch" | "Trace" | "Spans") }
 }
 
 /// Returns the rule for a page of the HTTP port.

@@ -158,7 +158,7 @@ impl Env {
     }
 
     /// Like [`Env::unix_ms`], in µs. A simulated machine only has millisecond resolution.
-    pub(crate) fn unix_us(&self) -> u64 {
+    pub fn unix_us(&self) -> u64 {
         match &self.platform {
             None => {
                 let unix = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();

@@ -11,6 +11,7 @@ pub mod fault_tests;
 mod file_format;
 pub mod fs;
 pub mod genesis;
+pub mod histogram;
 #[cfg(test)]
 mod hostile;
 pub mod hosting;

@@ -133,7 +133,9 @@ mod tests {
             kind: Some(v1::call::Kind::Read("query".into())),
             consistency: 1,
         };
-        let frame = |calls: usize| v1::ClientFrame { calls: vec![call.clone(); calls] }.encode_to_vec();
+        let frame = |calls: usize| {
+            v1::ClientFrame { calls: vec![call.clone(); calls], traced: Vec::new() }.encode_to_vec()
+        };
         assert!(!has_too_many::<v1::ClientFrame>(&frame(16_384)));
         assert!(has_too_many::<v1::ClientFrame>(&frame(16_385)));
     }

@@ -9,6 +9,7 @@ pub mod channel;
 pub mod codec;
 pub mod fields;
 pub mod relay;
+pub mod traceparent;
 
 /// Generated code of package `synod.v1`.
 #[allow(missing_docs, unreachable_pub, clippy::all)]

@@ -25,6 +25,12 @@ fn no<T>() -> Result<Response<T>, Status> {
 
 #[tonic::async_trait]
 impl Admin for Tables {
+    type SpansStream = tokio_stream::Empty<Result<wire::v1::SpansResponse, Status>>;
+
+    async fn spans(&self, _: Request<wire::v1::SpansRequest>) -> Result<Response<Self::SpansStream>, Status> {
+        Err(Status::unimplemented("the fake cluster records no spans"))
+    }
+
     type TraceStream = Empty<Result<TraceLine, Status>>;
 
     async fn get_routing(&self, _: Request<RoutingRequest>) -> Result<Response<Routing>, Status> {

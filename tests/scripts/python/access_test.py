@@ -45,7 +45,7 @@ AUDIENCES = [
     ({"admin", "writer", "reader"}, "Kv", "BorrowSession"),
     (USERS, "Kv", "ReturnSession"),
     (USERS, "Admin", "GetRouting"),
-    (MONITORS, "Admin", "Status GetFaults"),
+    (MONITORS, "Admin", "Status GetFaults Spans"),
     (MONITORS, "Shardmaster", "Query History Migrations Nodes Members"),
     ({"admin"}, "Admin", "Log Explain LastWrite Trace TransferLeader Transactions Activity SetFaults"),
     ({"admin"}, "Shardmaster", "Join Leave Move Rebalance Drain ChangeMembers ReplaceNode RemoveNode Pin"),

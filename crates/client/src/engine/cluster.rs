@@ -665,7 +665,7 @@ impl Cluster {
             let group = self.router.group(group).id.0;
             calls.push(v1::Call { id, group, consistency: on_wire(consistency).into(), kind: Some(kind) });
         }
-        NextFrame::Frame(v1::ClientFrame { calls })
+        NextFrame::Frame(v1::ClientFrame { calls, traced: Vec::new() })
     }
 
     /// Wakes the sending sides of all streams.

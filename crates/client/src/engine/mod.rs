@@ -27,6 +27,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use shardmaster::ids::Owner;
 use tokio::time::Instant;
+use wire::traceparent::TraceParent;
 use wire::v1::{self, Code};
 
 pub(crate) use cluster::{LinkId, NextFrame, Path, cluster_id};
@@ -160,6 +161,7 @@ struct Call {
     tried: Instant,
     /// Rarely needed, so boxed to keep this struct small.
     retries: Option<Box<Retries>>,
+    trace: Option<Box<TraceParent>>,
 }
 
 /// The resources that a call occupies until it ends.
@@ -313,6 +315,7 @@ impl Engine {
             attempts: Attempts::default(),
             tried: now,
             retries: None,
+            trace: None,
         };
         let busy = || Error::not_executed(ErrorKind::Busy, "too many operations at once");
         let key = self.calls.insert(call).ok_or_else(busy)?;
@@ -544,6 +547,13 @@ impl Engine {
         self.ticker.hurry_from(TickRate::Calm, &mut self.wakers);
     }
 
+    /// Makes each attempt of a call part of a trace.
+    pub(crate) fn trace(&mut self, key: Key, parent: TraceParent) {
+        if let Some(call) = self.calls.get_mut(key) {
+            call.trace = Some(Box::new(parent));
+        }
+    }
+
     /// Returns the next frame of a stream.
     pub(crate) fn take(
         &mut self,
@@ -557,7 +567,8 @@ impl Engine {
         }
         let (calls, reports) = (&mut self.calls, &mut self.reports);
         let (client, node) = (self.session.position().0, self.cluster.node_at(link));
-        self.cluster.take(link, epoch, self.unclaimed > 0, now, context, |key| {
+        let mut traced = Vec::new();
+        let mut next = self.cluster.take(link, epoch, self.unclaimed > 0, now, context, |key| {
             let call = calls.get_mut(key)?;
             if !matches!(call.phase, Phase::Queued(at) if at == link) {
                 return None;
@@ -572,8 +583,15 @@ impl Engine {
             if let Some(sequence) = call.sequence {
                 reports.record(client, sequence, node, number);
             }
+            if let Some(parent) = &call.trace {
+                traced.push(v1::TracedCall { id: key.wire(number), traceparent: parent.to_string() });
+            }
             Some((key.wire(number), call.group, consistency, kind))
-        })
+        });
+        if let NextFrame::Frame(frame) = &mut next {
+            frame.traced = traced;
+        }
+        next
     }
 
     // -------------------------------------------------------------------------------------------- answers

@@ -36,7 +36,7 @@ use backup::BackupCommand;
 use reshard::{config, group, migration, rebalance, shard};
 
 /// Runs a command until it is done or Ctrl-C is pressed.
-pub(crate) async fn run_until_interrupted(command: &Command, context: &Context) -> Result<(), Failure> {
+async fn run_until_interrupted(command: &Command, context: &Context) -> Result<(), Failure> {
     let handles_signals = matches!(
         command,
         Command::Import(_)
@@ -57,6 +57,23 @@ pub(crate) async fn run_until_interrupted(command: &Command, context: &Context) 
         done = run_or_say_why(command, context) => done,
         () = shutdown::interrupt() => Err(interrupted(command)),
     }
+}
+
+/// Runs a command until it ends or is interrupted. With `trace`, it continues the trace in TRACEPARENT, or starts one.
+pub(crate) async fn run_traced(command: &Command, context: &Context, trace: bool) -> Result<(), Failure> {
+    let work = Box::pin(run_until_interrupted(command, context));
+    if !trace {
+        return work.await;
+    }
+    let outer = std::env::var("TRACEPARENT").ok().and_then(|text| client::TraceParent::parse(&text));
+    let (trace_id, span_id) = outer.map_or_else(rand::random, |outer| (outer.trace_id, outer.span_id));
+    let id = format!("{trace_id:032x}");
+    crate::output::message(if context.is_json() {
+        crate::output::versioned(serde_json::json!({ "trace": id }))
+    } else {
+        format!("trace {id}")
+    });
+    client::traced(client::TraceParent::sampled(trace_id, span_id), work).await
 }
 
 /// Runs a command. If it timed out because its key is locked, the failure says so.

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use security::settings::Mode;
+pub(crate) use cmdline::demo::CERTS;
 use serde::{Deserialize, Serialize};
 use tokio::process::{Child, Command};
 
@@ -19,8 +19,7 @@ use crate::durable;
 use crate::failure::{Exit, Failure};
 use crate::local::process::{self, State};
 
-/// The directory with the certificates of an encrypted demo, and its access file.
-pub(crate) const CERTS: &str = "certs";
+/// The access file of an encrypted demo.
 pub(crate) const ACCESS_FILE: &str = "access.toml";
 /// Maximum time to wait for a node to be ready.
 pub(crate) const READY_WITHIN: Duration = Duration::from_secs(10);
@@ -140,7 +139,7 @@ impl DemoDirectory {
     }
 
     fn file_path(&self) -> PathBuf {
-        self.0.join("demo.json")
+        self.0.join(cmdline::demo::NODES_FILE)
     }
 
     /// Returns the path of the file that `kvctl demo` keeps locked while it runs.
@@ -227,14 +226,6 @@ impl DemoDirectory {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(Failure::local(path.display(), &error)),
         }
-    }
-
-    /// Whether the first node's configuration says that clients can't use TLS.
-    pub(crate) fn is_plain(&self) -> bool {
-        let Ok(Some(config)) = self.read_config(1) else { return false };
-        config
-            .tls
-            .is_none_or(|tls| tls.get("clients").and_then(|mode| Mode::from_name(mode)) == Some(Mode::Off))
     }
 
     pub(crate) fn write_config(&self, config: &NodeConfig) -> Result<(), Failure> {

@@ -187,7 +187,7 @@ impl Shell {
         }
         let connected = std::mem::take(&mut self.connected);
         let context = Context::new(settings, connected, self.parent_pipe.clone(), self.stdin_is_free);
-        let done = commands::run_until_interrupted(&cli.command, &context).await;
+        let done = commands::run_traced(&cli.command, &context, cli.trace).await;
         self.connected = context.into_connected();
         done
     }

@@ -14,6 +14,7 @@ use runtime::api::{Call, ReadConsistency, WriteFlags};
 use wire::v1;
 
 use crate::refusal::Rejected;
+use crate::stats::calls::Operation;
 use crate::stats::counters::Loads;
 
 /// Maximum size of an encoded request, in bytes: two values, a key, and the numbers around them. The keys and
@@ -29,6 +30,7 @@ const TOO_MANY_CURSORS: Rejected = Rejected::Invalid("the scan has more cursors 
 /// A validated call.
 pub(crate) struct Admitted {
     pub(crate) call: Call<Machine>,
+    pub(crate) op: Operation,
     pub(crate) about: TargetShards,
 }
 
@@ -94,7 +96,8 @@ pub(crate) fn admit_write(shards: u16, request: Bytes) -> Result<Admitted, Rejec
     let (id, sent_at) = (view.id(), view.sent_at.0);
     let flags = WriteFlags { formats: view.op.formats(), grows: may_grow(&view.op), replaces: None };
     let about = TargetShards { shard: Some(shard), others, writes };
-    Ok(Admitted { call: Call::Write { id, request, sent_at, flags }, about })
+    let op = Operation::of_write(&view.op);
+    Ok(Admitted { call: Call::Write { id, request, sent_at, flags }, op, about })
 }
 
 /// A node that joined its cluster has no shards after a start, until it has read the routing table. It must not call
@@ -212,12 +215,13 @@ pub(crate) fn admit_query(
         // Other queries are only sent between groups, through the peer port.
         _ => return Err(Rejected::Invalid("clients may not send this query")),
     };
-    let query = match query {
-        Query::Get { .. } => machine::Query::SizeLimited(query),
-        _ => machine::Query::Store(query),
+    let (op, query) = match query {
+        Query::Get { .. } => (Operation::Get, machine::Query::SizeLimited(query)),
+        Query::Ttl { .. } => (Operation::Ttl, machine::Query::Store(query)),
+        _ => (Operation::Scan, machine::Query::Store(query)),
     };
     let call = Call::Read { query, consistency };
-    Ok(Admitted { call, about: TargetShards { shard, others: Vec::new(), writes: false } })
+    Ok(Admitted { call, op, about: TargetShards { shard, others: Vec::new(), writes: false } })
 }
 
 #[cfg(test)]
@@ -273,7 +277,7 @@ mod tests {
 
     #[test]
     fn a_write_goes_on_with_its_header() {
-        let Admitted { call, about } = write(&request(3, put(1, 1))).ok().unwrap();
+        let Admitted { call, about, .. } = write(&request(3, put(1, 1))).ok().unwrap();
         let Call::Write { id, sent_at, request: bytes, .. } = call else { panic!("not a write") };
         assert_eq!((about.shard, sent_at), (Some(ShardId(3)), 99));
         assert_eq!(id, RequestId { client: ClientId(7), sequence: Sequence(3) });

@@ -251,6 +251,10 @@ impl Feeds {
         (*count, prefixes.chain(keys).take(max).collect())
     }
 
+    pub(crate) fn watcher_count(&self) -> usize {
+        self.state.lock().watchers.count
+    }
+
     /// Marks shards for their watchers, and keeps the shards watched, as long as the node runs.
     pub(crate) async fn run(self: Arc<Feeds>) {
         tokio::select! {

@@ -26,8 +26,10 @@ use crate::groups::client::GroupClient;
 use crate::lifecycle::Phase;
 use crate::node::context::{NodeContext, cluster_bytes};
 use crate::refusal::{
-    Rejected, leader_in, may_be_executed, old_release, refusal_of, status_of, status_of_timeout, unsure,
+    Rejected, insert_text, leader_in, may_be_executed, old_release, refusal_of, status_of, status_of_timeout,
+    unsure,
 };
+use crate::stats::spans::CallSpan;
 
 /// Maximum duration of a call. An earlier deadline of the caller takes precedence.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -313,6 +315,11 @@ impl Forwarder {
             from: self.context.directory.node.0,
             cluster: cluster_bytes(self.context.node.cluster()),
         };
+        let mut forwarded = tonic::Request::new(forwarded);
+        let span = CallSpan::current().map(|span| span.forward(group));
+        if let Some(span) = &span {
+            insert_text(forwarded.metadata_mut(), wire::traceparent::KEY, &span.traceparent().to_string());
+        }
         // Add one second for each 4 MiB.
         let time_limit = time_limit + Duration::from_micros(bytes / 4);
         let time_limit = time_limit.min(budget.until.saturating_duration_since(Instant::now()));
@@ -323,7 +330,7 @@ impl Forwarder {
         let result = match answer.await {
             Ok(None) => return unreachable(),
             Ok(Some(Ok(answer))) => {
-                let v1::GroupAnswer { result, log_time } = answer.into_inner();
+                let v1::GroupAnswer { result, log_time, .. } = answer.into_inner();
                 self.context.raise_log_time(log_time);
                 result
             }

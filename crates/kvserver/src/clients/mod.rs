@@ -8,6 +8,7 @@ pub(crate) mod executor;
 pub(crate) mod feeds;
 pub(crate) mod forward;
 pub(crate) mod large;
+pub(crate) mod metering;
 pub(crate) mod page;
 mod permission;
 mod rate_limit;

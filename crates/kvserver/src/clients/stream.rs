@@ -26,6 +26,7 @@ use wire::v1::client_server::Client;
 use crate::clients::admission::{Admitted, admit};
 use crate::clients::answers::{Answers, Kind, Outgoing};
 use crate::clients::large::{COPIES, LargeAnswers, bytes_of, connection_of, large_read};
+use crate::clients::metering::MeteredSink;
 use crate::clients::permission::check_call;
 use crate::clients::rate_limit::Large;
 use crate::clients::stamps::StampLimit;
@@ -39,13 +40,17 @@ use crate::ports::backlog::BacklogPermit;
 use crate::ports::connections::Connection;
 use crate::refusal::{Rejected, refusal_of};
 use crate::stats::Stats;
+use crate::stats::calls::{Operation, ResultCode};
 use crate::stats::counters::count;
+use crate::stats::spans::CallSpan;
 
 /// How often the log time is sent on an idle stream.
 const KEEPALIVE: Duration = Duration::from_secs(2);
 /// Maximum number of calls of a frame that are handled before other tasks may run. Synod's own clients send
 /// no more per frame.
 const CALLS_AT_ONCE: usize = 4096;
+/// Maximum number of calls that share a sink. One slow call keeps the memory of the whole sink.
+const CALLS_PER_SINK: usize = 256;
 
 /// The streaming service for clients.
 #[derive(Clone)]
@@ -170,9 +175,10 @@ struct Incoming {
 struct GroupCalls {
     group: GroupId,
     sink: Arc<GroupSink>,
-    as_sink: Arc<dyn Sink<Machine>>,
     /// The calls of the current frame. The vector is kept for its capacity.
     calls: Vec<Numbered>,
+    /// Their ids and operations.
+    ids: Vec<(u64, Operation)>,
 }
 
 impl Incoming {
@@ -214,7 +220,7 @@ impl Incoming {
             sample: Mutex::default(),
             sampling: AtomicBool::new(false),
         });
-        self.by_group.push(GroupCalls { group, as_sink: sink.clone(), sink, calls: Vec::new() });
+        self.by_group.push(GroupCalls { group, sink, calls: Vec::new(), ids: Vec::new() });
         self.by_group.last_mut()
     }
 
@@ -225,7 +231,7 @@ impl Incoming {
         }
         while frame.calls.len() > CALLS_AT_ONCE {
             let rest = frame.calls.split_off(CALLS_AT_ONCE);
-            self.on_frame(std::mem::replace(&mut frame, v1::ClientFrame { calls: rest }));
+            self.on_frame(std::mem::replace(&mut frame, v1::ClientFrame { calls: rest, traced: Vec::new() }));
             tokio::task::yield_now().await;
         }
         self.on_frame(frame);
@@ -236,23 +242,33 @@ impl Incoming {
         count(&self.stats.traffic.frames_received, 1);
         count(&self.stats.traffic.calls, frame.calls.len() as u64);
         let stopping = self.context.lifecycle.phase() > Phase::Serving;
+        let mut traced = frame.traced.into_iter().peekable();
         for call in frame.calls {
-            let id = call.id;
-            let taken = if stopping { Err(Rejected::Stopping) } else { self.take(call) };
-            if let Err(rejected) = taken {
-                self.reject(id, &rejected);
+            let (id, group) = (call.id, GroupId(call.group));
+            let admitted =
+                if stopping { Err(Rejected::Stopping) } else { admit(self.context.directory.shards(), call) };
+            let op = admitted.as_ref().map_or(Operation::Other, |admitted| admitted.op);
+            let trace = traced.next_if(|trace| trace.id == id);
+            let span =
+                trace.and_then(|trace| self.stats.spans.begin(&self.context.env, op, &trace.traceparent));
+            if let Err(rejected) = admitted.and_then(|admitted| self.take(id, group, admitted, span.as_ref()))
+            {
+                self.reject(id, op, span, &rejected);
             }
         }
-        let with_calls = self.by_group.iter_mut().filter(|group| !group.calls.is_empty());
-        for group in with_calls {
-            group.submit(&self.context, &self.answers);
+        for group in &mut self.by_group {
+            group.submit(None);
         }
     }
 
-    fn take(&mut self, call: v1::Call) -> Result<(), Rejected> {
-        let id = call.id;
-        let group = GroupId(call.group);
-        let Admitted { mut call, about } = admit(self.context.directory.shards(), call)?;
+    fn take(
+        &mut self,
+        id: u64,
+        group: GroupId,
+        admitted: Admitted,
+        span: Option<&Arc<CallSpan>>,
+    ) -> Result<(), Rejected> {
+        let Admitted { mut call, op, about } = admitted;
         if let Some(caller) = &self.restricted {
             check_call(caller, id, &mut call).map_err(|denied| Rejected::NotAllowed(denied.to_string()))?;
         }
@@ -269,12 +285,17 @@ impl Incoming {
         if matches!(call, Call::Write { .. }) {
             of.sink.begin_sample(id);
         }
-        of.calls.push((group, call, id));
+        of.push(id, op, call, span);
         about.count(&self.stats.loads);
         Ok(())
     }
 
-    fn reject(&self, id: u64, rejected: &Rejected) {
+    fn reject(&self, id: u64, op: Operation, span: Option<Arc<CallSpan>>, rejected: &Rejected) {
+        let code = ResultCode::of_rejection(rejected);
+        self.stats.calls.record(op, code, Duration::ZERO);
+        if let Some(span) = span {
+            span.end(code);
+        }
         count(&self.stats.traffic.calls_rejected, 1);
         if self.answers.rejected(id, refusal_of(rejected)) {
             count(&self.stats.traffic.streams_too_slow, 1);
@@ -283,12 +304,35 @@ impl Incoming {
 }
 
 impl GroupCalls {
-    fn submit(&mut self, context: &NodeContext, answers: &Answers) {
-        answers.submitted(self.calls.len());
-        context.node.submit(&mut self.calls, &self.as_sink);
+    /// Adds a call. A traced call is submitted alone, but keeps its place in the order.
+    fn push(&mut self, id: u64, op: Operation, call: Call<Machine>, span: Option<&Arc<CallSpan>>) {
+        if span.is_some() || self.calls.len() >= CALLS_PER_SINK {
+            self.submit(None);
+        }
+        self.calls.push((self.group, call, self.ids.len() as u64));
+        self.ids.push((id, op));
+        if span.is_some() {
+            self.submit(span);
+        }
+    }
+
+    fn submit(&mut self, span: Option<&Arc<CallSpan>>) {
+        if self.calls.is_empty() {
+            return;
+        }
+        let mut sink: Arc<dyn Sink<Machine>> = Arc::new(MeteredSink {
+            sink: self.sink.clone(),
+            stats: self.sink.stats.clone(),
+            calls: self.ids.drain(..).collect(),
+            began: Instant::now(),
+            span: span.cloned(),
+        });
+        if let Some(span) = span {
+            sink = span.clone().around(self.group, sink);
+        }
+        self.sink.answers.submitted(self.calls.len());
+        self.sink.context.node.submit(&mut self.calls, &sink);
         self.calls.clear();
-        // The capacity that a large frame needed isn't kept for the life of the stream.
-        self.calls.shrink_to(4096);
     }
 }
 
@@ -528,8 +572,8 @@ mod tests {
     fn the_calls_of_a_frame_go_out_once_a_group() {
         let mut rig = rig(10);
         let calls = vec![call(1, 1, 0), call(2, 2, 255), call(3, 1, 1), call(4, 9, 0)];
-        rig.incoming.on_frame(v1::ClientFrame { calls });
-        assert_eq!(rig.node.submitted_numbers(), [vec![1, 3], vec![2]]);
+        rig.incoming.on_frame(v1::ClientFrame { calls, traced: Vec::new() });
+        assert_eq!(rig.node.submitted_numbers(), [vec![0, 1], vec![0]]);
         assert_eq!(answered(&rig.answers), [(4, v1::Code::WrongGroup as i32)]);
         rig.node.answer_all(|| CallResult::Reply(machine::Reply::Store(Reply::Acked)));
         assert_eq!(answered(&rig.answers), [(1, 0), (3, 0), (2, 0)]);
@@ -539,19 +583,19 @@ mod tests {
     fn a_full_group_is_busy_while_another_is_not_and_answers_make_room() {
         let mut rig = rig(2);
         let calls = vec![call(1, 1, 0), call(2, 1, 0), call(3, 1, 0), call(4, 2, 255)];
-        rig.incoming.on_frame(v1::ClientFrame { calls });
+        rig.incoming.on_frame(v1::ClientFrame { calls, traced: Vec::new() });
         assert_eq!(answered(&rig.answers), [(3, v1::Code::Busy as i32)]);
         rig.node.answer_all(|| CallResult::Reply(machine::Reply::Store(Reply::Acked)));
-        rig.incoming.on_frame(v1::ClientFrame { calls: vec![call(5, 1, 0)] });
+        rig.incoming.on_frame(v1::ClientFrame { calls: vec![call(5, 1, 0)], traced: Vec::new() });
         assert_eq!(answered(&rig.answers), [(1, 0), (2, 0), (4, 0)]);
     }
 
     #[test]
     fn a_draining_node_refuses_new_calls_and_answers_old_ones() {
         let mut rig = rig(10);
-        rig.incoming.on_frame(v1::ClientFrame { calls: vec![call(1, 1, 0)] });
+        rig.incoming.on_frame(v1::ClientFrame { calls: vec![call(1, 1, 0)], traced: Vec::new() });
         rig.context.lifecycle.enter(Phase::Draining);
-        rig.incoming.on_frame(v1::ClientFrame { calls: vec![call(2, 1, 0)] });
+        rig.incoming.on_frame(v1::ClientFrame { calls: vec![call(2, 1, 0)], traced: Vec::new() });
         rig.node.answer_all(|| CallResult::Reply(machine::Reply::Store(Reply::Acked)));
         assert_eq!(answered(&rig.answers), [(2, v1::Code::Stopping as i32), (1, 0)]);
     }
@@ -559,7 +603,7 @@ mod tests {
     #[test]
     fn a_refusal_by_the_node_reaches_the_client() {
         let mut rig = rig(10);
-        rig.incoming.on_frame(v1::ClientFrame { calls: vec![call(1, 1, 0)] });
+        rig.incoming.on_frame(v1::ClientFrame { calls: vec![call(1, 1, 0)], traced: Vec::new() });
         let reason = RefusedReason::NotLeader;
         let refused = Refused { reason, leader: Some(NodeId(2)), outcome_unknown: true };
         rig.node.answer_all(|| CallResult::Refused(refused));

@@ -28,6 +28,8 @@ pub enum Kind {
     File,
     /// `host:port`.
     Address,
+    /// `host:port` of another service; empty if there is none.
+    Endpoint,
     /// A short name; empty if there is none.
     Name,
     /// The use of TLS on a port; empty for the default.
@@ -41,7 +43,7 @@ pub enum Value {
     Number(u64),
     /// Value of a `Flag`.
     Flag(bool),
-    /// Value of a `Path`, a `File`, an `Address`, a `Name` or a `Mode`.
+    /// Value of a `Path`, a `File`, an `Address`, an `Endpoint`, a `Name` or a `Mode`.
     Text(String),
 }
 
@@ -158,7 +160,7 @@ pub const KEYS: &[Key<Config>] = &[
     key!("spread_after", Time, 0, 720 * 3600 * S, spread_after_us, "How long the same nodes must be up before the cluster spreads replicas over them. `0s` means never. The same on every node."),
     key!("replace_after", Time, 0, 720 * 3600 * S, replace_after_us, "How long a node must be silent before other nodes get its replicas. `0s` means never. The same on every node."),
     key!("zone", Name, 0, 0, zone, "Rack or data center of this node. The cluster keeps the replicas of a group in different zones where it can."),
-    key!("cluster_name", Name, 0, 0, cluster_name, "Name of the cluster in the certificates of its nodes and users: lowercase letters, digits and dashes. The same on every node."),
+    key!("cluster_name", Name, 0, 0, cluster_name, "Name of the cluster in Consul, and in the certificates of its nodes and users: lowercase letters, digits and dashes. The same on every node."),
     key!("listen.client", Address, 0, 0, listen.client, "Address to listen on for clients (gRPC). Default: this node's `client` in `[[nodes]]`."),
     key!("listen.peer", Address, 0, 0, listen.peer, "Address to listen on for other nodes. Default: this node's `peer` in `[[nodes]]`."),
     key!("listen.http", Address, 0, 0, listen.http, "Address to listen on for HTTP (metrics, health, state). Default: this node's `http` in `[[nodes]]`."),
@@ -205,6 +207,8 @@ pub const KEYS: &[Key<Config>] = &[
     key!("tls.http", Mode, 0, 0, tls.http, "TLS on the HTTP port: `off` (default), `accept` or `require`. The probes also work without TLS."),
     key!("auth.file", File, 0, 0, auth.file, "The access file, with users and roles. If set, clients may do only what their roles allow. The same contents on every node."),
     key!("auth.token_file", File, 0, 0, auth.token_file, "Tokens of administrators, one per line. Without `auth.file`, clients must send one of them. A token has at least 16 bytes; lines that start with `#` are comments."),
+    key!("consul.address", Endpoint, 0, 0, consul.address, "Plain HTTP port of the local Consul agent, such as `127.0.0.1:8500`. If set, the node registers there as the service `synod`. Needs `cluster_name`."),
+    key!("consul.token_file", File, 0, 0, consul.token_file, "Consul ACL token that may write the service `synod`. The file is read again for each request."),
     key!("faults.enabled", Flag, 0, 0, faults, "Whether clients may inject network faults and end the process. Only for demonstrations and tests."),
 ];
 
@@ -255,8 +259,11 @@ impl<T> Key<T> {
                 Ok(Value::Text(text.clone()))
             }
             (Kind::Mode, _) => Err("expected \"off\", \"accept\", \"dial\" or \"require\"".to_string()),
-            (Kind::Address, toml::Value::String(text)) => address(text),
-            (Kind::Address, _) => Err(expected("an address in quotes, like \"127.0.0.1:7000\"")),
+            (Kind::Endpoint, toml::Value::String(text)) if text.is_empty() => Ok(Value::Text(String::new())),
+            (Kind::Address | Kind::Endpoint, toml::Value::String(text)) => address(text),
+            (Kind::Address | Kind::Endpoint, _) => {
+                Err(expected("an address in quotes, like \"127.0.0.1:7000\""))
+            }
         }
     }
 
@@ -268,9 +275,14 @@ impl<T> Key<T> {
         let raw = match self.kind {
             Kind::Count => word.parse().ok().map(toml::Value::Integer),
             Kind::Flag => word.parse().ok().map(toml::Value::Boolean),
-            Kind::Size | Kind::Time | Kind::Path | Kind::File | Kind::Address | Kind::Name | Kind::Mode => {
-                None
-            }
+            Kind::Size
+            | Kind::Time
+            | Kind::Path
+            | Kind::File
+            | Kind::Address
+            | Kind::Endpoint
+            | Kind::Name
+            | Kind::Mode => None,
         };
         self.parse(&raw.unwrap_or_else(|| toml::Value::String(word.to_string())))
     }
@@ -289,7 +301,13 @@ impl<T> Key<T> {
                 let show = |number| self.show(&Value::Number(number));
                 format!("{} to {}", show(self.min), show(self.max))
             }
-            Kind::Flag | Kind::Path | Kind::File | Kind::Address | Kind::Name | Kind::Mode => String::new(),
+            Kind::Flag
+            | Kind::Path
+            | Kind::File
+            | Kind::Address
+            | Kind::Endpoint
+            | Kind::Name
+            | Kind::Mode => String::new(),
         }
     }
 
@@ -308,9 +326,14 @@ impl<T> Key<T> {
     pub fn show_toml(&self, value: &Value) -> String {
         match self.kind {
             Kind::Count | Kind::Flag => self.show(value),
-            Kind::Size | Kind::Time | Kind::Path | Kind::File | Kind::Address | Kind::Name | Kind::Mode => {
-                toml::Value::String(self.show(value)).to_string()
-            }
+            Kind::Size
+            | Kind::Time
+            | Kind::Path
+            | Kind::File
+            | Kind::Address
+            | Kind::Endpoint
+            | Kind::Name
+            | Kind::Mode => toml::Value::String(self.show(value)).to_string(),
         }
     }
 }

@@ -13,6 +13,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use kvstore::routing;
+use monitoring::consul::Agent;
 use paxos::ids::NodeId;
 use paxos::limits::Limits;
 use paxos::rsm::formats::Formats;
@@ -71,7 +72,7 @@ pub struct Config {
     pub replace_after_us: u64,
     /// The zone of this node; empty if it names none.
     pub zone: String,
-    /// The name of the cluster in certificates; empty if it has none.
+    /// The name of the cluster in certificates and in Consul; empty if it has none.
     pub cluster_name: String,
     /// Addresses to listen on.
     pub listen: Listen,
@@ -87,6 +88,8 @@ pub struct Config {
     pub tls: TlsFiles,
     /// Access control for the client port and the HTTP port.
     pub auth: Auth,
+    /// The Consul agent with which this node registers.
+    pub consul: Agent,
     /// Whether faults may be injected.
     pub faults: bool,
 }
@@ -163,6 +166,7 @@ impl Default for Config {
             serving: Serving::default(),
             tls: TlsFiles::default(),
             auth: Auth::default(),
+            consul: Agent::default(),
             faults: false,
         }
     }
@@ -216,6 +220,12 @@ impl Config {
         }
         if self.groups > self.shards {
             return fail("groups", format!("{} groups can't share {} shards", self.groups, self.shards));
+        }
+        if !self.consul.address.is_empty() && self.cluster_name.is_empty() {
+            return fail(
+                "cluster_name",
+                "is missing: with consul.address, it tells this cluster from others".to_string(),
+            );
         }
         self.limits.validate().or_else(|e| fail("timing", e.to_string()))
     }
@@ -312,7 +322,12 @@ impl Config {
             ));
         }
         warnings.extend(peer_port_warning(&self.listen.peer, self.tls.mode(Port::Peer)));
-        for (key, file) in [("tls.key", &self.tls.key), ("auth.token_file", &self.auth.token_file)] {
+        let secrets = [
+            ("tls.key", &self.tls.key),
+            ("auth.token_file", &self.auth.token_file),
+            ("consul.token_file", &self.consul.token_file),
+        ];
+        for (key, file) in secrets {
             if is_readable_by_all(file) {
                 let file = file.display();
                 warnings.push(format!(

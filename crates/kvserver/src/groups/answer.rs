@@ -145,7 +145,7 @@ fn replaced_by(group: GroupId, formats: Formats, request: &[u8]) -> Option<NodeI
 
 /// Wraps an answer to another group. It contains no log time, since each group has its own.
 fn answered(result: Answered) -> v1::GroupAnswer {
-    v1::GroupAnswer { result: Some(result), log_time: 0 }
+    v1::GroupAnswer { result: Some(result), ..Default::default() }
 }
 
 /// Encodes a result for the caller. `None` means that the node stopped first.

@@ -129,6 +129,8 @@ pub(crate) struct GroupClient {
     last: AtomicU64,
     channels: Mutex<HashMap<(NodeId, String), Channel>>,
     leaders: Mutex<HashMap<GroupId, NodeId>>,
+    /// The shardmaster's leader and its peer address, as another node last named them.
+    named_master: Mutex<Option<(NodeId, String)>>,
     queues: Mutex<HashMap<GroupRef, Queue>>,
     pub(super) reachability: Reachability,
 }
@@ -145,6 +147,7 @@ impl GroupClient {
             last: AtomicU64::new(0),
             channels: Mutex::default(),
             leaders: Mutex::default(),
+            named_master: Mutex::default(),
             queues: Mutex::default(),
             reachability: Reachability::default(),
         })
@@ -410,6 +413,11 @@ impl GroupClient {
             Some(Answered::Reply(_) | Answered::Found(_)) | None => None,
         });
         let refusals: Vec<&v1::Refusal> = refusals.collect();
+        if let Some(leader) = refusals.first().and_then(|first| leader_in(first))
+            && !answers[0].leader_peer.is_empty()
+        {
+            *self.named_master.lock() = Some((leader, answers[0].leader_peer.clone()));
+        }
         match refusals.first() {
             // If only some writes are refused, the node leads the group.
             Some(first) if refusals.len() == answers.len() => Err(NoAnswer {
@@ -528,7 +536,10 @@ impl GroupClient {
     }
 
     fn groups_on(&self, node: NodeId) -> Option<GroupsClient<Channel>> {
-        let channel = self.channel(node, &self.context.node.address_of(node)?)?;
+        let named = || {
+            self.named_master.lock().clone().filter(|(named, _)| *named == node).map(|(_, address)| address)
+        };
+        let channel = self.channel(node, &self.context.node.address_of(node).or_else(named)?)?;
         let max = wire::MESSAGE_BYTES_MAX;
         Some(GroupsClient::new(channel).max_decoding_message_size(max).max_encoding_message_size(max))
     }

@@ -274,6 +274,12 @@ impl Directory {
         self.with_leader(v1::Refusal { state_full, ..refusal(code, message, outcome) }, leader)
     }
 
+    /// Whether the cluster has removed this node, and no group of shards needs it any more.
+    pub(crate) fn is_removed(&self) -> bool {
+        let is_member = |group: &GroupEntry| group.members.iter().any(|(node, _)| *node == self.node);
+        self.members().replaced.contains(&self.node) && !self.table().groups.values().any(is_member)
+    }
+
     /// Creates the refusal of a call that the client itself must send to `leader`.
     pub(crate) fn led_by(&self, leader: NodeId) -> v1::Refusal {
         let reason = RefusedReason::NotLeader;

@@ -17,6 +17,8 @@ use runtime::hosting::{MembersError, MembersReport, TransferError};
 use tokio::sync::{mpsc, oneshot, watch};
 use tonic::async_trait;
 
+use crate::stats::spans::CallSpan;
+
 /// A call with its group and the number under which it is answered.
 pub(crate) type Numbered = (GroupId, Call<Machine>, u64);
 
@@ -160,7 +162,10 @@ impl dyn Node {
     /// Submits a call. Returns its result and the group's log time, or `None` if the node stops first.
     pub(crate) async fn ask(&self, group: GroupId, call: Call<Machine>) -> Option<Timed> {
         let (answer, wait) = oneshot::channel();
-        let sink: Arc<dyn Sink<Machine>> = Arc::new(OneAnswer(Mutex::new(Some(answer))));
+        let mut sink: Arc<dyn Sink<Machine>> = Arc::new(OneAnswer(Mutex::new(Some(answer))));
+        if let Some(span) = CallSpan::current() {
+            sink = span.around(group, sink);
+        }
         self.submit(&mut vec![(group, call, 0)], &sink);
         drop(sink);
         wait.await.ok()

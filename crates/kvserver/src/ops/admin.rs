@@ -8,6 +8,7 @@ use kvstore::handoff::CopyPhase;
 use kvstore::query::{Answer, Query};
 use kvstore::txn::TxnStatus;
 use kvstore::{explain, machine};
+use monitoring::process::memory_bytes;
 use paxos::ids::{GroupId, NodeId, Slot};
 use runtime::api::{LinkFaults, LogView, ReplicaStatus, SlotView};
 use shardmaster::ids::SHARDMASTER;
@@ -27,10 +28,11 @@ use crate::load::{LoadReporter, is_serving, phase_of};
 use crate::node::context::{NodeContext, cluster_bytes};
 use crate::ops::activity::activity;
 use crate::ops::last_write;
-use crate::ops::metrics::memory_bytes;
 use crate::ops::security_status;
+use crate::ops::span_stream::{self, SpanStream};
 use crate::ops::trace::{Tracing, Wanted};
 use crate::refusal::transfer_response;
+use crate::stats::Stats;
 
 /// Maximum number of slots in an answer.
 const LOG_SLOTS_MAX: u64 = 1000;
@@ -49,6 +51,7 @@ pub(crate) struct Administration {
     context: Arc<NodeContext>,
     feeds: Arc<Feeds>,
     reporter: Arc<LoadReporter>,
+    stats: Arc<Stats>,
     crash: Arc<Crash>,
     faults_enabled: bool,
     listen_peer: String,
@@ -60,6 +63,7 @@ impl Administration {
     pub(crate) fn new(
         feeds: Arc<Feeds>,
         reporter: Arc<LoadReporter>,
+        stats: Arc<Stats>,
         crash: Arc<Crash>,
         config: &Config,
     ) -> Administration {
@@ -67,6 +71,7 @@ impl Administration {
             context: feeds.context.clone(),
             feeds,
             reporter,
+            stats,
             crash,
             faults_enabled: config.faults,
             listen_peer: config.listen.peer.clone(),
@@ -339,6 +344,12 @@ impl Admin for Administration {
         Ok(Response::new(ReceiverStream::new(stream)))
     }
 
+    type SpansStream = SpanStream;
+
+    async fn spans(&self, _: Request<v1::SpansRequest>) -> Result<Response<SpanStream>, Status> {
+        Ok(Response::new(span_stream::open(&self.context, &self.stats.spans)))
+    }
+
     async fn transfer_leader(
         &self,
         request: Request<v1::TransferLeaderRequest>,
@@ -429,7 +440,16 @@ mod tests {
     fn service(faults: bool) -> (Arc<FakeNode>, Administration) {
         let node = Arc::new(FakeNode::default());
         let Parts { feeds, reporter, crash, .. } = FakeNode::parts(&node, |_| {});
-        (node, Administration::new(feeds, reporter, crash, &Config { faults, ..Config::example() }))
+        (
+            node,
+            Administration::new(
+                feeds,
+                reporter,
+                Arc::default(),
+                crash,
+                &Config { faults, ..Config::example() },
+            ),
+        )
     }
 
     #[test]

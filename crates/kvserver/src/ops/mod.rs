@@ -1,11 +1,13 @@
-//! Operations: the admin service, the pages of the HTTP port, readiness, metrics and the trace.
+//! Operations: the admin service, the pages of the HTTP port, readiness, metrics, discovery and traces.
 
 mod activity;
 pub(crate) mod admin;
+pub(crate) mod consul;
 mod last_write;
 pub(crate) mod metrics;
 pub(crate) mod pages;
 pub(crate) mod readiness;
 pub(crate) mod reload;
 mod security_status;
+mod span_stream;
 pub(crate) mod trace;

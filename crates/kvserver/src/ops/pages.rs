@@ -5,18 +5,19 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::extract::State;
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{HeaderMap, StatusCode};
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Router, middleware};
+use monitoring::process::memory_bytes;
 use runtime::api::{NodeStatus, ReplicaStatus};
 use serde_json::{Value, json};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::node::context::NodeContext;
-use crate::ops::metrics::{Metrics, as_text_format, memory_bytes};
+use crate::ops::metrics::Metrics;
 use crate::ops::readiness::{Readiness, ReadinessProbe};
 use crate::ops::trace::{Traced, Tracing, Wanted};
 use crate::ports::access::{PageAccess, admit_page};
@@ -37,9 +38,6 @@ This is a node of Synod. Clients and kvctl use its other port; this one has:
 /api/v1/state    what the node knows, as JSON
 /api/v1/events   what its replicas do, as server-sent events
 ";
-/// Content types of the metrics: for clients that ask for OpenMetrics, and for others.
-const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-const TEXT_FORMAT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 struct Pages {
     context: Arc<NodeContext>,
@@ -83,13 +81,9 @@ async fn readyz(State(pages): State<Arc<Pages>>) -> Response {
 }
 
 async fn metrics_page(State(pages): State<Arc<Pages>>, headers: HeaderMap) -> Response {
-    let mut accepted = headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
-    let is_open = accepted.any(|types| types.contains("application/openmetrics-text"));
-    match pages.metrics.encode(pages.context.status().await) {
-        Ok(text) if is_open => ([(header::CONTENT_TYPE, OPEN_METRICS)], text).into_response(),
-        Ok(text) => ([(header::CONTENT_TYPE, TEXT_FORMAT)], as_text_format(&text)).into_response(),
-        Err(_) => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
-    }
+    let status = pages.context.status().await;
+    let is_ready = pages.probe.readiness(status.as_ref()).is_ready();
+    monitoring::page::respond(&pages.metrics.collect(status, is_ready).await, &headers)
 }
 
 async fn state(State(pages): State<Arc<Pages>>) -> Response {

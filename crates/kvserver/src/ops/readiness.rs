@@ -96,9 +96,7 @@ impl ReadinessProbe {
         let table = self.context.directory.table();
         let here =
             |group: &GroupEntry| group.members.iter().any(|(node, _)| *node == self.context.directory.node);
-        if self.context.directory.members().replaced.contains(&self.context.directory.node)
-            && !table.groups.values().any(here)
-        {
+        if self.context.directory.is_removed() {
             reasons.push("this node was removed from the cluster".to_string());
         }
         for (group, _) in table.groups.iter().filter(|(_, group)| here(group)) {

@@ -1,15 +1,21 @@
-//! Statistics of the calls to this node, for metrics and for rebalancing.
+//! Statistics of the calls to this node, for metrics, traces and for rebalancing.
 
+pub(crate) mod calls;
 pub(crate) mod counters;
 mod latency;
+pub(crate) mod spans;
 
+use crate::stats::calls::Calls;
 use crate::stats::counters::{Loads, Outcomes, Traffic};
 use crate::stats::latency::Latencies;
+use crate::stats::spans::Spans;
 
 /// The statistics of a node.
 #[derive(Debug, Default)]
 pub(crate) struct Stats {
     pub(crate) traffic: Traffic,
+    pub(crate) calls: Calls,
+    pub(crate) spans: Spans,
     pub(crate) outcomes: Outcomes,
     pub(crate) loads: Loads,
     pub(crate) latencies: Latencies,

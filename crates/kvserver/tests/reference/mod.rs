@@ -11,6 +11,8 @@ use docgen::{Page, commands, source};
 use kvserver::config::keys::{KEYS, Key, NODE_KEYS};
 use kvserver::config::{Config, Listen};
 use kvserver::exit::Exit;
+use paxos::ids::{Incarnation, NodeId};
+use runtime::hosting::Peer;
 
 const CONFIGURATION: Page = Page("configuration.md");
 const ERRORS: Page = Page("errors.md");
@@ -88,7 +90,7 @@ fn get_metrics(address: SocketAddr) -> String {
     response
 }
 
-/// Starts a cluster of one node, and returns its metrics once it has replicas.
+/// Starts a cluster of one node, and returns its metrics once it leads.
 async fn metrics_of_a_node() -> String {
     let directory = tempfile::tempdir().unwrap();
     let any_port = || "127.0.0.1:0".to_owned();
@@ -106,14 +108,21 @@ async fn metrics_of_a_node() -> String {
     config.tls.key = file("key", &own.signing_key.serialize_pem());
     config.auth.file = file("access", "users.anonymous.roles = [\"monitor\"]");
     let node = kvserver::serve(config).await.unwrap();
+    let silent_peer = std::net::TcpListener::bind(any_port()).unwrap();
+    let address = silent_peer.local_addr().unwrap().to_string();
+    node.handle.known_genesis().await;
+    node.handle.set_peers(vec![Peer { node: NodeId(2), incarnation: Incarnation(1), address }]);
     let (address, deadline) = (node.http_addr, Instant::now() + Duration::from_secs(120));
     loop {
         let metrics = tokio::task::spawn_blocking(move || get_metrics(address)).await.unwrap();
-        if metrics.contains("{group=") {
+        if ["synod_registered{", "synod_oldest_txn_seconds{", "synod_peer_connected{"]
+            .iter()
+            .all(|name| metrics.contains(name))
+        {
             node.stop().await;
             return metrics;
         }
-        assert!(Instant::now() < deadline, "the node has no replicas:\n{metrics}");
+        assert!(Instant::now() < deadline, "the node lacks metrics:\n{metrics}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
@@ -126,15 +135,18 @@ async fn every_metric_has_an_entry() {
     for (name, kind) in metrics.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' ')) {
         let help = after(format!("# HELP {name} ")).unwrap_or_default().trim_end_matches('.');
         assert!(!help.is_empty(), "{name} has no description");
-        let labels = after(format!("{name}{{")).unwrap_or_default().split(',');
+        let labels = after(format!("{name}{{"))
+            .or_else(|| after(format!("{name}_count{{")))
+            .unwrap_or_default()
+            .split(',');
         let labels: Vec<String> = labels.filter_map(|label| Some(code(label.split_once('=')?.0))).collect();
         rows.insert(name, [code(name), kind.to_owned(), labels.join(", "), format!("{}.", text(help))]);
     }
     METRICS.check("metrics", &table(&["metric", "type", "labels", "meaning"], rows.values()));
 
     // A metric that appears only under some condition must appear on the node of this test.
-    for file in source::files(SOURCE).iter().filter(|file| file.contains("encode_descriptor(")) {
-        let names = [source::arguments(file, "encode_descriptor", 0), source::arguments(file, "gauge", 1)];
+    for file in source::files(SOURCE).iter().filter(|file| file.contains("monitoring::page")) {
+        let names = [source::arguments(file, "page.metric", 0), source::arguments(file, "page.family", 0)];
         for name in names.concat().into_iter().filter_map(source::literal) {
             let is_listed = |suffix| rows.contains_key(format!("synod_{name}{suffix}").as_str());
             assert!(is_listed("") || is_listed("_total"), "the node of this test doesn't report {name}");

@@ -37,6 +37,7 @@ use self::trim::{Key, Segments};
 use self::writer::{FileTask, Frame, Performed, Queue, Shared, Writer, empty_buffer};
 use crate::env::Platform;
 use crate::fs::{Fs, FsLock};
+use crate::histogram::Histogram;
 
 /// Maximum size in bytes of the first segment after an open, if that segment must be created before anything
 /// can be written.
@@ -152,6 +153,7 @@ impl Log {
             published: Condvar::new(),
             durable: AtomicU64::new(predecessor.last_frame),
             unsynced_bytes: AtomicU64::new(0),
+            sync_times: Arc::default(),
             disk_bytes: AtomicU64::new(disk_bytes),
             disk_full: AtomicBool::new(false),
             has_reserve: AtomicBool::new(false),
@@ -395,6 +397,11 @@ impl Log {
     pub fn save_room(&self, saves: bool) {
         self.shared.queue.lock().saves_room = saves;
         self.shared.file_tasks.notify_one();
+    }
+
+    /// The time that it took to write and sync each frame. Simulated machines don't measure it.
+    pub fn sync_times(&self) -> Arc<Histogram> {
+        self.shared.sync_times.clone()
     }
 
     /// Whether a write or sync has failed. Nothing becomes durable after that.

@@ -28,6 +28,7 @@ use super::format::{
 use super::{FatalError, Hooks, LogOptions};
 use crate::env::Platform;
 use crate::fs::{Fs, FsFile, PHYSICAL_SECTOR_BYTES, SECTOR_BYTES, is_full};
+use crate::histogram::Histogram;
 
 /// When the log moves on to a new segment, it truncates the old one if at least 1/3 of a segment's size is
 /// unused. With the default sizes a frame is at most a quarter of a segment, so continuous load doesn't leave
@@ -58,6 +59,7 @@ pub(super) struct Shared {
     pub(super) published: Condvar,
     pub(super) durable: AtomicU64,
     pub(super) unsynced_bytes: AtomicU64,
+    pub(super) sync_times: Arc<Histogram>,
     pub(super) disk_bytes: AtomicU64,
     pub(super) disk_full: AtomicBool,
     /// While the disk is full: whether a whole spare is left in addition to the newest segment.
@@ -133,7 +135,12 @@ impl Shared {
 
     /// Writes a frame, syncs it and publishes that it is durable.
     pub(super) fn perform(&self, job: Job) -> Performed {
-        self.write(job).map_or_else(|performed| performed, |written| self.sync(written))
+        let began = Instant::now();
+        let performed = self.write(job).map_or_else(|performed| performed, |written| self.sync(written));
+        if performed == Performed::Durable {
+            self.sync_times.observe(began.elapsed());
+        }
+        performed
     }
 
     /// Writes a frame without a sync.

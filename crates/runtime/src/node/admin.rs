@@ -36,6 +36,8 @@ impl<S: StateMachine> Node<S> {
                 })
                 .collect(),
             log_disk_bytes: self.log.disk_bytes(),
+            disk: self.volume.space(),
+            peers: self.links.iter().map(|link| (link.peer, link.is_connected())).collect(),
             state_bytes_max: self.options.bounds.state_bytes_max(),
             room_bytes: self.room_for_replicas(),
             reclaimable_room_bytes: self.room_for_reclaimable(),

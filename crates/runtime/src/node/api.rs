@@ -10,17 +10,20 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use paxos::ids::{Ballot, Generation, GroupId, Incarnation, NodeId, Slot};
+use paxos::ids::{Ballot, Generation, GroupId, Incarnation, MonotonicTime, NodeId, Slot};
 use paxos::quorum::{DesiredMembers, Membership, NodeSet};
 use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::{Counts, RequestId, StateMachine};
 use tokio::sync::{Notify, oneshot, watch};
 
 use super::Node;
+use crate::fs::Space;
 use crate::genesis::Genesis;
+use crate::histogram::Histogram;
 use crate::hosting::{
     Dismissal, HostError, HostSpec, JoinSpec, MembersError, MembersReport, Peer, TransferError,
 };
+pub use crate::node::leader_changes::LeaderChanges;
 pub use crate::node::trace::{Trace, TraceLine, TraceReader};
 pub use crate::peers::LinkFaults;
 use crate::peers::Network;
@@ -123,6 +126,12 @@ pub enum RefusedReason {
 pub trait Sink<S: StateMachine>: Send + Sync {
     /// Passes the answer to `call`, and the group's log time.
     fn answer(&self, call: u64, result: CallResult<S>, log_time: u64);
+
+    /// For traces: a write leaves the queue, and is proposed in this slot.
+    fn proposed(&self, _slot: Slot, _at: MonotonicTime) {}
+
+    /// For traces: the entry that answers a write was chosen at this time.
+    fn chosen(&self, _at: MonotonicTime) {}
 }
 
 /// The status of a node.
@@ -142,6 +151,10 @@ pub struct NodeStatus {
     pub replicas: Vec<ReplicaStatus>,
     /// Size of the log on disk, including spare segments, in bytes.
     pub log_disk_bytes: u64,
+    /// The volume of the data directory; `None` if it can't be measured.
+    pub disk: Option<Space>,
+    /// The other nodes, and whether this node has a connection to each.
+    pub peers: Vec<(NodeId, bool)>,
     /// Maximum size of the states before writes that add data are rejected, in bytes; `None` without a limit.
     pub state_bytes_max: Option<u64>,
     /// Size of the state of further replicas that memory and disk can take, in bytes.
@@ -230,6 +243,12 @@ pub struct ReplicaStatus {
     pub idle_ms: u64,
     /// The voters.
     pub voters: Vec<NodeId>,
+    /// Number of voters that have answered this replica recently, including itself. Only leaders know it.
+    pub reachable_voters: usize,
+    /// Number of writes that wait to be proposed.
+    pub queued_requests: usize,
+    /// Number of times that this replica became leader.
+    pub leader_changes: LeaderChanges,
     /// The members, as far as this replica knows.
     pub membership: Arc<Membership>,
     /// Hash of the state at `applied_end`.
@@ -295,7 +314,7 @@ pub struct Counters {
     pub sent: AtomicU64,
     /// Messages received from peers.
     pub received: AtomicU64,
-    /// Messages dropped because a peer's outbox was full.
+    /// Messages dropped because a peer wasn't connected, or its outbox was full.
     pub dropped: AtomicU64,
     /// How often a replica on this node became leader.
     pub elected: AtomicU64,
@@ -303,6 +322,12 @@ pub struct Counters {
     pub checkpoints: AtomicU64,
     /// Snapshots installed from a peer.
     pub snapshots: AtomicU64,
+    /// Checkpoints abandoned.
+    pub checkpoint_failures: AtomicU64,
+    /// The time from proposing a batch until it and all earlier ones are chosen.
+    pub commit_times: Histogram,
+    /// The time to write and sync a frame of the log.
+    pub sync_times: Arc<Histogram>,
 }
 
 impl Counters {

@@ -122,6 +122,7 @@ impl Level {
 #[derive(Default)]
 pub(crate) struct Volume {
     free_bytes: u64,
+    total_bytes: u64,
     /// Size of the log when the free space was measured.
     log_bytes: u64,
     /// When to measure again.
@@ -154,6 +155,12 @@ impl Volume {
     pub(crate) fn new(checkpoint_bytes: u64, oldest: SegmentNo) -> Volume {
         let checkpoint = (checkpoint_bytes, oldest);
         Volume { free_bytes: u64::MAX, spare_bytes: u64::MAX, checkpoint, ..Volume::default() }
+    }
+
+    /// The last measurement, if there is one.
+    pub(crate) fn space(&self) -> Option<Space> {
+        let Volume { free_bytes, total_bytes, .. } = *self;
+        (free_bytes != u64::MAX).then_some(Space { free_bytes, total_bytes })
     }
 
     /// Whether writes that add data must wait until a checkpoint has freed space.
@@ -452,6 +459,7 @@ impl<S: StateMachine> Node<S> {
         // If the free space can't be measured, a failing write will show that the disk is full.
         let space = self.env().fs().space(&self.options.data_dir).unwrap_or(Space::UNLIMITED);
         self.volume.free_bytes = space.free_bytes;
+        self.volume.total_bytes = space.total_bytes;
         self.volume.log_bytes = self.log.disk_bytes();
     }
 
@@ -482,7 +490,10 @@ impl<S: StateMachine> Node<S> {
         self.measure_volume();
         match done {
             Some(done) => self.volume.checkpoint = done,
-            None => self.volume.retry = self.env().now().plus(self.wait_us(RETRY_FULL_US)),
+            None => {
+                Counters::add(&self.shared.counters.checkpoint_failures, 1);
+                self.volume.retry = self.env().now().plus(self.wait_us(RETRY_FULL_US));
+            }
         }
     }
 }

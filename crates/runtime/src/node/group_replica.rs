@@ -8,22 +8,25 @@ use std::collections::{BTreeMap, HashMap, VecDeque, hash_map};
 use std::ops::RangeBounds;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::time::Duration;
 
 use paxos::ids::{Ballot, LogTime, MonotonicTime, NodeId, Slot};
-use paxos::io::{Delay, MembersProgress, ReadId, Timer, TimerUpdate};
-use paxos::message::{Command, Entry, Payload};
+use paxos::io::{Delay, Input, MembersProgress, Output, ReadId, Timer, TimerUpdate};
+use paxos::message::{Command, Entry, Envelope, Message, Payload};
 use paxos::replica::Replica;
 use paxos::rsm::assembled::BatchedStateMachine;
 use paxos::rsm::formats::Formats;
 use paxos::rsm::led_time::LeaderClock;
 use paxos::rsm::state_machine::{RequestId, StateMachine};
-use rand::{Rng, RngExt};
+use rand::Rng;
 
 use crate::env::Env;
 use crate::node::api::{
     CallResult, Counters, LogView, Refused, RefusedReason, ReplicaStatus, Sink, SlotView,
 };
+use crate::node::leader_changes::LeaderChanges;
 use crate::node::queue::{Queue, QueuedBatch};
+use crate::node::timers::Timers;
 use crate::options::Bounds;
 use crate::record::{GroupInstance, LogRecord};
 
@@ -56,6 +59,13 @@ pub(crate) struct PendingRead<S: StateMachine> {
     pub(crate) caller: Caller<S>,
 }
 
+/// A batch that this replica has proposed.
+struct Proposal {
+    ballot: Ballot,
+    batch: Payload,
+    at: MonotonicTime,
+}
+
 /// A replica and all data that belongs to it alone.
 pub(crate) struct GroupReplica<S: StateMachine> {
     env: Env,
@@ -85,8 +95,8 @@ pub(crate) struct GroupReplica<S: StateMachine> {
     waiters: Waiters<Caller<S>>,
     /// Replies that the state machine doesn't allow to be sent yet, oldest first.
     withheld: VecDeque<(Caller<S>, S::Reply)>,
-    /// Batches that this replica proposed and that aren't applied yet, with their ballots.
-    proposed: BTreeMap<Slot, (Ballot, Payload)>,
+    /// Batches that this replica proposed and that aren't applied yet.
+    proposed: BTreeMap<Slot, Proposal>,
     /// Quorum reads that wait for the next round of heartbeats.
     pub(crate) reads: Vec<PendingRead<S>>,
     rounds: Vec<(ReadId, Vec<PendingRead<S>>)>,
@@ -100,6 +110,7 @@ pub(crate) struct GroupReplica<S: StateMachine> {
     time_base: (LogTime, MonotonicTime),
     clock: LeaderClock,
     pub(crate) was_leading: Option<Ballot>,
+    leader_changes: LeaderChanges,
     /// State hashes at the last multiples of [`DIGEST_SLOTS`].
     pub(crate) digests: VecDeque<(u64, u128)>,
     /// A state hash from the leader, for a slot that isn't applied here yet.
@@ -146,11 +157,27 @@ impl<S: StateMachine> GroupReplica<S> {
             time_base,
             clock: LeaderClock::default(),
             was_leading: None,
+            leader_changes: LeaderChanges::default(),
             digests: VecDeque::new(),
             expected: None,
             grants: Grants::new(),
             lease: Cell::default(),
         }
+    }
+
+    /// Steps the replica. The caller carries out the output.
+    pub(crate) fn step(&mut self, now: MonotonicTime, input: Input<Payload>) -> Output<Payload> {
+        let role = self.replica.role_kind();
+        let is_transfer = matches!(input, Input::Receive(Envelope { message: Message::Transfer { .. }, .. }));
+        let out = self.replica.step(now, input);
+        self.lease.set(None);
+        self.leader_changes.on_step(role, self.replica.role_kind(), is_transfer);
+        out
+    }
+
+    /// The time since this replica proposed a batch for a slot that isn't applied yet.
+    pub(crate) fn age_of_proposal(&self, slot: Slot, now: MonotonicTime) -> Option<Duration> {
+        self.proposed.get(&slot).map(|proposal| Duration::from_micros(now.0.saturating_sub(proposal.at.0)))
     }
 
     /// Applies chosen entries and answers the callers that wait for the replies. Also answers blocked reads
@@ -166,7 +193,7 @@ impl<S: StateMachine> GroupReplica<S> {
                 }
                 Entry::Batch(payload) => {
                     self.machine.apply(*slot, &payload.0, &mut replies);
-                    self.hand_out(*slot, &mut replies);
+                    self.hand_out(*slot, &mut replies, now);
                     reads += if self.blocked.is_empty() { 0 } else { self.ask_again() };
                 }
             }
@@ -189,9 +216,9 @@ impl<S: StateMachine> GroupReplica<S> {
     /// and proposed something else for the slot. These callers would wait forever, and so might those of
     /// later batches at the same ballot, because a long request spans several batches.
     fn refuse_if_lost(&mut self, slot: Slot, chosen: &Entry<Payload>) {
-        let Some((ballot, proposed)) = self.proposed.remove(&slot) else { return };
-        if !matches!(chosen, Entry::Batch(chosen) if *chosen == proposed) {
-            let next_ballot = self.proposed.iter().find(|(_, (at, _))| *at != ballot);
+        let Some(Proposal { ballot, batch, .. }) = self.proposed.remove(&slot) else { return };
+        if !matches!(chosen, Entry::Batch(chosen) if *chosen == batch) {
+            let next_ballot = self.proposed.iter().find(|(_, later)| later.ballot != ballot);
             let end = next_ballot.map_or(Slot(u64::MAX), |(slot, _)| *slot);
             self.refuse_proposed(slot..end, RefusedReason::NotLeader, self.replica.leader_hint());
         }
@@ -218,7 +245,7 @@ impl<S: StateMachine> GroupReplica<S> {
     }
 
     /// Passes the replies of this slot to the waiting callers, and earlier ones that are no longer withheld.
-    fn hand_out(&mut self, slot: Slot, replies: &mut Vec<(RequestId, S::Reply)>) {
+    fn hand_out(&mut self, slot: Slot, replies: &mut Vec<(RequestId, S::Reply)>, chosen_at: MonotonicTime) {
         let time = self.machine.log_time();
         while let Some((caller, reply)) =
             self.withheld.pop_front_if(|(_, reply)| !self.machine.withholds(reply))
@@ -230,6 +257,7 @@ impl<S: StateMachine> GroupReplica<S> {
         }
         for (id, reply) in replies.drain(..) {
             let Some(caller) = self.waiters.next(&id, slot) else { continue };
+            caller.sink.chosen(chosen_at);
             if self.machine.withholds(&reply) {
                 self.withheld.push_back((caller, reply));
             } else {
@@ -250,7 +278,10 @@ impl<S: StateMachine> GroupReplica<S> {
     ) -> Option<(Payload, usize)> {
         let (ballot, slot) = (self.replica.leading()?, self.replica.next_slot()?);
         let needs_clock = self.needs_clock();
-        let wait = |id, caller| self.waiters.wait(id, slot, caller);
+        let wait = |id, caller: Caller<S>| {
+            caller.sink.proposed(slot, now);
+            self.waiters.wait(id, slot, caller);
+        };
         let built = self.queue.take_batch((ballot, slot), bytes_max, bounds, wait);
         let QueuedBatch { mut batch, sent_at } = built.unwrap_or_default();
         if needs_clock {
@@ -259,7 +290,7 @@ impl<S: StateMachine> GroupReplica<S> {
         let requests = batch.requests();
         let stamp = self.stamp(sent_at, time, now);
         let batch = Payload(batch.finish(stamp).into());
-        self.proposed.insert(slot, (ballot, batch.clone()));
+        self.proposed.insert(slot, Proposal { ballot, batch: batch.clone(), at: now });
         Some((batch, requests))
     }
 
@@ -344,7 +375,7 @@ impl<S: StateMachine> GroupReplica<S> {
 
     /// Size of the requests that were accepted and aren't applied yet, in bytes.
     pub(crate) fn pending_bytes(&self) -> u64 {
-        let proposed: usize = self.proposed.values().map(|(_, batch)| batch.0.len()).sum();
+        let proposed: usize = self.proposed.values().map(|proposal| proposal.batch.0.len()).sum();
         (self.queue.bytes() + proposed) as u64
     }
 
@@ -392,6 +423,8 @@ impl<S: StateMachine> GroupReplica<S> {
     }
 
     pub(crate) fn status(&self, stopped: bool) -> ReplicaStatus {
+        let reachable = self.replica.reachable_members();
+        let is_reachable = |voter: &NodeId| *voter == self.replica.node() || reachable.contains(*voter);
         ReplicaStatus {
             group: self.instance.0,
             generation: self.instance.1,
@@ -412,6 +445,9 @@ impl<S: StateMachine> GroupReplica<S> {
             log_time: self.machine.log_time().0,
             idle_ms: self.env.now().0.saturating_sub(self.time_base.1.0) / 1000,
             voters: self.replica.voters().iter().collect(),
+            reachable_voters: self.replica.voters().iter().filter(is_reachable).count(),
+            queued_requests: self.queue.len(),
+            leader_changes: self.leader_changes,
             membership: self.replica.membership().clone(),
             state_hash: self.machine.state_hash(),
             counts: self.machine.counts(),
@@ -660,59 +696,13 @@ impl<C> Waiters<C> {
     }
 }
 
-/// The expiry times of a replica's timers. Setting a timer again replaces it, and a replaced or cancelled
-/// timer doesn't expire.
-#[derive(Debug, Default)]
-pub(crate) struct Timers(Vec<(Timer, MonotonicTime)>);
-
-impl Timers {
-    pub(crate) fn apply(&mut self, arm: TimerUpdate, now: MonotonicTime, rng: &mut impl Rng) {
-        let (TimerUpdate::Set(timer, _) | TimerUpdate::Cancel(timer)) = arm;
-        self.0.retain(|(set, _)| *set != timer);
-        if let TimerUpdate::Set(_, delay) = arm {
-            let us = match delay {
-                Delay::Exactly(us) => us,
-                Delay::Between(min, max) => rng.random_range(min..=max.max(min)),
-            };
-            self.0.push((timer, now.plus(us)));
-        }
-    }
-
-    /// Returns an expired timer and clears it.
-    pub(crate) fn expired(&mut self, now: MonotonicTime) -> Option<Timer> {
-        let (timer, _) = *self.0.iter().filter(|(_, due)| *due <= now).min()?;
-        self.0.retain(|(set, _)| *set != timer);
-        Some(timer)
-    }
-
-    /// Whether a timer expires by `end`.
-    pub(crate) fn fires_by(&self, timer: Timer, end: MonotonicTime) -> bool {
-        self.0.iter().any(|(set, due)| *set == timer && *due <= end)
-    }
-
-    /// Lets a timer expire now if it would expire by `end`.
-    pub(crate) fn hasten(&mut self, timer: Timer, end: MonotonicTime, now: MonotonicTime) {
-        let set = self.0.iter_mut().find(|(set, due)| *set == timer && *due <= end);
-        if let Some((_, due)) = set {
-            *due = now;
-        }
-    }
-
-    /// The earliest expiry time.
-    pub(crate) fn next(&self) -> Option<MonotonicTime> {
-        self.0.iter().map(|(_, due)| *due).min()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
     use parking_lot::Mutex;
     use paxos::ids::{ClientId, Generation, GroupId, Sequence};
-    use paxos::io::{Input, Output, Timer};
     use paxos::limits::Limits;
-    use paxos::message::{Envelope, Message};
     use paxos::quorum::Voters;
     use paxos::replica::Config;
     use paxos::rsm::batch::BatchView;
@@ -933,21 +923,5 @@ mod tests {
         assert_eq!(waiters.take(Slot(2)..Slot(5)), [2, 4, 3]);
         assert_eq!(waiters.take(..), [0, 1, 5]);
         assert!(waiters.is_empty());
-    }
-
-    #[test]
-    fn arming_replaces_and_firing_disarms() {
-        let mut timers = Timers::default();
-        let mut rng = rand::rng();
-        timers.apply(TimerUpdate::Set(Timer::Election, Delay::Exactly(10)), MonotonicTime(0), &mut rng);
-        timers.apply(TimerUpdate::Set(Timer::Election, Delay::Exactly(20)), MonotonicTime(0), &mut rng);
-        assert_eq!(timers.expired(MonotonicTime(15)), None);
-        assert_eq!(timers.expired(MonotonicTime(20)), Some(Timer::Election));
-        assert_eq!(timers.expired(MonotonicTime(30)), None);
-        timers.apply(TimerUpdate::Set(Timer::Heartbeat, Delay::Exactly(40)), MonotonicTime(30), &mut rng);
-        timers.hasten(Timer::Heartbeat, MonotonicTime(69), MonotonicTime(50));
-        assert_eq!(timers.expired(MonotonicTime(50)), None);
-        timers.hasten(Timer::Heartbeat, MonotonicTime(70), MonotonicTime(50));
-        assert_eq!(timers.expired(MonotonicTime(50)), Some(Timer::Heartbeat));
     }
 }

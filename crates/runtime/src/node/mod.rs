@@ -11,10 +11,12 @@ mod capacity;
 mod checkpointing;
 mod group_lifecycle;
 mod group_replica;
+mod leader_changes;
 mod queue;
 mod slot_events;
 mod startup;
 mod step_trace;
+mod timers;
 mod trace;
 mod witness;
 
@@ -239,8 +241,7 @@ impl<S: StateMachine> Node<S> {
         let now = self.env().now();
         // A copy for the observer.
         let watched = self.env().observer().is_some().then(|| input.clone());
-        let out = self.hosted[index].replica.step(now, input);
-        self.hosted[index].lease.set(None);
+        let out = self.hosted[index].step(now, input);
         if let Some(input) = watched {
             let GroupReplica { instance, replica, .. } = &self.hosted[index];
             self.observe(|observer, me| observer.stepped(me, *instance, now, &input, replica, &out));
@@ -272,6 +273,9 @@ impl<S: StateMachine> Node<S> {
         if !chosen.is_empty() {
             for (slot, _) in &chosen {
                 self.note(group, *slot, SlotEventKind::Applied);
+                if let Some(age) = self.hosted[index].age_of_proposal(*slot, now) {
+                    self.shared.counters.commit_times.observe(age);
+                }
             }
             Counters::add(&self.shared.counters.applied, chosen.len() as u64);
             let reads = self.hosted[index].apply(&chosen, now);

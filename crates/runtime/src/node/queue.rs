@@ -98,9 +98,13 @@ impl<C> Queue<C> {
         self.short.is_empty() && self.long.is_empty()
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.short.len() + self.long.len()
+    }
+
     /// Adds a write. Returns it if the queue is full.
     pub(crate) fn push(&mut self, queued: Queued<C>, bounds: &Bounds) -> Result<(), Queued<C>> {
-        let (requests, bytes) = (self.short.len() + self.long.len(), queued.request.len());
+        let (requests, bytes) = (self.len(), queued.request.len());
         let is_full = self.bytes > 0 && self.bytes + bytes > bounds.queue_bytes;
         if requests >= bounds.queue_requests || is_full {
             return Err(queued);

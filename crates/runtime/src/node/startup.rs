@@ -26,7 +26,7 @@ use crate::genesis::Genesis;
 use crate::hosting::{GroupInit, Peer};
 use crate::identity::{Identity, IdentityError};
 use crate::log::{self, Committed, FatalError, Hooks, Log, LogError, LogOptions, SegmentNo};
-use crate::node::api::{Handle, Inbox, Shared, Trace};
+use crate::node::api::{Counters, Handle, Inbox, Shared, Trace};
 use crate::node::capacity::{MemoryUse, Volume};
 use crate::node::checkpointing::Checkpoints;
 use crate::node::slot_events::SlotEvents;
@@ -135,7 +135,7 @@ pub async fn start_with<S: StateMachine>(
         }
     }
     let shared = Arc::new(Shared {
-        counters: Default::default(),
+        counters: Counters { sync_times: log.sync_times(), ..Counters::default() },
         trace: Trace::new(TRACE_LINES),
         leaders: Default::default(),
         updates: Default::default(),

@@ -4,6 +4,17 @@ pub struct ClientFrame {
     /// at most 16,384
     #[prost(message, repeated, tag = "1")]
     pub calls: ::prost::alloc::vec::Vec<Call>,
+    /// the calls that are part of a trace, in the order of `calls`
+    #[prost(message, repeated, tag = "2")]
+    pub traced: ::prost::alloc::vec::Vec<TracedCall>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TracedCall {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// as in W3C Trace Context; unary calls send it as metadata
+    #[prost(string, tag = "2")]
+    pub traceparent: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Call {
@@ -863,6 +874,44 @@ pub struct LastWriteResponse {
     pub compacted_end: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SpansRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SpansResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub spans: ::prost::alloc::vec::Vec<Span>,
+    /// number of calls whose spans this reader has missed since the last response
+    #[prost(uint64, tag = "2")]
+    pub dropped: u64,
+}
+/// A traced call, or a part of it. It contains no key or value.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Span {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub trace_id: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub span_id: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub parent_span_id: ::prost::bytes::Bytes,
+    /// the operation of a call; for a part: forward | queue | replicate | apply | read
+    #[prost(string, tag = "4")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "5")]
+    pub start_unix_us: u64,
+    #[prost(uint64, tag = "6")]
+    pub end_unix_us: u64,
+    /// the result of a call, as in synod_client_calls_total; empty for a part
+    #[prost(string, tag = "7")]
+    pub code: ::prost::alloc::string::String,
+    /// whether the call failed through the fault of the cluster
+    #[prost(bool, tag = "8")]
+    pub is_error: bool,
+    /// 0 if unknown
+    #[prost(uint32, tag = "9")]
+    pub group: u32,
+    #[prost(uint64, optional, tag = "10")]
+    pub slot: ::core::option::Option<u64>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TraceRequest {
     /// 0 means all groups
     #[prost(uint32, tag = "1")]
@@ -1655,6 +1704,9 @@ pub struct GroupAnswers {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GroupAnswer {
+    /// With a refusal that names the shardmaster's leader: its peer address, which a joining node may not know yet.
+    #[prost(string, tag = "15")]
+    pub leader_peer: ::prost::alloc::string::String,
     /// log time of the node that answers a forwarded call
     #[prost(uint64, tag = "4")]
     pub log_time: u64,
@@ -3881,6 +3933,29 @@ pub mod admin_client {
             req.extensions_mut().insert(GrpcMethod::new("synod.v1.Admin", "Trace"));
             self.inner.server_streaming(req, path, codec).await
         }
+        /// Streams the spans of traced calls, which the node records only while somebody reads them. A response comes at
+        /// least every two seconds.
+        pub async fn spans(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SpansRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::SpansResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::StreamCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/synod.v1.Admin/Spans");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("synod.v1.Admin", "Spans"));
+            self.inner.server_streaming(req, path, codec).await
+        }
         pub async fn transfer_leader(
             &mut self,
             request: impl tonic::IntoRequest<super::TransferLeaderRequest>,
@@ -4042,6 +4117,18 @@ pub mod admin_server {
             &self,
             request: tonic::Request<super::TraceRequest>,
         ) -> std::result::Result<tonic::Response<Self::TraceStream>, tonic::Status>;
+        /// Server streaming response type for the Spans method.
+        type SpansStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::SpansResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Streams the spans of traced calls, which the node records only while somebody reads them. A response comes at
+        /// least every two seconds.
+        async fn spans(
+            &self,
+            request: tonic::Request<super::SpansRequest>,
+        ) -> std::result::Result<tonic::Response<Self::SpansStream>, tonic::Status>;
         async fn transfer_leader(
             &self,
             request: tonic::Request<super::TransferLeaderRequest>,
@@ -4398,6 +4485,52 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = TraceSvc(inner);
+                        let codec = crate::codec::StreamCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/synod.v1.Admin/Spans" => {
+                    #[allow(non_camel_case_types)]
+                    struct SpansSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::ServerStreamingService<super::SpansRequest>
+                    for SpansSvc<T> {
+                        type Response = super::SpansResponse;
+                        type ResponseStream = T::SpansStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SpansRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::spans(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SpansSvc(inner);
                         let codec = crate::codec::StreamCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

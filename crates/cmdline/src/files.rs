@@ -7,12 +7,12 @@ use textfile::NotText;
 use crate::failure::Failure;
 
 /// Reads a text file in UTF-8 or UTF-16.
-pub(crate) fn text(path: &Path) -> Result<String, Failure> {
+pub fn text(path: &Path) -> Result<String, Failure> {
     textfile::read(path).map_err(|why| refusal(&why, path))
 }
 
 /// Explains why a file can't be used, and names the command that converts it, if there is one.
-pub(crate) fn refusal(why: &NotText, path: &Path) -> Failure {
+pub fn refusal(why: &NotText, path: &Path) -> Failure {
     let failure = Failure::usage(&why.reason).at(shown(path));
     match why.converter {
         Some(converter) => failure.hint(format!("{converter} {} prints it as text", shell_word(path))),
@@ -21,13 +21,13 @@ pub(crate) fn refusal(why: &NotText, path: &Path) -> Failure {
 }
 
 /// Formats a path for a message. Control characters are escaped.
-pub(crate) fn shown(path: &Path) -> String {
+pub fn shown(path: &Path) -> String {
     let escape = |c: char| if c.is_control() { c.escape_default().to_string() } else { c.to_string() };
     path.to_string_lossy().chars().map(escape).collect()
 }
 
 /// Formats a path as a word of a shell command.
-pub(crate) fn shell_word(path: &Path) -> String {
+pub fn shell_word(path: &Path) -> String {
     let text = shown(path);
     let is_plain = |c: char| c.is_alphanumeric() || "/._-+,@%=:".contains(c);
     if !text.is_empty() && text.chars().all(is_plain) {

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 /// Exit codes. Scripts rely on them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Exit {
+pub enum Exit {
     /// Success.
     Done = 0,
     /// The command definitely failed.
@@ -36,7 +36,7 @@ pub(crate) enum Exit {
 
 /// The failure of a command.
 #[derive(Clone, Debug)]
-pub(crate) struct Failure {
+pub struct Failure {
     exit: Exit,
     code: String,
     message: String,
@@ -49,7 +49,7 @@ pub(crate) struct Failure {
 
 impl Exit {
     /// All exit codes.
-    pub(crate) const ALL: [Exit; 12] = [
+    pub const ALL: [Exit; 12] = [
         Exit::Done,
         Exit::Failed,
         Exit::Usage,
@@ -66,76 +66,78 @@ impl Exit {
 }
 
 impl Failure {
-    pub(crate) fn new(exit: Exit, code: impl Into<String>, message: impl Into<String>) -> Failure {
+    /// Creates a failure without a hint or an outcome.
+    pub fn new(exit: Exit, code: impl Into<String>, message: impl Into<String>) -> Failure {
         let (code, message, is_temporary) = (code.into(), message.into(), exit == Exit::Unavailable);
         Failure { exit, code, message, hint: None, outcome: None, command: None, is_temporary }
     }
 
     /// Creates a failure for wrong usage or configuration.
-    pub(crate) fn usage(message: impl Into<String>) -> Failure {
+    pub fn usage(message: impl Into<String>) -> Failure {
         Failure::new(Exit::Usage, "USAGE", message)
     }
 
     /// Creates a failure for an I/O error on this machine, for instance with a file or a process.
-    pub(crate) fn local(what: impl std::fmt::Display, error: &io::Error) -> Failure {
+    pub fn local(what: impl std::fmt::Display, error: &io::Error) -> Failure {
         Failure::new(Exit::Failed, "IO", format!("{what}: {error}"))
     }
 
     /// Creates a failure for a client that the nodes reject, or that doesn't trust the nodes.
-    pub(crate) fn not_authenticated(message: &str) -> Failure {
+    pub fn not_authenticated(message: &str) -> Failure {
         let message = message.to_owned();
         let (kind, outcome) = (ErrorKind::NotAuthenticated, Outcome::NotExecuted);
         Failure::from(client::Error { kind, outcome, message })
     }
 
     /// Converts the error of an admin call to the node at this address.
-    pub(crate) fn of_call(address: &str, access: &client::Access, status: tonic::Status) -> Failure {
+    pub fn of_call(address: &str, access: &client::Access, status: tonic::Status) -> Failure {
         access.refusal(address, &status).map_or_else(|| Failure::from(status), Failure::from)
     }
 
     /// Ends a command without a message, because it was interrupted or its output is closed.
-    pub(crate) fn silent(exit: Exit) -> Failure {
+    pub fn silent(exit: Exit) -> Failure {
         Failure::new(exit, "", "")
     }
 
     /// Ends `kvctl` with the exit code of a command that it ran.
-    pub(crate) fn of_command(code: u8) -> Result<(), Failure> {
+    pub fn of_command(code: u8) -> Result<(), Failure> {
         match code {
             0 => Ok(()),
             code => Err(Failure { command: Some(code), ..Failure::silent(Exit::Failed) }),
         }
     }
 
+    /// Adds advice on what to do.
     #[must_use]
-    pub(crate) fn hint(mut self, hint: impl Into<String>) -> Failure {
+    pub fn hint(mut self, hint: impl Into<String>) -> Failure {
         self.hint = Some(hint.into());
         self
     }
 
     /// Puts the place of the failure before the message.
     #[must_use]
-    pub(crate) fn at(mut self, place: impl std::fmt::Display) -> Failure {
+    pub fn at(mut self, place: impl std::fmt::Display) -> Failure {
         self.message = format!("{place}: {}", self.message);
         self
     }
 
     /// Reports the outcome as unknown: the command may have taken effect.
     #[must_use]
-    pub(crate) fn unknown(mut self) -> Failure {
+    pub fn unknown(mut self) -> Failure {
         self.outcome = Some(Outcome::Unknown);
         self
     }
 
     /// Reports the outcome as executed: the operation ran, but the command failed.
     #[must_use]
-    pub(crate) fn executed(mut self) -> Failure {
+    pub fn executed(mut self) -> Failure {
         self.outcome = Some(Outcome::Executed);
         self
     }
 
     /// Reports that one of several steps failed. Earlier ones may have taken effect.
     #[must_use]
-    pub(crate) fn partly(mut self) -> Failure {
+    pub fn partly(mut self) -> Failure {
         if self.exit == Exit::Unavailable {
             self.exit = Exit::Unknown;
         }
@@ -143,34 +145,37 @@ impl Failure {
     }
 
     /// Whether the cluster has lost the snapshot that the command was reading.
-    pub(crate) fn is_snapshot_gone(&self) -> bool {
+    pub fn is_snapshot_gone(&self) -> bool {
         self.code == "SNAPSHOT_GONE"
     }
 
-    pub(crate) fn code(&self) -> &str {
+    /// The error code, such as `USAGE`.
+    pub fn code(&self) -> &str {
         &self.code
     }
 
-    pub(crate) fn message(&self) -> &str {
+    /// The message, without the hint.
+    pub fn message(&self) -> &str {
         &self.message
     }
 
     /// Whether no response arrived in time.
-    pub(crate) fn is_timeout(&self) -> bool {
+    pub fn is_timeout(&self) -> bool {
         self.code == "TIMEOUT"
     }
 
     /// Whether a command that waits should try again. [`client::Error::is_temporary`] decides for each error code.
-    pub(crate) fn is_temporary(&self) -> bool {
+    pub fn is_temporary(&self) -> bool {
         self.is_temporary
     }
 
-    pub(crate) fn exit(&self) -> Exit {
+    /// The kind of failure.
+    pub fn exit(&self) -> Exit {
         self.exit
     }
 
     /// Returns the lines for stderr. They are empty for a silent failure.
-    pub(crate) fn report(&self) -> String {
+    pub fn report(&self) -> String {
         if self.code.is_empty() {
             return String::new();
         }
@@ -190,12 +195,12 @@ impl Failure {
     }
 
     /// Returns the exit code of the process.
-    pub(crate) fn exit_code(&self) -> u8 {
+    pub fn exit_code(&self) -> u8 {
         self.command.unwrap_or(self.exit as u8)
     }
 
     /// Returns the failure as a JSON object, or `None` if it is silent.
-    pub(crate) fn json(&self) -> Option<Value> {
+    pub fn json(&self) -> Option<Value> {
         let Failure { code, message, hint, outcome, .. } = self;
         let outcome = outcome.map(|outcome| outcome.to_string());
         let error = json!({ "code": code, "message": message, "hint": hint, "outcome": outcome });

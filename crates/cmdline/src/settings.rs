@@ -28,50 +28,50 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(99_999_999 * 3600);
 /// Flags of all commands.
 #[derive(clap::Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Global options")]
-pub(crate) struct Flags {
+pub struct Flags {
     /// Addresses of one or more nodes; the rest are discovered [env: KVCTL_ENDPOINTS] [default: 127.0.0.1:7101,…]
     #[arg(long, short = 'e', global = true, value_name = "A,B", value_delimiter = ',')]
-    pub(crate) endpoints: Vec<String>,
+    pub endpoints: Vec<String>,
 
     /// Output format: text, json (stable, for scripts) or raw (the bytes of a value) [env: KVCTL_OUTPUT]
     /// [default: text]
     #[arg(long, short = 'o', global = true, value_enum, value_name = "FORMAT", hide_possible_values = true)]
-    pub(crate) output: Option<Format>,
+    pub output: Option<Format>,
 
     /// Timeout of an operation including its retries, such as 500ms or 2m [env: KVCTL_TIMEOUT] [default: 5s]
     #[arg(long, global = true, value_name = "TIME", value_parser = timeout)]
-    pub(crate) timeout: Option<Duration>,
+    pub timeout: Option<Duration>,
 
     /// How long status and other commands that ask all nodes wait for each one; at most --timeout
     /// [env: KVCTL_NODE_TIMEOUT] [default: 900ms]
     #[arg(long, global = true, value_name = "TIME", value_parser = timeout)]
-    pub(crate) node_timeout: Option<Duration>,
+    pub node_timeout: Option<Duration>,
 
     /// Consistency of reads: linearizable, lease or stale [env: KVCTL_CONSISTENCY] [default: linearizable]
     #[arg(long, global = true, value_enum, value_name = "KIND", hide_possible_values = true)]
-    pub(crate) consistency: Option<ReadConsistency>,
+    pub consistency: Option<ReadConsistency>,
 
     /// TLS: certificate of the authority that signed the nodes' certificates (PEM) [env: KVCTL_CACERT]
     #[arg(long, global = true, value_name = "FILE")]
-    pub(crate) cacert: Option<PathBuf>,
+    pub cacert: Option<PathBuf>,
 
     /// TLS: certificate of this client (PEM), if the nodes require one [env: KVCTL_CERT]
     #[arg(long, global = true, value_name = "FILE")]
-    pub(crate) cert: Option<PathBuf>,
+    pub cert: Option<PathBuf>,
 
     /// TLS: private key of --cert (PEM) [env: KVCTL_KEY]
     #[arg(id = "private_key", long = "key", global = true, value_name = "FILE")]
-    pub(crate) key: Option<PathBuf>,
+    pub key: Option<PathBuf>,
 
     /// File with the token that authenticates this client [env: KVCTL_TOKEN_FILE]
     #[arg(long, global = true, value_name = "FILE")]
-    pub(crate) token_file: Option<PathBuf>,
+    pub token_file: Option<PathBuf>,
 }
 
 impl Flags {
     /// Takes missing flags from those of the surrounding shell.
     #[must_use]
-    pub(crate) fn or(mut self, outer: &Flags) -> Flags {
+    pub fn or(mut self, outer: &Flags) -> Flags {
         if self.endpoints.is_empty() {
             self.endpoints.clone_from(&outer.endpoints);
         }
@@ -95,7 +95,7 @@ impl Flags {
 /// The consistency of reads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum ReadConsistency {
+pub enum ReadConsistency {
     /// Sees every write that was acknowledged before the read began.
     #[default]
     Linearizable,
@@ -107,7 +107,7 @@ pub(crate) enum ReadConsistency {
 
 /// The source of the nodes' addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Endpoints {
+pub enum Endpoints {
     /// These addresses.
     Listed(Vec<String>),
     /// The addresses in `demo.json` of this directory, which is read for each command.
@@ -116,23 +116,27 @@ pub(crate) enum Endpoints {
 
 /// The settings of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Settings {
-    pub(crate) endpoints: Endpoints,
-    pub(crate) output: Format,
-    pub(crate) timeout: Duration,
+pub struct Settings {
+    /// The nodes to connect to first.
+    pub endpoints: Endpoints,
+    /// The format of results.
+    pub output: Format,
+    /// Timeout of an operation, including its retries.
+    pub timeout: Duration,
     /// Timeout of an admin call to one node. It is never longer than `timeout`.
-    pub(crate) node_timeout: Duration,
-    pub(crate) consistency: ReadConsistency,
+    pub node_timeout: Duration,
+    /// The consistency of reads.
+    pub consistency: ReadConsistency,
     /// Credentials and trusted certificates.
-    pub(crate) access: Access,
+    pub access: Access,
     /// The directory of the selected demo cluster, if there is one.
-    pub(crate) demo: Option<PathBuf>,
+    pub demo: Option<PathBuf>,
 }
 
 /// The contents of the configuration file.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct File {
+pub struct File {
     endpoints: Option<Addresses>,
     output: Option<Format>,
     timeout: Option<String>,
@@ -161,20 +165,22 @@ impl From<Addresses> for Vec<String> {
     }
 }
 
-/// Converts addresses to `host:port`. URLs are accepted, too.
+/// Converts an address or a URL to `host:port`.
+pub fn address(text: &str) -> Option<String> {
+    let text = text.trim();
+    let bare = text.strip_prefix("http://").or_else(|| text.strip_prefix("https://")).unwrap_or(text);
+    let bare = bare.trim_end_matches('/');
+    let (host, port) = bare.rsplit_once(':')?;
+    (!host.is_empty() && port.parse::<u16>().is_ok() && !bare.contains(char::is_whitespace))
+        .then(|| bare.to_owned())
+}
+
 fn addresses(given: &[String]) -> Result<Vec<String>, Failure> {
-    let address = |text: &String| {
-        let text = text.trim();
-        let bare = text.strip_prefix("http://").or_else(|| text.strip_prefix("https://")).unwrap_or(text);
-        let bare = bare.trim_end_matches('/');
-        let port = bare.rsplit_once(':').filter(|(host, _)| !host.is_empty()).map(|(_, port)| port);
-        if port.is_some_and(|port| port.parse::<u16>().is_ok()) && !bare.contains(char::is_whitespace) {
-            return Ok(bare.to_owned());
-        }
-        let wrong = Failure::usage(format!("\"{text}\" isn't host:port"));
-        Err(wrong.hint("several addresses are separated by commas: 10.0.0.1:7101,10.0.0.2:7101"))
+    let wrong = |text: &str| {
+        Failure::usage(format!("\"{}\" isn't host:port", text.trim()))
+            .hint("several addresses are separated by commas: 10.0.0.1:7101,10.0.0.2:7101")
     };
-    given.iter().map(address).collect()
+    given.iter().map(|text| address(text).ok_or_else(|| wrong(text))).collect()
 }
 
 /// Splits a text at its commas into addresses.
@@ -185,7 +191,7 @@ fn listed(text: &str) -> Vec<String> {
 impl Settings {
     /// Loads the settings from flags, environment and file. `demo` is the directory of the demo cluster, if
     /// the command runs in its shell.
-    pub(crate) fn load(flags: &Flags, demo: Option<&Path>) -> Result<Settings, Failure> {
+    pub fn load(flags: &Flags, demo: Option<&Path>) -> Result<Settings, Failure> {
         let env = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
         let file = read_file(&env)?;
         Settings::resolve(flags, demo, &env, file)
@@ -243,7 +249,7 @@ impl Settings {
 }
 
 /// Returns the format of errors, even if other settings can't be read.
-pub(crate) fn format(flags: &Flags) -> Format {
+pub fn format(flags: &Flags) -> Format {
     let env = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
     let file = read_file(&env).unwrap_or_default();
     pick(flags.output, env("KVCTL_OUTPUT"), "KVCTL_OUTPUT", file.output).unwrap_or_default()
@@ -303,12 +309,12 @@ fn read_file(env: &dyn Fn(&str) -> Option<String>) -> Result<File, Failure> {
 }
 
 /// Parses a duration, such as `500ms`, `1.5s` or `1h30m`.
-pub(crate) fn duration(text: &str) -> Result<Duration, String> {
+pub fn duration(text: &str) -> Result<Duration, String> {
     units::duration(text).map_err(|error| error.to_string())
 }
 
 /// Parses a duration for an argument in which a bare number counts `unit`s. Returns the number of `unit`s.
-pub(crate) fn duration_in(unit: Duration, text: &str) -> Result<u64, String> {
+pub fn duration_in(unit: Duration, text: &str) -> Result<u64, String> {
     if let Ok(count) = text.parse() {
         return Ok(count);
     }
@@ -320,13 +326,13 @@ pub(crate) fn duration_in(unit: Duration, text: &str) -> Result<u64, String> {
 }
 
 /// Parses the length of a run: a number of seconds or a duration, from 1 to `MAX` seconds.
-pub(crate) fn seconds<const MAX: u64>(text: &str) -> Result<u64, String> {
+pub fn seconds<const MAX: u64>(text: &str) -> Result<u64, String> {
     let seconds = duration_in(Duration::from_secs(1), text)?;
     if (1..=MAX).contains(&seconds) { Ok(seconds) } else { Err(format!("expected 1 to {MAX} seconds")) }
 }
 
 /// Parses a percentage, with or without `%`.
-pub(crate) fn percent(text: &str) -> Result<u32, String> {
+pub fn percent(text: &str) -> Result<u32, String> {
     let number = text.strip_suffix('%').unwrap_or(text).trim_end();
     number.parse().map_err(|_| "expected a whole percentage, such as 20%".to_owned())
 }

@@ -9,14 +9,14 @@ use comfy_table::{Color, ContentArrangement, Table, presets};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 use serde_json::{Value, json};
-pub(crate) use textfile::units::plural;
+pub use textfile::units::plural;
 
 use crate::failure::Failure;
 
 /// The format of results.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Format {
+pub enum Format {
     /// Human-readable text.
     #[default]
     Text,
@@ -27,7 +27,7 @@ pub(crate) enum Format {
 }
 
 /// Writes bytes to stdout.
-pub(crate) fn data(bytes: &[u8]) -> Result<(), Failure> {
+pub fn data(bytes: &[u8]) -> Result<(), Failure> {
     let mut stdout = io::stdout().lock();
     stdout.write_all(bytes)?;
     Ok(stdout.flush()?)
@@ -35,7 +35,7 @@ pub(crate) fn data(bytes: &[u8]) -> Result<(), Failure> {
 
 /// Writes user data in text form to stdout. On a terminal, control characters are escaped: a stored value
 /// could move the cursor, clear the screen or do worse.
-pub(crate) fn text(bytes: &[u8]) -> Result<(), Failure> {
+pub fn text(bytes: &[u8]) -> Result<(), Failure> {
     if io::stdout().is_terminal() { data(visible(bytes).as_bytes()) } else { data(bytes) }
 }
 
@@ -57,17 +57,17 @@ fn visible(bytes: &[u8]) -> String {
 }
 
 /// Writes a line to stdout.
-pub(crate) fn line(text: impl AsRef<str>) -> Result<(), Failure> {
+pub fn line(text: impl AsRef<str>) -> Result<(), Failure> {
     data(format!("{}\n", text.as_ref()).as_bytes())
 }
 
 /// Writes a JSON object on one line to stdout, with `"v":1` as its first field.
-pub(crate) fn object(value: impl Serialize) -> Result<(), Failure> {
+pub fn object(value: impl Serialize) -> Result<(), Failure> {
     line(versioned(value))
 }
 
 /// Returns the text of a JSON object, with `"v":1` as its first field.
-pub(crate) fn versioned(value: impl Serialize) -> String {
+pub fn versioned(value: impl Serialize) -> String {
     let text = json!(value).to_string();
     match text.strip_prefix('{') {
         Some("}") => "{\"v\":1}".to_owned(),
@@ -77,7 +77,7 @@ pub(crate) fn versioned(value: impl Serialize) -> String {
 }
 
 /// Writes a failure to stderr as text or JSON, and returns its exit code.
-pub(crate) fn failure(failure: &Failure, format: Format) -> u8 {
+pub fn failure(failure: &Failure, format: Format) -> u8 {
     match failure.json().filter(|_| format == Format::Json) {
         Some(json) => message(versioned(json)),
         None => message_raw(&failure.report()),
@@ -86,19 +86,19 @@ pub(crate) fn failure(failure: &Failure, format: Format) -> u8 {
 }
 
 /// Writes a message line to stderr.
-pub(crate) fn message(text: impl AsRef<str>) {
+pub fn message(text: impl AsRef<str>) {
     message_raw(&format!("{}\n", text.as_ref()));
 }
 
 /// Writes text to stderr without changes.
-pub(crate) fn message_raw(text: &str) {
+pub fn message_raw(text: &str) {
     // If this fails, there is nowhere to report it.
     let _ = io::stderr().write_all(text.as_bytes());
 }
 
 /// Writes in a background thread, because the reader of the output may block while signals must still be
 /// handled. If the future is dropped, the thread continues, but it doesn't keep the process alive.
-pub(crate) async fn write_in_background(
+pub async fn write_in_background(
     write: impl FnOnce() -> Result<(), Failure> + Send + 'static,
 ) -> Result<(), Failure> {
     let (sender, written) = tokio::sync::oneshot::channel();
@@ -110,7 +110,7 @@ pub(crate) async fn write_in_background(
 }
 
 /// Writes a message line to stderr, but waits only briefly if its reader is slow.
-pub(crate) async fn message_in_background(text: String) {
+pub async fn message_in_background(text: String) {
     let written = write_in_background(move || {
         message(text);
         Ok(())
@@ -119,18 +119,18 @@ pub(crate) async fn message_in_background(text: String) {
 }
 
 /// Whether a user can type commands. This is false for a background job, because the terminal would stop it.
-pub(crate) fn has_terminal() -> bool {
+pub fn has_terminal() -> bool {
     let foreground = rustix::termios::tcgetpgrp(io::stdin());
     io::stdout().is_terminal() && foreground.is_ok_and(|group| group == rustix::process::getpgrp())
 }
 
 /// Whether a user would see a progress bar.
-pub(crate) fn progress_is_seen() -> bool {
+pub fn progress_is_seen() -> bool {
     io::stderr().is_terminal()
 }
 
 /// Shows the time and a message while a command waits, if a user would see them.
-pub(crate) fn spinner() -> ProgressBar {
+pub fn spinner() -> ProgressBar {
     if !progress_is_seen() {
         return ProgressBar::hidden();
     }
@@ -142,7 +142,7 @@ pub(crate) fn spinner() -> ProgressBar {
 }
 
 /// Converts bytes to JSON: a string, or `{"b64":"…"}` if they aren't UTF-8.
-pub(crate) fn json_bytes(bytes: &[u8]) -> Value {
+pub fn json_bytes(bytes: &[u8]) -> Value {
     match std::str::from_utf8(bytes) {
         Ok(text) => Value::from(text),
         Err(_) => json!({ "b64": STANDARD.encode(bytes) }),
@@ -150,7 +150,7 @@ pub(crate) fn json_bytes(bytes: &[u8]) -> Value {
 }
 
 /// Quotes bytes for a message. Unprintable characters are escaped, and long values are cut off.
-pub(crate) fn quoted(bytes: &[u8]) -> String {
+pub fn quoted(bytes: &[u8]) -> String {
     const SHOWN: usize = 60;
     let text = bytes[..bytes.len().min(SHOWN)].escape_ascii().to_string();
     let more = if bytes.len() > SHOWN { "…" } else { "" };
@@ -161,12 +161,12 @@ pub(crate) fn quoted(bytes: &[u8]) -> String {
 }
 
 /// Formats bytes in hexadecimal.
-pub(crate) fn hex(bytes: &[u8]) -> String {
+pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Creates an empty table in the style of all tables.
-pub(crate) fn table<T: Into<comfy_table::Row>>(header: T) -> Table {
+pub fn table<T: Into<comfy_table::Row>>(header: T) -> Table {
     let mut table = Table::new();
     if !is_colored() {
         table.force_no_tty();
@@ -185,7 +185,7 @@ fn is_colored() -> bool {
 }
 
 /// Colors a text for stdout, if colors are enabled.
-pub(crate) fn painted(text: &str, color: Color) -> String {
+pub fn painted(text: &str, color: Color) -> String {
     let code = match color {
         Color::Red => 31,
         Color::Green => 32,
@@ -195,7 +195,7 @@ pub(crate) fn painted(text: &str, color: Color) -> String {
 }
 
 /// Formats a size, such as 1536 as `1.5 KiB`.
-pub(crate) fn human_bytes(bytes: u64) -> String {
+pub fn human_bytes(bytes: u64) -> String {
     let mut value = bytes as f64;
     let mut unit = "B";
     for larger in ["KiB", "MiB", "GiB", "TiB"] {
@@ -209,7 +209,7 @@ pub(crate) fn human_bytes(bytes: u64) -> String {
 }
 
 /// Formats a duration, such as 3,725 s as `1h02m`.
-pub(crate) fn human_duration(duration: Duration) -> String {
+pub fn human_duration(duration: Duration) -> String {
     let seconds = duration.as_secs();
     match seconds {
         0..60 => format!("{:.1}s", duration.as_secs_f64()),

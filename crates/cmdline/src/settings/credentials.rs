@@ -4,10 +4,9 @@ use std::path::{Path, PathBuf};
 
 use client::{Access, Identity, Tls, Token};
 
-use crate::authority::{ADMIN, AUTHORITY, paths};
+use crate::demo::{ADMIN, AUTHORITY, CERTS, is_plain, paths};
 use crate::failure::Failure;
 use crate::files;
-use crate::local::cluster::{CERTS, DemoDirectory};
 
 /// Paths of the credential files.
 #[derive(Clone, Debug, Default)]
@@ -47,7 +46,7 @@ impl AccessFiles {
     pub(super) fn or_of_demo(self, demo: &Path) -> AccessFiles {
         let certs = demo.join(CERTS);
         let cacert = paths(&certs, AUTHORITY).0;
-        if !cacert.exists() || DemoDirectory::open(demo).is_ok_and(|home| home.is_plain()) {
+        if !cacert.exists() || is_plain(demo) {
             return self;
         }
         let has_user = self.cert.is_some() || self.key.is_some() || self.token_file.is_some();

@@ -1,0 +1,179 @@
+//! Counts, times and traces the calls of clients: unary calls in a middleware, and those of streams in a sink.
+
+use std::sync::Arc;
+
+use kvstore::machine::Machine;
+use runtime::api::{CallResult, Sink};
+use tokio::time::Instant;
+use tonic::Code;
+use tonic::body::Body;
+use tonic::codegen::http::{HeaderMap, Request};
+use wire::traceparent;
+
+use crate::node::context::NodeContext;
+use crate::ports::middleware::{GrpcService, Middleware, ResponseFuture};
+use crate::refusal::CODE_KEY;
+use crate::stats::Stats;
+use crate::stats::calls::{Operation, ResultCode};
+use crate::stats::spans::CallSpan;
+
+/// Receives the answers to calls of a stream that were submitted together. The number of a call is its index here, so
+/// an answer finds its operation and its start without a lock.
+pub(super) struct MeteredSink<S> {
+    pub(super) sink: Arc<S>,
+    pub(super) stats: Arc<Stats>,
+    /// The client's id and the operation of each call.
+    pub(super) calls: Box<[(u64, Operation)]>,
+    pub(super) began: Instant,
+    /// A traced call has a sink of its own.
+    pub(super) span: Option<Arc<CallSpan>>,
+}
+
+impl<S: Sink<Machine>> Sink<Machine> for MeteredSink<S> {
+    fn answer(&self, index: u64, result: CallResult<Machine>, log_time: u64) {
+        let (id, op) = self.calls[index as usize];
+        let code = ResultCode::of_result(&result);
+        self.stats.calls.record(op, code, self.began.elapsed());
+        if let Some(span) = &self.span {
+            span.end(code);
+        }
+        self.sink.answer(id, result, log_time);
+    }
+}
+
+/// The middleware of the unary service. Of a watch, it sees only the start.
+#[derive(Clone)]
+pub(crate) struct Metering {
+    pub(crate) context: Arc<NodeContext>,
+    pub(crate) stats: Arc<Stats>,
+}
+
+impl Middleware for Metering {
+    fn call(&self, service: &mut impl GrpcService, request: Request<Body>) -> ResponseFuture {
+        let op = operation_of(request.uri().path());
+        let header = request.headers().get(traceparent::KEY).and_then(|value| value.to_str().ok());
+        let span = header.and_then(|header| self.stats.spans.begin(&self.context.env, op, header));
+        let response = CallSpan::scope(span.clone(), service.call(request));
+        let call = UnaryCall {
+            stats: self.stats.clone(),
+            op,
+            code: ResultCode::Cancelled,
+            began: Instant::now(),
+            span,
+        };
+        Box::pin(async move {
+            let response = response.await?;
+            call.end(code_of(response.headers()));
+            Ok(response)
+        })
+    }
+}
+
+/// A unary call in progress. It is recorded when it is dropped, which also happens if its caller gives up.
+struct UnaryCall {
+    stats: Arc<Stats>,
+    op: Operation,
+    code: ResultCode,
+    began: Instant,
+    span: Option<Arc<CallSpan>>,
+}
+
+impl UnaryCall {
+    fn end(mut self, code: ResultCode) {
+        self.code = code;
+    }
+}
+
+impl Drop for UnaryCall {
+    fn drop(&mut self) {
+        self.stats.calls.record(self.op, self.code, self.began.elapsed());
+        if let Some(span) = &self.span {
+            span.end(self.code);
+        }
+    }
+}
+
+fn operation_of(path: &str) -> Operation {
+    match path.rsplit('/').next().unwrap_or_default() {
+        "GetChunks" => Operation::Get,
+        method => Operation::ALL
+            .into_iter()
+            .find(|op| op.name().eq_ignore_ascii_case(method))
+            .unwrap_or(Operation::Other),
+    }
+}
+
+/// Only a failed call has its status in the headers of the response.
+fn code_of(headers: &HeaderMap) -> ResultCode {
+    let Some(status) = headers.get(tonic::Status::GRPC_STATUS) else { return ResultCode::Ok };
+    let name = headers.get(CODE_KEY).and_then(|name| name.to_str().ok());
+    match (Code::from_bytes(status.as_bytes()), name) {
+        (Code::Ok, _) => ResultCode::Ok,
+        (_, Some("STOPPING")) => ResultCode::Redirected,
+        (_, Some("DISK_FULL" | "STATE_FULL")) => ResultCode::Full,
+        (_, Some("BUSY")) | (Code::ResourceExhausted, _) => ResultCode::Busy,
+        (Code::FailedPrecondition, Some("MISMATCH" | "NOT_A_NUMBER" | "TOO_LARGE")) => ResultCode::Failed,
+        (Code::PermissionDenied | Code::Unauthenticated, _) => ResultCode::Denied,
+        (Code::Aborted, _) => ResultCode::Conflict,
+        (Code::Cancelled, _) => ResultCode::Cancelled,
+        // A status without a name comes from the gRPC library, which couldn't read the request.
+        (Code::InvalidArgument | Code::FailedPrecondition, _) | (_, None | Some("ALREADY_ACKNOWLEDGED")) => {
+            ResultCode::Invalid
+        }
+        _ => ResultCode::Unavailable,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kvstore::command::{BusyReason, Refusal, Reply};
+    use kvstore::machine;
+    use kvstore::txn::Conflict;
+    use paxos::ids::{GroupId, NodeId};
+    use runtime::api::{Refused, RefusedReason};
+
+    use super::*;
+    use crate::clients::reply_status::status_of_reply;
+    use crate::config::Config;
+    use crate::node::directory::Directory;
+    use crate::refusal::status_of;
+
+    fn unary(status: tonic::Status) -> ResultCode {
+        code_of(status.into_http::<Body>().headers())
+    }
+
+    #[test]
+    fn streams_and_unary_calls_agree_on_whose_fault_a_failure_is() {
+        for (reply, code) in [
+            (Reply::Mismatch { version: 1 }, ResultCode::Failed),
+            (Reply::ValueTooLarge, ResultCode::Failed),
+            (Reply::Refused(Refusal::AlreadyAcknowledged), ResultCode::Invalid),
+            (Reply::Refused(Refusal::SessionExpired), ResultCode::Invalid),
+            (Reply::Refused(Refusal::Busy(BusyReason::Locked)), ResultCode::Busy),
+            (Reply::Refused(Refusal::Conflict(Conflict::Older)), ResultCode::Conflict),
+        ] {
+            assert_eq!(unary(status_of_reply(&reply, true)), code, "{reply:?}");
+            assert_eq!(ResultCode::of_result(&CallResult::Reply(machine::Reply::Store(reply))), code);
+        }
+        for (reason, code) in [
+            (RefusedReason::NotLeader, ResultCode::Unavailable),
+            (RefusedReason::Unreachable(GroupId(1)), ResultCode::Unavailable),
+            (RefusedReason::StateFull, ResultCode::Full),
+            (RefusedReason::DiskFull, ResultCode::Full),
+            (RefusedReason::TooLarge, ResultCode::Invalid),
+            (RefusedReason::OldRelease(NodeId(2)), ResultCode::Invalid),
+            (RefusedReason::Stopping, ResultCode::Redirected),
+        ] {
+            let refused = Refused { reason, leader: None, outcome_unknown: false };
+            assert_eq!(
+                unary(status_of(&Directory::new(&Config::example()).refused(refused))),
+                code,
+                "{reason:?}"
+            );
+            // A stream's client retries where a unary call has already done so.
+            let code = if code == ResultCode::Unavailable { ResultCode::NoLeader } else { code };
+            assert_eq!(ResultCode::of_result(&CallResult::Refused(refused)), code);
+        }
+        assert_eq!(unary(tonic::Status::internal("failed to decode")), ResultCode::Invalid);
+    }
+}

@@ -1,0 +1,124 @@
+//! Collects the metrics of a node for one scrape. Nothing is global, since several nodes can run in one process.
+
+mod cluster;
+mod counters;
+mod security;
+mod status;
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use monitoring::page::{Gauge, Page, label};
+use monitoring::process;
+use paxos::rsm::formats::Formats;
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::DescriptorEncoder;
+use prometheus_client::registry::Registry;
+use runtime::api::NodeStatus;
+use tokio::time::timeout;
+
+use crate::clients::feeds::Feeds;
+use crate::ops::metrics::cluster::{ClusterView, MoveAges};
+use crate::ports::context::PortContext;
+use crate::stats::Stats;
+
+/// Maximum time for reading the states of the replicas.
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The sources of a node's metrics.
+#[derive(Clone)]
+pub(crate) struct Metrics {
+    feeds: Arc<Feeds>,
+    stats: Arc<Stats>,
+    ports: Arc<PortContext>,
+    moves: Arc<MoveAges>,
+}
+
+impl Metrics {
+    pub(crate) fn new(feeds: Arc<Feeds>, stats: Arc<Stats>, ports: Arc<PortContext>) -> Metrics {
+        Metrics { feeds, stats, ports, moves: Arc::default() }
+    }
+
+    /// Returns all metrics. Without a status, those of the replicas and the cluster are left out.
+    pub(crate) async fn collect(&self, status: Option<NodeStatus>, is_ready: bool) -> Registry {
+        let cluster = match &status {
+            Some(status) => {
+                timeout(READ_TIMEOUT, ClusterView::read(&self.feeds.context, status, &self.moves)).await.ok()
+            }
+            None => None,
+        };
+        let scrape = Scrape { sources: self.clone(), status, cluster, is_ready };
+        let mut registry = process::registry();
+        registry.sub_registry_with_prefix("synod").register_collector(Box::new(scrape));
+        registry
+    }
+}
+
+struct Scrape {
+    sources: Metrics,
+    status: Option<NodeStatus>,
+    cluster: Option<ClusterView>,
+    is_ready: bool,
+}
+
+impl fmt::Debug for Scrape {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Scrape")
+    }
+}
+
+impl Collector for Scrape {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let Metrics { feeds, stats, ports, .. } = &self.sources;
+        let page = &mut Page(encoder);
+        let build = vec![label("version", env!("CARGO_PKG_VERSION")), label("formats", Formats::NEWEST.0)];
+        let help = "Always 1; the labels are the release, and the newest log entry format that it reads";
+        page.family("build_info", help, [(build, Gauge(true))])?;
+        page.metric("ready", "Whether /readyz succeeds", Gauge(self.is_ready))?;
+        page.metric("memory_bytes", "Resident memory of the process", Gauge(process::memory_bytes()))?;
+        page.metric("watchers", "Open watches", Gauge(feeds.watcher_count() as u64))?;
+        counters::write(page, feeds.context.node.counters(), stats, ports)?;
+        security::write(page, &ports.security)?;
+        if let Some(status) = &self.status {
+            status::write(page, status)?;
+        }
+        self.cluster.as_ref().map_or(Ok(()), |cluster| cluster.write(page))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fake::FakeNode;
+    use crate::stats::counters::count;
+
+    #[tokio::test(start_paused = true)]
+    async fn counters_and_gauges_of_each_group_are_reported() {
+        let node = Arc::new(FakeNode::default());
+        let parts = FakeNode::parts(&node, |_| {});
+        count(&parts.stats.traffic.calls, 3);
+        let encode = async |status| {
+            let mut text = String::new();
+            prometheus_client::encoding::text::encode(
+                &mut text,
+                &parts.metrics().collect(status, true).await,
+            )
+            .unwrap();
+            text
+        };
+        let text = encode(parts.context.status().await).await;
+        let lines = [
+            "synod_calls_total 3",
+            "synod_replica_applied_end{group=\"2\"} 9",
+            "synod_node_ok 1",
+            "synod_replica_log_time_seconds{group=\"2\"} 5",
+            "synod_state_bytes 400",
+            "synod_state_limit_bytes 1000",
+            "# EOF",
+        ];
+        lines.iter().for_each(|line| assert!(text.contains(line), "{line} isn't in\n{text}"));
+        let without = encode(None).await;
+        assert!(without.contains("synod_calls_total 3") && !without.contains("replica_applied_end"));
+    }
+}

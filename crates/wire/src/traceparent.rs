@@ -1,0 +1,74 @@
+//! The header `traceparent` of W3C Trace Context, with which a caller makes a call part of its trace.
+
+use std::fmt;
+
+/// Metadata key of the header.
+pub const KEY: &str = "traceparent";
+
+/// A span of a distributed trace. It is displayed as the value of the header.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TraceParent {
+    /// Id of the trace.
+    pub trace_id: u128,
+    /// Id of the span.
+    pub span_id: u64,
+    /// Whether the trace is recorded.
+    pub is_sampled: bool,
+}
+
+impl TraceParent {
+    /// A span of a trace that is recorded. Nodes ignore it if an id is 0.
+    pub fn sampled(trace_id: u128, span_id: u64) -> TraceParent {
+        TraceParent { trace_id, span_id, is_sampled: true }
+    }
+
+    /// Parses the value of the header. Returns `None` if it is invalid.
+    pub fn parse(text: &str) -> Option<TraceParent> {
+        let mut fields = text.trim().split('-');
+        let mut number = |digits: usize| {
+            let is_hex = |field: &&str| field.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+            u128::from_str_radix(fields.next().filter(|field| field.len() == digits).filter(is_hex)?, 16).ok()
+        };
+        let (version, trace_id, span_id, flags) = (number(2)?, number(32)?, number(16)?, number(2)?);
+        // Later versions may add fields.
+        let is_valid =
+            version != 0xff && (version > 0 || fields.next().is_none()) && trace_id != 0 && span_id != 0;
+        is_valid.then_some(TraceParent { trace_id, span_id: span_id as u64, is_sampled: flags & 1 == 1 })
+    }
+}
+
+impl fmt::Display for TraceParent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "00-{:032x}-{:016x}-{:02x}", self.trace_id, self.span_id, u8::from(self.is_sampled))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn valid_headers_are_read_and_all_others_ignored() {
+        let parent = TraceParent::sampled(0xab, 0xcd);
+        let text = parent.to_string();
+        assert_eq!(text, "00-000000000000000000000000000000ab-00000000000000cd-01");
+        for valid in [text.clone(), text.replace("-01", "-03"), format!("07{}-more", &text[2..])] {
+            assert_eq!(TraceParent::parse(&valid), Some(parent), "{valid}");
+        }
+        assert!(!TraceParent::parse(&text.replace("-01", "-02")).unwrap().is_sampled);
+        let changes = [
+            ("ab", "00"),
+            ("cd", "00"),
+            ("ab", "AB"),
+            ("ab", "é"),
+            ("-01", "-+1"),
+            ("-01", ""),
+            ("-01", "-01-x"),
+            ("00-", "ff-"),
+        ];
+        for (right, wrong) in changes {
+            assert_eq!(TraceParent::parse(&text.replacen(right, wrong, 1)), None, "{wrong}");
+        }
+    }
+}

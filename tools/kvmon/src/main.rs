@@ -1,0 +1,100 @@
+//! `kvmon` monitors a cluster from outside, as an ordinary client.
+//!
+//! `run`, `check` and `traces` are its commands. `cluster` finds the nodes, `probe` measures the network, and `canary`
+//! writes and reads keys, which `objectives` turns into metrics.
+
+mod canary;
+mod check;
+mod cluster;
+mod metrics;
+mod objectives;
+mod otlp;
+mod probe;
+#[cfg(test)]
+mod reference;
+mod run;
+mod tasks;
+mod traces;
+
+use std::io::{self, IsTerminal as _};
+use std::process::ExitCode;
+
+use clap::{Parser, Subcommand};
+use cmdline::failure::{Exit, Failure};
+use cmdline::output;
+use cmdline::settings::{self, Flags};
+use tokio::signal::unix::{SignalKind, signal};
+
+/// Monitors a Synod cluster from outside
+#[derive(Parser)]
+#[command(
+    name = "kvmon",
+    version,
+    after_help = "The global options, KVCTL_* variables, kvctl.toml and exit codes are those of kvctl."
+)]
+struct Cli {
+    #[command(flatten)]
+    flags: Flags,
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// Probe the network and use the cluster every second, and serve the results as metrics
+    #[command(
+        after_help = "Example:\n  kvmon run -e n1:7101 --zone a --listen 0.0.0.0:7401 --monitor b=mon-b:7401 --monitor c=mon-c:7401"
+    )]
+    Run(run::Args),
+    /// Report on the cluster from outside and inside; exit code 5 unless it is healthy
+    #[command(after_help = "Example:\n  kvmon check -e n1:7101")]
+    Check,
+    /// Export the spans of traced calls to an OpenTelemetry collector
+    #[command(after_help = "Example:\n  kvmon traces -e n1:7101 --otlp collector:4317")]
+    Traces(traces::Args),
+}
+
+fn main() -> ExitCode {
+    let cli = Cli::parse();
+    let has_color = io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
+    tracing_subscriber::fmt()
+        .with_writer(io::stderr)
+        .with_ansi(has_color)
+        .with_target(false)
+        .log_internal_errors(false)
+        .init();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let result = runtime.map_err(|error| Failure::local("cannot start", &error)).and_then(|runtime| {
+        let result = runtime.block_on(execute(&cli));
+        // A thread may still wait for a name server.
+        runtime.shutdown_background();
+        result
+    });
+    ExitCode::from(
+        result.map_or_else(|failure| output::failure(&failure, settings::format(&cli.flags)), |()| 0),
+    )
+}
+
+async fn execute(cli: &Cli) -> Result<(), Failure> {
+    let listen = |kind| signal(kind).map_err(|error| Failure::local("cannot handle signals", &error));
+    let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
+    // SIGHUP reloads a node, so hooks may send it here too. The credentials are reloaded anyway.
+    let _ignored = listen(SignalKind::hangup())?;
+    let stop = async {
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        }
+    };
+    match &cli.command {
+        Command::Run(args) => tokio::select! {
+            result = run::run(args, &cli.flags) => result,
+            () = stop => Ok(()),
+        },
+        Command::Check => tokio::select! {
+            result = check::run(&cli.flags) => result,
+            () = stop => Err(Failure::silent(Exit::Interrupted)),
+        },
+        Command::Traces(args) => traces::run(args, &cli.flags, stop).await,
+    }
+}
