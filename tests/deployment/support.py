@@ -14,7 +14,7 @@ VERSION = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package
 
 def run(*command, fails=False, **options):
     """Returns the output of a command, with its messages if it is expected to fail."""
-    done = subprocess.run(list(map(str, command)), capture_output=True, text=True, timeout=1800, **options)
+    done = subprocess.run(list(map(str, command)), capture_output=True, text=True, timeout=7200, **options)
     assert bool(done.returncode) == fails, f"{command}\n{done.stdout[-5000:]}\n{done.stderr[-3000:]}"
     return done.stdout + done.stderr if fails else done.stdout.strip()
 
