@@ -124,7 +124,7 @@ def test_the_role_reloads_certificates_and_users(cluster, tmp_path):
     access.write_text(access.read_text() + f'users.new = {{ roles = ["admin"], tokens = ["{token}"] }}\n')
     monitor = run(*cluster.hosts[1], "cat", "/run/kvmon.pid")
     cluster.play()
-    assert run(*cluster.hosts[1], "cat", "/run/kvmon.pid") != monitor, "kvmon reads certificates only at its start"
+    assert run(*cluster.hosts[1], "cat", "/run/kvmon.pid") == monitor, "kvmon reloads its certificates by itself"
     write_and_read(*KVCTL, "--cacert", tmp_path / "ca.pem", "--token-file", tmp_path / "token")
 
     # This file is valid, but a running node refuses the step from `require` to `off`.

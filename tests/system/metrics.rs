@@ -26,12 +26,12 @@ fn calls_count_where_they_enter_and_leaders_by_their_cause() {
         for id in 1..=3 {
             let mut kv =
                 KvClient::new(Access::default().channel(&nodes.endpoint(id), TIMEOUT).await.unwrap());
-            while kv.put(v1::PutRequest { key: "a".into(), ..Default::default() }).await.is_err() {}
+            while kv.append(v1::AppendRequest { key: "a".into(), ..Default::default() }).await.is_err() {}
         }
     });
     for id in 1..=3 {
-        assert_eq!(total(&nodes, &[id], r#"synod_client_calls_total{op="put",code="ok"}"#), 1);
-        assert_eq!(total(&nodes, &[id], r#"synod_call_seconds_count{op="put"}"#), 1);
+        assert_eq!(total(&nodes, &[id], r#"synod_client_calls_total{op="append",code="ok"}"#), 1);
+        assert_eq!(total(&nodes, &[id], r#"synod_call_seconds_count{op="append"}"#), 1);
     }
     kvctl(&nodes.endpoints(), &["incr", "b"]);
     for series in [

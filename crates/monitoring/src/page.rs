@@ -39,7 +39,7 @@ pub struct Gauge<T>(pub T);
 pub struct Histogram {
     /// The sum of all observations.
     pub sum: f64,
-    /// The upper bound of each bucket, and its own count. The last bound is `f64::MAX`.
+    /// The upper bound of each bucket, and its own count. The last bound is infinite.
     pub buckets: Vec<(f64, u64)>,
 }
 

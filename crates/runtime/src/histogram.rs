@@ -29,9 +29,9 @@ impl Histogram {
         self.sum_us.load(Ordering::Relaxed) as f64 / 1e6
     }
 
-    /// The upper bound of each bucket in seconds, and its own count. The last bound is `f64::MAX`.
+    /// The upper bound of each bucket in seconds, and its own count. The last bound is infinite.
     pub fn buckets(&self) -> Vec<(f64, u64)> {
-        let bounds = BOUNDS_US.iter().map(|us| *us as f64 / 1e6).chain([f64::MAX]);
+        let bounds = BOUNDS_US.iter().map(|us| *us as f64 / 1e6).chain([f64::INFINITY]);
         bounds.zip(self.counts.iter().map(|count| count.load(Ordering::Relaxed))).collect()
     }
 }
@@ -47,7 +47,7 @@ mod tests {
             histogram.observe(Duration::from_micros(us));
         }
         let used: Vec<_> = histogram.buckets().into_iter().filter(|(_, count)| *count > 0).collect();
-        assert_eq!(used, [(0.0001, 2), (0.00025, 1), (10.0, 1), (f64::MAX, 1)]);
+        assert_eq!(used, [(0.0001, 2), (0.00025, 1), (10.0, 1), (f64::INFINITY, 1)]);
         assert_eq!(histogram.sum(), 20.000202);
     }
 }

@@ -112,6 +112,7 @@ mod tests {
             "synod_calls_total 3",
             "synod_replica_applied_end{group=\"2\"} 9",
             "synod_node_ok 1",
+            "synod_sync_seconds_bucket{le=\"+Inf\"} 0",
             "synod_replica_log_time_seconds{group=\"2\"} 5",
             "synod_state_bytes 400",
             "synod_state_limit_bytes 1000",
