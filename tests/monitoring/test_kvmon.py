@@ -58,7 +58,9 @@ def test_the_canary_outlasts_a_late_start_other_writers_and_a_restore(site):
     await_rounds("good")
     site.signal("kvmon", SIGHUP)
     site.kvctl("backup create saved")
-    for line in site.kvctl("export").stdout.splitlines():
+    keys = site.kvctl("export").stdout.splitlines()
+    assert len(keys) == 2
+    for line in keys:
         site.kvctl(f"put {json.loads(line)['key']} text")
     await_rounds("good")
     site.kvctl("del --prefix _canary/")
@@ -116,10 +118,13 @@ def test_tls_roles_and_tokens_that_are_replaced(site):
     until(lambda: len(query("synod_ready == 1")) == 3)
 
     # Probes of an encrypted port don't fill the audit log.
-    refusals = site.log("n1").count("refused")
+    def refusals():
+        return sum(site.log(f"n{node}").count("audit") for node in (1, 2, 3))
+
+    before = refusals()
     site.start("kvmon", "kvmon run --token-file kvmon.token")
     await_rounds("good")
-    assert site.log("n1").count("refused") == refusals
+    assert refusals() == before > 0
     allow("new.token")
     await_rounds("bad")
     site.run("kvmon run --timeout 120s --listen 127.0.0.1:0 --token-file kvmon.token", 7)

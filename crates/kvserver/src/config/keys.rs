@@ -275,14 +275,7 @@ impl<T> Key<T> {
         let raw = match self.kind {
             Kind::Count => word.parse().ok().map(toml::Value::Integer),
             Kind::Flag => word.parse().ok().map(toml::Value::Boolean),
-            Kind::Size
-            | Kind::Time
-            | Kind::Path
-            | Kind::File
-            | Kind::Address
-            | Kind::Endpoint
-            | Kind::Name
-            | Kind::Mode => None,
+            _ => None,
         };
         self.parse(&raw.unwrap_or_else(|| toml::Value::String(word.to_string())))
     }
@@ -301,13 +294,7 @@ impl<T> Key<T> {
                 let show = |number| self.show(&Value::Number(number));
                 format!("{} to {}", show(self.min), show(self.max))
             }
-            Kind::Flag
-            | Kind::Path
-            | Kind::File
-            | Kind::Address
-            | Kind::Endpoint
-            | Kind::Name
-            | Kind::Mode => String::new(),
+            _ => String::new(),
         }
     }
 
@@ -326,14 +313,7 @@ impl<T> Key<T> {
     pub fn show_toml(&self, value: &Value) -> String {
         match self.kind {
             Kind::Count | Kind::Flag => self.show(value),
-            Kind::Size
-            | Kind::Time
-            | Kind::Path
-            | Kind::File
-            | Kind::Address
-            | Kind::Endpoint
-            | Kind::Name
-            | Kind::Mode => toml::Value::String(self.show(value)).to_string(),
+            _ => toml::Value::String(self.show(value)).to_string(),
         }
     }
 }
