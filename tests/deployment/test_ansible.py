@@ -129,6 +129,6 @@ def test_the_role_reloads_certificates_and_users(cluster, tmp_path):
 
     # This file is valid, but a running node refuses the step from `require` to `off`.
     tls["peers"] = "off"
-    assert "reload_error" in cluster.play(fails=True)
+    assert "goes to off only from accept" in cluster.play(fails=True)
     assert ['"off"' in files for files in cluster.state()[1]] == [True, False, False]
     assert cluster.pids() == pids
