@@ -31,7 +31,7 @@ jobs:
           - name: tests
             steps: test hostile-input root-faults outside
           - name: slow tests
-            steps: slow slow-searches smoke course
+            steps: slow slow-searches smoke course python
           - name: docs and console
             steps: tour examples page languages security alert-rules kvmon
           - name: laboratory

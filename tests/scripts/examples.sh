@@ -6,8 +6,8 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
-# With the features of the whole workspace, the dependencies are those that the tests have built.
-cargo build --quiet --workspace --examples
+# With these packages, the dependencies are those that the tests have built.
+cargo build --quiet --workspace --exclude kvmon --examples
 examples=${CARGO_TARGET_DIR:-target}/debug/examples
 
 source tests/scripts/demo-cluster.sh target/debug

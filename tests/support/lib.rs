@@ -47,8 +47,8 @@ pub fn binaries() -> &'static Path {
         let dir = test.ancestors().nth(2).expect("tests live in target/<profile>/deps").to_path_buf();
         let target = dir.parent().expect("a profile has a target directory");
         let mut build = cargo();
-        // Selects the same features as a run of all tests, which has built these programs already.
-        let all = ["--workspace", "--bin", "kvctl", "--bin", "kvserver", "--test", "tidy"];
+        // Selects the same features as `cargo test`, which has built these programs already.
+        let all = ["--bin", "kvctl", "--bin", "kvserver", "--test", "tidy"];
         build.args(["build", "--quiet"]).args(all).arg("--target-dir").arg(target);
         if dir.ends_with("release") {
             build.arg("--release");

@@ -15,6 +15,8 @@ const OTHER_CRATES: &[&str] = &[
     "crates/runtime",
     "crates/kvserver",
     "crates/security",
+    "crates/server",
+    "crates/service",
     "crates/wire",
     "tools/kvmon",
     "tools/lab",
@@ -23,7 +25,7 @@ const OTHER_CRATES: &[&str] = &[
 ];
 
 /// The crates whose folders form layers, too.
-const LAYERED_CRATES: &[&str] = &["crates/kvserver", "crates/runtime"];
+const LAYERED_CRATES: &[&str] = &["crates/kvserver", "crates/runtime", "crates/server", "crates/service"];
 
 /// The modules of a crate and their imports. All paths begin with `crate`.
 #[derive(Default)]

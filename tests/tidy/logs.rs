@@ -2,7 +2,8 @@
 
 use super::{Tree, assert_none, shipped, the_tree};
 
-const ROOTS: &[&str] = &["crates/runtime/src/", "crates/kvserver/src/"];
+const ROOTS: &[&str] =
+    &["crates/runtime/src/", "crates/server/src/", "crates/service/src/", "crates/kvserver/src/"];
 const MACROS: &[&str] = &["error!(", "warn!(", "info!(", "debug!(", "trace!("];
 /// The ways to log a value with `Debug`, and a value that prints the name of its field again.
 const FORBIDDEN: &[&str] = &["(?", ", ?", "= ?", "?}", "field::debug", "%formats"];

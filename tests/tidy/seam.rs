@@ -5,7 +5,13 @@
 use super::{Tree, assert_none, shipped, the_tree};
 
 /// Directories with the code of nodes and of the client library.
-const ROOTS: &[&str] = &["crates/runtime/src/", "crates/kvserver/src/", "crates/client/src/"];
+const ROOTS: &[&str] = &[
+    "crates/runtime/src/",
+    "crates/server/src/",
+    "crates/service/src/",
+    "crates/kvserver/src/",
+    "crates/client/src/",
+];
 const WORDS: &[&str] = &[
     "tokio::spawn(",
     "spawn_blocking(",
@@ -24,14 +30,14 @@ const MAY: &[&str] = &[
     "crates/runtime/src/env.rs",
     "crates/runtime/src/checkpoint/",
     "crates/runtime/src/log/",
-    "crates/kvserver/src/log_output.rs",
-    "crates/kvserver/src/ports/http.rs",
-    "crates/kvserver/src/ports/mod.rs",
-    "crates/kvserver/src/ports/startup.rs",
-    "crates/kvserver/src/process.rs",
+    "crates/server/src/log_output.rs",
+    "crates/server/src/ports/http.rs",
+    "crates/server/src/ports/mod.rs",
+    "crates/server/src/ports/startup.rs",
+    "crates/server/src/process.rs",
 ];
 /// Files in which the branches of a `select!` may be polled in random order.
-const MAY_SELECT: &[&str] = &["crates/kvserver/src/ports/http.rs", "crates/kvserver/src/process.rs"];
+const MAY_SELECT: &[&str] = &["crates/server/src/ports/http.rs", "crates/server/src/process.rs"];
 
 fn begins_with_any(path: &str, with: &[&str]) -> bool {
     with.iter().any(|prefix| path.starts_with(prefix))

@@ -121,6 +121,13 @@ impl Failure {
         self
     }
 
+    /// Reports that the operation had no effect.
+    #[must_use]
+    pub fn not_executed(mut self) -> Failure {
+        self.outcome = Some(Outcome::NotExecuted);
+        self
+    }
+
     /// Reports the outcome as unknown: the command may have taken effect.
     #[must_use]
     pub fn unknown(mut self) -> Failure {

@@ -14,7 +14,7 @@ use textfile::units::{self, UnitError};
 use crate::failure::Failure;
 use crate::files;
 use crate::output::Format;
-use credentials::AccessFiles;
+pub use credentials::AccessFiles;
 
 /// Default endpoints: the ports that `kvctl demo` uses if they are free.
 const DEFAULT_ENDPOINTS: [&str; 3] = ["127.0.0.1:7101", "127.0.0.1:7102", "127.0.0.1:7103"];
@@ -175,7 +175,8 @@ pub fn address(text: &str) -> Option<String> {
         .then(|| bare.to_owned())
 }
 
-fn addresses(given: &[String]) -> Result<Vec<String>, Failure> {
+/// Converts addresses or URLs to `host:port`.
+pub fn addresses(given: &[String]) -> Result<Vec<String>, Failure> {
     let wrong = |text: &str| {
         Failure::usage(format!("\"{}\" isn't host:port", text.trim()))
             .hint("several addresses are separated by commas: 10.0.0.1:7101,10.0.0.2:7101")
@@ -338,7 +339,7 @@ pub fn percent(text: &str) -> Result<u32, String> {
 }
 
 /// Parses a timeout, which must not be zero.
-fn timeout(text: &str) -> Result<Duration, String> {
+pub fn timeout(text: &str) -> Result<Duration, String> {
     match duration(text)? {
         Duration::ZERO => Err("a timeout must be greater than zero".to_owned()),
         timeout if timeout > TIMEOUT_MAX => Err(UnitError::TooLarge.to_string()),

@@ -17,9 +17,9 @@ use runtime::api::{
 };
 use runtime::env::Env;
 use runtime::hosting::TransferError;
+use server::config::Config;
 use tokio::sync::watch;
 
-use crate::config::Config;
 use crate::node::{Node, Numbered};
 use crate::parts::Parts;
 

@@ -5,6 +5,13 @@ use std::sync::Arc;
 
 use runtime::env::Env;
 use security::Security;
+use server::config::{Config, Serving};
+use server::lifecycle::Lifecycle;
+use server::ports::backlog::Backlog;
+use server::ports::call_queue::CALL_BYTES_MAX;
+use server::ports::client_port::{Services, service_of};
+use server::ports::context::PortContext;
+use server::ports::middleware::{Middleware as _, Wrapped};
 use tonic::service::Routes;
 use wire::v1;
 use wire::v1::admin_server::AdminServer;
@@ -25,11 +32,9 @@ use crate::clients::stream::Streams;
 use crate::clients::unary::Unary;
 use crate::cluster::balance::Balancer;
 use crate::cluster::shardmaster::ShardmasterService;
-use crate::config::{Config, Serving};
 use crate::groups::answer::Responder;
 use crate::groups::client::GroupClient;
 use crate::groups::failpoints::Crash;
-use crate::lifecycle::Lifecycle;
 use crate::load::LoadReporter;
 use crate::node::Node;
 use crate::node::context::NodeContext;
@@ -37,11 +42,6 @@ use crate::node::directory::Directory;
 use crate::ops::admin::Administration;
 use crate::ops::metrics::Metrics;
 use crate::peer_service::Handlers;
-use crate::ports::backlog::Backlog;
-use crate::ports::call_queue::CALL_BYTES_MAX;
-use crate::ports::client_port::{Services, service_of};
-use crate::ports::context::PortContext;
-use crate::ports::middleware::{Middleware as _, Wrapped};
 use crate::rules;
 use crate::stats::Stats;
 
@@ -50,6 +50,15 @@ const ORDER_BYTES_MAX: usize = 256 << 10;
 
 /// The only call of the unary service with an endless stream of answers.
 const WATCH: &str = "/synod.v1.Kv/Watch";
+
+/// The services of the client port.
+pub(crate) const SERVICE_NAMES: &[&str] = &[
+    v1::kv_server::SERVICE_NAME,
+    v1::client_server::SERVICE_NAME,
+    v1::admin_server::SERVICE_NAME,
+    v1::shardmaster_server::SERVICE_NAME,
+    v1::snapshots_server::SERVICE_NAME,
+];
 
 /// The parts that several services or background tasks share.
 pub(crate) struct Parts {
@@ -159,25 +168,4 @@ impl Parts {
 /// Whether the call with this path has an endless stream of answers.
 fn is_stream(path: &str) -> bool {
     service_of(path) == v1::client_server::SERVICE_NAME || path == WATCH
-}
-
-/// Adds the descriptors of all services, for tools.
-pub(crate) fn with_reflection(services: Routes) -> Result<Routes, tonic_reflection::server::Error> {
-    let reflection = || {
-        let described = tonic_reflection::server::Builder::configure()
-            .register_encoded_file_descriptor_set(wire::DESCRIPTORS)
-            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET);
-        // The descriptor file also contains the services of the peer port.
-        [
-            v1::kv_server::SERVICE_NAME,
-            v1::client_server::SERVICE_NAME,
-            v1::admin_server::SERVICE_NAME,
-            v1::shardmaster_server::SERVICE_NAME,
-            v1::snapshots_server::SERVICE_NAME,
-            tonic_health::pb::health_server::SERVICE_NAME,
-        ]
-        .into_iter()
-        .fold(described, |described, service| described.with_service_name(service))
-    };
-    Ok(services.add_service(reflection().build_v1()?).add_service(reflection().build_v1alpha()?))
 }

@@ -6,6 +6,7 @@ use kvstore::machine;
 use paxos::ids::{Generation, GroupId, NodeId};
 use runtime::api::CallResult;
 use runtime::transport::Sender;
+use server::refusal::{Rejected, leader_in, refusal_of, transfer_response};
 use shardmaster::ids::SHARDMASTER;
 use tonic::{Request, Response, Status};
 use wire::v1;
@@ -19,7 +20,6 @@ use crate::groups::answer::{Responder, answered_by, check_group};
 use crate::groups::members;
 use crate::load::LoadReporter;
 use crate::node::context::{NodeContext, cluster_bytes};
-use crate::refusal::{Rejected, leader_in, refusal_of, transfer_response};
 use crate::stats::Stats;
 use crate::stats::calls::ResultCode;
 use crate::stats::spans::CallSpan;
@@ -208,12 +208,12 @@ mod tests {
     use paxos::ids::{ClientId, Sequence};
     use paxos::rsm::state_machine::RequestId;
     use runtime::api::Call;
+    use server::config::Config;
     use tonic::transport::Server;
     use tonic::transport::server::TcpIncoming;
     use wire::v1::groups_server::GroupsServer;
 
     use super::*;
-    use crate::config::Config;
     use crate::fake::{CLUSTER, FakeNode, OLDER};
 
     #[tokio::test]

@@ -18,10 +18,9 @@ use kvstore::machine::Machine;
 use kvstore::salvage::{LostShard, Salvage};
 use paxos::ids::{GroupId, NodeId, Slot};
 use runtime::salvage::{SalvageError, SalvagedGroup, Survivors};
+use server::exit::Exit;
 use shardmaster::ids::{GroupRef, SHARDMASTER};
 use textfile::Record;
-
-use crate::exit::Exit;
 
 /// Shown at the end of `kvserver salvage --help`.
 pub(crate) const EXAMPLE: &str = "\

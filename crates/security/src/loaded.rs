@@ -109,6 +109,24 @@ impl Loaded {
         warnings
     }
 
+    /// Checks that a connection to the HTTP port meets the conditions of the client port. Otherwise a page that does
+    /// the same as a gRPC call would be a way around them.
+    ///
+    /// # Errors
+    /// The condition that it doesn't meet.
+    pub fn check_like_client_port(&self, link: &Link) -> Result<(), &'static str> {
+        let needs_certificate = self.sources.client_ca.is_some() && self.sources.access.is_none();
+        match &link.chain {
+            None if self.mode(Port::Client) == Mode::Require => {
+                Err("tls.clients requires TLS: set tls.http, and use https")
+            }
+            Some(chain) if needs_certificate && chain.expiry_s().is_none() => {
+                Err("tls.client_ca requires a client certificate")
+            }
+            None | Some(_) => Ok(()),
+        }
+    }
+
     fn admits_everybody(&self) -> bool {
         self.policy.users.get(ANONYMOUS).is_some_and(|user| user.may(Right::Admin))
     }

@@ -89,6 +89,7 @@ mod group;
 mod host;
 mod mode;
 mod recorder;
+mod services;
 mod supervisor;
 mod view;
 mod workers;
@@ -103,6 +104,8 @@ pub use group::{GroupError, TestGroup};
 pub use host::process::spawn_node;
 pub use mode::{BINARY_VARIABLE, MODE_VARIABLE, Mode};
 pub use recorder::{Recorded, Recorder, outcome_of};
+pub use scripted::prng::Prng;
+pub use services::{ServiceCheck, ServiceReport, TestService, Violation};
 pub use supervisor::{NodeState, Supervisor};
 pub use view::{NodeView, Replica, View};
 

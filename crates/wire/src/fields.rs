@@ -42,6 +42,21 @@ macro_rules! message {
 
 include!("generated/fields.rs");
 
+/// Implements [`Counted`] for messages of a service. Their nested messages have no repeated fields.
+macro_rules! flat_messages {
+    ($($name:ident),*) => {$(
+        impl Counted for crate::service::$name {
+            const FIELDS_MAX: usize = 1024;
+
+            fn fields() -> &'static Fields {
+                &Fields(&[])
+            }
+        }
+    )*};
+}
+
+flat_messages!(Calls, Command, Results, StatusRequest, Value);
+
 /// Whether an encoded message has more fields than its type allows. Stops counting at that number.
 pub(crate) fn has_too_many<T: Counted>(message: &[u8]) -> bool {
     // Each field takes at least two bytes.

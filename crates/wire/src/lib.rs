@@ -17,6 +17,15 @@ pub mod v1 {
     include!("generated/synod.v1.rs");
 }
 
+/// Generated code of `proto/service.proto`, the protocol of the crate `service`.
+#[allow(missing_docs, unreachable_pub, clippy::all)]
+pub mod service {
+    include!("generated/synod.service.v1.rs");
+
+    /// The compiled descriptors, for gRPC reflection.
+    pub const DESCRIPTORS: &[u8] = include_bytes!("generated/synod.service.v1.bin");
+}
+
 impl v1::Refusal {
     /// The outcome of the refused call. It is unknown if a newer node sends a value that this code doesn't
     /// know.

@@ -1,4 +1,4 @@
-//! Generates the files in `src/generated` from `proto/synod.proto`, and compares them with those in the
+//! Generates the files in `src/generated` from those in `proto`, and compares them with those in the
 //! repository. `UPDATE_GENERATED=1` writes them. So builds need neither `protoc` nor a code generator.
 
 use std::error::Error;
@@ -57,7 +57,7 @@ fn fields(files: &FileDescriptorSet) -> Result<String, Box<dyn Error>> {
     Ok(code)
 }
 
-/// Returns the messages, clients and servers of package `synod.v1`.
+/// Returns the messages, clients and servers of a package.
 fn code(files: FileDescriptorSet) -> Result<String, Box<dyn Error>> {
     let services = ByKind {
         streams: tonic_prost_build::configure().codec_path("crate::codec::StreamCodec").service_generator(),
@@ -74,9 +74,12 @@ fn code(files: FileDescriptorSet) -> Result<String, Box<dyn Error>> {
 type File = (&'static str, Vec<u8>);
 
 /// Returns the names and contents of all generated files.
-fn generate() -> Result<[File; 3], Box<dyn Error>> {
+fn generate() -> Result<[File; 5], Box<dyn Error>> {
     let files = protox::compile(["proto/synod.proto"], ["proto"])?;
+    let service = protox::compile(["proto/service.proto"], ["proto"])?;
     Ok([
+        ("synod.service.v1.bin", service.encode_to_vec()),
+        ("synod.service.v1.rs", code(service)?.into_bytes()),
         ("synod.v1.bin", files.encode_to_vec()),
         ("fields.rs", fields(&files)?.into_bytes()),
         ("synod.v1.rs", code(files)?.into_bytes()),
@@ -93,7 +96,7 @@ fn generated_files_fit_the_protocol() {
         }
         assert!(
             fs::read(&path).unwrap() == new,
-            "{} doesn't fit proto/synod.proto. To write it: UPDATE_GENERATED=1 cargo test -p wire --test generated",
+            "{} doesn't fit the protocol. To write it: UPDATE_GENERATED=1 cargo test -p wire --test generated",
             path.display()
         );
     }

@@ -10,15 +10,15 @@ use crate::files;
 
 /// Paths of the credential files.
 #[derive(Clone, Debug, Default)]
-pub(super) struct AccessFiles {
+pub struct AccessFiles {
     /// The CA certificate that the nodes' certificates are verified with.
-    pub(super) cacert: Option<PathBuf>,
+    pub cacert: Option<PathBuf>,
     /// This client's certificate.
-    pub(super) cert: Option<PathBuf>,
+    pub cert: Option<PathBuf>,
     /// The private key of that certificate.
-    pub(super) key: Option<PathBuf>,
+    pub key: Option<PathBuf>,
     /// The file with the token.
-    pub(super) token_file: Option<PathBuf>,
+    pub token_file: Option<PathBuf>,
 }
 
 impl AccessFiles {
@@ -55,7 +55,7 @@ impl AccessFiles {
     }
 
     /// Reads the files.
-    pub(super) fn read(&self) -> Result<Access, Failure> {
+    pub fn read(&self) -> Result<Access, Failure> {
         let identity = match (&self.cert, &self.key) {
             (Some(cert), Some(key)) => {
                 Some(Identity { cert: pem(cert, "CERTIFICATE")?, key: pem(key, "PRIVATE KEY")? })

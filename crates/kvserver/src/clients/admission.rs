@@ -11,9 +11,9 @@ use kvstore::txn::{InvalidTxn, Txn};
 use paxos::codec;
 use paxos::ids::Sequence;
 use runtime::api::{Call, ReadConsistency, WriteFlags};
+use server::refusal::Rejected;
 use wire::v1;
 
-use crate::refusal::Rejected;
 use crate::stats::calls::Operation;
 use crate::stats::counters::Loads;
 

@@ -15,12 +15,12 @@ use std::task::{Context as TaskContext, Poll, Waker};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use server::ports::backlog::BacklogPermit;
+use server::refusal::{Rejected, refusal_of};
 use tokio_stream::Stream;
 use tonic::Status;
 use wire::v1;
 
-use crate::ports::backlog::BacklogPermit;
-use crate::refusal::{Rejected, refusal_of};
 use crate::stats::Stats;
 use crate::stats::counters::count;
 

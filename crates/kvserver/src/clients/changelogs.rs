@@ -14,12 +14,12 @@ use std::time::Duration;
 use kvstore::entry::GroupCommand;
 use kvstore::machine::{Answer, Query};
 use runtime::api::NodeStatus;
+use server::lifecycle::Phase;
 use shardmaster::ids::{GroupRef, ShardId};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::clients::feeds;
 use crate::groups::client::GroupClient;
-use crate::lifecycle::Phase;
 
 /// Changelogs get this fraction (1/n) of the free space. The rest is for new data, and for the changes that arrive
 /// before a trim takes effect.

@@ -20,6 +20,7 @@ use kvstore::query::{Answer, CHANGES_BYTES_MAX, Change, KeyFilter, Query, ShardC
 use parking_lot::Mutex;
 use paxos::ids::GroupId;
 use paxos::rsm::formats::Formats;
+use server::refusal::{old_release, refusal, status_of};
 use shardmaster::ids::{GroupRef, Owner};
 use tokio::sync::Notify;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
@@ -29,7 +30,6 @@ use wire::v1;
 use crate::groups::client::GroupClient;
 use crate::node::context::NodeContext;
 use crate::node::directory::NodeEntry;
-use crate::refusal::{old_release, refusal, status_of};
 
 /// Maximum number of watchers on a node.
 pub(crate) const WATCHERS_MAX: usize = 16_384;

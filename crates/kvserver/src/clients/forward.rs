@@ -15,6 +15,11 @@ use paxos::codec;
 use paxos::ids::{GroupId, NodeId};
 use paxos::rsm::formats::Formats;
 use runtime::api::{Call, CallResult, FIRST_START, ReadConsistency};
+use server::lifecycle::Phase;
+use server::refusal::{
+    Rejected, insert_text, leader_in, may_be_executed, old_release, refusal_of, status_of, status_of_timeout,
+    unsure,
+};
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
@@ -23,12 +28,7 @@ use wire::v1::group_answer::Result as Answered;
 
 use crate::clients::executor::Executor;
 use crate::groups::client::GroupClient;
-use crate::lifecycle::Phase;
 use crate::node::context::{NodeContext, cluster_bytes};
-use crate::refusal::{
-    Rejected, insert_text, leader_in, may_be_executed, old_release, refusal_of, status_of, status_of_timeout,
-    unsure,
-};
 use crate::stats::spans::CallSpan;
 
 /// Maximum duration of a call. An earlier deadline of the caller takes precedence.

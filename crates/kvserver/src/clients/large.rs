@@ -14,15 +14,15 @@ use kvstore::query::Query;
 use kvstore::txn::{TxnReply, TxnResult};
 use paxos::ids::GroupId;
 use runtime::api::{Call, CallResult, ReadConsistency};
+use server::ports::backlog::{Backlog, BacklogPermit};
+use server::ports::connections::Connection;
+use server::refusal::status;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Request, Response, Status};
 use wire::v1;
 
 use crate::clients::rate_limit::{AnswerRateLimiter, Large};
 use crate::node::context::NodeContext;
-use crate::ports::backlog::{Backlog, BacklogPermit};
-use crate::ports::connections::Connection;
-use crate::refusal::status;
 use crate::stats::Stats;
 
 /// Number of copies of a value in memory: the value itself and its encoding.

@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use kvstore::machine::Machine;
 use runtime::api::{CallResult, Sink};
+use server::ports::middleware::{GrpcService, Middleware, ResponseFuture};
+use server::refusal::CODE_KEY;
 use tokio::time::Instant;
 use tonic::Code;
 use tonic::body::Body;
@@ -11,8 +13,6 @@ use tonic::codegen::http::{HeaderMap, Request};
 use wire::traceparent;
 
 use crate::node::context::NodeContext;
-use crate::ports::middleware::{GrpcService, Middleware, ResponseFuture};
-use crate::refusal::CODE_KEY;
 use crate::stats::Stats;
 use crate::stats::calls::{Operation, ResultCode};
 use crate::stats::spans::CallSpan;
@@ -131,12 +131,12 @@ mod tests {
     use kvstore::txn::Conflict;
     use paxos::ids::{GroupId, NodeId};
     use runtime::api::{Refused, RefusedReason};
+    use server::config::Config;
+    use server::refusal::status_of;
 
     use super::*;
     use crate::clients::reply_status::status_of_reply;
-    use crate::config::Config;
     use crate::node::directory::Directory;
-    use crate::refusal::status_of;
 
     fn unary(status: tonic::Status) -> ResultCode {
         code_of(status.into_http::<Body>().headers())

@@ -7,10 +7,9 @@ use kvstore::query::{Query, ShardCursor};
 use runtime::api::Call;
 use security::caller::{Caller, Denied};
 use security::policy::Right;
+use server::ports::access::restricted_caller;
+use server::refusal::status_denied;
 use tonic::{Extensions, Status};
-
-use crate::ports::access::restricted_caller;
-use crate::refusal::status_denied;
 
 /// To find a leader, clients read this key in a call whose id has this bit. They ignore the value.
 const PROBE_KEY: [u8; 1] = [0];

@@ -21,6 +21,12 @@ use hyper::body::{Body as HttpBody, Frame};
 use parking_lot::Mutex;
 use paxos::ids::NodeId;
 use security::caller::{Caller, Credentials};
+use server::lifecycle::Phase;
+use server::ports::access::{guard_request, guard_response, restricted_caller};
+use server::ports::backlog::keep_room;
+use server::ports::connections::{Connection, Connections, UnderWay};
+use server::ports::middleware::{GrpcService, Middleware, ResponseFuture};
+use server::refusal::{Rejected, refusal_of, status, status_invalid, status_of};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tonic::body::Body;
 use tonic::codegen::Service;
@@ -33,13 +39,7 @@ use wire::channel::Channel;
 use wire::relay::{CLUSTER_KEY, NODE_KEY};
 use wire::v1;
 
-use crate::lifecycle::Phase;
 use crate::node::context::NodeContext;
-use crate::ports::access::{guard_request, guard_response, restricted_caller};
-use crate::ports::backlog::keep_room;
-use crate::ports::connections::{Connection, Connections, UnderWay};
-use crate::ports::middleware::{GrpcService, Middleware, ResponseFuture};
-use crate::refusal::{Rejected, refusal_of, status, status_invalid, status_of};
 
 /// On the peer port, this name precedes the path of a relayed call.
 const RELAYED: &str = "synod.v1.Relayed";
@@ -58,17 +58,18 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
 
 /// Sends calls to other nodes.
+#[derive(Clone)]
 pub(crate) struct Relay {
     context: Arc<NodeContext>,
     /// The connection to each node, with its address. Groups don't use these, so that no client can delay them.
-    channels: Mutex<BTreeMap<NodeId, (String, Channel)>>,
+    channels: Arc<Mutex<BTreeMap<NodeId, (String, Channel)>>>,
     calls: Arc<Semaphore>,
 }
 
 impl Relay {
-    pub(crate) fn new(context: Arc<NodeContext>) -> Arc<Relay> {
+    pub(crate) fn new(context: Arc<NodeContext>) -> Relay {
         let calls = Arc::new(Semaphore::new(CALLS_MAX as usize));
-        Arc::new(Relay { context, channels: Mutex::default(), calls })
+        Relay { context, channels: Arc::default(), calls }
     }
 
     async fn send(&self, node: NodeId, request: Request<Body>) -> Result<Response<Body>, Status> {
@@ -131,7 +132,7 @@ impl Relay {
 }
 
 /// Passes the calls for this node to the service, and relays those for other nodes.
-impl Middleware for Arc<Relay> {
+impl Middleware for Relay {
     fn call(&self, service: &mut impl GrpcService, request: Request<Body>) -> ResponseFuture {
         let relay = self.clone();
         let own = relay.context.directory.node;

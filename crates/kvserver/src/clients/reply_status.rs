@@ -2,10 +2,9 @@
 
 use kvstore::command::{BusyReason, Refusal, Reply};
 use kvstore::txn::TxnError;
+use server::refusal::{insert_text, status};
 use tonic::{Code, Status};
 use wire::v1;
-
-use crate::refusal::{insert_text, status};
 
 /// Metadata key of the index (from 0) of the operation for which a transaction failed.
 const OPERATION_KEY: &str = "synod-operation";
@@ -85,9 +84,10 @@ pub(crate) fn status_of_session(refusal: &Refusal, only_try: bool) -> Status {
 
 #[cfg(test)]
 mod tests {
+    use server::refusal::{CODE_KEY, OUTCOME_KEY};
+
     use super::*;
     use crate::fake::meta;
-    use crate::refusal::{CODE_KEY, OUTCOME_KEY};
 
     #[test]
     fn a_failed_compare_returns_the_version() {

@@ -12,6 +12,7 @@ use kvstore::limits::CLUSTER_SNAPSHOT_HOLD_MS_MAX;
 use paxos::codec;
 use paxos::ids::{Generation, GroupId};
 use paxos::rsm::formats::Formats;
+use server::refusal::{old_release, status, status_of};
 use shardmaster::ids::{GroupRef, SHARDMASTER};
 use tokio::sync::{Semaphore, oneshot};
 use tonic::{Code, Request, Response, Status};
@@ -23,7 +24,6 @@ use crate::clients::large::{COPIES, LargeAnswers, connection_of, with_room};
 use crate::cluster::snapshots::{self, ClusterSnapshotError};
 use crate::groups::client::{GroupClient, GroupClientError};
 use crate::node::context::cluster_bytes;
-use crate::refusal::{old_release, status, status_of};
 
 /// Maximum size of a query, in bytes: all shards, a prefix and a key.
 const QUERY_BYTES_MAX: usize = 64 << 10;

@@ -17,6 +17,11 @@ use paxos::ids::{ClientId, LogTime, Sequence};
 use rand::RngExt;
 use runtime::api::CallResult;
 use security::policy::Right;
+use server::lifecycle::Phase;
+use server::ports::access::{caller_of, restricted_caller};
+use server::ports::backlog::BacklogPermit;
+use server::ports::connections::Connection;
+use server::refusal::{Rejected, refusal_of, status, status_denied, status_invalid, status_of};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep};
 use tonic::metadata::MetadataMap;
@@ -37,12 +42,7 @@ use crate::clients::sessions::{
 };
 use crate::clients::unary_txn::{TxnOptions, response_of, txn_of};
 use crate::clients::watch::{self, Responses};
-use crate::lifecycle::Phase;
 use crate::node::context::NodeContext;
-use crate::ports::access::{caller_of, restricted_caller};
-use crate::ports::backlog::BacklogPermit;
-use crate::ports::connections::Connection;
-use crate::refusal::{Rejected, refusal_of, status, status_denied, status_invalid, status_of};
 use crate::stats::Stats;
 use crate::stats::counters::count;
 

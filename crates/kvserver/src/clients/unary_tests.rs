@@ -5,9 +5,9 @@ use kvstore::query::ShardPage;
 use parking_lot::Mutex;
 use paxos::ids::{GroupId, NodeId};
 use runtime::api::{Call, Refused, RefusedReason};
+use server::config::Config;
 
 use super::*;
-use crate::config::Config;
 use crate::fake::{FakeNode, run};
 use crate::node::Numbered;
 

@@ -2,14 +2,13 @@
 
 use bytes::Bytes;
 use kvstore::txn::{Compare, Condition, Relation, Txn, TxnOp, TxnReply, TxnResult};
+use server::refusal::status_invalid;
 use tonic::Status;
 use wire::codec::size::{message_bytes, requested_limit};
 use wire::v1;
 use wire::v1::txn_compare::Condition as WireCondition;
 use wire::v1::txn_op::Op as WireOp;
 use wire::v1::txn_result::Result as WireResult;
-
-use crate::refusal::status_invalid;
 
 /// The options of a request that its response confirms.
 #[derive(Clone, Copy, Debug, Default)]

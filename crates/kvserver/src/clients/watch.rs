@@ -26,7 +26,13 @@ use kvstore::cursor::Cursor;
 use kvstore::limits::KEY_BYTES_MAX;
 use kvstore::query::{Answer, Change, ChangeKind, LARGE_BYTES, Pair, WatchedKeys};
 use kvstore::resync::Pages;
+use outbox::{Outbox, limit_of};
+use positions::{Locator, Positions};
 use security::policy::Right;
+use server::lifecycle::Phase;
+use server::ports::backlog::{Backlog, BacklogPermit};
+use server::ports::connections::Connection;
+use server::refusal::{Rejected, refusal, refusal_of, status, status_invalid, status_of};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use tokio_stream::wrappers::ReceiverStream;
@@ -37,13 +43,7 @@ use wire::v1;
 use crate::clients::feeds::{Feeds, Found, STUCK, Subscription, WATCHERS_MAX};
 use crate::clients::large::connection_of;
 use crate::clients::permission::require;
-use crate::lifecycle::Phase;
 use crate::node::context::cluster_bytes;
-use crate::ports::backlog::{Backlog, BacklogPermit};
-use crate::ports::connections::Connection;
-use crate::refusal::{Rejected, refusal, refusal_of, status, status_invalid, status_of};
-use outbox::{Outbox, limit_of};
-use positions::{Locator, Positions};
 
 /// Maximum time between two responses.
 const PROGRESS: Duration = Duration::from_secs(5);

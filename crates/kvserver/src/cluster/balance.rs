@@ -9,6 +9,7 @@ use std::time::Duration;
 use kvstore::handoff::CopyPhase;
 use parking_lot::Mutex;
 use paxos::ids::{GroupId, NodeId};
+use server::lifecycle::Phase;
 use shardmaster::command::{Measure, Policy, Reply, ShardChange};
 use shardmaster::ids::{SHARDMASTER, ShardId};
 use shardmaster::query::{Answer, Migration, MigrationState, Query};
@@ -17,7 +18,6 @@ use tokio::time::Instant;
 use wire::v1;
 
 use crate::groups::client::GroupClient;
-use crate::lifecycle::Phase;
 use crate::load::{is_serving, phase_of};
 use crate::node::context::NodeContext;
 

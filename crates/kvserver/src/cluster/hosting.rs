@@ -13,6 +13,7 @@ use paxos::ids::{GroupId, Incarnation, Slot};
 use paxos::mutants::{self, Mutant};
 use runtime::api::Handle;
 use runtime::hosting::{Dismissal, HostError, HostSpec, JoinSpec, Peer};
+use server::lifecycle::Phase;
 use shardmaster::command::Command;
 use shardmaster::group::NodeInfo;
 use shardmaster::ids::{GroupRef, SHARDMASTER};
@@ -22,7 +23,6 @@ use tokio::time::{Instant, timeout};
 
 use crate::groups::client::GroupClient;
 use crate::groups::members::LeaderReport;
-use crate::lifecycle::Phase;
 use crate::node::context::NodeContext;
 use crate::node::directory::{AllMembers, GroupEntry, NodeEntry, Table};
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use kvstore::machine;
 use paxos::ids::{GroupId, NodeId};
+use server::lifecycle::Phase;
 use shardmaster::ids::{GroupRef, SHARDMASTER};
 use shardmaster::leaders::{GroupLeadership, LeaderTransfer, plan};
 use shardmaster::query::{Answer, Query};
@@ -16,7 +17,6 @@ use wire::v1;
 
 use crate::cluster::balance::{Balancer, LAG_SLOTS};
 use crate::groups::client::GroupClient;
-use crate::lifecycle::Phase;
 use crate::node::context::NodeContext;
 use crate::node::directory::{MASTER, Table};
 

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use paxos::ids::{GroupId, Incarnation, NodeId};
+use server::refusal::status;
 use shardmaster::command::Command;
 use shardmaster::group::Member;
 use shardmaster::members::{GroupMembers, Layout};
@@ -11,8 +12,6 @@ use shardmaster::placement::Cluster;
 use shardmaster::refusal::group_name;
 use tonic::{Code, Status};
 use wire::v1;
-
-use crate::refusal::status;
 
 /// A request to change members.
 pub(super) enum MemberRequest {

@@ -10,6 +10,7 @@ use std::time::Duration;
 use kvstore::machine;
 use paxos::io::MembersProgress;
 use paxos::quorum::{Membership, NodeSet};
+use server::lifecycle::Phase;
 use shardmaster::command::Command;
 use shardmaster::ids::SHARDMASTER;
 use shardmaster::members::GroupMembers;
@@ -19,7 +20,6 @@ use tokio::time::{sleep, timeout};
 
 use crate::groups::client::GroupClient;
 use crate::groups::members::{LeaderReport, Unchanged};
-use crate::lifecycle::Phase;
 use crate::node::context::NodeContext;
 
 /// Interval at which the shardmaster's leader polls for changes.

@@ -10,6 +10,8 @@ use std::time::Duration;
 
 use paxos::ids::{Incarnation, NodeId};
 use paxos::rsm::formats::Formats;
+use server::config::Config;
+use server::lifecycle::Phase;
 use shardmaster::command::{Command, Reply};
 use shardmaster::ids::SHARDMASTER;
 use shardmaster::members::{GroupMembers, Layout};
@@ -19,9 +21,7 @@ use tokio::time::{Instant, sleep};
 use wire::v1;
 
 use crate::cluster::balance::Balancer;
-use crate::config::Config;
 use crate::groups::client::GroupClient;
-use crate::lifecycle::Phase;
 use crate::load::pending_changes::{PendingChanges, PendingPlan};
 use crate::node::context::NodeContext;
 

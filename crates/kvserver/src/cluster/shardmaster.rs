@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use paxos::ids::{GroupId, NodeId};
 use paxos::rsm::formats::Formats;
+use server::refusal::{old_release, status, status_of};
 use shardmaster::command::{Command, Measure, Policy, Reply};
 use shardmaster::history::{MapChange, ShardMap};
 use shardmaster::ids::{ConfigNum, SHARDMASTER, ShardId};
@@ -24,7 +25,6 @@ use crate::cluster::member_requests::MemberRequest;
 use crate::cluster::members::progress;
 use crate::cluster::placement::survey;
 use crate::groups::client::{GroupClient, GroupClientError};
-use crate::refusal::{old_release, status, status_of};
 
 /// How long to look for the shardmaster's leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(4);

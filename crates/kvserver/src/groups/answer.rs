@@ -11,6 +11,8 @@ use kvstore::txn::TxnCommand;
 use paxos::ids::{Generation, GroupId, NodeId};
 use paxos::rsm::formats::Formats;
 use runtime::api::{Call, CallResult, ReadConsistency, WriteFlags};
+use server::lifecycle::Phase;
+use server::refusal::{Rejected, refusal, refusal_of};
 use shardmaster::ids::SHARDMASTER;
 use wire::v1;
 use wire::v1::group_answer::Result as Answered;
@@ -18,9 +20,7 @@ use wire::v1::group_call::Kind;
 
 use crate::groups::failpoints::{Crash, Point};
 use crate::groups::votes::Granted;
-use crate::lifecycle::Phase;
 use crate::node::context::NodeContext;
-use crate::refusal::{Rejected, refusal, refusal_of};
 use crate::stats::Stats;
 
 /// Answers the calls of groups.

@@ -21,17 +21,17 @@ use kvstore::txn::{TxnAnswer, TxnCommand, TxnDuty};
 use parking_lot::Mutex;
 use paxos::ids::GroupId;
 use runtime::api::{Call, CallResult, ReadConsistency, Sink};
+use server::config::Serving;
+use server::lifecycle::Phase;
 use shardmaster::ids::{Epoch, GroupRef, SHARDMASTER, ShardId};
 use shardmaster::orders::Order;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
-use crate::config::Serving;
 use crate::groups::client::{GroupClient, OutboundMessage, TakeAnswers};
 use crate::groups::failpoints::{Crash, Point};
 use crate::groups::moves::Moves;
 use crate::groups::votes::take_large;
-use crate::lifecycle::Phase;
 use crate::node::context::NodeContext;
 
 /// Minimum time between two reads of a group's duties, unless a move continues.

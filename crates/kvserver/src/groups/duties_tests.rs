@@ -8,10 +8,10 @@ use kvstore::txn::{Age, Attempt, Conflict, Decision, PreparedVote, Txn, TxnOp};
 use paxos::codec;
 use paxos::ids::{ClientId, LogTime, NodeId, Sequence};
 use runtime::api::{Refused, RefusedReason};
+use server::config::Config;
 
 use super::*;
 use crate::clients::admission::admit_write;
-use crate::config::Config;
 use crate::fake::FakeNode;
 
 /// Shards 0 to 127 are served by group 1, the others by group 2.

@@ -9,6 +9,7 @@ use paxos::ids::{Ballot, Generation, GroupId, Incarnation, NodeId, Slot};
 use paxos::io::MembersProgress;
 use paxos::quorum::{DesiredMembers, Membership};
 use runtime::hosting::{MembersError, MembersReport};
+use server::refusal::refusal_of;
 use shardmaster::ids::GroupRef;
 use shardmaster::members::GroupMembers;
 use tokio::time::timeout;
@@ -18,7 +19,6 @@ use wire::v1;
 use crate::groups::answer::check_group;
 use crate::groups::client::GroupClient;
 use crate::node::context::{NodeContext, cluster_bytes};
-use crate::refusal::refusal_of;
 
 /// How long to wait for the answer of a node.
 const TRY_TIMEOUT: Duration = Duration::from_secs(1);

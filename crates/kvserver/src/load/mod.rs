@@ -12,11 +12,11 @@ use kvstore::machine;
 use kvstore::query::{Answer, Query};
 use paxos::ids::GroupId;
 use runtime::api::Health;
+use server::lifecycle::Phase;
 use shardmaster::ids::SHARDMASTER;
 use tokio::time::Instant;
 use wire::v1;
 
-use crate::lifecycle::Phase;
 use crate::load::pending_changes::PendingChanges;
 use crate::load::placed_leaders::PlacedLeaders;
 use crate::node::context::NodeContext;

@@ -12,10 +12,10 @@ use rand::RngExt as _;
 use runtime::api::{Call, CallResult, NodeStatus, ReadConsistency};
 use runtime::env::Env;
 use security::Security;
+use server::lifecycle::Lifecycle;
 use shardmaster::ids::SHARDMASTER;
 use tonic::Status;
 
-use crate::lifecycle::Lifecycle;
 use crate::node::Node;
 use crate::node::directory::Directory;
 

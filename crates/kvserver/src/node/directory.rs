@@ -11,13 +11,12 @@ use kvstore::routing;
 use parking_lot::RwLock;
 use paxos::ids::{Generation, GroupId, Incarnation, NodeId};
 use runtime::api::{Refused, RefusedReason};
+use server::config::{self, Config};
+use server::refusal::{Rejected, STATE_FULL, group_unreachable, old_release, refusal, refusal_of};
 use shardmaster::ids::{Epoch, GroupRef, Owner, SHARDMASTER};
 use shardmaster::members::GroupMembers;
 use tokio::sync::Notify;
 use wire::v1;
-
-use crate::config::{self, Config};
-use crate::refusal::{Rejected, STATE_FULL, group_unreachable, old_release, refusal, refusal_of};
 
 /// The routing table. It is always replaced as a whole.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,6 +3,8 @@
 
 pub(crate) mod context;
 pub(crate) mod directory;
+#[cfg(test)]
+mod refusal_tests;
 
 use std::sync::Arc;
 

@@ -11,6 +11,8 @@ use kvstore::{explain, machine};
 use monitoring::process::memory_bytes;
 use paxos::ids::{GroupId, NodeId, Slot};
 use runtime::api::{LinkFaults, LogView, ReplicaStatus, SlotView};
+use server::config::Config;
+use server::refusal::transfer_response;
 use shardmaster::ids::SHARDMASTER;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Instant;
@@ -22,7 +24,6 @@ use wire::v1::admin_server::Admin;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::clients::feeds::Feeds;
-use crate::config::Config;
 use crate::groups::failpoints::{Crash, Point};
 use crate::load::{LoadReporter, is_serving, phase_of};
 use crate::node::context::{NodeContext, cluster_bytes};
@@ -31,7 +32,6 @@ use crate::ops::last_write;
 use crate::ops::security_status;
 use crate::ops::span_stream::{self, SpanStream};
 use crate::ops::trace::{Tracing, Wanted};
-use crate::refusal::transfer_response;
 use crate::stats::Stats;
 
 /// Maximum number of slots in an answer.

@@ -2,12 +2,10 @@
 
 mod activity;
 pub(crate) mod admin;
-pub(crate) mod consul;
 mod last_write;
 pub(crate) mod metrics;
 pub(crate) mod pages;
 pub(crate) mod readiness;
-pub(crate) mod reload;
 mod security_status;
 mod span_stream;
 pub(crate) mod trace;

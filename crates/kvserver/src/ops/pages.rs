@@ -13,15 +13,15 @@ use axum::{Router, middleware};
 use monitoring::process::memory_bytes;
 use runtime::api::{NodeStatus, ReplicaStatus};
 use serde_json::{Value, json};
+use server::ports::access::{PageAccess, admit_page};
+use server::ports::hosts::{AllowedHosts, admit_host};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::node::context::NodeContext;
 use crate::ops::metrics::Metrics;
-use crate::ops::readiness::{Readiness, ReadinessProbe};
+use crate::ops::readiness::ReadinessProbe;
 use crate::ops::trace::{Traced, Tracing, Wanted};
-use crate::ports::access::{PageAccess, admit_page};
-use crate::ports::hosts::{AllowedHosts, admit_host};
 use crate::rules;
 
 /// Maximum number of concurrent readers of events.
@@ -70,14 +70,7 @@ pub(crate) fn router(
 
 async fn readyz(State(pages): State<Arc<Pages>>) -> Response {
     let status = pages.context.status().await;
-    let readiness = pages.probe.readiness(status.as_ref());
-    let code = match &readiness {
-        Readiness::Ready => return "ok\n".into_response(),
-        // Probes accept this status as a success, but it differs from the status of a ready node.
-        Readiness::FirstStart => StatusCode::ACCEPTED,
-        Readiness::NotReady(_) => StatusCode::SERVICE_UNAVAILABLE,
-    };
-    (code, readiness.reasons().join("\n") + "\n").into_response()
+    pages.probe.readiness(status.as_ref()).into_response()
 }
 
 async fn metrics_page(State(pages): State<Arc<Pages>>, headers: HeaderMap) -> Response {
@@ -183,14 +176,13 @@ async fn send_events(
 mod tests {
     use std::time::Duration;
 
+    use server::config::Config;
+    use server::ports::http::serve;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
-    use crate::config::Config;
     use crate::fake::{FakeNode, line, run};
-    use crate::ports::http::serve;
-    use crate::ports::listener::{PortListener, Protocol};
 
     fn with_port<T>(node: Arc<FakeNode>, test: impl AsyncFnOnce(std::net::SocketAddr) -> T) -> T {
         run(async {
@@ -201,7 +193,7 @@ mod tests {
             let probe = ReadinessProbe::new(parts.context.clone(), &config);
             let hosts = AllowedHosts::of(&config, address.ip());
             let pages = router(parts.context.clone(), probe, parts.metrics(), hosts);
-            let server = tokio::spawn(serve(PortListener::new(listener, Protocol::Http, parts.ports), pages));
+            let server = tokio::spawn(serve(listener, parts.ports, pages));
             let result = test(address).await;
             server.abort();
             result

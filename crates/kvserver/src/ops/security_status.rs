@@ -1,9 +1,9 @@
 //! Reports the security settings that a node uses, for `kvctl status`.
 
 use security::settings::{Mode, Port};
+use server::config::peer_port_warning;
 use wire::v1;
 
-use crate::config::peer_port_warning;
 use crate::node::context::NodeContext;
 
 /// Returns `None` on a simulated machine, which has no such settings.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use server::lifecycle::Phase;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -9,7 +10,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use wire::v1;
 
-use crate::lifecycle::Phase;
 use crate::node::context::NodeContext;
 use crate::stats::spans::Spans;
 

@@ -7,10 +7,10 @@ use paxos::ids::{Ballot, GroupId, Slot};
 use paxos::rsm::state_machine::RequestSummary;
 use paxos::trace::{Detail, Event, Topic};
 use runtime::api::{TraceLine, TraceReader};
+use server::lifecycle::Phase;
 use tokio::sync::broadcast::error::RecvError;
 use wire::v1;
 
-use crate::lifecycle::Phase;
 use crate::node::context::{NodeContext, cluster_bytes};
 
 /// The lines that a reader wants. By default all.

@@ -8,8 +8,8 @@ use kvstore::machine::{self, Machine};
 use kvstore::query::Answer;
 use runtime::api::{CallResult, RefusedReason};
 use runtime::histogram::Histogram;
+use server::refusal::Rejected;
 
-use crate::refusal::Rejected;
 use crate::stats::counters::count;
 
 /// Defines an enum whose variants are the values of a label.

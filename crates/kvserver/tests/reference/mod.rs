@@ -17,7 +17,11 @@ use runtime::hosting::Peer;
 const CONFIGURATION: Page = Page("configuration.md");
 const ERRORS: Page = Page("errors.md");
 const METRICS: Page = Page("metrics.md");
-const SOURCE: &str = "crates/kvserver/src";
+
+/// The source files of the program.
+fn sources() -> Vec<String> {
+    [source::files("crates/kvserver/src"), source::files("crates/server/src")].concat()
+}
 
 /// Returns the row of a key.
 fn row<T>(name: &str, key: &Key<T>, default: String) -> [String; 4] {
@@ -60,10 +64,13 @@ fn every_command_and_flag_has_an_entry() {
 
 #[test]
 fn every_other_variable_has_an_entry() {
-    let names: BTreeSet<String> =
-        source::files(SOURCE).iter().flat_map(|file| source::capitals(file)).collect();
-    let is_variable = |name: &&String| name.strip_prefix("KVSERVER_").is_some_and(|rest| !rest.is_empty());
-    CONFIGURATION.check_rows("variables", names.iter().filter(is_variable));
+    let files = sources();
+    let names = files
+        .iter()
+        .flat_map(|file| source::arguments(file, "program.variable", 0))
+        .filter_map(source::literal);
+    let names = names.filter(|name| !name.is_empty()).map(|name| format!("KVSERVER_{name}"));
+    CONFIGURATION.check_rows("variables", names);
 }
 
 #[test]
@@ -76,7 +83,7 @@ fn every_grpc_error_has_an_entry() {
     let refusals = (1..).map_while(|number| wire::v1::Code::try_from(number).ok());
     let mut codes: BTreeSet<String> = refusals.map(|code| code.as_str_name().to_owned()).collect();
     // The other codes are literals in the files that give an error its outcome.
-    for file in source::files(SOURCE).iter().filter(|file| file.contains("Outcome::")) {
+    for file in sources().iter().filter(|file| file.contains("Outcome::")) {
         codes.extend(source::capitals(file));
     }
     ERRORS.check_rows("grpc errors", codes);
@@ -145,7 +152,7 @@ async fn every_metric_has_an_entry() {
     METRICS.check("metrics", &table(&["metric", "type", "labels", "meaning"], rows.values()));
 
     // A metric that appears only under some condition must appear on the node of this test.
-    for file in source::files(SOURCE).iter().filter(|file| file.contains("monitoring::page")) {
+    for file in sources().iter().filter(|file| file.contains("monitoring::page")) {
         let names = [source::arguments(file, "page.metric", 0), source::arguments(file, "page.family", 0)];
         for name in names.concat().into_iter().filter_map(source::literal) {
             let is_listed = |suffix| rows.contains_key(format!("synod_{name}{suffix}").as_str());

@@ -51,6 +51,12 @@ pub enum StartError {
     /// The options are inconsistent.
     #[error("{0}")]
     Options(String),
+    /// The cluster was created with other options.
+    #[error(
+        "the cluster was created by another program, or the configured shards and groups aren't those that the \
+         cluster was created with, or it was created without awaits_backup"
+    )]
+    OtherGenesis,
     /// The data directory is in use, belongs to another node, or is damaged.
     #[error(transparent)]
     Identity(#[from] IdentityError),
@@ -310,9 +316,7 @@ impl<S: StateMachine> Node<S> {
         let is_accepted = genesis.config == self.options.genesis
             || Some(&genesis.config) == self.options.other_genesis.as_ref();
         if genesis.groups != self.options.groups || !is_accepted {
-            let reason = "the configured shards and groups aren't those that the cluster was created with, or it was \
-                          created without awaits_backup";
-            return Err(StartError::Options(reason.to_string()));
+            return Err(StartError::OtherGenesis);
         }
         Ok(())
     }

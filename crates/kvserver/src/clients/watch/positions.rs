@@ -11,13 +11,13 @@ use kvstore::command::ShardId;
 use kvstore::query::{Answer, Query, ShardChanges, WatchedKeys};
 use kvstore::txn::{Attempt, TxnState, TxnStatus};
 use paxos::rsm::formats::Formats;
+use server::refusal::{old_release, status_of};
 use shardmaster::ids::GroupRef;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
 use crate::clients::feeds::{Feeds, LEADERLESS, OLD_RELEASE, RETRY_MAX, RETRY_MIN, STUCK, no_leader};
-use crate::refusal::{old_release, status_of};
 
 /// How long to wait for transactions that have locked watched keys. It takes longer only if a coordinator is down.
 const TXN_TIMEOUT: Duration = Duration::from_secs(1);

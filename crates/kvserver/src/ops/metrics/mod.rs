@@ -2,25 +2,18 @@
 
 mod cluster;
 mod counters;
-mod security;
-mod status;
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use monitoring::page::{Gauge, Page, label};
-use monitoring::process;
-use paxos::rsm::formats::Formats;
-use prometheus_client::collector::Collector;
-use prometheus_client::encoding::DescriptorEncoder;
+use monitoring::page::Gauge;
 use prometheus_client::registry::Registry;
 use runtime::api::NodeStatus;
+use server::ports::context::PortContext;
 use tokio::time::timeout;
 
 use crate::clients::feeds::Feeds;
 use crate::ops::metrics::cluster::{ClusterView, MoveAges};
-use crate::ports::context::PortContext;
 use crate::stats::Stats;
 
 /// Maximum time for reading the states of the replicas.
@@ -48,42 +41,13 @@ impl Metrics {
             }
             None => None,
         };
-        let scrape = Scrape { sources: self.clone(), status, cluster, is_ready };
-        let mut registry = process::registry();
-        registry.sub_registry_with_prefix("synod").register_collector(Box::new(scrape));
-        registry
-    }
-}
-
-struct Scrape {
-    sources: Metrics,
-    status: Option<NodeStatus>,
-    cluster: Option<ClusterView>,
-    is_ready: bool,
-}
-
-impl fmt::Debug for Scrape {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Scrape")
-    }
-}
-
-impl Collector for Scrape {
-    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let Metrics { feeds, stats, ports, .. } = &self.sources;
-        let page = &mut Page(encoder);
-        let build = vec![label("version", env!("CARGO_PKG_VERSION")), label("formats", Formats::NEWEST.0)];
-        let help = "Always 1; the labels are the release, and the newest log entry format that it reads";
-        page.family("build_info", help, [(build, Gauge(true))])?;
-        page.metric("ready", "Whether /readyz succeeds", Gauge(self.is_ready))?;
-        page.metric("memory_bytes", "Resident memory of the process", Gauge(process::memory_bytes()))?;
-        page.metric("watchers", "Open watches", Gauge(feeds.watcher_count() as u64))?;
-        counters::write(page, feeds.context.node.counters(), stats, ports)?;
-        security::write(page, &ports.security)?;
-        if let Some(status) = &self.status {
-            status::write(page, status)?;
-        }
-        self.cluster.as_ref().map_or(Ok(()), |cluster| cluster.write(page))
+        let Metrics { feeds, stats, ports, .. } = self.clone();
+        server::metrics::registry(move |page| {
+            server::metrics::write(page, feeds.context.node.counters(), &ports, status.as_ref(), is_ready)?;
+            page.metric("watchers", "Open watches", Gauge(feeds.watcher_count() as u64))?;
+            counters::write(page, &stats)?;
+            cluster.as_ref().map_or(Ok(()), |cluster| cluster.write(page))
+        })
     }
 }
 

@@ -1,0 +1,46 @@
+//! The phases through which a server goes when it stops. Ports, streams and background tasks follow them.
+
+use tokio::sync::watch;
+
+/// The phases of a process, in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Phase {
+    /// Calls are answered.
+    Serving,
+    /// New calls are refused; calls in progress are still answered.
+    Draining,
+    /// Streams end.
+    Closed,
+    /// All connections are closed, even those in use.
+    Aborted,
+}
+
+/// The current phase of a server.
+pub struct Lifecycle {
+    phase: watch::Sender<Phase>,
+}
+
+impl Default for Lifecycle {
+    fn default() -> Lifecycle {
+        Lifecycle { phase: watch::Sender::new(Phase::Serving) }
+    }
+}
+
+impl Lifecycle {
+    /// The current phase.
+    pub fn phase(&self) -> Phase {
+        *self.phase.borrow()
+    }
+
+    /// Begins a phase.
+    pub fn enter(&self, phase: Phase) {
+        self.phase.send_replace(phase);
+    }
+
+    /// Returns once the process has reached `phase`.
+    pub async fn reached(&self, phase: Phase) {
+        let mut phases = self.phase.subscribe();
+        // The sender lives as long as `self`.
+        let _always = phases.wait_for(|now| *now >= phase).await;
+    }
+}

@@ -1,0 +1,206 @@
+//! Checks the user of each call on the client port, and passes the call to its service.
+
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use security::Security;
+use tonic::body::Body;
+use tonic::codegen::Service;
+use tonic::codegen::http::{Request, Response};
+use tonic::service::Routes;
+use tonic::{Code, Status};
+use wire::v1;
+
+use crate::ports::access::{self, AuditedCall, Rule};
+use crate::ports::backlog::keep_room;
+use crate::ports::call_queue::Turn;
+use crate::ports::connections::{Connection, UnderWay};
+use crate::ports::middleware::{GrpcService, ResponseFuture};
+use crate::refusal::{status, status_denied};
+
+/// Maximum number of characters in the message of an error. Each may take 12 bytes in a header, and gRPC libraries
+/// accept 8 KiB of headers.
+const MESSAGE_CHARS_MAX: usize = 600;
+
+/// The gRPC services of the client port.
+#[derive(Clone)]
+pub struct Services<U> {
+    /// The unary service, which is also registered in `all`. Calling it directly bypasses the router, which would
+    /// take about a tenth of the time of a unary call.
+    pub unary: U,
+    /// All services.
+    pub all: Routes,
+    /// Whether the call with this path has an endless stream of answers.
+    pub is_stream: fn(&str) -> bool,
+    /// Maximum number of such calls that the services accept.
+    pub streams_max: u32,
+    /// The rule for the call with this path.
+    pub rule: fn(&str) -> Rule,
+}
+
+/// The services behind access control.
+#[derive(Clone)]
+pub(crate) struct ClientPortService<U> {
+    pub(crate) security: Arc<Security>,
+    pub(crate) services: Services<U>,
+}
+
+/// A pending response. Its connection is in use until the response is complete.
+pub(crate) struct Answering {
+    answer: ResponseFuture,
+    connection: Option<Arc<Connection>>,
+    _under_way: Option<UnderWay>,
+    _turn: Option<Turn>,
+    /// Whether the response is a stream of answers, each of which may be large.
+    is_stream: bool,
+}
+
+impl Future for Answering {
+    type Output = Result<Response<Body>, Infallible>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let mut response = ready!(self.answer.as_mut().poll(cx))?;
+        shorten_error(&mut response);
+        Poll::Ready(Ok(keep_room(response, self.connection.take(), self.is_stream)))
+    }
+}
+
+/// Cuts off the message of an error if it is too long. It may quote a part of the request.
+fn shorten_error(response: &mut Response<Body>) {
+    let headers = response.headers();
+    let is_long = headers.get(Status::GRPC_MESSAGE).is_some_and(|message| message.len() > MESSAGE_CHARS_MAX);
+    if is_long && let Some(status) = Status::from_header_map(headers) {
+        let message: String = status.message().chars().take(MESSAGE_CHARS_MAX).collect();
+        *response = Status::with_metadata(status.code(), message, status.metadata().clone()).into_http();
+    }
+}
+
+/// The status of calls on a connection above the limit.
+fn status_over(max: usize) -> Status {
+    let message = format!(
+        "all {max} connections of this node's client port are in use (limits.connections): close some, or raise the limit"
+    );
+    status(Code::ResourceExhausted, &message, "BUSY", v1::Outcome::NotExecuted)
+}
+
+impl<U: GrpcService> Service<Request<Body>> for ClientPortService<U> {
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = Answering;
+
+    fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        // All services are always ready.
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        let connection = request.extensions().get::<Arc<Connection>>().cloned();
+        let over = connection.as_ref().and_then(|connection| connection.over());
+        let is_stream = (self.services.is_stream)(request.uri().path());
+        let (answer, turn) = match over {
+            Some(max) => {
+                if let Some(connection) = &connection {
+                    connection.close_soon();
+                }
+                (refuse(status_over(max)), None)
+            }
+            None => self.admit(request, connection.as_ref().filter(|_| !is_stream)),
+        };
+        let under_way = connection.clone().map(UnderWay::new);
+        Answering { answer, _under_way: under_way, _turn: turn, connection, is_stream }
+    }
+}
+
+/// The service in `/service/method`.
+pub fn service_of(path: &str) -> &str {
+    path.split('/').nth(1).unwrap_or_default()
+}
+
+fn refuse(status: Status) -> ResponseFuture {
+    Box::pin(std::future::ready(Ok(status.into_http())))
+}
+
+/// Executes a unary call when it has its turn on the connection.
+async fn answer_in_turn(
+    mut unary: impl GrpcService,
+    request: Request<Body>,
+    connection: Arc<Connection>,
+) -> Result<Response<Body>, Infallible> {
+    let (head, body) = request.into_parts();
+    match connection.queue.wait(body).await {
+        Ok((body, _turn)) => unary.call(Request::from_parts(head, body)).await,
+        Err(status) => Ok(status.into_http()),
+    }
+}
+
+impl<U: GrpcService> ClientPortService<U> {
+    /// Passes a call to its service if its user may make it.
+    fn admit(
+        &mut self,
+        request: Request<Body>,
+        queued_on: Option<&Arc<Connection>>,
+    ) -> (ResponseFuture, Option<Turn>) {
+        let is_unary = queued_on.is_some() && service_of(request.uri().path()) == U::NAME;
+        // Other calls need a caller even then: they are audited, or may outlast a reload.
+        if is_unary && !self.security.loaded().controls_access() {
+            return self.answer(request, queued_on);
+        }
+        let rule = (self.services.rule)(request.uri().path());
+        let caller = match access::admit(&self.security, rule, &request) {
+            Ok(Some(caller)) => caller,
+            Ok(None) => return self.answer(request, queued_on),
+            Err(denied) => return (refuse(status_denied(denied)), None),
+        };
+        let audited = AuditedCall::begin(&caller, rule, request.uri().path());
+        let (response, turn) = self.answer(access::guard_request(request, &caller), queued_on);
+        if !rule.is_endless && audited.is_none() {
+            return (response, turn);
+        }
+        let response = async move {
+            let response = response.await?;
+            if let Some(audited) = audited {
+                let code =
+                    Status::from_header_map(response.headers()).map_or(Code::Ok, |status| status.code());
+                audited.end(format!("{code:?}"));
+            }
+            Ok(if rule.is_endless { access::guard_response(response, caller) } else { response })
+        };
+        (Box::pin(response), turn)
+    }
+
+    /// Passes a call to its service. Calls of the unary service take turns on the connection `queued_on`.
+    fn answer(
+        &mut self,
+        request: Request<Body>,
+        queued_on: Option<&Arc<Connection>>,
+    ) -> (ResponseFuture, Option<Turn>) {
+        if service_of(request.uri().path()) != U::NAME {
+            return (Box::pin(self.services.all.call(request)), None);
+        }
+        let Some(connection) = queued_on else { return (self.services.unary.call(request), None) };
+        match connection.queue.try_turn() {
+            Some(turn) => (self.services.unary.call(request), Some(turn)),
+            None => {
+                (Box::pin(answer_in_turn(self.services.unary.clone(), request, connection.clone())), None)
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_that_quotes_a_long_request_fits_into_the_headers() {
+        let long = status(Code::InvalidArgument, &"🦀".repeat(50_000), "INVALID", v1::Outcome::NotExecuted);
+        let mut response = long.into_http();
+        shorten_error(&mut response);
+        assert!(response.headers().values().map(|value| value.len()).sum::<usize>() < 7_500);
+        let short = Status::from_header_map(response.headers()).unwrap();
+        assert_eq!(short.code(), Code::InvalidArgument);
+        assert!(short.message().starts_with('🦀') && short.metadata().contains_key("synod-code"));
+    }
+}

@@ -1,0 +1,206 @@
+//! Serves the client port and the HTTP port, over TCP or on a simulated machine. The caller provides the services
+//! and the pages; nothing here depends on the store.
+
+pub mod access;
+pub(crate) mod authority;
+pub mod backlog;
+pub mod call_queue;
+pub mod client_port;
+pub mod connections;
+pub mod context;
+pub mod hosts;
+pub mod http;
+pub(crate) mod listener;
+pub mod middleware;
+pub(crate) mod peer_port;
+pub(crate) mod startup;
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use runtime::env::{Listening, Platform};
+use tokio::net::TcpListener;
+use tokio::task::{AbortHandle, JoinHandle, JoinSet};
+use tokio::time::timeout;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::service::Routes;
+use tonic::transport::Server;
+
+use crate::config::Config;
+use crate::lifecycle::Phase;
+use crate::ports::client_port::{ClientPortService, Services};
+use crate::ports::context::PortContext;
+use crate::ports::listener::{PortListener, Protocol};
+use crate::ports::middleware::GrpcService;
+
+/// Flow control window of an HTTP/2 stream, in bytes.
+const STREAM_WINDOW: u32 = 4 << 20;
+/// Flow control window of a connection, in bytes.
+const CONNECTION_WINDOW: u32 = 8 << 20;
+/// Number of calls on a connection beside the endless streams. gRPC libraries hold back calls above the HTTP/2 limit
+/// of streams without an error, so that limit has room for all endless streams of a node and for these calls. Unary
+/// calls wait in a [`call_queue::CallQueue`].
+const CONNECTION_CALLS: u32 = 1_024;
+/// Maximum number of calls on a connection that were cancelled before this node has processed them. One more
+/// ends the connection, and with it the calls of all its users. So the limit is higher than the number of
+/// calls that clients with short deadlines cancel while a node is busy.
+const CANCELLED_MAX: usize = 16_384;
+/// Time without received bytes after which a connection is pinged.
+const PING_AFTER: Duration = Duration::from_secs(10);
+/// Time after which an unanswered ping ends the connection.
+const PING_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long clients may take to read their last answers.
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(400);
+
+/// The reason why the address in a configuration key can't be bound.
+#[derive(Debug, thiserror::Error)]
+#[error("{key} {address}: {error}")]
+pub struct PortError {
+    /// The configuration key.
+    pub key: &'static str,
+    /// Its value.
+    pub address: String,
+    /// The reason.
+    pub error: io::Error,
+}
+
+/// Ports that are bound, but not served yet.
+pub(crate) struct Bound {
+    pub(crate) client: (TcpListener, SocketAddr),
+    /// This listener isn't part of the node's runtime yet, since another thread serves it while the node
+    /// reads its state.
+    pub(crate) http: (std::net::TcpListener, SocketAddr),
+}
+
+/// Ports that are served.
+pub(crate) enum Ports {
+    Tcp {
+        /// The task that accepts the connections of clients.
+        acceptor: AbortHandle,
+        /// The task that serves these connections.
+        grpc: JoinHandle<()>,
+        /// The task that serves the HTTP port.
+        http: AbortHandle,
+    },
+    Simulated(Option<Listening>),
+}
+
+impl Bound {
+    pub(crate) async fn new(config: &Config) -> Result<Bound, PortError> {
+        let client = bind("listen.client", &config.listen.client).await?;
+        let (http, address) = bind("listen.http", &config.listen.http).await?;
+        let http =
+            http.into_std().map_err(|error| listen_error("listen.http", &config.listen.http, error))?;
+        Ok(Bound { client, http: (http, address) })
+    }
+
+    /// Serves the services of the client port, and the pages of the HTTP port.
+    pub(crate) fn serve(
+        self,
+        context: &Arc<PortContext>,
+        mut services: Services<impl GrpcService>,
+        pages: Router,
+    ) -> Result<Ports, PortError> {
+        let (connections, incoming) = tokio::sync::mpsc::channel(1);
+        let client = PortListener::new(self.client.0, Protocol::Grpc, context.clone());
+        let server = server(services.streams_max + CONNECTION_CALLS);
+        services.all = services.all.prepare();
+        let front = ClientPortService { security: context.security.clone(), services };
+        let acceptor = tokio::spawn(async move {
+            // The limit of connections also limits the handshakes.
+            let mut handshakes = JoinSet::new();
+            loop {
+                let (connection, connections) = (client.next().await, connections.clone());
+                while handshakes.try_join_next().is_some() {}
+                handshakes.spawn(async move {
+                    if let Ok(opened) = connection.open().await {
+                        let _stopping = connections.send(Ok::<_, io::Error>(opened)).await;
+                    }
+                });
+            }
+        });
+        let closing = context.lifecycle.clone();
+        let grpc = tokio::spawn(async move {
+            let closed = async move { closing.reached(Phase::Closed).await };
+            let served =
+                server.serve_with_incoming_shutdown(front, ReceiverStream::new(incoming), closed).await;
+            if let Err(error) = served {
+                tracing::warn!(%error, "client port");
+            }
+        });
+        let failed = |error| listen_error("listen.http", &self.http.1.to_string(), error);
+        let listener = TcpListener::from_std(self.http.0).map_err(failed)?;
+        let http = tokio::spawn(http::serve(listener, context.clone(), pages));
+        Ok(Ports::Tcp { acceptor: acceptor.abort_handle(), grpc, http: http.abort_handle() })
+    }
+}
+
+impl Ports {
+    /// Serves the client port of a simulated machine, which has no HTTP port.
+    pub(crate) fn simulated(
+        machine: &dyn Platform,
+        address: &str,
+        services: Routes,
+    ) -> Result<Ports, PortError> {
+        let listening = machine.listen(address, services);
+        let listening =
+            listening.map_err(|reason| listen_error("listen.client", address, io::Error::other(reason)))?;
+        Ok(Ports::Simulated(Some(listening)))
+    }
+
+    /// Stops accepting connections of clients.
+    pub(crate) fn stop_accepting(&self) {
+        match self {
+            Ports::Tcp { acceptor, .. } => acceptor.abort(),
+            Ports::Simulated(_) => {}
+        }
+    }
+
+    /// Waits for clients to read their last answers.
+    pub(crate) async fn flush(&mut self) {
+        match self {
+            Ports::Tcp { grpc, .. } => {
+                if timeout(FLUSH_TIMEOUT, grpc).await.is_err() {
+                    tracing::debug!("some clients didn't take their last answers");
+                }
+            }
+            Ports::Simulated(_) => tokio::time::sleep(FLUSH_TIMEOUT).await,
+        }
+    }
+
+    /// Closes all connections.
+    pub(crate) fn abort(&mut self) {
+        match self {
+            Ports::Tcp { acceptor, grpc, http } => {
+                acceptor.abort();
+                grpc.abort();
+                http.abort();
+            }
+            Ports::Simulated(listening) => *listening = None,
+        }
+    }
+}
+
+async fn bind(key: &'static str, address: &str) -> Result<(TcpListener, SocketAddr), PortError> {
+    let fail = |error| listen_error(key, address, error);
+    let listener = TcpListener::bind(address).await.map_err(fail)?;
+    let bound = listener.local_addr().map_err(fail)?;
+    Ok((listener, bound))
+}
+
+fn server(streams_max: u32) -> Server {
+    Server::builder()
+        .initial_stream_window_size(STREAM_WINDOW)
+        .initial_connection_window_size(CONNECTION_WINDOW)
+        .max_concurrent_streams(streams_max)
+        .http2_max_pending_accept_reset_streams(Some(CANCELLED_MAX))
+        .http2_keepalive_interval(Some(PING_AFTER))
+        .http2_keepalive_timeout(Some(PING_TIMEOUT))
+}
+
+pub(crate) fn listen_error(key: &'static str, address: &str, error: io::Error) -> PortError {
+    PortError { key, address: address.to_string(), error }
+}

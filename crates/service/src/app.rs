@@ -1,0 +1,215 @@
+//! The trait that users implement, and the encodings of their types. Calls are JSON, so that people can read and write
+//! them. The state is MessagePack with field names, which allows any map keys.
+
+use std::io::{Read, Write};
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::error::{Error, ErrorKind, Outcome};
+
+/// Maximum size of a command, reply, query or answer as JSON, in bytes.
+pub(crate) const JSON_BYTES_MAX: usize = 8 << 20;
+
+/// The state of a service. Every node has a copy, which begins as the default and gets the same commands.
+///
+/// A node clones the state for each checkpoint, and serves nothing meanwhile. So keep large data in collections whose
+/// clones are cheap, such as those of the crate `imbl`. A clone must not change with the original.
+pub trait App: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 'static {
+    /// The name of the service, of lowercase letters, digits and dashes. It is stored with the data, and can't change.
+    const NAME: &'static str;
+    /// The version of the types and their behavior, from 1. It becomes active when all members run it.
+    const VERSION: u32 = 1;
+
+    /// A change of the state.
+    type Command: Serialize + DeserializeOwned;
+    /// The result of a command. Use a `Result` if a command can fail.
+    type Reply: Serialize + DeserializeOwned;
+    /// A read of the state.
+    type Query: Serialize + DeserializeOwned;
+    /// The result of a query.
+    type Answer: Serialize + DeserializeOwned;
+
+    /// Executes a command. It runs on every node, and again after a restart. So it must depend only on the state and
+    /// the command: no clock, random numbers, I/O, or order of a hash map. A panic stops the node.
+    fn apply(&mut self, command: Self::Command) -> Self::Reply;
+
+    /// Answers a query. It sees all commands that were acknowledged before.
+    fn query(&self, query: Self::Query) -> Self::Answer;
+
+    /// Receives the replicated time before each batch of commands, and at least once a second. It begins at zero, never
+    /// goes back, and stands still while there is no leader. The rules of [`App::apply`] hold here too.
+    fn tick(&mut self, _now: Duration) {}
+
+    /// Whether a command is accepted even if memory or disk are full.
+    fn frees_space(_command: &Self::Command) -> bool {
+        false
+    }
+
+    /// The version that introduced a command. The command is refused until that version is active.
+    fn version_of(_command: &Self::Command) -> u32 {
+        1
+    }
+
+    /// Converts the state when a version becomes active. It runs for each version from 2 on, also in a new cluster. The
+    /// rules of [`App::apply`] hold here too.
+    fn upgrade(&mut self, _version: u32) {}
+}
+
+/// The JSON of a reply or answer, or the error of its call.
+pub(crate) type JsonResult = Result<Bytes, Error>;
+
+/// An [`App`] of any type.
+pub(crate) trait AnyApp: Send + Sync {
+    /// The outer error says why the command can't be read.
+    fn apply_json(&mut self, command: &[u8]) -> Result<JsonResult, String>;
+    fn query_json(&self, query: &[u8]) -> JsonResult;
+    fn advance(&mut self, now: Duration);
+    fn activate(&mut self, version: u32);
+    fn save(&self, output: &mut dyn Write) -> Result<(), String>;
+    fn load(&mut self, input: &mut dyn Read, is_strict: bool) -> Result<(), String>;
+    fn clone_box(&self) -> Box<dyn AnyApp>;
+}
+
+impl<A: App> AnyApp for A {
+    fn apply_json(&mut self, command: &[u8]) -> Result<JsonResult, String> {
+        let reply = self.apply(from_json(command)?);
+        Ok(to_json("reply", &reply, ErrorKind::Failed).map_err(|error| error.with_outcome(Outcome::Executed)))
+    }
+
+    fn query_json(&self, query: &[u8]) -> JsonResult {
+        let query = from_json(query)
+            .map_err(|reason| Error::new(ErrorKind::Invalid, format!("invalid query: {reason}")))?;
+        to_json("answer", &self.query(query), ErrorKind::Failed)
+    }
+
+    fn advance(&mut self, now: Duration) {
+        self.tick(now);
+    }
+
+    fn activate(&mut self, version: u32) {
+        self.upgrade(version);
+    }
+
+    fn save(&self, output: &mut dyn Write) -> Result<(), String> {
+        save(self, output)
+    }
+
+    fn load(&mut self, input: &mut dyn Read, is_strict: bool) -> Result<(), String> {
+        *self = load(input, is_strict)?;
+        Ok(())
+    }
+
+    fn clone_box(&self) -> Box<dyn AnyApp> {
+        Box::new(self.clone())
+    }
+}
+
+impl Clone for Box<dyn AnyApp> {
+    fn clone(&self) -> Self {
+        self.clone_box()
+    }
+}
+
+/// The parts of an [`App`] that need no state.
+#[derive(Clone, Copy)]
+pub(crate) struct Definition {
+    pub(crate) name: &'static str,
+    pub(crate) version: u32,
+    pub(crate) create: fn() -> Box<dyn AnyApp>,
+    /// Reads a command before it is proposed, so that the log has only valid ones.
+    pub(crate) inspect: fn(&[u8]) -> Result<CommandFlags, String>,
+}
+
+/// The properties of a command that the leader must know.
+#[derive(Default)]
+pub(crate) struct CommandFlags {
+    pub(crate) version: u32,
+    pub(crate) grows: bool,
+}
+
+impl Definition {
+    pub(crate) fn of<A: App>() -> Definition {
+        const {
+            assert!(is_name(A::NAME), "App::NAME must consist of lowercase letters, digits and dashes");
+            assert!(A::VERSION > 0, "App::VERSION begins at 1");
+        }
+        let inspect = |json: &[u8]| {
+            let command = from_json(json)?;
+            Ok(CommandFlags { version: A::version_of(&command).max(1), grows: !A::frees_space(&command) })
+        };
+        Definition { name: A::NAME, version: A::VERSION, create: || Box::new(A::default()), inspect }
+    }
+}
+
+const fn is_name(name: &str) -> bool {
+    let mut bytes = name.as_bytes();
+    while let [b'a'..=b'z' | b'0'..=b'9' | b'-', rest @ ..] = bytes {
+        bytes = rest;
+    }
+    bytes.is_empty() && !name.is_empty()
+}
+
+/// Encodes a value. `what` names it in the error, which has this kind unless the value is too large.
+pub(crate) fn to_json(what: &str, value: &impl Serialize, kind: ErrorKind) -> JsonResult {
+    let json = serde_json::to_vec(value)
+        .map_err(|error| Error::new(kind, format!("the {what} can't be written as JSON: {error}")))?;
+    check_size(what, &json)?;
+    Ok(json.into())
+}
+
+/// Encodes one of this crate's own types.
+pub(crate) fn own_json(value: &impl Serialize) -> String {
+    serde_json::to_string(value).expect("the keys of all maps are numbers")
+}
+
+pub(crate) fn check_size(what: &str, json: &[u8]) -> Result<(), Error> {
+    if json.len() > JSON_BYTES_MAX {
+        return Err(Error::new(
+            ErrorKind::TooLarge,
+            format!("the {what} has {} bytes as JSON; the limit is 8 MiB", json.len()),
+        ));
+    }
+    Ok(())
+}
+
+/// Refuses unknown fields: they are typos, or come from a version that would execute the command differently.
+pub(crate) fn from_json<T: DeserializeOwned>(json: &[u8]) -> Result<T, String> {
+    let mut input = serde_json::Deserializer::from_slice(json);
+    let value = deserialize(&mut input, true)?;
+    input.end().map_err(|error| error.to_string())?;
+    Ok(value)
+}
+
+/// Reads a result. Unknown fields are ignored, so that a client works with a newer service.
+pub(crate) fn parse<T: DeserializeOwned>(json: &[u8]) -> Result<T, Error> {
+    serde_json::from_slice(json)
+        .map_err(|error| Error::new(ErrorKind::Failed, format!("this client can't read the result: {error}")))
+}
+
+/// Writes a state as checkpoints store it.
+pub fn save(state: &impl Serialize, output: &mut dyn Write) -> Result<(), String> {
+    // Flattened and untagged types can read only the human-readable forms.
+    let mut output = rmp_serde::Serializer::new(output).with_struct_map().with_human_readable();
+    state.serialize(&mut output).map_err(|error| error.to_string())
+}
+
+/// Reads a state. If `is_strict`, an unknown field is an error, because its data would be lost.
+pub fn load<T: DeserializeOwned>(input: &mut dyn Read, is_strict: bool) -> Result<T, String> {
+    deserialize(&mut rmp_serde::Deserializer::new(input).with_human_readable(), is_strict)
+}
+
+fn deserialize<'de, T: DeserializeOwned>(
+    input: impl serde::Deserializer<'de>,
+    is_strict: bool,
+) -> Result<T, String> {
+    let mut unknown = None;
+    let value = serde_ignored::deserialize(input, |path| {
+        // The library writes a question mark for each newtype and option.
+        unknown.get_or_insert_with(|| path.to_string().replace("?.", ""));
+    });
+    let value = value.map_err(|error| error.to_string())?;
+    unknown.filter(|_| is_strict).map_or(Ok(value), |field| Err(format!("unknown field `{field}`")))
+}

@@ -1,0 +1,172 @@
+//! Finds the best node for a client: the leader, or else a node that can forward calls to it. All known addresses are
+//! asked at once, so that a silent node delays nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::Access;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout_at};
+use wire::service::{Calls, Results};
+
+use crate::client::link::{Link, Stub};
+use crate::error::{Error, ErrorKind, Outcome};
+use crate::retry::Retrier;
+
+/// How long a search waits for the leader after another node has answered.
+const LEADER_WAIT: Duration = Duration::from_millis(100);
+/// Minimum time between two searches.
+const SEARCH_INTERVAL: Duration = Duration::from_millis(25);
+/// Timeout of the transport. Each attempt has its own, shorter one.
+const TRANSPORT_TIMEOUT: Duration = Duration::from_secs(600);
+
+pub(super) struct Discovery {
+    service: &'static str,
+    access: Access,
+    retrier: Arc<Retrier>,
+    /// The user's addresses, and those that the chosen node reported.
+    endpoints: Vec<String>,
+    discovered: Vec<String>,
+    /// The first cluster that answered. Another one at the same address lacks the client's earlier commands.
+    cluster: String,
+    /// The connections that answered in the last search.
+    stubs: BTreeMap<String, Stub>,
+    /// The earliest start of the next search, and the error of the last one.
+    next_search: Instant,
+    failure: Option<Error>,
+}
+
+impl Discovery {
+    pub(super) fn new(
+        service: &'static str,
+        endpoints: &[String],
+        access: Access,
+        retrier: Arc<Retrier>,
+    ) -> Result<Discovery, Error> {
+        let invalid = |message: &str| Error::new(ErrorKind::Invalid, message);
+        let endpoints =
+            cmdline::settings::addresses(endpoints).map_err(|failure| invalid(failure.message()))?;
+        if endpoints.is_empty() {
+            return Err(invalid("the list of endpoints is empty"));
+        }
+        access.check().map_err(|error| invalid(&error.message))?;
+        let (discovered, cluster, stubs, failure) = Default::default();
+        Ok(Discovery {
+            service,
+            access,
+            retrier,
+            endpoints,
+            discovered,
+            cluster,
+            stubs,
+            next_search: Instant::now(),
+            failure,
+        })
+    }
+
+    pub(super) async fn search(&mut self, deadline: Instant) -> Result<Link, Error> {
+        if let Some(failure) = self.failure.clone().filter(|_| Instant::now() < self.next_search) {
+            return Err(failure);
+        }
+        tokio::time::sleep_until(self.next_search.min(deadline)).await;
+        let found = self.ask_all(deadline).await;
+        self.next_search = Instant::now() + SEARCH_INTERVAL;
+        self.failure = found.as_ref().err().cloned();
+        let (address, greeting) = found?;
+        // A node without a leader may have an old list.
+        if greeting.leader != 0 {
+            self.discovered.clone_from(&greeting.addresses);
+        }
+        self.cluster.clone_from(&greeting.cluster);
+        self.retrier.raise_time(greeting.time_ms);
+        Ok(Link::new(self.stubs[&address].clone(), address, greeting, self.retrier.clone()))
+    }
+
+    async fn ask_all(&mut self, mut deadline: Instant) -> Result<(String, Results), Error> {
+        let mut stubs = std::mem::take(&mut self.stubs);
+        let mut addresses = [&self.endpoints[..], &self.discovered].concat();
+        let (mut asked, mut greetings) = (BTreeSet::new(), JoinSet::new());
+        let mut best: Option<(String, Results)> = None;
+        let mut error =
+            Error::new(ErrorKind::Unavailable, format!("no answer from {}", self.endpoints.join(", ")));
+        loop {
+            for address in addresses.drain(..).filter(|address| asked.insert(address.clone())) {
+                greetings.spawn(greet(
+                    self.access.clone(),
+                    stubs.remove(&address),
+                    address,
+                    self.cluster.is_empty(),
+                ));
+            }
+            let Ok(Some(Ok(greeted))) = timeout_at(deadline, greetings.join_next()).await else {
+                return best.ok_or(error);
+            };
+            match greeted.and_then(|it| self.check(&it.0, &it.2).map(|()| it)) {
+                Ok((address, stub, greeting)) => {
+                    self.stubs.insert(address.clone(), stub);
+                    if greeting.leader == greeting.node {
+                        return Ok((address, greeting));
+                    }
+                    // The addresses in a greeting may lead to another cluster from here.
+                    self.cluster.clone_from(&greeting.cluster);
+                    // Nodes that are far away must get a chance if the near ones have no leader.
+                    deadline = deadline.min(
+                        Instant::now() + if greeting.leader == 0 { 8 * LEADER_WAIT } else { LEADER_WAIT },
+                    );
+                    addresses.clone_from(&greeting.addresses);
+                    if best.as_ref().is_none_or(|(_, best)| best.leader == 0) {
+                        best = Some((address, greeting));
+                    }
+                }
+                Err(newer) if error.is_temporary() => error = newer,
+                Err(_) => {}
+            }
+        }
+    }
+
+    fn check(&self, address: &str, greeting: &Results) -> Result<(), Error> {
+        if !self.cluster.is_empty() && greeting.cluster != self.cluster {
+            Err(Error::new(
+                ErrorKind::Unavailable,
+                format!("{address} now belongs to another cluster; only a new client uses it"),
+            ))
+        } else if greeting.service != self.service {
+            Err(Error::new(
+                ErrorKind::Invalid,
+                format!("{address} serves {}, not {}", greeting.service, self.service),
+            ))
+        } else {
+            Ok(())
+        }
+    }
+}
+
+/// Asks a node for its cluster and its leader. Only at the first contact does a broken TLS connection mean that the
+/// credentials are wrong.
+async fn greet(
+    access: Access,
+    stub: Option<Stub>,
+    address: String,
+    is_first: bool,
+) -> Result<(String, Stub, Results), Error> {
+    let convert = |error: client::Error| {
+        let is_refused = error.kind == client::ErrorKind::NotAuthenticated;
+        Error::new(
+            if is_refused { ErrorKind::NotAuthenticated } else { ErrorKind::Unavailable },
+            error.message,
+        )
+    };
+    let mut stub = match stub {
+        Some(stub) => stub,
+        None => {
+            let channel = access.channel(&address, TRANSPORT_TIMEOUT).await.map_err(convert)?;
+            Stub::new(access.authorize(channel)).max_decoding_message_size(wire::MESSAGE_BYTES_MAX)
+        }
+    };
+    let greeting = stub.submit(Calls::default()).await.map_err(|status| {
+        let refusal = access.refusal(&address, &status).filter(|_| is_first).map(convert);
+        refusal.unwrap_or_else(|| Error::of_call(&address, &status).with_outcome(Outcome::NotExecuted))
+    })?;
+    Ok((address, stub, greeting.into_inner()))
+}

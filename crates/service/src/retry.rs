@@ -1,0 +1,126 @@
+//! Numbers commands, and repeats calls until they have a result. Clients use it, and so do nodes for callers that have
+//! no sessions.
+//!
+//! All attempts of a command have the same number. An error says "not executed" only if all of them were refused.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rand::RngExt as _;
+use rand::rngs::StdRng;
+use tokio::time::{Instant, sleep};
+use wire::service::{Call, CallResult, Kind};
+
+use crate::app::{JsonResult, check_size, own_json};
+use crate::error::{Error, ErrorKind, Outcome};
+
+/// Maximum number of calls in one message.
+pub(crate) const CALLS_MAX: usize = 256;
+/// Timeout of the first attempt. It doubles when it is reached, so that a slow call completes in the end.
+pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum timeout of a call, which keeps its deadline from overflowing.
+const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
+/// Minimum and maximum pause between two attempts.
+const PAUSES: (Duration, Duration) = (Duration::from_millis(4), Duration::from_millis(200));
+
+/// The sessions of a client or node.
+pub(crate) struct Retrier {
+    /// The id and the last number of each session that has no command in progress.
+    idle: Mutex<Vec<(u128, u64)>>,
+    rng: Mutex<StdRng>,
+    /// The latest replicated time received, in ms.
+    time_ms: AtomicU64,
+}
+
+/// A call, before it has a number.
+pub(crate) struct Request {
+    pub(crate) kind: Kind,
+    pub(crate) json: Bytes,
+    /// The session of a command with an idempotency key.
+    pub(crate) session: Option<u128>,
+    pub(crate) timeout: Duration,
+}
+
+/// A session with a command in progress. It is reused even if the caller gives up: the next command then keeps the
+/// abandoned one from being executed later.
+struct Borrowed<'a>(&'a Retrier, (u128, u64));
+
+impl Drop for Borrowed<'_> {
+    fn drop(&mut self) {
+        self.0.idle.lock().push(self.1);
+    }
+}
+
+impl Retrier {
+    pub(crate) fn new(rng: StdRng) -> Retrier {
+        Retrier { idle: Mutex::default(), rng: Mutex::new(rng), time_ms: AtomicU64::new(0) }
+    }
+
+    pub(crate) fn time_ms(&self) -> u64 {
+        self.time_ms.load(Ordering::Relaxed)
+    }
+
+    /// Records the replicated time in a response.
+    pub(crate) fn raise_time(&self, time_ms: u64) {
+        self.time_ms.fetch_max(time_ms, Ordering::Relaxed);
+    }
+
+    /// Makes a call. `attempt` must end at the deadline that it gets.
+    pub(crate) async fn call<F: Future<Output = JsonResult>>(
+        &self,
+        request: Request,
+        attempt: impl Fn(Call, Instant) -> F,
+    ) -> JsonResult {
+        let Request { kind, json, session, timeout } = request;
+        check_size("request", &json)?;
+        let borrowed = (kind != Kind::Query && session.is_none()).then(|| self.borrow());
+        let (session, sequence) = borrowed.as_ref().map_or((session.unwrap_or_default(), 1), |it| it.1);
+        let (session_high, session_low) = ((session >> 64) as u64, session as u64);
+        let mut call = Call { kind: kind.into(), json, session_high, session_low, sequence, sent_at_ms: 0 };
+        let deadline = Instant::now() + timeout.min(TIMEOUT_MAX);
+        let mut outcome = Outcome::NotExecuted;
+        let mut attempt_timeout = ATTEMPT_TIMEOUT;
+        let mut pause = PAUSES.0;
+        loop {
+            if outcome == Outcome::NotExecuted {
+                call.sent_at_ms = self.time_ms();
+            }
+            let attempt_end = deadline.min(Instant::now() + attempt_timeout);
+            let error = match attempt(call.clone(), attempt_end).await {
+                Ok(json) => return Ok(json),
+                Err(error) => error,
+            };
+            if error.outcome != Outcome::NotExecuted && kind != Kind::Query {
+                outcome = error.outcome;
+            }
+            // After a long pause, the caller's time is old. The refusal has brought the present one.
+            let was_idle = error.kind == ErrorKind::SessionExpired && outcome == Outcome::NotExecuted;
+            if !(error.is_temporary() || was_idle) || Instant::now() + pause >= deadline {
+                return Err(error.with_outcome(outcome));
+            }
+            if Instant::now() >= attempt_end {
+                attempt_timeout *= 2;
+            }
+            let jitter = self.rng.lock().random_range(0.25..0.75);
+            sleep(pause.mul_f64(jitter)).await;
+            pause = PAUSES.1.min(2 * pause);
+        }
+    }
+
+    fn borrow(&self) -> Borrowed<'_> {
+        let (session, last) = self.idle.lock().pop().unwrap_or_else(|| (self.rng.lock().random(), 0));
+        Borrowed(self, (session, last + 1))
+    }
+}
+
+pub(crate) fn encode_result(result: JsonResult) -> CallResult {
+    CallResult { is_error: result.is_err(), json: result.unwrap_or_else(|error| own_json(&error).into()) }
+}
+
+pub(crate) fn decode_result(result: Option<CallResult>) -> JsonResult {
+    let malformed = || Error::unanswered("the response is malformed");
+    let CallResult { json, is_error } = result.ok_or_else(malformed)?;
+    if is_error { Err(serde_json::from_slice(&json).unwrap_or_else(|_| malformed())) } else { Ok(json) }
+}

@@ -1,0 +1,172 @@
+//! Kills, replaces and upgrades real nodes.
+
+use std::sync::Arc;
+
+use job_queue::{Command, Queue};
+use service::{Client, ErrorKind, Outcome};
+use tokio::sync::{Semaphore, mpsc};
+use tokio::task::JoinSet;
+
+use crate::processes::{Nodes, expect, until};
+
+const ELECTIONS: &str = "synod_leader_changes_total{group=\"1\",cause=\"election\"}";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_of_10_000_jobs_comes_out_once_while_nodes_are_killed_and_replaced() {
+    let mut nodes = Nodes::start("queue", 3, "limits.checkpoint_log = '1MiB'");
+    let client = nodes.client::<Queue>().await;
+    // Each fault begins in the middle of its own share of the jobs.
+    let (permits, (sender, mut popped)) = (Arc::new(Semaphore::new(0)), mpsc::unbounded_channel());
+    for worker in 0..50 {
+        let (client, permits, sender) = (client.clone(), permits.clone(), sender.clone());
+        tokio::spawn(async move {
+            for job in worker * 200..(worker + 1) * 200 {
+                permits.acquire().await.unwrap().forget();
+                client.execute(Command::Push(job.to_string())).await.unwrap();
+                sender.send(client.execute(Command::Pop).await.unwrap()).unwrap();
+            }
+        });
+    }
+    drop(sender);
+    let mut jobs: Vec<u32> = Vec::new();
+    for round in 0..5 {
+        let leader = nodes.status().leader.unwrap();
+        permits.add_permits(2000);
+        for count in 0..2000 {
+            jobs.push(popped.recv().await.unwrap().expect("a job was pushed before").parse().unwrap());
+            match (round, count) {
+                (1 | 4, 200) => nodes.restart(Vec::from_iter(nodes.running.keys().copied())),
+                (2, 200) => {
+                    nodes.kill(leader);
+                    nodes.restart([4]);
+                    expect(
+                        nodes.cli(&format!("member replace {leader} --with 4")),
+                        0,
+                        &nodes.addresses(4)[0],
+                    );
+                }
+                (_, 200) => nodes.restart([leader]),
+                _ => {}
+            }
+        }
+    }
+    jobs.sort_unstable();
+    assert!(jobs.into_iter().eq(0..10_000));
+    assert_eq!(client.query(()).await, Ok(0));
+}
+
+async fn push_all(client: &Client<Queue>, jobs: usize, bytes: usize) {
+    let push = |client: Client<Queue>| async move {
+        for _ in 0..jobs / 100 {
+            client.execute(Command::Push("x".repeat(bytes))).await.unwrap();
+        }
+    };
+    (0..100).map(|_| push(client.clone())).collect::<JoinSet<_>>().join_all().await;
+}
+
+/// An election may also come from a busy machine, so the number is printed and not asserted.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "endurance: needs an optimized build; STATE_MB changes the size"]
+async fn a_state_of_200_mb_is_checkpointed_and_sent_to_a_new_node() {
+    let jobs = std::env::var("STATE_MB").map_or(200, |text| text.parse().unwrap()) * 1000;
+    let mut nodes = Nodes::start("queue", 3, "limits.state = '4GiB'");
+    let client = nodes.client::<Queue>().await;
+    let elections =
+        |nodes: &Nodes| nodes.running.keys().map(|node| nodes.metric(*node, ELECTIONS)).sum::<f64>();
+    let before = elections(&nodes);
+    push_all(&client, jobs, 1000).await;
+    nodes.restart([4]);
+    let began = std::time::Instant::now();
+    expect(nodes.cli("member add 4"), 0, "follower");
+    let memory_mb = nodes.metric(4, "synod_memory_bytes") / 1e6;
+    println!(
+        "added in {:.1?}, with {memory_mb:.0} MB of memory; {} elections",
+        began.elapsed(),
+        elections(&nodes) - before
+    );
+    assert!(nodes.metric(4, "synod_snapshots_total") >= 1.0);
+    for old in 1..=3 {
+        expect(nodes.cli(&format!("member remove {old}")), 0, "leader");
+        nodes.kill(old);
+    }
+    nodes.restart([4]);
+    assert_eq!(nodes.client::<Queue>().await.query(()).await, Ok(jobs));
+}
+
+#[tokio::test]
+async fn a_full_queue_refuses_pushes_until_jobs_are_popped() {
+    let nodes = Nodes::start("queue", 1, "limits.state = '1MiB'");
+    let client = nodes.client::<Queue>().await;
+    let mut errors = Vec::new();
+    for _ in 0..12 {
+        errors.extend(client.execute(Command::Push("x".repeat(100_000))).await.err().map(|it| it.kind));
+    }
+    assert_eq!(errors, [ErrorKind::Full; 2]);
+    let error = client.execute(Command::Push("x".repeat(8 << 20))).await.unwrap_err();
+    assert_eq!((error.kind, error.outcome), (ErrorKind::TooLarge, Outcome::NotExecuted));
+    while client.execute(Command::Pop).await.unwrap().is_some() {}
+    until(|| (nodes.metric(1, "synod_state_bytes") < 200_000.0).then_some(()));
+    assert_eq!(client.execute(Command::Push("x".repeat(100_000))).await, Ok(None));
+}
+
+#[test]
+fn a_panic_in_apply_names_the_command_and_a_fixed_build_has_all_data() {
+    let mut nodes = Nodes::start("counter", 3, "");
+    expect(nodes.cli(r#"execute {"Add":7}"#), 0, "7");
+    expect(nodes.cli("query 0"), 1, "query panicked on 0: attempt to divide by zero");
+    assert!(
+        (1..=3).all(|node| nodes.exit_code(node).is_none()),
+        "a query changes nothing, so the node continues"
+    );
+
+    let mut waiting = nodes.command(r#"execute {"Divide":{"by":0}}"#);
+    let waiting = waiting.stdout(std::process::Stdio::piped()).spawn().unwrap();
+    let (node, code) = until(|| (1..=3).find_map(|node| Some((node, nodes.exit_code(node)?))));
+    for part in [
+        r#"apply panicked on {"Divide":{"by":0}}: attempt to divide by zero"#,
+        "src/lib.rs:",
+        "no data is lost",
+    ] {
+        expect((code, nodes.log(node)), 1, part);
+    }
+    nodes.sample = "fixed";
+    nodes.restart(1..=3);
+    assert_eq!(waiting.wait_with_output().unwrap().stdout, b"7\n");
+}
+
+#[test]
+fn data_that_a_build_cant_read_is_refused_and_stays_whole() {
+    let mut nodes = Nodes::start("counter", 1, "");
+    expect(nodes.cli(r#"execute {"Add":8}"#), 0, "8");
+    expect(nodes.cli(r#"execute {"Divide":{"by":2}}"#), 0, "4");
+    nodes.sample = "queue";
+    expect(nodes.cli("query"), 2, "serves counter, not job-queue");
+    expect(nodes.fail(2), 1, "the data belongs to another program than job-queue");
+    expect(nodes.fail(1), 1, "the data belongs to another program than job-queue");
+    nodes.sample = "v2";
+    expect(nodes.fail(1), 1, "unknown variant `Divide`");
+
+    // A change of the members writes a checkpoint, which version 2 can read.
+    nodes.sample = "counter";
+    nodes.restart([1, 3]);
+    expect(nodes.cli("member remove 3"), 0, "leader");
+    nodes.sample = "v2";
+    nodes.restart([1]);
+    expect(nodes.cli("execute Reset"), 0, "4");
+    nodes.sample = "counter";
+    expect(nodes.fail(1), 1, "the data needs version 2 of counter, but this is version 1");
+    nodes.sample = "v2";
+    nodes.restart([1]);
+    expect(nodes.cli("query 1"), 0, "4");
+}
+
+#[test]
+fn replicas_whose_replies_differ_say_so() {
+    let nodes = Nodes::start("counter", 3, "");
+    assert_eq!(nodes.cli("execute ProcessId").0, 0);
+    let differs = |node: &service::NodeStatus| {
+        node.problem.as_ref().is_some_and(|it| it.contains("isn't deterministic"))
+    };
+    let node = until(|| nodes.status().nodes.into_iter().find(differs));
+    assert_eq!(nodes.metric(node.id, "synod_service_mismatches_total"), 1.0);
+}
