@@ -48,7 +48,8 @@ pub fn binaries() -> &'static Path {
         let target = dir.parent().expect("a profile has a target directory");
         let mut build = cargo();
         // Selects the same features as `cargo test`, which has built these programs already.
-        let all = ["--bin", "kvctl", "--bin", "kvserver", "--test", "tidy"];
+        let all =
+            ["--workspace", "--exclude", "kvmon", "--bin", "kvctl", "--bin", "kvserver", "--test", "tidy"];
         build.args(["build", "--quiet"]).args(all).arg("--target-dir").arg(target);
         if dir.ends_with("release") {
             build.arg("--release");
