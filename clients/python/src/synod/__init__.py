@@ -1,0 +1,42 @@
+"""Client for Synod, a replicated, sharded key-value store. Begin with `Client`."""
+
+from ._client import Client
+from ._errors import (
+    AccessError,
+    ClosedError,
+    Error,
+    InvalidError,
+    LimitError,
+    LockHeldError,
+    LockLostError,
+    Outcome,
+    PreconditionError,
+    UnavailableError,
+)
+from ._lock import Lock
+from ._transport import Tls
+from ._txn import Txn, TxnResult
+from ._values import Entry
+from ._watch import Event, EventKind, Watch
+
+__all__ = [
+    "AccessError",
+    "Client",
+    "ClosedError",
+    "Entry",
+    "Error",
+    "Event",
+    "EventKind",
+    "InvalidError",
+    "LimitError",
+    "Lock",
+    "LockHeldError",
+    "LockLostError",
+    "Outcome",
+    "PreconditionError",
+    "Tls",
+    "Txn",
+    "TxnResult",
+    "UnavailableError",
+    "Watch",
+]

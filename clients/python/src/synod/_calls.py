@@ -1,0 +1,70 @@
+"""Retries unary calls, and tracks the outcome of a write over all its attempts."""
+
+from typing import TypeVar
+
+import grpc
+from google.protobuf.message import Message
+
+from . import _sessions
+from ._clock import backoff, now
+from ._errors import Error, LimitError, Outcome, UnavailableError
+from ._transport import MESSAGE_BYTES_MAX, Transport
+from .generated import synod_pb2 as pb
+
+# Maximum timeout of a call. The cluster recognizes a retry for 50 minutes.
+TIMEOUT_S_MAX = 1800
+# Timeout of the first attempt. It doubles each time that it is exceeded.
+ATTEMPT_S = 2.0
+
+Response = TypeVar("Response", bound=Message)
+Write = pb.PutRequest | pb.AppendRequest | pb.DeleteRequest | pb.CasRequest | pb.IncrRequest | pb.ExpireRequest
+
+
+class Caller:
+    """Makes calls of the service `Kv`, each within `timeout` seconds."""
+
+    def __init__(self, transport: Transport, timeout: float) -> None:
+        if not 0 < timeout <= TIMEOUT_S_MAX:
+            raise ValueError(f"timeout must be above 0 and at most {TIMEOUT_S_MAX} seconds, not {timeout}")
+        self.transport = transport
+        self.timeout = timeout
+
+    def read(self, method: str, request: Message, response: type[Response]) -> Response:
+        try:
+            return response.FromString(self._call(method, request.SerializeToString()))
+        except Error as error:
+            error.outcome = Outcome.NOT_EXECUTED
+            raise
+
+    def write(self, method: str, request: Write | pb.TxnRequest, response: type[Response]) -> Response:
+        with _sessions.borrow() as session:
+            request.session.CopyFrom(session)
+            return response.FromString(self._call(method, request.SerializeToString()))
+
+    def _call(self, method: str, request: bytes) -> bytes:
+        if len(request) > MESSAGE_BYTES_MAX:
+            raise LimitError("TOO_LARGE", f"the request has {len(request)} bytes, but a value may have only 8 MiB")
+        deadline = now() + self.timeout
+        attempt_s = min(ATTEMPT_S + len(request) / 2e6, self.timeout / 2)
+        pauses = backoff()
+        may_be_executed = False
+        while True:
+            try:
+                return self._attempt(method, request, attempt_s, deadline)
+            except Error as error:
+                # A refusal says nothing about earlier attempts. Only the result of the execution does.
+                may_be_executed |= error.outcome is Outcome.UNKNOWN
+                if may_be_executed and error.outcome is Outcome.NOT_EXECUTED:
+                    error.outcome = Outcome.UNKNOWN
+                if not isinstance(error, UnavailableError):
+                    raise
+                self.transport.closed.wait(min(next(pauses), deadline - now()))
+                if now() >= deadline:
+                    raise
+                if error.code == "TIMEOUT":
+                    attempt_s *= 2
+
+    def _attempt(self, method: str, request: bytes, timeout: float, deadline: float) -> bytes:
+        with self.transport.attempt(min(timeout, deadline - now())) as channel:
+            call: grpc.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary(f"/synod.v1.Kv/{method}")
+            return call(request, min(timeout, deadline - now()), self.transport.metadata)

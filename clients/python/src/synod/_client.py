@@ -1,0 +1,137 @@
+"""The operations of the store."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Iterator
+
+from ._calls import Caller
+from ._errors import PreconditionError
+from ._lock import Lock, acquire
+from ._transport import MESSAGE_BYTES_MAX, Tls, Transport
+from ._txn import Txn, TxnResult, execute
+from ._values import Data, Entry, encode, to_ms
+from ._watch import Watch
+from .generated import synod_pb2 as pb
+
+
+class Client:
+    """A client that threads can share. Reads are linearizable, and a write takes effect at most once.
+
+    `endpoints` has the nodes' `HOST:PORT`, as a list or separated by commas. Each call is retried for up to `timeout`,
+    and then raises an `Error`. Times are in seconds, and text is encoded as UTF-8.
+    """
+
+    def __init__(
+        self, endpoints: str | Iterable[str], *, timeout: float = 10, tls: Tls | None = None, token: str | None = None
+    ) -> None:
+        self._caller = Caller(Transport(endpoints, tls, token), timeout)
+
+    def get(self, key: Data) -> bytes | None:
+        """Returns the value, or `None` if the key is absent."""
+        entry = self.get_entry(key)
+        return entry.value if entry else None
+
+    def get_entry(self, key: Data) -> Entry | None:
+        """Returns the value with its version, or `None` if the key is absent."""
+        response = self._caller.read("Get", pb.GetRequest(key=encode(key)), pb.GetResponse)
+        return Entry(encode(key), response.value, response.version) if response.found else None
+
+    def put(self, key: Data, value: Data, *, ttl: float | None = None) -> int:
+        """Sets a key, and returns its version. Without `ttl`, the key becomes permanent."""
+        request = pb.PutRequest(key=encode(key), value=encode(value), ttl_ms=to_ms(ttl))
+        return self._caller.write("Put", request, pb.WriteResponse).version
+
+    def append(self, key: Data, value: Data) -> int:
+        """Appends to a value, and returns the new length. An absent key counts as empty."""
+        request = pb.AppendRequest(key=encode(key), value=encode(value))
+        return self._caller.write("Append", request, pb.WriteResponse).length
+
+    def incr(self, key: Data, by: int = 1) -> int:
+        """Adds to a decimal 64-bit number, and returns the sum. An absent key counts as 0."""
+        return self._caller.write("Incr", pb.IncrRequest(key=encode(key), by=by), pb.IncrResponse).value
+
+    def delete(self, key: Data) -> bool:
+        """Removes a key, and returns whether it existed."""
+        return self._caller.write("Delete", pb.DeleteRequest(key=encode(key)), pb.DeleteResponse).existed
+
+    def cas(self, key: Data, expected: Data | None, value: Data, *, ttl: float | None = None) -> bool:
+        """Sets a key if it has the value `expected`, where `None` means absent. Returns whether it did."""
+        if expected is not None and ttl is not None:
+            return self.txn(Txn().when_value(key, "==", expected).put(key, value).expire(key, ttl)).held
+        old = None if expected is None else encode(expected)
+        request = pb.CasRequest(key=encode(key), expected=old, value=encode(value), ttl_ms=to_ms(ttl))
+        try:
+            self._caller.write("Cas", request, pb.WriteResponse)
+        except PreconditionError as error:
+            if error.code != "MISMATCH":
+                raise
+            return False
+        return True
+
+    def expire(self, key: Data, ttl: float | None) -> bool:
+        """Lets a key expire after `ttl`, or never if that is `None`. Returns whether the key exists."""
+        request = pb.ExpireRequest(key=encode(key), ttl_ms=to_ms(ttl))
+        return self._caller.write("Expire", request, pb.ExpireResponse).exists
+
+    def ttl(self, key: Data) -> float | None:
+        """Returns the time until a key expires: `math.inf` if it is permanent, and `None` if it is absent."""
+        response = self._caller.read("Ttl", pb.TtlRequest(key=encode(key)), pb.TtlResponse)
+        if not response.exists:
+            return None
+        return response.ttl_ms / 1000 if response.HasField("ttl_ms") else math.inf
+
+    def txn(self, txn: Txn) -> TxnResult:
+        """Executes a transaction atomically."""
+        return execute(self._caller, txn)
+
+    def scan(self, prefix: Data = "", *, after: Data = "", keys_only: bool = False) -> Iterator[Entry]:
+        """Yields the entries with a prefix in key order. It reads page by page, so the result isn't a snapshot."""
+        request = pb.ScanRequest(prefix=encode(prefix), after=encode(after), keys_only=keys_only)
+        while True:
+            page = self._caller.read("Scan", request, pb.ScanResponse)
+            for pair in page.pairs:
+                yield Entry(pair.key, pair.value, pair.version)
+                request.after = pair.key
+            if page.done:
+                return
+
+    def watch(
+        self,
+        prefix: Data = "",
+        *,
+        exact: bool = False,
+        with_state: bool = False,
+        previous: bool = False,
+        cursor: bytes = b"",
+    ) -> Watch:
+        """Watches the keys with a prefix, or one key if `exact`. It reports every change after this call returns.
+
+        `with_state` begins with the existing keys, `previous` adds old values, and `cursor` continues an earlier watch.
+        """
+        # With this limit, no event comes in pieces.
+        request = pb.WatchRequest(
+            cursor=cursor, with_state=with_state, previous=previous, max_response_bytes=MESSAGE_BYTES_MAX
+        )
+        if exact:
+            request.key = encode(prefix)
+        else:
+            request.prefix = encode(prefix)
+        return Watch(self._caller, request)
+
+    def lock(self, name: Data, *, ttl: float = 12, wait: float = math.inf) -> Lock:
+        """Acquires a lock, and renews it in the background. It isn't reentrant.
+
+        No attempt begins later than `wait`. If the holder vanishes, others have to wait for `ttl`.
+        """
+        return acquire(self._caller, encode(name), ttl, wait)
+
+    def close(self) -> None:
+        """Cancels all calls, and ends all watches. Locks that weren't released are lost, and expire."""
+        self._caller.transport.close()
+
+    def __enter__(self) -> Client:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()

@@ -1,0 +1,26 @@
+"""Time for deadlines, and pauses between retries."""
+
+import random
+import sys
+import time
+from collections.abc import Iterator
+
+# Clients must pause for different times, even if their programs call random.seed.
+_RANDOM = random.SystemRandom()
+
+
+def now() -> float:
+    """Returns seconds on a clock that also runs while the machine sleeps, as locks and sessions expire meanwhile."""
+    if sys.platform == "linux":
+        return time.clock_gettime(time.CLOCK_BOOTTIME)
+    if sys.platform == "darwin":
+        return time.clock_gettime(time.CLOCK_MONOTONIC)
+    return time.monotonic()
+
+
+def backoff() -> Iterator[float]:
+    """Yields random pauses that grow from 10 ms to 500 ms."""
+    pause = 0.01
+    while True:
+        yield _RANDOM.uniform(pause / 2, pause)
+        pause = min(pause * 2, 0.5)

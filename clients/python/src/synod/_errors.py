@@ -1,0 +1,92 @@
+"""The client's exceptions, and their translation from gRPC."""
+
+import enum
+
+import grpc
+
+
+class Outcome(enum.Enum):
+    """Whether a failed call had an effect, over all its attempts."""
+
+    NOT_EXECUTED = "not executed"
+    """It had no effect, and never will."""
+    UNKNOWN = "unknown"
+    """It may have taken effect, or may still do so."""
+    EXECUTED = "executed"
+    """It ran, and failed without changing anything."""
+
+
+class Error(Exception):
+    """A failed call. `code` is stable, and `message` isn't. `operation` is the index in a failed transaction."""
+
+    def __init__(self, code: str, message: str, outcome: Outcome = Outcome.NOT_EXECUTED) -> None:
+        super().__init__(code, message)
+        self.code = code
+        self.message = message
+        self.outcome = outcome
+        self.operation: int | None = None
+
+    def __str__(self) -> str:
+        return f"{self.code}: {self.message} (outcome: {self.outcome.value})"
+
+
+class UnavailableError(Error):
+    """No attempt succeeded before the timeout. A later call may."""
+
+
+class PreconditionError(Error):
+    """The request doesn't fit the state, such as an increment of text."""
+
+
+class InvalidError(Error):
+    """The request is malformed."""
+
+
+class LimitError(Error):
+    """The request is too large, or a node's memory or disk is full."""
+
+
+class AccessError(Error):
+    """The credentials belong to no user, or the user's roles don't allow the call."""
+
+
+class ClosedError(Error):
+    """The client or the watch is closed, or can't be used in this process."""
+
+
+class LockHeldError(Error):
+    """Another client held the lock until the end of the wait."""
+
+
+class LockLostError(Error):
+    """The lock was lost before its `with` block ended."""
+
+
+_BY_CODE: dict[str, type[Error]] = {
+    **dict.fromkeys(["TOO_LARGE", "STATE_FULL", "DISK_FULL"], LimitError),
+    **dict.fromkeys(["NOT_AUTHENTICATED", "NOT_ALLOWED"], AccessError),
+    **dict.fromkeys(["ALREADY_ACKNOWLEDGED", "MISMATCHED_REPLY"], Error),
+    # Nodes set the timestamps of writes, so another attempt gets a better one.
+    **dict.fromkeys(["SESSION_EXPIRED", "FROM_THE_FUTURE"], UnavailableError),
+}
+_BY_STATUS: dict[grpc.StatusCode, type[Error]] = {
+    grpc.StatusCode.FAILED_PRECONDITION: PreconditionError,
+    grpc.StatusCode.INVALID_ARGUMENT: InvalidError,
+    grpc.StatusCode.OUT_OF_RANGE: LimitError,
+    grpc.StatusCode.PERMISSION_DENIED: AccessError,
+    grpc.StatusCode.UNAUTHENTICATED: AccessError,
+    grpc.StatusCode.UNIMPLEMENTED: Error,
+}
+
+
+def translate(failure: grpc.RpcError, address: str) -> Error:
+    """Returns the error of one attempt. Only an `UnavailableError` is worth a retry."""
+    status = failure.code()
+    metadata = {item.key: str(item.value) for item in failure.trailing_metadata() or ()}
+    code = metadata.get("synod-code", "TIMEOUT" if status is grpc.StatusCode.DEADLINE_EXCEEDED else status.name)
+    outcome = next((known for known in Outcome if known.value == metadata.get("synod-outcome")), Outcome.UNKNOWN)
+    kind = _BY_CODE.get(code) or _BY_STATUS.get(status, UnavailableError)
+    error = kind(code, f"{address}: {failure.details()}", outcome)
+    if "synod-operation" in metadata:
+        error.operation = int(metadata["synod-operation"])
+    return error

@@ -1,0 +1,142 @@
+"""Locks: keys that expire unless their holder renews them.
+
+A holder counts from the time at which it first sent the last successful renewal. The cluster executed that renewal
+later, so the holder gives up before the key expires.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+import socket
+import threading
+from contextlib import suppress
+
+from ._calls import ATTEMPT_S, Caller
+from ._clock import backoff, now
+from ._errors import Error, LockHeldError, LockLostError, Outcome, UnavailableError
+from ._txn import Txn, execute
+from ._values import to_ms
+from .generated import synod_pb2 as pb
+
+# Minimum time to live. Its last quarter covers errors of the clocks.
+TTL_S_MIN = 9
+# Pause between two checks whether another client has removed the key.
+_CHECK_S = 0.4
+
+
+class Lock:
+    """A lock that this process has acquired. `token` is its fencing token: each later holder has a higher one."""
+
+    def __init__(self, caller: Caller, name: bytes, token: int, ttl: float, since: float) -> None:
+        self.name = name
+        self.token = token
+        self._caller = caller
+        self._ttl = ttl
+        self._renewed = since
+        self._ended = threading.Event()
+        self._entered = threading.Lock()
+        self._was_held: bool | None = None
+        threading.Thread(target=self._keep, name="synod-lock", daemon=True).start()
+
+    @property
+    def is_held(self) -> bool:
+        """Whether the holder may go on. Once this is false, it stays false."""
+        if self._caller.transport.is_forked():
+            return False
+        if self._caller.transport.closed.is_set() or now() - self._renewed >= self._ttl * 0.75:
+            self._ended.set()
+        return not self._ended.is_set()
+
+    def wait_lost(self, timeout: float = math.inf) -> bool:
+        """Waits until the lock is lost or released. Returns false if it is still held after `timeout` seconds."""
+        deadline = now() + timeout
+        while self.is_held and now() < deadline:
+            self._ended.wait(min(0.1, deadline - now()))
+        return not self.is_held
+
+    def guard(self) -> Txn:
+        """Begins a transaction whose condition is that the lock still belongs to this holder."""
+        return Txn().when_version(self.name, "==", self.token)
+
+    def release(self) -> bool:
+        """Releases the lock, and returns whether it was held until then. If the request fails, the key expires."""
+        if self._was_held is None:
+            self._was_held = self.is_held
+            self._ended.set()
+            with suppress(Error):
+                self._was_held &= execute(self._caller, self.guard().delete(self.name)).held
+        return self._was_held
+
+    def __enter__(self) -> Lock:
+        if not self._entered.acquire(blocking=False) or self._was_held is not None:
+            raise RuntimeError("a Lock serves one `with` block: call Client.lock again")
+        return self
+
+    def __exit__(self, exception: type[BaseException] | None, *_: object) -> None:
+        if not self.release() and exception is None:
+            raise LockLostError("LOCK_LOST", f"the lock {self.name!r} was lost before its release", Outcome.UNKNOWN)
+
+    def _keep(self) -> None:
+        # Short calls keep a slow check from delaying the renewal.
+        caller = Caller(self._caller.transport, min(self._ttl / 4, 10))
+        while not self.wait_lost(_CHECK_S):
+            sent = now()
+            with suppress(Error):
+                if sent - self._renewed < self._ttl / 4:
+                    if _read(caller, self.name).version != self.token:
+                        self._ended.set()
+                elif execute(caller, self.guard().expire(self.name, self._ttl)) and self.is_held:
+                    self._renewed = sent
+                else:
+                    self._ended.set()
+
+
+def acquire(caller: Caller, name: bytes, ttl: float, wait: float) -> Lock:
+    if not (TTL_S_MIN <= ttl < math.inf and wait >= 0):
+        raise ValueError(f"a lock needs a ttl of at least {TTL_S_MIN} seconds, and a wait of at least 0")
+    # `kvctl lock list` recognizes this form. The random part identifies a claim whose response was lost.
+    holder = f"process {os.getpid()} on {socket.gethostname()} ({os.urandom(8).hex()})".encode()
+    deadline = now() + wait
+    pauses = backoff()
+    try:
+        while True:
+            try:
+                return _claim(caller, name, holder, ttl)
+            except (LockHeldError, UnavailableError):
+                if now() >= deadline:
+                    raise
+            caller.transport.closed.wait(min(next(pauses), deadline - now()))
+    except (UnavailableError, KeyboardInterrupt, SystemExit):
+        # A claim that succeeded unnoticed would block others until it expires.
+        with suppress(Error):
+            undo = Txn().when_value(name, "==", holder).delete(name)
+            execute(Caller(caller.transport, min(ATTEMPT_S, caller.timeout)), undo)
+        raise
+
+
+def _claim(caller: Caller, name: bytes, holder: bytes, ttl: float) -> Lock:
+    taken = LockHeldError("LOCK_HELD", f"another client holds the lock {name!r}")
+    found = _read(caller, name)
+    token = found.version
+    since = -math.inf
+    if not found.found:
+        since = now()
+        try:
+            token = caller.write(
+                "Cas", pb.CasRequest(key=name, value=holder, ttl_ms=to_ms(ttl)), pb.WriteResponse
+            ).version
+        except Error as error:
+            raise (taken if error.code == "MISMATCH" else error) from None
+    elif found.value != holder:
+        raise taken
+    # After a late or lost response, the key may be about to expire.
+    while now() - since > ttl / 4:
+        since = now()
+        if not execute(caller, Txn().when_version(name, "==", token).expire(name, ttl)):
+            raise taken
+    return Lock(caller, name, token, ttl, since)
+
+
+def _read(caller: Caller, name: bytes) -> pb.GetResponse:
+    return caller.read("Get", pb.GetRequest(key=name), pb.GetResponse)

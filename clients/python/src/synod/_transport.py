@@ -1,0 +1,140 @@
+"""Connections to the nodes, and the choice of the node for the next attempt."""
+
+import os
+import re
+import threading
+import weakref
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+import grpc
+
+from ._errors import ClosedError, Error, Outcome, UnavailableError, translate
+
+# Maximum size of a message, as in the nodes. Every valid request and response fits.
+MESSAGE_BYTES_MAX = 18 << 20
+_OPTIONS = [
+    ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
+    ("grpc.enable_http_proxy", 0),
+    # A hidden retry could report "not executed" for a write whose first attempt took effect.
+    ("grpc.enable_retries", 0),
+    # A new channel must not inherit the broken connection or the backoff of an old one.
+    ("grpc.use_local_subchannel_pool", 1),
+]
+
+
+@dataclass(frozen=True)
+class Tls:
+    """Paths of PEM files: the authority (by default gRPC's public ones), and the client's certificate and key."""
+
+    ca: str | Path | None = None
+    cert: str | Path | None = None
+    key: str | Path | None = None
+
+    def __post_init__(self) -> None:
+        if (self.cert is None) != (self.key is None):
+            raise ValueError("a client certificate needs both cert and key")
+
+
+class Transport:
+    """Uses one node until it fails, and then the next one. It connects at the first attempt."""
+
+    # The process that has started gRPC. A forked child that uses gRPC can crash both itself and its parent.
+    _grpc_pid: int | None = None
+
+    def __init__(self, endpoints: str | Iterable[str], tls: Tls | None, token: str | None) -> None:
+        self._addresses = _parse(endpoints)
+        self._pems = [_read_pem(path) for path in (tls.ca, tls.key, tls.cert)] if tls else None
+        if token is not None and not re.fullmatch(r"[ -~]+", token.strip()):
+            raise ValueError("a token is one line of ASCII text")
+        self.metadata = (("authorization", f"Bearer {token.strip()}"),) if token else ()
+        self.closed = threading.Event()
+        # Reentrant, because a signal handler may close the client.
+        self._mutex = threading.RLock()
+        self._turn = 0
+        self._current: grpc.Channel | None = None
+        # A replaced channel lives until its last call ends.
+        self._channels: weakref.WeakSet[grpc.Channel] = weakref.WeakSet()
+
+    def check_open(self) -> None:
+        if self.is_forked():
+            raise ClosedError("FORKED", "gRPC doesn't survive a fork: fork before the first call, or use 'spawn'")
+        if self.closed.is_set():
+            raise ClosedError("CANCELLED", "the client is closed")
+
+    def is_forked(self) -> bool:
+        return Transport._grpc_pid not in (None, os.getpid())
+
+    @contextmanager
+    def attempt(self, connect_timeout: float, *, probe: bool = False) -> Iterator[grpc.Channel]:
+        """Provides a channel for one attempt, and translates its failure.
+
+        A new channel must first answer a health check, as gRPC doesn't report whether it has sent a failed request.
+        """
+        self.check_open()
+        with self._mutex:
+            turn, channel = self._turn, self._current
+        address = self._addresses[turn % len(self._addresses)]
+        outcome = Outcome.NOT_EXECUTED
+        try:
+            if channel is None or probe:
+                channel = channel or self._open(address)
+                check: grpc.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary("/grpc.health.v1.Health/Check")
+                check(b"", connect_timeout)
+                with self._mutex:
+                    if turn == self._turn:
+                        self._current = channel
+            outcome = Outcome.UNKNOWN
+            yield channel
+        except grpc.RpcError as failure:
+            error: Error = translate(failure, address)
+            if outcome is Outcome.NOT_EXECUTED:
+                error.outcome = outcome
+            with self._mutex:
+                if isinstance(error, UnavailableError) and turn == self._turn:
+                    self._turn += 1
+                    self._current = None
+            raise error from None
+        except ValueError:
+            # This is how gRPC reports a closed channel.
+            if not self.closed.is_set():
+                raise
+            raise ClosedError("CANCELLED", "the client is closed", outcome) from None
+
+    def close(self) -> None:
+        if self.is_forked():
+            return
+        with self._mutex:
+            self.closed.set()
+            channels = list(self._channels)
+        for channel in channels:
+            channel.close()
+
+    def _open(self, address: str) -> grpc.Channel:
+        with self._mutex:
+            self.check_open()
+            Transport._grpc_pid = os.getpid()
+            if self._pems:
+                channel = grpc.secure_channel(address, grpc.ssl_channel_credentials(*self._pems), _OPTIONS)
+            else:
+                channel = grpc.insecure_channel(address, _OPTIONS)
+            self._channels.add(channel)
+            return channel
+
+
+def _parse(endpoints: str | Iterable[str]) -> list[str]:
+    addresses = [part.strip() for part in (endpoints.split(",") if isinstance(endpoints, str) else endpoints)]
+    for address in addresses or [""]:
+        match = re.fullmatch(r"(?:[\w.-]+|\[[\w:.%]+\]):(\d+)", address)
+        if not match or not 0 < int(match[1]) < 65536:
+            raise ValueError(f"an endpoint is HOST:PORT, such as 127.0.0.1:7101, not {address!r}")
+    return addresses
+
+
+def _read_pem(path: str | Path | None) -> bytes | None:
+    pem = None if path is None else Path(path).read_bytes()
+    if pem is not None and b"-----BEGIN " not in pem:
+        raise ValueError(f"{path} isn't a PEM file")
+    return pem

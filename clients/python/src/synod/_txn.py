@@ -1,0 +1,120 @@
+"""Builds transactions, and decodes their results."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Literal
+
+from ._calls import Caller
+from ._values import Data, Entry, encode, to_ms
+from .generated import synod_pb2 as pb
+
+Relation = Literal["==", "!=", "<", ">"]
+_RELATIONS = {"==": pb.EQUAL, "!=": pb.NOT_EQUAL, "<": pb.LESS, ">": pb.GREATER}
+
+
+@dataclass(frozen=True)
+class TxnResult:
+    """Whether all conditions held, which is also its truth value, and the results of the branch that ran."""
+
+    held: bool
+    results: list[Entry | int | None]
+
+    def __bool__(self) -> bool:
+        return self.held
+
+
+class Txn:
+    """Conditions and operations for `Client.txn`. Each method changes the transaction and returns it."""
+
+    def __init__(self) -> None:
+        self._request = pb.TxnRequest()
+        self._is_otherwise = False
+
+    def when_present(self, key: Data) -> Txn:
+        """Requires that the key exists."""
+        return self._when(key, present=True)
+
+    def when_absent(self, key: Data) -> Txn:
+        """Requires that the key doesn't exist."""
+        return self._when(key, present=False)
+
+    def when_value(self, key: Data, relation: Relation, value: Data) -> Txn:
+        """Compares the value byte by byte."""
+        return self._when(key, value=pb.ValueCondition(relation=_parse(relation), value=encode(value)))
+
+    def when_number(self, key: Data, relation: Relation, number: int) -> Txn:
+        """Compares the value as a decimal number. An absent key counts as 0."""
+        return self._when(key, number=pb.NumberCondition(relation=_parse(relation), number=number))
+
+    def when_version(self, key: Data, relation: Relation, version: int) -> Txn:
+        """Compares the version. An absent key has version 0."""
+        return self._when(key, version=pb.VersionCondition(relation=_parse(relation), version=version))
+
+    def otherwise(self) -> Txn:
+        """Begins the operations that run if a condition doesn't hold."""
+        self._is_otherwise = True
+        return self
+
+    def get(self, key: Data) -> Txn:
+        """Reads a key. The result is an `Entry` or `None`."""
+        return self._add(pb.TxnOp(get=encode(key)))
+
+    def put(self, key: Data, value: Data) -> Txn:
+        """Sets a key. The result is the value's length."""
+        return self._add(pb.TxnOp(put=pb.TxnPut(key=encode(key), value=encode(value))))
+
+    def append(self, key: Data, value: Data) -> Txn:
+        """Appends to a value. The result is the new length."""
+        return self._add(pb.TxnOp(append=pb.TxnPut(key=encode(key), value=encode(value))))
+
+    def incr(self, key: Data, by: int = 1) -> Txn:
+        """Adds to a number. The result is the sum."""
+        return self._add(pb.TxnOp(incr=pb.TxnIncr(key=encode(key), by=by)))
+
+    def delete(self, key: Data) -> Txn:
+        """Removes a key. The result says whether it existed."""
+        return self._add(pb.TxnOp(delete=encode(key)))
+
+    def copy(self, key: Data, *, source: Data) -> Txn:
+        """Gives `key` the state that `source` had before the transaction. The result says whether that existed."""
+        copy = pb.TxnCopy(key=encode(key))
+        # Nodes of every release know this field, unlike its alias `source`.
+        setattr(copy, "from", encode(source))
+        return self._add(pb.TxnOp(copy=copy))
+
+    def expire(self, key: Data, ttl: float | None) -> Txn:
+        """Like `Client.expire`. It runs after all operations of its branch, and has no result."""
+        self._request.expiries.add(key=encode(key), ttl_ms=to_ms(ttl), otherwise=self._is_otherwise)
+        return self
+
+    def _when(self, key: Data, **condition: object) -> Txn:
+        self._request.compares.add(key=encode(key), **condition)
+        return self
+
+    def _add(self, operation: pb.TxnOp) -> Txn:
+        (self._request.otherwise if self._is_otherwise else self._request.then).append(operation)
+        return self
+
+
+def execute(caller: Caller, txn: Txn) -> TxnResult:
+    # Each execution has its own session, and threads may share a transaction.
+    request = pb.TxnRequest()
+    request.CopyFrom(txn._request)
+    response = caller.write("Txn", request, pb.TxnResponse)
+    operations = request.then if response.held else request.otherwise
+    return TxnResult(response.held, list(map(_decode, operations, response.results)))
+
+
+def _decode(operation: pb.TxnOp, result: pb.TxnResult) -> Entry | int | None:
+    if result.HasField("value"):
+        return Entry(operation.get, result.value.value, result.value.version) if result.value.found else None
+    if result.HasField("existed"):
+        return result.existed
+    return result.length if result.HasField("length") else result.number
+
+
+def _parse(relation: Relation) -> pb.Relation:
+    if relation not in _RELATIONS:
+        raise ValueError(f"a relation is one of {', '.join(_RELATIONS)}, not {relation!r}")
+    return _RELATIONS[relation]

@@ -1,0 +1,31 @@
+"""Keys, values and times to live."""
+
+import math
+from typing import NamedTuple
+
+Data = str | bytes
+
+
+class Entry(NamedTuple):
+    """A key with its value. The version grows with each change of the key."""
+
+    key: bytes
+    value: bytes
+    version: int
+
+
+def encode(data: Data) -> bytes:
+    if isinstance(data, str):
+        return data.encode()
+    # Protobuf would take None for the empty key, and bytes(3) is three zeros.
+    if not isinstance(data, bytes | bytearray | memoryview):
+        raise TypeError(f"keys and values are str or bytes, not {type(data).__name__}")
+    return bytes(data)
+
+
+def to_ms(ttl: float | None) -> int | None:
+    if ttl is None:
+        return None
+    if not 0 < ttl < math.inf:
+        raise ValueError(f"ttl is a positive number of seconds, not {ttl}")
+    return math.ceil(ttl * 1000)

@@ -1,0 +1,1 @@
+"""The messages of synod.proto. `tests/scripts/python.sh generate` writes them."""

@@ -1,0 +1,1763 @@
+from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import message as _message
+from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
+
+DESCRIPTOR: _descriptor.FileDescriptor
+
+class Consistency(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    LINEARIZABLE: _ClassVar[Consistency]
+    LEASE: _ClassVar[Consistency]
+    STALE: _ClassVar[Consistency]
+
+class Code(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    CODE_UNSPECIFIED: _ClassVar[Code]
+    NOT_LEADER: _ClassVar[Code]
+    WRONG_GROUP: _ClassVar[Code]
+    BUSY: _ClassVar[Code]
+    DISK_FULL: _ClassVar[Code]
+    TOO_LARGE: _ClassVar[Code]
+    INVALID: _ClassVar[Code]
+    NO_LEADER: _ClassVar[Code]
+    STOPPING: _ClassVar[Code]
+    AWAITING: _ClassVar[Code]
+    OLD_RELEASE: _ClassVar[Code]
+    GROUP_UNREACHABLE: _ClassVar[Code]
+    NOT_ALLOWED: _ClassVar[Code]
+
+class Outcome(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    NOT_EXECUTED: _ClassVar[Outcome]
+    UNKNOWN: _ClassVar[Outcome]
+    EXECUTED: _ClassVar[Outcome]
+
+class WatchKind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    PUT: _ClassVar[WatchKind]
+    DELETED: _ClassVar[WatchKind]
+    EXPIRED: _ClassVar[WatchKind]
+    RESYNC: _ClassVar[WatchKind]
+    EXISTS: _ClassVar[WatchKind]
+    SYNCED: _ClassVar[WatchKind]
+    LARGE: _ClassVar[WatchKind]
+
+class Relation(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    EQUAL: _ClassVar[Relation]
+    NOT_EQUAL: _ClassVar[Relation]
+    LESS: _ClassVar[Relation]
+    GREATER: _ClassVar[Relation]
+
+class TlsMode(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    TLS_MODE_OFF: _ClassVar[TlsMode]
+    TLS_MODE_ACCEPT: _ClassVar[TlsMode]
+    TLS_MODE_DIAL: _ClassVar[TlsMode]
+    TLS_MODE_REQUIRE: _ClassVar[TlsMode]
+LINEARIZABLE: Consistency
+LEASE: Consistency
+STALE: Consistency
+CODE_UNSPECIFIED: Code
+NOT_LEADER: Code
+WRONG_GROUP: Code
+BUSY: Code
+DISK_FULL: Code
+TOO_LARGE: Code
+INVALID: Code
+NO_LEADER: Code
+STOPPING: Code
+AWAITING: Code
+OLD_RELEASE: Code
+GROUP_UNREACHABLE: Code
+NOT_ALLOWED: Code
+NOT_EXECUTED: Outcome
+UNKNOWN: Outcome
+EXECUTED: Outcome
+PUT: WatchKind
+DELETED: WatchKind
+EXPIRED: WatchKind
+RESYNC: WatchKind
+EXISTS: WatchKind
+SYNCED: WatchKind
+LARGE: WatchKind
+EQUAL: Relation
+NOT_EQUAL: Relation
+LESS: Relation
+GREATER: Relation
+TLS_MODE_OFF: TlsMode
+TLS_MODE_ACCEPT: TlsMode
+TLS_MODE_DIAL: TlsMode
+TLS_MODE_REQUIRE: TlsMode
+
+class ClientFrame(_message.Message):
+    __slots__ = ("calls", "traced")
+    CALLS_FIELD_NUMBER: _ClassVar[int]
+    TRACED_FIELD_NUMBER: _ClassVar[int]
+    calls: _containers.RepeatedCompositeFieldContainer[Call]
+    traced: _containers.RepeatedCompositeFieldContainer[TracedCall]
+    def __init__(self, calls: _Optional[_Iterable[_Union[Call, _Mapping]]] = ..., traced: _Optional[_Iterable[_Union[TracedCall, _Mapping]]] = ...) -> None: ...
+
+class TracedCall(_message.Message):
+    __slots__ = ("id", "traceparent")
+    ID_FIELD_NUMBER: _ClassVar[int]
+    TRACEPARENT_FIELD_NUMBER: _ClassVar[int]
+    id: int
+    traceparent: str
+    def __init__(self, id: _Optional[int] = ..., traceparent: _Optional[str] = ...) -> None: ...
+
+class Call(_message.Message):
+    __slots__ = ("id", "group", "write", "read", "consistency")
+    ID_FIELD_NUMBER: _ClassVar[int]
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    WRITE_FIELD_NUMBER: _ClassVar[int]
+    READ_FIELD_NUMBER: _ClassVar[int]
+    CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
+    id: int
+    group: int
+    write: bytes
+    read: bytes
+    consistency: Consistency
+    def __init__(self, id: _Optional[int] = ..., group: _Optional[int] = ..., write: _Optional[bytes] = ..., read: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ...) -> None: ...
+
+class ServerFrame(_message.Message):
+    __slots__ = ("answers", "log_time", "hello", "routing")
+    ANSWERS_FIELD_NUMBER: _ClassVar[int]
+    LOG_TIME_FIELD_NUMBER: _ClassVar[int]
+    HELLO_FIELD_NUMBER: _ClassVar[int]
+    ROUTING_FIELD_NUMBER: _ClassVar[int]
+    answers: _containers.RepeatedCompositeFieldContainer[Answer]
+    log_time: int
+    hello: Hello
+    routing: Routing
+    def __init__(self, answers: _Optional[_Iterable[_Union[Answer, _Mapping]]] = ..., log_time: _Optional[int] = ..., hello: _Optional[_Union[Hello, _Mapping]] = ..., routing: _Optional[_Union[Routing, _Mapping]] = ...) -> None: ...
+
+class Answer(_message.Message):
+    __slots__ = ("id", "reply", "found", "refusal")
+    ID_FIELD_NUMBER: _ClassVar[int]
+    REPLY_FIELD_NUMBER: _ClassVar[int]
+    FOUND_FIELD_NUMBER: _ClassVar[int]
+    REFUSAL_FIELD_NUMBER: _ClassVar[int]
+    id: int
+    reply: bytes
+    found: bytes
+    refusal: Refusal
+    def __init__(self, id: _Optional[int] = ..., reply: _Optional[bytes] = ..., found: _Optional[bytes] = ..., refusal: _Optional[_Union[Refusal, _Mapping]] = ...) -> None: ...
+
+class Refusal(_message.Message):
+    __slots__ = ("code", "message", "leader", "leader_address", "group", "outcome", "generation", "epoch", "state_full")
+    CODE_FIELD_NUMBER: _ClassVar[int]
+    MESSAGE_FIELD_NUMBER: _ClassVar[int]
+    LEADER_FIELD_NUMBER: _ClassVar[int]
+    LEADER_ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    OUTCOME_FIELD_NUMBER: _ClassVar[int]
+    GENERATION_FIELD_NUMBER: _ClassVar[int]
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
+    STATE_FULL_FIELD_NUMBER: _ClassVar[int]
+    code: Code
+    message: str
+    leader: int
+    leader_address: str
+    group: int
+    outcome: Outcome
+    generation: int
+    epoch: int
+    state_full: bool
+    def __init__(self, code: _Optional[_Union[Code, str]] = ..., message: _Optional[str] = ..., leader: _Optional[int] = ..., leader_address: _Optional[str] = ..., group: _Optional[int] = ..., outcome: _Optional[_Union[Outcome, str]] = ..., generation: _Optional[int] = ..., epoch: _Optional[int] = ..., state_full: bool = ...) -> None: ...
+
+class Hello(_message.Message):
+    __slots__ = ("node", "cluster", "routing", "key_bytes_max", "value_bytes_max")
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_FIELD_NUMBER: _ClassVar[int]
+    ROUTING_FIELD_NUMBER: _ClassVar[int]
+    KEY_BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
+    VALUE_BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
+    node: int
+    cluster: bytes
+    routing: Routing
+    key_bytes_max: int
+    value_bytes_max: int
+    def __init__(self, node: _Optional[int] = ..., cluster: _Optional[bytes] = ..., routing: _Optional[_Union[Routing, _Mapping]] = ..., key_bytes_max: _Optional[int] = ..., value_bytes_max: _Optional[int] = ...) -> None: ...
+
+class Routing(_message.Message):
+    __slots__ = ("version", "shards", "groups", "owners", "epochs", "config")
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    SHARDS_FIELD_NUMBER: _ClassVar[int]
+    GROUPS_FIELD_NUMBER: _ClassVar[int]
+    OWNERS_FIELD_NUMBER: _ClassVar[int]
+    EPOCHS_FIELD_NUMBER: _ClassVar[int]
+    CONFIG_FIELD_NUMBER: _ClassVar[int]
+    version: int
+    shards: int
+    groups: _containers.RepeatedCompositeFieldContainer[Group]
+    owners: _containers.RepeatedScalarFieldContainer[int]
+    epochs: _containers.RepeatedScalarFieldContainer[int]
+    config: int
+    def __init__(self, version: _Optional[int] = ..., shards: _Optional[int] = ..., groups: _Optional[_Iterable[_Union[Group, _Mapping]]] = ..., owners: _Optional[_Iterable[int]] = ..., epochs: _Optional[_Iterable[int]] = ..., config: _Optional[int] = ...) -> None: ...
+
+class Group(_message.Message):
+    __slots__ = ("id", "generation", "members", "leader")
+    ID_FIELD_NUMBER: _ClassVar[int]
+    GENERATION_FIELD_NUMBER: _ClassVar[int]
+    MEMBERS_FIELD_NUMBER: _ClassVar[int]
+    LEADER_FIELD_NUMBER: _ClassVar[int]
+    id: int
+    generation: int
+    members: _containers.RepeatedCompositeFieldContainer[Member]
+    leader: int
+    def __init__(self, id: _Optional[int] = ..., generation: _Optional[int] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., leader: _Optional[int] = ...) -> None: ...
+
+class Member(_message.Message):
+    __slots__ = ("node", "client_address")
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    CLIENT_ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    node: int
+    client_address: str
+    def __init__(self, node: _Optional[int] = ..., client_address: _Optional[str] = ...) -> None: ...
+
+class Session(_message.Message):
+    __slots__ = ("client", "sequence", "ack_through", "sent_at")
+    CLIENT_FIELD_NUMBER: _ClassVar[int]
+    SEQUENCE_FIELD_NUMBER: _ClassVar[int]
+    ACK_THROUGH_FIELD_NUMBER: _ClassVar[int]
+    SENT_AT_FIELD_NUMBER: _ClassVar[int]
+    client: bytes
+    sequence: int
+    ack_through: int
+    sent_at: int
+    def __init__(self, client: _Optional[bytes] = ..., sequence: _Optional[int] = ..., ack_through: _Optional[int] = ..., sent_at: _Optional[int] = ...) -> None: ...
+
+class BorrowSessionRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class BorrowSessionResponse(_message.Message):
+    __slots__ = ("client", "sequence", "for_ms")
+    CLIENT_FIELD_NUMBER: _ClassVar[int]
+    SEQUENCE_FIELD_NUMBER: _ClassVar[int]
+    FOR_MS_FIELD_NUMBER: _ClassVar[int]
+    client: bytes
+    sequence: int
+    for_ms: int
+    def __init__(self, client: _Optional[bytes] = ..., sequence: _Optional[int] = ..., for_ms: _Optional[int] = ...) -> None: ...
+
+class ReturnSessionRequest(_message.Message):
+    __slots__ = ("client", "sequence")
+    CLIENT_FIELD_NUMBER: _ClassVar[int]
+    SEQUENCE_FIELD_NUMBER: _ClassVar[int]
+    client: bytes
+    sequence: int
+    def __init__(self, client: _Optional[bytes] = ..., sequence: _Optional[int] = ...) -> None: ...
+
+class ReturnSessionResponse(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class GetRequest(_message.Message):
+    __slots__ = ("key", "consistency")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    consistency: Consistency
+    def __init__(self, key: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ...) -> None: ...
+
+class GetResponse(_message.Message):
+    __slots__ = ("found", "value", "version", "omitted")
+    FOUND_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    OMITTED_FIELD_NUMBER: _ClassVar[int]
+    found: bool
+    value: bytes
+    version: int
+    omitted: bool
+    def __init__(self, found: bool = ..., value: _Optional[bytes] = ..., version: _Optional[int] = ..., omitted: bool = ...) -> None: ...
+
+class GetChunk(_message.Message):
+    __slots__ = ("found", "piece", "version", "length")
+    FOUND_FIELD_NUMBER: _ClassVar[int]
+    PIECE_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    LENGTH_FIELD_NUMBER: _ClassVar[int]
+    found: bool
+    piece: bytes
+    version: int
+    length: int
+    def __init__(self, found: bool = ..., piece: _Optional[bytes] = ..., version: _Optional[int] = ..., length: _Optional[int] = ...) -> None: ...
+
+class PutRequest(_message.Message):
+    __slots__ = ("key", "value", "session", "ttl_ms")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    SESSION_FIELD_NUMBER: _ClassVar[int]
+    TTL_MS_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    value: bytes
+    session: Session
+    ttl_ms: int
+    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., session: _Optional[_Union[Session, _Mapping]] = ..., ttl_ms: _Optional[int] = ...) -> None: ...
+
+class ExpireRequest(_message.Message):
+    __slots__ = ("key", "ttl_ms", "session")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    TTL_MS_FIELD_NUMBER: _ClassVar[int]
+    SESSION_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    ttl_ms: int
+    session: Session
+    def __init__(self, key: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ..., session: _Optional[_Union[Session, _Mapping]] = ...) -> None: ...
+
+class ExpireResponse(_message.Message):
+    __slots__ = ("exists", "log_time")
+    EXISTS_FIELD_NUMBER: _ClassVar[int]
+    LOG_TIME_FIELD_NUMBER: _ClassVar[int]
+    exists: bool
+    log_time: int
+    def __init__(self, exists: bool = ..., log_time: _Optional[int] = ...) -> None: ...
+
+class TtlRequest(_message.Message):
+    __slots__ = ("key", "consistency")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    consistency: Consistency
+    def __init__(self, key: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ...) -> None: ...
+
+class TtlResponse(_message.Message):
+    __slots__ = ("exists", "ttl_ms")
+    EXISTS_FIELD_NUMBER: _ClassVar[int]
+    TTL_MS_FIELD_NUMBER: _ClassVar[int]
+    exists: bool
+    ttl_ms: int
+    def __init__(self, exists: bool = ..., ttl_ms: _Optional[int] = ...) -> None: ...
+
+class AppendRequest(_message.Message):
+    __slots__ = ("key", "value", "session")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    SESSION_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    value: bytes
+    session: Session
+    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., session: _Optional[_Union[Session, _Mapping]] = ...) -> None: ...
+
+class WriteResponse(_message.Message):
+    __slots__ = ("length", "version", "log_time", "ttl_ms")
+    LENGTH_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    LOG_TIME_FIELD_NUMBER: _ClassVar[int]
+    TTL_MS_FIELD_NUMBER: _ClassVar[int]
+    length: int
+    version: int
+    log_time: int
+    ttl_ms: int
+    def __init__(self, length: _Optional[int] = ..., version: _Optional[int] = ..., log_time: _Optional[int] = ..., ttl_ms: _Optional[int] = ...) -> None: ...
+
+class DeleteRequest(_message.Message):
+    __slots__ = ("key", "session")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    SESSION_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    session: Session
+    def __init__(self, key: _Optional[bytes] = ..., session: _Optional[_Union[Session, _Mapping]] = ...) -> None: ...
+
+class DeleteResponse(_message.Message):
+    __slots__ = ("existed", "log_time")
+    EXISTED_FIELD_NUMBER: _ClassVar[int]
+    LOG_TIME_FIELD_NUMBER: _ClassVar[int]
+    existed: bool
+    log_time: int
+    def __init__(self, existed: bool = ..., log_time: _Optional[int] = ...) -> None: ...
+
+class CasRequest(_message.Message):
+    __slots__ = ("key", "expected", "value", "session", "ttl_ms")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    EXPECTED_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    SESSION_FIELD_NUMBER: _ClassVar[int]
+    TTL_MS_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    expected: bytes
+    value: bytes
+    session: Session
+    ttl_ms: int
+    def __init__(self, key: _Optional[bytes] = ..., expected: _Optional[bytes] = ..., value: _Optional[bytes] = ..., session: _Optional[_Union[Session, _Mapping]] = ..., ttl_ms: _Optional[int] = ...) -> None: ...
+
+class IncrRequest(_message.Message):
+    __slots__ = ("key", "by", "session")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    BY_FIELD_NUMBER: _ClassVar[int]
+    SESSION_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    by: int
+    session: Session
+    def __init__(self, key: _Optional[bytes] = ..., by: _Optional[int] = ..., session: _Optional[_Union[Session, _Mapping]] = ...) -> None: ...
+
+class IncrResponse(_message.Message):
+    __slots__ = ("value", "version", "log_time")
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    LOG_TIME_FIELD_NUMBER: _ClassVar[int]
+    value: int
+    version: int
+    log_time: int
+    def __init__(self, value: _Optional[int] = ..., version: _Optional[int] = ..., log_time: _Optional[int] = ...) -> None: ...
+
+class ScanRequest(_message.Message):
+    __slots__ = ("prefix", "after", "limit", "keys_only", "consistency", "max_response_bytes")
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
+    AFTER_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    KEYS_ONLY_FIELD_NUMBER: _ClassVar[int]
+    CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
+    MAX_RESPONSE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    prefix: bytes
+    after: bytes
+    limit: int
+    keys_only: bool
+    consistency: Consistency
+    max_response_bytes: int
+    def __init__(self, prefix: _Optional[bytes] = ..., after: _Optional[bytes] = ..., limit: _Optional[int] = ..., keys_only: bool = ..., consistency: _Optional[_Union[Consistency, str]] = ..., max_response_bytes: _Optional[int] = ...) -> None: ...
+
+class ScanResponse(_message.Message):
+    __slots__ = ("pairs", "done", "max_response_bytes")
+    PAIRS_FIELD_NUMBER: _ClassVar[int]
+    DONE_FIELD_NUMBER: _ClassVar[int]
+    MAX_RESPONSE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    pairs: _containers.RepeatedCompositeFieldContainer[Pair]
+    done: bool
+    max_response_bytes: int
+    def __init__(self, pairs: _Optional[_Iterable[_Union[Pair, _Mapping]]] = ..., done: bool = ..., max_response_bytes: _Optional[int] = ...) -> None: ...
+
+class WatchRequest(_message.Message):
+    __slots__ = ("key", "prefix", "cursor", "with_state", "previous", "max_response_bytes")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
+    CURSOR_FIELD_NUMBER: _ClassVar[int]
+    WITH_STATE_FIELD_NUMBER: _ClassVar[int]
+    PREVIOUS_FIELD_NUMBER: _ClassVar[int]
+    MAX_RESPONSE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    prefix: bytes
+    cursor: bytes
+    with_state: bool
+    previous: bool
+    max_response_bytes: int
+    def __init__(self, key: _Optional[bytes] = ..., prefix: _Optional[bytes] = ..., cursor: _Optional[bytes] = ..., with_state: bool = ..., previous: bool = ..., max_response_bytes: _Optional[int] = ...) -> None: ...
+
+class WatchResponse(_message.Message):
+    __slots__ = ("events", "cursor", "piece", "nodes", "cluster", "max_response_bytes")
+    EVENTS_FIELD_NUMBER: _ClassVar[int]
+    CURSOR_FIELD_NUMBER: _ClassVar[int]
+    PIECE_FIELD_NUMBER: _ClassVar[int]
+    NODES_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_FIELD_NUMBER: _ClassVar[int]
+    MAX_RESPONSE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    events: _containers.RepeatedCompositeFieldContainer[WatchEvent]
+    cursor: bytes
+    piece: bytes
+    nodes: _containers.RepeatedScalarFieldContainer[str]
+    cluster: bytes
+    max_response_bytes: int
+    def __init__(self, events: _Optional[_Iterable[_Union[WatchEvent, _Mapping]]] = ..., cursor: _Optional[bytes] = ..., piece: _Optional[bytes] = ..., nodes: _Optional[_Iterable[str]] = ..., cluster: _Optional[bytes] = ..., max_response_bytes: _Optional[int] = ...) -> None: ...
+
+class WatchEvent(_message.Message):
+    __slots__ = ("kind", "key", "value", "version", "previous")
+    KIND_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    PREVIOUS_FIELD_NUMBER: _ClassVar[int]
+    kind: WatchKind
+    key: bytes
+    value: bytes
+    version: int
+    previous: WatchPrevious
+    def __init__(self, kind: _Optional[_Union[WatchKind, str]] = ..., key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., version: _Optional[int] = ..., previous: _Optional[_Union[WatchPrevious, _Mapping]] = ...) -> None: ...
+
+class WatchPrevious(_message.Message):
+    __slots__ = ("value", "version")
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    value: bytes
+    version: int
+    def __init__(self, value: _Optional[bytes] = ..., version: _Optional[int] = ...) -> None: ...
+
+class TxnRequest(_message.Message):
+    __slots__ = ("compares", "then", "otherwise", "session", "expiries", "max_response_bytes")
+    COMPARES_FIELD_NUMBER: _ClassVar[int]
+    THEN_FIELD_NUMBER: _ClassVar[int]
+    OTHERWISE_FIELD_NUMBER: _ClassVar[int]
+    SESSION_FIELD_NUMBER: _ClassVar[int]
+    EXPIRIES_FIELD_NUMBER: _ClassVar[int]
+    MAX_RESPONSE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    compares: _containers.RepeatedCompositeFieldContainer[TxnCompare]
+    then: _containers.RepeatedCompositeFieldContainer[TxnOp]
+    otherwise: _containers.RepeatedCompositeFieldContainer[TxnOp]
+    session: Session
+    expiries: _containers.RepeatedCompositeFieldContainer[TxnExpiry]
+    max_response_bytes: int
+    def __init__(self, compares: _Optional[_Iterable[_Union[TxnCompare, _Mapping]]] = ..., then: _Optional[_Iterable[_Union[TxnOp, _Mapping]]] = ..., otherwise: _Optional[_Iterable[_Union[TxnOp, _Mapping]]] = ..., session: _Optional[_Union[Session, _Mapping]] = ..., expiries: _Optional[_Iterable[_Union[TxnExpiry, _Mapping]]] = ..., max_response_bytes: _Optional[int] = ...) -> None: ...
+
+class TxnExpiry(_message.Message):
+    __slots__ = ("key", "ttl_ms", "otherwise")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    TTL_MS_FIELD_NUMBER: _ClassVar[int]
+    OTHERWISE_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    ttl_ms: int
+    otherwise: bool
+    def __init__(self, key: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ..., otherwise: bool = ...) -> None: ...
+
+class TxnCompare(_message.Message):
+    __slots__ = ("key", "present", "value", "version", "number")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    PRESENT_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    present: bool
+    value: ValueCondition
+    version: VersionCondition
+    number: NumberCondition
+    def __init__(self, key: _Optional[bytes] = ..., present: bool = ..., value: _Optional[_Union[ValueCondition, _Mapping]] = ..., version: _Optional[_Union[VersionCondition, _Mapping]] = ..., number: _Optional[_Union[NumberCondition, _Mapping]] = ...) -> None: ...
+
+class ValueCondition(_message.Message):
+    __slots__ = ("relation", "value")
+    RELATION_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    relation: Relation
+    value: bytes
+    def __init__(self, relation: _Optional[_Union[Relation, str]] = ..., value: _Optional[bytes] = ...) -> None: ...
+
+class VersionCondition(_message.Message):
+    __slots__ = ("relation", "version")
+    RELATION_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    relation: Relation
+    version: int
+    def __init__(self, relation: _Optional[_Union[Relation, str]] = ..., version: _Optional[int] = ...) -> None: ...
+
+class NumberCondition(_message.Message):
+    __slots__ = ("relation", "number")
+    RELATION_FIELD_NUMBER: _ClassVar[int]
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    relation: Relation
+    number: int
+    def __init__(self, relation: _Optional[_Union[Relation, str]] = ..., number: _Optional[int] = ...) -> None: ...
+
+class TxnOp(_message.Message):
+    __slots__ = ("get", "put", "append", "delete", "incr", "cas", "copy")
+    GET_FIELD_NUMBER: _ClassVar[int]
+    PUT_FIELD_NUMBER: _ClassVar[int]
+    APPEND_FIELD_NUMBER: _ClassVar[int]
+    DELETE_FIELD_NUMBER: _ClassVar[int]
+    INCR_FIELD_NUMBER: _ClassVar[int]
+    CAS_FIELD_NUMBER: _ClassVar[int]
+    COPY_FIELD_NUMBER: _ClassVar[int]
+    get: bytes
+    put: TxnPut
+    append: TxnPut
+    delete: bytes
+    incr: TxnIncr
+    cas: TxnCas
+    copy: TxnCopy
+    def __init__(self, get: _Optional[bytes] = ..., put: _Optional[_Union[TxnPut, _Mapping]] = ..., append: _Optional[_Union[TxnPut, _Mapping]] = ..., delete: _Optional[bytes] = ..., incr: _Optional[_Union[TxnIncr, _Mapping]] = ..., cas: _Optional[_Union[TxnCas, _Mapping]] = ..., copy: _Optional[_Union[TxnCopy, _Mapping]] = ...) -> None: ...
+
+class TxnPut(_message.Message):
+    __slots__ = ("key", "value")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    value: bytes
+    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ...) -> None: ...
+
+class TxnIncr(_message.Message):
+    __slots__ = ("key", "by")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    BY_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    by: int
+    def __init__(self, key: _Optional[bytes] = ..., by: _Optional[int] = ...) -> None: ...
+
+class TxnCas(_message.Message):
+    __slots__ = ("key", "expected", "value")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    EXPECTED_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    expected: bytes
+    value: bytes
+    def __init__(self, key: _Optional[bytes] = ..., expected: _Optional[bytes] = ..., value: _Optional[bytes] = ...) -> None: ...
+
+class TxnCopy(_message.Message):
+    __slots__ = ("key", "source")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    FROM_FIELD_NUMBER: _ClassVar[int]
+    SOURCE_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    source: bytes
+    def __init__(self, key: _Optional[bytes] = ..., source: _Optional[bytes] = ..., **kwargs) -> None: ...
+
+class TxnResponse(_message.Message):
+    __slots__ = ("held", "results", "log_time", "expiries", "max_response_bytes")
+    HELD_FIELD_NUMBER: _ClassVar[int]
+    RESULTS_FIELD_NUMBER: _ClassVar[int]
+    LOG_TIME_FIELD_NUMBER: _ClassVar[int]
+    EXPIRIES_FIELD_NUMBER: _ClassVar[int]
+    MAX_RESPONSE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    held: bool
+    results: _containers.RepeatedCompositeFieldContainer[TxnResult]
+    log_time: int
+    expiries: int
+    max_response_bytes: int
+    def __init__(self, held: bool = ..., results: _Optional[_Iterable[_Union[TxnResult, _Mapping]]] = ..., log_time: _Optional[int] = ..., expiries: _Optional[int] = ..., max_response_bytes: _Optional[int] = ...) -> None: ...
+
+class TxnResult(_message.Message):
+    __slots__ = ("value", "length", "existed", "number")
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    LENGTH_FIELD_NUMBER: _ClassVar[int]
+    EXISTED_FIELD_NUMBER: _ClassVar[int]
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    value: GetResponse
+    length: int
+    existed: bool
+    number: int
+    def __init__(self, value: _Optional[_Union[GetResponse, _Mapping]] = ..., length: _Optional[int] = ..., existed: bool = ..., number: _Optional[int] = ...) -> None: ...
+
+class Pair(_message.Message):
+    __slots__ = ("key", "value", "version", "omitted")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    OMITTED_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    value: bytes
+    version: int
+    omitted: bool
+    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., version: _Optional[int] = ..., omitted: bool = ...) -> None: ...
+
+class StatusRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class StatusResponse(_message.Message):
+    __slots__ = ("node", "cluster", "boot", "version", "uptime_ms", "replicas", "memory_bytes", "log_disk_bytes", "awaiting_backup", "condition", "shard_loads", "zone", "security")
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_FIELD_NUMBER: _ClassVar[int]
+    BOOT_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    UPTIME_MS_FIELD_NUMBER: _ClassVar[int]
+    REPLICAS_FIELD_NUMBER: _ClassVar[int]
+    MEMORY_BYTES_FIELD_NUMBER: _ClassVar[int]
+    LOG_DISK_BYTES_FIELD_NUMBER: _ClassVar[int]
+    AWAITING_BACKUP_FIELD_NUMBER: _ClassVar[int]
+    CONDITION_FIELD_NUMBER: _ClassVar[int]
+    SHARD_LOADS_FIELD_NUMBER: _ClassVar[int]
+    ZONE_FIELD_NUMBER: _ClassVar[int]
+    SECURITY_FIELD_NUMBER: _ClassVar[int]
+    node: int
+    cluster: bytes
+    boot: int
+    version: str
+    uptime_ms: int
+    replicas: _containers.RepeatedCompositeFieldContainer[ReplicaStatus]
+    memory_bytes: int
+    log_disk_bytes: int
+    awaiting_backup: int
+    condition: str
+    shard_loads: _containers.RepeatedCompositeFieldContainer[ShardLoad]
+    zone: str
+    security: SecurityStatus
+    def __init__(self, node: _Optional[int] = ..., cluster: _Optional[bytes] = ..., boot: _Optional[int] = ..., version: _Optional[str] = ..., uptime_ms: _Optional[int] = ..., replicas: _Optional[_Iterable[_Union[ReplicaStatus, _Mapping]]] = ..., memory_bytes: _Optional[int] = ..., log_disk_bytes: _Optional[int] = ..., awaiting_backup: _Optional[int] = ..., condition: _Optional[str] = ..., shard_loads: _Optional[_Iterable[_Union[ShardLoad, _Mapping]]] = ..., zone: _Optional[str] = ..., security: _Optional[_Union[SecurityStatus, _Mapping]] = ...) -> None: ...
+
+class SecurityStatus(_message.Message):
+    __slots__ = ("peers", "clients", "http", "certificates", "access_fingerprint", "reload_error", "warnings")
+    PEERS_FIELD_NUMBER: _ClassVar[int]
+    CLIENTS_FIELD_NUMBER: _ClassVar[int]
+    HTTP_FIELD_NUMBER: _ClassVar[int]
+    CERTIFICATES_FIELD_NUMBER: _ClassVar[int]
+    ACCESS_FINGERPRINT_FIELD_NUMBER: _ClassVar[int]
+    RELOAD_ERROR_FIELD_NUMBER: _ClassVar[int]
+    WARNINGS_FIELD_NUMBER: _ClassVar[int]
+    peers: PortSecurity
+    clients: PortSecurity
+    http: PortSecurity
+    certificates: _containers.RepeatedCompositeFieldContainer[CertificateFile]
+    access_fingerprint: str
+    reload_error: str
+    warnings: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, peers: _Optional[_Union[PortSecurity, _Mapping]] = ..., clients: _Optional[_Union[PortSecurity, _Mapping]] = ..., http: _Optional[_Union[PortSecurity, _Mapping]] = ..., certificates: _Optional[_Iterable[_Union[CertificateFile, _Mapping]]] = ..., access_fingerprint: _Optional[str] = ..., reload_error: _Optional[str] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class PortSecurity(_message.Message):
+    __slots__ = ("mode", "plain_connections")
+    MODE_FIELD_NUMBER: _ClassVar[int]
+    PLAIN_CONNECTIONS_FIELD_NUMBER: _ClassVar[int]
+    mode: TlsMode
+    plain_connections: int
+    def __init__(self, mode: _Optional[_Union[TlsMode, str]] = ..., plain_connections: _Optional[int] = ...) -> None: ...
+
+class CertificateFile(_message.Message):
+    __slots__ = ("key", "fingerprint", "expiry_unix_s")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    FINGERPRINT_FIELD_NUMBER: _ClassVar[int]
+    EXPIRY_UNIX_S_FIELD_NUMBER: _ClassVar[int]
+    key: str
+    fingerprint: str
+    expiry_unix_s: int
+    def __init__(self, key: _Optional[str] = ..., fingerprint: _Optional[str] = ..., expiry_unix_s: _Optional[int] = ...) -> None: ...
+
+class ShardLoad(_message.Message):
+    __slots__ = ("shard", "writes", "reads", "bytes", "keys", "group")
+    SHARD_FIELD_NUMBER: _ClassVar[int]
+    WRITES_FIELD_NUMBER: _ClassVar[int]
+    READS_FIELD_NUMBER: _ClassVar[int]
+    BYTES_FIELD_NUMBER: _ClassVar[int]
+    KEYS_FIELD_NUMBER: _ClassVar[int]
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    shard: int
+    writes: int
+    reads: int
+    bytes: int
+    keys: int
+    group: int
+    def __init__(self, shard: _Optional[int] = ..., writes: _Optional[int] = ..., reads: _Optional[int] = ..., bytes: _Optional[int] = ..., keys: _Optional[int] = ..., group: _Optional[int] = ...) -> None: ...
+
+class ReplicaStatus(_message.Message):
+    __slots__ = ("group", "generation", "role", "leader", "promised_round", "promised_node", "chosen_end", "applied_end", "compacted_end", "durable_end", "log_bytes", "shards", "keys", "state_bytes", "log_time", "voters", "state_hash", "standbys")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    GENERATION_FIELD_NUMBER: _ClassVar[int]
+    ROLE_FIELD_NUMBER: _ClassVar[int]
+    LEADER_FIELD_NUMBER: _ClassVar[int]
+    PROMISED_ROUND_FIELD_NUMBER: _ClassVar[int]
+    PROMISED_NODE_FIELD_NUMBER: _ClassVar[int]
+    CHOSEN_END_FIELD_NUMBER: _ClassVar[int]
+    APPLIED_END_FIELD_NUMBER: _ClassVar[int]
+    COMPACTED_END_FIELD_NUMBER: _ClassVar[int]
+    DURABLE_END_FIELD_NUMBER: _ClassVar[int]
+    LOG_BYTES_FIELD_NUMBER: _ClassVar[int]
+    SHARDS_FIELD_NUMBER: _ClassVar[int]
+    KEYS_FIELD_NUMBER: _ClassVar[int]
+    STATE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    LOG_TIME_FIELD_NUMBER: _ClassVar[int]
+    VOTERS_FIELD_NUMBER: _ClassVar[int]
+    STATE_HASH_FIELD_NUMBER: _ClassVar[int]
+    STANDBYS_FIELD_NUMBER: _ClassVar[int]
+    group: int
+    generation: int
+    role: str
+    leader: int
+    promised_round: int
+    promised_node: int
+    chosen_end: int
+    applied_end: int
+    compacted_end: int
+    durable_end: int
+    log_bytes: int
+    shards: int
+    keys: int
+    state_bytes: int
+    log_time: int
+    voters: _containers.RepeatedScalarFieldContainer[int]
+    state_hash: str
+    standbys: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, group: _Optional[int] = ..., generation: _Optional[int] = ..., role: _Optional[str] = ..., leader: _Optional[int] = ..., promised_round: _Optional[int] = ..., promised_node: _Optional[int] = ..., chosen_end: _Optional[int] = ..., applied_end: _Optional[int] = ..., compacted_end: _Optional[int] = ..., durable_end: _Optional[int] = ..., log_bytes: _Optional[int] = ..., shards: _Optional[int] = ..., keys: _Optional[int] = ..., state_bytes: _Optional[int] = ..., log_time: _Optional[int] = ..., voters: _Optional[_Iterable[int]] = ..., state_hash: _Optional[str] = ..., standbys: _Optional[_Iterable[int]] = ...) -> None: ...
+
+class RoutingRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class LogRequest(_message.Message):
+    __slots__ = ("group", "to", "limit", "first")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    FROM_FIELD_NUMBER: _ClassVar[int]
+    TO_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    FIRST_FIELD_NUMBER: _ClassVar[int]
+    group: int
+    to: int
+    limit: int
+    first: int
+    def __init__(self, group: _Optional[int] = ..., to: _Optional[int] = ..., limit: _Optional[int] = ..., first: _Optional[int] = ..., **kwargs) -> None: ...
+
+class LogResponse(_message.Message):
+    __slots__ = ("chosen_end", "applied_end", "compacted_end", "slots")
+    CHOSEN_END_FIELD_NUMBER: _ClassVar[int]
+    APPLIED_END_FIELD_NUMBER: _ClassVar[int]
+    COMPACTED_END_FIELD_NUMBER: _ClassVar[int]
+    SLOTS_FIELD_NUMBER: _ClassVar[int]
+    chosen_end: int
+    applied_end: int
+    compacted_end: int
+    slots: _containers.RepeatedCompositeFieldContainer[SlotView]
+    def __init__(self, chosen_end: _Optional[int] = ..., applied_end: _Optional[int] = ..., compacted_end: _Optional[int] = ..., slots: _Optional[_Iterable[_Union[SlotView, _Mapping]]] = ...) -> None: ...
+
+class SlotView(_message.Message):
+    __slots__ = ("slot", "state", "ballot_round", "ballot_node", "has_ballot", "entry", "bytes", "hash")
+    SLOT_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    BALLOT_ROUND_FIELD_NUMBER: _ClassVar[int]
+    BALLOT_NODE_FIELD_NUMBER: _ClassVar[int]
+    HAS_BALLOT_FIELD_NUMBER: _ClassVar[int]
+    ENTRY_FIELD_NUMBER: _ClassVar[int]
+    BYTES_FIELD_NUMBER: _ClassVar[int]
+    HASH_FIELD_NUMBER: _ClassVar[int]
+    slot: int
+    state: str
+    ballot_round: int
+    ballot_node: int
+    has_ballot: bool
+    entry: str
+    bytes: int
+    hash: str
+    def __init__(self, slot: _Optional[int] = ..., state: _Optional[str] = ..., ballot_round: _Optional[int] = ..., ballot_node: _Optional[int] = ..., has_ballot: bool = ..., entry: _Optional[str] = ..., bytes: _Optional[int] = ..., hash: _Optional[str] = ...) -> None: ...
+
+class ExplainRequest(_message.Message):
+    __slots__ = ("group", "slot")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    SLOT_FIELD_NUMBER: _ClassVar[int]
+    group: int
+    slot: int
+    def __init__(self, group: _Optional[int] = ..., slot: _Optional[int] = ...) -> None: ...
+
+class ExplainResponse(_message.Message):
+    __slots__ = ("view", "commands", "events")
+    VIEW_FIELD_NUMBER: _ClassVar[int]
+    COMMANDS_FIELD_NUMBER: _ClassVar[int]
+    EVENTS_FIELD_NUMBER: _ClassVar[int]
+    view: SlotView
+    commands: _containers.RepeatedScalarFieldContainer[str]
+    events: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, view: _Optional[_Union[SlotView, _Mapping]] = ..., commands: _Optional[_Iterable[str]] = ..., events: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class LastWriteRequest(_message.Message):
+    __slots__ = ("group", "key")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    group: int
+    key: bytes
+    def __init__(self, group: _Optional[int] = ..., key: _Optional[bytes] = ...) -> None: ...
+
+class LastWriteResponse(_message.Message):
+    __slots__ = ("slot", "compacted_end")
+    SLOT_FIELD_NUMBER: _ClassVar[int]
+    COMPACTED_END_FIELD_NUMBER: _ClassVar[int]
+    slot: int
+    compacted_end: int
+    def __init__(self, slot: _Optional[int] = ..., compacted_end: _Optional[int] = ...) -> None: ...
+
+class SpansRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class SpansResponse(_message.Message):
+    __slots__ = ("spans", "dropped")
+    SPANS_FIELD_NUMBER: _ClassVar[int]
+    DROPPED_FIELD_NUMBER: _ClassVar[int]
+    spans: _containers.RepeatedCompositeFieldContainer[Span]
+    dropped: int
+    def __init__(self, spans: _Optional[_Iterable[_Union[Span, _Mapping]]] = ..., dropped: _Optional[int] = ...) -> None: ...
+
+class Span(_message.Message):
+    __slots__ = ("trace_id", "span_id", "parent_span_id", "name", "start_unix_us", "end_unix_us", "code", "is_error", "group", "slot")
+    TRACE_ID_FIELD_NUMBER: _ClassVar[int]
+    SPAN_ID_FIELD_NUMBER: _ClassVar[int]
+    PARENT_SPAN_ID_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    START_UNIX_US_FIELD_NUMBER: _ClassVar[int]
+    END_UNIX_US_FIELD_NUMBER: _ClassVar[int]
+    CODE_FIELD_NUMBER: _ClassVar[int]
+    IS_ERROR_FIELD_NUMBER: _ClassVar[int]
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    SLOT_FIELD_NUMBER: _ClassVar[int]
+    trace_id: bytes
+    span_id: bytes
+    parent_span_id: bytes
+    name: str
+    start_unix_us: int
+    end_unix_us: int
+    code: str
+    is_error: bool
+    group: int
+    slot: int
+    def __init__(self, trace_id: _Optional[bytes] = ..., span_id: _Optional[bytes] = ..., parent_span_id: _Optional[bytes] = ..., name: _Optional[str] = ..., start_unix_us: _Optional[int] = ..., end_unix_us: _Optional[int] = ..., code: _Optional[str] = ..., is_error: bool = ..., group: _Optional[int] = ..., slot: _Optional[int] = ...) -> None: ...
+
+class TraceRequest(_message.Message):
+    __slots__ = ("group", "without_routine", "sampled")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    WITHOUT_ROUTINE_FIELD_NUMBER: _ClassVar[int]
+    SAMPLED_FIELD_NUMBER: _ClassVar[int]
+    group: int
+    without_routine: bool
+    sampled: bool
+    def __init__(self, group: _Optional[int] = ..., without_routine: bool = ..., sampled: bool = ...) -> None: ...
+
+class TraceLine(_message.Message):
+    __slots__ = ("line", "lost_before", "unix_us", "event", "slot_divisor")
+    LINE_FIELD_NUMBER: _ClassVar[int]
+    LOST_BEFORE_FIELD_NUMBER: _ClassVar[int]
+    UNIX_US_FIELD_NUMBER: _ClassVar[int]
+    EVENT_FIELD_NUMBER: _ClassVar[int]
+    SLOT_DIVISOR_FIELD_NUMBER: _ClassVar[int]
+    line: str
+    lost_before: int
+    unix_us: int
+    event: TraceEvent
+    slot_divisor: int
+    def __init__(self, line: _Optional[str] = ..., lost_before: _Optional[int] = ..., unix_us: _Optional[int] = ..., event: _Optional[_Union[TraceEvent, _Mapping]] = ..., slot_divisor: _Optional[int] = ...) -> None: ...
+
+class TraceEvent(_message.Message):
+    __slots__ = ("group", "kind", "peer", "message", "ballot_round", "ballot_node", "has_ballot", "slot", "has_slot", "text", "synced", "requests", "more_requests")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    KIND_FIELD_NUMBER: _ClassVar[int]
+    PEER_FIELD_NUMBER: _ClassVar[int]
+    MESSAGE_FIELD_NUMBER: _ClassVar[int]
+    BALLOT_ROUND_FIELD_NUMBER: _ClassVar[int]
+    BALLOT_NODE_FIELD_NUMBER: _ClassVar[int]
+    HAS_BALLOT_FIELD_NUMBER: _ClassVar[int]
+    SLOT_FIELD_NUMBER: _ClassVar[int]
+    HAS_SLOT_FIELD_NUMBER: _ClassVar[int]
+    TEXT_FIELD_NUMBER: _ClassVar[int]
+    SYNCED_FIELD_NUMBER: _ClassVar[int]
+    REQUESTS_FIELD_NUMBER: _ClassVar[int]
+    MORE_REQUESTS_FIELD_NUMBER: _ClassVar[int]
+    group: int
+    kind: str
+    peer: int
+    message: str
+    ballot_round: int
+    ballot_node: int
+    has_ballot: bool
+    slot: int
+    has_slot: bool
+    text: str
+    synced: bool
+    requests: _containers.RepeatedCompositeFieldContainer[TracedRequest]
+    more_requests: int
+    def __init__(self, group: _Optional[int] = ..., kind: _Optional[str] = ..., peer: _Optional[int] = ..., message: _Optional[str] = ..., ballot_round: _Optional[int] = ..., ballot_node: _Optional[int] = ..., has_ballot: bool = ..., slot: _Optional[int] = ..., has_slot: bool = ..., text: _Optional[str] = ..., synced: bool = ..., requests: _Optional[_Iterable[_Union[TracedRequest, _Mapping]]] = ..., more_requests: _Optional[int] = ...) -> None: ...
+
+class TracedRequest(_message.Message):
+    __slots__ = ("client", "sequence", "text")
+    CLIENT_FIELD_NUMBER: _ClassVar[int]
+    SEQUENCE_FIELD_NUMBER: _ClassVar[int]
+    TEXT_FIELD_NUMBER: _ClassVar[int]
+    client: bytes
+    sequence: int
+    text: str
+    def __init__(self, client: _Optional[bytes] = ..., sequence: _Optional[int] = ..., text: _Optional[str] = ...) -> None: ...
+
+class TransferLeaderRequest(_message.Message):
+    __slots__ = ("group", "to")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    TO_FIELD_NUMBER: _ClassVar[int]
+    group: int
+    to: int
+    def __init__(self, group: _Optional[int] = ..., to: _Optional[int] = ...) -> None: ...
+
+class TransferLeaderResponse(_message.Message):
+    __slots__ = ("started", "message", "code")
+    STARTED_FIELD_NUMBER: _ClassVar[int]
+    MESSAGE_FIELD_NUMBER: _ClassVar[int]
+    CODE_FIELD_NUMBER: _ClassVar[int]
+    started: bool
+    message: str
+    code: Code
+    def __init__(self, started: bool = ..., message: _Optional[str] = ..., code: _Optional[_Union[Code, str]] = ...) -> None: ...
+
+class TransactionsRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class TransactionsResponse(_message.Message):
+    __slots__ = ("transactions", "groups")
+    TRANSACTIONS_FIELD_NUMBER: _ClassVar[int]
+    GROUPS_FIELD_NUMBER: _ClassVar[int]
+    transactions: _containers.RepeatedCompositeFieldContainer[Transaction]
+    groups: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, transactions: _Optional[_Iterable[_Union[Transaction, _Mapping]]] = ..., groups: _Optional[_Iterable[int]] = ...) -> None: ...
+
+class Transaction(_message.Message):
+    __slots__ = ("group", "shard", "client", "sequence", "home", "attempt", "state", "since_ms", "waits_for", "keys")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    SHARD_FIELD_NUMBER: _ClassVar[int]
+    CLIENT_FIELD_NUMBER: _ClassVar[int]
+    SEQUENCE_FIELD_NUMBER: _ClassVar[int]
+    HOME_FIELD_NUMBER: _ClassVar[int]
+    ATTEMPT_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    SINCE_MS_FIELD_NUMBER: _ClassVar[int]
+    WAITS_FOR_FIELD_NUMBER: _ClassVar[int]
+    KEYS_FIELD_NUMBER: _ClassVar[int]
+    group: int
+    shard: int
+    client: bytes
+    sequence: int
+    home: int
+    attempt: int
+    state: str
+    since_ms: int
+    waits_for: _containers.RepeatedScalarFieldContainer[int]
+    keys: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, group: _Optional[int] = ..., shard: _Optional[int] = ..., client: _Optional[bytes] = ..., sequence: _Optional[int] = ..., home: _Optional[int] = ..., attempt: _Optional[int] = ..., state: _Optional[str] = ..., since_ms: _Optional[int] = ..., waits_for: _Optional[_Iterable[int]] = ..., keys: _Optional[_Iterable[bytes]] = ...) -> None: ...
+
+class ActivityRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class ActivityResponse(_message.Message):
+    __slots__ = ("groups", "watchers", "watched")
+    GROUPS_FIELD_NUMBER: _ClassVar[int]
+    WATCHERS_FIELD_NUMBER: _ClassVar[int]
+    WATCHED_FIELD_NUMBER: _ClassVar[int]
+    groups: _containers.RepeatedCompositeFieldContainer[GroupActivity]
+    watchers: int
+    watched: _containers.RepeatedCompositeFieldContainer[Watched]
+    def __init__(self, groups: _Optional[_Iterable[_Union[GroupActivity, _Mapping]]] = ..., watchers: _Optional[int] = ..., watched: _Optional[_Iterable[_Union[Watched, _Mapping]]] = ...) -> None: ...
+
+class GroupActivity(_message.Message):
+    __slots__ = ("group", "expiring", "snapshots")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    EXPIRING_FIELD_NUMBER: _ClassVar[int]
+    SNAPSHOTS_FIELD_NUMBER: _ClassVar[int]
+    group: int
+    expiring: _containers.RepeatedCompositeFieldContainer[ExpiringKey]
+    snapshots: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, group: _Optional[int] = ..., expiring: _Optional[_Iterable[_Union[ExpiringKey, _Mapping]]] = ..., snapshots: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class ExpiringKey(_message.Message):
+    __slots__ = ("key", "ttl_ms", "version", "value")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    TTL_MS_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    ttl_ms: int
+    version: int
+    value: bytes
+    def __init__(self, key: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ..., version: _Optional[int] = ..., value: _Optional[bytes] = ...) -> None: ...
+
+class Watched(_message.Message):
+    __slots__ = ("key", "prefix", "watchers")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
+    WATCHERS_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    prefix: bool
+    watchers: int
+    def __init__(self, key: _Optional[bytes] = ..., prefix: bool = ..., watchers: _Optional[int] = ...) -> None: ...
+
+class FaultsRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class Faults(_message.Message):
+    __slots__ = ("deaf_to", "mute_to", "loss_percent", "slow", "enabled", "crash_at", "doubled_percent", "shuffled_percent")
+    DEAF_TO_FIELD_NUMBER: _ClassVar[int]
+    MUTE_TO_FIELD_NUMBER: _ClassVar[int]
+    LOSS_PERCENT_FIELD_NUMBER: _ClassVar[int]
+    SLOW_FIELD_NUMBER: _ClassVar[int]
+    ENABLED_FIELD_NUMBER: _ClassVar[int]
+    CRASH_AT_FIELD_NUMBER: _ClassVar[int]
+    DOUBLED_PERCENT_FIELD_NUMBER: _ClassVar[int]
+    SHUFFLED_PERCENT_FIELD_NUMBER: _ClassVar[int]
+    deaf_to: _containers.RepeatedScalarFieldContainer[int]
+    mute_to: _containers.RepeatedScalarFieldContainer[int]
+    loss_percent: int
+    slow: _containers.RepeatedCompositeFieldContainer[SlowLink]
+    enabled: bool
+    crash_at: str
+    doubled_percent: int
+    shuffled_percent: int
+    def __init__(self, deaf_to: _Optional[_Iterable[int]] = ..., mute_to: _Optional[_Iterable[int]] = ..., loss_percent: _Optional[int] = ..., slow: _Optional[_Iterable[_Union[SlowLink, _Mapping]]] = ..., enabled: bool = ..., crash_at: _Optional[str] = ..., doubled_percent: _Optional[int] = ..., shuffled_percent: _Optional[int] = ...) -> None: ...
+
+class SlowLink(_message.Message):
+    __slots__ = ("node", "delay_ms")
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    DELAY_MS_FIELD_NUMBER: _ClassVar[int]
+    node: int
+    delay_ms: int
+    def __init__(self, node: _Optional[int] = ..., delay_ms: _Optional[int] = ...) -> None: ...
+
+class JoinRequest(_message.Message):
+    __slots__ = ("group", "nodes", "dry_run")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    NODES_FIELD_NUMBER: _ClassVar[int]
+    DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    group: int
+    nodes: _containers.RepeatedScalarFieldContainer[int]
+    dry_run: bool
+    def __init__(self, group: _Optional[int] = ..., nodes: _Optional[_Iterable[int]] = ..., dry_run: bool = ...) -> None: ...
+
+class LeaveRequest(_message.Message):
+    __slots__ = ("group", "dry_run")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    group: int
+    dry_run: bool
+    def __init__(self, group: _Optional[int] = ..., dry_run: bool = ...) -> None: ...
+
+class MoveRequest(_message.Message):
+    __slots__ = ("shards", "to", "dry_run")
+    SHARDS_FIELD_NUMBER: _ClassVar[int]
+    TO_FIELD_NUMBER: _ClassVar[int]
+    DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    shards: _containers.RepeatedScalarFieldContainer[int]
+    to: int
+    dry_run: bool
+    def __init__(self, shards: _Optional[_Iterable[int]] = ..., to: _Optional[int] = ..., dry_run: bool = ...) -> None: ...
+
+class ChangeResponse(_message.Message):
+    __slots__ = ("config", "already", "changes")
+    CONFIG_FIELD_NUMBER: _ClassVar[int]
+    ALREADY_FIELD_NUMBER: _ClassVar[int]
+    CHANGES_FIELD_NUMBER: _ClassVar[int]
+    config: int
+    already: bool
+    changes: _containers.RepeatedCompositeFieldContainer[ShardChange]
+    def __init__(self, config: _Optional[int] = ..., already: bool = ..., changes: _Optional[_Iterable[_Union[ShardChange, _Mapping]]] = ...) -> None: ...
+
+class ShardChange(_message.Message):
+    __slots__ = ("shard", "to", "source")
+    SHARD_FIELD_NUMBER: _ClassVar[int]
+    FROM_FIELD_NUMBER: _ClassVar[int]
+    TO_FIELD_NUMBER: _ClassVar[int]
+    SOURCE_FIELD_NUMBER: _ClassVar[int]
+    shard: int
+    to: int
+    source: int
+    def __init__(self, shard: _Optional[int] = ..., to: _Optional[int] = ..., source: _Optional[int] = ..., **kwargs) -> None: ...
+
+class QueryRequest(_message.Message):
+    __slots__ = ("config",)
+    CONFIG_FIELD_NUMBER: _ClassVar[int]
+    config: int
+    def __init__(self, config: _Optional[int] = ...) -> None: ...
+
+class ShardMap(_message.Message):
+    __slots__ = ("config", "newest", "change", "made_at", "desired", "groups")
+    CONFIG_FIELD_NUMBER: _ClassVar[int]
+    NEWEST_FIELD_NUMBER: _ClassVar[int]
+    CHANGE_FIELD_NUMBER: _ClassVar[int]
+    MADE_AT_FIELD_NUMBER: _ClassVar[int]
+    DESIRED_FIELD_NUMBER: _ClassVar[int]
+    GROUPS_FIELD_NUMBER: _ClassVar[int]
+    config: int
+    newest: int
+    change: str
+    made_at: int
+    desired: _containers.RepeatedScalarFieldContainer[int]
+    groups: _containers.RepeatedCompositeFieldContainer[MapGroup]
+    def __init__(self, config: _Optional[int] = ..., newest: _Optional[int] = ..., change: _Optional[str] = ..., made_at: _Optional[int] = ..., desired: _Optional[_Iterable[int]] = ..., groups: _Optional[_Iterable[_Union[MapGroup, _Mapping]]] = ...) -> None: ...
+
+class HistoryRequest(_message.Message):
+    __slots__ = ("limit", "first")
+    FROM_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    FIRST_FIELD_NUMBER: _ClassVar[int]
+    limit: int
+    first: int
+    def __init__(self, limit: _Optional[int] = ..., first: _Optional[int] = ..., **kwargs) -> None: ...
+
+class HistoryResponse(_message.Message):
+    __slots__ = ("lines",)
+    LINES_FIELD_NUMBER: _ClassVar[int]
+    lines: _containers.RepeatedCompositeFieldContainer[HistoryLine]
+    def __init__(self, lines: _Optional[_Iterable[_Union[HistoryLine, _Mapping]]] = ...) -> None: ...
+
+class HistoryLine(_message.Message):
+    __slots__ = ("config", "change", "made_at", "changes")
+    CONFIG_FIELD_NUMBER: _ClassVar[int]
+    CHANGE_FIELD_NUMBER: _ClassVar[int]
+    MADE_AT_FIELD_NUMBER: _ClassVar[int]
+    CHANGES_FIELD_NUMBER: _ClassVar[int]
+    config: int
+    change: str
+    made_at: int
+    changes: _containers.RepeatedCompositeFieldContainer[ShardChange]
+    def __init__(self, config: _Optional[int] = ..., change: _Optional[str] = ..., made_at: _Optional[int] = ..., changes: _Optional[_Iterable[_Union[ShardChange, _Mapping]]] = ...) -> None: ...
+
+class MapGroup(_message.Message):
+    __slots__ = ("id", "generation", "state", "nodes")
+    ID_FIELD_NUMBER: _ClassVar[int]
+    GENERATION_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    NODES_FIELD_NUMBER: _ClassVar[int]
+    id: int
+    generation: int
+    state: str
+    nodes: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, id: _Optional[int] = ..., generation: _Optional[int] = ..., state: _Optional[str] = ..., nodes: _Optional[_Iterable[int]] = ...) -> None: ...
+
+class MigrationsRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class MigrationsResponse(_message.Message):
+    __slots__ = ("config", "migrations", "paused")
+    CONFIG_FIELD_NUMBER: _ClassVar[int]
+    MIGRATIONS_FIELD_NUMBER: _ClassVar[int]
+    PAUSED_FIELD_NUMBER: _ClassVar[int]
+    config: int
+    migrations: _containers.RepeatedCompositeFieldContainer[Migration]
+    paused: bool
+    def __init__(self, config: _Optional[int] = ..., migrations: _Optional[_Iterable[_Union[Migration, _Mapping]]] = ..., paused: bool = ...) -> None: ...
+
+class Migration(_message.Message):
+    __slots__ = ("shard", "to", "epoch", "state", "reason", "copied", "total", "source")
+    SHARD_FIELD_NUMBER: _ClassVar[int]
+    FROM_FIELD_NUMBER: _ClassVar[int]
+    TO_FIELD_NUMBER: _ClassVar[int]
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    COPIED_FIELD_NUMBER: _ClassVar[int]
+    TOTAL_FIELD_NUMBER: _ClassVar[int]
+    SOURCE_FIELD_NUMBER: _ClassVar[int]
+    shard: int
+    to: int
+    epoch: int
+    state: str
+    reason: str
+    copied: int
+    total: int
+    source: int
+    def __init__(self, shard: _Optional[int] = ..., to: _Optional[int] = ..., epoch: _Optional[int] = ..., state: _Optional[str] = ..., reason: _Optional[str] = ..., copied: _Optional[int] = ..., total: _Optional[int] = ..., source: _Optional[int] = ..., **kwargs) -> None: ...
+
+class RebalanceRequest(_message.Message):
+    __slots__ = ("paused", "policy", "run_once")
+    PAUSED_FIELD_NUMBER: _ClassVar[int]
+    POLICY_FIELD_NUMBER: _ClassVar[int]
+    RUN_ONCE_FIELD_NUMBER: _ClassVar[int]
+    paused: bool
+    policy: RebalancePolicy
+    run_once: bool
+    def __init__(self, paused: bool = ..., policy: _Optional[_Union[RebalancePolicy, _Mapping]] = ..., run_once: bool = ...) -> None: ...
+
+class RebalancePolicy(_message.Message):
+    __slots__ = ("by", "tolerance_percent", "cooldown_ms", "p99_max_us")
+    BY_FIELD_NUMBER: _ClassVar[int]
+    TOLERANCE_PERCENT_FIELD_NUMBER: _ClassVar[int]
+    COOLDOWN_MS_FIELD_NUMBER: _ClassVar[int]
+    P99_MAX_US_FIELD_NUMBER: _ClassVar[int]
+    by: str
+    tolerance_percent: int
+    cooldown_ms: int
+    p99_max_us: int
+    def __init__(self, by: _Optional[str] = ..., tolerance_percent: _Optional[int] = ..., cooldown_ms: _Optional[int] = ..., p99_max_us: _Optional[int] = ...) -> None: ...
+
+class RebalanceResponse(_message.Message):
+    __slots__ = ("paused", "policy", "last", "planned")
+    PAUSED_FIELD_NUMBER: _ClassVar[int]
+    POLICY_FIELD_NUMBER: _ClassVar[int]
+    LAST_FIELD_NUMBER: _ClassVar[int]
+    PLANNED_FIELD_NUMBER: _ClassVar[int]
+    paused: bool
+    policy: RebalancePolicy
+    last: str
+    planned: _containers.RepeatedCompositeFieldContainer[ShardChange]
+    def __init__(self, paused: bool = ..., policy: _Optional[_Union[RebalancePolicy, _Mapping]] = ..., last: _Optional[str] = ..., planned: _Optional[_Iterable[_Union[ShardChange, _Mapping]]] = ...) -> None: ...
+
+class NodesRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class NodesResponse(_message.Message):
+    __slots__ = ("nodes",)
+    NODES_FIELD_NUMBER: _ClassVar[int]
+    nodes: _containers.RepeatedCompositeFieldContainer[RegisteredNode]
+    def __init__(self, nodes: _Optional[_Iterable[_Union[RegisteredNode, _Mapping]]] = ...) -> None: ...
+
+class RegisteredNode(_message.Message):
+    __slots__ = ("node", "client_address", "drained")
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    CLIENT_ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    DRAINED_FIELD_NUMBER: _ClassVar[int]
+    node: int
+    client_address: str
+    drained: bool
+    def __init__(self, node: _Optional[int] = ..., client_address: _Optional[str] = ..., drained: bool = ...) -> None: ...
+
+class DrainRequest(_message.Message):
+    __slots__ = ("node", "drained", "dry_run")
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    DRAINED_FIELD_NUMBER: _ClassVar[int]
+    DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    node: int
+    drained: bool
+    dry_run: bool
+    def __init__(self, node: _Optional[int] = ..., drained: bool = ..., dry_run: bool = ...) -> None: ...
+
+class DrainResponse(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class MembersRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class ChangeMembersRequest(_message.Message):
+    __slots__ = ("group", "add", "remove", "dry_run")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    ADD_FIELD_NUMBER: _ClassVar[int]
+    REMOVE_FIELD_NUMBER: _ClassVar[int]
+    DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    group: int
+    add: _containers.RepeatedScalarFieldContainer[int]
+    remove: _containers.RepeatedScalarFieldContainer[int]
+    dry_run: bool
+    def __init__(self, group: _Optional[int] = ..., add: _Optional[_Iterable[int]] = ..., remove: _Optional[_Iterable[int]] = ..., dry_run: bool = ...) -> None: ...
+
+class ReplaceNodeRequest(_message.Message):
+    __slots__ = ("old", "new", "dry_run")
+    OLD_FIELD_NUMBER: _ClassVar[int]
+    NEW_FIELD_NUMBER: _ClassVar[int]
+    DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    old: int
+    new: int
+    dry_run: bool
+    def __init__(self, old: _Optional[int] = ..., new: _Optional[int] = ..., dry_run: bool = ...) -> None: ...
+
+class RemoveNodeRequest(_message.Message):
+    __slots__ = ("node", "dry_run")
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    node: int
+    dry_run: bool
+    def __init__(self, node: _Optional[int] = ..., dry_run: bool = ...) -> None: ...
+
+class PinRequest(_message.Message):
+    __slots__ = ("group", "pinned")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    PINNED_FIELD_NUMBER: _ClassVar[int]
+    group: int
+    pinned: bool
+    def __init__(self, group: _Optional[int] = ..., pinned: bool = ...) -> None: ...
+
+class PinResponse(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class MembersResponse(_message.Message):
+    __slots__ = ("groups", "waiting")
+    GROUPS_FIELD_NUMBER: _ClassVar[int]
+    WAITING_FIELD_NUMBER: _ClassVar[int]
+    groups: _containers.RepeatedCompositeFieldContainer[GroupMembers]
+    waiting: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, groups: _Optional[_Iterable[_Union[GroupMembers, _Mapping]]] = ..., waiting: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class GroupMembers(_message.Message):
+    __slots__ = ("group", "leader", "voters", "standbys", "desired", "settled", "progress", "pinned")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    LEADER_FIELD_NUMBER: _ClassVar[int]
+    VOTERS_FIELD_NUMBER: _ClassVar[int]
+    STANDBYS_FIELD_NUMBER: _ClassVar[int]
+    DESIRED_FIELD_NUMBER: _ClassVar[int]
+    SETTLED_FIELD_NUMBER: _ClassVar[int]
+    PROGRESS_FIELD_NUMBER: _ClassVar[int]
+    PINNED_FIELD_NUMBER: _ClassVar[int]
+    group: int
+    leader: int
+    voters: _containers.RepeatedScalarFieldContainer[int]
+    standbys: _containers.RepeatedScalarFieldContainer[int]
+    desired: _containers.RepeatedScalarFieldContainer[int]
+    settled: bool
+    progress: str
+    pinned: bool
+    def __init__(self, group: _Optional[int] = ..., leader: _Optional[int] = ..., voters: _Optional[_Iterable[int]] = ..., standbys: _Optional[_Iterable[int]] = ..., desired: _Optional[_Iterable[int]] = ..., settled: bool = ..., progress: _Optional[str] = ..., pinned: bool = ...) -> None: ...
+
+class TakeSnapshotRequest(_message.Message):
+    __slots__ = ("cluster", "hold_ms", "watch")
+    CLUSTER_FIELD_NUMBER: _ClassVar[int]
+    HOLD_MS_FIELD_NUMBER: _ClassVar[int]
+    WATCH_FIELD_NUMBER: _ClassVar[int]
+    cluster: bytes
+    hold_ms: int
+    watch: bool
+    def __init__(self, cluster: _Optional[bytes] = ..., hold_ms: _Optional[int] = ..., watch: bool = ...) -> None: ...
+
+class TakeSnapshotResponse(_message.Message):
+    __slots__ = ("id", "cluster", "groups")
+    ID_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_FIELD_NUMBER: _ClassVar[int]
+    GROUPS_FIELD_NUMBER: _ClassVar[int]
+    id: bytes
+    cluster: bytes
+    groups: _containers.RepeatedCompositeFieldContainer[SnapshotGroup]
+    def __init__(self, id: _Optional[bytes] = ..., cluster: _Optional[bytes] = ..., groups: _Optional[_Iterable[_Union[SnapshotGroup, _Mapping]]] = ...) -> None: ...
+
+class SnapshotGroup(_message.Message):
+    __slots__ = ("group", "generation")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    GENERATION_FIELD_NUMBER: _ClassVar[int]
+    group: int
+    generation: int
+    def __init__(self, group: _Optional[int] = ..., generation: _Optional[int] = ...) -> None: ...
+
+class SnapshotCallRequest(_message.Message):
+    __slots__ = ("cluster", "group", "generation", "command", "query")
+    CLUSTER_FIELD_NUMBER: _ClassVar[int]
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    GENERATION_FIELD_NUMBER: _ClassVar[int]
+    COMMAND_FIELD_NUMBER: _ClassVar[int]
+    QUERY_FIELD_NUMBER: _ClassVar[int]
+    cluster: bytes
+    group: int
+    generation: int
+    command: bytes
+    query: bytes
+    def __init__(self, cluster: _Optional[bytes] = ..., group: _Optional[int] = ..., generation: _Optional[int] = ..., command: _Optional[bytes] = ..., query: _Optional[bytes] = ...) -> None: ...
+
+class SnapshotCallResponse(_message.Message):
+    __slots__ = ("result",)
+    RESULT_FIELD_NUMBER: _ClassVar[int]
+    result: bytes
+    def __init__(self, result: _Optional[bytes] = ...) -> None: ...
+
+class LogTimeRequest(_message.Message):
+    __slots__ = ("cluster",)
+    FROM_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_FIELD_NUMBER: _ClassVar[int]
+    cluster: bytes
+    def __init__(self, cluster: _Optional[bytes] = ..., **kwargs) -> None: ...
+
+class LogTimeResponse(_message.Message):
+    __slots__ = ("log_time",)
+    LOG_TIME_FIELD_NUMBER: _ClassVar[int]
+    log_time: int
+    def __init__(self, log_time: _Optional[int] = ...) -> None: ...
+
+class StepMembersRequest(_message.Message):
+    __slots__ = ("group", "generation", "cluster", "number", "desired")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    GENERATION_FIELD_NUMBER: _ClassVar[int]
+    FROM_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_FIELD_NUMBER: _ClassVar[int]
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    DESIRED_FIELD_NUMBER: _ClassVar[int]
+    group: int
+    generation: int
+    cluster: bytes
+    number: int
+    desired: _containers.RepeatedCompositeFieldContainer[MemberDirectory]
+    def __init__(self, group: _Optional[int] = ..., generation: _Optional[int] = ..., cluster: _Optional[bytes] = ..., number: _Optional[int] = ..., desired: _Optional[_Iterable[_Union[MemberDirectory, _Mapping]]] = ..., **kwargs) -> None: ...
+
+class MemberDirectory(_message.Message):
+    __slots__ = ("node", "incarnation")
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    INCARNATION_FIELD_NUMBER: _ClassVar[int]
+    node: int
+    incarnation: int
+    def __init__(self, node: _Optional[int] = ..., incarnation: _Optional[int] = ...) -> None: ...
+
+class StepMembersResponse(_message.Message):
+    __slots__ = ("membership", "progress", "waits_for", "dismisses_at", "leader", "too_old")
+    MEMBERSHIP_FIELD_NUMBER: _ClassVar[int]
+    PROGRESS_FIELD_NUMBER: _ClassVar[int]
+    WAITS_FOR_FIELD_NUMBER: _ClassVar[int]
+    DISMISSES_AT_FIELD_NUMBER: _ClassVar[int]
+    LEADER_FIELD_NUMBER: _ClassVar[int]
+    TOO_OLD_FIELD_NUMBER: _ClassVar[int]
+    membership: bytes
+    progress: str
+    waits_for: _containers.RepeatedCompositeFieldContainer[LaggingMember]
+    dismisses_at: int
+    leader: int
+    too_old: int
+    def __init__(self, membership: _Optional[bytes] = ..., progress: _Optional[str] = ..., waits_for: _Optional[_Iterable[_Union[LaggingMember, _Mapping]]] = ..., dismisses_at: _Optional[int] = ..., leader: _Optional[int] = ..., too_old: _Optional[int] = ...) -> None: ...
+
+class LaggingMember(_message.Message):
+    __slots__ = ("node", "applied_end")
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    APPLIED_END_FIELD_NUMBER: _ClassVar[int]
+    node: int
+    applied_end: int
+    def __init__(self, node: _Optional[int] = ..., applied_end: _Optional[int] = ...) -> None: ...
+
+class GroupTransferRequest(_message.Message):
+    __slots__ = ("group", "generation", "to", "cluster")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    GENERATION_FIELD_NUMBER: _ClassVar[int]
+    TO_FIELD_NUMBER: _ClassVar[int]
+    FROM_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_FIELD_NUMBER: _ClassVar[int]
+    group: int
+    generation: int
+    to: int
+    cluster: bytes
+    def __init__(self, group: _Optional[int] = ..., generation: _Optional[int] = ..., to: _Optional[int] = ..., cluster: _Optional[bytes] = ..., **kwargs) -> None: ...
+
+class ForwardedCall(_message.Message):
+    __slots__ = ("call", "generation", "cluster")
+    CALL_FIELD_NUMBER: _ClassVar[int]
+    GENERATION_FIELD_NUMBER: _ClassVar[int]
+    FROM_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_FIELD_NUMBER: _ClassVar[int]
+    call: Call
+    generation: int
+    cluster: bytes
+    def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., generation: _Optional[int] = ..., cluster: _Optional[bytes] = ..., **kwargs) -> None: ...
+
+class LoadRequest(_message.Message):
+    __slots__ = ("cluster", "unsaved")
+    CLUSTER_FIELD_NUMBER: _ClassVar[int]
+    FROM_FIELD_NUMBER: _ClassVar[int]
+    UNSAVED_FIELD_NUMBER: _ClassVar[int]
+    cluster: bytes
+    unsaved: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, cluster: _Optional[bytes] = ..., unsaved: _Optional[_Iterable[int]] = ..., **kwargs) -> None: ...
+
+class LoadResponse(_message.Message):
+    __slots__ = ("copies", "groups", "p99_us", "node")
+    COPIES_FIELD_NUMBER: _ClassVar[int]
+    GROUPS_FIELD_NUMBER: _ClassVar[int]
+    P99_US_FIELD_NUMBER: _ClassVar[int]
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    copies: _containers.RepeatedCompositeFieldContainer[CopyLoad]
+    groups: _containers.RepeatedCompositeFieldContainer[GroupHealth]
+    p99_us: int
+    node: NodeHealth
+    def __init__(self, copies: _Optional[_Iterable[_Union[CopyLoad, _Mapping]]] = ..., groups: _Optional[_Iterable[_Union[GroupHealth, _Mapping]]] = ..., p99_us: _Optional[int] = ..., node: _Optional[_Union[NodeHealth, _Mapping]] = ...) -> None: ...
+
+class NodeHealth(_message.Message):
+    __slots__ = ("incarnation", "stopped", "zone", "room_bytes", "hears", "waiting")
+    INCARNATION_FIELD_NUMBER: _ClassVar[int]
+    STOPPED_FIELD_NUMBER: _ClassVar[int]
+    ZONE_FIELD_NUMBER: _ClassVar[int]
+    ROOM_BYTES_FIELD_NUMBER: _ClassVar[int]
+    HEARS_FIELD_NUMBER: _ClassVar[int]
+    WAITING_FIELD_NUMBER: _ClassVar[int]
+    incarnation: int
+    stopped: bool
+    zone: str
+    room_bytes: int
+    hears: _containers.RepeatedScalarFieldContainer[int]
+    waiting: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, incarnation: _Optional[int] = ..., stopped: bool = ..., zone: _Optional[str] = ..., room_bytes: _Optional[int] = ..., hears: _Optional[_Iterable[int]] = ..., waiting: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class CopyLoad(_message.Message):
+    __slots__ = ("shard", "group", "epoch", "phase", "keys", "sessions", "bytes", "left", "writes", "reads")
+    SHARD_FIELD_NUMBER: _ClassVar[int]
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
+    PHASE_FIELD_NUMBER: _ClassVar[int]
+    KEYS_FIELD_NUMBER: _ClassVar[int]
+    SESSIONS_FIELD_NUMBER: _ClassVar[int]
+    BYTES_FIELD_NUMBER: _ClassVar[int]
+    LEFT_FIELD_NUMBER: _ClassVar[int]
+    WRITES_FIELD_NUMBER: _ClassVar[int]
+    READS_FIELD_NUMBER: _ClassVar[int]
+    shard: int
+    group: int
+    epoch: int
+    phase: str
+    keys: int
+    sessions: int
+    bytes: int
+    left: int
+    writes: int
+    reads: int
+    def __init__(self, shard: _Optional[int] = ..., group: _Optional[int] = ..., epoch: _Optional[int] = ..., phase: _Optional[str] = ..., keys: _Optional[int] = ..., sessions: _Optional[int] = ..., bytes: _Optional[int] = ..., left: _Optional[int] = ..., writes: _Optional[int] = ..., reads: _Optional[int] = ...) -> None: ...
+
+class GroupHealth(_message.Message):
+    __slots__ = ("group", "leader", "applied_end", "impaired", "placed", "checkpoint_end", "state_bytes")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    LEADER_FIELD_NUMBER: _ClassVar[int]
+    APPLIED_END_FIELD_NUMBER: _ClassVar[int]
+    IMPAIRED_FIELD_NUMBER: _ClassVar[int]
+    PLACED_FIELD_NUMBER: _ClassVar[int]
+    CHECKPOINT_END_FIELD_NUMBER: _ClassVar[int]
+    STATE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    group: int
+    leader: int
+    applied_end: int
+    impaired: bool
+    placed: bool
+    checkpoint_end: int
+    state_bytes: int
+    def __init__(self, group: _Optional[int] = ..., leader: _Optional[int] = ..., applied_end: _Optional[int] = ..., impaired: bool = ..., placed: bool = ..., checkpoint_end: _Optional[int] = ..., state_bytes: _Optional[int] = ...) -> None: ...
+
+class GroupCall(_message.Message):
+    __slots__ = ("group", "generation", "write", "read", "cluster")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    GENERATION_FIELD_NUMBER: _ClassVar[int]
+    FROM_FIELD_NUMBER: _ClassVar[int]
+    WRITE_FIELD_NUMBER: _ClassVar[int]
+    READ_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_FIELD_NUMBER: _ClassVar[int]
+    group: int
+    generation: int
+    write: bytes
+    read: bytes
+    cluster: bytes
+    def __init__(self, group: _Optional[int] = ..., generation: _Optional[int] = ..., write: _Optional[bytes] = ..., read: _Optional[bytes] = ..., cluster: _Optional[bytes] = ..., **kwargs) -> None: ...
+
+class GroupCalls(_message.Message):
+    __slots__ = ("group", "generation", "writes", "cluster")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    GENERATION_FIELD_NUMBER: _ClassVar[int]
+    FROM_FIELD_NUMBER: _ClassVar[int]
+    WRITES_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_FIELD_NUMBER: _ClassVar[int]
+    group: int
+    generation: int
+    writes: _containers.RepeatedScalarFieldContainer[bytes]
+    cluster: bytes
+    def __init__(self, group: _Optional[int] = ..., generation: _Optional[int] = ..., writes: _Optional[_Iterable[bytes]] = ..., cluster: _Optional[bytes] = ..., **kwargs) -> None: ...
+
+class GroupAnswers(_message.Message):
+    __slots__ = ("answers",)
+    ANSWERS_FIELD_NUMBER: _ClassVar[int]
+    answers: _containers.RepeatedCompositeFieldContainer[GroupAnswer]
+    def __init__(self, answers: _Optional[_Iterable[_Union[GroupAnswer, _Mapping]]] = ...) -> None: ...
+
+class GroupAnswer(_message.Message):
+    __slots__ = ("leader_peer", "reply", "found", "refusal", "log_time")
+    LEADER_PEER_FIELD_NUMBER: _ClassVar[int]
+    REPLY_FIELD_NUMBER: _ClassVar[int]
+    FOUND_FIELD_NUMBER: _ClassVar[int]
+    REFUSAL_FIELD_NUMBER: _ClassVar[int]
+    LOG_TIME_FIELD_NUMBER: _ClassVar[int]
+    leader_peer: str
+    reply: bytes
+    found: bytes
+    refusal: Refusal
+    log_time: int
+    def __init__(self, leader_peer: _Optional[str] = ..., reply: _Optional[bytes] = ..., found: _Optional[bytes] = ..., refusal: _Optional[_Union[Refusal, _Mapping]] = ..., log_time: _Optional[int] = ...) -> None: ...
+
+class PeerHello(_message.Message):
+    __slots__ = ("protocol", "cluster", "node", "incarnation", "boot", "genesis", "heard_boot", "heard", "formats", "address", "to", "start", "heard_start", "lease_us", "drift_ppm", "others")
+    PROTOCOL_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_FIELD_NUMBER: _ClassVar[int]
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    INCARNATION_FIELD_NUMBER: _ClassVar[int]
+    BOOT_FIELD_NUMBER: _ClassVar[int]
+    GENESIS_FIELD_NUMBER: _ClassVar[int]
+    HEARD_BOOT_FIELD_NUMBER: _ClassVar[int]
+    HEARD_FIELD_NUMBER: _ClassVar[int]
+    FORMATS_FIELD_NUMBER: _ClassVar[int]
+    ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    TO_FIELD_NUMBER: _ClassVar[int]
+    START_FIELD_NUMBER: _ClassVar[int]
+    HEARD_START_FIELD_NUMBER: _ClassVar[int]
+    LEASE_US_FIELD_NUMBER: _ClassVar[int]
+    DRIFT_PPM_FIELD_NUMBER: _ClassVar[int]
+    OTHERS_FIELD_NUMBER: _ClassVar[int]
+    protocol: int
+    cluster: bytes
+    node: int
+    incarnation: int
+    boot: int
+    genesis: bytes
+    heard_boot: int
+    heard: _containers.RepeatedCompositeFieldContainer[HeardPromise]
+    formats: int
+    address: str
+    to: int
+    start: int
+    heard_start: int
+    lease_us: int
+    drift_ppm: int
+    others: _containers.RepeatedCompositeFieldContainer[PeerFormats]
+    def __init__(self, protocol: _Optional[int] = ..., cluster: _Optional[bytes] = ..., node: _Optional[int] = ..., incarnation: _Optional[int] = ..., boot: _Optional[int] = ..., genesis: _Optional[bytes] = ..., heard_boot: _Optional[int] = ..., heard: _Optional[_Iterable[_Union[HeardPromise, _Mapping]]] = ..., formats: _Optional[int] = ..., address: _Optional[str] = ..., to: _Optional[int] = ..., start: _Optional[int] = ..., heard_start: _Optional[int] = ..., lease_us: _Optional[int] = ..., drift_ppm: _Optional[int] = ..., others: _Optional[_Iterable[_Union[PeerFormats, _Mapping]]] = ...) -> None: ...
+
+class PeerFormats(_message.Message):
+    __slots__ = ("node", "formats")
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    FORMATS_FIELD_NUMBER: _ClassVar[int]
+    node: int
+    formats: int
+    def __init__(self, node: _Optional[int] = ..., formats: _Optional[int] = ...) -> None: ...
+
+class HeardPromise(_message.Message):
+    __slots__ = ("group", "round", "node", "generation", "accepted")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    ROUND_FIELD_NUMBER: _ClassVar[int]
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    GENERATION_FIELD_NUMBER: _ClassVar[int]
+    ACCEPTED_FIELD_NUMBER: _ClassVar[int]
+    group: int
+    round: int
+    node: int
+    generation: int
+    accepted: int
+    def __init__(self, group: _Optional[int] = ..., round: _Optional[int] = ..., node: _Optional[int] = ..., generation: _Optional[int] = ..., accepted: _Optional[int] = ...) -> None: ...
+
+class PeerFrame(_message.Message):
+    __slots__ = ("hello", "envelopes", "holds", "room")
+    HELLO_FIELD_NUMBER: _ClassVar[int]
+    ENVELOPES_FIELD_NUMBER: _ClassVar[int]
+    HOLDS_FIELD_NUMBER: _ClassVar[int]
+    ROOM_FIELD_NUMBER: _ClassVar[int]
+    hello: PeerHello
+    envelopes: _containers.RepeatedCompositeFieldContainer[PeerEnvelope]
+    holds: _containers.RepeatedCompositeFieldContainer[HeardPromise]
+    room: PeerRoom
+    def __init__(self, hello: _Optional[_Union[PeerHello, _Mapping]] = ..., envelopes: _Optional[_Iterable[_Union[PeerEnvelope, _Mapping]]] = ..., holds: _Optional[_Iterable[_Union[HeardPromise, _Mapping]]] = ..., room: _Optional[_Union[PeerRoom, _Mapping]] = ...) -> None: ...
+
+class PeerRoom(_message.Message):
+    __slots__ = ("memory", "disk_full")
+    MEMORY_FIELD_NUMBER: _ClassVar[int]
+    DISK_FULL_FIELD_NUMBER: _ClassVar[int]
+    memory: int
+    disk_full: bool
+    def __init__(self, memory: _Optional[int] = ..., disk_full: bool = ...) -> None: ...
+
+class PeerEnvelope(_message.Message):
+    __slots__ = ("group", "generation", "message", "digest")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    GENERATION_FIELD_NUMBER: _ClassVar[int]
+    MESSAGE_FIELD_NUMBER: _ClassVar[int]
+    DIGEST_FIELD_NUMBER: _ClassVar[int]
+    group: int
+    generation: int
+    message: bytes
+    digest: StateDigest
+    def __init__(self, group: _Optional[int] = ..., generation: _Optional[int] = ..., message: _Optional[bytes] = ..., digest: _Optional[_Union[StateDigest, _Mapping]] = ...) -> None: ...
+
+class StateDigest(_message.Message):
+    __slots__ = ("applied_end", "hash")
+    APPLIED_END_FIELD_NUMBER: _ClassVar[int]
+    HASH_FIELD_NUMBER: _ClassVar[int]
+    applied_end: int
+    hash: bytes
+    def __init__(self, applied_end: _Optional[int] = ..., hash: _Optional[bytes] = ...) -> None: ...
+
+class IdentifyRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class SnapshotRequest(_message.Message):
+    __slots__ = ("hello", "group", "generation", "at_least")
+    HELLO_FIELD_NUMBER: _ClassVar[int]
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    GENERATION_FIELD_NUMBER: _ClassVar[int]
+    AT_LEAST_FIELD_NUMBER: _ClassVar[int]
+    hello: PeerHello
+    group: int
+    generation: int
+    at_least: int
+    def __init__(self, hello: _Optional[_Union[PeerHello, _Mapping]] = ..., group: _Optional[int] = ..., generation: _Optional[int] = ..., at_least: _Optional[int] = ...) -> None: ...
+
+class SnapshotChunk(_message.Message):
+    __slots__ = ("applied_end", "state_hash", "pages", "last")
+    APPLIED_END_FIELD_NUMBER: _ClassVar[int]
+    STATE_HASH_FIELD_NUMBER: _ClassVar[int]
+    PAGES_FIELD_NUMBER: _ClassVar[int]
+    LAST_FIELD_NUMBER: _ClassVar[int]
+    applied_end: int
+    state_hash: bytes
+    pages: _containers.RepeatedCompositeFieldContainer[Page]
+    last: bool
+    def __init__(self, applied_end: _Optional[int] = ..., state_hash: _Optional[bytes] = ..., pages: _Optional[_Iterable[_Union[Page, _Mapping]]] = ..., last: bool = ...) -> None: ...
+
+class Page(_message.Message):
+    __slots__ = ("key", "body")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    BODY_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    body: bytes
+    def __init__(self, key: _Optional[bytes] = ..., body: _Optional[bytes] = ...) -> None: ...

@@ -1,0 +1,44 @@
+"""Fixtures. Tests that leave the nodes alone share a cluster, and each has its own keys."""
+
+import socket
+import tempfile
+from collections.abc import Iterator
+
+import pytest
+from support import TIMEOUT_S, Relay
+
+import synod
+from synod.testing import Cluster
+
+
+@pytest.fixture(scope="session")
+def shared() -> Iterator[Cluster]:
+    with tempfile.TemporaryDirectory() as directory, Cluster(directory, "--nodes", "1", "--shards", "8") as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def client(shared: Cluster) -> Iterator[synod.Client]:
+    with synod.Client(shared.endpoints, timeout=TIMEOUT_S) as client:
+        yield client
+
+
+@pytest.fixture
+def key(request: pytest.FixtureRequest) -> bytes:
+    return f"{request.node.name}/".encode()
+
+
+@pytest.fixture
+def relay(shared: Cluster) -> Iterator[Relay]:
+    relay = Relay(shared.endpoints[0])
+    yield relay
+    relay.server.stop(None).wait()
+    relay.channel.close()
+
+
+@pytest.fixture
+def dead_address() -> Iterator[str]:
+    """A reserved port that refuses connections."""
+    with socket.socket() as reserved:
+        reserved.bind(("127.0.0.1", 0))
+        yield f"127.0.0.1:{reserved.getsockname()[1]}"

@@ -1,0 +1,103 @@
+"""Waits for conditions, runs programs, and puts a faulty relay in front of a node."""
+
+import subprocess
+import sys
+import textwrap
+import time
+from collections import deque
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import grpc
+
+import synod
+from synod.generated import synod_pb2 as pb
+
+PACKAGE = Path(__file__).parents[1]
+# Only a test that fails waits this long.
+TIMEOUT_S = 120
+
+
+def until(condition: Callable[[], object]) -> None:
+    deadline = time.monotonic() + TIMEOUT_S
+    while not condition():
+        assert time.monotonic() < deadline, "the condition never held"
+        time.sleep(0.01)
+
+
+def next_event(watch: synod.Watch) -> synod.Event:
+    event = watch.poll(TIMEOUT_S)
+    assert event
+    return event
+
+
+def run(*command: str | Path, cwd: Path | None = None) -> str:
+    done = subprocess.run(command, cwd=cwd, capture_output=True, text=True, timeout=TIMEOUT_S)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+@contextmanager
+def program(endpoints: list[str], code: str) -> Iterator[subprocess.Popen[str]]:
+    """Runs code that has a `client` in another process."""
+    start = f"import os, signal, sys, synod\nclient = synod.Client({endpoints}, timeout={TIMEOUT_S})\n"
+    # A shell starts background jobs with SIGINT ignored.
+    start += "signal.signal(signal.SIGINT, signal.default_int_handler)\n"
+    command = [sys.executable, "-uc", start + textwrap.dedent(code)]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+@dataclass
+class Fault:
+    """An error response. Without a `code`, it looks like a broken connection."""
+
+    status: grpc.StatusCode = grpc.StatusCode.UNAVAILABLE
+    code: str = ""
+    executes: bool = False
+    hangs: bool = False
+
+
+class Relay(grpc.GenericRpcHandler):
+    """Passes unary calls on to a node. Each write takes the next fault, and all calls of `broken` methods fail."""
+
+    def __init__(self, node: str) -> None:
+        self.faults: deque[Fault] = deque()
+        self.broken: dict[str, Fault] = {}
+        self.writes: list[bytes] = []
+        self.channel = grpc.insecure_channel(node, [("grpc.enable_http_proxy", 0)])
+        self.server = grpc.server(ThreadPoolExecutor(8), [self])
+        self.address = f"127.0.0.1:{self.server.add_insecure_port('127.0.0.1:0')}"
+        self.server.start()
+
+    def sessions(self) -> set[bytes]:
+        return {pb.IncrRequest.FromString(write).session.client for write in self.writes}
+
+    def service(self, details: grpc.HandlerCallDetails) -> Any:
+        return grpc.unary_unary_rpc_method_handler(
+            lambda request, context: self.relay(details.method, request, context)
+        )
+
+    def relay(self, path: str, request: bytes, context: grpc.ServicerContext) -> bytes:
+        method = path.rpartition("/")[2]
+        fault = self.broken.get(method)
+        if method not in ("Check", "Get"):
+            self.writes.append(request)
+            fault = self.faults.popleft() if self.faults else fault
+        call: grpc.UnaryUnaryMultiCallable[bytes, bytes] = self.channel.unary_unary(path)
+        if not fault:
+            return call(request)
+        if fault.executes:
+            call(request)
+        if fault.hangs:
+            until(lambda: not context.is_active())
+        if fault.code:
+            context.set_trailing_metadata((("synod-code", fault.code), ("synod-outcome", "not executed")))
+        context.abort(fault.status, "injected")

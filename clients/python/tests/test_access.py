@@ -1,0 +1,79 @@
+"""TLS, client certificates and tokens."""
+
+import json
+import os
+import signal
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from support import TIMEOUT_S, next_event, until
+
+import synod
+from synod import Client, Outcome, Tls
+from synod.testing import Cluster
+
+
+@pytest.fixture(scope="module")
+def secure() -> Iterator[Cluster]:
+    with tempfile.TemporaryDirectory() as directory, Cluster(directory, "--tls", "--nodes", "1") as cluster:
+        yield cluster
+
+
+def set_access(cluster: Cluster, text: str) -> None:
+    (cluster.directory / "new.toml").write_text(text)
+    (cluster.directory / "new.toml").replace(cluster.directory / "access.toml")
+    os.kill(json.loads((cluster.directory / "demo.json").read_text())["nodes"][0]["pid"], signal.SIGHUP)
+
+
+def is_admitted(client: Client) -> bool:
+    try:
+        client.get("cart/")
+    except synod.AccessError as error:
+        assert error.code == "NOT_AUTHENTICATED"
+        return False
+    return True
+
+
+def test_a_certificate_has_the_rights_of_its_user(secure: Cluster) -> None:
+    tls = Tls(*(secure.directory / "certs" / name for name in ("ca.pem", "shop.pem", "shop.key")))
+    with Client(secure.endpoints, tls=tls, timeout=TIMEOUT_S) as client:
+        assert client.incr("cart/certificate") == 1
+        with pytest.raises(synod.AccessError, match="NOT_ALLOWED"):
+            client.put("catalog/tea", "0")
+        for call in (client.watch, client.lock):
+            with pytest.raises(synod.AccessError, match="NOT_ALLOWED"):
+                call("secret")
+
+
+def test_a_token_works_until_it_is_revoked(secure: Cluster, tmp_path: Path) -> None:
+    digest = secure.kvctl("token", "create", str(tmp_path / "token")).strip()
+    access = (secure.directory / "access.toml").read_text()
+    tls = Tls(secure.directory / "certs/ca.pem")
+    with Client(secure.endpoints, tls=tls, token=(tmp_path / "token").read_text(), timeout=TIMEOUT_S) as client:
+        assert not is_admitted(client)
+        set_access(secure, f'{access}\n[users.ann]\nroles = ["shop"]\ntokens = ["{digest}"]\n')
+        until(lambda: is_admitted(client))
+        watch = client.watch("cart/token")
+        client.incr("cart/token")
+        assert next_event(watch).value == b"1"
+        set_access(secure, access)
+        with pytest.raises(synod.AccessError):
+            next_event(watch)
+
+
+@pytest.mark.parametrize("tls", [None, Tls()])
+def test_nothing_is_sent_without_trust_in_the_node(secure: Cluster, tls: Tls | None) -> None:
+    with Client(secure.endpoints, tls=tls, timeout=0.3) as client, pytest.raises(synod.UnavailableError) as raised:
+        client.incr("cart/untrusted")
+    assert raised.value.outcome is Outcome.NOT_EXECUTED
+
+
+def test_malformed_credentials_are_refused_at_once(dead_address: str) -> None:
+    with pytest.raises(ValueError, match="both cert and key"):
+        Tls(cert="shop.pem")
+    with pytest.raises(ValueError, match="PEM"):
+        Client(dead_address, tls=Tls(os.devnull))
+    with pytest.raises(ValueError, match="one line"):
+        Client(dead_address, token="two\nlines")

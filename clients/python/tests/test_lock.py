@@ -1,0 +1,86 @@
+"""Locks. Their times to live are long, and the tests advance the clock."""
+
+import math
+import os
+import signal
+
+import pytest
+from support import TIMEOUT_S, Fault, Relay, program, until
+
+import synod
+from synod import Client
+from synod._clock import now
+from synod.testing import Cluster
+
+TTL_S = 4000
+
+
+def test_a_held_lock_keeps_others_out(client: Client, shared: Cluster, key: bytes) -> None:
+    with client.lock(key, ttl=TTL_S) as first:
+        assert f"\t{first.token}\tprocess {os.getpid()}" in shared.kvctl("lock", "list", "--prefix", key.decode())
+        for wait in (0, 0.05):
+            with pytest.raises(synod.LockHeldError):
+                client.lock(key, wait=wait)
+        with pytest.raises(RuntimeError, match="one `with` block"), first:
+            pass
+    with pytest.raises(KeyError), client.lock(key, ttl=TTL_S, wait=0) as second:
+        raise KeyError
+    assert second.token > first.token
+    assert client.get(key) is None
+
+
+def test_a_replaced_holder_notices_and_cannot_write_or_release(client: Client, key: bytes) -> None:
+    with pytest.raises(synod.LockLostError), client.lock(key, ttl=TTL_S) as lock:
+        client.put(key, "another")
+        assert not client.txn(lock.guard().put(key, "late"))
+        assert lock.wait_lost(TIMEOUT_S)
+    assert client.get(key) == b"another"
+
+
+def test_a_lock_is_renewed(client: Client, key: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
+    with client.lock(key, ttl=TTL_S) as lock:
+        for step in (1, 2, 3):
+            client.expire(key, None)
+            monkeypatch.setattr("synod._lock.now", lambda step=step: now() + step * 0.3 * TTL_S)
+            until(lambda: client.ttl(key) != math.inf)
+        assert lock.is_held
+
+
+def test_a_holder_without_renewals_gives_up_before_the_key_expires(
+    relay: Relay, key: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with Client(relay.address, timeout=TIMEOUT_S) as client:
+        lock = client.lock(key, ttl=TTL_S)
+        relay.broken["Txn"] = Fault()
+        for share, is_held in ((0.6, True), (0.75, False), (0, False)):
+            monkeypatch.setattr("synod._lock.now", lambda share=share: now() + share * TTL_S)
+            assert lock.is_held == is_held
+
+
+def test_a_claim_without_a_response_is_recognized(
+    relay: Relay, client: Client, key: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    relay.broken["Cas"] = Fault(executes=True)
+    # The first write runs into its timeout.
+    monkeypatch.setattr("synod._calls.now", lambda: now() + TIMEOUT_S * bool(relay.writes))
+    with Client(relay.address, timeout=TIMEOUT_S) as holder, holder.lock(key, ttl=TTL_S, wait=TIMEOUT_S) as lock:
+        assert client.txn(lock.guard().get(key))
+
+
+def test_ctrl_c_undoes_a_claim(relay: Relay, client: Client, key: bytes) -> None:
+    relay.broken["Cas"] = Fault(executes=True, hangs=True)
+    with program([relay.address], f"synod._lock.ATTEMPT_S = {TIMEOUT_S}; client.lock({key!r}, ttl={TTL_S})") as process:
+        until(lambda: client.get(key))
+        process.send_signal(signal.SIGINT)
+        assert process.wait(TIMEOUT_S) == -signal.SIGINT
+    assert client.get(key) is None
+
+
+def test_a_waiter_gets_the_lock_of_a_vanished_holder(client: Client, shared: Cluster, key: bytes) -> None:
+    with Client(shared.endpoints, timeout=TIMEOUT_S) as other:
+        abandoned = other.lock(key, ttl=TTL_S)
+    assert not abandoned.is_held
+    assert client.ttl(key) == pytest.approx(TTL_S, abs=600)
+    client.expire(key, 0.2)
+    with client.lock(key, ttl=TTL_S, wait=TIMEOUT_S) as lock:
+        assert lock.token > abandoned.token

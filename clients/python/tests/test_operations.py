@@ -1,0 +1,112 @@
+"""Operations and transactions on a healthy cluster."""
+
+import math
+import os
+import pickle
+from typing import Any
+
+import pytest
+from support import next_event, until
+
+import synod
+from synod import Client, Entry, EventKind, Outcome, Txn
+from synod.testing import Cluster
+
+
+def test_text_bytes_empty_and_absent_values_are_kept_apart(client: Client, key: bytes) -> None:
+    assert client.get(key) is None
+    version = client.put(key.decode(), "")
+    assert client.get(key) == b""
+    assert client.get_entry(key) == (key, b"", version)
+    assert [client.append(key, "é"), client.append(key, b"\0\xff")] == [2, 4]
+    assert client.get(key) == b"\xc3\xa9\0\xff"
+    assert [client.delete(key), client.delete(key)] == [True, False]
+    assert [client.incr(key), client.incr(key, -5)] == [1, -4]
+
+
+@pytest.mark.parametrize("ttl", [None, 3600])
+def test_cas_writes_only_over_the_expected_value(client: Client, key: bytes, ttl: int | None) -> None:
+    steps = [("", "a"), (None, ""), (None, "b"), ("", "c"), ("x", "d")]
+    assert [client.cas(key, old, new, ttl=ttl) for old, new in steps] == [False, True, False, True, False]
+    assert client.get(key) == b"c"
+    assert (client.ttl(key) == math.inf) == (ttl is None)
+
+
+def test_keys_expire_or_become_permanent(client: Client, key: bytes) -> None:
+    client.put(key, "v", ttl=3600)
+    assert client.ttl(key) == pytest.approx(3600, abs=600)
+    assert client.expire(key, None)
+    assert client.ttl(key) == math.inf
+    assert client.expire(key, 0.0001)
+    until(lambda: client.ttl(key) is None)
+    assert not client.expire(key, 1)
+
+
+def test_a_transaction_runs_one_branch(client: Client, key: bytes) -> None:
+    a, b, c = key + b"a", key + b"b", key + b"c"
+    version = client.put(a, "9")
+    txn = Txn().when_present(a).when_absent(b).when_number(a, "<", 30).when_value(a, ">", "30").when_version(a, "!=", 0)
+    txn.get(a).get(b).incr(a).put(b, "x").append(b, "y").copy(c, source=a).otherwise().delete(b).expire(c, 3600)
+    assert client.txn(txn) == synod.TxnResult(True, [Entry(a, b"9", version), None, 10, 1, 2, True])
+    assert (client.get(c), client.ttl(c)) == (b"9", math.inf)
+    again = client.txn(txn)
+    assert not again and again.results == [True]
+    assert client.ttl(c) != math.inf
+
+
+def test_a_failed_transaction_names_its_operation_even_after_pickling(client: Client, key: bytes) -> None:
+    with pytest.raises(synod.PreconditionError) as raised:
+        client.txn(Txn().put(key, "text").incr(key))
+    error = pickle.loads(pickle.dumps(raised.value))
+    assert (error.code, error.outcome, error.operation) == ("NOT_A_NUMBER", Outcome.EXECUTED, 1)
+    assert client.get(key) is None
+
+
+def test_a_scan_crosses_pages(client: Client, key: bytes) -> None:
+    keys = [key + b"%04d" % number for number in range(1100)]
+    for start in range(0, len(keys), 100):
+        txn = Txn()
+        for name in keys[start : start + 100]:
+            txn.put(name, "v")
+        client.txn(txn)
+    assert [entry[:2] for entry in client.scan(key)] == [(name, b"v") for name in keys]
+    assert [entry[:2] for entry in client.scan(key, after=keys[-2], keys_only=True)] == [(keys[-1], b"")]
+
+
+def test_large_values_arrive_whole(client: Client, key: bytes) -> None:
+    old, new = os.urandom(8 << 20), os.urandom(7 << 20)
+    client.put(key, old)
+    assert client.get(key) == old
+    with client.watch(key, previous=True) as watch:
+        entry = Entry(key, new, client.put(key, new))
+        assert next_event(watch) == synod.Event(EventKind.PUT, *entry, old)
+    assert list(client.scan(key)) == client.txn(Txn().get(key)).results == [entry]
+    client.delete(key)
+
+
+@pytest.mark.parametrize("mib", [9, 17, 18])
+def test_a_value_above_the_limit_is_refused(client: Client, key: bytes, mib: int) -> None:
+    with pytest.raises(synod.LimitError) as raised:
+        client.put(key, bytes(mib << 20))
+    assert raised.value.code == "TOO_LARGE"
+
+
+@pytest.mark.parametrize("endpoints", ["", [], "127.0.0.1", "http://127.0.0.1:1", "127.0.0.1:70000"])
+def test_bad_endpoints_are_refused(endpoints: Any) -> None:
+    with pytest.raises(ValueError, match="HOST:PORT"):
+        Client(endpoints)
+
+
+def test_bad_arguments_write_nothing(client: Client, shared: Cluster, key: bytes) -> None:
+    value: Any
+    for value in (None, 3):
+        with pytest.raises(TypeError, match="str or bytes"):
+            client.put(key, value)
+    for seconds in (0, -1, math.nan, math.inf):
+        with pytest.raises(ValueError, match="ttl"):
+            client.put(key, "v", ttl=seconds)
+        with pytest.raises(ValueError, match="ttl"):
+            client.lock(key, ttl=seconds)
+        with pytest.raises(ValueError, match="timeout"):
+            Client(shared.endpoints, timeout=seconds)
+    assert client.get(key) is None
