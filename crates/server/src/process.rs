@@ -211,9 +211,9 @@ fn log_filter(value: &str) -> Option<Targets> {
     }
     let given: Targets = value.trim_end_matches(',').parse().ok()?;
     // A filter for `kvserver` includes this crate, unless it has its own.
-    let implied = given
-        .iter()
-        .filter_map(|(target, level)| Some((format!("server{}", target.strip_prefix("kvserver")?), level)));
+    let implied = given.iter().filter_map(|(target, level)| {
+        Some((format!("server{}", target.strip_prefix("kvserver")?.replace("::ops::", "::")), level))
+    });
     Some(given.clone().with_targets(implied).with_targets(given.iter()))
 }
 

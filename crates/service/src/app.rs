@@ -15,8 +15,8 @@ pub(crate) const JSON_BYTES_MAX: usize = 8 << 20;
 
 /// The state of a service. Every node has a copy, which begins as the default and gets the same commands.
 ///
-/// A node clones the state for each checkpoint, and serves nothing meanwhile. So keep large data in collections whose
-/// clones are cheap, such as those of the crate `imbl`. A clone must not change with the original.
+/// A node clones the state for checkpoints and to measure it, and serves nothing meanwhile. So keep large data in
+/// collections whose clones are cheap, such as those of the crate `imbl`. A clone must not change with the original.
 pub trait App: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 'static {
     /// The name of the service, of lowercase letters, digits and dashes. It is stored with the data, and can't change.
     const NAME: &'static str;

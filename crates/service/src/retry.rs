@@ -18,6 +18,8 @@ use crate::error::{Error, ErrorKind, Outcome};
 
 /// Maximum number of calls in one message.
 pub(crate) const CALLS_MAX: usize = 256;
+/// This bit of an id marks the session of an idempotency key. Such ids can be guessed, so only nodes may name them.
+pub(crate) const KEYED: u128 = 1;
 /// Timeout of the first attempt. It doubles when it is reached, so that a slow call completes in the end.
 pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum timeout of a call, which keeps its deadline from overflowing.
@@ -110,7 +112,8 @@ impl Retrier {
     }
 
     fn borrow(&self) -> Borrowed<'_> {
-        let (session, last) = self.idle.lock().pop().unwrap_or_else(|| (self.rng.lock().random(), 0));
+        let (session, last) =
+            self.idle.lock().pop().unwrap_or_else(|| (self.rng.lock().random::<u128>() & !KEYED, 0));
         Borrowed(self, (session, last + 1))
     }
 }

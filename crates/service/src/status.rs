@@ -17,7 +17,9 @@ pub struct Status {
     pub leader: Option<u32>,
     /// All nodes, except removed ones.
     pub nodes: Vec<NodeStatus>,
-    /// Number of completed changes of the members.
+    /// The ids of the removed nodes, whose data can be deleted.
+    pub removed: Vec<u32>,
+    /// Number of changes of the members that were completed, or replaced by a completed one.
     pub changes: u64,
     /// The next step of an unfinished change of the members.
     pub pending: Option<String>,

@@ -53,8 +53,8 @@ pub enum StartError {
     Options(String),
     /// The cluster was created with other options.
     #[error(
-        "the cluster was created by another program, or the configured shards and groups aren't those that the \
-         cluster was created with, or it was created without awaits_backup"
+        "the configured shards and groups aren't those that the cluster was created with, or it was created without \
+         awaits_backup or by another program"
     )]
     OtherGenesis,
     /// The data directory is in use, belongs to another node, or is damaged.

@@ -2,6 +2,7 @@
 //! has its own stream.
 
 use std::collections::VecDeque;
+use std::ops::ControlFlow;
 
 use paxos::ids::{NodeId, Slot};
 use paxos::rsm::state_machine::{Page, StateMachine};
@@ -39,7 +40,7 @@ pub(crate) fn send_state<S: StateMachine>(
     if env.platform().is_some() {
         // With a simulated platform, nothing may block. States are small there.
         let mut made = Vec::new();
-        make_chunks(&state, applied_end, |chunk| {
+        make_chunks(state, applied_end, |chunk| {
             made.push(chunk);
             true
         });
@@ -52,7 +53,7 @@ pub(crate) fn send_state<S: StateMachine>(
     }
     let (send, chunks) = mpsc::channel(CHUNKS_AHEAD);
     // If the receiver is gone, no more chunks are needed.
-    let work = move || make_chunks(&state, applied_end, |chunk| send.blocking_send(Ok(chunk)).is_ok());
+    let work = move || make_chunks(state, applied_end, |chunk| send.blocking_send(Ok(chunk)).is_ok());
     if let Err(error) = env.spawn_thread("snapshot", work) {
         tracing::error!(%error, "failed to start a thread for a snapshot");
     }
@@ -61,7 +62,7 @@ pub(crate) fn send_state<S: StateMachine>(
 
 /// Splits the pages of a state into chunks, and stops if `take` returns false.
 fn make_chunks<S: StateMachine>(
-    state: &S,
+    state: S,
     applied_end: Slot,
     mut take: impl FnMut(v1::SnapshotChunk) -> bool,
 ) {
@@ -73,18 +74,20 @@ fn make_chunks<S: StateMachine>(
     };
     let mut chunk = header.clone();
     let mut bytes = 0;
-    for page in state.pages() {
+    let mut is_wanted = true;
+    state.into_pages(&mut |page| {
         bytes += page.key.len() + page.body.len();
         chunk.pages.push(v1::Page { key: page.key.into(), body: page.body.into() });
         if bytes >= CHUNK_BYTES {
             bytes = 0;
-            if !take(std::mem::replace(&mut chunk, header.clone())) {
-                return;
-            }
+            is_wanted = take(std::mem::replace(&mut chunk, header.clone()));
         }
+        if is_wanted { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    });
+    if is_wanted {
+        chunk.last = true;
+        take(chunk);
     }
-    chunk.last = true;
-    take(chunk);
 }
 
 /// Fetches the state of one instance of a group from a peer, and restores it.

@@ -146,11 +146,12 @@ fn read_json(argument: &str) -> Result<Bytes, Failure> {
 }
 
 async fn change_members(client: &UntypedClient, change: &Change) -> Result<Status, Failure> {
-    let number = match *change {
-        Change::Add { node } => client.change_members(&[node], &[]).await?,
-        Change::Remove { node } => client.change_members(&[], &[node]).await?,
-        Change::Replace { node, with } => client.change_members(&[with], &[node]).await?,
+    let (add, remove) = match *change {
+        Change::Add { node } => (Some(node), None),
+        Change::Remove { node } => (None, Some(node)),
+        Change::Replace { node, with } => (Some(with), Some(node)),
     };
+    let number = client.change_members(add.as_slice(), remove.as_slice()).await?;
     let (spinner, mut shown) = (output::spinner(), None);
     loop {
         let status = client.status().await;
@@ -159,10 +160,19 @@ async fn change_members(client: &UntypedClient, change: &Change) -> Result<Statu
         })?;
         if status.changes >= number {
             spinner.finish_and_clear();
+            // Success tells the operator that the data of the removed node can be deleted.
+            let is_removed = |node| status.removed.contains(&node);
+            if add.is_some_and(is_removed) || !remove.is_none_or(is_removed) {
+                return Err(Failure::new(
+                    Exit::Precondition,
+                    "PRECONDITION",
+                    "a later command has undone this change",
+                ));
+            }
             return Ok(status);
         }
         if let Some(step) = &status.pending {
-            spinner.set_message(format!("the cluster {step}"));
+            spinner.set_message(step.clone());
             if spinner.is_hidden() && shown != status.pending {
                 output::message(spinner.message());
             }
@@ -192,7 +202,7 @@ fn print_status(status: &Status, format: Format) -> Result<(), Failure> {
         notes
             .extend(node.problem.as_ref().map(|problem| format!("node {}: {}", node.id, printable(problem))));
     }
-    notes.extend(status.pending.as_ref().map(|step| format!("the members are changing: the cluster {step}")));
+    notes.extend(status.pending.as_ref().map(|step| format!("the members are changing: {step}")));
     output::line(format!("{}\n{}", table.trim_fmt(), notes.join("\n")))
 }
 

@@ -75,7 +75,7 @@ impl Discovery {
         self.failure = found.as_ref().err().cloned();
         let (address, greeting) = found?;
         // A node without a leader may have an old list.
-        if greeting.leader != 0 {
+        if greeting.leader != 0 || self.discovered.is_empty() {
             self.discovered.clone_from(&greeting.addresses);
         }
         self.cluster.clone_from(&greeting.cluster);

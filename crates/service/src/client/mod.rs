@@ -94,6 +94,7 @@ impl<A: App> Client<A> {
     }
 
     /// Starts to add and remove members. Returns the number that [`Status::changes`] has reached when the cluster is done.
+    /// A later change may undo this one, so check [`Status::removed`] before you delete the data of a node.
     ///
     /// # Errors
     /// [`ErrorKind::Precondition`] if a node is unknown, or the cluster can't have these members.

@@ -13,7 +13,7 @@ use runtime::api::{self, Health};
 use runtime::env::Env;
 use runtime::hosting::Peer;
 use serde::{Deserialize, Serialize};
-use server::config::Config;
+use server::config::{Config, NodeEntry};
 use server::host::ClusterView;
 use server::ports::context::PortContext;
 use server::readiness::{Process, Readiness, replica_problem};
@@ -35,6 +35,7 @@ pub(super) struct Cluster {
     pub(super) ports: Arc<PortContext>,
     pub(super) own: NodeInfo,
     founds: bool,
+    configured: Vec<NodeEntry>,
     pub(super) known: Mutex<Knowledge>,
 }
 
@@ -72,7 +73,15 @@ impl Cluster {
             client: entry.client,
             peer: entry.peer,
         };
-        Cluster { env, replica, ports, own, founds: !config.joins, known: Mutex::default() }
+        Cluster {
+            env,
+            replica,
+            ports,
+            own,
+            founds: !config.joins,
+            configured: config.nodes.clone(),
+            known: Mutex::default(),
+        }
     }
 
     /// The cluster's id; empty until the node has a cluster.
@@ -82,6 +91,17 @@ impl Cluster {
 
     pub(super) fn roster(&self) -> Arc<Roster> {
         self.known.lock().roster.clone()
+    }
+
+    /// The client ports of all nodes. Until a node has registered, its address comes from the configuration.
+    pub(super) fn client_addresses(&self) -> Vec<String> {
+        let roster = self.roster();
+        let configured = self.configured.iter().filter(|node| !roster.removed.contains(&node.id));
+        let mut addresses: BTreeMap<u32, &String> = configured.map(|node| (node.id, &node.client)).collect();
+        addresses.extend(
+            roster.nodes.values().filter(|node| !node.client.is_empty()).map(|node| (node.id, &node.client)),
+        );
+        addresses.into_values().cloned().collect()
     }
 
     /// The leader of the local replica. A node that isn't a member relies on gossip.
@@ -161,12 +181,14 @@ impl Cluster {
         });
         let mut nodes: Vec<_> = others.chain([own]).collect();
         nodes.sort_by_key(|node| node.id);
-        let progress = if leader.is_some() && !progress.is_empty() { progress } else { "waits for a leader" };
+        let progress =
+            if leader.is_some() && !progress.is_empty() { progress } else { "waiting for a leader" };
         Status {
             service: self.replica.definition.name.to_owned(),
             version: roster.version,
             leader,
             nodes,
+            removed: roster.removed.iter().copied().collect(),
             changes: roster.completed,
             pending: roster.pending().map(|_| progress.to_owned()),
         }

@@ -19,7 +19,7 @@ use crate::app::{JsonResult, own_json};
 use crate::error::{Error, ErrorKind, Outcome};
 use crate::node::cluster::Gossip;
 use crate::node::router::Router;
-use crate::retry::{CALLS_MAX, encode_result};
+use crate::retry::{CALLS_MAX, KEYED, encode_result};
 
 pub(super) fn client_services(router: Arc<Router>) -> Services<impl GrpcService> {
     let unary = ReplicatedServer::new(ClientService(router)).max_decoding_message_size(CALL_BYTES_MAX);
@@ -61,7 +61,7 @@ impl Replicated for ClientService {
     async fn submit(&self, request: Request<Calls>) -> Result<Response<Results>, Status> {
         let (_, extensions, request) = request.into_parts();
         let (router, cluster, caller) = (&self.0, &self.0.cluster, caller_of(&extensions));
-        let checked = check(router, &request);
+        let checked = check(router, &request).and_then(|()| check_sessions(&request));
         let mut allowed = Vec::with_capacity(request.calls.len());
         let mut verdicts = Vec::with_capacity(request.calls.len());
         for call in request.calls {
@@ -87,13 +87,7 @@ impl Replicated for ClientService {
             cluster: cluster.id(),
             node: cluster.own.id,
             leader: cluster.leader().unwrap_or(0),
-            addresses: cluster
-                .roster()
-                .nodes
-                .values()
-                .map(|node| node.client.clone())
-                .filter(|it| !it.is_empty())
-                .collect(),
+            addresses: cluster.client_addresses(),
         }))
     }
 }
@@ -112,6 +106,13 @@ fn check(router: &Router, request: &Calls) -> Result<(), Error> {
     } else {
         Ok(())
     }
+}
+
+fn check_sessions(request: &Calls) -> Result<(), Error> {
+    if request.calls.iter().any(|call| u128::from(call.session_low) & KEYED != 0) {
+        return Err(Error::new(ErrorKind::Invalid, "the id of a client's session must be even"));
+    }
+    Ok(())
 }
 
 fn respond(result: JsonResult) -> Result<Response<Value>, Status> {

@@ -154,5 +154,5 @@ fn check_genesis(definition: Definition, found: &[u8]) {
 }
 
 fn foreign_cluster(definition: Definition) -> String {
-    format!("the data belongs to another program than {}", definition.name)
+    format!("the data doesn't belong to {}", definition.name)
 }

@@ -20,7 +20,7 @@ use wire::service::{Call, Calls, Kind};
 use crate::app::JsonResult;
 use crate::error::{Error, ErrorKind};
 use crate::node::cluster::Cluster;
-use crate::retry::{Request, Retrier, decode_result};
+use crate::retry::{KEYED, Request, Retrier, decode_result};
 
 /// Timeout of a call that the node retries for its caller.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -82,7 +82,7 @@ impl Router {
         let session = (!key.is_empty()).then(|| {
             let user = caller.filter(|it| !it.user.is_anonymous()).map_or("", |it| &it.user.name);
             let hash = digest(&SHA256, &[user.as_bytes(), b"\0", key].concat());
-            u128::from_le_bytes(*hash.as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
+            u128::from_le_bytes(*hash.as_ref().first_chunk().expect("SHA-256 has 32 bytes")) | KEYED
         });
         let began = Instant::now();
         let result = self.call(kind, json, session).await;

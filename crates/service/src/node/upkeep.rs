@@ -118,7 +118,9 @@ async fn step_members(router: &Router, goal: DesiredMembers) -> Option<String> {
     let (cluster, number) = (&router.cluster, goal.number());
     let report = match cluster.replica.handle.change_members(GROUP, Some(goal)).await {
         Ok(report) => report,
-        Err(MembersError::OldRelease(node)) => return Some(format!("waits for node {} to connect", node.0)),
+        Err(MembersError::OldRelease(node)) => {
+            return Some(format!("waiting for node {} to connect", node.0));
+        }
         Err(MembersError::NotLeader(_)) => return None,
     };
     cluster.learn_membership(report.membership.clone());
@@ -130,14 +132,14 @@ async fn step_members(router: &Router, goal: DesiredMembers) -> Option<String> {
             if report.membership.is_quorum(&saved.map(|node| NodeId(node.id)).collect()) {
                 submit(router, Control::Complete(number)).await;
             }
-            "waits for a checkpoint on a majority".to_owned()
+            "waiting for a checkpoint on a majority".to_owned()
         }
         MembersProgress::Waiting(nodes) => {
-            format!("waits for node {} to answer and catch up", nodes.first()?.0.0)
+            format!("waiting for node {} to answer and catch up", nodes.first()?.0.0)
         }
-        MembersProgress::HandingOver(node) => format!("transfers the leadership to node {}", node.0),
+        MembersProgress::HandingOver(node) => format!("transferring the leadership to node {}", node.0),
         MembersProgress::Changing | MembersProgress::Outdated | MembersProgress::NotLeader(_) => {
-            "changes a member".to_owned()
+            "changing a member".to_owned()
         }
     })
 }
@@ -148,7 +150,7 @@ async fn compare_replies(router: &Router) -> Option<()> {
     let checksums = cluster.replica.inspect(Machine::checksums).await?;
     let before = std::mem::replace(&mut cluster.known.lock().mismatches, checksums.mismatches);
     if before == 0 && checksums.mismatches > 0 {
-        tracing::error!("this replica may have another state, because {MISMATCH}");
+        tracing::error!("this replica may have a different state, because {MISMATCH}");
     }
     if checksums.is_due() && cluster.leader() == Some(cluster.own.id) {
         submit(router, Control::Compare(checksums.previous)).await;
@@ -156,16 +158,18 @@ async fn compare_replies(router: &Router) -> Option<()> {
     Some(())
 }
 
-/// Measures the state on another thread. Then waits for a pause, or until the estimate has grown by a quarter.
+/// Measures the state on another thread. Then waits for a pause, or until the estimate has grown by a quarter or by
+/// half of the free room.
 async fn measure(cluster: &Cluster) -> Option<()> {
     cluster.replica.handle.hosted().first()?;
     let began = Instant::now();
     let state = cluster.replica.inspect(Machine::clone).await?;
     let bytes = cluster.env.run_blocking(move || state.measure()).await.ok()?;
+    let limit = cluster.runtime_status().await?.state_bytes_max.unwrap_or(u64::MAX);
+    let growth = (limit.saturating_sub(bytes) / 2).clamp(bytes / 100, bytes / 4);
     // The duration may include a suspension of the process, so the size limits the pause too.
     let pause = (MEASURE_PAUSE * began.elapsed()).min(Duration::from_micros(bytes)).max(CHECK_INTERVAL);
-    while began.elapsed() < pause && cluster.replica.inspect(Machine::state_bytes).await? <= bytes + bytes / 4
-    {
+    while began.elapsed() < pause && cluster.replica.inspect(Machine::state_bytes).await? <= bytes + growth {
         sleep(POLL_INTERVAL).await;
     }
     Some(())

@@ -30,6 +30,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use crate::app::{AnyApp, Definition, JsonResult, from_json, load, own_json, save};
 use crate::error::{Error, ErrorKind};
 use crate::panics::{RECOVERY, fatal, guarded};
+use crate::retry::KEYED;
 use crate::state::checksums::{Checksum, Checksums};
 use crate::state::entry::Entry;
 use crate::state::pages::{ByteCounter, PAGE_BYTES, PageReader, PageWriter};
@@ -40,7 +41,7 @@ use crate::state::sessions::{Generation, Sessions};
 const FORMAT: u32 = 1;
 /// Maximum time between two ticks, in ms.
 const TICK_MS: u64 = 1000;
-/// The next step if a build can't read the log.
+/// The next step if a build can't read the data.
 const OTHER_BUILD: &str = "no data is lost: start a build that can read it";
 
 #[derive(Clone)]
@@ -258,6 +259,12 @@ impl StateMachine for Machine {
         }
     }
 
+    /// A request with a known idempotency key gets its reply even if the state is full.
+    fn foresee(&self, request: &[u8]) -> Option<JsonResult> {
+        let entry = Entry::decode(request).filter(|entry| entry.id.client.0 & KEYED != 0)?;
+        self.books.sessions.known_reply(&entry).filter(Result::is_ok)
+    }
+
     fn wakes_in_ms(&self) -> Option<u64> {
         Some(TICK_MS)
     }
@@ -303,7 +310,13 @@ impl StateMachine for Machine {
 
     fn restore(mut self, pages: &mut dyn Iterator<Item = Page>) -> Result<Machine, RestoreError> {
         let mut input = PageReader { pages, body: Default::default(), bytes: 0 };
-        self.read(&mut input).map_err(|reason| RestoreError(format!("{reason}; {OTHER_BUILD}")))?;
-        Ok(self)
+        match self.read(&mut input) {
+            Ok(()) => Ok(self),
+            Err(_) if input.body.get_ref().is_empty() => {
+                Err(RestoreError("the pages end too early".to_owned()))
+            }
+            // The data is whole, so another attempt or another node's copy wouldn't help.
+            Err(reason) => fatal(&reason, OTHER_BUILD),
+        }
     }
 }

@@ -73,6 +73,7 @@ fn a_retry_gets_the_stored_reply_and_later_a_refusal_but_never_runs_again() {
 }
 
 #[test]
+#[should_panic = "unknown field `jobs`; no data is lost"]
 fn a_state_with_a_renamed_field_is_refused_instead_of_emptied() {
     #[derive(Clone, Default, Serialize, Deserialize)]
     struct Renamed {
@@ -80,8 +81,7 @@ fn a_state_with_a_renamed_field_is_refused_instead_of_emptied() {
     }
     let mut machine = started::<Cell<BTreeMap<String, u8>>>();
     apply(&mut machine, &entry(1, 1, r#"{"jobs":3}"#)).unwrap();
-    let error = empty::<Cell<Renamed>>().restore(&mut machine.pages()).err().unwrap().to_string();
-    assert!(error.contains("unknown field `jobs`") && error.contains("no data is lost"), "{error}");
+    drop(empty::<Cell<Renamed>>().restore(&mut machine.pages()));
 }
 
 #[test]

@@ -16,27 +16,17 @@ pub(super) const FAULTS: u64 = 10;
 pub(super) async fn inject<A: App>(cluster: &mut TestService<A>, mut rng: Prng) -> Result<Status, String> {
     let admin = cluster.client().await.map_err(|error| error.to_string())?;
     let mut status = admin.status().await.map_err(|error| error.to_string())?;
-    let mut nodes = ids(&status);
+    let mut nodes: BTreeSet<u32> = status.nodes.iter().map(|node| node.id).collect();
     for _ in 0..FAULTS {
         if rng.chance(400) {
             nodes.insert(cluster.add_node());
         }
         sleep(Duration::from_millis(rng.below(1500))).await;
-        if let Ok(newer) = admin.status().await
-            && newer.leader.is_some()
-            && newer.changes >= status.changes
-        {
-            // A removed node is switched off for good, or is left running.
-            for removed in &ids(&status) - &ids(&newer) {
-                if status.nodes.iter().any(|node| node.id == removed && is_voter(node.role))
-                    && newer.changes > status.changes
-                    && rng.chance(700)
-                {
-                    nodes.remove(&removed);
-                    cluster.crash(removed);
-                }
-            }
-            status = newer;
+        status = admin.status().await.unwrap_or(status);
+        // A removed node is switched off for good, or is left running for a while.
+        for removed in status.removed.iter().filter(|_| rng.chance(700)) {
+            nodes.remove(removed);
+            cluster.crash(*removed);
         }
         if rng.chance(600) {
             request_change(&admin, &status, &mut rng);
@@ -61,10 +51,6 @@ pub(super) async fn inject<A: App>(cluster: &mut TestService<A>, mut rng: Prng) 
         is_settled(status) && status.nodes.iter().all(|node| !is_voter(node.role) || node.applied_end >= end)
     };
     cluster.wait_for("all members to catch up", has_caught_up).await.map_err(|error| error.to_string())
-}
-
-fn ids(status: &Status) -> BTreeSet<u32> {
-    status.nodes.iter().map(|node| node.id).collect()
 }
 
 fn is_voter(role: Role) -> bool {

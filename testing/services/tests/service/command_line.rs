@@ -102,3 +102,15 @@ fn impossible_changes_of_members_are_refused_and_a_wiped_node_says_what_to_do() 
     kill_process(Pid::from_child(&nodes.running[&1]), Signal::TERM).unwrap();
     assert_eq!(until(|| nodes.exit_code(1)), 0);
 }
+
+#[test]
+fn a_removal_that_is_undone_while_it_waits_fails() {
+    let mut nodes = Nodes::start("counter", 1, "");
+    nodes.restart([2]);
+    nodes.kill(2);
+    let mut replacement = nodes.command("member replace 1 --with 2");
+    let waiting = std::thread::spawn(move || run(&mut replacement));
+    until(|| nodes.status().pending);
+    expect(nodes.cli("member replace 2 --with 1"), 0, "leader");
+    expect(waiting.join().unwrap(), 4, "undone");
+}

@@ -97,11 +97,15 @@ async fn a_state_of_200_mb_is_checkpointed_and_sent_to_a_new_node() {
 async fn a_full_queue_refuses_pushes_until_jobs_are_popped() {
     let nodes = Nodes::start("queue", 1, "limits.state = '1MiB'");
     let client = nodes.client::<Queue>().await;
+    let job = format!(r#"{{"push":"{}"}}"#, "x".repeat(100_000));
+    let push = |key| nodes.post(1, "execute", &format!("Idempotency-Key: {key}\r\n"), &job).0;
+    assert_eq!(push("first"), 200);
     let mut errors = Vec::new();
-    for _ in 0..12 {
+    for _ in 0..11 {
         errors.extend(client.execute(Command::Push("x".repeat(100_000))).await.err().map(|it| it.kind));
     }
     assert_eq!(errors, [ErrorKind::Full; 2]);
+    assert_eq!([push("first"), push("last")], [200, 507]);
     let error = client.execute(Command::Push("x".repeat(8 << 20))).await.unwrap_err();
     assert_eq!((error.kind, error.outcome), (ErrorKind::TooLarge, Outcome::NotExecuted));
     while client.execute(Command::Pop).await.unwrap().is_some() {}
@@ -141,8 +145,8 @@ fn data_that_a_build_cant_read_is_refused_and_stays_whole() {
     expect(nodes.cli(r#"execute {"Divide":{"by":2}}"#), 0, "4");
     nodes.sample = "queue";
     expect(nodes.cli("query"), 2, "serves counter, not job-queue");
-    expect(nodes.fail(2), 1, "the data belongs to another program than job-queue");
-    expect(nodes.fail(1), 1, "the data belongs to another program than job-queue");
+    expect(nodes.fail(2), 1, "the data doesn't belong to job-queue");
+    expect(nodes.fail(1), 1, "the data doesn't belong to job-queue");
     nodes.sample = "v2";
     expect(nodes.fail(1), 1, "unknown variant `Divide`");
 

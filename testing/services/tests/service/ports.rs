@@ -57,12 +57,28 @@ async fn invalid_calls_are_refused_before_they_reach_the_log() {
     let mut grpc = connect(&nodes, 1);
     let cluster = grpc.submit(Calls::default()).await.unwrap().into_inner().cluster;
     let call = |kind| Call { kind, json: r#"{"Complete":0}"#.into(), sequence: 1, ..Call::default() };
-    for calls in [vec![call(Kind::Control.into()), call(Kind::Members.into()), call(9)], vec![call(0); 257]] {
+    let of_a_key = Call { json: r#"{"Add":1}"#.into(), session_low: 1, ..call(Kind::Command.into()) };
+    for calls in [
+        vec![of_a_key],
+        vec![call(Kind::Control.into()), call(Kind::Members.into()), call(9)],
+        vec![call(0); 257],
+    ] {
         let results = grpc.submit(Calls { calls: calls.clone(), cluster: cluster.clone() }).await.unwrap();
         assert_eq!(results.get_ref().results.iter().filter(|result| result.is_error).count(), calls.len());
     }
+    assert!(grpc.submit(Calls { calls: vec![Call::default(); 2000], cluster }).await.is_err());
     nodes.restart([1]);
     assert_eq!(nodes.cli("query 1"), (0, "0\n".into()));
+}
+
+#[tokio::test]
+async fn a_client_learns_all_first_nodes_before_they_have_registered() {
+    let mut nodes = Nodes::new("counter", 3, "");
+    nodes.spawn(1);
+    let client = nodes.client::<services::Counter>().await;
+    nodes.restart([2, 3]);
+    nodes.kill(1);
+    assert_eq!(client.query(1).await, Ok(0));
 }
 
 /// Writes an authority, and certificates for three nodes and three users.

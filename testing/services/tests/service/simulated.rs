@@ -61,7 +61,7 @@ async fn a_removal_that_would_lose_the_majority_waits_and_can_be_undone() {
     sleep(Duration::from_secs(5)).await;
     client.change_members(&[], &[2]).await.unwrap();
     sleep(Duration::from_secs(10)).await;
-    assert_eq!(client.status().await.unwrap().pending.unwrap(), "waits for node 3 to answer and catch up");
+    assert_eq!(client.status().await.unwrap().pending.unwrap(), "waiting for node 3 to answer and catch up");
     assert_eq!(client.execute(Command::Add(1)).await, Ok(1));
     change(&cluster, &[2], &[]).await;
 }
