@@ -1,4 +1,4 @@
-//! Measures what watchers, times to live, the console, TLS and a new build cost in throughput:
+//! Measures what watchers, times to live, reading changes, the console, TLS and a new build cost in throughput:
 //! `SYNOD_PROGRAMS=$PWD/target/dist cargo run -p measurements --example costs -- [COMPARISON…]`.
 //!
 //! Each comparison runs `kvctl bench` with and without its subject, in turn, and prints a row for
@@ -20,12 +20,13 @@ use tests::nodes::{TIMEOUT, until};
 use tests::work::env_or;
 use tests::{Demo, binaries, released};
 
-const COMPARISONS: [(&str, fn()); 6] = [
+const COMPARISONS: [(&str, fn()); 7] = [
     ("builds", builds),
     ("tls", tls),
     ("console", console),
     ("watchers", || watchers(env_or("KEYS", 1_000_000))),
     ("ttl", ttl),
+    ("deltas", deltas),
     ("busy-watchers", || watchers(10_000)),
 ];
 
@@ -109,6 +110,27 @@ fn ttl() {
     let round =
         |round| both(round, |side| clusters[side].bench(&format!("{} --clients 256", arguments[side]), 2));
     print_row(&format!("times to live, {keys} keys"), &rounds().map(round).collect::<Vec<_>>());
+}
+
+/// Needs an optimized build of the example `deltas` beside this program. `INTERVAL_MS` is the time between its rounds.
+fn deltas() {
+    let (keys, interval_ms) = (env_or("KEYS", 1_000_000), env_or("INTERVAL_MS", 1000));
+    let arguments = format!("--keep --id 1 --keys {keys}");
+    let cluster = Cluster::filled(&arguments);
+    let program = env::current_exe().expect("the program knows its path").with_file_name("deltas");
+    for callers in [16, 256] {
+        let puts = |side| {
+            cluster.place_leaders();
+            let mut command = Command::new(&program);
+            command.arg(&cluster.demo.endpoints()[0]).arg(interval_ms.to_string()).stdin(Stdio::piped());
+            let reader = (side == WITH).then(|| command.spawn().expect("the example deltas is built"));
+            let sample = cluster.start_bench(&format!("{arguments} --clients {callers}"), 6).finish();
+            assert!(reader.is_none_or(|mut reader| reader.wait().is_ok_and(|status| status.success())));
+            sample
+        };
+        let rows: Vec<_> = rounds().map(|round| both(round, puts)).collect();
+        print_row(&format!("changes every {interval_ms} ms, {keys} keys, {callers} callers"), &rows);
+    }
 }
 
 fn rounds() -> Range<u64> {

@@ -22,6 +22,7 @@
 //! - `txn::commit`, `handoff::apply`: apply the commands of transactions and of moves to a store.
 //! - `expiry`: removes expired keys.
 //! - `watch`: turns the changelogs of shards on and off, and answers reads of changes.
+//! - `mirror`: finds the records in which two states differ.
 //! - `cluster_snapshot`: the state of all groups at one moment.
 //! - `backup`: the contents of a backup, and how groups load them.
 //! - `scan`, `snapshot`: answer reads of keys, and convert a store to pages and back.
@@ -47,6 +48,7 @@ pub mod handoff;
 pub mod key;
 pub mod limits;
 pub mod machine;
+pub mod mirror;
 pub mod query;
 pub mod resync;
 pub mod routing;

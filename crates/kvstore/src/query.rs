@@ -381,3 +381,16 @@ pub struct CopyStatus {
     /// For a staging copy, how often it differed from its seal. At `MISMATCHES_MAX`, staging stops.
     pub mismatches: u64,
 }
+
+/// Takes the items that fit into a page, at least one. Each comes with its size. Also returns whether these are all.
+pub(crate) fn page<T>(items: impl Iterator<Item = (usize, T)>, count_max: usize) -> (Vec<T>, bool) {
+    let (mut page, mut total) = (Vec::new(), 0);
+    for (bytes, item) in items {
+        total += bytes;
+        if page.len() >= count_max || (total > SCAN_BYTES_MAX && !page.is_empty()) {
+            return (page, false);
+        }
+        page.push(item);
+    }
+    (page, true)
+}

@@ -292,6 +292,15 @@ impl Shard {
         self.digest
     }
 
+    /// The hash of the pairs, the session rows and the revision. Only transactions in progress cost time.
+    pub(crate) fn records_hash(&self) -> u128 {
+        let mut others = StateDigest::default();
+        self.txns.add_to(self.id, &mut others);
+        others.add(scalars_hash(self.id, &self.data, &self.sessions, &self.txns), 0);
+        let revision = hash_numbers(Table::Shard, self.id, [self.data.revision]);
+        self.digest.hash.wrapping_sub(others.hash).wrapping_add(revision)
+    }
+
     /// The digest with that of the changelog.
     pub(crate) fn digest_with_changelog(&self) -> StateDigest {
         let mut digest = self.digest;

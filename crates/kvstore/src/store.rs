@@ -249,6 +249,11 @@ impl Store {
         rows.map(|(client, row)| (*client, row.record()))
     }
 
+    /// The copy of a shard, unless it is still being staged.
+    pub(crate) fn complete_copy(&self, shard: ShardId) -> Option<&crate::handoff::Copy> {
+        self.slot(shard).filter(|slot| !slot.is_staging())?.copy.as_ref()
+    }
+
     fn copy(&self, id: ShardId) -> Option<&Shard> {
         self.slot(id)?.copy.as_ref().map(|copy| &*copy.shard)
     }

@@ -17,6 +17,7 @@ use kvstore::cluster_snapshot::{
 use kvstore::cursor::Cursor;
 use kvstore::entry::GroupCommand;
 use kvstore::limits::{CLUSTER_SNAPSHOT_KEEP_MS, KEY_BYTES_MAX};
+use kvstore::mirror::{MirrorAnswer, MirrorQuery};
 use paxos::ids::{Generation, GroupId};
 use shardmaster::ids::GroupRef;
 use tokio::task::JoinSet;
@@ -128,6 +129,21 @@ impl Snapshot {
     /// Reads the parts of a backup that follow a position, see [`BackupWriter::position`].
     pub fn backup(&self, position: Position) -> Backup<'_> {
         Backup::new(self, position)
+    }
+
+    /// The id and the copies of the shards, for Synod's own tools. This may change in any release.
+    #[doc(hidden)]
+    pub fn parts(&self) -> (ClusterSnapshotId, &Manifest) {
+        (self.hold.id, &self.manifest)
+    }
+
+    /// Reads a group's part, for Synod's own tools. This may change in any release.
+    #[doc(hidden)]
+    pub async fn read_for_mirror(&self, group: GroupRef, query: MirrorQuery) -> Result<MirrorAnswer, Error> {
+        match self.hold.read(group, ClusterSnapshotQuery::Mirror(query)).await? {
+            ClusterSnapshotAnswer::Mirror(answer) => Ok(answer),
+            _ => Err(unexpected()),
+        }
     }
 
     /// Lets the nodes free the snapshot, and waits briefly until they have. Call this before the program ends.

@@ -113,6 +113,52 @@ impl Pairs {
         pairs.skip_while(move |(found, _)| from == Bound::Excluded(*found))
     }
 
+    /// The pairs from a key on that differ from those in `old`. Removed ones have no value. Nodes that both maps share
+    /// aren't read.
+    pub(crate) fn changed_since<'a>(
+        &'a self,
+        old: &'a Pairs,
+        from: Bound<&'a [u8]>,
+    ) -> impl Iterator<Item = (&'a [u8], Option<Value<'a>>)> {
+        let mut sides = [old.unshared(self, from).peekable(), self.unshared(old, from).peekable()];
+        std::iter::from_fn(move || {
+            loop {
+                let key = sides.iter_mut().filter_map(|side| Some(side.peek()?.0)).min()?;
+                let [old, new] = sides
+                    .each_mut()
+                    .map(|side| side.next_if(|(next, _)| *next == key).map(|(_, value)| value));
+                if old != new {
+                    return Some((key, new));
+                }
+            }
+        })
+    }
+
+    /// The pairs from a key on, in the leaves that `other` doesn't share.
+    fn unshared<'a>(
+        &'a self,
+        other: &'a Pairs,
+        from: Bound<&'a [u8]>,
+    ) -> impl Iterator<Item = (&'a [u8], Value<'a>)> {
+        let key = match from {
+            Bound::Included(key) | Bound::Excluded(key) => key,
+            Bound::Unbounded => &[],
+        };
+        let branches = self.branches.iter_from(key).filter(|branch| {
+            other
+                .branches
+                .covering(branch.lows[0].as_bytes())
+                .is_none_or(|theirs| !Arc::ptr_eq(branch, theirs))
+        });
+        let leaves = branches.flat_map(|branch| branch.iter_from(key)).filter(|leaf| {
+            let theirs = other.branches.covering(leaf.key(0)).and_then(|branch| branch.covering(leaf.key(0)));
+            theirs.is_none_or(|theirs| !Arc::ptr_eq(&leaf.0, &theirs.0))
+        });
+        leaves
+            .flat_map(|leaf| leaf.iter(0))
+            .skip_while(move |(found, _)| *found < key || from == Bound::Excluded(*found))
+    }
+
     /// Appends a pair, faster than [`Pairs::edit`]. The key must be above all others, and `version` and `value`
     /// are those of [`Value::parts`].
     pub(crate) fn push(&mut self, key: &[u8], version: u64, value: &[u8]) {

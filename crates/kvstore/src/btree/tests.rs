@@ -157,6 +157,11 @@ proptest! {
             }
         }
         clones.push((pairs.clone(), model));
+        for (old, _) in &clones {
+            for from in [Bound::Excluded(&probe[..]), Bound::Unbounded] {
+                assert_changes(old, &pairs, from);
+            }
+        }
         for (pairs, model) in &clones {
             assert_same(pairs, model);
             assert_sound(pairs);
@@ -170,6 +175,32 @@ proptest! {
                 prop_assert!(found.eq(model.range(after).map(|(key, _)| &key[..])));
             }
         }
+    }
+}
+
+fn assert_changes(old: &Pairs, new: &Pairs, from: Bound<&[u8]>) {
+    let keys: BTreeSet<&[u8]> = old.iter_from(from).chain(new.iter_from(from)).map(|(key, _)| key).collect();
+    let expected =
+        keys.into_iter().map(|key| (key, new.get(key))).filter(|(key, value)| old.get(key) != *value);
+    assert!(new.changed_since(old, from).eq(expected));
+}
+
+#[test]
+fn changes_are_found_without_reading_shared_leaves_while_branches_split_and_join() {
+    let (mut pairs, mut model) = (Pairs::default(), Model::new());
+    run(&mut pairs, &mut model, 1, &Step::Fill(vec![1], 20_000));
+    let steps = [
+        (Step::Set(vec![1, 40, 0], vec![]), 1),
+        (Step::Fill(vec![1, 30, 7], 6_000), 6_000),
+        (Step::Clear(vec![1, 3], 12_000), 0),
+        (Step::Set(vec![0], vec![]), 1),
+    ];
+    for (step, written) in steps {
+        let old = pairs.clone();
+        run(&mut pairs, &mut model, 2, &step);
+        assert_changes(&old, &pairs, Bound::Unbounded);
+        assert_changes(&pairs, &old, Bound::Excluded(&[1, 30, 7, 9]));
+        assert!(pairs.unshared(&old, Bound::Unbounded).count() <= written + 4 * LEAF_PAIRS, "{step:?}");
     }
 }
 

@@ -5,6 +5,7 @@ use bincode::{Decode, Encode};
 use paxos::ids::{ClientId, LogTime};
 use shardmaster::ids::{Epoch, ShardId};
 
+use crate::mirror::{MirrorAnswer, MirrorQuery};
 use crate::session::SessionRow;
 use crate::txn::Decision;
 
@@ -36,6 +37,8 @@ pub enum ClusterSnapshotQuery {
         /// The last client seen.
         after: Option<ClientId>,
     },
+    /// A read of a mirror. Releases before 0.3.0 refuse it.
+    Mirror(MirrorQuery),
 }
 
 /// The answer to the [`ClusterSnapshotQuery`] of the same name. Each page has a flag that says whether it is the last one.
@@ -51,6 +54,8 @@ pub enum ClusterSnapshotAnswer {
     Sessions(Vec<(ClientId, SessionRow)>, bool),
     /// This replica doesn't have the cluster snapshot. Another one may.
     Gone,
+    /// The answer for a mirror.
+    Mirror(MirrorAnswer),
 }
 
 /// A summary of a group's part of a cluster snapshot.

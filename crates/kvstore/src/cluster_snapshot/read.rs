@@ -12,9 +12,13 @@ use crate::cluster_snapshot::{
 };
 use crate::handoff::Copy;
 use crate::key::{first_after, has_prefix};
-use crate::query::{SCAN_BYTES_MAX, SCAN_PAIRS_MAX};
+use crate::mirror::{self, MirrorQuery};
+use crate::query::{SCAN_PAIRS_MAX, page};
 use crate::store::Store;
 use crate::txn::RecordState;
+
+/// Maximum number of items in a page.
+const ITEMS_MAX: usize = SCAN_PAIRS_MAX as usize;
 
 /// Answers a query. Returns `None` if it names shards that the group didn't hold.
 pub(crate) fn read(
@@ -30,16 +34,20 @@ pub(crate) fn read(
             entries(state, shards, prefix, after.as_deref(), *keys_only)
         }
         ClusterSnapshotQuery::Sessions { shard, after } => sessions(state, *shard, *after),
+        ClusterSnapshotQuery::Mirror(query @ MirrorQuery::Delta { base: Some(base), .. }) => {
+            let Some(base) = store.cluster_snapshot_state(*base) else {
+                return Some(ClusterSnapshotAnswer::Gone);
+            };
+            mirror::read(state, Some(base), query).map(ClusterSnapshotAnswer::Mirror)
+        }
+        ClusterSnapshotQuery::Mirror(query) => {
+            mirror::read(state, None, query).map(ClusterSnapshotAnswer::Mirror)
+        }
     }
 }
 
-/// The copy of a shard, unless it is incomplete.
-fn copy_of(state: &Store, shard: ShardId) -> Option<&Copy> {
-    state.slot(shard).filter(|slot| !slot.is_staging())?.copy.as_ref()
-}
-
 fn copies(state: &Store) -> impl Iterator<Item = &Copy> {
-    state.slots().filter_map(|(shard, _)| copy_of(state, shard))
+    state.slots().filter_map(|(shard, _)| state.complete_copy(shard))
 }
 
 fn summary(state: &Store) -> ClusterSnapshotAnswer {
@@ -64,7 +72,7 @@ fn commits(state: &Store, after: Option<(ShardId, u64)>) -> ClusterSnapshotAnswe
             Some((record.bytes(), Commit { home, number, pending: pending.clone().into_iter().collect() }))
         }
     });
-    let (commits, end) = page(decided);
+    let (commits, end) = page(decided, ITEMS_MAX);
     ClusterSnapshotAnswer::Commits(commits, end)
 }
 
@@ -80,7 +88,7 @@ fn entries(
     }
     let mut rest = Vec::new();
     for shard in shards {
-        let shard = &copy_of(state, *shard)?.shard;
+        let shard = &state.complete_copy(*shard)?.shard;
         let pairs = shard.data().pairs.iter_from(first_after(prefix, after));
         let pairs = pairs.take_while(|(key, _)| has_prefix(key, prefix));
         rest.push((shard.time_ms(state.led_time.ms), pairs.peekable()));
@@ -102,26 +110,13 @@ fn entries(
         };
         Some((entry.bytes(), entry))
     });
-    let (entries, end) = page(merged);
+    let (entries, end) = page(merged, ITEMS_MAX);
     Some(ClusterSnapshotAnswer::Entries(entries, end))
 }
 
 fn sessions(state: &Store, shard: ShardId, after: Option<ClientId>) -> Option<ClusterSnapshotAnswer> {
     let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-    let rows = copy_of(state, shard)?.shard.sessions().rows.range((from, Bound::Unbounded));
-    let (rows, end) = page(rows.map(|(client, row)| (row.bytes(), (*client, row.record()))));
+    let rows = state.complete_copy(shard)?.shard.sessions().rows.range((from, Bound::Unbounded));
+    let (rows, end) = page(rows.map(|(client, row)| (row.bytes(), (*client, row.record()))), ITEMS_MAX);
     Some(ClusterSnapshotAnswer::Sessions(rows, end))
-}
-
-/// Takes the items that fit into a page, at least one. Each comes with its size. Also returns whether these are all.
-fn page<T>(items: impl Iterator<Item = (usize, T)>) -> (Vec<T>, bool) {
-    let (mut page, mut total) = (Vec::new(), 0);
-    for (bytes, item) in items {
-        total += bytes;
-        if page.len() >= SCAN_PAIRS_MAX as usize || (total > SCAN_BYTES_MAX && !page.is_empty()) {
-            return (page, false);
-        }
-        page.push(item);
-    }
-    (page, true)
 }

@@ -31,7 +31,7 @@ pub use messages::{Chunk, CopyPosition, HandoffCommand, Item, Position, Pulled, 
 pub(crate) use apply::apply;
 pub(crate) use dirty::{Dirty, DirtyItem, DirtyRecord};
 pub(crate) use discarded::Discarded;
-pub(crate) use pull::pull;
+pub(crate) use pull::{key_bytes, key_item, pull, row_bytes, row_item};
 pub(crate) use slot::{Copy, NotServing, Open, ShardSlot, SlotRecord};
 
 /// Maximum number of times that a staged copy may differ from its seal. The destination then stops pulling,

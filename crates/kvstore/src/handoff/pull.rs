@@ -211,11 +211,11 @@ impl ChunkBuilder {
     }
 }
 
-fn key_bytes(key: &[u8], value: Option<Value<'_>>) -> usize {
+pub(crate) fn key_bytes(key: &[u8], value: Option<Value<'_>>) -> usize {
     ITEM_BYTES + key.len() + value.map_or(0, |value| value.parts().1.len())
 }
 
-fn key_item(key: &[u8], value: Option<Value<'_>>) -> Item {
+pub(crate) fn key_item(key: &[u8], value: Option<Value<'_>>) -> Item {
     let value = value.map(|value| {
         let (version, rest) = value.parts();
         (version, rest.to_vec())
@@ -223,10 +223,10 @@ fn key_item(key: &[u8], value: Option<Value<'_>>) -> Item {
     Item::Key { key: key.to_vec(), value }
 }
 
-fn row_bytes(row: Option<&Row>) -> usize {
+pub(crate) fn row_bytes(row: Option<&Row>) -> usize {
     ITEM_BYTES + row.map_or(0, Row::bytes)
 }
 
-fn row_item(client: ClientId, row: Option<&Row>) -> Item {
+pub(crate) fn row_item(client: ClientId, row: Option<&Row>) -> Item {
     Item::Row { client, row: row.map(Row::record) }
 }

@@ -14,6 +14,7 @@ use kvstore::command::{Refusal, Reply, Request, ShardId, is_group_request};
 use kvstore::entry::GroupRequest;
 use kvstore::genesis::Genesis;
 use kvstore::limits::Limits;
+use kvstore::mirror::{MirrorQuery, RecordKey};
 use kvstore::query::{Answer, Query, ShardCursor, WatchedKeys};
 use kvstore::store::Store;
 use paxos::codec;
@@ -131,6 +132,17 @@ fn fuzz_queries() {
         ClusterSnapshotQuery::Commits { after: None },
         entries,
         ClusterSnapshotQuery::Sessions { shard, after: None },
+        ClusterSnapshotQuery::Mirror(MirrorQuery::Delta {
+            base: Some(SNAPSHOT),
+            shards: vec![shard],
+            after: None,
+        }),
+        ClusterSnapshotQuery::Mirror(MirrorQuery::Digests(vec![shard])),
+        ClusterSnapshotQuery::Mirror(MirrorQuery::Hashes { shard, after: Some(RecordKey::Pair(Vec::new())) }),
+        ClusterSnapshotQuery::Mirror(MirrorQuery::Records {
+            shard,
+            keys: vec![RecordKey::Pair(key.clone())],
+        }),
     ];
     queries.extend(in_snapshot.map(|query| Query::InClusterSnapshot(SNAPSHOT, query.into())));
     queries.push(Query::ClusterSnapshotCount);

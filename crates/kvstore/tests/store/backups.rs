@@ -21,14 +21,14 @@ use crate::expiry::Group;
 
 const ID: ClusterSnapshotId = ClusterSnapshotId(1);
 
-fn command(group: &mut Group, command: ClusterSnapshotCommand) -> ClusterSnapshotReply {
+pub(crate) fn command(group: &mut Group, command: ClusterSnapshotCommand) -> ClusterSnapshotReply {
     match group.log(0, &[between_groups(GroupCommand::ClusterSnapshot(command))]).pop() {
         Some(Reply::ClusterSnapshot(reply)) => reply,
         other => panic!("{other:?}"),
     }
 }
 
-fn close(id: u128, after: u64) -> ClusterSnapshotCommand {
+pub(crate) fn close(id: u128, after: u64) -> ClusterSnapshotCommand {
     ClusterSnapshotCommand::Close { id: ClusterSnapshotId(id), after, hold_ms: 300, watch: false }
 }
 

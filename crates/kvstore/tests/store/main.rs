@@ -10,6 +10,7 @@ mod backups;
 mod draining;
 mod exactly_once;
 mod expiry;
+mod mirror;
 mod operations;
 mod salvage;
 mod scan;

@@ -1,0 +1,179 @@
+//! Finds the differences between cluster snapshots, with a common base and without one.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kvstore::cluster_snapshot::{
+    ClusterSnapshotAnswer, ClusterSnapshotCommand, ClusterSnapshotId, ClusterSnapshotQuery,
+};
+use kvstore::command::{Op, ShardId};
+use kvstore::handoff::Item;
+use kvstore::mirror::{Comparison, Difference, MirrorAnswer, MirrorQuery, RecordKey};
+use kvstore::query::{Answer, Query};
+use kvstore::txn::{Txn, TxnOp};
+use paxos::codec;
+use paxos::rsm::state_machine::StateMachine;
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+
+use crate::backups::{close, command};
+use crate::common::{SHARDS, apply_bytes, batch, delete, incr, key, put, request};
+use crate::expiry::Group;
+
+const BASE: ClusterSnapshotId = ClusterSnapshotId(0);
+const NEXT: ClusterSnapshotId = ClusterSnapshotId(1);
+
+type Records = BTreeMap<(ShardId, RecordKey), Item>;
+
+fn take(group: &mut Group, id: ClusterSnapshotId) {
+    for step in [close(id.0, id.0 as u64), ClusterSnapshotCommand::Open(id), ClusterSnapshotCommand::Keep(id)]
+    {
+        command(group, step);
+    }
+}
+
+fn ask(group: &Group, id: ClusterSnapshotId, query: MirrorQuery) -> Answer {
+    group.store.query(&Query::InClusterSnapshot(id, ClusterSnapshotQuery::Mirror(query).into()))
+}
+
+fn read(group: &Group, id: ClusterSnapshotId, query: MirrorQuery) -> MirrorAnswer {
+    let Answer::InClusterSnapshot(ClusterSnapshotAnswer::Mirror(answer)) = ask(group, id, query) else {
+        panic!()
+    };
+    answer
+}
+
+/// Reads all pages.
+fn delta(group: &Group, id: ClusterSnapshotId, base: Option<ClusterSnapshotId>) -> Records {
+    let mut all = Records::new();
+    loop {
+        let query = MirrorQuery::Delta {
+            base,
+            shards: (0..SHARDS).map(ShardId).collect(),
+            after: all.keys().next_back().cloned(),
+        };
+        let MirrorAnswer::Records(page, is_last) = read(group, id, query) else { panic!() };
+        assert!(page.len() == 1 || codec::encode(&page).len() <= 1 << 20);
+        for (shard, item) in page {
+            let key = (shard, RecordKey::of(&item).unwrap());
+            assert!(all.keys().next_back() < Some(&key));
+            all.insert(key, item);
+        }
+        if is_last {
+            return all;
+        }
+    }
+}
+
+/// Returns the records in which `NEXT` differs from `BASE`, without using the nodes that they share.
+fn compare(group: &Group, old: &Records, new: &Records) -> Records {
+    let mut all = Records::new();
+    for shard in (0..SHARDS).map(ShardId) {
+        let [before, after] = [BASE, NEXT].map(|id| read(group, id, MirrorQuery::Digests(vec![shard])));
+        let mut comparison = Comparison::new(shard);
+        while let Some((side, query)) = comparison.request().filter(|_| before != after) {
+            let MirrorAnswer::Hashes(page, is_last) = read(group, [NEXT, BASE][side as usize], query) else {
+                panic!()
+            };
+            for (key, difference) in comparison.add(side, page, is_last) {
+                let query = MirrorQuery::Records { shard, keys: vec![key.clone()] };
+                let MirrorAnswer::Records(mut page, true) = read(group, NEXT, query) else { panic!() };
+                let key = (shard, key);
+                assert_eq!(difference == Difference::Missing, !old.contains_key(&key));
+                assert_eq!(difference == Difference::Extra, !new.contains_key(&key));
+                all.insert(key, page.remove(0).1);
+            }
+        }
+    }
+    all
+}
+
+/// Takes `NEXT`, and checks both ways to find its changes. Returns them.
+fn check(group: &mut Group) -> Records {
+    take(group, NEXT);
+    let (mut copy, whole) = (delta(group, BASE, None), delta(group, NEXT, None));
+    assert_eq!(whole.len() as u64, group.store.keys() + group.store.sessions());
+    let changes = delta(group, NEXT, Some(BASE));
+    assert!(compare(group, &copy, &whole) == changes);
+    for (key, item) in changes.clone() {
+        match item {
+            Item::Key { value: None, .. } | Item::Row { row: None, .. } => {
+                assert!(copy.remove(&key).is_some())
+            }
+            item => assert!(copy.insert(key, item.clone()) != Some(item), "the record is unchanged"),
+        }
+    }
+    assert!(copy == whole);
+    changes
+}
+
+fn any_op() -> impl Strategy<Value = Op> {
+    (0..40, 0..60_u64, 1..50_u64).prop_map(|(kind, number, ttl_ms)| {
+        let name = number.to_string();
+        match kind {
+            0 => put(&name, &"x".repeat(600_000)),
+            1..10 => delete(&name),
+            10..15 => Op::PutFor { key: name.into(), value: b"1".into(), ttl_ms },
+            15..20 => Op::Expire { key: name.into(), ttl_ms: Some(ttl_ms).filter(|ms| *ms > 10) },
+            20..30 => incr(&name, 1),
+            _ => put(&name, &"y".repeat(900)),
+        }
+    })
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 64, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+    #[test]
+    fn the_base_plus_the_delta_is_the_next_snapshot(
+        requests in proptest::collection::vec((1..200_u128, any_op()), 1..200),
+        base_at: proptest::sample::Index,
+    ) {
+        let (mut group, base_at) = (Group::whole(), base_at.index(requests.len()));
+        for (at, (client, op)) in requests.into_iter().enumerate() {
+            if at == base_at {
+                take(&mut group, BASE);
+            }
+            group.log(1, &[codec::encode(&request(client, at as u64 + 1, at as u64 / 2, 0, op))]);
+        }
+        check(&mut group);
+    }
+}
+
+#[test]
+fn session_rows_that_fill_several_pages_are_added_changed_and_removed() {
+    let mut group = Group::whole();
+    let first: Vec<_> = (1..=14_000).map(|client| request(2 * client, 1, 0, 0, incr("a", 1))).collect();
+    apply_bytes(&mut group.store, &batch(0, &first));
+    take(&mut group, BASE);
+    let later = group.store.limits().session_ttl_ms + 1;
+    let second: Vec<_> = (1..=1000).map(|client| request(27 * client, 2, 1, later, incr("a", 1))).collect();
+    apply_bytes(&mut group.store, &batch(later, &second));
+    assert!(check(&mut group).values().any(|item| matches!(item, Item::Row { row: None, .. })));
+}
+
+#[test]
+fn a_digest_leaves_out_transactions_in_progress() {
+    let then = [0, 1].map(|shard| TxnOp::Delete { key: key(shard, 0) }).into();
+    let mut digests = BTreeSet::new();
+    // Both leave the same session row, but the transaction holds a lock while it waits for another group.
+    for (op, is_idle) in [(Op::Ack, true), (Op::Txn(Box::new(Txn { then, ..Txn::default() })), false)] {
+        let mut group = Group::of(&[0]);
+        group
+            .log(0, &[codec::encode(&request(1, 1, 0, 0, Op::Ack)), codec::encode(&request(1, 2, 0, 0, op))]);
+        assert_eq!(group.store.is_idle(), is_idle);
+        take(&mut group, BASE);
+        digests.insert(codec::encode(&read(&group, BASE, MirrorQuery::Digests(vec![ShardId(0)]))));
+    }
+    assert_eq!(digests.len(), 1);
+}
+
+#[test]
+fn a_missing_base_or_shard_is_never_taken_for_an_empty_one() {
+    let mut group = Group::of(&[0, 1]);
+    take(&mut group, BASE);
+    let delta = |base, shards: [u16; 2]| {
+        ask(&group, BASE, MirrorQuery::Delta { base, shards: shards.map(ShardId).into(), after: None })
+    };
+    assert_eq!(delta(Some(NEXT), [0, 1]), Answer::InClusterSnapshot(ClusterSnapshotAnswer::Gone));
+    assert_eq!([delta(None, [0, 2]), delta(None, [1, 0])], [Answer::Invalid, Answer::Invalid]);
+}
