@@ -69,8 +69,14 @@ pub(super) async fn run(definition: Definition, args: DevArgs) -> Result<(), Fai
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut hangup = signal(SignalKind::hangup())?;
-    let temporary = tempfile::Builder::new().prefix(&format!("{}-", definition.name)).tempdir()?;
-    let directory = std::path::absolute(args.data_dir.as_deref().unwrap_or(temporary.path()))?;
+    let temporary;
+    let directory = match &args.data_dir {
+        Some(directory) => std::path::absolute(directory)?,
+        None => {
+            temporary = tempfile::Builder::new().prefix(&format!("{}-", definition.name)).tempdir()?;
+            temporary.path().to_owned()
+        }
+    };
     let _lock = lock(&directory)?;
     let entries = entries(&reserve(&ports(args.base_port))?);
     // The path can't be read any more once a build has replaced the program.

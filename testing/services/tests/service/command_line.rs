@@ -99,8 +99,6 @@ fn impossible_changes_of_members_are_refused_and_a_wiped_node_says_what_to_do() 
         expect(nodes.cli("member remove 2"), 0, "leader");
     }
     expect(nodes.cli("member add 2"), 4, "was removed");
-    kill_process(Pid::from_child(&nodes.running[&1]), Signal::TERM).unwrap();
-    assert_eq!(until(|| nodes.exit_code(1)), 0);
 }
 
 #[test]

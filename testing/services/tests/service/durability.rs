@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use job_queue::{Command, Queue};
+use rustix::process::{Pid, Signal, kill_process};
 use service::{Client, ErrorKind, Outcome};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
@@ -162,6 +163,30 @@ fn data_that_a_build_cant_read_is_refused_and_stays_whole() {
     nodes.sample = "v2";
     nodes.restart([1]);
     expect(nodes.cli("query 1"), 0, "4");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rolling_upgrade_with_sigterm_fails_no_command() {
+    let mut nodes = Nodes::start("counter", 3, "");
+    let (client, (stop, stopped)) = (nodes.client::<services::Counter>().await, mpsc::channel::<()>(1));
+    let load = tokio::spawn(async move {
+        let mut sum = 0;
+        while !stopped.is_closed() {
+            sum += 1;
+            assert_eq!(client.execute(services::Command::Add(1)).await, Ok(sum));
+        }
+        sum
+    });
+    nodes.sample = "v2";
+    for node in 1..=3 {
+        kill_process(Pid::from_child(&nodes.running[&node]), Signal::TERM).unwrap();
+        assert_eq!(until(|| nodes.exit_code(node)), 0);
+        nodes.restart([node]);
+    }
+    until(|| (nodes.status().version == 2).then_some(()));
+    drop(stop);
+    let sum = load.await.unwrap();
+    assert_eq!(nodes.cli("query 1"), (0, format!("{sum}\n")));
 }
 
 #[test]
