@@ -9,6 +9,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::error::{Error, ErrorKind, Outcome};
+use crate::strict;
 
 /// Maximum size of a command, reply, query or answer as JSON, in bytes.
 pub(crate) const JSON_BYTES_MAX: usize = 8 << 20;
@@ -43,7 +44,8 @@ pub trait App: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 's
     /// goes back, and stands still while there is no leader. The rules of [`App::apply`] hold here too.
     fn tick(&mut self, _now: Duration) {}
 
-    /// Whether a command is accepted even if memory or disk are full.
+    /// Whether a command is accepted even if memory or disk are full. Include all commands that it takes to shrink the
+    /// state, such as one that takes a job and one that confirms it.
     fn frees_space(_command: &Self::Command) -> bool {
         false
     }
@@ -205,11 +207,69 @@ fn deserialize<'de, T: DeserializeOwned>(
     input: impl serde::Deserializer<'de>,
     is_strict: bool,
 ) -> Result<T, String> {
-    let mut unknown = None;
-    let value = serde_ignored::deserialize(input, |path| {
-        // The library writes a question mark for each newtype and option.
-        unknown.get_or_insert_with(|| path.to_string().replace("?.", ""));
-    });
-    let value = value.map_err(|error| error.to_string())?;
-    unknown.filter(|_| is_strict).map_or(Ok(value), |field| Err(format!("unknown field `{field}`")))
+    let value = if is_strict { strict::deserialize(input) } else { T::deserialize(input) };
+    value.map_err(|error| error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::fmt::Debug;
+    use std::net::IpAddr;
+
+    use serde::Deserialize;
+
+    use super::*;
+
+    /// Declares types that can be keys.
+    macro_rules! types {
+        ($($item:item)*) => { $(#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)] $item)* };
+    }
+
+    types! {
+        struct Unit;
+        struct Point { x: i8, host: IpAddr }
+        enum Plain { Empty, One(Unit), Two(u8, u8), Named { at: Duration } }
+        #[serde(tag = "type")] enum Tagged { Empty, Inner(Point), Named { plain: Plain } }
+        #[serde(tag = "t", content = "c")] enum Adjacent { Empty, One(u8) }
+        #[serde(untagged)] enum Untagged { Number(u8), Inner(Point) }
+        struct Flat { id: u8, #[serde(flatten)] point: Point }
+    }
+
+    fn reloaded<T: Serialize + DeserializeOwned>(value: &T) -> Result<T, String> {
+        let mut bytes = Vec::new();
+        save(value, &mut bytes)?;
+        load(&mut &bytes[..], true)
+    }
+
+    #[track_caller]
+    fn check<T: Clone + Debug + Ord + Serialize + DeserializeOwned>(values: &[T]) {
+        let map: BTreeMap<T, T> = values.iter().map(|value| (value.clone(), value.clone())).collect();
+        assert_eq!(reloaded(&map), Ok(map));
+        assert_eq!(from_json(own_json(&values).as_bytes()), Ok(values.to_vec()));
+    }
+
+    #[test]
+    fn every_shape_of_type_can_be_a_key_a_value_and_a_command() {
+        let point = Point { x: -1, host: [1; 4].into() };
+        check(&[((), true, 'é', i128::MIN, u64::MAX, String::new())]);
+        check(&[None, Some(vec![0_u8, 255])]);
+        check(&[Bytes::from_static(b"\xff")]);
+        check(&[BTreeMap::from([(true, Unit)])]);
+        check(&[Plain::Empty, Plain::One(Unit), Plain::Two(1, 2), Plain::Named { at: Duration::MAX }]);
+        check(&[Tagged::Empty, Tagged::Inner(point.clone()), Tagged::Named { plain: Plain::Two(1, 2) }]);
+        check(&[Adjacent::Empty, Adjacent::One(1)]);
+        check(&[Untagged::Number(1), Untagged::Inner(point.clone())]);
+        check(&[Flat { id: 1, point }]);
+        let others =
+            (f64::INFINITY, 0.1_f32, serde_json::json!({ "a": [null, 1.5, {}] }), std::time::UNIX_EPOCH);
+        assert_eq!(reloaded(&others), Ok(others));
+    }
+
+    #[test]
+    fn an_unknown_field_is_named_at_any_depth() {
+        let json = br#"[{"1":{"Ok":{"x":1,"y":"z","host":"::1"}}}]"#;
+        let error = from_json::<Vec<BTreeMap<u8, Result<Option<Point>, ()>>>>(json).unwrap_err();
+        assert!(error.starts_with("unknown field `y`"), "{error}");
+    }
 }

@@ -39,7 +39,7 @@
 //! | `state` | the replicated state: your type, the sessions, and the list of nodes |
 //! | `retry` | numbers commands, and repeats calls |
 //! | `app` | your type behind an interface of bytes, so that the other code isn't generic |
-//! | `error`, `panics`, `status` | failures and reports |
+//! | `error`, `panics`, `status`, `strict` | failures, reports, and the refusal of unknown fields |
 
 mod app;
 mod cli;
@@ -50,6 +50,7 @@ mod panics;
 mod retry;
 mod state;
 mod status;
+mod strict;
 
 pub use ::client::{Access, Identity, Tls, Token};
 pub use server::config::{Config, Listen, NodeEntry};

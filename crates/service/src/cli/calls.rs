@@ -18,6 +18,10 @@ use crate::status::{Role, Status};
 
 /// Interval at which the progress of a change is read.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Size above which `execute` lets the cluster drop its stored reply, in bytes.
+const SMALL_REPLY_BYTES: usize = 256;
+/// The next step for a change that wasn't followed to its end.
+const CONTINUES: &str = "the change continues; repeat the command to wait for it";
 
 #[derive(clap::Subcommand)]
 pub(super) enum ClientCommand {
@@ -31,6 +35,9 @@ pub(super) enum ClientCommand {
     Member {
         #[command(subcommand)]
         change: Change,
+        /// Stop waiting after this time [default: no limit].
+        #[arg(long, global = true, value_name = "TIME", value_parser = settings::timeout)]
+        wait: Option<Duration>,
         #[command(flatten)]
         flags: Flags,
     },
@@ -113,7 +120,14 @@ pub(super) async fn run(definition: Definition, command: &ClientCommand) -> Resu
     })?;
     let print = |json: Bytes| output::text(&[&json[..], b"\n"].concat());
     match command {
-        ClientCommand::Execute(call) => print(client.call(Kind::Command, read_json(&call.json)?).await?),
+        ClientCommand::Execute(call) => {
+            let reply = client.call(Kind::Command, read_json(&call.json)?).await?;
+            print(reply.clone())?;
+            if reply.len() > SMALL_REPLY_BYTES {
+                let _best_effort = client.call(Kind::Acknowledge, "null".into()).await;
+            }
+            Ok(())
+        }
         ClientCommand::Query(call) => print(client.call(Kind::Query, read_json(&call.json)?).await?),
         ClientCommand::Status(_) => {
             let status = client.status().await?;
@@ -123,8 +137,12 @@ pub(super) async fn run(definition: Definition, command: &ClientCommand) -> Resu
                 .map(drop)
                 .ok_or_else(|| Failure::new(Exit::Unavailable, "UNAVAILABLE", "there is no leader"))
         }
-        ClientCommand::Member { change, .. } => {
-            print_status(&change_members(&client, change).await?, *output)
+        ClientCommand::Member { change, wait, .. } => {
+            let changed =
+                tokio::time::timeout(wait.unwrap_or(Duration::MAX), change_members(&client, change)).await;
+            let unfinished =
+                |_| Failure::new(Exit::Unknown, "TIMEOUT", "the change isn't complete").hint(CONTINUES);
+            print_status(&changed.map_err(unfinished)??, *output)
         }
     }
 }
@@ -155,9 +173,7 @@ async fn change_members(client: &UntypedClient, change: &Change) -> Result<Statu
     let (spinner, mut shown) = (output::spinner(), None);
     loop {
         let status = client.status().await;
-        let status = status.map_err(|error| {
-            Failure::from(error).partly().hint("the change continues; repeat the command to wait for it")
-        })?;
+        let status = status.map_err(|error| Failure::from(error).partly().hint(CONTINUES))?;
         if status.changes >= number {
             spinner.finish_and_clear();
             // Success tells the operator that the data of the removed node can be deleted.

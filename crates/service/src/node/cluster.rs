@@ -19,7 +19,7 @@ use server::ports::context::PortContext;
 use server::readiness::{Process, Readiness, replica_problem};
 use tokio::time::{Instant, timeout};
 
-use crate::node::replica::Replica;
+use crate::node::replica::{Replica, STATE_FULL};
 use crate::state::roster::{NodeInfo, Roster};
 use crate::status::{NodeStatus, Role, Status};
 
@@ -27,7 +27,7 @@ use crate::status::{NodeStatus, Role, Status};
 pub(super) const SILENCE: Duration = Duration::from_secs(2);
 /// The problem of a replica whose checksums differ.
 pub(super) const MISMATCH: &str =
-    "its replies differ from the leader's: apply isn't deterministic, or the builds differ";
+    "some of its replies differed from the logged checksums: apply isn't deterministic, or has changed";
 
 pub(super) struct Cluster {
     pub(super) env: Env,
@@ -203,6 +203,7 @@ impl Cluster {
         let Some(status) = self.runtime_status().await else { return down(&self.own) };
         let known = self.known.lock();
         let problem = known.roster.admit(&self.own).err();
+        let problem = problem.or((status.health == Health::MemoryFull).then(|| STATE_FULL.to_owned()));
         let problem = problem.or((status.health != Health::Ok).then_some(status.condition));
         let problem = problem.or((known.mismatches > 0).then(|| MISMATCH.to_owned()));
         let mut own = NodeStatus { role: Role::Spare, problem, ..down(&self.own) };

@@ -17,6 +17,9 @@ use crate::state::{Control, Machine, Query};
 
 /// The only group of a service.
 pub(super) const GROUP: GroupId = GroupId(1);
+/// The message for a full memory.
+pub(super) const STATE_FULL: &str =
+    "the state and the replies of the last 20 minutes fill limits.state; commands that free space still work";
 /// Maximum size of the results in one response, in bytes. The callers of further ones retry.
 const RESULTS_BYTES_MAX: usize = 4 * JSON_BYTES_MAX;
 
@@ -54,6 +57,7 @@ impl Replica {
             Ok(Kind::Command) => guarded("validation", json, || (self.definition.inspect)(json)).flatten(),
             Ok(Kind::Members) => from_json::<MemberChange>(json).map(|_| CommandFlags::default()),
             Ok(Kind::Control) => from_json::<Control>(json).map(|_| CommandFlags::default()),
+            Ok(Kind::Acknowledge) => from_json(json).map(|()| CommandFlags::default()),
             Err(unknown) => Err(unknown.to_string()),
         };
         let CommandFlags { version, grows } =
@@ -114,10 +118,7 @@ fn error_of(refused: Refused) -> Error {
         RefusedReason::DiskFull => {
             (ErrorKind::Full, "the disk is full; only commands that free space are accepted")
         }
-        RefusedReason::StateFull => (
-            ErrorKind::Full,
-            "the state has reached limits.state; only commands that free space are accepted",
-        ),
+        RefusedReason::StateFull => (ErrorKind::Full, STATE_FULL),
         RefusedReason::TooLarge => (ErrorKind::TooLarge, "the command is too large for the log"),
         RefusedReason::OldRelease(_) => (ErrorKind::Precondition, "a node runs an older release of Synod"),
     };

@@ -62,7 +62,7 @@ impl Router {
         let name = self.cluster.replica.definition.name.as_bytes();
         let right = match kind {
             Kind::Query => Right::Read(name),
-            Kind::Command => Right::Write(name),
+            Kind::Command | Kind::Acknowledge => Right::Write(name),
             Kind::Members => Right::Admin,
             Kind::Control => return Err(Error::new(ErrorKind::NotAllowed, "only nodes may make this call")),
         };
@@ -79,6 +79,10 @@ impl Router {
         key: &[u8],
     ) -> JsonResult {
         self.authorize(caller, kind)?;
+        self.cluster
+            .roster()
+            .admit(&self.cluster.own)
+            .map_err(|reason| Error::new(ErrorKind::Unavailable, reason))?;
         let session = (!key.is_empty()).then(|| {
             let user = caller.filter(|it| !it.user.is_anonymous()).map_or("", |it| &it.user.name);
             let hash = digest(&SHA256, &[user.as_bytes(), b"\0", key].concat());

@@ -145,6 +145,8 @@ impl Machine {
             self.books.checksums.add(reply.as_deref().unwrap_or_default());
             self.command_bytes += entry.json.len() as u64;
             reply
+        } else if entry.kind == Kind::Acknowledge {
+            Ok(Bytes::new())
         } else {
             let before = self.books.roster.version;
             let reply = self.control(entry).map_err(quoted)?;

@@ -87,6 +87,11 @@ impl Roster {
             return Err(format!("node {id} can't replace itself"));
         }
         let remove = remove - &self.removed;
+        if let Some(id) =
+            add.intersection(&self.desired).next().filter(|_| !remove.is_disjoint(&self.desired))
+        {
+            return Err(format!("node {id} is already a member, so it can't replace another one"));
+        }
         if let Some(id) = remove.iter().find(|id| !self.nodes.contains_key(id)) {
             return Err(format!("there is no node {id}"));
         }

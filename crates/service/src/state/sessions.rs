@@ -51,6 +51,7 @@ impl Sessions {
             Some(last) if last.sequence > sequence => expired().with_outcome(Outcome::Unknown),
             Some(last) if last.command_hash == xxh3_64(entry.json) => return Some(last.reply.clone()),
             Some(_) => Error::new(ErrorKind::Invalid, "the idempotency key was used for another command"),
+            None if entry.kind == Kind::Acknowledge => return Some(Ok(Default::default())),
             None if entry.sent_at_ms < self.older.start_ms => expired(),
             None if entry.kind == Kind::Command && self.len() >= SESSIONS_MAX => Error::new(
                 ErrorKind::Busy,

@@ -29,7 +29,7 @@ pub struct Call {
     pub kind: i32,
     #[prost(bytes = "bytes", tag = "2")]
     pub json: ::prost::bytes::Bytes,
-    /// The random id of a session, which has one command in progress at a time.
+    /// The random, even id of a session, which has one command in progress at a time.
     #[prost(fixed64, tag = "3")]
     pub session_high: u64,
     #[prost(fixed64, tag = "4")]
@@ -80,6 +80,8 @@ pub enum Kind {
     Members = 2,
     /// A command of a node to its cluster. Only the peer port accepts it.
     Control = 3,
+    /// An empty command, which only replaces the stored reply of its session.
+    Acknowledge = 4,
 }
 impl Kind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -92,6 +94,7 @@ impl Kind {
             Self::Command => "COMMAND",
             Self::Members => "MEMBERS",
             Self::Control => "CONTROL",
+            Self::Acknowledge => "ACKNOWLEDGE",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -101,6 +104,7 @@ impl Kind {
             "COMMAND" => Some(Self::Command),
             "MEMBERS" => Some(Self::Members),
             "CONTROL" => Some(Self::Control),
+            "ACKNOWLEDGE" => Some(Self::Acknowledge),
             _ => None,
         }
     }

@@ -95,6 +95,7 @@ fn impossible_changes_of_members_are_refused_and_a_wiped_node_says_what_to_do() 
     fs::remove_dir_all(nodes.dir.path().join("n2")).unwrap();
     nodes.spawn(2);
     until(|| nodes.http(2, "GET /readyz", "", b"").1.contains("under a new id").then_some(()));
+    expect(nodes.http(2, "POST /api/v1/query", "", b"1"), 503, "under a new id");
     for _ in 0..2 {
         expect(nodes.cli("member remove 2"), 0, "leader");
     }
@@ -111,4 +112,8 @@ fn a_removal_that_is_undone_while_it_waits_fails() {
     until(|| nodes.status().pending);
     expect(nodes.cli("member replace 2 --with 1"), 0, "leader");
     expect(waiting.join().unwrap(), 4, "undone");
+
+    nodes.restart([3]);
+    nodes.kill(3);
+    expect(nodes.cli("member add 3 --wait 100ms"), 6, "the change continues");
 }

@@ -109,7 +109,9 @@ async fn a_full_queue_refuses_pushes_until_jobs_are_popped() {
     assert_eq!([push("first"), push("last")], [200, 507]);
     let error = client.execute(Command::Push("x".repeat(8 << 20))).await.unwrap_err();
     assert_eq!((error.kind, error.outcome), (ErrorKind::TooLarge, Outcome::NotExecuted));
-    while client.execute(Command::Pop).await.unwrap().is_some() {}
+    for _ in 0..10 {
+        expect(nodes.cli("execute pop"), 0, "xxx");
+    }
     until(|| (nodes.metric(1, "synod_state_bytes") < 200_000.0).then_some(()));
     assert_eq!(client.execute(Command::Push("x".repeat(100_000))).await, Ok(None));
 }

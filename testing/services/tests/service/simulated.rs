@@ -59,6 +59,7 @@ async fn a_removal_that_would_lose_the_majority_waits_and_can_be_undone() {
     let (cluster, client) = start().await;
     cluster.crash(3);
     sleep(Duration::from_secs(5)).await;
+    assert!(client.change_members(&[1], &[2]).await.unwrap_err().message.contains("already a member"));
     client.change_members(&[], &[2]).await.unwrap();
     sleep(Duration::from_secs(10)).await;
     assert_eq!(client.status().await.unwrap().pending.unwrap(), "waiting for node 3 to answer and catch up");
