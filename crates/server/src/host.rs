@@ -29,9 +29,9 @@ use crate::ports::{Bound, PortError, Ports, listen_error};
 use crate::readiness::Readiness;
 use crate::reload::{self, Triggers};
 
-/// How long to wait until the node has stopped.
+/// Timeout for stopping the node.
 const STOP_TIMEOUT: Duration = Duration::from_millis(1200);
-/// How often readiness is checked.
+/// Interval between two checks of readiness.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The reason why the ports of a node can't be served.

@@ -26,7 +26,7 @@ use crate::log_output::LogOutput;
 use crate::ports::connections::raise_descriptors;
 use crate::reload::{Reread, Triggers};
 
-/// How long the process waits at exit until the last lines of its log are written.
+/// Timeout for writing the last lines of the log at exit.
 const LAST_LINES: Duration = Duration::from_secs(1);
 
 /// The command line of a node.

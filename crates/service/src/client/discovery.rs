@@ -14,7 +14,7 @@ use crate::client::link::{Link, Stub};
 use crate::error::{Error, ErrorKind, Outcome};
 use crate::retry::Retrier;
 
-/// How long a search waits for the leader after another node has answered.
+/// Timeout for the answer of the leader, after another node has answered.
 const LEADER_WAIT: Duration = Duration::from_millis(100);
 /// Minimum time between two searches.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(25);

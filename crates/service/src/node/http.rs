@@ -25,7 +25,7 @@ use crate::app::{JSON_BYTES_MAX, JsonResult};
 use crate::error::{Error, ErrorKind, Outcome};
 use crate::node::router::Router;
 
-/// How long a client may take to send the body of a request.
+/// Timeout for receiving the body of a request.
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The page for people who open the address in a browser.
 const INDEX: &str = "\

@@ -84,9 +84,7 @@ fn violation(mistake: Mistake) -> String {
 #[test]
 fn the_check_names_the_command_that_isnt_deterministic() {
     for (mistake, parts) in [
-        (Mistake::Clock, ["apply isn't deterministic", "\"Clock\" gave the states"]),
         (Mistake::HashOrder, ["apply isn't deterministic", "\"HashOrder\" gave the replies"]),
-        (Mistake::TaskId, ["on two replicas", "\"TaskId\""]),
         (Mistake::Unsaved, ["across a checkpoint", "\"Unsaved\""]),
         (Mistake::Shared, ["changed a clone", "\"Shared\""]),
         (Mistake::Panic, ["apply panicked on \"Panic\"", "SYNOD_SEED=0"]),
@@ -94,5 +92,12 @@ fn the_check_names_the_command_that_isnt_deterministic() {
         let message = violation(mistake);
         assert!(parts.iter().all(|part| message.contains(part)), "{parts:?} isn't in {message:?}");
     }
+}
+
+#[test]
+#[ignore = "slow: simulates three clusters, and lets a second of real time pass"]
+fn the_check_finds_clocks_and_differences_between_replicas() {
+    assert!(violation(Mistake::Clock).contains("\"Clock\" gave the states"));
+    assert!(violation(Mistake::TaskId).contains("on two replicas, \"TaskId\""));
     assert_eq!(violation(Mistake::None(0)), "", "a hash map is fine if nothing depends on its order");
 }

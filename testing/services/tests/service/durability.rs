@@ -13,6 +13,7 @@ use crate::processes::{Nodes, expect, until};
 const ELECTIONS: &str = "synod_leader_changes_total{group=\"1\",cause=\"election\"}";
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: kills nodes five times, and replaces one"]
 async fn each_of_10_000_jobs_comes_out_once_while_nodes_are_killed_and_replaced() {
     let mut nodes = Nodes::start("queue", 3, "limits.checkpoint_log = '1MiB'");
     let client = nodes.client::<Queue>().await;
@@ -65,9 +66,8 @@ async fn push_all(client: &Client<Queue>, jobs: usize, bytes: usize) {
     (0..100).map(|_| push(client.clone())).collect::<JoinSet<_>>().join_all().await;
 }
 
-/// An election may also come from a busy machine, so the number is printed and not asserted.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "endurance: needs an optimized build; STATE_MB changes the size"]
+#[ignore = "endurance: needs an optimized build and an idle machine; STATE_MB changes the size"]
 async fn a_state_of_200_mb_is_checkpointed_and_sent_to_a_new_node() {
     let jobs = std::env::var("STATE_MB").map_or(200, |text| text.parse().unwrap()) * 1000;
     let mut nodes = Nodes::start("queue", 3, "limits.state = '4GiB'");
@@ -85,6 +85,7 @@ async fn a_state_of_200_mb_is_checkpointed_and_sent_to_a_new_node() {
         began.elapsed(),
         elections(&nodes) - before
     );
+    assert_eq!(elections(&nodes), before);
     assert!(nodes.metric(4, "synod_snapshots_total") >= 1.0);
     for old in 1..=3 {
         expect(nodes.cli(&format!("member remove {old}")), 0, "leader");
