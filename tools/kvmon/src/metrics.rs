@@ -13,7 +13,9 @@ use prometheus_client::registry::{Metric, Registry};
 pub(crate) struct Metrics {
     pub(crate) probes: Family<Labels, Counter>,
     pub(crate) probe_seconds: Family<Labels, Histogram>,
+    #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only Linux traces routes"))]
     pub(crate) hops: Family<Labels, Gauge>,
+    #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only Linux traces routes"))]
     pub(crate) route_changes: Family<Labels, Counter>,
     pub(crate) events: Family<Labels, Counter>,
     pub(crate) wrong_answers: Family<Labels, Counter>,
