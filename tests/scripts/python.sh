@@ -2,7 +2,7 @@
 # Checks clients/python: its generated code, ruff, mypy, all tests with current dependencies, and the fast tests with the
 # oldest supported ones. With the argument `generate`, it only writes the generated code. Needs git, ps and venv.
 #
-# BIN is the directory of kvctl and kvserver [default: target/debug].
+# BIN is the directory of kvctl, kvserver and kvmirror [default: target/debug].
 # OLD_PYTHON runs the oldest dependencies, which have wheels for Python 3.10 to 3.12 [default: python3].
 set -euo pipefail
 cd "$(dirname "$0")/../.."

@@ -48,6 +48,7 @@ class Caller:
         attempt_s = min(ATTEMPT_S + len(request) / 2e6, self.timeout / 2)
         pauses = backoff()
         may_be_executed = False
+        not_primary_message = None
         while True:
             try:
                 return self._attempt(method, request, attempt_s, deadline)
@@ -58,13 +59,19 @@ class Caller:
                     error.outcome = Outcome.UNKNOWN
                 if not isinstance(error, UnavailableError):
                     raise
-                self.transport.closed.wait(min(next(pauses), deadline - now()))
+                self.transport.closed.wait(min(self.transport.choose_pause(error, pauses), deadline - now()))
                 if now() >= deadline:
+                    # A last attempt that had little time must not hide the reason.
+                    if error.code == "TIMEOUT" and not_primary_message:
+                        raise UnavailableError("NOT_PRIMARY", not_primary_message, error.outcome) from None
                     raise
+                not_primary_message = error.message if error.code == "NOT_PRIMARY" else None
                 if error.code == "TIMEOUT":
                     attempt_s *= 2
 
     def _attempt(self, method: str, request: bytes, timeout: float, deadline: float) -> bytes:
         with self.transport.attempt(min(timeout, deadline - now())) as channel:
             call: grpc.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary(f"/synod.v1.Kv/{method}")
-            return call(request, min(timeout, deadline - now()), self.transport.metadata)
+            response, finished = call.with_call(request, min(timeout, deadline - now()), self.transport.metadata)
+            self.transport.adopt_timeline(finished)
+            return response

@@ -42,9 +42,10 @@ class Lock:
     @property
     def is_held(self) -> bool:
         """Whether the holder may go on. Once this is false, it stays false."""
-        if self._caller.transport.is_forked():
+        transport = self._caller.transport
+        if transport.is_forked():
             return False
-        if self._caller.transport.closed.is_set() or now() - self._renewed >= self._ttl * 0.75:
+        if transport.closed.is_set() or transport.has_failed_over or now() - self._renewed >= self._ttl * 0.75:
             self._ended.set()
         return not self._ended.is_set()
 

@@ -11,10 +11,12 @@ from pathlib import Path
 
 import grpc
 
-from ._errors import ClosedError, Error, Outcome, UnavailableError, translate
+from ._errors import ClosedError, Error, Outcome, PreconditionError, UnavailableError, translate
 
 # Maximum size of a message, as in the nodes. Every valid request and response fits.
 MESSAGE_BYTES_MAX = 18 << 20
+_TIMELINE_KEY = "synod-timeline"
+_FAILED_OVER = "the mirror has failed over, and may lack writes that this client has seen: create a new client"
 _OPTIONS = [
     ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
     ("grpc.enable_http_proxy", 0),
@@ -49,7 +51,10 @@ class Transport:
         self._pems = [_read_pem(path) for path in (tls.ca, tls.key, tls.cert)] if tls else None
         if token is not None and not re.fullmatch(r"[ -~]+", token.strip()):
             raise ValueError("a token is one line of ASCII text")
-        self.metadata = (("authorization", f"Bearer {token.strip()}"),) if token else ()
+        self._authorization = (("authorization", f"Bearer {token.strip()}"),) if token else ()
+        self._timeline: str | bytes | None = None
+        # It stays set, so that the client never returns to an old primary that is still running.
+        self.has_failed_over = False
         self.closed = threading.Event()
         # Reentrant, because a signal handler may close the client.
         self._mutex = threading.RLock()
@@ -58,11 +63,35 @@ class Transport:
         # A replaced channel lives until its last call ends.
         self._channels: weakref.WeakSet[grpc.Channel] = weakref.WeakSet()
 
+    @property
+    def metadata(self) -> tuple[tuple[str, str | bytes], ...]:
+        if self._timeline is None:
+            return self._authorization
+        return (*self._authorization, (_TIMELINE_KEY, self._timeline))
+
+    def adopt_timeline(self, call: grpc.Call) -> None:
+        """Keeps the timeline of the first response. Calls that began before it had none, so no node checked them."""
+        timeline = dict(call.initial_metadata() or ()).get(_TIMELINE_KEY)
+        with self._mutex:
+            if self._timeline is None:
+                self._timeline = timeline
+            elif timeline not in (None, self._timeline):
+                self.has_failed_over = True
+                raise PreconditionError("ANOTHER_CLUSTER", _FAILED_OVER, Outcome.UNKNOWN)
+
+    def choose_pause(self, error: Error | None, pauses: Iterator[float]) -> float:
+        """Returns the pause before a retry. In the search for a primary, all endpoints share one pause."""
+        if error and error.code == "NOT_PRIMARY":
+            return next(pauses) / len(self._addresses)
+        return next(pauses)
+
     def check_open(self) -> None:
         if self.is_forked():
             raise ClosedError("FORKED", "gRPC doesn't survive a fork: fork before the first call, or use 'spawn'")
         if self.closed.is_set():
             raise ClosedError("CANCELLED", "the client is closed")
+        if self.has_failed_over:
+            raise PreconditionError("ANOTHER_CLUSTER", _FAILED_OVER)
 
     def is_forked(self) -> bool:
         return Transport._grpc_pid not in (None, os.getpid())
@@ -92,6 +121,8 @@ class Transport:
             error: Error = translate(failure, address)
             if outcome is Outcome.NOT_EXECUTED:
                 error.outcome = outcome
+            if error.code == "ANOTHER_CLUSTER":
+                self.has_failed_over = True
             with self._mutex:
                 if isinstance(error, UnavailableError) and turn == self._turn:
                     self._turn += 1

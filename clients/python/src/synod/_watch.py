@@ -168,7 +168,7 @@ class _Reader(threading.Thread):
                 if not isinstance(error, UnavailableError):
                     return
                 logging.getLogger("synod").info("a watch was interrupted: %s", error)
-            self._transport.closed.wait(next(self._pauses))
+            self._transport.closed.wait(self._transport.choose_pause(self.error, self._pauses))
 
     def _follow(self, channel: grpc.Channel) -> None:
         watch = channel.unary_stream(
@@ -179,6 +179,8 @@ class _Reader(threading.Thread):
         try:
             self.check_open()
             for number, response in enumerate(call):
+                if number == 0:
+                    self._transport.adopt_timeline(call)
                 # Even a node without a leader confirms a cursor, so that response doesn't end an outage.
                 if number or response.events or not self._request.cursor:
                     self.error = None

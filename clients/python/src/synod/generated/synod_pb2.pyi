@@ -169,18 +169,32 @@ class Refusal(_message.Message):
     def __init__(self, code: _Optional[_Union[Code, str]] = ..., message: _Optional[str] = ..., leader: _Optional[int] = ..., leader_address: _Optional[str] = ..., group: _Optional[int] = ..., outcome: _Optional[_Union[Outcome, str]] = ..., generation: _Optional[int] = ..., epoch: _Optional[int] = ..., state_full: bool = ...) -> None: ...
 
 class Hello(_message.Message):
-    __slots__ = ("node", "cluster", "routing", "key_bytes_max", "value_bytes_max")
+    __slots__ = ("node", "cluster", "routing", "key_bytes_max", "value_bytes_max", "mirror")
     NODE_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
     ROUTING_FIELD_NUMBER: _ClassVar[int]
     KEY_BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
     VALUE_BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
+    MIRROR_FIELD_NUMBER: _ClassVar[int]
     node: int
     cluster: bytes
     routing: Routing
     key_bytes_max: int
     value_bytes_max: int
-    def __init__(self, node: _Optional[int] = ..., cluster: _Optional[bytes] = ..., routing: _Optional[_Union[Routing, _Mapping]] = ..., key_bytes_max: _Optional[int] = ..., value_bytes_max: _Optional[int] = ...) -> None: ...
+    mirror: MirrorRole
+    def __init__(self, node: _Optional[int] = ..., cluster: _Optional[bytes] = ..., routing: _Optional[_Union[Routing, _Mapping]] = ..., key_bytes_max: _Optional[int] = ..., value_bytes_max: _Optional[int] = ..., mirror: _Optional[_Union[MirrorRole, _Mapping]] = ...) -> None: ...
+
+class MirrorRole(_message.Message):
+    __slots__ = ("pair", "timeline", "term", "primary")
+    PAIR_FIELD_NUMBER: _ClassVar[int]
+    TIMELINE_FIELD_NUMBER: _ClassVar[int]
+    TERM_FIELD_NUMBER: _ClassVar[int]
+    PRIMARY_FIELD_NUMBER: _ClassVar[int]
+    pair: bytes
+    timeline: int
+    term: int
+    primary: bool
+    def __init__(self, pair: _Optional[bytes] = ..., timeline: _Optional[int] = ..., term: _Optional[int] = ..., primary: bool = ...) -> None: ...
 
 class Routing(_message.Message):
     __slots__ = ("version", "shards", "groups", "owners", "epochs", "config")
@@ -1368,6 +1382,22 @@ class GroupMembers(_message.Message):
     progress: str
     pinned: bool
     def __init__(self, group: _Optional[int] = ..., leader: _Optional[int] = ..., voters: _Optional[_Iterable[int]] = ..., standbys: _Optional[_Iterable[int]] = ..., desired: _Optional[_Iterable[int]] = ..., settled: bool = ..., progress: _Optional[str] = ..., pinned: bool = ...) -> None: ...
+
+class MirrorRequest(_message.Message):
+    __slots__ = ("cluster", "group", "generation", "command", "query", "cut")
+    CLUSTER_FIELD_NUMBER: _ClassVar[int]
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    GENERATION_FIELD_NUMBER: _ClassVar[int]
+    COMMAND_FIELD_NUMBER: _ClassVar[int]
+    QUERY_FIELD_NUMBER: _ClassVar[int]
+    CUT_FIELD_NUMBER: _ClassVar[int]
+    cluster: bytes
+    group: int
+    generation: int
+    command: bytes
+    query: bytes
+    cut: bytes
+    def __init__(self, cluster: _Optional[bytes] = ..., group: _Optional[int] = ..., generation: _Optional[int] = ..., command: _Optional[bytes] = ..., query: _Optional[bytes] = ..., cut: _Optional[bytes] = ...) -> None: ...
 
 class TakeSnapshotRequest(_message.Message):
     __slots__ = ("cluster", "hold_ms", "watch")

@@ -1,0 +1,146 @@
+"""Switchovers and failovers between two clusters."""
+
+import os
+import shutil
+import subprocess
+import tempfile
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+from grpc import StatusCode
+from support import TIMEOUT_S, Fault, Relay, next_event, run, until
+
+import synod
+from synod import Client, EventKind, Outcome
+from synod.testing import Cluster
+
+KVMIRROR = Path(shutil.which(os.environ.get("SYNOD_KVCTL") or "kvctl") or "kvctl").with_name("kvmirror")
+# No lock expires during a test.
+TTL_S = 3600
+
+
+@dataclass
+class Mirror:
+    file: Path
+    source: list[str]
+    target: list[str]
+
+    def connect(self) -> Client:
+        """The first endpoints are those of the initial secondary."""
+        return Client(self.target + self.source, timeout=TIMEOUT_S)
+
+    def has_copy(self) -> bool:
+        return subprocess.run([KVMIRROR, "status", self.file, "--max-lag", "10m"], capture_output=True).returncode == 0
+
+    def switch_over(self, to: str) -> None:
+        run(KVMIRROR, "switchover", self.file, "--to", to, "--max-pause", "1m")
+
+
+@pytest.fixture
+def mirror() -> Iterator[Mirror]:
+    size = ("--nodes", "1", "--shards", "4")
+    with (
+        tempfile.TemporaryDirectory() as directory,
+        Cluster(Path(directory, "source"), *size) as source,
+        Cluster(Path(directory, "target"), *size) as target,
+    ):
+        mirror = Mirror(Path(directory, "mirror.toml"), source.endpoints, target.endpoints)
+        mirror.file.write_text(
+            f"timeout = '1m'\n[source]\nendpoints = {mirror.source}\n[target]\nendpoints = {mirror.target}\n"
+        )
+        with subprocess.Popen([KVMIRROR, "run", mirror.file]) as process:
+            try:
+                until(mirror.has_copy)
+                yield mirror
+            finally:
+                process.kill()
+
+
+@pytest.mark.slow
+def test_writes_watches_and_locks_continue_through_switchovers(mirror: Mirror) -> None:
+    counts: list[int] = []
+    done = threading.Event()
+
+    def count() -> None:
+        while not done.wait(0.005):
+            counts.append(client.incr("count"))
+
+    def wait_for_writes() -> None:
+        goal = len(counts) + 10
+        until(lambda: len(counts) >= goal or any(writer.done() for writer in writers))
+
+    with (
+        ThreadPoolExecutor() as pool,
+        mirror.connect() as client,
+        client.watch("count") as watch,
+        client.lock("lock", ttl=TTL_S) as lock,
+    ):
+        writers = [pool.submit(count) for _ in range(3)]
+        events = pool.submit(read_until_deleted, watch)
+        wait_for_writes()
+        for to in ("target", "source", "target"):
+            mirror.switch_over(to)
+            wait_for_writes()
+            assert lock.is_held and client.txn(lock.guard().put("primary", to)).held
+        done.set()
+        for writer in writers:
+            writer.result()
+        client.delete("count")
+        assert sorted(counts) == events.result() == list(range(1, len(counts) + 1))
+
+
+def read_until_deleted(watch: synod.Watch) -> list[int]:
+    values = []
+    while (event := next_event(watch)).kind is not EventKind.DELETED:
+        assert event.kind is EventKind.PUT
+        values.append(int(event.value))
+    return values
+
+
+def test_a_failover_ends_old_clients(mirror: Mirror) -> None:
+    # Each client must notice the failover by itself.
+    with mirror.connect() as writer, mirror.connect() as watcher, mirror.connect() as holder:
+        writer.put("old", "1")
+        watch = watcher.watch("quiet")
+        lock = holder.lock("lock", ttl=TTL_S)
+        run(KVMIRROR, "failover", mirror.file, "--to", "target", "--accept-loss")
+        with pytest.raises(synod.PreconditionError, match="ANOTHER_CLUSTER"):
+            next_event(watch)
+        assert lock.wait_lost(TIMEOUT_S)
+        with pytest.raises(synod.PreconditionError, match="ANOTHER_CLUSTER"):
+            writer.incr("count")
+    with mirror.connect() as client:
+        assert client.incr("count") == 1
+
+
+@pytest.mark.slow
+def test_a_client_needs_an_endpoint_of_the_primary(mirror: Mirror) -> None:
+    with mirror.connect() as client:
+        assert client.incr("count") == 1
+    # A slow machine needs a longer timeout to receive any response.
+    for timeout in (0.3, 3, TIMEOUT_S):
+        with Client(mirror.target, timeout=timeout) as client, pytest.raises(synod.UnavailableError) as raised:
+            client.get("count")
+        if raised.value.code == "NOT_PRIMARY":
+            break
+    assert str(raised.value).startswith("NOT_PRIMARY")
+
+
+@pytest.mark.parametrize(
+    ("first", "outcome"), [(Fault(code="NOT_PRIMARY"), Outcome.NOT_EXECUTED), (Fault(), Outcome.UNKNOWN)]
+)
+def test_the_error_of_a_failover_lasts_and_keeps_the_outcome(
+    relay: Relay, key: bytes, first: Fault, outcome: Outcome, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("synod._calls.ATTEMPT_S", TIMEOUT_S)
+    relay.faults.extend([first, Fault(StatusCode.FAILED_PRECONDITION, "ANOTHER_CLUSTER")])
+    with Client(relay.address, timeout=TIMEOUT_S) as client:
+        for expected in (outcome, Outcome.NOT_EXECUTED):
+            with pytest.raises(synod.PreconditionError, match="ANOTHER_CLUSTER") as raised:
+                client.incr(key)
+            assert raised.value.outcome is expected
+    assert relay.writes == [relay.writes[0]] * 2
