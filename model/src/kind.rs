@@ -8,6 +8,7 @@ use crate::cluster_snapshot::{self, ClusterSnapshot};
 use crate::expiry::{self, Expiry};
 use crate::handoff::{self, Handoff};
 use crate::lease::{self, Lease};
+use crate::mirror::{self, Mirror};
 use crate::once::{self, Once};
 use crate::pair::{self, backup::Backup, naive::Naive};
 use crate::replicas::{self, Replicas};
@@ -35,6 +36,8 @@ pub enum Kind {
     Commit(txn::bounds::Bounds),
     /// Two groups, and cluster snapshots of them.
     ClusterSnapshot(cluster_snapshot::bounds::Bounds),
+    /// Two clusters, and a mirror between them.
+    Mirror(mirror::bounds::Bounds),
     /// Naive replication.
     Naive(pair::Bounds),
     /// Primary and backup.
@@ -54,6 +57,7 @@ impl Kind {
             Kind::Handoff(bounds) => check::run::<Handoff>(bounds, options),
             Kind::Commit(bounds) => check::run::<Commit>(bounds, options),
             Kind::ClusterSnapshot(bounds) => check::run::<ClusterSnapshot>(bounds, options),
+            Kind::Mirror(bounds) => check::run::<Mirror>(bounds, options),
             Kind::Naive(bounds) => check::run::<Naive>(bounds, options),
             Kind::Backup(bounds) => check::run::<Backup>(bounds, options),
         }
@@ -71,6 +75,7 @@ impl Kind {
             Kind::Handoff(bounds) => check::explore::<Handoff>(bounds, address),
             Kind::Commit(bounds) => check::explore::<Commit>(bounds, address),
             Kind::ClusterSnapshot(bounds) => check::explore::<ClusterSnapshot>(bounds, address),
+            Kind::Mirror(bounds) => check::explore::<Mirror>(bounds, address),
             Kind::Naive(bounds) => check::explore::<Naive>(bounds, address),
             Kind::Backup(bounds) => check::explore::<Backup>(bounds, address),
         }
@@ -88,6 +93,7 @@ impl Kind {
             | Kind::Handoff(_)
             | Kind::Commit(_)
             | Kind::ClusterSnapshot(_)
+            | Kind::Mirror(_)
             | Kind::Naive(_)
             | Kind::Backup(_) => None,
         }

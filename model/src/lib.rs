@@ -7,6 +7,7 @@
 //! - [`handoff`] has two groups and the shardmaster, while a shard moves;
 //! - [`txn`] has two groups and transactions over them;
 //! - [`cluster_snapshot`] has two groups, of which a cluster snapshot is taken (the models named `cut`);
+//! - [`mirror`] has two clusters, and the processes that mirror one to the other;
 //! - [`pair`] has the two small protocols of the crate `replication`, which aren't shipped.
 //!
 //! Each is a [`search::World`], which says what a state is and what can happen in it, and has a file with its
@@ -31,6 +32,7 @@ pub mod hashed;
 pub mod kind;
 pub mod lease;
 pub mod memo;
+pub mod mirror;
 #[cfg(feature = "mutants")]
 pub mod mutants;
 pub mod network;

@@ -2,11 +2,12 @@
 
 use bytes::Bytes;
 use kvstore::backup::RestoreCommand;
-use kvstore::cluster_snapshot::{ClusterSnapshotCommand, ClusterSnapshotId, ClusterSnapshotQuery};
+use kvstore::cluster_snapshot::{ClusterSnapshotCommand, ClusterSnapshotId, ClusterSnapshotQuery, MirrorCut};
 use kvstore::command::{Op, Request, ShardId};
 use kvstore::entry::{GroupCommand, GroupRequest};
 use kvstore::handoff::HandoffCommand;
 use kvstore::key::shard_of;
+use kvstore::mirror;
 use kvstore::query::Query;
 use paxos::codec;
 use paxos::ids::{ClientId, GroupId, LogTime, Sequence};
@@ -14,6 +15,7 @@ use prost::Message;
 use shardmaster::ids::Epoch;
 use shardmaster::orders::Order;
 use wire::v1;
+use wire::v1::mirror_request::Kind as MirrorKind;
 
 pub(crate) const SHARDS: u16 = 16;
 
@@ -264,7 +266,19 @@ fn snapshots() -> Vec<Call> {
     let submit =
         |kind| v1::SnapshotCallRequest { cluster: Bytes::new(), group: 1, generation: 1, kind: Some(kind) };
     let take = v1::TakeSnapshotRequest { cluster: Bytes::new(), hold_ms: 300, watch: true };
+    let actions = vec![(ShardId(0), mirror::Action::Claim(1)), (ShardId(1), mirror::Action::Install(1))];
+    let command = mirror::MirrorCommand { peer: 7, ballot: 1, log_time: LogTime(0), actions };
+    let of_mirror = [
+        MirrorKind::Command(codec::encode(&command).into()),
+        MirrorKind::Query(
+            codec::encode(&mirror::MirrorQuery::Hashes { shard: ShardId(0), after: None }).into(),
+        ),
+        MirrorKind::Cut(codec::encode(&(300_u64, MirrorCut { ballot: 1, base: None })).into()),
+    ];
+    let mirror =
+        |kind| v1::MirrorRequest { cluster: Bytes::new(), group: 1, generation: 1, kind: Some(kind) };
     vec![
+        call("/synod.v1.Snapshots/Mirror", of_mirror.map(|kind| mirror(kind).encode_to_vec()).into()),
         call("/synod.v1.Snapshots/Take", vec![take.encode_to_vec()]),
         call("/synod.v1.Snapshots/Submit", kinds.map(|kind| submit(kind).encode_to_vec()).into()),
     ]

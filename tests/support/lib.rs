@@ -13,6 +13,7 @@ use rustix::process::{Pid, Signal};
 use crate::nodes::TIMEOUT;
 
 pub mod cluster;
+pub mod mirror;
 pub mod nodes;
 pub mod proxy;
 pub mod released;
@@ -31,7 +32,7 @@ pub fn cargo() -> Command {
     command
 }
 
-/// Returns the directory with the `kvctl` and `kvserver` of this build. Builds them if necessary. `SYNOD_PROGRAMS`
+/// Returns the directory with the programs of this build. Builds them if necessary. `SYNOD_PROGRAMS`
 /// names another directory, for example one with optimized programs.
 ///
 /// # Panics
@@ -48,14 +49,25 @@ pub fn binaries() -> &'static Path {
         let target = dir.parent().expect("a profile has a target directory");
         let mut build = cargo();
         // Selects the same features as `cargo test`, which has built these programs already.
-        let all =
-            ["--workspace", "--exclude", "kvmon", "--bin", "kvctl", "--bin", "kvserver", "--test", "tidy"];
+        let all = [
+            "--workspace",
+            "--exclude",
+            "kvmon",
+            "--bin",
+            "kvctl",
+            "--bin",
+            "kvserver",
+            "--bin",
+            "kvmirror",
+            "--test",
+            "tidy",
+        ];
         build.args(["build", "--quiet"]).args(all).arg("--target-dir").arg(target);
         if dir.ends_with("release") {
             build.arg("--release");
         }
         let built = build.status().expect("cargo runs");
-        assert!(built.success(), "kvctl and kvserver can't be built");
+        assert!(built.success(), "the programs can't be built");
         dir
     })
 }

@@ -148,7 +148,8 @@ impl Running {
         Running::start_with(async || cluster::connect(cluster, timeout).await, clients, keys, work).await
     }
 
-    async fn start_with<F: Future<Output = ()> + Send + 'static>(
+    /// The same with a function that connects each client.
+    pub async fn start_with<F: Future<Output = ()> + Send + 'static>(
         connect: impl AsyncFn() -> Client,
         clients: usize,
         keys: Vec<Vec<u8>>,
@@ -212,7 +213,11 @@ impl Running {
         self.finish_with(cluster::connect(cluster, TIMEOUT).await).await
     }
 
-    async fn finish_with(self, reader: Client) -> Seen {
+    /// The same with this client for the reads.
+    ///
+    /// # Panics
+    /// As above.
+    pub async fn finish_with(self, reader: Client) -> Seen {
         self.workers.stop();
         self.workers.join().await;
         let elapsed = Duration::from_micros(self.recorder.now());

@@ -16,6 +16,7 @@ mod lifecycle;
 mod limits;
 mod members;
 mod metrics;
+mod mirror;
 mod moves;
 mod ports;
 mod relay;

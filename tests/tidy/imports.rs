@@ -18,6 +18,7 @@ const OTHER_CRATES: &[&str] = &[
     "crates/server",
     "crates/service",
     "crates/wire",
+    "tools/kvmirror",
     "tools/kvmon",
     "tools/lab",
     "tools/lab/server",

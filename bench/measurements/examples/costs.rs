@@ -1,4 +1,4 @@
-//! Measures what watchers, times to live, reading changes, the console, TLS and a new build cost in throughput:
+//! Measures what watchers, times to live, a mirror, the console, TLS and a new build cost in throughput:
 //! `SYNOD_PROGRAMS=$PWD/target/dist cargo run -p measurements --example costs -- [COMPARISON…]`.
 //!
 //! Each comparison runs `kvctl bench` with and without its subject, in turn, and prints a row for
@@ -10,12 +10,13 @@ use std::net::TcpStream;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitCode, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{env, fs, thread};
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
+use tests::mirror::Mirror;
 use tests::nodes::{TIMEOUT, until};
 use tests::work::env_or;
 use tests::{Demo, binaries, released};
@@ -26,7 +27,7 @@ const COMPARISONS: [(&str, fn()); 7] = [
     ("console", console),
     ("watchers", || watchers(env_or("KEYS", 1_000_000))),
     ("ttl", ttl),
-    ("deltas", deltas),
+    ("mirror", mirror),
     ("busy-watchers", || watchers(10_000)),
 ];
 
@@ -112,25 +113,35 @@ fn ttl() {
     print_row(&format!("times to live, {keys} keys"), &rounds().map(round).collect::<Vec<_>>());
 }
 
-/// Needs an optimized build of the example `deltas` beside this program. `INTERVAL_MS` is the time between its rounds.
-fn deltas() {
-    let (keys, interval_ms) = (env_or("KEYS", 1_000_000), env_or("INTERVAL_MS", 1000));
+/// The secondary and `kvmirror` share the machine with the primary. Also prints lags and pauses.
+fn mirror() {
+    let keys = env_or("KEYS", 1_000_000);
     let arguments = format!("--keep --id 1 --keys {keys}");
-    let cluster = Cluster::filled(&arguments);
-    let program = env::current_exe().expect("the program knows its path").with_file_name("deltas");
+    let (cluster, target) = (Cluster::filled(&arguments), Demo::start(&[]));
+    let (mirror, began) = (Mirror::new(&cluster.demo.endpoints(), &target.endpoints()), Instant::now());
+    drop(mirror.start());
+    eprintln!("first copy: {:.1?}", began.elapsed());
     for callers in [16, 256] {
         let puts = |side| {
             cluster.place_leaders();
-            let mut command = Command::new(&program);
-            command.arg(&cluster.demo.endpoints()[0]).arg(interval_ms.to_string()).stdin(Stdio::piped());
-            let reader = (side == WITH).then(|| command.spawn().expect("the example deltas is built"));
-            let sample = cluster.start_bench(&format!("{arguments} --clients {callers}"), 6).finish();
-            assert!(reader.is_none_or(|mut reader| reader.wait().is_ok_and(|status| status.success())));
-            sample
+            let process = (side == WITH).then(|| mirror.start());
+            cluster.await_idle();
+            let (mut run, mut lag_ms) =
+                (cluster.start_bench(&format!("{arguments} --clients {callers}"), 6), 0);
+            while run.is_running() {
+                thread::sleep(Duration::from_millis(300));
+                lag_ms = lag_ms.max(mirror.ok("status")["target"]["lag_ms"].as_u64().expect("a lag"));
+            }
+            if let Some(_killed) = process {
+                eprintln!("{callers} callers: longest lag {lag_ms} ms");
+            }
+            run.finish()
         };
         let rows: Vec<_> = rounds().map(|round| both(round, puts)).collect();
-        print_row(&format!("changes every {interval_ms} ms, {keys} keys, {callers} callers"), &rows);
+        print_row(&format!("a mirror, {keys} keys, {callers} callers"), &rows);
     }
+    let pauses = rounds().flat_map(|_| ["target", "source"]).filter_map(|side| mirror.switch_to(side));
+    eprintln!("pauses of switchovers without load, in ms: {:?}", pauses.collect::<Vec<_>>());
 }
 
 fn rounds() -> Range<u64> {

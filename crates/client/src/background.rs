@@ -38,7 +38,6 @@ impl Connection {
         let shared = Arc::new(Shared::new(engine));
         let mut tasks = JoinSet::new();
         tasks.spawn(tick(shared.clone()));
-        tasks.spawn(refresh(shared.clone()));
         tasks.spawn(stay_connected(shared.clone()));
         tasks.spawn(run_links(shared.clone()));
         Connection { shared, watch_channels: WatchChannels::default(), tasks: Mutex::new(tasks) }
@@ -64,14 +63,21 @@ impl Drop for Connection {
     }
 }
 
-/// Runs a task for each link, also for those to nodes that the client learns of later.
+/// Runs the tasks that talk to the cluster: one for each link, also for those that the client learns of later, and one
+/// for routing tables. They all end before the client goes over to another cluster, so nothing stale arrives afterwards.
 async fn run_links(shared: Arc<Shared>) {
-    let mut links = JoinSet::new();
     loop {
-        while links.len() < shared.with(|engine| engine.cluster.links()) {
-            links.spawn(stream::run(shared.clone(), LinkId(links.len())));
+        let (mut tasks, mut links) = (JoinSet::new(), 0);
+        tasks.spawn(refresh(shared.clone()));
+        while !shared.with(|engine| engine.cluster.pair.has_successor()) {
+            while links < shared.with(|engine| engine.cluster.links()) {
+                tasks.spawn(stream::run(shared.clone(), LinkId(links)));
+                links += 1;
+            }
+            shared.raised(|engine| &mut engine.cluster.added).await;
         }
-        shared.raised(|engine| &mut engine.cluster.added).await;
+        tasks.shutdown().await;
+        shared.with(|engine| engine.switch(Instant::now()));
     }
 }
 

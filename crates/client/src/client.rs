@@ -30,7 +30,7 @@ use crate::results::{Number, Versioned, Written};
 use crate::routing::Routing;
 use crate::scan::Scan;
 use crate::shardmaster::Shardmaster;
-use crate::snapshot::{Restore, Snapshot, SnapshotOptions};
+use crate::snapshot::{MirrorCalls, Restore, Snapshot, SnapshotOptions};
 use crate::transaction::{self, NumberCompare, Transaction, Txn};
 use crate::watch::{Watch, WatchOptions};
 pub use claim::{Claim, ClaimOptions};
@@ -77,13 +77,23 @@ impl Client {
         let engine = Engine::new(options, session, rng.random(), Instant::now());
         let client = Client { connection: Arc::new(Connection::open(engine)) };
         match tokio::time::timeout(timeout, client.ready(endpoints.len())).await {
-            Ok(Ok(())) => Ok(client),
+            Ok(Ok(())) => {
+                let _late = tokio::time::timeout(NEXT_ENDPOINT, client.find_primary()).await;
+                Ok(client)
+            }
             Ok(Err(why)) => Err(Error::not_executed(ErrorKind::NotAuthenticated, why)),
             Err(_) => {
                 let why = client.shared().with(|engine| engine.cluster.why_turned_away().map(str::to_string));
                 let message = why.unwrap_or_else(|| format!("no node answered at {}", endpoints.join(", ")));
                 Err(Error::not_executed(ErrorKind::Unavailable, message))
             }
+        }
+    }
+
+    /// Waits for the other cluster of a mirror, because the first one to answer may have missed a failover.
+    async fn find_primary(&self) {
+        while self.shared().with(|engine| engine.cluster.may_be_superseded()) {
+            self.shared().raised(|engine| &mut engine.cluster.changed).await;
         }
     }
 
@@ -588,7 +598,13 @@ impl Client {
         self.shared().with(|engine| engine.session.position())
     }
 
-    /// The cluster's id.
+    /// The calls of `kvmirror` to the cluster with this id.
+    #[doc(hidden)]
+    pub fn mirror_calls(&self, cluster: u128) -> MirrorCalls {
+        MirrorCalls::new(self.connection.shared.clone(), cluster)
+    }
+
+    /// The cluster's id. It changes when the client follows the switchover of a mirror.
     pub fn cluster(&self) -> Option<u128> {
         self.shared().with(|engine| engine.cluster.id)
     }
@@ -673,6 +689,7 @@ fn failed(reply: &Reply) -> Error {
         | Reply::Expires { .. }
         | Reply::ClusterSnapshot(_)
         | Reply::Restore(_)
+        | Reply::Mirror(_)
         | Reply::TxnFailed { .. }
         | Reply::Between(_)
         | Reply::Refused(_) => return Error { outcome: Outcome::Unknown, ..call::unexpected() },

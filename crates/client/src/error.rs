@@ -47,6 +47,8 @@ impl Error {
     pub fn code(&self) -> &'static str {
         if self.is_another_cluster() {
             "ANOTHER_CLUSTER"
+        } else if self.is_not_primary() {
+            "NOT_PRIMARY"
         } else if self.is_snapshot_gone() {
             "SNAPSHOT_GONE"
         } else {
@@ -54,10 +56,19 @@ impl Error {
         }
     }
 
-    /// Whether another cluster has replaced this client's, for example one that was restored from a backup. It may
+    /// Whether another cluster has replaced this client's, after a restore or the failover of a mirror. It may
     /// lack writes that this client has seen, so the client never uses it. A new client does.
     pub fn is_another_cluster(&self) -> bool {
         Cause::AnotherCluster.explains(self)
+    }
+
+    /// Whether the cluster is the secondary of a mirror, and the primary doesn't answer at any endpoint.
+    pub fn is_not_primary(&self) -> bool {
+        Cause::NotPrimary.explains(self)
+    }
+
+    pub(crate) fn not_primary() -> Error {
+        Cause::NotPrimary.error("no primary answers at the endpoints")
     }
 
     /// Whether a node runs a release that can't read the request, or has never connected. A retry fails until that node

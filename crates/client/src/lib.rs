@@ -164,6 +164,8 @@ pub use results::{Number, Versioned, Written};
 pub use routing::{Group, Location, Member, Routing};
 pub use scan::{Pair, Scan};
 pub use shardmaster::Shardmaster;
+#[doc(hidden)]
+pub use snapshot::MirrorCalls;
 pub use snapshot::{
     Backup, BackupFileError, BackupReader, BackupWriter, Restore, Snapshot, SnapshotOptions, SnapshotScan,
 };

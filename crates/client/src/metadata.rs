@@ -18,6 +18,7 @@ pub(crate) enum Reason {
     /// The maximum number of groups is reached.
     Limit,
     NoLeader,
+    NotPrimary,
     StateFull,
     TooLarge,
     /// A watcher reads too slowly.
@@ -33,6 +34,7 @@ pub(crate) fn reason(status: &Status) -> Option<Reason> {
         b"DISK_FULL" => Reason::DiskFull,
         b"LIMIT" => Reason::Limit,
         b"NO_LEADER" => Reason::NoLeader,
+        b"NOT_PRIMARY" => Reason::NotPrimary,
         b"STATE_FULL" => Reason::StateFull,
         b"TOO_LARGE" => Reason::TooLarge,
         b"TOO_SLOW" => Reason::TooSlow,

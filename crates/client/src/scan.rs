@@ -143,6 +143,7 @@ impl Scan {
         let mut by_group: BTreeMap<GroupId, Vec<ShardCursor>> = BTreeMap::new();
         let behind = self.merge.behind();
         let asked = behind.len();
+        let era = shared.with(|engine| engine.cluster.pair.era());
         shared.with(|engine| {
             for cursor in behind {
                 let router = &engine.cluster.router;
@@ -181,7 +182,10 @@ impl Scan {
                 }
                 Paged::Moved(shard, Some(owner)) => {
                     moved = true;
-                    known_now |= shared.with(|engine| engine.redirected(shard, &owner, Instant::now()));
+                    // After a switchover, the owner would be a group of the other cluster.
+                    known_now |= shared.with(|engine| {
+                        engine.cluster.pair.era() == era && engine.redirected(shard, &owner, Instant::now())
+                    });
                 }
                 Paged::Moved(_, None) | Paged::Elsewhere => moved = true,
             }

@@ -161,6 +161,7 @@ impl Connector {
             return Err(Ended::Failed(format!("the first frame from {address} has no hello")));
         };
         if !self.shared.with(|engine| engine.cluster.accepts(self.link, &hello, path)) {
+            self.shared.with(|engine| engine.on_role(self.link, &hello));
             return Err(Ended::Failed(format!("another node or cluster answers at {address}")));
         }
         Ok(Opened { hello, log_time: LogTime(log_time), path, answers, start })
@@ -191,7 +192,14 @@ impl Connector {
 /// Makes a stream the one of its link, and passes its answers to the engine until it ends.
 async fn serve(shared: &Shared, link: LinkId, opened: Opened) -> Result<Infallible, Ended> {
     let Opened { hello, log_time, path, mut answers, start } = opened;
-    let epoch = shared.with(|engine| engine.hello(link, hello, path, log_time, Instant::now()));
+    // On another thread, a node of another cluster may have been accepted first.
+    let epoch = shared.with(|engine| {
+        engine.cluster.accepts(link, &hello, path).then(|| {
+            engine.on_role(link, &hello);
+            engine.hello(link, hello, path, log_time, Instant::now())
+        })
+    });
+    let epoch = epoch.ok_or_else(|| Ended::Failed("another cluster answers".to_string()))?;
     // If the sending side is gone, the answers end too.
     let _started = start.send(epoch);
     let mut received = 0;
@@ -199,6 +207,9 @@ async fn serve(shared: &Shared, link: LinkId, opened: Opened) -> Result<Infallib
         if let Some(id) = frame.hello.as_ref().and_then(cluster_id) {
             // The node didn't know its cluster yet when the stream began.
             shared.with(|engine| engine.cluster.id = engine.cluster.id.or(Some(id)));
+        }
+        if let Some(hello) = &frame.hello {
+            shared.with(|engine| engine.on_role(link, hello));
         }
         let table = frame.routing.or(frame.hello.and_then(|hello| hello.routing));
         let answers: Vec<_> = frame.answers.into_iter().map(|a| (a.id, decode(a.result))).collect();

@@ -278,6 +278,7 @@ impl Watch {
     async fn open(&mut self) -> Result<(), Error> {
         let time_limit = self.connection.shared.with(|engine| engine.options.timeout);
         loop {
+            self.connection.shared.with(|engine| engine.cluster.pair.check_timeline())?;
             if self.opening.is_empty() {
                 self.try_next();
             }
@@ -286,6 +287,7 @@ impl Watch {
                     self.channel = Some(channel);
                     self.responses = Some(responses);
                     self.closed = None;
+                    self.connection.shared.with(|engine| engine.cluster.pair.keep_timeline());
                     self.receive(first);
                     return Ok(());
                 }
@@ -360,6 +362,9 @@ async fn open_at(connection: &Connection, address: &str, request: v1::WatchReque
         KvClient::with_interceptor(open, access.bearer()).max_decoding_message_size(wire::MESSAGE_BYTES_MAX);
     let failed = |status: Status| {
         channels.remove(&channel);
+        if metadata::reason(&status) == Some(Reason::NotPrimary) {
+            return Error::not_primary();
+        }
         // Nodes have accepted this client before. So a connection that just breaks isn't a refusal.
         let is_broken = std::error::Error::source(&status).is_some() && Access::alert(&status).is_none();
         let refused =
@@ -372,6 +377,9 @@ async fn open_at(connection: &Connection, address: &str, request: v1::WatchReque
             Error::not_executed(ErrorKind::Unavailable, format!("{address}: {why}"))
         })
     };
+    let mut request = tonic::Request::new(request);
+    let timeline = connection.shared.with(|engine| engine.cluster.pair.timeline());
+    request.metadata_mut().insert(wire::TIMELINE_KEY, timeline.into());
     let mut responses = node.watch(request).await.map_err(failed)?.into_inner();
     let first = responses.message().await.map_err(failed)?;
     let ended = || Error::not_executed(ErrorKind::Unavailable, format!("{address} ended the watch"));

@@ -175,6 +175,14 @@ pub fn address(text: &str) -> Option<String> {
         .then(|| bare.to_owned())
 }
 
+/// Parses the address of an HTTP port without TLS.
+pub fn plain_address(text: &str) -> Result<String, String> {
+    if text.starts_with("https://") {
+        return Err("expected HOST:PORT of a port without TLS".to_owned());
+    }
+    address(text).ok_or_else(|| "expected HOST:PORT".to_owned())
+}
+
 /// Converts addresses or URLs to `host:port`.
 pub fn addresses(given: &[String]) -> Result<Vec<String>, Failure> {
     let wrong = |text: &str| {
@@ -341,7 +349,7 @@ pub fn percent(text: &str) -> Result<u32, String> {
 /// Parses a timeout, which must not be zero.
 pub fn timeout(text: &str) -> Result<Duration, String> {
     match duration(text)? {
-        Duration::ZERO => Err("a timeout must be greater than zero".to_owned()),
+        Duration::ZERO => Err("it must be greater than zero".to_owned()),
         timeout if timeout > TIMEOUT_MAX => Err(UnitError::TooLarge.to_string()),
         timeout => Ok(timeout),
     }

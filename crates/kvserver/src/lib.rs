@@ -190,6 +190,7 @@ fn spawn_background_work(host: &mut Host, parts: Parts, config: &Config, handle:
     let duties = Duties::new(groups.clone(), crash, &config.serving);
     host.spawn(duties.clone().send_new());
     host.spawn(duties.run());
+    host.spawn(clients::primary::follow_role(feeds.clone()));
     host.spawn(feeds.run());
     host.spawn(LeaderBalancer::new(groups.clone(), balancer.clone(), config.spread_leaders).run());
     host.spawn(

@@ -25,6 +25,7 @@ use crate::clients::feeds::{Feeds, WATCHERS_MAX};
 use crate::clients::forward::Forwarder;
 use crate::clients::large::LargeAnswers;
 use crate::clients::metering::Metering;
+use crate::clients::primary::PrimaryCheck;
 use crate::clients::relay::{Relay, RelayedCalls};
 use crate::clients::snapshots::SnapshotService;
 use crate::clients::stamps::StampLimit;
@@ -127,12 +128,13 @@ impl Parts {
         &self,
         config: &Config,
         relayed: &RelayedCalls,
-    ) -> Services<Wrapped<Metering, KvServer<Unary>>> {
+    ) -> Services<Wrapped<Metering, Wrapped<PrimaryCheck, KvServer<Unary>>>> {
         let Parts { context, ports, stats, crash, reporter, groups, balancer, large, feeds, .. } = self;
         let max = wire::MESSAGE_BYTES_MAX;
         let unary = KvServer::new(self.unary())
             .max_decoding_message_size(CALL_BYTES_MAX)
             .max_encoding_message_size(max);
+        let unary = PrimaryCheck(context.clone()).around(unary);
         let unary = Metering { context: context.clone(), stats: stats.clone() }.around(unary);
         let streams =
             Streams::new(groups.clone(), stats.clone(), large.clone(), self.stamps.clone(), &config.serving);

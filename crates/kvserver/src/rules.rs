@@ -21,7 +21,7 @@ pub(crate) fn of_call(path: &str) -> Rule {
         }
         // These show keys.
         ("synod.v1.Admin", "Log" | "Explain" | "LastWrite" | "Trace" | "Transactions" | "Activity")
-        | ("synod.v1.Snapshots", "Submit") => Audience::AdminTools,
+        | ("synod.v1.Snapshots", "Submit" | "Mirror") => Audience::AdminTools,
         ("synod.v1.Admin", "TransferLeader" | "SetFaults")
         | ("synod.v1.Shardmaster", "Join" | "Leave" | "Move" | "Rebalance" | "Drain" | "Pin")
         | ("synod.v1.Shardmaster", "ChangeMembers" | "ReplaceNode" | "RemoveNode")
@@ -35,7 +35,7 @@ pub(crate) fn of_call(path: &str) -> Rule {
 pub(crate) fn of_page(path: &str) -> Rule {
     let audience = match path {
         // Process managers have no credentials.
-        "/" | "/livez" | "/readyz" => Audience::Public,
+        "/" | "/livez" | "/readyz" | "/primary" => Audience::Public,
         "/metrics" | "/api/v1/state" => Audience::Monitors,
         _ => Audience::Admins,
     };

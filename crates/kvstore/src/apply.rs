@@ -18,11 +18,12 @@ use crate::command::{BusyReason, NOBODY, Op, Refusal, Reply, Request, is_group_r
 use crate::entry::{GroupCommand, GroupRequest};
 use crate::handoff::NotServing;
 use crate::limits::CHANGELOG_BYTES_MAX;
+use crate::mirror::MirrorQuery;
 use crate::query::{Answer, LARGE_BYTES, Query, ShardChanges};
 use crate::session::{Context, Head};
 use crate::store::Store;
 use crate::txn::{Parked, Step, TxnDuty};
-use crate::{backup, cluster_snapshot, expiry, handoff, scan, snapshot, txn, watch};
+use crate::{backup, cluster_snapshot, expiry, handoff, mirror, scan, snapshot, txn, watch};
 
 /// Interval between checks for requests that have waited too long for a lock, in ms of log time.
 const EXPIRE_EVERY_MS: u64 = 100;
@@ -86,6 +87,9 @@ impl Store {
             }
         }
         if view.tick.is_some() {
+            let mut step = Step::new(&mut reply);
+            mirror::end_pauses(self, &mut step);
+            settle(self, &mut step);
             expiry::remove_expired(self);
             watch::end_changelogs(self, led_ms_before);
             cluster_snapshot::end_overdue(self);
@@ -132,6 +136,10 @@ fn apply_group_request(store: &mut Store, bytes: &[u8], formats: Formats, step: 
             Reply::ClusterSnapshot(cluster_snapshot::apply(store, command))
         }
         GroupCommand::Restore(command) => Reply::Restore(Box::new(backup::apply(store, command))),
+        GroupCommand::Mirror(command) => match mirror::apply(store, command, step) {
+            Some(reply) => Reply::Mirror(Box::new(reply)),
+            None => Reply::Refused(Refusal::Invalid),
+        },
     };
     step.reply(id, reply);
 }
@@ -249,6 +257,7 @@ fn prefetch_queries<'a>(store: &Store, queries: impl Iterator<Item = &'a Query>)
             Query::Changes { .. }
             | Query::State { .. }
             | Query::ClusterSnapshotCount
+            | Query::Mirror(_)
             | Query::InClusterSnapshot(..) => None,
             Query::Duties | Query::Copies | Query::TxnDuties | Query::Txns | Query::Activity => None,
         }),
@@ -277,6 +286,7 @@ impl StateMachine for Store {
         match query {
             Query::Scan { .. } | Query::ScanTtls { .. } | Query::Pull { .. } | Query::State { .. } => true,
             Query::InClusterSnapshot(..) => true,
+            Query::Mirror(query) => **query != MirrorQuery::Newest,
             Query::Changes { .. } | Query::ClusterSnapshotCount => false,
             Query::Get { .. } | Query::Ttl { .. } | Query::Duties | Query::Copies => false,
             Query::TxnDuties | Query::Txns | Query::Activity => false,
@@ -324,6 +334,7 @@ impl StateMachine for Store {
                 None => Answer::Awaiting { shard: *shard },
             },
             Query::ClusterSnapshotCount => Answer::ClusterSnapshotCount(self.cluster_snapshots.count()),
+            Query::Mirror(query) => mirror::read_live(self, query).map_or(Answer::Invalid, Answer::Mirror),
             Query::InClusterSnapshot(id, query) => {
                 cluster_snapshot::read(self, *id, query).map_or(Answer::Invalid, Answer::InClusterSnapshot)
             }
@@ -395,7 +406,7 @@ impl StateMachine for Store {
     /// before the transaction.
     fn is_blocked(&self, query: &Query, waits_already: bool) -> bool {
         if self.is_closed() {
-            return !matches!(query, Query::InClusterSnapshot(..));
+            return !matches!(query, Query::InClusterSnapshot(..) | Query::Mirror(_));
         }
         if self.is_idle() {
             return false;
@@ -420,7 +431,7 @@ impl StateMachine for Store {
             | Query::Activity => false,
             // The pending writes of a transaction come as later changes.
             Query::Changes { .. } | Query::State { .. } => false,
-            Query::ClusterSnapshotCount | Query::InClusterSnapshot(..) => false,
+            Query::ClusterSnapshotCount | Query::InClusterSnapshot(..) | Query::Mirror(_) => false,
         }
     }
 

@@ -18,6 +18,7 @@ use shardmaster::orders::Report;
 use crate::cluster_snapshot::ClusterSnapshotReply;
 use crate::key::shard_of;
 use crate::limits::{Limits, TTL_MS_MAX};
+use crate::mirror::MirrorReply;
 use crate::txn::{Conflict, Txn, TxnAnswer, TxnError, TxnReply};
 
 pub use shardmaster::ids::ShardId;
@@ -280,6 +281,8 @@ pub enum Reply {
     ClusterSnapshot(ClusterSnapshotReply),
     /// To a command of a restore.
     Restore(Box<RestoreReply>),
+    /// To a command of a mirror.
+    Mirror(Box<MirrorReply>),
 }
 
 /// The reply to a [`RestoreCommand`](crate::backup::RestoreCommand).
@@ -358,7 +361,7 @@ pub enum Refusal {
         /// at a higher epoch.
         owner: Option<Owner>,
     },
-    /// The shard is being moved to this group. Retry soon.
+    /// The shard is being moved to this group, or a mirror has stopped it. Retry soon.
     #[error("shard is on its way")]
     Awaiting,
     /// This attempt of a transaction was aborted. The next attempt has the same age.

@@ -39,6 +39,8 @@ pub(crate) enum Table {
     Changelog = 12,
     /// The cluster snapshots of the group, and the backup that it was restored from.
     ClusterSnapshots = 13,
+    /// The state of a mirrored shard, and its staged round.
+    Mirror = 14,
 }
 
 impl Table {

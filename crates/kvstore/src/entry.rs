@@ -15,6 +15,7 @@ use crate::backup::RestoreCommand;
 use crate::cluster_snapshot::ClusterSnapshotCommand;
 use crate::command::MARK;
 use crate::handoff::HandoffCommand;
+use crate::mirror::MirrorCommand;
 use crate::txn::TxnCommand;
 
 /// A request between groups, as it is written to the log of a shard group.
@@ -51,6 +52,8 @@ pub enum GroupCommand {
     /// From a node that lacks memory or disk space for the changelogs: drops the changes of each of these
     /// shards through a version, in whatever copy the group holds.
     TrimChangelogs(Vec<(ShardId, u64)>),
+    /// From a node whose client mirrors the cluster.
+    Mirror(MirrorCommand),
 }
 
 impl From<HandoffCommand> for GroupCommand {
@@ -90,6 +93,10 @@ impl GroupRequest {
             GroupCommand::Handoff(command) => command.formats(),
             GroupCommand::Txn(command) => command.formats(),
             GroupCommand::Watch { .. } => Formats::CHANGELOGS,
+            GroupCommand::Mirror(_)
+            | GroupCommand::ClusterSnapshot(ClusterSnapshotCommand::CloseForMirror { .. }) => {
+                Formats::MIRRORS
+            }
             GroupCommand::ClusterSnapshot(_) | GroupCommand::Restore(_) => Formats::SNAPSHOTS,
             GroupCommand::TrimChangelogs(_) => Formats::CHANGELOG_TRIMS,
         }

@@ -14,6 +14,7 @@ use crate::cluster_snapshot::ClusterSnapshotCommand;
 use crate::command::{NOBODY, Op, Request, is_group_request};
 use crate::entry::{GroupCommand, GroupRequest};
 use crate::handoff::{HandoffCommand, Item};
+use crate::mirror::MirrorCommand;
 use crate::txn::{Decision, Txn, TxnCommand, TxnOp};
 
 /// Maximum number of bytes shown of a key or value.
@@ -215,13 +216,22 @@ fn group_line(request: &[u8]) -> String {
         GroupCommand::Txn(command) => txn_line(&command),
         GroupCommand::Watch { shards, .. } => format!("watch {} shards", shards.len()),
         GroupCommand::TrimChangelogs(shards) => format!("trim the histories of {} shards", shards.len()),
-        GroupCommand::ClusterSnapshot(ClusterSnapshotCommand::Close { id, .. }) => {
+        GroupCommand::ClusterSnapshot(
+            ClusterSnapshotCommand::Close { id, .. } | ClusterSnapshotCommand::CloseForMirror { id, .. },
+        ) => {
             format!("snapshot {id}: close")
         }
         GroupCommand::ClusterSnapshot(ClusterSnapshotCommand::Open(id)) => format!("snapshot {id}: open"),
         GroupCommand::ClusterSnapshot(ClusterSnapshotCommand::Keep(id)) => format!("snapshot {id}: keep"),
         GroupCommand::ClusterSnapshot(ClusterSnapshotCommand::Release(id)) => {
             format!("snapshot {id}: release")
+        }
+        GroupCommand::Mirror(MirrorCommand { actions, .. }) => {
+            format!(
+                "mirror: {} {} shards",
+                actions.first().map_or("claim", |(_, action)| action.verb()),
+                actions.len()
+            )
         }
         GroupCommand::Restore(RestoreCommand::Begin { backup, .. }) => format!("restore {backup}: begin"),
         GroupCommand::Restore(RestoreCommand::Load { backup, part }) => {

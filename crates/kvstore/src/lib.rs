@@ -22,7 +22,7 @@
 //! - `txn::commit`, `handoff::apply`: apply the commands of transactions and of moves to a store.
 //! - `expiry`: removes expired keys.
 //! - `watch`: turns the changelogs of shards on and off, and answers reads of changes.
-//! - `mirror`: finds the records in which two states differ.
+//! - `mirror`: the roles of mirrored shards, and the rounds that keep a second cluster up to date.
 //! - `cluster_snapshot`: the state of all groups at one moment.
 //! - `backup`: the contents of a backup, and how groups load them.
 //! - `scan`, `snapshot`: answer reads of keys, and convert a store to pages and back.

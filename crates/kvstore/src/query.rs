@@ -7,6 +7,7 @@ pub use crate::changelog::{Change, ChangeKind, KeyFilter};
 use crate::cluster_snapshot::{ClusterSnapshotAnswer, ClusterSnapshotId, ClusterSnapshotQuery};
 use crate::handoff::{HandoffCommand, Position, Pulled};
 use crate::key::{has_prefix, shard_of, shard_of_prefix};
+use crate::mirror::{MirrorAnswer, MirrorQuery};
 use crate::txn::{TxnDuty, TxnStatus};
 
 /// Maximum number of pairs in one page of a scan.
@@ -103,6 +104,8 @@ pub enum Query {
     InClusterSnapshot(ClusterSnapshotId, Box<ClusterSnapshotQuery>),
     /// A sample of the group's expiring keys and its cluster snapshots, for display.
     Activity,
+    /// A read of a mirror in the present state.
+    Mirror(Box<MirrorQuery>),
 }
 
 /// The keys that a client watches.
@@ -176,7 +179,7 @@ pub enum Answer {
         /// The owner that the shard went to, if this group ever served it.
         owner: Option<Owner>,
     },
-    /// A shard is being moved to this group. Retry soon.
+    /// A shard is being moved to this group, or a mirror has stopped it. Retry soon.
     Awaiting {
         /// The shard.
         shard: ShardId,
@@ -224,6 +227,8 @@ pub enum Answer {
         /// The cluster snapshots that the group keeps.
         cluster_snapshots: Vec<ClusterSnapshotId>,
     },
+    /// To `Mirror`.
+    Mirror(MirrorAnswer),
 }
 
 /// A key that expires.

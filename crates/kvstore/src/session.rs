@@ -168,6 +168,7 @@ fn reply_numbers(reply: &Reply) -> [u64; 3] {
         | Reply::Handoff(_)
         | Reply::Between(_)
         | Reply::ClusterSnapshot(_)
+        | Reply::Mirror(_)
         | Reply::Restore(_) => [7, 0, 0],
         Reply::TxnFailed { op, error } => [9, u64::from(op), error as u64],
         Reply::Expires { exists } => [10, u64::from(exists), 0],

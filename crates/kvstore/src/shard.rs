@@ -147,7 +147,7 @@ impl Shard {
                 data.changelog.get_or_insert_with(begin).push(version, &key, kind, previous);
             }
             // The copy as a whole takes them.
-            Item::ShardTime(_) | Item::Changelog { .. } => {}
+            Item::ShardTime(_) | Item::Changelog { .. } | Item::Mirror(_) => {}
         }
     }
 
@@ -162,6 +162,15 @@ impl Shard {
         let changelog =
             self.data.changelog.get_or_insert_with(|| Box::new(Changelog::new(self.id, revision)));
         changelog.keep(until_ms, previous);
+    }
+
+    /// Puts older changes before those of the changelog, unless some are missing in between.
+    pub(crate) fn prepend_changelog(&mut self, older: Option<Box<Changelog>>) {
+        let Some(mut all) = older else { return };
+        for (version, change) in self.data.changelog.iter().flat_map(|newer| newer.changes()) {
+            all.record(version, &change);
+        }
+        self.data.changelog = Some(all);
     }
 
     /// Completes the changelog of a copy that begins to serve. It goes on if the source has one, which begins

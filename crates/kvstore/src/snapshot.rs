@@ -22,6 +22,7 @@
 //! | `01 shard(2) 05 index(4)` | one lock |
 //! | `01 shard(2) 06 index(4)` | one parked request |
 //! | `01 shard(2) 07 index(4)` | the changelog: its scalars, then its changes; from version 5 |
+//! | `01 shard(2) 08 index(4)` | the state of a mirrored shard, then the items of its staged round; from version 7 |
 //!
 //! A state is written with the lowest version that can hold it, at least 3. Restoring accepts pages only in
 //! this order. It checks that each key belongs to its shard, and that no version exceeds the shard's
@@ -29,6 +30,7 @@
 
 use std::collections::BTreeMap;
 use std::iter::{self, Peekable};
+use std::mem;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -44,9 +46,10 @@ use shardmaster::ids::ShardId;
 use crate::btree::{Pairs, are_parts};
 use crate::changelog::{Change, Changelog};
 use crate::cluster_snapshot::ClusterSnapshots;
-use crate::handoff::{Copy, Dirty, DirtyItem, DirtyRecord, ShardSlot, SlotRecord};
+use crate::handoff::{Copy, Dirty, DirtyItem, DirtyRecord, Item, ShardSlot, SlotRecord, is_valid};
 use crate::key::shard_of;
 use crate::limits::{KEY_BYTES_MAX, Limits, VALUE_BYTES_MAX};
+use crate::mirror::{MirrorState, Mirrored, Progress, Staged, staged_items};
 use crate::session::{Row, SessionRow, Sessions, Sweep};
 use crate::shard::{COUNT_MAX, Data, Shard};
 use crate::store::Store;
@@ -59,7 +62,9 @@ const TIMES_VERSION: u16 = 4;
 /// Version of the page format with the changelogs of watched shards.
 const CHANGELOGS_VERSION: u16 = 5;
 /// Version of the page format with cluster snapshots and restores.
-const SNAPSHOT_VERSION: u16 = 6;
+const CLUSTER_SNAPSHOTS_VERSION: u16 = 6;
+/// Version of the page format with mirrored shards.
+const SNAPSHOT_VERSION: u16 = 7;
 /// Maximum size of the records in a page, in bytes. A page may always hold one record.
 const PAGE_BYTES: usize = 4 << 10;
 
@@ -95,6 +100,7 @@ enum PageKey {
     Locks(ShardId, u32),
     Parked(ShardId, u32),
     Changelog(ShardId, u32),
+    Mirror(ShardId, u32),
 }
 
 /// The first page of a changelog. Its changes follow.
@@ -144,6 +150,7 @@ impl PageKey {
             PageKey::Locks(shard, index) => (shard, 5, index),
             PageKey::Parked(shard, index) => (shard, 6, index),
             PageKey::Changelog(shard, index) => (shard, 7, index),
+            PageKey::Mirror(shard, index) => (shard, 8, index),
         };
         [&[1][..], &shard.0.to_be_bytes(), &[table], &index.to_be_bytes()].concat()
     }
@@ -165,6 +172,7 @@ impl PageKey {
                     (5, _) => Some(PageKey::Locks(shard, index)),
                     (6, _) => Some(PageKey::Parked(shard, index)),
                     (7, _) => Some(PageKey::Changelog(shard, index)),
+                    (8, _) => Some(PageKey::Mirror(shard, index)),
                     _ => None,
                 }
             }
@@ -201,15 +209,18 @@ fn first_pages(store: &Store) -> impl Iterator<Item = Page> + use<> {
     };
     let cluster_snapshots =
         store.cluster_snapshots_record().map(|body| Page { key: PageKey::ClusterSnapshots.encode(), body });
-    let version = if cluster_snapshots.is_some() {
-        SNAPSHOT_VERSION
-    } else if store.slots().any(has_changelog) {
-        CHANGELOGS_VERSION
-    } else if has_times {
-        TIMES_VERSION
-    } else {
-        FIRST_VERSION
-    };
+    let version =
+        if store.slots().any(|(_, slot)| slot.copy.as_ref().is_some_and(|copy| copy.mirror.is_some())) {
+            SNAPSHOT_VERSION
+        } else if cluster_snapshots.is_some() {
+            CLUSTER_SNAPSHOTS_VERSION
+        } else if store.slots().any(has_changelog) {
+            CHANGELOGS_VERSION
+        } else if has_times {
+            TIMES_VERSION
+        } else {
+            FIRST_VERSION
+        };
     let header = header_page(store, version);
     iter::once(header).chain(has_times.then(|| page(PageKey::Times, &times))).chain(cluster_snapshots)
 }
@@ -252,6 +263,14 @@ fn copy_pages(id: ShardId, copy: &Copy) -> impl Iterator<Item = Page> + '_ {
         .chain((0..).zip(dirty).map(move |(index, changes)| page(PageKey::Dirty(id, index), &changes)))
         .chain(txn_pages(id, copy.shard.txns()))
         .chain(copy.shard.data().changelog.iter().flat_map(move |changelog| changelog_pages(id, changelog)))
+        .chain(copy.mirror.iter().flat_map(move |mirrored| mirror_pages(&copy.shard, mirrored)))
+}
+
+fn mirror_pages<'a>(shard: &'a Shard, mirrored: &'a Mirrored) -> impl Iterator<Item = Page> {
+    let Mirrored { state, staged, .. } = mirrored;
+    let items = packed(staged.iter().flat_map(|staged| staged_items(shard, &staged.shard)), Item::bytes);
+    iter::once(page(PageKey::Mirror(shard.id(), 0), &(state, staged.as_ref().map(|staged| staged.progress))))
+        .chain((1..).zip(items).map(|(index, items)| page(PageKey::Mirror(shard.id(), index), &items)))
 }
 
 fn changelog_pages(id: ShardId, changelog: &Changelog) -> impl Iterator<Item = Page> + '_ {
@@ -406,6 +425,8 @@ struct SlotBuilder {
     sessions: Sessions,
     dirty: Dirty,
     txns: Txns,
+    /// For a mirrored shard: the complete copy, its state, and its staged round so far.
+    mirror: Option<(Shard, MirrorState, Option<Staged>)>,
 }
 
 impl SlotBuilder {
@@ -432,6 +453,7 @@ impl SlotBuilder {
             sessions: Sessions { rows: OrdMap::new(), sweep },
             dirty: Dirty::with_changes(changes.unwrap_or(0)),
             txns: Txns::with_tickets(tickets),
+            mirror: None,
         })
     }
 
@@ -478,7 +500,9 @@ impl SlotBuilder {
                 let changes: Vec<Change> = codec::decode(body).map_err(malformed(key))?;
                 in_place(changes.into_iter().all(|change| self.take_past_change(change)), key)
             }
+            PageKey::Mirror(id, index) if id == self.id => self.take_mirror(index, body, shards),
             PageKey::Header
+            | PageKey::Mirror(..)
             | PageKey::Times
             | PageKey::ClusterSnapshots
             | PageKey::Slot(_)
@@ -490,6 +514,24 @@ impl SlotBuilder {
             | PageKey::Parked(..)
             | PageKey::Changelog(..) => Err(refused(format!("{key:?} in shard {}", self.id.0))),
         }
+    }
+
+    fn take_mirror(&mut self, index: u32, body: &[u8], shards: u16) -> Result<(), RestoreError> {
+        let key = PageKey::Mirror(self.id, index);
+        if index == 0 {
+            let (state, progress): (_, Option<Progress>) = codec::decode(body).map_err(malformed(key))?;
+            let shard = self.take_shard();
+            let staged = progress.map(|progress| Staged::new(&shard, progress));
+            let is_countable = staged.as_ref().is_none_or(|staged| staged.shard.data().revision <= COUNT_MAX);
+            self.mirror = Some((shard, state, staged));
+            return in_place(is_countable, key);
+        }
+        let Some((_, _, Some(staged))) = &mut self.mirror else { return in_place(false, key) };
+        for item in codec::decode::<Vec<Item>>(body).map_err(malformed(key))? {
+            in_place(is_valid(&item, self.id, &Limits::default(), shards), key)?;
+            staged.shard.install(item);
+        }
+        Ok(())
     }
 
     fn take_pair(&mut self, pair: &PairRecord<'_>, shards: u16) -> Result<(), RestoreError> {
@@ -532,14 +574,24 @@ impl SlotBuilder {
         }
     }
 
-    fn finish(self) -> ShardSlot {
-        let SlotBuilder { id, slot, offset_ms, data, sessions, dirty, txns } = self;
-        let mut shard = Shard::from_parts(id, data, sessions, txns);
-        shard.set_offset_ms(offset_ms);
+    fn take_shard(&mut self) -> Shard {
+        let SlotBuilder { id, data, sessions, txns, .. } = self;
+        let mut shard = Shard::from_parts(*id, mem::take(data), mem::take(sessions), mem::take(txns));
+        shard.set_offset_ms(self.offset_ms);
+        shard
+    }
+
+    fn finish(mut self) -> ShardSlot {
+        let (shard, mirror) = match self.mirror.take() {
+            Some((shard, state, staged)) => (shard, Some(Mirrored::new(self.id, state, staged))),
+            None => (self.take_shard(), None),
+        };
+        let SlotBuilder { slot, dirty, .. } = self;
         let copy = slot.copy.map(|copy| Copy {
             epoch: copy.epoch,
             shard: Arc::new(shard),
             phase: copy.phase.into_phase(dirty),
+            mirror,
         });
         ShardSlot { fence: slot.fence, gone: slot.gone, copy }
     }

@@ -20,7 +20,7 @@ use crate::changelog::Changelog;
 use crate::cluster_snapshot::{ClusterSnapshotId, ClusterSnapshotTable, ClusterSnapshots};
 use crate::command::{Reply, Request};
 use crate::digest::{StateDigest, Table, hash_bytes, hash_numbers};
-use crate::handoff::{Discarded, NotServing, Open, ShardSlot};
+use crate::handoff::{Copy, Discarded, NotServing, Open, ShardSlot};
 use crate::limits::Limits;
 use crate::query::{CopyStatus, Duty, Pair, TXNS_MAX};
 use crate::session::{Context, Head, SessionRow};
@@ -212,7 +212,7 @@ impl Store {
 
     /// The shards that this group serves, in ascending order.
     pub fn shards(&self) -> impl Iterator<Item = ShardId> + '_ {
-        self.served().map(|shard| shard.id())
+        self.owned().map(|shard| shard.id())
     }
 
     /// Number of batches in the log that this version of the code couldn't read. If it isn't zero, the
@@ -250,8 +250,17 @@ impl Store {
     }
 
     /// The copy of a shard, unless it is still being staged.
-    pub(crate) fn complete_copy(&self, shard: ShardId) -> Option<&crate::handoff::Copy> {
+    pub(crate) fn complete_copy(&self, shard: ShardId) -> Option<&Copy> {
         self.slot(shard).filter(|slot| !slot.is_staging())?.copy.as_ref()
+    }
+
+    pub(crate) fn complete_copies(&self) -> impl Iterator<Item = &Copy> {
+        self.slots().filter_map(|(shard, _)| self.complete_copy(shard))
+    }
+
+    /// The copy of a shard that this group owns, even if a mirror has stopped it.
+    pub(crate) fn owned_copy(&self, shard: ShardId) -> Option<&Copy> {
+        self.slot(shard)?.current().ok()
     }
 
     fn copy(&self, id: ShardId) -> Option<&Shard> {
@@ -288,6 +297,19 @@ impl Store {
     /// The state at a cluster snapshot, if this replica has it.
     pub fn cluster_snapshot_state(&self, id: ClusterSnapshotId) -> Option<&Store> {
         self.cluster_snapshots.state(id)
+    }
+
+    /// A clone for a cluster snapshot. It doesn't keep the memory of earlier ones.
+    pub(crate) fn clone_for_snapshot(&self) -> Store {
+        Store { cluster_snapshots: ClusterSnapshots::new(ClusterSnapshotTable::default()), ..self.clone() }
+    }
+
+    /// Keeps the present state as the only cut of the mirror, unless there already is one with this id.
+    pub(crate) fn keep_as_base(&mut self, id: ClusterSnapshotId) {
+        if id.is_of_mirror() && self.cluster_snapshots.ids().all(|other| other != id) {
+            self.discarded.put(Some(self.cluster_snapshots.release_cuts_except(None)));
+            self.cluster_snapshots.add(id, self.clone_for_snapshot(), self.led_time.ms);
+        }
     }
 
     /// The newest state that reads may see without waiting: that of the cluster snapshot while the group is
@@ -328,23 +350,24 @@ impl Store {
         self.slot(id).map_or(Err(NotServing::Gone(None)), ShardSlot::serving)
     }
 
-    pub(crate) fn served(&self) -> impl Iterator<Item = &Shard> + '_ {
-        self.slots.iter().filter_map(|slot| slot.serving().ok())
+    /// The shards that this group owns, even if a mirror has stopped them.
+    fn owned(&self) -> impl Iterator<Item = &Shard> + '_ {
+        self.slots.iter().filter_map(|slot| Some(&*slot.current().ok()?.shard))
     }
 
     /// Number of keys in all shards.
     pub fn keys(&self) -> u64 {
-        self.served().map(|shard| shard.data().pairs.len() as u64).sum()
+        self.owned().map(|shard| shard.data().pairs.len() as u64).sum()
     }
 
     /// Number of session rows in all shards. There is one per client and shard.
     pub fn sessions(&self) -> u64 {
-        self.served().map(|shard| shard.sessions().rows.len() as u64).sum()
+        self.owned().map(|shard| shard.sessions().rows.len() as u64).sum()
     }
 
     /// The status of a shard. `None` if it isn't served here.
     pub fn shard_status(&self, shard: ShardId) -> Option<ShardStatus> {
-        let shard = self.shard(shard).ok()?;
+        let shard = &self.owned_copy(shard)?.shard;
         Some(ShardStatus {
             keys: shard.data().pairs.len() as u64,
             revision: shard.data().revision,

@@ -21,6 +21,21 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum size of an error message from the agent, in bytes.
 const MESSAGE_BYTES_MAX: usize = 1024;
 
+/// Maximum length of a name, as in the configuration of a node.
+const NAME_BYTES_MAX: usize = 63;
+
+/// Checks a name that becomes part of an id or of the metadata.
+///
+/// # Errors
+/// The rule for names.
+pub fn name(text: &str) -> Result<String, String> {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+    if (1..=NAME_BYTES_MAX).contains(&text.len()) && text.chars().all(is_allowed) {
+        return Ok(text.to_owned());
+    }
+    Err(format!("a name has 1 to {NAME_BYTES_MAX} letters, digits, dots, dashes and underscores"))
+}
+
 /// A Consul agent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Agent {

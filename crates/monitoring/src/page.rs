@@ -1,9 +1,12 @@
 //! Writes the page `/metrics`, as OpenMetrics or in the text format of Prometheus.
 
 use std::fmt;
+use std::future::ready;
 
+use axum::Router;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use axum::routing::get;
 use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet, text};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
@@ -107,6 +110,21 @@ impl Page<'_> {
         let mut family = self.0.encode_descriptor(name, help, None, S::TYPE)?;
         series.try_for_each(|(labels, sample)| sample.encode(family.encode_family(&labels)?))
     }
+}
+
+/// The pages of a tool. It is ready even if its cluster is down, because its metrics are needed most then.
+pub fn of_tool(
+    name: &'static str,
+    metrics: impl Fn(&HeaderMap) -> Response + Clone + Send + Sync + 'static,
+) -> Router {
+    Router::new()
+        .route(
+            "/",
+            get(move || ready(format!("This is {name}. Its pages are /metrics, /livez and /readyz.\n"))),
+        )
+        .route("/metrics", get(move |headers: HeaderMap| ready(metrics(&headers))))
+        .route("/livez", get(async || "ok\n"))
+        .route("/readyz", get(async || "ok\n"))
 }
 
 /// Answers a request with these headers.

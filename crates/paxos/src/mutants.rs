@@ -174,6 +174,38 @@ seeded! {
         "A restored shard goes on at the revision in the backup." against "P13: versions and tokens are never used twice";
     60 DroppedUnsettled "dropped-unsettled" in "crates/kvserver/src/cluster/hosting.rs":
         "A former member drops its replica before the next voters have a checkpoint." against "P6: nobody leaves before a majority has the state on disk";
+    61 MirrorBallotIgnored "mirror-ballot-ignored" in "crates/kvstore/src/mirror/apply.rs":
+        "A shard obeys a mirror process with an older ballot." against "P15: a process decides only about shards that it has claimed";
+    62 InstalledWhenStaged "installed-when-staged" in "crates/kvstore/src/mirror/apply.rs":
+        "A shard installs a round before the others have staged it." against "P15: a secondary can always complete one moment of the primary";
+    63 RoundNotFinished "round-not-finished" in "tools/kvmirror/src/plan.rs":
+        "A failover promotes a cluster in the middle of a round." against "P15: a failover continues from one moment";
+    64 RoleVersionIgnored "role-version-ignored" in "crates/kvstore/src/mirror/apply.rs":
+        "A shard is demoted although it has served since the last round." against "P15: a switchover loses no write";
+    65 PromotedWhilePaused "promoted-while-paused" in "tools/kvmirror/src/plan.rs":
+        "A switchover promotes the secondary before it demotes the primary." against "P15: a shard has one primary in each timeline";
+    66 SameTimelines "same-timelines" in "tools/kvmirror/src/plan.rs":
+        "Opposite failovers choose the same timeline." against "P15: a shard has one primary in each timeline";
+    67 NoDeposedRole "no-deposed-role" in "crates/kvstore/src/mirror/roles.rs":
+        "The old primary accepts rounds right after a failover." against "P15: lost writes are saved before they are overwritten";
+    68 ReportBeforeDepose "report-before-depose" in "tools/kvmirror/src/plan.rs":
+        "A rejoin saves the lost writes while some shards still serve." against "P15: lost writes are saved before they are overwritten";
+    69 PendingWritesNotMirrored "pending-writes-not-mirrored" in "tools/kvmirror/src/round.rs":
+        "A round lacks the writes that were decided but not installed yet." against "P15: a secondary has all of a transaction or nothing";
+    70 LogTimeNotMirrored "log-time-not-mirrored" in "crates/kvstore/src/mirror/apply.rs":
+        "A secondary keeps its own log time." against "P15: both clusters agree on which retries have expired";
+    71 ShardTimeNotMirrored "shard-time-not-mirrored" in "crates/kvstore/src/mirror/roles.rs":
+        "A promoted shard keeps its own shard time." against "P15: times to live continue after a switchover";
+    72 RoleLeftBehind "role-left-behind" in "crates/kvstore/src/handoff/pull.rs":
+        "A shard moves without its role." against "P15: a shard has one primary in each timeline";
+    73 StagedRoundLeftBehind "staged-round-left-behind" in "crates/kvstore/src/handoff/slot/copy.rs":
+        "A shard moves without its staged round." against "P15: a secondary can always complete one moment of the primary";
+    74 ServesWhilePaused "serves-while-paused" in "crates/kvstore/src/handoff/slot/copy.rs":
+        "A paused shard serves." against "P15: a switchover loses no write";
+    75 SecondaryServes "secondary-serves" in "crates/kvstore/src/handoff/slot/copy.rs":
+        "A secondary serves, and expires keys." against "P15: a shard has one primary in each timeline";
+    76 NoRevisionJump "no-revision-jump" in "crates/kvstore/src/mirror/roles.rs":
+        "Versions continue without a gap after a failover." against "P15: the versions of lost writes never come again";
     0 Canary "canary" in "crates/paxos/src/replica.rs":
         "Every step of a replica fails." against "whoever runs the suite notices failures";
 }
@@ -256,7 +288,7 @@ mod tests {
         assert_eq!(numbers.pop(), Some(0));
         assert!(numbers.is_sorted());
         numbers.dedup();
-        assert_eq!(numbers, (1..=60).collect::<Vec<_>>());
+        assert_eq!(numbers, (1..=76).collect::<Vec<_>>());
         for mutant in Mutant::ALL {
             assert_eq!(Mutant::named(mutant.name()), Some(*mutant), "names are unique");
         }

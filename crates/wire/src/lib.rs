@@ -43,3 +43,6 @@ pub const PEER_PROTOCOL: u32 = 1;
 /// Maximum size of a gRPC message in either direction, in bytes. It leaves room for frames around the largest
 /// value (8 MiB) and its key.
 pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
+
+/// Metadata key of the timeline of a mirror, in requests and responses of the `Kv` service.
+pub const TIMELINE_KEY: &str = "synod-timeline";

@@ -25,7 +25,7 @@ pub enum Operation {
 
 impl Operation {
     /// The request of the operation with this number. `None` for a read.
-    pub(super) fn request(self, number: usize) -> Option<Request> {
+    pub(crate) fn request(self, number: usize) -> Option<Request> {
         let client = 2 + number as u128;
         match self {
             Operation::Append(shard) => Some(single(client, KEYS[shard], digit(number))),
@@ -37,7 +37,7 @@ impl Operation {
     }
 
     /// The shard whose owner is asked.
-    pub(super) fn shard(self) -> usize {
+    pub(crate) fn shard(self) -> usize {
         match self {
             Operation::Append(shard) | Operation::Get(shard) => shard,
             Operation::AppendBoth => 0,

@@ -13,6 +13,7 @@ use crate::check::{self, Options, Outcome};
 use crate::claims::{self, Claims};
 use crate::expiry::Expiry;
 use crate::handoff::{self, Handoff};
+use crate::mirror::Mirror;
 use crate::replicas::Replicas;
 use crate::replicas::bounds::Bounds;
 use crate::search::World;
@@ -60,6 +61,7 @@ pub const LAYERS: &[Layer] = &[
         run: scripts,
     },
     Layer { name: "watch", unit: "states", about: "a small model of a watch, exhausted", run: watches },
+    Layer { name: "mirror", unit: "states", about: "small models of a mirror, exhausted", run: mirrors },
     Layer {
         name: "log",
         unit: "seeds",
@@ -276,6 +278,14 @@ fn time(at: At<'_>) -> Result<u64, Found> {
     let claims = claims::bounds::Bounds { requests: [2, 1], pauses: false, ..catalog::claims() };
     search::<Expiry>("expiry", catalog::expiry(), &mut states, at)?;
     search::<Claims>("claims", claims, &mut states, at)?;
+    Ok(states)
+}
+
+fn mirrors(at: At<'_>) -> Result<u64, Found> {
+    let mut states = 0;
+    for (name, bounds) in catalog::mirrors::small() {
+        search::<Mirror>(name, bounds, &mut states, at)?;
+    }
     Ok(states)
 }
 

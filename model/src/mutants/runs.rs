@@ -117,7 +117,9 @@ fn assertion(stderr: &str) -> Result<String> {
 fn row(mutant: Option<Mutant>, every_layer: bool) -> Result<Row> {
     let began = Instant::now();
     let (mut caught, mut passed) = (Vec::new(), Vec::new());
-    for layer in LAYERS {
+    // The models of a mirror take seconds, and only they reach its bugs.
+    let needs_mirror = every_layer || mutant.is_none_or(|mutant| mutant.rule().starts_with("P15"));
+    for layer in LAYERS.iter().filter(|layer| needs_mirror || layer.name != "mirror") {
         match run(layer, mutant)? {
             Outcome::Passed(all) => passed.push((layer, all)),
             Outcome::Found(found) => {

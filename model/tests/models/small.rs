@@ -1,8 +1,9 @@
-//! Exhausts small models of members, watches and cluster snapshots, with their exact numbers of states.
+//! Exhausts small models of members, watches, cluster snapshots and mirrors, with their exact numbers of states.
 
-use model::catalog::{self, cluster_snapshots, members};
+use model::catalog::{self, cluster_snapshots, members, mirrors};
 use model::cluster_snapshot::bounds::Operation;
 use model::cluster_snapshot::{self, ClusterSnapshot};
+use model::mirror::{self, Mirror};
 use model::replicas::{self, Replicas};
 use model::watch::{self, Watch};
 
@@ -34,4 +35,11 @@ fn a_cluster_snapshot_has_all_of_a_transaction_or_nothing() {
         },
         11_752,
     );
+}
+
+#[test]
+fn a_switchover_keeps_a_write_and_its_retry() {
+    let bounds =
+        mirror::bounds::Bounds { ops: &[Operation::Append(1)], timeouts: 0, ..mirrors::switchover() };
+    exhaust::<Mirror>(&bounds, 1);
 }

@@ -301,6 +301,7 @@ impl World {
             routing: Some(self.routing(node)),
             key_bytes_max: 0,
             value_bytes_max: 0,
+            mirror: None,
         }
     }
 
@@ -431,6 +432,7 @@ impl World {
             | Query::TxnDuties
             | Query::Txns
             | Query::Activity
+            | Query::Mirror(_)
             | Query::Changes { .. }
             | Query::State { .. }
             | Query::ClusterSnapshotCount

@@ -66,6 +66,16 @@ pub struct Figures {
     pub completed: u64,
     /// Number of backups that were restored and compared.
     pub restores: u64,
+    /// Number of rounds of a mirror.
+    pub rounds: u64,
+    /// Number of switchovers that one process has begun and finished.
+    pub switchovers: u64,
+    /// Number of killed processes of a mirror.
+    pub mirror_kills: u64,
+    /// Number of failovers, each with a rejoin.
+    pub failovers: u64,
+    /// Number of keys that these have saved.
+    pub lost_keys: u64,
     /// Number of runs with a violation.
     pub violations: u64,
 }
@@ -102,6 +112,11 @@ impl Figures {
         self.cluster_snapshots += other.cluster_snapshots;
         self.completed += other.completed;
         self.restores += other.restores;
+        self.rounds += other.rounds;
+        self.switchovers += other.switchovers;
+        self.mirror_kills += other.mirror_kills;
+        self.failovers += other.failovers;
+        self.lost_keys += other.lost_keys;
         self.violations += other.violations;
     }
 }
@@ -135,6 +150,11 @@ impl fmt::Display for Figures {
             f,
             "{cluster_snapshots} snapshots of the cluster, {completed} of them in the middle of a commit, {restores} restores"
         )?;
+        let Figures { rounds, switchovers, mirror_kills, failovers, lost_keys, .. } = self;
+        if *rounds > 0 {
+            writeln!(f, "mirror: {rounds} rounds, {switchovers} switchovers, {mirror_kills} kills")?;
+            writeln!(f, "{failovers} failovers, {lost_keys} lost keys saved")?;
+        }
         write!(f, "{} violations", self.violations)
     }
 }

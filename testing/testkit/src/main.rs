@@ -29,7 +29,7 @@ const LAST_LINES: usize = 40;
 /// Maximum real time for each run of `--seeds` or `--fresh`. A typical run takes less than a second.
 const RUN_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Simulates whole clusters in virtual time and checks the properties P0 to P14. Exits with 0 if all
+/// Simulates whole clusters in virtual time and checks the properties P0 to P15. Exits with 0 if all
 /// properties hold, 1 after a violation, and 2 for wrong usage.
 #[derive(Parser)]
 #[command(name = "sim", version, group(ArgGroup::new("what").required(true)))]
@@ -68,6 +68,9 @@ struct Arguments {
     /// Enables a seeded bug. `model/mutants.md` lists the names.
     #[arg(long, value_name = "NAME", value_parser = scripted::mutants::named)]
     mutant: Option<Mutant>,
+    /// Mirrors each cluster to a second one, with switchovers and failovers.
+    #[arg(long, conflicts_with = "script")]
+    mirror: bool,
     /// Adds a property that never holds.
     #[arg(long)]
     canary: bool,
@@ -133,7 +136,7 @@ fn act(arguments: &Arguments) -> Result<u8> {
         (Some(path), _) => (read(path)?, again(arguments, &path.display().to_string())),
         (None, seed) => {
             let seed = seed.unwrap_or_default();
-            (draw(seed), again(arguments, &seed.to_string()))
+            (plan_of(arguments, seed), again(arguments, &seed.to_string()))
         }
     };
     if arguments.plan {
@@ -158,7 +161,12 @@ fn act(arguments: &Arguments) -> Result<u8> {
 /// Returns the command that repeats this run.
 fn again(arguments: &Arguments, which: &str) -> String {
     let canary = if arguments.canary { " --canary" } else { "" };
-    replay(&format!("{which}{canary}"))
+    let mirror = if arguments.mirror { " --mirror" } else { "" };
+    replay(&format!("{which}{canary}{mirror}"))
+}
+
+fn plan_of(arguments: &Arguments, seed: u64) -> Plan {
+    Plan { is_mirrored: arguments.mirror, ..draw(seed) }
 }
 
 fn read(path: &Path) -> Result<Plan> {
@@ -236,13 +244,13 @@ fn many(arguments: &Arguments, seeds: Range<u64>) -> Result<u8> {
     let first = failures.first().map(|failure| failure.seed);
     let code = conclude(arguments, &figures, failures)?;
     match first {
-        Some(seed) if arguments.minimize => make_smaller(arguments, &draw(seed)),
+        Some(seed) if arguments.minimize => make_smaller(arguments, &plan_of(arguments, seed)),
         Some(_) | None => Ok(code),
     }
 }
 
 fn run_seed(arguments: &Arguments, seed: u64, running: &Running) -> (Figures, Option<Failure>) {
-    let plan = draw(seed);
+    let plan = plan_of(arguments, seed);
     running.lock().insert(seed, Instant::now());
     let report = run(&plan, &Options { canary: arguments.canary, trace: Trace::Off });
     running.lock().remove(&seed);

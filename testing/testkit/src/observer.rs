@@ -47,6 +47,8 @@ struct State {
     /// Hash of all events, in order.
     hash: Xxh3,
     trace: Trace,
+    /// The beginning of each line.
+    name: &'static str,
     lines: VecDeque<String>,
 }
 
@@ -62,9 +64,17 @@ impl RunObserver {
             under_way: BTreeMap::new(),
             hash: Xxh3::new(),
             trace,
+            name: "",
             lines: VecDeque::new(),
         };
         RunObserver { state: Mutex::new(state) }
+    }
+
+    /// Begins each line of the trace with this text.
+    #[must_use]
+    pub fn named(self, name: &'static str) -> RunObserver {
+        self.state.lock().name = name;
+        self
     }
 
     /// Handles an event that isn't reported by a node.
@@ -126,8 +136,8 @@ impl RunObserver {
         let mut state = self.state.lock();
         let sum =
             |counts: &mut dyn Iterator<Item = i64>| counts.filter(|n| *n > 0).sum::<i64>().unsigned_abs();
-        state.figures.lost = sum(&mut state.under_way.values().copied());
-        state.figures.doubled = sum(&mut state.under_way.values().map(|n| -n));
+        state.figures.lost += sum(&mut state.under_way.values().copied());
+        state.figures.doubled += sum(&mut state.under_way.values().map(|n| -n));
         let State { checkers, figures, .. } = &mut *state;
         checkers.count(figures);
         (state.figures, state.hash.finish(), std::mem::take(&mut state.lines).into())
@@ -162,7 +172,7 @@ impl State {
             Trace::Print => None,
         };
         let us = u64::try_from(self.began.elapsed().as_micros()).unwrap_or(u64::MAX);
-        let line = format!("{:>6}.{:03} {}", us / 1_000, us % 1_000, line());
+        let line = format!("{:>6}.{:03} {}{}", us / 1_000, us % 1_000, self.name, line());
         match room {
             None => println!("{line}"),
             Some(room) => {

@@ -49,10 +49,17 @@ AUDIENCES = [
     (MONITORS, "Shardmaster", "Query History Migrations Nodes Members"),
     ({"admin"}, "Admin", "Log Explain LastWrite Trace TransferLeader Transactions Activity SetFaults"),
     ({"admin"}, "Shardmaster", "Join Leave Move Rebalance Drain ChangeMembers ReplaceNode RemoveNode Pin"),
-    ({"admin"}, "Snapshots", "Take Submit"),
+    ({"admin"}, "Snapshots", "Take Submit Mirror"),
 ]
 PEER_SERVICES = {"Peer", "Groups"}
-PAGES = {"/livez": None, "/readyz": None, "/metrics": MONITORS, "/api/v1/state": MONITORS, "/api/v1/events": {"admin"}}
+PAGES = {
+    "/livez": None,
+    "/readyz": None,
+    "/primary": None,
+    "/metrics": MONITORS,
+    "/api/v1/state": MONITORS,
+    "/api/v1/events": {"admin"},
+}
 
 
 @dataclass(frozen=True)

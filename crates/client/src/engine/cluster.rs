@@ -15,6 +15,8 @@
 //! can answer. Every member is probed at once and then every few milliseconds, including the old leader,
 //! which may only have been slow.
 
+mod link;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::task::{Context, Waker};
 use std::time::Duration;
@@ -29,11 +31,13 @@ use shardmaster::ids::Owner;
 use tokio::time::Instant;
 use wire::v1::{self, Code};
 
+use super::pair::{Pair, number};
 use super::router::{GroupIndex, Router};
 use super::{Key, Response, Signal};
 use crate::backoff;
 use crate::options::Consistency;
 use crate::routing::Routing;
+use link::Link;
 
 /// Size limit of a frame of calls, in bytes. The call that reaches it is still included, so a frame has at
 /// least one call.
@@ -96,124 +100,6 @@ pub(crate) enum NextFrame {
     End,
 }
 
-/// The connection to one node.
-#[derive(Debug)]
-struct Link {
-    address: String,
-    /// New address for the next connection, if the node has moved.
-    moved: Option<String>,
-    /// The user gave this address.
-    endpoint: bool,
-    /// The node that last answered at this address, or that the routing table places there.
-    node: Option<NodeId>,
-    /// The path of the last connection that succeeded.
-    path: Option<Path>,
-    state: State,
-    epoch: u64,
-    failures: u32,
-    /// Whether the last connection worked before it ended.
-    was_up: bool,
-    /// The reason why the node rejected the last connection, if it did.
-    refused: Option<String>,
-    /// The reason why the node turned the last connection away for now, if it gave a reason.
-    busy: Option<String>,
-    /// Whether the last node that answered belonged to another cluster.
-    foreign: bool,
-    /// The node has been silent for too long.
-    suspect: bool,
-    /// The node is shutting down.
-    draining: bool,
-    wanted: Signal,
-    writer: Option<Waker>,
-    /// The stream has yielded to callers before this frame.
-    yielded: bool,
-    outbox: VecDeque<Item>,
-    /// Number of unanswered attempts, without probes, since no caller waits for a probe.
-    open: usize,
-    /// Start of the node's silence: its last frame, or the first call that was sent while no other was
-    /// unanswered.
-    quiet_since: Instant,
-    probes: Vec<(GroupIndex, Instant)>,
-}
-
-impl Link {
-    fn new(address: &str, node: Option<NodeId>, now: Instant) -> Link {
-        Link {
-            address: address.to_string(),
-            moved: None,
-            endpoint: node.is_none(),
-            node,
-            path: None,
-            state: State::Down,
-            epoch: 0,
-            failures: 0,
-            was_up: false,
-            refused: None,
-            busy: None,
-            foreign: false,
-            suspect: false,
-            draining: false,
-            wanted: Signal::default(),
-            writer: None,
-            yielded: false,
-            outbox: VecDeque::new(),
-            open: 0,
-            quiet_since: now,
-            probes: Vec::new(),
-        }
-    }
-
-    fn is_up(&self) -> bool {
-        self.state == State::Up
-    }
-
-    /// Whether the link's address led to its node at the last connection.
-    fn was_direct(&self) -> bool {
-        matches!(self.path, Some(Path::Direct | Path::DirectToOld))
-    }
-
-    /// Whether the link is connected at its own address.
-    fn is_direct(&self) -> bool {
-        self.is_up() && self.was_direct()
-    }
-
-    /// Whether a rejection at this address concerns the client. Any other address may only be valid inside the
-    /// cluster's network, and lead to a stranger from here.
-    fn is_trusted(&self) -> bool {
-        self.endpoint || self.was_direct()
-    }
-
-    /// Whether the link is connected and the node responds.
-    fn is_usable(&self) -> bool {
-        self.is_up() && !self.suspect && !self.draining
-    }
-
-    /// Whether calls may be queued here: the link works, or it isn't connected yet and hasn't failed.
-    fn may_queue(&self) -> bool {
-        self.is_usable() || (!self.is_up() && self.failures == 0 && !self.suspect)
-    }
-
-    /// Sort key for choosing among the links to one node. The lowest one is the best.
-    fn demerits(&self) -> (bool, bool, bool, u32) {
-        let failures = self.failures.saturating_sub(u32::from(self.path.is_some()));
-        (!self.is_usable(), !self.is_up(), !self.is_direct(), failures)
-    }
-
-    fn want(&mut self, wakers: &mut Vec<Waker>) {
-        if self.state == State::Down {
-            self.wanted.raise(wakers);
-        }
-    }
-
-    fn push(&mut self, item: Item, wakers: &mut Vec<Waker>) {
-        self.outbox.push_back(item);
-        match self.state {
-            State::Up => wakers.extend(self.writer.take()),
-            State::Down | State::Connecting(_) => self.want(wakers),
-        }
-    }
-}
-
 /// The search for the leader of one group.
 #[derive(Debug, Default)]
 struct Search {
@@ -244,6 +130,7 @@ pub(crate) struct Cluster {
     pub(crate) id: Option<u128>,
     /// The routing table, updated by redirects and answers.
     pub(crate) router: Router,
+    pub(crate) pair: Pair,
     links: Vec<Link>,
     by_node: BTreeMap<NodeId, LinkId>,
     searches: Vec<Search>,
@@ -252,7 +139,7 @@ pub(crate) struct Cluster {
     /// Shards have new owners, so calls may have to be sent elsewhere.
     pub(super) owners_changed: bool,
     random: SmallRng,
-    /// Raised when a link was added.
+    /// Raised when a link was added, or the client should go over to the other cluster of a mirror.
     pub(crate) added: Signal,
     /// Raised when a connecting client should check again: a table arrived, or a link failed.
     pub(crate) changed: Signal,
@@ -267,6 +154,7 @@ impl Cluster {
         Cluster {
             id: None,
             router: Router::default(),
+            pair: Pair::default(),
             links: endpoints.iter().map(|address| Link::new(address, None, now)).collect(),
             by_node: BTreeMap::new(),
             searches: Vec::new(),
@@ -316,6 +204,10 @@ impl Cluster {
         let is_untried = |link: &Link| link.failures == 0 && !link.is_up();
         let is_listed = |link: &&Link| link.is_direct() || (link.endpoint && (is_alone || is_untried(link)));
         let mut links: Vec<&Link> = self.links.iter().filter(is_listed).collect();
+        if self.pair.id.is_some() {
+            // An endpoint may lead to the other cluster of the mirror.
+            links.retain(|link| link.node.is_some() && !link.foreign);
+        }
         links.sort_by_key(|link| (!link.is_usable(), link.failures));
         links.into_iter().map(|link| link.address.clone()).collect()
     }
@@ -346,6 +238,9 @@ impl Cluster {
 
     /// Connects to further nodes if too few members are connected.
     pub(crate) fn stay_connected(&mut self) {
+        if self.pair.is_passive() {
+            self.want_endpoints();
+        }
         let members = self.all_member_links();
         let (up, down): (Vec<LinkId>, Vec<LinkId>) = members.into_iter().partition(|link| self.is_up(*link));
         if up.len() >= MEMBERS_CONNECTED {
@@ -366,7 +261,7 @@ impl Cluster {
         }
     }
 
-    fn want_endpoints(&mut self) {
+    pub(super) fn want_endpoints(&mut self) {
         for link in self.links.iter_mut().filter(|link| link.endpoint) {
             link.want(&mut self.wakers);
         }
@@ -417,6 +312,44 @@ impl Cluster {
         }
         link.foreign = is_other && id.is_some();
         !is_other && (link.endpoint || (is_expected && !is_early))
+    }
+
+    /// Handles the role that a node reports for its cluster.
+    pub(super) fn on_role(&mut self, link: LinkId, hello: &v1::Hello) {
+        let link = &mut self.links[link.0];
+        if self.id.is_none() && !link.endpoint {
+            return;
+        }
+        let is_new = self.pair.on_hello(self.id, hello, &link.address);
+        link.is_of_pair =
+            hello.mirror.as_ref().is_some_and(|role| number(&role.pair) == self.pair.id.or(self.id));
+        if is_new {
+            // The other cluster may be the primary, or become it in a moment.
+            for link in self.links.iter_mut().filter(|link| link.foreign) {
+                link.failures = link.failures.min(1);
+            }
+            self.want_endpoints();
+        }
+        if self.pair.has_successor() {
+            self.added.raise(&mut self.wakers);
+        }
+    }
+
+    /// Forgets all about this cluster, and begins with the routing table of the new primary.
+    pub(super) fn switch(&mut self, now: Instant) {
+        let Some(hello) = self.pair.take_successor(&self.links[0].address) else { return };
+        self.id = cluster_id(&hello);
+        self.router = Router::default();
+        self.by_node.clear();
+        self.searches.clear();
+        self.resumed.clear();
+        for link in &mut self.links {
+            link.reset(now, &mut self.wakers);
+        }
+        if let Some(table) = hello.routing.and_then(Routing::from_wire) {
+            self.learn(&table, now);
+        }
+        self.want_endpoints();
     }
 
     /// Handles the first frame of a node, which was accepted. Returns the number of the stream.
@@ -581,10 +514,23 @@ impl Cluster {
     /// rejected its credentials. The end of a stream isn't a failure: all streams end when the user's roles change.
     pub(crate) fn locked_out(&self) -> Option<String> {
         let fails = |link: &Link| !link.is_up() && link.failures > 0 && !link.was_up;
-        if !self.links.iter().all(fails) {
+        if !self.links.iter().filter(|link| !link.is_unused()).all(fails) {
             return None;
         }
+        self.rejection()
+    }
+
+    /// The reason why some node has rejected this client's credentials, or the client its certificate.
+    pub(super) fn rejection(&self) -> Option<String> {
         self.links.iter().filter(|link| link.is_trusted()).find_map(|link| link.refused.clone())
+    }
+
+    /// Whether the cluster is mirrored, and an untried endpoint may lead to a newer primary.
+    pub(crate) fn may_be_superseded(&self) -> bool {
+        let is_untried = |link: &Link| link.endpoint && link.node.is_none() && link.failures == 0;
+        let knows_peer = self.links.iter().any(|link| link.foreign && link.is_of_pair);
+        self.pair.has_successor()
+            || (self.pair.id.is_some() && !knows_peer && self.links.iter().any(is_untried))
     }
 
     /// Records why a node turned a connection away for now.
@@ -599,7 +545,7 @@ impl Cluster {
 
     /// An address at which another cluster answers, if no node of this client's cluster does.
     pub(crate) fn replaced_at(&self) -> Option<&str> {
-        let foreign = self.links.iter().find(|link| link.foreign && link.is_trusted())?;
+        let foreign = self.links.iter().find(|link| link.foreign && link.is_trusted() && !link.is_of_pair)?;
         (!self.links.iter().any(Link::is_up)).then_some(&foreign.address)
     }
 
@@ -938,7 +884,7 @@ impl Cluster {
 
 /// The id of a node's cluster; `None` until the cluster exists.
 pub(crate) fn cluster_id(hello: &v1::Hello) -> Option<u128> {
-    <[u8; 16]>::try_from(hello.cluster.as_ref()).map(u128::from_be_bytes).ok()
+    number(&hello.cluster)
 }
 
 /// Builds a probe. Returns `None` if the group serves no shard that could be read.

@@ -7,8 +7,10 @@
 //! done -> collected by its caller.
 
 mod cluster;
+mod pair;
 mod router;
 mod session;
+mod slab;
 #[cfg(test)]
 mod tests;
 mod timers;
@@ -32,6 +34,8 @@ use wire::v1::{self, Code};
 
 pub(crate) use cluster::{LinkId, NextFrame, Path, cluster_id};
 pub(crate) use session::RequestStamp;
+pub(crate) use slab::Key;
+use slab::{ATTEMPT_MASK, Slab};
 
 use crate::attempt::AttemptReports;
 use crate::backoff::Backoff;
@@ -302,6 +306,7 @@ impl Engine {
         if self.closed {
             return Err(Error::not_executed(ErrorKind::Cancelled, "the client was closed"));
         }
+        self.cluster.pair.check_timeline()?;
         let call = Call {
             phase: Phase::Waiting,
             waker: None,
@@ -567,7 +572,7 @@ impl Engine {
         }
         let (calls, reports) = (&mut self.calls, &mut self.reports);
         let (client, node) = (self.session.position().0, self.cluster.node_at(link));
-        let mut traced = Vec::new();
+        let (mut traced, mut has_write) = (Vec::new(), false);
         let mut next = self.cluster.take(link, epoch, self.unclaimed > 0, now, context, |key| {
             let call = calls.get_mut(key)?;
             if !matches!(call.phase, Phase::Queued(at) if at == link) {
@@ -582,12 +587,17 @@ impl Engine {
             let number = call.attempts.send(link);
             if let Some(sequence) = call.sequence {
                 reports.record(client, sequence, node, number);
+                has_write = true;
             }
             if let Some(parent) = &call.trace {
                 traced.push(v1::TracedCall { id: key.wire(number), traceparent: parent.to_string() });
             }
             Some((key.wire(number), call.group, consistency, kind))
         });
+        if has_write && !self.cluster.pair.is_passive() {
+            // A retry in a newer timeline would execute the write in both clusters.
+            self.cluster.pair.keep_timeline();
+        }
         if let NextFrame::Frame(frame) = &mut next {
             frame.traced = traced;
         }
@@ -613,6 +623,31 @@ impl Engine {
         self.session.on_log_time(log_time);
         self.redispatch(now);
         epoch
+    }
+
+    /// Handles the role that a node reports for its cluster, which may be the other one of a mirror.
+    pub(crate) fn on_role(&mut self, link: LinkId, hello: &v1::Hello) {
+        self.cluster.on_role(link, hello);
+        if let Err(error) = self.cluster.pair.check_timeline() {
+            self.fail_all(error.kind, &error.message);
+        }
+    }
+
+    /// Goes over to the new primary of a mirror, while no link has a task. The calls keep their bytes, so the session
+    /// tables there recognize them (P9).
+    pub(crate) fn switch(&mut self, now: Instant) {
+        self.cluster.switch(now);
+        for (_, call) in self.calls.iter_mut() {
+            for link in (0..self.cluster.links()).map(LinkId) {
+                call.attempts.broken(link);
+            }
+        }
+        for key in self
+            .calls
+            .keys(|call| matches!(call.phase, Phase::Leaderless | Phase::Queued(_) | Phase::Sent(..)))
+        {
+            self.dispatch(key, now);
+        }
     }
 
     /// Applies a routing table from any source. Returns whether it was newer.
@@ -675,6 +710,7 @@ impl Engine {
             Response::Reply(_) | Response::Found(_) => {
                 let by_leader = call.kind != Kind::Read(Consistency::Stale);
                 let group = call.group;
+                self.cluster.pair.keep_timeline();
                 self.finish(key, Ok(response));
                 if by_leader && newest {
                     self.cluster.leads(group, link, now);
@@ -743,6 +779,8 @@ impl Engine {
             call.attempts.unknown();
         }
         let setback = match refused.code {
+            // The primary may have room.
+            Code::TooLarge if refused.state_full && self.cluster.pair.is_passive() => Setback::Awaiting,
             Code::TooLarge if refused.state_full => {
                 return self.fail_with(key, Cause::StateFull, &refused.message);
             }
@@ -811,6 +849,9 @@ impl Engine {
     /// Does all work that is due. Returns the time until the next tick, or `None` if there are no calls.
     pub(crate) fn tick(&mut self, now: Instant) -> Option<Duration> {
         let was_suspended = self.ticker.begin(now);
+        if self.cluster.pair.is_passive() && self.calls.len() > 0 {
+            self.cluster.want_endpoints();
+        }
         for link in (0..self.cluster.links()).map(LinkId) {
             let is_unanswered = |call: &Call| call.attempts.open().any(|open| open.link == link);
             let unanswered_bytes = || {
@@ -876,103 +917,5 @@ impl Engine {
         for key in self.calls.keys(is_here) {
             self.dispatch(key, now);
         }
-    }
-}
-
-// ------------------------------------------------------------------------------------------------ storage
-
-const ATTEMPT_BITS: u32 = 12;
-const GENERATION_BITS: u32 = 28;
-const INDEX_BITS: u32 = 23;
-const GENERATION_MASK: u32 = (1 << GENERATION_BITS) - 1;
-/// Mask for the bits of an attempt's number that are sent.
-const ATTEMPT_MASK: u32 = (1 << ATTEMPT_BITS) - 1;
-/// Maximum number of calls, including waiting ones.
-const CALLS_MAX: usize = 1 << INDEX_BITS;
-
-/// Identifies a call. It contains the generation of a slot in a [`Slab`], so a late answer to a finished call
-/// finds nothing.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Key {
-    index: u32,
-    generation: u32,
-}
-
-impl Key {
-    /// The id of an attempt on the wire. The top bit is 0; it marks probes.
-    fn wire(self, attempt: u32) -> u64 {
-        let place = u64::from(self.index) << GENERATION_BITS | u64::from(self.generation);
-        place << ATTEMPT_BITS | u64::from(attempt & ATTEMPT_MASK)
-    }
-
-    /// Splits an id from the wire into the key of the call and the number of the attempt.
-    fn from_wire(id: u64) -> (Key, u32) {
-        let low = |value: u64, bits: u32| u32::try_from(value & ((1 << bits) - 1)).unwrap_or(0);
-        let place = id >> ATTEMPT_BITS;
-        let index = low(place >> GENERATION_BITS, INDEX_BITS);
-        (Key { index, generation: low(place, GENERATION_BITS) }, low(id, ATTEMPT_BITS))
-    }
-}
-
-/// Values in reusable slots, each with its generation.
-#[derive(Debug)]
-struct Slab<T> {
-    slots: Vec<(u32, Option<T>)>,
-    free: Vec<u32>,
-}
-
-impl<T> Default for Slab<T> {
-    fn default() -> Self {
-        Slab { slots: Vec::new(), free: Vec::new() }
-    }
-}
-
-impl<T> Slab<T> {
-    /// Stores a value, unless there are already [`CALLS_MAX`] values.
-    fn insert(&mut self, value: T) -> Option<Key> {
-        let index = match self.free.pop() {
-            Some(index) => index,
-            None if self.slots.len() >= CALLS_MAX => return None,
-            None => {
-                self.slots.push((0, None));
-                u32::try_from(self.slots.len() - 1).ok()?
-            }
-        };
-        let (generation, slot) = &mut self.slots[index as usize];
-        *slot = Some(value);
-        Some(Key { index, generation: *generation })
-    }
-
-    /// The value, unless it was removed.
-    fn get_mut(&mut self, key: Key) -> Option<&mut T> {
-        let (generation, value) = self.slots.get_mut(key.index as usize)?;
-        if *generation == key.generation { value.as_mut() } else { None }
-    }
-
-    /// Removes the value and invalidates the key.
-    fn remove(&mut self, key: Key) -> Option<T> {
-        let (generation, value) = self.slots.get_mut(key.index as usize)?;
-        let value = if *generation == key.generation { value.take() } else { None }?;
-        *generation = (*generation + 1) & GENERATION_MASK;
-        self.free.push(key.index);
-        Some(value)
-    }
-
-    /// Number of values.
-    fn len(&self) -> usize {
-        self.slots.len() - self.free.len()
-    }
-
-    /// All values with their keys.
-    fn iter_mut(&mut self) -> impl Iterator<Item = (Key, &mut T)> {
-        (0..).zip(&mut self.slots).filter_map(|(index, (generation, value))| {
-            let key = Key { index, generation: *generation };
-            value.as_mut().map(|value| (key, value))
-        })
-    }
-
-    /// The keys of the values for which `fits` returns true.
-    fn keys(&mut self, fits: impl Fn(&T) -> bool) -> Vec<Key> {
-        self.iter_mut().filter(|(_, value)| fits(value)).map(|(key, _)| key).collect()
     }
 }

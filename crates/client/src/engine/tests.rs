@@ -1,4 +1,4 @@
-//! Tests of what callers can't see: the links to nodes that move, and the keys of calls.
+//! Tests of what callers can't see: the links to nodes that move.
 
 use std::task::{Context, Waker};
 
@@ -6,13 +6,10 @@ use bytes::Bytes;
 use kvstore::command::{Op, Request, ShardId};
 use kvstore::query::Query;
 use paxos::ids::{ClientId, LogTime, NodeId, Sequence};
-use proptest::prelude::*;
 use tokio::time::Instant;
 use wire::v1;
 
-use super::{
-    ATTEMPT_MASK, Engine, GENERATION_MASK, INDEX_BITS, Key, Kind, LinkId, NextFrame, Path, Slab, Target,
-};
+use super::{Engine, Kind, LinkId, NextFrame, Path, Target};
 use super::{Event, Refused, Response};
 use crate::error::{Error, ErrorKind};
 use crate::options::{ClientOptions, Consistency};
@@ -128,31 +125,6 @@ fn attempts_are_recorded_only_for_receivers() {
     engine.reports.take().unwrap().send();
     send(&mut engine);
     assert!(engine.reports.take().is_none(), "the receiver is gone");
-}
-
-#[test]
-fn a_key_of_the_past_finds_nothing() {
-    let mut slab = Slab::default();
-    let old = slab.insert('a').unwrap();
-    assert_eq!(slab.remove(old), Some('a'));
-    let new = slab.insert('b').unwrap();
-    assert_eq!(old.index, new.index);
-    assert_eq!(slab.get_mut(old), None);
-    assert_eq!(slab.remove(old), None);
-    assert_eq!(slab.get_mut(new), Some(&mut 'b'));
-    assert_eq!(slab.len(), 1);
-}
-
-proptest! {
-    #[test]
-    fn a_wire_id_names_call_and_try(
-        index in 0_u32..1 << INDEX_BITS, generation in 0..=GENERATION_MASK, attempt in 0..=ATTEMPT_MASK
-    ) {
-        let key = Key { index, generation };
-        let id = key.wire(attempt);
-        prop_assert_eq!(id >> 63, 0);
-        prop_assert_eq!(Key::from_wire(id), (key, attempt));
-    }
 }
 
 fn error_of_put_with_ttl(engine: &mut Engine, answer: impl FnOnce(u64) -> Vec<(u64, Response)>) -> Error {

@@ -197,6 +197,10 @@ pub(super) fn deadline_error(call: &Call, cluster: &Cluster) -> (ErrorKind, Stri
         let Error { kind, message, .. } = Error::another_cluster(address);
         return (kind, message);
     }
+    if cluster.pair.is_passive() {
+        let Error { kind, message, .. } = Error::not_primary();
+        return (kind, cluster.rejection().map_or(message.clone(), |why| format!("{message}; {why}")));
+    }
     let last = call.retries.as_ref().and_then(|retries| retries.last.as_ref()).unwrap_or(&Setback::Silence);
     let group = cluster.router.groups().get(call.group.0).map_or(0, |group| group.id.0);
     match (&call.phase, last) {

@@ -11,6 +11,8 @@ use super::{Error, ErrorKind};
 pub(crate) enum Cause {
     /// Another cluster has replaced the client's.
     AnotherCluster,
+    /// The cluster is the secondary of a mirror, or was deposed.
+    NotPrimary,
     /// A node runs a release that can't read the request.
     OldRelease,
     /// The cluster no longer has the snapshot.
@@ -27,7 +29,7 @@ impl Cause {
         let phrase = self.phrase();
         let message = match self {
             Cause::AnotherCluster => format!("{phrase} at {details}"),
-            Cause::OldRelease | Cause::SnapshotGone => format!("{phrase}: {details}"),
+            Cause::NotPrimary | Cause::OldRelease | Cause::SnapshotGone => format!("{phrase}: {details}"),
             Cause::StateFull | Cause::ClusterFull if details.contains(phrase) => details.to_owned(),
             Cause::StateFull | Cause::ClusterFull => format!("{details} ({phrase})"),
         };
@@ -37,7 +39,7 @@ impl Cause {
     /// Whether an error has this cause.
     pub(super) fn explains(self, error: &Error) -> bool {
         let has_phrase = match self {
-            Cause::AnotherCluster | Cause::OldRelease | Cause::SnapshotGone => {
+            Cause::AnotherCluster | Cause::NotPrimary | Cause::OldRelease | Cause::SnapshotGone => {
                 error.message.starts_with(self.phrase())
             }
             Cause::StateFull | Cause::ClusterFull => error.message.contains(self.phrase()),
@@ -47,7 +49,9 @@ impl Cause {
 
     fn kind(self) -> ErrorKind {
         match self {
-            Cause::AnotherCluster | Cause::OldRelease | Cause::SnapshotGone => ErrorKind::Unavailable,
+            Cause::AnotherCluster | Cause::NotPrimary | Cause::OldRelease | Cause::SnapshotGone => {
+                ErrorKind::Unavailable
+            }
             Cause::StateFull | Cause::ClusterFull => ErrorKind::TooLarge,
         }
     }
@@ -55,6 +59,7 @@ impl Cause {
     fn phrase(self) -> &'static str {
         match self {
             Cause::AnotherCluster => "another cluster answers",
+            Cause::NotPrimary => "the cluster isn't the primary of its mirror",
             Cause::OldRelease => "the cluster isn't fully upgraded",
             Cause::SnapshotGone => "the snapshot is gone",
             Cause::StateFull => "limits.state",

@@ -36,21 +36,38 @@ type Node = SnapshotsClient<Authorized>;
 /// A connection to the service. Clones share it.
 #[derive(Clone)]
 pub(super) struct Calls {
-    shared: Arc<Shared>,
+    pub(super) shared: Arc<Shared>,
+    cluster: Option<u128>,
     /// The node that answered last, with its address.
     node: Arc<Mutex<Option<(String, Node)>>>,
 }
 
 impl Calls {
     pub(super) fn new(shared: Arc<Shared>) -> Calls {
-        Calls { shared, node: Arc::default() }
+        Calls { shared, cluster: None, node: Arc::default() }
+    }
+
+    /// The same connection, for calls to this cluster only. Others follow the switchover of a mirror.
+    pub(super) fn within(self, cluster: u128) -> Calls {
+        Calls { cluster: Some(cluster), ..self }
     }
 
     pub(super) async fn take(&self, watch: bool) -> Result<v1::TakeSnapshotResponse, Error> {
-        let hold = &AtomicU64::new(HOLD_MS);
-        self.call(|mut node| async move {
+        self.close_groups(|mut node, hold_ms| async move {
+            node.take(v1::TakeSnapshotRequest { cluster: self.cluster(), hold_ms, watch }).await
+        })
+        .await
+    }
+
+    /// Like [`Calls::call`], for a call that gets the time for which groups may stay closed.
+    pub(super) async fn close_groups<T, F>(&self, call: impl Fn(Node, u64) -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
+        let (hold, call) = (&AtomicU64::new(HOLD_MS), &call);
+        self.call(|node| async move {
             let hold_ms = hold.load(Ordering::Relaxed);
-            let answer = node.take(v1::TakeSnapshotRequest { cluster: self.cluster(), hold_ms, watch }).await;
+            let answer = call(node, hold_ms).await;
             if answer.as_ref().is_err_and(|status| status.code() == Code::Aborted) {
                 hold.store((2 * hold_ms).min(CLUSTER_SNAPSHOT_HOLD_MS_MAX), Ordering::Relaxed);
             }
@@ -88,13 +105,13 @@ impl Calls {
         Ok(self.call(|mut node| async move { node.submit(request.clone()).await }).await?.result)
     }
 
-    fn cluster(&self) -> Bytes {
-        let id = self.shared.with(|engine| engine.cluster.id);
+    pub(super) fn cluster(&self) -> Bytes {
+        let id = self.cluster.or_else(|| self.shared.with(|engine| engine.cluster.id));
         id.map_or(Bytes::new(), |id| Bytes::copy_from_slice(&id.to_be_bytes()))
     }
 
     /// Tries one node after the other, until the client's timeout.
-    async fn call<T, F>(&self, call: impl Fn(Node) -> F) -> Result<T, Error>
+    pub(super) async fn call<T, F>(&self, call: impl Fn(Node) -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
@@ -114,6 +131,12 @@ impl Calls {
             let attempt = async {
                 let node = match known {
                     Some((_, node)) => node,
+                    None if address.is_empty() => {
+                        return Err(Error::not_executed(
+                            ErrorKind::Unavailable,
+                            "no node of the cluster answers",
+                        ));
+                    }
                     None => connect(&address, time_limit, &access).await?,
                 };
                 let answer = call(node.clone()).await.map_err(|status| {
@@ -169,6 +192,7 @@ fn error_of(address: &str, access: &Access, status: &Status) -> Error {
             return error;
         }
         (_, Some(Reason::AnotherCluster)) => return Cause::AnotherCluster.error(address),
+        (_, Some(Reason::NotPrimary)) => return Error::not_primary(),
         (_, Some(Reason::StateFull)) => return Cause::StateFull.error(status.message()),
         (_, Some(Reason::NoLeader)) => (ErrorKind::NoLeader, status.message().to_string()),
         (_, Some(Reason::TooLarge)) => (ErrorKind::TooLarge, status.message().to_string()),
@@ -178,7 +202,7 @@ fn error_of(address: &str, access: &Access, status: &Status) -> Error {
         (Code::ResourceExhausted | Code::Aborted, _) => (ErrorKind::Busy, status.message().to_string()),
         (Code::FailedPrecondition, _) => (ErrorKind::Precondition, status.message().to_string()),
         (Code::Unimplemented, _) => {
-            (ErrorKind::Precondition, format!("{address} runs a release without snapshots"))
+            (ErrorKind::Precondition, format!("{address} runs an older release, which lacks this feature"))
         }
         _ => (ErrorKind::Unavailable, format!("{address}: {}", status.message())),
     };

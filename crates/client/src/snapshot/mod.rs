@@ -4,6 +4,7 @@
 mod backup;
 mod calls;
 mod file;
+mod mirror;
 mod restore;
 
 use std::sync::Arc;
@@ -17,7 +18,6 @@ use kvstore::cluster_snapshot::{
 use kvstore::cursor::Cursor;
 use kvstore::entry::GroupCommand;
 use kvstore::limits::{CLUSTER_SNAPSHOT_KEEP_MS, KEY_BYTES_MAX};
-use kvstore::mirror::{MirrorAnswer, MirrorQuery};
 use paxos::ids::{Generation, GroupId};
 use shardmaster::ids::GroupRef;
 use tokio::task::JoinSet;
@@ -30,6 +30,7 @@ use crate::watch::WatchCursor;
 pub use backup::Backup;
 use calls::Calls;
 pub use file::{BackupFileError, BackupReader, BackupWriter};
+pub use mirror::MirrorCalls;
 pub use restore::Restore;
 
 /// Interval between requests to the groups to keep the snapshot.
@@ -74,6 +75,7 @@ impl Snapshot {
         let calls = Calls::new(connection.shared.clone());
         let taken = calls.take(options.watch).await?;
         let number = |bytes: &[u8]| bytes.try_into().map(u128::from_be_bytes).map_err(|_| unexpected());
+        let calls = calls.within(number(&taken.cluster)?);
         let groups = taken.groups.iter();
         let groups =
             groups.map(|at| GroupRef { group: GroupId(at.group), generation: Generation(at.generation) });
@@ -118,7 +120,8 @@ impl Snapshot {
     /// also reports the writes of transactions that were just being installed, although the snapshot has them.
     pub fn cursor(&self) -> WatchCursor {
         let versions = self.manifest.copies().iter().map(|(_, copy)| (copy.shard, copy.revision));
-        WatchCursor(Cursor::new(self.cluster, versions.collect()))
+        let pair = self.hold.connection.shared.with(|engine| engine.cluster.pair.id);
+        WatchCursor(Cursor::new(pair.unwrap_or(self.cluster), versions.collect()))
     }
 
     /// The header for a backup of this snapshot. `created_s` is the present time, in seconds since 1970.
@@ -129,21 +132,6 @@ impl Snapshot {
     /// Reads the parts of a backup that follow a position, see [`BackupWriter::position`].
     pub fn backup(&self, position: Position) -> Backup<'_> {
         Backup::new(self, position)
-    }
-
-    /// The id and the copies of the shards, for Synod's own tools. This may change in any release.
-    #[doc(hidden)]
-    pub fn parts(&self) -> (ClusterSnapshotId, &Manifest) {
-        (self.hold.id, &self.manifest)
-    }
-
-    /// Reads a group's part, for Synod's own tools. This may change in any release.
-    #[doc(hidden)]
-    pub async fn read_for_mirror(&self, group: GroupRef, query: MirrorQuery) -> Result<MirrorAnswer, Error> {
-        match self.hold.read(group, ClusterSnapshotQuery::Mirror(query)).await? {
-            ClusterSnapshotAnswer::Mirror(answer) => Ok(answer),
-            _ => Err(unexpected()),
-        }
     }
 
     /// Lets the nodes free the snapshot, and waits briefly until they have. Call this before the program ends.

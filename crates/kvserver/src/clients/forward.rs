@@ -29,6 +29,7 @@ use wire::v1::group_answer::Result as Answered;
 use crate::clients::executor::Executor;
 use crate::groups::client::GroupClient;
 use crate::node::context::{NodeContext, cluster_bytes};
+use crate::node::mirror_role::not_primary;
 use crate::stats::spans::CallSpan;
 
 /// Maximum duration of a call. An earlier deadline of the caller takes precedence.
@@ -201,6 +202,9 @@ impl Forwarder {
                 self.try_at(node, group, call, time_limit, budget).await
             };
             let (refused, answer) = match tried {
+                Tried::Answered(answer) if answer.is_elsewhere() && self.context.mirror_role.is_passive() => {
+                    return Err(budget.end(not_primary()));
+                }
                 Tried::Answered(answer) if matches!(to, Destination::Group(_)) || !answer.is_elsewhere() => {
                     return Ok(answer);
                 }

@@ -109,7 +109,7 @@ fn code_of(headers: &HeaderMap) -> ResultCode {
     let name = headers.get(CODE_KEY).and_then(|name| name.to_str().ok());
     match (Code::from_bytes(status.as_bytes()), name) {
         (Code::Ok, _) => ResultCode::Ok,
-        (_, Some("STOPPING")) => ResultCode::Redirected,
+        (_, Some("STOPPING" | "NOT_PRIMARY")) => ResultCode::Redirected,
         (_, Some("DISK_FULL" | "STATE_FULL")) => ResultCode::Full,
         (_, Some("BUSY")) | (Code::ResourceExhausted, _) => ResultCode::Busy,
         (Code::FailedPrecondition, Some("MISMATCH" | "NOT_A_NUMBER" | "TOO_LARGE")) => ResultCode::Failed,

@@ -11,6 +11,7 @@ pub(crate) mod large;
 pub(crate) mod metering;
 pub(crate) mod page;
 mod permission;
+pub(crate) mod primary;
 mod rate_limit;
 pub(crate) mod relay;
 pub(crate) mod reply_status;

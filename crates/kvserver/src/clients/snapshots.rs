@@ -1,14 +1,16 @@
-//! The gRPC service through which the client library takes and reads snapshots of the cluster, and restores
-//! backups. The node keeps nothing between calls, so a client can continue with any other node.
+//! The gRPC service through which the client library takes and reads snapshots of the cluster, restores
+//! backups, and sends the calls of a mirror. The node keeps nothing between calls, so a client can continue with
+//! any other node.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use kvstore::cluster_snapshot::{
-    ClusterSnapshotCommand, ClusterSnapshotFailure, ClusterSnapshotId, ClusterSnapshotQuery,
+    ClusterSnapshotCommand, ClusterSnapshotFailure, ClusterSnapshotId, ClusterSnapshotQuery, MirrorCut,
 };
 use kvstore::entry::GroupCommand;
 use kvstore::limits::CLUSTER_SNAPSHOT_HOLD_MS_MAX;
+use kvstore::query::Query;
 use paxos::codec;
 use paxos::ids::{Generation, GroupId};
 use paxos::rsm::formats::Formats;
@@ -17,13 +19,15 @@ use shardmaster::ids::{GroupRef, SHARDMASTER};
 use tokio::sync::{Semaphore, oneshot};
 use tonic::{Code, Request, Response, Status};
 use wire::v1;
+use wire::v1::mirror_request::Kind as MirrorKind;
 use wire::v1::snapshot_call_request::Kind;
 use wire::v1::snapshots_server::Snapshots;
 
 use crate::clients::large::{COPIES, LargeAnswers, connection_of, with_room};
-use crate::cluster::snapshots::{self, ClusterSnapshotError};
+use crate::cluster::snapshots::{self, ClusterSnapshot, ClusterSnapshotError};
 use crate::groups::client::{GroupClient, GroupClientError};
 use crate::node::context::cluster_bytes;
+use crate::node::mirror_role::not_primary;
 
 /// Maximum size of a query, in bytes: all shards, a prefix and a key.
 const QUERY_BYTES_MAX: usize = 64 << 10;
@@ -49,8 +53,8 @@ impl SnapshotService {
         }
     }
 
-    /// Checks that the client means this cluster, if it names one, and that all nodes know snapshots.
-    fn admit(&self, cluster: &[u8]) -> Result<Bytes, Status> {
+    /// Checks that the client means this cluster, if it names one, and that all nodes read these formats.
+    fn admit(&self, cluster: &[u8], formats: Formats) -> Result<Bytes, Status> {
         let context = &self.groups.context;
         let own = cluster_bytes(context.node.cluster());
         if own.is_empty() || context.directory.shards() == 0 {
@@ -59,7 +63,30 @@ impl SnapshotService {
         if !cluster.is_empty() && cluster != own {
             return Err(refused(Code::FailedPrecondition, "ANOTHER_CLUSTER", "this is another cluster"));
         }
-        context.too_old_for(Formats::SNAPSHOTS, None).map_or(Ok(own), |old| Err(status_of(&old_release(old))))
+        context.too_old_for(formats, None).map_or(Ok(own), |old| Err(status_of(&old_release(old))))
+    }
+
+    async fn take_one(
+        &self,
+        hold_ms: u64,
+        watch: bool,
+        mirror: Option<MirrorCut>,
+    ) -> Result<ClusterSnapshot, Status> {
+        if !(1..=CLUSTER_SNAPSHOT_HOLD_MS_MAX).contains(&hold_ms) {
+            return Err(invalid(&format!("hold_ms must be between 1 and {CLUSTER_SNAPSHOT_HOLD_MS_MAX}")));
+        }
+        let turn = self.taking.clone().acquire_owned().await;
+        let (groups, (sender, taken)) = (self.groups.clone(), oneshot::channel());
+        // A task of its own opens the groups even if the client has gone.
+        self.groups.context.env.spawn(async move {
+            let _turn = turn;
+            if let Err(Ok(snapshot)) = sender.send(snapshots::take(&groups, hold_ms, watch, mirror).await) {
+                snapshots::release(&groups, &snapshot);
+            }
+        });
+        let taken =
+            taken.await.map_err(|_| refused(Code::Unavailable, "STOPPING", "the node is stopping"))?;
+        taken.map_err(|error| failed(&error))
     }
 
     async fn command(&self, to: GroupRef, bytes: &[u8]) -> Result<Vec<u8>, Status> {
@@ -93,22 +120,8 @@ impl Snapshots for SnapshotService {
         request: Request<v1::TakeSnapshotRequest>,
     ) -> Result<Response<v1::TakeSnapshotResponse>, Status> {
         let v1::TakeSnapshotRequest { cluster, hold_ms, watch } = request.into_inner();
-        let cluster = self.admit(&cluster)?;
-        if !(1..=CLUSTER_SNAPSHOT_HOLD_MS_MAX).contains(&hold_ms) {
-            return Err(invalid(&format!("hold_ms must be between 1 and {CLUSTER_SNAPSHOT_HOLD_MS_MAX}")));
-        }
-        let turn = self.taking.clone().acquire_owned().await;
-        let (groups, (sender, taken)) = (self.groups.clone(), oneshot::channel());
-        // A task of its own opens the groups even if the client has gone.
-        self.groups.context.env.spawn(async move {
-            let _turn = turn;
-            if let Err(Ok(snapshot)) = sender.send(snapshots::take(&groups, hold_ms, watch).await) {
-                snapshots::release(&groups, &snapshot);
-            }
-        });
-        let taken =
-            taken.await.map_err(|_| refused(Code::Unavailable, "STOPPING", "the node is stopping"))?;
-        let snapshot = taken.map_err(|error| failed(&error))?;
+        let cluster = self.admit(&cluster, Formats::SNAPSHOTS)?;
+        let snapshot = self.take_one(hold_ms, watch, None).await?;
         let groups = snapshot
             .groups
             .iter()
@@ -117,13 +130,47 @@ impl Snapshots for SnapshotService {
         Ok(Response::new(v1::TakeSnapshotResponse { id, cluster, groups: groups.collect() }))
     }
 
+    async fn mirror(
+        &self,
+        request: Request<v1::MirrorRequest>,
+    ) -> Result<Response<v1::SnapshotCallResponse>, Status> {
+        let connection = connection_of(&request);
+        let v1::MirrorRequest { cluster, group, generation, kind } = request.into_inner();
+        self.admit(&cluster, Formats::MIRRORS)?;
+        let to = GroupRef { group: GroupId(group), generation: Generation(generation) };
+        let unreadable = |_| invalid("the call can't be read");
+        let result = match kind {
+            Some(MirrorKind::Cut(bytes)) => {
+                let (hold_ms, cut) = codec::decode(&bytes).map_err(unreadable)?;
+                let ClusterSnapshot { id, groups } = self.take_one(hold_ms, false, Some(cut)).await?;
+                codec::encode(&(id, groups))
+            }
+            Some(MirrorKind::Command(bytes)) if to.group != SHARDMASTER => {
+                let command = GroupCommand::Mirror(codec::decode(&bytes).map_err(unreadable)?);
+                codec::encode(
+                    &self.groups.command(to, command).await.map_err(|error| unanswered(to, &error))?,
+                )
+            }
+            Some(MirrorKind::Query(bytes)) if to.group != SHARDMASTER && bytes.len() <= QUERY_BYTES_MAX => {
+                let query = Query::Mirror(codec::decode(&bytes).map_err(unreadable)?);
+                let _turn = self.reading.acquire().await;
+                codec::encode(
+                    &self.groups.query_store(to, query).await.map_err(|error| unanswered(to, &error))?,
+                )
+            }
+            Some(_) | None => return Err(invalid("not a call of a mirror")),
+        };
+        let held = self.large.room(COPIES * result.len(), connection).await?;
+        Ok(with_room(v1::SnapshotCallResponse { result: result.into() }, Some(held)))
+    }
+
     async fn submit(
         &self,
         request: Request<v1::SnapshotCallRequest>,
     ) -> Result<Response<v1::SnapshotCallResponse>, Status> {
         let connection = connection_of(&request);
         let v1::SnapshotCallRequest { cluster, group, generation, kind } = request.into_inner();
-        self.admit(&cluster)?;
+        self.admit(&cluster, Formats::SNAPSHOTS)?;
         let to = GroupRef { group: GroupId(group), generation: Generation(generation) };
         let (result, held) = match kind.filter(|_| to.group != SHARDMASTER) {
             Some(Kind::Command(bytes)) => (self.command(to, &bytes).await?, None),
@@ -167,6 +214,7 @@ fn failed(error: &ClusterSnapshotError) -> Status {
         ClusterSnapshotError::NoShardmaster(_) | ClusterSnapshotError::NoGroup(..) => {
             (Code::Unavailable, "NO_LEADER")
         }
+        ClusterSnapshotError::Failed(ClusterSnapshotFailure::NotPrimary) => return not_primary(),
         ClusterSnapshotError::Unexpected => (Code::Internal, "PROTOCOL"),
     };
     refused(code, name, &error.to_string())

@@ -98,13 +98,13 @@ impl Client for Streams {
         }
         let hello = hello(context).await?;
         let answers = Arc::new(Answers::new(self.answer_bytes));
-        let is_named = !hello.cluster.is_empty();
+        let sent = (!hello.cluster.is_empty(), hello.mirror.clone());
         answers.hello(hello, context.log_time());
         let outgoing = Outgoing::new(answers.clone(), self.stats.clone());
         let connection = connection_of(&request);
         let restricted = restricted_caller(request.extensions()).cloned();
         let incoming = Incoming { connection, restricted, ..Incoming::new(self.clone(), answers) };
-        context.env.spawn(read(incoming, request.into_inner(), is_named));
+        context.env.spawn(read(incoming, request.into_inner(), sent));
         Ok(Response::new(outgoing))
     }
 }
@@ -112,6 +112,7 @@ impl Client for Streams {
 /// The first message of a stream.
 async fn hello(context: &NodeContext) -> Result<v1::Hello, Status> {
     let status = context.status_or_unavailable().await?;
+    context.read_mirror_role().await;
     let max = |bytes: usize| u32::try_from(bytes).unwrap_or(u32::MAX);
     Ok(v1::Hello {
         node: context.directory.node.0,
@@ -119,11 +120,17 @@ async fn hello(context: &NodeContext) -> Result<v1::Hello, Status> {
         routing: Some(context.directory.table().routing(&context.node.leaders())),
         key_bytes_max: max(KEY_BYTES_MAX),
         value_bytes_max: max(VALUE_BYTES_MAX),
+        mirror: context.mirror_role.to_wire(),
     })
 }
 
-/// Reads a stream to its end. `is_named` says whether its first message had the cluster's id.
-async fn read(mut incoming: Incoming, mut frames: Streaming<v1::ClientFrame>, mut is_named: bool) {
+/// Reads a stream to its end. `sent` says whether its first message had the cluster's id, and which role.
+async fn read(
+    mut incoming: Incoming,
+    mut frames: Streaming<v1::ClientFrame>,
+    sent: (bool, Option<v1::MirrorRole>),
+) {
+    let (mut is_named, mut role) = sent;
     let context = incoming.context.clone();
     let answers = incoming.answers.clone();
     let closed = context.lifecycle.reached(Phase::Closed);
@@ -131,6 +138,8 @@ async fn read(mut incoming: Incoming, mut frames: Streaming<v1::ClientFrame>, mu
     let mut keepalive = interval(KEEPALIVE);
     keepalive.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut version = context.directory.version();
+    let mut roles = context.mirror_role.subscribe();
+    roles.mark_changed();
     while !answers.has_ended() {
         tokio::select! {
             biased;
@@ -144,6 +153,15 @@ async fn read(mut incoming: Incoming, mut frames: Streaming<v1::ClientFrame>, mu
                     answers.hello(hello, context.log_time());
                 }
             }
+            _ = roles.changed() => if context.mirror_role.to_wire() != role {
+                match hello(&context).await {
+                    Ok(hello) => {
+                        role.clone_from(&hello.mirror);
+                        answers.hello(hello, context.log_time());
+                    }
+                    Err(status) => return answers.fail(status),
+                }
+            },
             _ = keepalive.tick() => answers.raise_log_time(context.log_time()),
             // This is the last branch, since there may always be another frame.
             frame = frames.message() => match frame {
@@ -503,6 +521,7 @@ fn size_of_answer(answer: &Answer) -> usize {
         | Answer::Changes(_)
         | Answer::State { .. }
         | Answer::ClusterSnapshotCount(_)
+        | Answer::Mirror(_)
         | Answer::InClusterSnapshot(_) => 0,
     }
 }

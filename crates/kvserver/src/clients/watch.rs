@@ -43,7 +43,9 @@ use wire::v1;
 use crate::clients::feeds::{Feeds, Found, STUCK, Subscription, WATCHERS_MAX};
 use crate::clients::large::connection_of;
 use crate::clients::permission::require;
+use crate::clients::primary::read_role_at_leader;
 use crate::node::context::cluster_bytes;
+use crate::node::mirror_role::not_primary;
 
 /// Maximum time between two responses.
 const PROGRESS: Duration = Duration::from_secs(5);
@@ -69,6 +71,17 @@ enum Start {
     Cursor,
 }
 
+/// Makes sure that the node knows its mirror if a cursor names another cluster. The watch would resync otherwise.
+pub(crate) async fn check_cluster_of(cursor: &[u8], feeds: &Feeds) {
+    if Cursor::decode(cursor).is_some_and(|cursor| !cursor.is_resync() && !is_own(&cursor, feeds)) {
+        read_role_at_leader(feeds).await;
+    }
+}
+
+fn is_own(cursor: &Cursor, feeds: &Feeds) -> bool {
+    [feeds.context.node.cluster(), feeds.context.mirror_role.pair()].contains(&Some(cursor.cluster))
+}
+
 /// Begins a watch.
 pub(crate) fn begin(
     feeds: &Arc<Feeds>,
@@ -91,7 +104,7 @@ pub(crate) fn begin(
     let has_shards =
         |from: &Cursor| keys.shards(shards).iter().all(|shard| from.versions.contains_key(shard));
     let (start, versions) = match from {
-        Some(from) if from.cluster == cluster && (from.is_for(&keys).is_some() || has_shards(&from)) => {
+        Some(from) if is_own(&from, feeds) && (from.is_for(&keys).is_some() || has_shards(&from)) => {
             (Start::Cursor, from.versions)
         }
         None if !with_state => (Start::Now, BTreeMap::new()),
@@ -155,6 +168,7 @@ async fn run(
     let end = tokio::select! {
         biased;
         () = context.lifecycle.reached(Phase::Draining) => status_of(&refusal_of(&Rejected::Stopping)),
+        () = context.mirror_role.passive() => not_primary(),
         () = responses.closed() => return,
         end = watcher.follow(start, outbox, &responses) => end,
     };
@@ -408,7 +422,8 @@ impl Watcher {
         if self.resync.is_some() {
             return Cursor::resync();
         }
-        Cursor::new(self.cluster, self.subscription.seen()).for_keys(&self.subscription.keys)
+        let cluster = self.subscription.feeds.context.mirror_role.pair().unwrap_or(self.cluster);
+        Cursor::new(cluster, self.subscription.seen()).for_keys(&self.subscription.keys)
     }
 }
 

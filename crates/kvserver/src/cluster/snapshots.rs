@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvstore::cluster_snapshot::{
-    Action, ClusterSnapshotCommand, ClusterSnapshotFailure, ClusterSnapshotId, Coordinator,
+    Action, ClusterSnapshotCommand, ClusterSnapshotFailure, ClusterSnapshotId, Coordinator, MirrorCut,
 };
 use kvstore::command::Reply;
 use kvstore::entry::GroupCommand;
@@ -43,9 +43,11 @@ pub(crate) async fn take(
     client: &Arc<GroupClient>,
     hold_ms: u64,
     watch: bool,
+    mirror: Option<MirrorCut>,
 ) -> Result<ClusterSnapshot, ClusterSnapshotError> {
+    let random: u128 = client.context.env.rng().random();
     let snapshot = ClusterSnapshot {
-        id: ClusterSnapshotId(client.context.env.rng().random()),
+        id: mirror.map_or(ClusterSnapshotId(random), |_| ClusterSnapshotId::of_mirror(random as u64)),
         groups: participants(client).await?,
     };
     // These reads also find the leaders. So no group is closed in vain while another one is down.
@@ -59,7 +61,7 @@ pub(crate) async fn take(
         };
         counts.insert(*at, count);
     }
-    let coordinator = Coordinator::new(snapshot.id, counts, hold_ms, watch);
+    let coordinator = Coordinator::new(snapshot.id, counts, hold_ms, watch).for_mirror(mirror);
     // The replies to `Open` may take another while.
     let taken = timeout(Duration::from_millis(2 * hold_ms), drive(client, coordinator)).await;
     taken

@@ -109,7 +109,7 @@ fn admit(context: &NodeContext, call: v1::GroupCall) -> Result<(GroupId, Call<Ma
         Some(Kind::Write(request)) => {
             let about = machine::about_request(group, &request);
             let (id, formats) = about.ok_or(Rejected::Invalid("not a request"))?;
-            let grows = formats >= Formats::SNAPSHOTS && group != SHARDMASTER && is_restore(&request);
+            let grows = formats >= Formats::SNAPSHOTS && group != SHARDMASTER && may_grow(&request);
             let flags = WriteFlags { formats, grows, replaces: replaced_by(group, formats, &request) };
             Call::Write { id, request, sent_at: 0, flags }
         }
@@ -127,8 +127,12 @@ fn admit(context: &NodeContext, call: v1::GroupCall) -> Result<(GroupId, Call<Ma
     Ok((group, call))
 }
 
-fn is_restore(request: &[u8]) -> bool {
-    GroupRequest::decode(request).is_ok_and(|request| matches!(request.command, GroupCommand::Restore(_)))
+fn may_grow(request: &[u8]) -> bool {
+    GroupRequest::decode(request).is_ok_and(|request| match request.command {
+        GroupCommand::Restore(_) => true,
+        GroupCommand::Mirror(command) => command.may_grow(),
+        _ => false,
+    })
 }
 
 /// The node that a request to the shardmaster replaces, if it does.

@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvstore::machine::{self, Machine};
+use kvstore::mirror::{MirrorAnswer, MirrorQuery, MirrorState};
+use kvstore::query::{Answer, Query};
 use paxos::ids::{GroupId, NodeId};
 use paxos::rsm::formats::Formats;
 use rand::RngExt as _;
@@ -18,6 +20,7 @@ use tonic::Status;
 
 use crate::node::Node;
 use crate::node::directory::Directory;
+use crate::node::mirror_role::KnownRole;
 
 /// How long to wait for the status of the node.
 const ASK_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -29,6 +32,7 @@ pub(crate) struct NodeContext {
     pub(crate) directory: Directory,
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) security: Arc<Security>,
+    pub(crate) mirror_role: KnownRole,
     log_time: AtomicU64,
 }
 
@@ -40,7 +44,15 @@ impl NodeContext {
         lifecycle: Arc<Lifecycle>,
         security: Arc<Security>,
     ) -> NodeContext {
-        NodeContext { env, node, directory, lifecycle, security, log_time: AtomicU64::new(0) }
+        NodeContext {
+            env,
+            node,
+            directory,
+            lifecycle,
+            security,
+            mirror_role: KnownRole::default(),
+            log_time: AtomicU64::new(0),
+        }
     }
 
     /// Returns the highest log time received from any group. Clients receive it, and requests without a
@@ -81,6 +93,26 @@ impl NodeContext {
             CallResult::Found(answer) => Some(answer),
             CallResult::Reply(_) | CallResult::Refused(_) => None,
         }
+    }
+
+    /// The newest state of a shard in the replica on this node. `None` if the replica has no shard.
+    pub(crate) async fn mirror_state(&self, group: GroupId) -> Option<MirrorState> {
+        match self.read(group, machine::Query::Store(Query::Mirror(Box::new(MirrorQuery::Newest)))).await? {
+            machine::Answer::Store(Answer::Mirror(MirrorAnswer::Newest(state))) => state.map(|state| *state),
+            _ => None,
+        }
+    }
+
+    /// Updates the cluster's role from the replicas on this node. Returns whether any of them has a shard.
+    pub(crate) async fn read_mirror_role(&self) -> bool {
+        let mut has_shard = false;
+        for (group, _) in self.node.leaders().into_iter().filter(|(group, _)| *group != SHARDMASTER) {
+            if let Some(state) = self.mirror_state(group).await {
+                self.mirror_role.learn(&state);
+                has_shard = true;
+            }
+        }
+        has_shard
     }
 
     /// Returns the node's status; `None` if the node has stopped or doesn't answer in time.

@@ -34,6 +34,7 @@ This is a node of Synod. Clients and kvctl use its other port; this one has:
 
 /livez           whether the process lives
 /readyz          whether it can serve, and why not
+/primary         whether it is ready, and not in the secondary of a mirror
 /metrics         for Prometheus
 /api/v1/state    what the node knows, as JSON
 /api/v1/events   what its replicas do, as server-sent events
@@ -64,6 +65,7 @@ pub(crate) fn router(
         .route("/", get(async || INDEX))
         .route("/livez", get(async || "ok\n"))
         .route("/readyz", get(readyz))
+        .route("/primary", get(primary))
         .route_layer(middleware::from_fn_with_state(access, admit_page))
         .with_state(Arc::new(pages))
 }
@@ -71,6 +73,13 @@ pub(crate) fn router(
 async fn readyz(State(pages): State<Arc<Pages>>) -> Response {
     let status = pages.context.status().await;
     pages.probe.readiness(status.as_ref()).into_response()
+}
+
+async fn primary(State(pages): State<Arc<Pages>>) -> Response {
+    if pages.context.mirror_role.get().is_none_or(|role| role.is_passive) {
+        return (StatusCode::SERVICE_UNAVAILABLE, "the cluster isn't known to be primary\n").into_response();
+    }
+    readyz(State(pages)).await
 }
 
 async fn metrics_page(State(pages): State<Arc<Pages>>, headers: HeaderMap) -> Response {

@@ -60,9 +60,14 @@ impl Header {
         if mutants::is_on(Mutant::RevisionRestored) {
             return self.revision;
         }
-        let minute = (self.revision / VERSIONS_PER_MINUTE + 1).max(now_s / 60);
-        minute.saturating_mul(VERSIONS_PER_MINUTE)
+        revision_after_loss(self.revision, now_s)
     }
+}
+
+/// A revision above all that a cluster can have reached since it had `revision`. `now_s` is the time since 1970.
+pub fn revision_after_loss(revision: u64, now_s: u64) -> u64 {
+    let minute = (revision / VERSIONS_PER_MINUTE + 1).max(now_s / 60);
+    minute.saturating_mul(VERSIONS_PER_MINUTE)
 }
 
 /// Neighbouring records of one shard: about 1 MiB at most, or one larger record.

@@ -3,9 +3,7 @@
 use paxos::mutants::{self, Mutant};
 use shardmaster::ids::ShardId;
 
-use crate::cluster_snapshot::{
-    ClusterSnapshotCommand, ClusterSnapshotId, ClusterSnapshotReply, ClusterSnapshotTable, ClusterSnapshots,
-};
+use crate::cluster_snapshot::{ClusterSnapshotCommand, ClusterSnapshotId, ClusterSnapshotReply, MirrorCut};
 use crate::store::Store;
 use crate::watch;
 
@@ -13,9 +11,18 @@ use crate::watch;
 pub(crate) fn apply(store: &mut Store, command: ClusterSnapshotCommand) -> ClusterSnapshotReply {
     let now_ms = store.led_time.ms;
     match command {
+        ClusterSnapshotCommand::Close { .. }
+            if store.complete_copies().any(|copy| copy.mirror_state().role.is_passive()) =>
+        {
+            ClusterSnapshotReply::NotPrimary
+        }
         ClusterSnapshotCommand::Close { id, after, hold_ms, watch } => {
             store.cluster_snapshots.check_close(id, after).unwrap_or_else(|| close(store, id, hold_ms, watch))
         }
+        ClusterSnapshotCommand::CloseForMirror { id, after, hold_ms, cut } => store
+            .cluster_snapshots
+            .check_close(id, after)
+            .unwrap_or_else(|| close_for_mirror(store, id, hold_ms, cut)),
         ClusterSnapshotCommand::Open(id) => {
             // Waiting reads are only checked again after something was unlocked.
             store.last_batch.unlock();
@@ -48,11 +55,21 @@ fn close(store: &mut Store, id: ClusterSnapshotId, hold_ms: u64, watch: bool) ->
         let shards: Vec<ShardId> = store.shards().collect();
         watch::begin(store, &shards, false);
     }
-    let mut state = store.clone();
-    // Otherwise each cluster snapshot would keep the memory of the one before it.
-    state.cluster_snapshots = ClusterSnapshots::new(ClusterSnapshotTable::default());
-    store.cluster_snapshots.close(id, state, store.led_time.ms, hold_ms);
+    store.cluster_snapshots.close(id, store.clone_for_snapshot(), store.led_time.ms, hold_ms);
     ClusterSnapshotReply::Closed
+}
+
+fn close_for_mirror(
+    store: &mut Store,
+    id: ClusterSnapshotId,
+    hold_ms: u64,
+    cut: MirrorCut,
+) -> ClusterSnapshotReply {
+    if store.complete_copies().any(|copy| copy.mirror_state().ballot > cut.ballot) {
+        return ClusterSnapshotReply::Busy;
+    }
+    store.discarded.put(Some(store.cluster_snapshots.release_cuts_except(cut.base)));
+    close(store, id, hold_ms, false)
 }
 
 fn release(store: &mut Store, id: ClusterSnapshotId) {

@@ -8,6 +8,30 @@ use bincode::{Decode, Encode};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct ClusterSnapshotId(pub u128);
 
+impl ClusterSnapshotId {
+    /// The upper half of the ids of a mirror's cuts. They don't count towards the limit on cluster snapshots.
+    const MIRROR: u128 = u64::from_be_bytes(*b"mirrored") as u128;
+
+    /// The id for a cut of a mirror.
+    pub fn of_mirror(random: u64) -> ClusterSnapshotId {
+        ClusterSnapshotId(ClusterSnapshotId::MIRROR << 64 | u128::from(random))
+    }
+
+    /// Whether this is a cut of a mirror.
+    pub fn is_of_mirror(self) -> bool {
+        self.0 >> 64 == ClusterSnapshotId::MIRROR
+    }
+}
+
+/// A mirror's request for a cut.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
+pub struct MirrorCut {
+    /// The ballot of the process. A displaced one must not drop the cuts of its successor.
+    pub ballot: u64,
+    /// The earlier cut that stays.
+    pub base: Option<ClusterSnapshotId>,
+}
+
 /// Prints the last eight hexadecimal digits.
 impl fmt::Display for ClusterSnapshotId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -38,6 +62,17 @@ pub enum ClusterSnapshotCommand {
     Keep(ClusterSnapshotId),
     /// Drops the clone. Opens the group if it is closed for this cluster snapshot.
     Release(ClusterSnapshotId),
+    /// Like `Close`, but drops the mirror's other cuts except its base. So a mirror has two at most, however it fails.
+    CloseForMirror {
+        /// The cut, with an id [of a mirror](ClusterSnapshotId::of_mirror).
+        id: ClusterSnapshotId,
+        /// As in `Close`.
+        after: u64,
+        /// As in `Close`.
+        hold_ms: u64,
+        /// The mirror's request.
+        cut: MirrorCut,
+    },
 }
 
 /// The reply to a [`ClusterSnapshotCommand`].
@@ -54,4 +89,6 @@ pub enum ClusterSnapshotReply {
     Kept,
     /// The group doesn't have this cluster snapshot.
     Gone,
+    /// To `Close`: the cluster is the secondary of a mirror, so its shards may be in different rounds.
+    NotPrimary,
 }

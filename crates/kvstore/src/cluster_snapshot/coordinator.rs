@@ -7,7 +7,7 @@ use paxos::mutants::{self, Mutant};
 use shardmaster::group::{Group, GroupState};
 use shardmaster::ids::GroupRef;
 
-use crate::cluster_snapshot::{ClusterSnapshotCommand, ClusterSnapshotId, ClusterSnapshotReply};
+use crate::cluster_snapshot::{ClusterSnapshotCommand, ClusterSnapshotId, ClusterSnapshotReply, MirrorCut};
 
 /// One attempt to take a cluster snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -15,6 +15,7 @@ pub struct Coordinator {
     id: ClusterSnapshotId,
     hold_ms: u64,
     watch: bool,
+    mirror: Option<MirrorCut>,
     /// The groups, each with the number of its earlier cluster snapshots.
     groups: BTreeMap<GroupRef, u64>,
     phase: Phase,
@@ -63,6 +64,9 @@ pub enum ClusterSnapshotFailure {
     /// The group became active during the attempt.
     #[error("group {} joined in the meantime", .0.group.0)]
     Joined(GroupRef),
+    /// The cluster is the secondary of a mirror.
+    #[error("the cluster isn't the primary of its mirror")]
+    NotPrimary,
 }
 
 impl Coordinator {
@@ -89,7 +93,13 @@ impl Coordinator {
         } else {
             Phase::Closing(groups.keys().copied().collect())
         };
-        Coordinator { id, hold_ms, watch, groups, phase }
+        Coordinator { id, hold_ms, watch, mirror: None, groups, phase }
+    }
+
+    /// Takes a cut for a mirror instead, if there is such a request.
+    #[must_use]
+    pub fn for_mirror(self, mirror: Option<MirrorCut>) -> Coordinator {
+        Coordinator { mirror, ..self }
     }
 
     /// The next action. It may be repeated.
@@ -98,7 +108,13 @@ impl Coordinator {
         match &self.phase {
             Phase::Closing(waiting) => {
                 let close = |at: &GroupRef| {
-                    (*at, ClusterSnapshotCommand::Close { id, after: self.groups[at], hold_ms, watch })
+                    let after = self.groups[at];
+                    match self.mirror {
+                        None => (*at, ClusterSnapshotCommand::Close { id, after, hold_ms, watch }),
+                        Some(cut) => {
+                            (*at, ClusterSnapshotCommand::CloseForMirror { id, after, hold_ms, cut })
+                        }
+                    }
                 };
                 Action::Send(waiting.iter().map(close).collect())
             }
@@ -121,6 +137,9 @@ impl Coordinator {
                 }
                 ClusterSnapshotReply::Busy => self.phase = Phase::Failed(ClusterSnapshotFailure::Busy(from)),
                 ClusterSnapshotReply::Full => self.phase = Phase::Failed(ClusterSnapshotFailure::Full(from)),
+                ClusterSnapshotReply::NotPrimary => {
+                    self.phase = Phase::Failed(ClusterSnapshotFailure::NotPrimary)
+                }
                 ClusterSnapshotReply::Kept | ClusterSnapshotReply::Gone => {}
             },
             Phase::Opening(waiting) if waiting.contains(&from) => match reply {
@@ -130,7 +149,10 @@ impl Coordinator {
                 ClusterSnapshotReply::Gone => {
                     self.phase = Phase::Failed(ClusterSnapshotFailure::TooSlow(from))
                 }
-                ClusterSnapshotReply::Closed | ClusterSnapshotReply::Busy | ClusterSnapshotReply::Full => {}
+                ClusterSnapshotReply::Closed
+                | ClusterSnapshotReply::Busy
+                | ClusterSnapshotReply::Full
+                | ClusterSnapshotReply::NotPrimary => {}
             },
             Phase::Closing(_) | Phase::Checking | Phase::Opening(_) | Phase::Failed(_) => {}
         }

@@ -9,7 +9,7 @@ use paxos::mutants::{self, Mutant};
 use shardmaster::ids::{GroupRef, ShardId};
 
 use crate::cluster_snapshot::{Commit, CopySummary, Entry, Summary};
-use crate::txn::Expiry;
+use crate::txn::{Decision, Expiry};
 
 /// The copy of each shard in a cluster snapshot, and the committed writes that this copy lacks.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,17 +52,26 @@ impl Manifest {
         Ok(Manifest { copies: copies.collect::<Result<_, _>>()?, log_time, writes: BTreeMap::new() })
     }
 
-    /// Adds the writes of these transactions, where a participant still holds the lock that the decision names. If the
-    /// lock is gone, the participant has installed them.
+    /// The decisions of these transactions whose participant still holds the lock that they name. If the lock is gone,
+    /// the participant has installed the writes.
+    pub fn uninstalled(&self, commits: Vec<Commit>) -> Vec<(ShardId, Decision)> {
+        let is_locked = |(shard, decision): &(ShardId, Decision)| match decision {
+            Decision::Commit { lock, .. } | Decision::Install { lock, .. } => {
+                self.copies.get(usize::from(shard.0)).is_some_and(|(_, copy)| copy.locks.contains(lock))
+            }
+            Decision::Abort => false,
+        };
+        commits.into_iter().flat_map(|commit| commit.pending).filter(is_locked).collect()
+    }
+
+    /// Adds the [uninstalled](Manifest::uninstalled) writes of these transactions.
     pub fn add_commits(&mut self, commits: Vec<Commit>) {
         if mutants::is_on(Mutant::HalvesLeftOut) {
             return;
         }
-        for (shard, decision) in commits.into_iter().flat_map(|commit| commit.pending) {
-            let Some((lock, changes)) = decision.committed() else { continue };
-            if !self.copies.get(usize::from(shard.0)).is_some_and(|(_, copy)| copy.locks.contains(&lock)) {
-                continue;
-            }
+        for (_, changes) in
+            self.uninstalled(commits).into_iter().filter_map(|(_, decision)| decision.committed())
+        {
             for (key, value, expiry) in changes.writes() {
                 let write =
                     value.map_or(PendingWrite::Delete, |value| PendingWrite::Put(value.to_vec(), expiry));

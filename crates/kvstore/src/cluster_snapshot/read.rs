@@ -46,12 +46,8 @@ pub(crate) fn read(
     }
 }
 
-fn copies(state: &Store) -> impl Iterator<Item = &Copy> {
-    state.slots().filter_map(|(shard, _)| state.complete_copy(shard))
-}
-
 fn summary(state: &Store) -> ClusterSnapshotAnswer {
-    let copies = copies(state).map(|Copy { epoch, shard, .. }| CopySummary {
+    let copies = state.complete_copies().map(|Copy { epoch, shard, .. }| CopySummary {
         shard: shard.id(),
         epoch: *epoch,
         revision: shard.data().revision,
@@ -62,7 +58,7 @@ fn summary(state: &Store) -> ClusterSnapshotAnswer {
 }
 
 fn commits(state: &Store, after: Option<(ShardId, u64)>) -> ClusterSnapshotAnswer {
-    let records = copies(state).flat_map(|copy| {
+    let records = state.complete_copies().flat_map(|copy| {
         copy.shard.txns().records().map(|(number, record)| (copy.shard.id(), number, record))
     });
     let later = records.filter(|(home, number, _)| Some((*home, *number)) > after);

@@ -63,7 +63,8 @@ impl<S> ClusterSnapshots<S> {
         } else if closed.is_some() || after != *count {
             Some(ClusterSnapshotReply::Busy)
         } else {
-            (deadlines.len() >= CLUSTER_SNAPSHOTS_MAX).then_some(ClusterSnapshotReply::Full)
+            let kept = self.ids().filter(|other| !other.is_of_mirror()).count();
+            (kept >= CLUSTER_SNAPSHOTS_MAX && !id.is_of_mirror()).then_some(ClusterSnapshotReply::Full)
         }
     }
 
@@ -76,7 +77,9 @@ impl<S> ClusterSnapshots<S> {
 
     pub(crate) fn open(&mut self, id: ClusterSnapshotId, now_ms: u64) -> ClusterSnapshotReply {
         self.table.closed.take_if(|closed| *closed == id);
-        self.keep_until(id, now_ms.saturating_add(CLUSTER_SNAPSHOT_FIRST_KEEP_MS))
+        let keep_ms =
+            if id.is_of_mirror() { CLUSTER_SNAPSHOT_KEEP_MS } else { CLUSTER_SNAPSHOT_FIRST_KEEP_MS };
+        self.keep_until(id, now_ms.saturating_add(keep_ms))
     }
 
     pub(crate) fn keep(&mut self, id: ClusterSnapshotId, now_ms: u64) -> ClusterSnapshotReply {
@@ -99,6 +102,18 @@ impl<S> ClusterSnapshots<S> {
         self.table.closed.take_if(|closed| *closed == id);
         self.table.deadlines.remove(&id);
         self.states.remove(&id)
+    }
+
+    /// Keeps a state without closing the group.
+    pub(crate) fn add(&mut self, id: ClusterSnapshotId, state: S, now_ms: u64) {
+        self.table.deadlines.insert(id, now_ms.saturating_add(CLUSTER_SNAPSHOT_KEEP_MS));
+        self.states.insert(id, Arc::new(state));
+    }
+
+    /// Drops the cuts of a mirror, and returns their states.
+    pub(crate) fn release_cuts_except(&mut self, base: Option<ClusterSnapshotId>) -> Vec<Arc<S>> {
+        let cuts: Vec<_> = self.ids().filter(|id| id.is_of_mirror() && Some(*id) != base).collect();
+        cuts.into_iter().filter_map(|id| self.release(id)).collect()
     }
 
     /// The earliest deadline, and its cluster snapshot.

@@ -7,6 +7,7 @@ use shardmaster::ids::{Epoch, GroupRef, ShardId};
 use shardmaster::orders::Order;
 
 use crate::changelog::Change;
+use crate::mirror::MirrorState;
 use crate::session::SessionRow;
 
 /// A handoff command. It names the epoch of its move, and has no effect unless the group holds a copy of that
@@ -131,6 +132,9 @@ impl Chunk {
 
     /// The formats that a release must support to read the chunk.
     fn formats(&self) -> Formats {
+        if self.items.iter().any(|item| matches!(item, Item::Mirror(_))) {
+            return Formats::MIRRORS;
+        }
         let of_changelog = |base: &CopyPosition| matches!(base, CopyPosition::Changelog(_));
         if of_changelog(&self.from.base) || of_changelog(&self.to.base) {
             return Formats::CHANGELOGS;
@@ -143,7 +147,7 @@ impl Chunk {
         match self.items.last() {
             Some(Item::ShardTime(shard_ms)) => Some(*shard_ms),
             Some(Item::Key { .. } | Item::Row { .. } | Item::Record { .. }) | None => None,
-            Some(Item::Change(_) | Item::Changelog { .. }) => None,
+            Some(Item::Change(_) | Item::Changelog { .. } | Item::Mirror(_)) => None,
         }
     }
 
@@ -159,14 +163,20 @@ impl Chunk {
 impl Chunk {
     /// Approximate size of the items, in bytes.
     pub fn bytes(&self) -> u64 {
-        let item = |item: &Item| match item {
+        self.items.iter().map(Item::bytes).sum::<usize>() as u64
+    }
+}
+
+impl Item {
+    /// Approximate size, in bytes.
+    pub fn bytes(&self) -> usize {
+        match self {
             Item::Key { key, value } => key.len() + value.as_ref().map_or(0, |(_, value)| value.len()) + 16,
             Item::Row { row, .. } => 40 + row.as_ref().map_or(0, SessionRow::bytes),
             Item::Record { record, .. } => 40 + record.as_ref().map_or(0, Vec::len),
             Item::Change(change) => change.bytes() + 16,
-            Item::ShardTime(_) | Item::Changelog { .. } => 8,
-        };
-        self.items.iter().map(item).sum::<usize>() as u64
+            Item::ShardTime(_) | Item::Changelog { .. } | Item::Mirror(_) => 8,
+        }
     }
 }
 
@@ -196,7 +206,7 @@ pub enum Item {
         record: Option<Vec<u8>>,
     },
     /// The shard time of the source at the time of the pull, in ms. Only at the end of the last chunk, and only
-    /// if a key of the shard expires.
+    /// if a key of the shard or its pause expires.
     ShardTime(u64),
     /// A change in the changelog of a watched shard.
     Change(Change),
@@ -208,6 +218,8 @@ pub enum Item {
         /// The version after which changes have previous values, if any have.
         previous_after: Option<u64>,
     },
+    /// The state of a mirrored shard. Only in the last chunk.
+    Mirror(Box<MirrorState>),
 }
 
 /// Summary of a copy, recorded by the source when it froze the copy. The destination serves its copy only if

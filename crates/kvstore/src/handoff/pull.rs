@@ -66,13 +66,15 @@ pub(crate) fn pull(
     let changes_end = dirty.changes();
     let mut chunk = Chunk { shard, epoch, from, to, items, left, changes_end, seal };
     if chunk.is_last() {
+        let mirror = copy.mirror.as_ref().filter(|_| !mutants::is_on(Mutant::RoleLeftBehind));
+        chunk.items.extend(mirror.map(|mirror| Item::Mirror(Box::new(mirror.state))));
         let changelog = data.changelog.as_ref();
         let changelog = changelog.map(|changelog| Item::Changelog {
             floor: changelog.floor(),
             previous_after: changelog.previous_after(),
         });
         chunk.items.extend(changelog);
-        let expires = copy.shard.expires_at().is_some();
+        let expires = copy.shard.expires_at().or(copy.paused_until()).is_some();
         chunk.items.extend(expires.then(|| Item::ShardTime(copy.shard.time_ms(led_ms))));
     }
     Pulled::Chunk(Box::new(chunk))

@@ -5,6 +5,8 @@
 //! a copy, or starting to move one, needs an epoch above the fence. So late and duplicate commands never
 //! bring an old copy back.
 
+mod copy;
+
 use std::mem;
 use std::sync::Arc;
 
@@ -22,10 +24,12 @@ use crate::digest::{StateDigest, Table, hash_bytes, hash_numbers};
 use crate::handoff::{Chunk, CopyPosition, Dirty, DirtyItem, Item, MISMATCHES_MAX, Position, Seal};
 use crate::key::{Key, shard_of};
 use crate::limits::{CHANGELOG_KEEP_MS, Limits};
+use crate::mirror::Mirrored;
 use crate::query::{Answer, CopyPhase, CopyStatus, Duty};
 use crate::session::{Context, Head, SessionRow, Sweep};
 use crate::shard::{CHANGES_MAX, COUNT_MAX, Shard};
-use crate::txn::{Expiry, Record, TxnAnswer, Txns, is_record_that_moves};
+use crate::txn::{TxnAnswer, is_record_that_moves};
+pub(crate) use copy::{Copy, Open};
 
 /// The source of a copy that waits for a backup. No shard ever moves from the shardmaster's group.
 const BACKUP: GroupRef = GroupRef { group: SHARDMASTER, generation: Generation(1) };
@@ -37,15 +41,6 @@ pub(crate) struct ShardSlot {
     /// The owner to which the last copy that served here went.
     pub(crate) gone: Option<Owner>,
     pub(crate) copy: Option<Copy>,
-}
-
-/// A copy of the shard.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Copy {
-    /// Epoch from which the copy serves, or will serve if it is still staging.
-    pub(crate) epoch: Epoch,
-    pub(crate) shard: Arc<Shard>,
-    pub(crate) phase: Phase,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -137,7 +132,7 @@ pub(crate) enum PhaseRecord {
 pub(crate) enum NotServing {
     /// Another group owns the shard. Names the owner if the shard was ever here.
     Gone(Option<Owner>),
-    /// The shard is being moved to this group.
+    /// The shard is being moved to this group, or a mirror has stopped it.
     Awaiting,
 }
 
@@ -166,84 +161,6 @@ impl NotServing {
     }
 }
 
-/// A serving copy, open for changes. While the copy moves, each change is added to the dirty index.
-pub(crate) struct Open<'a> {
-    shard: &'a mut Shard,
-    moving: Option<&'a mut Moving>,
-}
-
-impl Open<'_> {
-    pub(crate) fn shard(&self) -> &Shard {
-        self.shard
-    }
-
-    /// Whether new transactions are refused because the copy is about to freeze.
-    pub(crate) fn is_draining(&self) -> bool {
-        self.moving.as_ref().is_some_and(|moving| moving.draining.is_some())
-    }
-
-    /// Whether this many more changes are allowed now.
-    pub(crate) fn has_room(&self, changes: u64) -> bool {
-        self.moving.as_ref().is_none_or(|moving| moving.has_room(changes))
-    }
-
-    /// Sets or removes a key for a transaction. `led_ms` is the group's led time.
-    pub(crate) fn install_write(&mut self, key: &[u8], value: Option<&[u8]>, expiry: Expiry, led_ms: u64) {
-        if self.shard.install_write(key, value, expiry, led_ms) {
-            self.touch(|| DirtyItem::Key(Key::from(key)));
-        }
-    }
-
-    /// Removes a key that has expired.
-    pub(crate) fn remove_expired(&mut self, key: &[u8]) {
-        self.shard.remove_expired(key);
-        self.touch(|| DirtyItem::Key(Key::from(key)));
-    }
-
-    /// Records the changes of the shard until a led time.
-    pub(crate) fn watch(&mut self, until_ms: u64, previous: bool) {
-        self.shard.watch(until_ms, previous);
-    }
-
-    /// Changes when a key expires, for a transaction. `led_ms` is the group's led time.
-    pub(crate) fn expire(&mut self, key: &[u8], expiry: Expiry, led_ms: u64) {
-        if self.shard.expire(key, expiry, led_ms) {
-            self.touch(|| DirtyItem::Key(Key::from(key)));
-        }
-    }
-
-    /// Records the reply to a transaction. Without a reply, it only updates the floor and the newest stamp of
-    /// the client's row.
-    pub(crate) fn record(&mut self, head: &Head, context: &Context<'_>, reply: Option<&Reply>) {
-        self.shard.record(head, context, reply);
-        self.touch(|| DirtyItem::Row(head.client));
-    }
-
-    /// Replaces the transaction record with this number, or removes it.
-    pub(crate) fn set_record(&mut self, number: u64, record: Option<Record>) {
-        // An undecided record doesn't move with the shard.
-        let moves = record.as_ref().is_none_or(|record| !record.is_undecided());
-        self.shard.change_txns(|shard, txns, digest| txns.set_record(shard, number, record, digest));
-        if moves {
-            self.touch(|| DirtyItem::Record(number));
-        }
-    }
-
-    /// Changes locks or waiting requests, which don't move with the shard.
-    pub(crate) fn change_txns<T>(
-        &mut self,
-        change: impl FnOnce(ShardId, &mut Txns, &mut StateDigest) -> T,
-    ) -> T {
-        self.shard.change_txns(change)
-    }
-
-    fn touch(&mut self, item: impl FnOnce() -> DirtyItem) {
-        if let Some(moving) = &mut self.moving {
-            moving.dirty.touch(self.shard.id(), item());
-        }
-    }
-}
-
 impl Moving {
     /// Whether this many more changes are allowed now.
     fn has_room(&self, changes: u64) -> bool {
@@ -261,7 +178,7 @@ impl OutgoingMove {
 impl ShardSlot {
     /// The slot of a shard that the group serves from the start of the cluster.
     pub(crate) fn genesis(shard: ShardId) -> ShardSlot {
-        let copy = Copy { epoch: Epoch(1), shard: Arc::new(Shard::new(shard)), phase: Phase::Serving };
+        let copy = Copy::new(shard, Epoch(1), Phase::Serving);
         ShardSlot { fence: Epoch(1), gone: None, copy: Some(copy) }
     }
 
@@ -286,10 +203,16 @@ impl ShardSlot {
 
     /// The copy, if it serves.
     pub(crate) fn serving(&self) -> Result<&Shard, NotServing> {
+        let copy = self.current()?;
+        if copy.is_stopped() { Err(NotServing::Awaiting) } else { Ok(&copy.shard) }
+    }
+
+    /// The copy, if this group is the present owner of the shard.
+    pub(crate) fn current(&self) -> Result<&Copy, NotServing> {
         let Some(copy) = &self.copy else { return Err(NotServing::Gone(self.gone)) };
         match &copy.phase {
-            Phase::Serving | Phase::Moving(_) => Ok(&copy.shard),
-            Phase::Frozen(_) if mutants::is_on(Mutant::FrozenAnswersReads) => Ok(&copy.shard),
+            Phase::Serving | Phase::Moving(_) => Ok(copy),
+            Phase::Frozen(_) if mutants::is_on(Mutant::FrozenAnswersReads) => Ok(copy),
             Phase::Frozen(frozen) => Err(NotServing::Gone(Some(frozen.departure.owner()))),
             Phase::Staging(_) => Err(NotServing::Awaiting),
         }
@@ -303,20 +226,16 @@ impl ShardSlot {
         }
     }
 
-    /// The led time at which the next key expires, in ms. Keys expire only in a copy that serves.
+    /// The led time at which the next key or a pause expires, in ms. Keys expire only in a copy that serves.
     pub(crate) fn expires_at(&self) -> Option<u64> {
-        self.serving().ok()?.expires_at()
+        let copy = self.current().ok()?;
+        if copy.is_stopped() { copy.paused_until() } else { copy.shard.expires_at() }
     }
 
     /// The copy for changes, if it serves. The caller must update the digest of all slots.
     pub(crate) fn open(&mut self) -> Result<Open<'_>, NotServing> {
         self.serving()?;
-        let Some(Copy { shard, phase, .. }) = &mut self.copy else { return Err(NotServing::Gone(self.gone)) };
-        let moving = match phase {
-            Phase::Moving(moving) => Some(Arc::make_mut(moving)),
-            Phase::Serving | Phase::Frozen(_) | Phase::Staging(_) => None,
-        };
-        Ok(Open { shard: Arc::make_mut(shard), moving })
+        self.copy.as_mut().map(Copy::open).ok_or(NotServing::Gone(self.gone))
     }
 
     /// The outgoing move of the copy, if there is one.
@@ -372,8 +291,7 @@ impl ShardSlot {
 
     /// Whether the copy was waiting for its transactions to end before it freezes, and they have ended.
     pub(crate) fn is_drained(&self) -> bool {
-        let Some(Copy { shard, phase: Phase::Moving(moving), .. }) = &self.copy else { return false };
-        moving.draining.is_some() && shard.txns().may_freeze()
+        self.is_draining() && self.copy.as_ref().is_some_and(Copy::may_freeze)
     }
 
     pub(crate) fn is_staging(&self) -> bool {
@@ -391,7 +309,7 @@ impl ShardSlot {
             let mut again = Shard::from_parts(shard.id(), data, sessions, txns);
             again.set_offset_ms(shard.offset_ms());
             let phase = copy.phase.record().into_phase(dirty.unwrap_or_default());
-            Copy { epoch: copy.epoch, shard: Arc::new(again), phase }
+            Copy { epoch: copy.epoch, shard: Arc::new(again), phase, mirror: copy.mirror.clone() }
         });
         ShardSlot { fence: self.fence, gone: self.gone, copy }
     }
@@ -421,6 +339,9 @@ impl ShardSlot {
             }
             if let Some(dirty) = copy.phase.dirty() {
                 digest.replace(StateDigest::default(), dirty.digest());
+            }
+            if let Some(mirror) = &copy.mirror {
+                digest.replace(StateDigest::default(), mirror.digest);
             }
         }
         digest
@@ -490,10 +411,11 @@ impl ShardSlot {
             Phase::Frozen(_) => mutants::is_on(Mutant::FrozenTakesWrites),
             Phase::Moving(_) | Phase::Staging(_) => false,
         };
-        if let Some(Copy { shard, phase, .. }) = &mut self.copy
-            && may_write(phase)
+        if let Some(copy) = &mut self.copy
+            && may_write(&copy.phase)
+            && !copy.is_stopped()
         {
-            let shard = Arc::make_mut(shard);
+            let shard = Arc::make_mut(&mut copy.shard);
             let before = shard.digest_with_changelog();
             let reply = shard.apply(request, head, context);
             digest.replace(before, shard.digest_with_changelog());
@@ -570,12 +492,13 @@ impl ShardSlot {
         limits: &Limits,
         log_time: LogTime,
     ) -> HandoffReply {
+        let may_freeze = self.copy.as_ref().is_some_and(Copy::may_freeze);
         let Some(Copy { shard, phase, .. }) = &mut self.copy else { return HandoffReply::NOTHING };
         let Phase::Moving(moving) = phase else { return HandoffReply::NOTHING };
         if moving.departure.epoch != epoch {
             return HandoffReply::NOTHING;
         }
-        if !shard.txns().may_freeze() {
+        if !may_freeze {
             // No new transaction begins. When the last one ends, the freeze is retried in the same step.
             let changed = moving.draining != Some(staged);
             Arc::make_mut(moving).draining = Some(staged);
@@ -678,7 +601,7 @@ impl ShardSlot {
     /// it.
     fn declined(&self, epoch: Epoch) -> bool {
         let leaves_with = self.departure().map(|departure| departure.epoch);
-        let since = self.serving().ok().and(self.owned());
+        let since = self.current().ok().and(self.owned());
         since.is_some_and(|since| since < epoch) && epoch <= self.fence && leaves_with != Some(epoch)
     }
 
@@ -758,7 +681,7 @@ impl ShardSlot {
     ) -> (HandoffReply, Option<LogTime>, Option<Copy>) {
         let nothing = (HandoffReply::NOTHING, None, None);
         let (id, epoch) = (chunk.shard, chunk.epoch);
-        let Some(Copy { epoch: found, shard, phase }) = &mut self.copy else { return nothing };
+        let Some(Copy { epoch: found, shard, phase, mirror }) = &mut self.copy else { return nothing };
         let Phase::Staging(staging) = phase else { return nothing };
         let fits = *found == epoch && staging.at == chunk.from && staging.mismatches < MISMATCHES_MAX;
         let countable = |seal: &Seal| seal.revision.max(seal.tickets).max(seal.changes_end) <= COUNT_MAX;
@@ -775,7 +698,10 @@ impl ShardSlot {
             copy.set_offset_ms(shard_ms.cast_signed().saturating_sub(led_ms.cast_signed()));
         }
         for item in mem::take(&mut chunk.items) {
-            copy.install(item);
+            match item {
+                Item::Mirror(state) => *mirror = Some(Mirrored::new(id, *state, None)),
+                item => copy.install(item),
+            }
         }
         Arc::make_mut(staging).advance(&chunk);
         let Some(seal) = chunk.seal.as_ref().filter(|_| chunk.is_last()) else {
@@ -896,7 +822,7 @@ fn seal(shard: &Shard, changes_end: u64, log_time: LogTime) -> Seal {
 }
 
 fn staging_copy(shard: ShardId, epoch: Epoch, staging: Staging) -> Copy {
-    Copy { epoch, shard: Arc::new(Shard::new(shard)), phase: Phase::Staging(Arc::new(staging)) }
+    Copy::new(shard, epoch, Phase::Staging(Arc::new(staging)))
 }
 
 fn sweep(seal: &Seal) -> Sweep {
@@ -904,7 +830,7 @@ fn sweep(seal: &Seal) -> Sweep {
     Sweep { after, lowest, oldest: seal.oldest }
 }
 
-fn is_valid(item: &Item, shard: ShardId, limits: &Limits, shards: u16) -> bool {
+pub(crate) fn is_valid(item: &Item, shard: ShardId, limits: &Limits, shards: u16) -> bool {
     match item {
         Item::Key { key, value } => {
             let value_bytes_max = limits.value_bytes_max;
@@ -916,6 +842,7 @@ fn is_valid(item: &Item, shard: ShardId, limits: &Limits, shards: u16) -> bool {
         Item::Record { number, record } => {
             record.as_ref().is_none_or(|bytes| is_record_that_moves(*number, bytes))
         }
+        Item::Mirror(_) => true,
         Item::ShardTime(shard_ms) => *shard_ms <= COUNT_MAX,
         Item::Change(change) => {
             let previous = change.previous.as_ref();

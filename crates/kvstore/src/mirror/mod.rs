@@ -1,20 +1,30 @@
-//! Finds the differences that bring a copy of a cluster up to date. No write passes through this module.
+//! The replicated part of a mirror, which keeps a *secondary* cluster equal to a recent moment of the *primary* (P15).
+//! No write passes through this module: a shard that isn't primary just doesn't serve.
 //!
-//! The *records* of a shard are its pairs, with versions and deadlines, and its session rows. There are two ways to find
-//! those that differ, and both read cluster snapshots:
+//! The program `kvmirror` makes all decisions. Each *round* takes a cluster snapshot of the primary, the *cut*, and
+//! sends the *records* that differ: pairs, with versions and deadlines, and session rows. The secondary stages them in
+//! a clone of each shard. When all clones are complete, they replace the shards.
 //!
-//! - [`MirrorQuery::Delta`] compares a group's part of two cluster snapshots. It skips the tree nodes that both share, so
-//!   its time depends on the number of changes, and writes need no bookkeeping.
-//! - Without a common base, shards with different digests are read as hashes, which a [`Comparison`] matches.
-//!
-//! Neither includes the writes that a committed transaction hasn't installed yet. The snapshot's
-//! [`Manifest`](crate::cluster_snapshot::Manifest) has those.
+//! - `state`: the role of a shard, and its last round.
+//! - `command`, `apply`, `roles`: the log entries, and their effects.
+//! - `staged`: the clone in which a round is staged.
+//! - `query`, `read`: the reads that find differences.
 
-mod comparison;
+mod apply;
+mod command;
 mod query;
 mod read;
+mod roles;
+mod staged;
+mod state;
 
-pub use comparison::{Comparison, Difference, Side};
+pub use command::{Action, MirrorCommand, Part, RoleChange, pending_write};
 pub use query::{MirrorAnswer, MirrorQuery, RecordKey};
+pub use state::{
+    Contents, Era, Fork, MirrorReply, MirrorState, Pair, Progress, Role, Round, ShardReport, Side,
+};
 
-pub(crate) use read::read;
+pub(crate) use apply::apply;
+pub(crate) use read::{read, read_live, staged_items};
+pub(crate) use roles::end_pauses;
+pub(crate) use staged::{Mirrored, Staged};

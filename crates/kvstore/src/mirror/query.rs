@@ -1,4 +1,4 @@
-//! The reads of a mirror in a group's part of a cluster snapshot, and their answers.
+//! The reads of a mirror in a cut or in the present state of a group, and their answers.
 
 use bincode::{Decode, Encode};
 use paxos::ids::ClientId;
@@ -6,6 +6,8 @@ use shardmaster::ids::ShardId;
 
 use crate::cluster_snapshot::ClusterSnapshotId;
 use crate::handoff::Item;
+use crate::limits::Limits;
+use crate::mirror::{MirrorState, ShardReport};
 
 /// Identifies a record in its shard. Pairs come before session rows.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
@@ -22,7 +24,11 @@ impl RecordKey {
         match item {
             Item::Key { key, .. } => Some(RecordKey::Pair(key.clone())),
             Item::Row { client, .. } => Some(RecordKey::Session(*client)),
-            Item::Record { .. } | Item::ShardTime(_) | Item::Change(_) | Item::Changelog { .. } => None,
+            Item::Record { .. }
+            | Item::ShardTime(_)
+            | Item::Change(_)
+            | Item::Changelog { .. }
+            | Item::Mirror(_) => None,
         }
     }
 }
@@ -39,8 +45,8 @@ pub enum MirrorQuery {
         /// The last record seen.
         after: Option<(ShardId, RecordKey)>,
     },
-    /// The hash of the records and the revision of each shard. It doesn't depend on the cluster or the group.
-    Digests(Vec<ShardId>),
+    /// The reports of all shards, and the limits.
+    Reports,
     /// The hashes of the next records of a shard.
     Hashes {
         /// The shard.
@@ -55,15 +61,21 @@ pub enum MirrorQuery {
         /// The records.
         keys: Vec<RecordKey>,
     },
+    /// The next changes in the changelogs of these shards, each after a version.
+    Changes(Vec<(ShardId, u64)>),
+    /// The newest state of any shard.
+    Newest,
 }
 
 /// The answer to a [`MirrorQuery`]. Each page has a flag that says whether it is the last one.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum MirrorAnswer {
-    /// To `Delta` and `Records`.
+    /// To `Delta`, `Records` and `Changes`.
     Records(Vec<(ShardId, Item)>, bool),
-    /// To `Digests`, in the order of the query.
-    Digests(Vec<u128>),
+    /// To `Reports`.
+    Reports(Vec<ShardReport>, Box<Limits>),
     /// To `Hashes`.
     Hashes(Vec<(RecordKey, u128)>, bool),
+    /// To `Newest`. `None` if the group has no shard.
+    Newest(Option<Box<MirrorState>>),
 }

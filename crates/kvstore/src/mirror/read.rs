@@ -3,13 +3,14 @@
 use std::ops::Bound;
 
 use imbl::ordmap::DiffItem;
+use paxos::codec;
 use paxos::ids::ClientId;
 use shardmaster::ids::ShardId;
 
 use crate::btree::Value;
 use crate::digest::{StateDigest, hash_pair};
-use crate::handoff::{Item, key_bytes, key_item, row_bytes, row_item};
-use crate::mirror::{MirrorAnswer, MirrorQuery, RecordKey};
+use crate::handoff::{Copy, Item, key_bytes, key_item, row_bytes, row_item};
+use crate::mirror::{Contents, MirrorAnswer, MirrorQuery, RecordKey, ShardReport};
 use crate::query::page;
 use crate::session::Row;
 use crate::shard::Shard;
@@ -19,9 +20,22 @@ use crate::store::Store;
 pub(crate) fn read(state: &Store, base: Option<&Store>, query: &MirrorQuery) -> Option<MirrorAnswer> {
     match query {
         MirrorQuery::Delta { shards, after, .. } => delta(state, base, shards, after.as_ref()),
-        MirrorQuery::Digests(shards) => {
-            let digests = shards.iter().map(|shard| Some(copy(state, *shard)?.records_hash()));
-            digests.collect::<Option<_>>().map(MirrorAnswer::Digests)
+        MirrorQuery::Reports => {
+            let reports = state.complete_copies().map(|copy| report(state, copy));
+            Some(MirrorAnswer::Reports(reports.collect(), Box::new(state.limits().clone())))
+        }
+        MirrorQuery::Newest => {
+            let mirrored = state.complete_copies().filter_map(|copy| Some(&copy.mirror.as_ref()?.state));
+            let newest = mirrored.max_by_key(|state| state.recency()).copied();
+            let any = || state.complete_copies().next().map(Copy::mirror_state);
+            Some(MirrorAnswer::Newest(newest.or_else(any).map(Box::new)))
+        }
+        MirrorQuery::Changes(shards) => {
+            let all = shards.iter().filter_map(|(id, after)| {
+                Some(changes(copy(state, *id)?, *after).map(|item| (item.bytes(), (*id, item))))
+            });
+            let (changes, is_last) = page(all.flatten(), usize::MAX);
+            Some(MirrorAnswer::Records(changes, is_last))
         }
         MirrorQuery::Hashes { shard, after } => {
             let empty = Shard::new(*shard);
@@ -35,6 +49,55 @@ pub(crate) fn read(state: &Store, base: Option<&Store>, query: &MirrorQuery) -> 
             Some(records(keys.iter().map(|key| (*shard, Record::find(copy, key)))))
         }
     }
+}
+
+/// Answers a query about the present state, in which a frozen copy may be outdated.
+pub(crate) fn read_live(store: &Store, query: &MirrorQuery) -> Option<MirrorAnswer> {
+    if let MirrorQuery::Hashes { shard, .. } | MirrorQuery::Records { shard, .. } = query {
+        store.owned_copy(*shard)?;
+    }
+    let mut answer = read(store, None, query)?;
+    if let MirrorAnswer::Reports(reports, _) = &mut answer {
+        reports.retain(|report| store.owned_copy(report.shard).is_some());
+    }
+    Some(answer)
+}
+
+pub(super) fn report(store: &Store, copy: &Copy) -> ShardReport {
+    let (shard, data) = (&copy.shard, copy.shard.data());
+    let contents = Contents {
+        revision: data.revision,
+        hash: shard.records_hash(),
+        shard_ms: shard.time_ms(store.led_time.ms),
+        changelog: data.changelog.as_ref().map(|changelog| (changelog.floor(), changelog.previous_after())),
+    };
+    let staged = copy.staged().map(|staged| staged.progress);
+    ShardReport {
+        shard: shard.id(),
+        state: copy.mirror_state(),
+        staged,
+        contents,
+        keys: data.pairs.len() as u64,
+        sessions: shard.sessions().rows.len() as u64,
+    }
+}
+
+/// The items that turn a new clone of a copy into the staged one. A checkpoint stores only these.
+pub(crate) fn staged_items<'a>(copy: &'a Shard, staged: &'a Shard) -> impl Iterator<Item = Item> {
+    let pending = staged.txns().records();
+    let pending =
+        pending.map(|(number, record)| Item::Record { number, record: Some(codec::encode(&**record)) });
+    changed(copy, staged, None).map(Record::item).chain(pending).chain(changes(staged, 0))
+}
+
+pub(super) fn changed_keys<'a>(old: &'a Shard, new: &'a Shard) -> impl Iterator<Item = RecordKey> {
+    changed(old, new, None).map(Record::key)
+}
+
+fn changes(shard: &Shard, after: u64) -> impl Iterator<Item = Item> {
+    let changes =
+        shard.data().changelog.iter().flat_map(move |changelog| changelog.changes_after(after, None));
+    changes.map(|(version, change)| Item::Change(change.to_change(version)))
 }
 
 fn copy(state: &Store, shard: ShardId) -> Option<&Shard> {

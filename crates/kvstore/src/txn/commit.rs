@@ -14,7 +14,7 @@ use paxos::mutants::{self, Mutant};
 use shardmaster::ids::ShardId;
 
 use crate::command::{BusyReason, Refusal, Reply, Request};
-use crate::handoff::NotServing;
+use crate::handoff::{NotServing, Open};
 use crate::key::shard_of;
 use crate::limits::KEY_BYTES_MAX;
 use crate::session::{Context, Head};
@@ -39,6 +39,16 @@ pub(crate) struct Changes {
 }
 
 impl Changes {
+    /// Makes the changes in a shard. `led_ms` is the group's led time.
+    pub(crate) fn install(&self, open: &mut Open<'_>, led_ms: u64) {
+        for (key, value, expiry) in self.writes() {
+            open.install_write(key, value, expiry, led_ms);
+        }
+        for (key, expiry) in self.other_expiries() {
+            open.expire(key, expiry, led_ms);
+        }
+    }
+
     /// The written keys with their new values, and when they expire.
     pub(crate) fn writes(&self) -> impl Iterator<Item = (&[u8], Option<&[u8]>, Expiry)> {
         self.writes.iter().map(|(key, value)| {
@@ -465,7 +475,7 @@ pub(crate) fn apply_between(
 
 /// Whether the keys are in order, in their shard and within the limits. Anything else must not get into the
 /// tables of a shard.
-fn is_well_formed(store: &Store, command: &TxnCommand) -> bool {
+pub(crate) fn is_well_formed(store: &Store, command: &TxnCommand) -> bool {
     let shards = store.shard_count();
     let fits = |shard: ShardId, key: &[u8]| key.len() <= KEY_BYTES_MAX && shard_of(key, shards) == shard;
     match command {
@@ -579,14 +589,7 @@ fn apply_decision(
 /// Writes the new values of a transaction, and sets when keys expire.
 fn install(store: &mut Store, shard: ShardId, changes: &Changes) -> Result<(), NotServing> {
     let led_ms = store.led_time.ms;
-    store.open(shard, |open| {
-        for (key, value, expiry) in changes.writes() {
-            open.install_write(key, value, expiry, led_ms);
-        }
-        for (key, expiry) in changes.other_expiries() {
-            open.expire(key, expiry, led_ms);
-        }
-    })
+    store.open(shard, |open| changes.install(open, led_ms))
 }
 
 /// Delivers the vote for a lock that was granted after waiting. If another group serves the home shard, the

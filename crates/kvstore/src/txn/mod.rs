@@ -27,7 +27,7 @@ pub use messages::{
     TxnStatus,
 };
 
-pub(crate) use commit::{apply_between, apply_txn, deliver_grant, park, refuse_waiters};
+pub(crate) use commit::{apply_between, apply_txn, deliver_grant, is_well_formed, park, refuse_waiters};
 pub(crate) use ephemeral::{Due, LastBatch};
 pub(crate) use foresee::foresee;
 pub(crate) use hashed::Hashed;

@@ -201,6 +201,14 @@ impl Txns {
         Some(parked)
     }
 
+    /// Removes everything but the counter of numbers.
+    pub(crate) fn clear(&mut self, shard: ShardId, digest: &mut StateDigest) {
+        let mut own = StateDigest::default();
+        self.add_to(shard, &mut own);
+        digest.replace(own, StateDigest::default());
+        *self = Txns::with_tickets(self.tickets);
+    }
+
     /// Adds the whole table to the digest.
     pub(crate) fn add_to(&self, shard: ShardId, digest: &mut StateDigest) {
         for record in self.records.values() {

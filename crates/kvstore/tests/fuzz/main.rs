@@ -67,7 +67,11 @@ fn fuzz_group_requests() {
     let fresh = store(small_limits());
     let mut restoring = Store::awaiting_backup(small_limits(), SHARDS, &[ShardId(0)]);
     log(&mut restoring, &begin_restore());
+    let secondary = seeds::secondary();
     Target::new("store_group_request", entries()).run(|bytes| {
+        let mut mirrored = secondary.clone();
+        log(&mut mirrored, bytes);
+        assert_eq!(store(seeds::limits()).restore(&mut mirrored.pages()).as_ref(), Ok(&mirrored));
         log(&mut restoring.clone(), bytes);
         let mut store = fresh.clone();
         let replies = log(&mut store, bytes);
@@ -137,7 +141,8 @@ fn fuzz_queries() {
             shards: vec![shard],
             after: None,
         }),
-        ClusterSnapshotQuery::Mirror(MirrorQuery::Digests(vec![shard])),
+        ClusterSnapshotQuery::Mirror(MirrorQuery::Reports),
+        ClusterSnapshotQuery::Mirror(MirrorQuery::Changes(vec![(shard, 0)])),
         ClusterSnapshotQuery::Mirror(MirrorQuery::Hashes { shard, after: Some(RecordKey::Pair(Vec::new())) }),
         ClusterSnapshotQuery::Mirror(MirrorQuery::Records {
             shard,
@@ -145,7 +150,7 @@ fn fuzz_queries() {
         }),
     ];
     queries.extend(in_snapshot.map(|query| Query::InClusterSnapshot(SNAPSHOT, query.into())));
-    queries.push(Query::ClusterSnapshotCount);
+    queries.extend([Query::ClusterSnapshotCount, Query::Mirror(MirrorQuery::Newest.into())]);
     queries.extend(groups().iter().flat_map(Store::duties).map(|duty| duty.pull()));
     let stores = [groups(), vec![served]].concat();
     Target::new("store_query", queries.iter().map(codec::encode).collect()).run(|bytes| {

@@ -7,6 +7,7 @@ use kvstore::command::{Op, Request, ShardId};
 use kvstore::entry::GroupCommand;
 use kvstore::handoff::{Chunk, CopyPosition, HandoffCommand, Item, Position};
 use kvstore::limits::Limits;
+use kvstore::mirror::{self, Action, Era, MirrorCommand, Pair, RoleChange, Side};
 use kvstore::query::{Change, ChangeKind};
 use kvstore::store::Store;
 use kvstore::txn::{Compare, Condition, Relation, Txn, TxnOp};
@@ -114,6 +115,11 @@ pub(crate) fn entries() -> Vec<Vec<u8>> {
         Item::Changelog { floor: 1, previous_after: Some(2) },
         Item::ShardTime(500),
     ];
+    let era = Era { timeline: 1, term: 2 };
+    let part = mirror::Part { round: 1, index: 1, items: items.clone(), end: None };
+    let changes = [RoleChange::Pause(300), RoleChange::Promote(era, 900), RoleChange::Unpair(3)];
+    entries.extend([Action::Stage(part.into()), Action::Install(1), Action::Depose(era)].map(of_mirror));
+    entries.extend(changes.map(|change| of_mirror(Action::Change(1, change))));
     let chunk = Chunk { shard, epoch, from, to, items, left: 2, changes_end: 9, seal: None };
     entries.push(between_groups(HandoffCommand::Chunk(chunk.into())));
     entries.push(between_groups(watch()));
@@ -141,6 +147,26 @@ pub(crate) fn begin_restore() -> Vec<u8> {
         revision: 9,
         log_time: LogTime(5),
     }))
+}
+
+fn of_mirror(action: Action) -> Vec<u8> {
+    let actions = vec![(ShardId(0), action)];
+    between_groups(GroupCommand::Mirror(MirrorCommand { peer: 7, ballot: 1, log_time: LogTime(5), actions }))
+}
+
+/// A store whose first shard is staging a round of a mirror.
+pub(crate) fn secondary() -> Store {
+    let pair = RoleChange::Pair(Pair { id: 7, peer: 7, side: Side::Target }, Era::default().next());
+    let items = vec![Item::Key { key: key(0, 0), value: Some((1, b"v".to_vec())) }];
+    let (mut store, mut batch) = (store(limits()), BatchBuilder::default());
+    for action in
+        [Action::Change(0, pair), Action::Stage(mirror::Part { round: 1, index: 0, items, end: None }.into())]
+    {
+        batch.push(&of_mirror(action));
+    }
+    batch.need(Formats::NEWEST);
+    apply_bytes(&mut store, &batch.finish(LogTime(2)));
+    store
 }
 
 fn watch() -> GroupCommand {

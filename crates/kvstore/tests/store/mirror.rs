@@ -7,7 +7,7 @@ use kvstore::cluster_snapshot::{
 };
 use kvstore::command::{Op, ShardId};
 use kvstore::handoff::Item;
-use kvstore::mirror::{Comparison, Difference, MirrorAnswer, MirrorQuery, RecordKey};
+use kvstore::mirror::{MirrorAnswer, MirrorQuery, RecordKey};
 use kvstore::query::{Answer, Query};
 use kvstore::txn::{Txn, TxnOp};
 use paxos::codec;
@@ -65,26 +65,36 @@ fn delta(group: &Group, id: ClusterSnapshotId, base: Option<ClusterSnapshotId>) 
 }
 
 /// Returns the records in which `NEXT` differs from `BASE`, without using the nodes that they share.
-fn compare(group: &Group, old: &Records, new: &Records) -> Records {
+fn compare(group: &Group) -> Records {
     let mut all = Records::new();
-    for shard in (0..SHARDS).map(ShardId) {
-        let [before, after] = [BASE, NEXT].map(|id| read(group, id, MirrorQuery::Digests(vec![shard])));
-        let mut comparison = Comparison::new(shard);
-        while let Some((side, query)) = comparison.request().filter(|_| before != after) {
-            let MirrorAnswer::Hashes(page, is_last) = read(group, [NEXT, BASE][side as usize], query) else {
-                panic!()
-            };
-            for (key, difference) in comparison.add(side, page, is_last) {
-                let query = MirrorQuery::Records { shard, keys: vec![key.clone()] };
-                let MirrorAnswer::Records(mut page, true) = read(group, NEXT, query) else { panic!() };
-                let key = (shard, key);
-                assert_eq!(difference == Difference::Missing, !old.contains_key(&key));
-                assert_eq!(difference == Difference::Extra, !new.contains_key(&key));
-                all.insert(key, page.remove(0).1);
-            }
+    for shard in
+        (0..SHARDS).map(ShardId).filter(|shard| hash(group, BASE, *shard) != hash(group, NEXT, *shard))
+    {
+        let [before, after] = [BASE, NEXT].map(|id| hashes(group, id, shard));
+        for (key, _) in before.symmetric_difference(&after) {
+            let query = MirrorQuery::Records { shard, keys: vec![key.clone()] };
+            let MirrorAnswer::Records(mut page, true) = read(group, NEXT, query) else { panic!() };
+            all.insert((shard, key.clone()), page.remove(0).1);
         }
     }
     all
+}
+
+fn hash(group: &Group, id: ClusterSnapshotId, shard: ShardId) -> u128 {
+    let MirrorAnswer::Reports(reports, _) = read(group, id, MirrorQuery::Reports) else { panic!() };
+    reports[usize::from(shard.0)].contents.hash
+}
+
+fn hashes(group: &Group, id: ClusterSnapshotId, shard: ShardId) -> BTreeSet<(RecordKey, u128)> {
+    let mut all: BTreeSet<(RecordKey, u128)> = BTreeSet::new();
+    loop {
+        let query = MirrorQuery::Hashes { shard, after: all.last().map(|(key, _)| key.clone()) };
+        let MirrorAnswer::Hashes(page, is_last) = read(group, id, query) else { panic!() };
+        all.extend(page);
+        if is_last {
+            return all;
+        }
+    }
 }
 
 /// Takes `NEXT`, and checks both ways to find its changes. Returns them.
@@ -93,7 +103,7 @@ fn check(group: &mut Group) -> Records {
     let (mut copy, whole) = (delta(group, BASE, None), delta(group, NEXT, None));
     assert_eq!(whole.len() as u64, group.store.keys() + group.store.sessions());
     let changes = delta(group, NEXT, Some(BASE));
-    assert!(compare(group, &copy, &whole) == changes);
+    assert!(compare(group) == changes);
     for (key, item) in changes.clone() {
         match item {
             Item::Key { value: None, .. } | Item::Row { row: None, .. } => {
@@ -162,7 +172,7 @@ fn a_digest_leaves_out_transactions_in_progress() {
             .log(0, &[codec::encode(&request(1, 1, 0, 0, Op::Ack)), codec::encode(&request(1, 2, 0, 0, op))]);
         assert_eq!(group.store.is_idle(), is_idle);
         take(&mut group, BASE);
-        digests.insert(codec::encode(&read(&group, BASE, MirrorQuery::Digests(vec![ShardId(0)]))));
+        digests.insert(hash(&group, BASE, ShardId(0)));
     }
     assert_eq!(digests.len(), 1);
 }

@@ -38,8 +38,10 @@ impl Formats {
     /// The former name of [`Formats::CHANGELOG_TRIMS`].
     #[deprecated(since = "0.3.0", note = "use `CHANGELOG_TRIMS`")]
     pub const HISTORY_TRIMS: Formats = Formats::CHANGELOG_TRIMS;
+    /// Adds the commands of mirrors.
+    pub const MIRRORS: Formats = Formats(7);
     /// The newest formats that this release can read.
-    pub const NEWEST: Formats = Formats::CHANGELOG_TRIMS;
+    pub const NEWEST: Formats = Formats::MIRRORS;
 
     /// Returns the formats of a batch version, and whether the batch begins with a piece of a long request.
     /// Returns `None` for a version that this release can't read.

@@ -86,6 +86,7 @@ pub(crate) fn item(item: &Item) -> String {
         Item::Row { client: id, row: None } => format!("{} gone", client(*id)),
         Item::Record { number, record: Some(_) } => format!("try {number}"),
         Item::Record { number, record: None } => format!("try {number} gone"),
+        Item::Mirror(state) => state.role.name().to_owned(),
         Item::ShardTime(ms) => format!("time {ms}"),
         Item::Change(change) => format!("change of {} at v{}", name(&change.key), change.version),
         Item::Changelog { floor, .. } => format!("history after v{floor}"),

@@ -736,7 +736,7 @@ impl World {
             let value = chunk.items.iter_mut().find_map(|item| match item {
                 Item::Key { value: Some((_, value)), .. } => value.first_mut(),
                 Item::Key { value: None, .. } | Item::Row { .. } | Item::Record { .. } => None,
-                Item::ShardTime(_) | Item::Change(_) | Item::Changelog { .. } => None,
+                Item::ShardTime(_) | Item::Change(_) | Item::Changelog { .. } | Item::Mirror(_) => None,
             });
             if let Some(byte) = value {
                 *byte = byte.wrapping_add(1);

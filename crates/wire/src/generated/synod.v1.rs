@@ -49,7 +49,7 @@ pub struct ServerFrame {
     /// time that it has received.
     #[prost(uint64, tag = "2")]
     pub log_time: u64,
-    /// Only in the first frame of a stream.
+    /// In the first frame of a stream, and whenever `cluster` or `mirror` has changed.
     #[prost(message, optional, tag = "3")]
     pub hello: ::core::option::Option<Hello>,
     /// Sent when the node learns of a newer routing table.
@@ -117,6 +117,24 @@ pub struct Hello {
     pub key_bytes_max: u32,
     #[prost(uint32, tag = "5")]
     pub value_bytes_max: u32,
+    /// absent if the cluster was never mirrored
+    #[prost(message, optional, tag = "6")]
+    pub mirror: ::core::option::Option<MirrorRole>,
+}
+/// The role of a cluster in a mirror. Clients follow the primary with the highest term of their timeline.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MirrorRole {
+    /// 16 bytes; the same in both clusters
+    #[prost(bytes = "bytes", tag = "1")]
+    pub pair: ::prost::bytes::Bytes,
+    /// grows with each failover, which may lose writes
+    #[prost(uint64, tag = "2")]
+    pub timeline: u64,
+    /// grows with each change of the primary
+    #[prost(uint64, tag = "3")]
+    pub term: u64,
+    #[prost(bool, tag = "4")]
+    pub primary: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Routing {
@@ -1411,6 +1429,33 @@ pub struct GroupMembers {
     /// Whether the group keeps its members when the cluster spreads replicas.
     #[prost(bool, tag = "8")]
     pub pinned: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MirrorRequest {
+    /// nodes of other clusters refuse the call
+    #[prost(bytes = "bytes", tag = "1")]
+    pub cluster: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "2")]
+    pub group: u32,
+    #[prost(uint64, tag = "3")]
+    pub generation: u64,
+    #[prost(oneof = "mirror_request::Kind", tags = "4, 5, 6")]
+    pub kind: ::core::option::Option<mirror_request::Kind>,
+}
+/// Nested message and enum types in `MirrorRequest`.
+pub mod mirror_request {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Kind {
+        /// kvstore::mirror::MirrorCommand
+        #[prost(bytes, tag = "4")]
+        Command(::prost::bytes::Bytes),
+        /// kvstore::mirror::MirrorQuery
+        #[prost(bytes, tag = "5")]
+        Query(::prost::bytes::Bytes),
+        /// hold_ms, then kvstore::cluster_snapshot::MirrorCut; needs no group
+        #[prost(bytes, tag = "6")]
+        Cut(::prost::bytes::Bytes),
+    }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TakeSnapshotRequest {
@@ -6169,6 +6214,30 @@ pub mod snapshots_client {
             req.extensions_mut().insert(GrpcMethod::new("synod.v1.Snapshots", "Submit"));
             self.inner.unary(req, path, codec).await
         }
+        /// The calls of kvmirror. Safe to repeat.
+        pub async fn mirror(
+            &mut self,
+            request: impl tonic::IntoRequest<super::MirrorRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SnapshotCallResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::PlainCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/synod.v1.Snapshots/Mirror",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("synod.v1.Snapshots", "Mirror"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -6196,6 +6265,14 @@ pub mod snapshots_server {
         async fn submit(
             &self,
             request: tonic::Request<super::SnapshotCallRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SnapshotCallResponse>,
+            tonic::Status,
+        >;
+        /// The calls of kvmirror. Safe to repeat.
+        async fn mirror(
+            &self,
+            request: tonic::Request<super::MirrorRequest>,
         ) -> std::result::Result<
             tonic::Response<super::SnapshotCallResponse>,
             tonic::Status,
@@ -6354,6 +6431,49 @@ pub mod snapshots_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = SubmitSvc(inner);
+                        let codec = crate::codec::PlainCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/synod.v1.Snapshots/Mirror" => {
+                    #[allow(non_camel_case_types)]
+                    struct MirrorSvc<T: Snapshots>(pub Arc<T>);
+                    impl<T: Snapshots> tonic::server::UnaryService<super::MirrorRequest>
+                    for MirrorSvc<T> {
+                        type Response = super::SnapshotCallResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::MirrorRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Snapshots>::mirror(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = MirrorSvc(inner);
                         let codec = crate::codec::PlainCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

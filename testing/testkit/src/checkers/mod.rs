@@ -75,6 +75,8 @@ pub struct Checkers {
     p12: P12,
     others: Vec<Box<dyn Checker>>,
     reference: Reference,
+    /// Whether a second cluster has a part of the history. Clients then check P11 and P12.
+    pub is_mirrored: bool,
     /// Number of chosen slots.
     pub chosen: u64,
     /// Number of those that only count time.
@@ -108,6 +110,7 @@ impl Checkers {
             p12: P12::default(),
             others,
             reference: Reference::new(genesis),
+            is_mirrored: false,
             chosen: 0,
             ticks: 0,
             moves: 0,
@@ -165,10 +168,10 @@ impl Checkers {
 
     /// Sets the figures that follow from the logs.
     pub fn count(&self, figures: &mut Figures) {
-        figures.chosen = self.chosen;
-        figures.moves = self.moves;
-        figures.member_changes = self.member_changes;
-        figures.expired = self.p12.expired;
+        figures.chosen += self.chosen;
+        figures.moves += self.moves;
+        figures.member_changes += self.member_changes;
+        figures.expired += self.p12.expired;
     }
 
     /// The groups that serve shards, and the shardmaster's group.
@@ -179,6 +182,9 @@ impl Checkers {
     fn notify_all(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
         self.p6.observe(seen)?;
         self.others.iter_mut().try_for_each(|checker| checker.observe(seen))?;
+        if self.is_mirrored {
+            return Ok(());
+        }
         self.p11.observe(seen)?;
         self.p12.observe(seen)
     }

@@ -28,6 +28,8 @@ pub struct Plan {
     pub timeout_ms: u64,
     /// When all faults end, in ms. P10 applies from then on.
     pub calm_ms: u64,
+    /// Whether the cluster is mirrored to a second one. The seed decides the faults of that one, and the switchovers.
+    pub is_mirrored: bool,
     /// The events, by time.
     pub events: Vec<Event>,
     /// The steps of each client, in order.

@@ -16,7 +16,7 @@
 //! between nodes. `keep` is the amount of log that a node keeps in memory for lagging replicas, and
 //! `checkpoint` the size of the log at which it writes a checkpoint, both in bytes. `patience` is the timeout
 //! of a client's operation. At `calm` all faults end. `spares=1` in the line `cluster` adds a node without
-//! replicas.
+//! replicas. The line `mirror` adds a second cluster, with switchovers between the two.
 //!
 //! # Events
 //!
@@ -169,6 +169,9 @@ impl fmt::Display for Plan {
         let Log { keep_bytes, checkpoint_bytes } = self.log;
         writeln!(f, "log keep={keep_bytes} checkpoint={checkpoint_bytes}")?;
         writeln!(f, "patience {}ms\ncalm {}ms", self.timeout_ms, self.calm_ms)?;
+        if self.is_mirrored {
+            writeln!(f, "mirror")?;
+        }
         self.events.iter().try_for_each(|event| writeln!(f, "{event}"))?;
         for (client, steps) in &self.clients {
             steps.iter().try_for_each(|step| writeln!(f, "client {client}: {step}"))?;
@@ -377,6 +380,7 @@ struct Draft {
     log: Option<Log>,
     timeout_ms: Option<u64>,
     calm_ms: Option<u64>,
+    is_mirrored: bool,
     events: Vec<Event>,
     clients: std::collections::BTreeMap<u32, Vec<Step>>,
 }
@@ -391,6 +395,7 @@ impl Draft {
             "log" => self.log = Some(log(words)?),
             "patience" => self.timeout_ms = Some(words.with_unit("ms")?),
             "calm" => self.calm_ms = Some(words.with_unit("ms")?),
+            "mirror" => self.is_mirrored = true,
             "at" => self.events.push(event(words)?),
             "client" => {
                 let client = with_unit(words.word()?, ":")?;
@@ -402,11 +407,11 @@ impl Draft {
     }
 
     fn finish(self) -> Option<Plan> {
-        let Draft { seed, shape, network, log, timeout_ms, calm_ms, mut events, clients } = self;
+        let Draft { seed, shape, network, log, timeout_ms, calm_ms, is_mirrored, mut events, clients } = self;
         events.sort_by_key(|event| event.at_ms);
         let (seed, shape, network) = (seed?, shape?, network?);
         let (log, timeout_ms, calm_ms) = (log?, timeout_ms?, calm_ms?);
-        Some(Plan { seed, shape, network, log, timeout_ms, calm_ms, events, clients })
+        Some(Plan { seed, shape, network, log, timeout_ms, calm_ms, is_mirrored, events, clients })
     }
 }
 

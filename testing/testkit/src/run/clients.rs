@@ -126,6 +126,18 @@ impl Clients {
         Clients { recorder, calls, keys, snapshots, working }
     }
 
+    /// No clients.
+    pub(super) fn none() -> Clients {
+        let (recorder, calls, keys, working) = Default::default();
+        Clients {
+            recorder,
+            calls,
+            keys,
+            snapshots: Snapshots::new(Recorder::default(), BTreeSet::new()),
+            working,
+        }
+    }
+
     /// Adds a client that restores a backup.
     pub(super) fn restore(&mut self, backup: Backup, cluster: Arc<Cluster>) {
         self.working.spawn(async move { backup.restore(&cluster).await });
@@ -142,8 +154,15 @@ impl Clients {
 /// Sets a key that expires, and reads it until it is gone.
 async fn lend(calls: &Calls, cluster: &Cluster, client: &Client, what: String, key: &str, ttl_ms: u64) {
     let put = client.put_for(key.as_bytes(), b"lent", Duration::from_millis(ttl_ms));
+    let began_us = cluster.now_us();
     if calls.call(cluster, what, put).await.is_some() {
         until_gone(cluster, client, key, ttl_ms).await;
+        // The checker of P12 is more exact, but can't follow a key to another cluster.
+        let lived_ms = (cluster.now_us() - began_us) / 1_000;
+        if lived_ms + 5 < ttl_ms * 99 / 100 && !cluster.has_jumps {
+            let detail = format!("{key} was to live for {ttl_ms} ms, and is gone after {lived_ms} ms");
+            cluster.observer.violated(Violation { property: "P12", detail });
+        }
     }
 }
 

@@ -59,6 +59,8 @@ pub(super) struct Cluster {
     clients: AtomicU64,
     /// Whether the plan changes the members of groups.
     pub(super) changes_members: bool,
+    /// Whether the plan lets clocks jump.
+    pub(super) has_jumps: bool,
     /// Pending requests to the shardmaster.
     orders: Mutex<JoinSet<()>>,
 }
@@ -78,6 +80,7 @@ impl Cluster {
                 .events
                 .iter()
                 .any(|event| matches!(event.action, Action::Members(..) | Action::Replace { .. })),
+            has_jumps: plan.events.iter().any(|event| matches!(event.action, Action::Jump(..))),
             orders: Mutex::default(),
         }
     }
@@ -106,6 +109,11 @@ impl Cluster {
             sleep(POLL).await;
         }
         Ok(())
+    }
+
+    /// Gives the clients other sessions than those of another value for the same cluster.
+    pub(super) fn reseed(&mut self, salt: u64) {
+        self.seed ^= salt << 24;
     }
 
     fn nodes(&self) -> Vec<u32> {

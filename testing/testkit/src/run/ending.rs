@@ -16,7 +16,7 @@ use crate::observer::RunObserver;
 /// Maximum time from the last fault to an answer, and from the last operation to rest (P10).
 const BOUND: Duration = Duration::from_secs(10);
 /// Maximum time until the clients have finished.
-const WORK: Duration = Duration::from_secs(300);
+pub(super) const WORK: Duration = Duration::from_secs(300);
 /// If no entry was chosen for this time, all nodes know of the last one.
 const QUIET: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -106,7 +106,7 @@ async fn members(cluster: &Cluster) -> Option<String> {
     }
 }
 
-async fn contents(cluster: &Arc<Cluster>, clients: &Clients) -> BTreeMap<Vec<u8>, Vec<u8>> {
+pub(super) async fn contents(cluster: &Arc<Cluster>, clients: &Clients) -> BTreeMap<Vec<u8>, Vec<u8>> {
     let mut contents = BTreeMap::new();
     let connecting = clients.calls.call(cluster, "auditor: connect".to_string(), cluster.client());
     let Some(auditor) = connecting.await else { return contents };

@@ -6,6 +6,7 @@ mod cluster;
 mod ending;
 mod faults;
 mod holders;
+mod mirror;
 mod panics;
 mod snapshots;
 mod watchers;
@@ -88,6 +89,10 @@ fn run_cluster(plan: &Plan, options: &Options, restored: Option<Backup>) -> (Rep
         runtime.block_on(async {
             let observer =
                 Arc::new(RunObserver::new(checkers(plan, options, restored.is_some()), options.trace));
+            if plan.is_mirrored {
+                with_mirror(plan, options, &observer).await;
+                return (observer, None);
+            }
             let backup = through(plan, &observer, restored).await;
             (observer, backup)
         })
@@ -104,11 +109,28 @@ fn run_cluster(plan: &Plan, options: &Options, restored: Option<Backup>) -> (Rep
     (Report { violation, figures, hash, trace }, backup)
 }
 
+/// Runs two clusters. The observer of the source also gets the violation and the figures of the target.
+async fn with_mirror(plan: &Plan, options: &Options, source: &Arc<RunObserver>) {
+    let target = Arc::new(
+        RunObserver::new(checkers(&mirror::target_plan(plan), options, false), options.trace)
+            .named("target: "),
+    );
+    let result = Box::pin(mirror::through(plan, [source.clone(), target.clone()])).await;
+    if let Some(Violation { property, detail }) = target.violation() {
+        source.violated(Violation { property, detail: format!("in the target: {detail}") });
+    }
+    if let Err(detail) = result {
+        source.violated(Violation { property: "P15", detail });
+    }
+    source.count(|figures| figures.add(&target.finish().0));
+}
+
 fn checkers(plan: &Plan, options: &Options, awaits_backup: bool) -> Checkers {
     let groups: Vec<_> = routing::groups(plan.shape.groups).collect();
     let genesis = Genesis::spread(Limits::default(), plan.shape.shards, &groups);
     let genesis = genesis.expect("a plan has at least one shard a group");
     let mut checkers = Checkers::new(if awaits_backup { genesis.awaiting_backup() } else { genesis });
+    checkers.is_mirrored = plan.is_mirrored;
     if options.canary {
         checkers.push(Box::new(Canary));
     }
@@ -116,13 +138,7 @@ fn checkers(plan: &Plan, options: &Options, awaits_backup: bool) -> Checkers {
 }
 
 async fn through(plan: &Plan, observer: &Arc<RunObserver>, restored: Option<Backup>) -> Option<Backup> {
-    let (min, max) = plan.network.delay_us;
-    let delay = (Duration::from_micros(min), Duration::from_micros(max));
-    let options = WorldOptions { delay, observer: Some(observer.clone()), ..WorldOptions::new(plan.seed) };
-    let world = match World::new(options).await {
-        Ok(world) => world,
-        Err(not_here) => unreachable!("the runtime was made for it: {not_here}"),
-    };
+    let world = world(plan, observer).await;
     let (mut configs, mut backup) = (cluster::configs(plan), None);
     for config in &mut configs {
         config.awaits_backup = restored.is_some();
@@ -147,4 +163,14 @@ async fn through(plan: &Plan, observer: &Arc<RunObserver>, restored: Option<Back
     });
     world.end();
     backup
+}
+
+async fn world(plan: &Plan, observer: &Arc<RunObserver>) -> World {
+    let (min, max) = plan.network.delay_us;
+    let delay = (Duration::from_micros(min), Duration::from_micros(max));
+    let options = WorldOptions { delay, observer: Some(observer.clone()), ..WorldOptions::new(plan.seed) };
+    match World::new(options).await {
+        Ok(world) => world,
+        Err(not_here) => unreachable!("the runtime was made for it: {not_here}"),
+    }
 }

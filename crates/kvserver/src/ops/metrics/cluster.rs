@@ -6,6 +6,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore::mirror::{MirrorState, Role};
 use kvstore::{machine, query};
 use monitoring::page::{Gauge, Page, label};
 use parking_lot::Mutex;
@@ -40,6 +41,8 @@ pub(super) struct ClusterView {
     oldest_move: Option<Duration>,
     /// For the groups that this node leads.
     oldest_txns: Vec<(GroupId, Duration)>,
+    /// For the replicas with mirrored shards.
+    mirrored: Vec<(GroupId, MirrorState)>,
 }
 
 impl ClusterView {
@@ -49,8 +52,12 @@ impl ClusterView {
             layout: None,
             oldest_move: None,
             oldest_txns: Vec::new(),
+            mirrored: Vec::new(),
         };
         for replica in &status.replicas {
+            let state =
+                context.mirror_state(replica.group).await.filter(|state| state.role != Role::Unpaired);
+            view.mirrored.extend(state.map(|state| (replica.group, state)));
             let read = |query| context.read(replica.group, query);
             if replica.group == SHARDMASTER {
                 if let Some(machine::Answer::Master(Answer::Layout(layout))) =
@@ -93,6 +100,16 @@ impl ClusterView {
             let help = "Time since a scrape first saw the oldest running shard move";
             page.metric("oldest_move_seconds", help, Gauge(age.as_secs_f64()))?;
         }
+        let roles = self.mirrored.iter().map(|(group, state)| {
+            let pair = label("pair", format!("{:032x}", state.pair.id));
+            (vec![label("group", group.0), label("role", state.role.name()), pair], Gauge(true))
+        });
+        page.family("mirror_role", "Always 1, for the role of each mirrored group", roles)?;
+        let synced =
+            self.mirrored.iter().filter(|(_, state)| state.role == Role::Secondary && state.synced_ms > 0);
+        let synced =
+            synced.map(|(group, state)| (vec![label("group", group.0)], Gauge(state.synced_ms as f64 / 1e3)));
+        page.family("mirror_round_timestamp_seconds", "Time up to which a secondary has all writes", synced)?;
         let ages = self
             .oldest_txns
             .iter()

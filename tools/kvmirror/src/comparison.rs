@@ -2,13 +2,12 @@
 
 use std::collections::VecDeque;
 
-use shardmaster::ids::ShardId;
+use client::ShardId;
+use kvstore::mirror::{MirrorQuery, RecordKey};
 
-use crate::mirror::{MirrorQuery, RecordKey};
-
-/// One of the two copies of a shard.
+/// The cluster that has a copy of the shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Side {
+pub enum Holder {
     /// The copy that is right.
     Primary,
     /// The copy that follows it.
@@ -29,8 +28,8 @@ pub enum Difference {
 /// A comparison in progress.
 #[derive(Debug)]
 pub struct Comparison {
-    shard: ShardId,
-    /// Indexed by [`Side`].
+    pub(crate) shard: ShardId,
+    /// Indexed by [`Holder`].
     sides: [Hashes; 2],
 }
 
@@ -49,7 +48,7 @@ impl Comparison {
     }
 
     /// The next read; `None` when the comparison is complete.
-    pub fn request(&self) -> Option<(Side, MirrorQuery)> {
+    pub fn request(&self) -> Option<(Holder, MirrorQuery)> {
         let side = self.starved()?;
         Some((side, MirrorQuery::Hashes { shard: self.shard, after: self.sides[side as usize].last.clone() }))
     }
@@ -57,7 +56,7 @@ impl Comparison {
     /// Takes the answer to that read. Returns the next differences, in order.
     pub fn add(
         &mut self,
-        side: Side,
+        side: Holder,
         page: Vec<(RecordKey, u128)>,
         is_last: bool,
     ) -> Vec<(RecordKey, Difference)> {
@@ -80,8 +79,31 @@ impl Comparison {
     }
 
     /// A side whose next record isn't known yet.
-    fn starved(&self) -> Option<Side> {
-        let mut sides = [Side::Primary, Side::Secondary].into_iter().zip(&self.sides);
+    fn starved(&self) -> Option<Holder> {
+        let mut sides = [Holder::Primary, Holder::Secondary].into_iter().zip(&self.sides);
         sides.find(|(_, hashes)| hashes.page.is_empty() && !hashes.is_complete).map(|(side, _)| side)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_differences_do_not_depend_on_the_sizes_of_pages() {
+        let key = |name: u8| RecordKey::Pair(vec![name]);
+        let copies = [&[(1, 0), (2, 0), (3, 0), (5, 0), (6, 0)][..], &[(0, 0), (2, 0), (3, 9), (4, 0)]];
+        let (missing, changed, extra) = (Difference::Missing, Difference::Changed, Difference::Extra);
+        let expected = [(0, extra), (1, missing), (3, changed), (4, extra), (5, missing), (6, missing)];
+        for sizes in (0..25).map(|n| [n / 5 + 1, n % 5 + 1]) {
+            let (mut comparison, mut found) = (Comparison::new(ShardId(0)), Vec::new());
+            while let Some((holder, MirrorQuery::Hashes { after, .. })) = comparison.request() {
+                let all = copies[holder as usize].iter().map(|(name, hash)| (key(*name), *hash));
+                let mut rest = all.filter(|(key, _)| Some(key) > after.as_ref());
+                let page = rest.by_ref().take(sizes[holder as usize]).collect();
+                found.extend(comparison.add(holder, page, rest.next().is_none()));
+            }
+            assert_eq!(found, expected.map(|(name, difference)| (key(name), difference)), "{sizes:?}");
+        }
     }
 }

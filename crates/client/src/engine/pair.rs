@@ -1,0 +1,101 @@
+//! Chooses between the two clusters of a mirror (P15).
+//!
+//! The client follows the primary with the highest term. After its first write or answer, it stays in its timeline: it ignores
+//! older ones, and ends at a newer one, which may lack writes that it has seen.
+
+use wire::v1;
+
+use crate::error::Error;
+use crate::routing::Routing;
+
+/// The client's knowledge of its mirror.
+#[derive(Debug, Default)]
+pub(crate) struct Pair {
+    /// The id that both clusters share. `None` until a node has named it.
+    pub(crate) id: Option<u128>,
+    /// The newest timeline and term of the client's cluster.
+    era: (u64, u64),
+    is_passive: bool,
+    /// Whether the client has sent a write or received an answer in this timeline.
+    is_bound: bool,
+    /// The address of a node in a newer timeline.
+    failed_over_at: Option<String>,
+    /// The first frame of the new primary, until the client has gone over to it.
+    successor: Option<v1::Hello>,
+}
+
+impl Pair {
+    /// Handles a node's role. `own` is the id of the client's cluster. Returns whether that cluster has a new role.
+    pub(super) fn on_hello(&mut self, own: Option<u128>, hello: &v1::Hello, address: &str) -> bool {
+        let Some(role) = &hello.mirror else { return false };
+        let (id, era) = (number(&role.pair), (role.timeline, role.term));
+        let is_own = own.is_none() || own == number(&hello.cluster);
+        // A target that the client reached before it was paired has no data that the client could have seen.
+        let is_same_pair = id == self.id.or(own);
+        if is_same_pair && self.is_bound && role.timeline > self.era.0 {
+            self.failed_over_at = Some(address.to_owned());
+        } else if is_own && era > self.era {
+            self.id = id;
+            self.era = era;
+            self.is_passive = !role.primary;
+            return true;
+        } else if !is_own
+            && is_same_pair
+            && role.primary
+            && era >= self.era
+            && hello.routing.clone().and_then(Routing::from_wire).is_some()
+        {
+            self.successor = Some(hello.clone());
+        }
+        false
+    }
+
+    /// Whether the client should go over to the other cluster.
+    pub(crate) fn has_successor(&self) -> bool {
+        self.successor.is_some()
+    }
+
+    /// Adopts the role of the new primary, and returns its first frame.
+    pub(super) fn take_successor(&mut self, address: &str) -> Option<v1::Hello> {
+        let hello = self.successor.take()?;
+        let role = hello.mirror.as_ref()?;
+        // The first answer may have arrived in the meantime.
+        if self.is_bound && role.timeline != self.era.0 {
+            self.failed_over_at = Some(address.to_owned());
+        }
+        self.id = number(&role.pair);
+        self.era = (role.timeline, role.term);
+        self.is_passive = false;
+        Some(hello)
+    }
+
+    /// Whether the client's cluster has stopped being the primary.
+    pub(crate) fn is_passive(&self) -> bool {
+        self.is_passive
+    }
+
+    /// Binds the client to the present timeline.
+    pub(crate) fn keep_timeline(&mut self) {
+        self.is_bound = true;
+    }
+
+    /// A value that changes with each switchover.
+    pub(crate) fn era(&self) -> ((u64, u64), bool) {
+        (self.era, self.is_passive)
+    }
+
+    /// The timeline of the client.
+    pub(crate) fn timeline(&self) -> u64 {
+        self.era.0
+    }
+
+    /// Fails after a failover.
+    pub(crate) fn check_timeline(&self) -> Result<(), Error> {
+        let Some(address) = &self.failed_over_at else { return Ok(()) };
+        Err(Error::another_cluster(&format!("{address}: the mirror has failed over")))
+    }
+}
+
+pub(super) fn number(id: &[u8]) -> Option<u128> {
+    id.try_into().map(u128::from_be_bytes).ok()
+}

@@ -1,0 +1,81 @@
+//! The calls of `kvmirror` to one cluster.
+
+use std::sync::Arc;
+
+use kvstore::cluster_snapshot::{
+    ClusterSnapshotAnswer, ClusterSnapshotCommand, ClusterSnapshotId, ClusterSnapshotQuery, MirrorCut,
+};
+use kvstore::command::Reply;
+use kvstore::entry::GroupCommand;
+use kvstore::mirror::{MirrorAnswer, MirrorCommand, MirrorQuery, MirrorReply};
+use kvstore::query::Answer;
+use paxos::codec;
+use shardmaster::ids::GroupRef;
+use wire::v1::{self, mirror_request::Kind};
+
+use crate::call::{Shared, unexpected};
+use crate::error::Error;
+use crate::snapshot::calls::Calls;
+
+/// The calls of `kvmirror`. They may change in any release. Each is retried until the client's timeout, and may take
+/// effect even after an error.
+#[doc(hidden)]
+pub struct MirrorCalls(Calls);
+
+impl MirrorCalls {
+    pub(crate) fn new(shared: Arc<Shared>, cluster: u128) -> MirrorCalls {
+        MirrorCalls(Calls::new(shared).within(cluster))
+    }
+
+    /// Logs a command.
+    pub async fn command(&self, to: GroupRef, command: &MirrorCommand) -> Result<MirrorReply, Error> {
+        match codec::decode(&self.send(to, Kind::Command(codec::encode(command).into())).await?.result) {
+            Ok(Reply::Mirror(reply)) => Ok(*reply),
+            _ => Err(unexpected()),
+        }
+    }
+
+    /// Reads the present state. Returns `None` if the group doesn't own the shard of the query.
+    pub async fn query(&self, to: GroupRef, query: &MirrorQuery) -> Result<Option<MirrorAnswer>, Error> {
+        match codec::decode(&self.send(to, Kind::Query(codec::encode(query).into())).await?.result) {
+            Ok(Answer::Mirror(answer)) => Ok(Some(answer)),
+            Ok(Answer::Invalid) => Ok(None),
+            _ => Err(unexpected()),
+        }
+    }
+
+    /// Takes a cut. Returns its id and its groups.
+    pub async fn cut(&self, cut: MirrorCut) -> Result<(ClusterSnapshotId, Vec<GroupRef>), Error> {
+        let response = self.0.close_groups(|mut node, hold_ms| async move {
+            let kind = Some(Kind::Cut(codec::encode(&(hold_ms, cut)).into()));
+            node.mirror(v1::MirrorRequest { cluster: self.0.cluster(), kind, ..Default::default() }).await
+        });
+        codec::decode(&response.await?.result).map_err(|_| unexpected())
+    }
+
+    /// Reads a group's part of a cut.
+    pub async fn read(
+        &self,
+        at: GroupRef,
+        id: ClusterSnapshotId,
+        query: ClusterSnapshotQuery,
+    ) -> Result<ClusterSnapshotAnswer, Error> {
+        self.0.read(at, id, query).await
+    }
+
+    /// Makes a group keep a cut for another minute, if it has the cut.
+    pub async fn keep(&self, at: GroupRef, id: ClusterSnapshotId) -> Result<(), Error> {
+        self.0.command(at, GroupCommand::ClusterSnapshot(ClusterSnapshotCommand::Keep(id))).await.map(|_| ())
+    }
+
+    /// Fetches the routing table in the background.
+    pub fn refresh_routing(&self) {
+        self.0.shared.with(|engine| engine.cluster.want_refresh());
+    }
+
+    async fn send(&self, to: GroupRef, kind: Kind) -> Result<v1::SnapshotCallResponse, Error> {
+        let (group, generation) = (to.group.0, to.generation.0);
+        let request = &v1::MirrorRequest { cluster: self.0.cluster(), group, generation, kind: Some(kind) };
+        self.0.call(|mut node| async move { node.mirror(request.clone()).await }).await
+    }
+}

@@ -1,0 +1,96 @@
+//! Sends clients to the primary of a mirror: keeps the node's knowledge of the cluster's role up to date, and refuses
+//! unary calls that belong with the other cluster or with another timeline.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kvstore::mirror::{MirrorAnswer, MirrorQuery};
+use kvstore::query::{Answer, Query};
+use paxos::rsm::formats::Formats;
+use server::ports::middleware::{GrpcService, Middleware, ResponseFuture};
+use server::refusal::status;
+use shardmaster::ids::ShardId;
+use tokio::time::sleep;
+use tonic::body::Body;
+use tonic::codegen::http::Request;
+use tonic::{Code, Status};
+use wire::{TIMELINE_KEY, v1};
+
+use crate::clients::feeds::Feeds;
+use crate::node::context::NodeContext;
+use crate::node::mirror_role::{MirrorRole, not_primary};
+
+/// Minimum interval between two reads of the replicas on this node, in a mirrored cluster.
+const INTERVAL: Duration = Duration::from_millis(20);
+/// Interval between two reads of a node without shards, which asks another node.
+const REMOTE_INTERVAL: Duration = Duration::from_millis(200);
+/// Interval between two reads in a cluster that was never mirrored.
+const UNPAIRED_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Follows the cluster's role as long as the node runs.
+pub(crate) async fn follow_role(feeds: Arc<Feeds>) {
+    let context = &feeds.context;
+    let mut updates = context.node.updates();
+    loop {
+        updates.mark_unchanged();
+        let is_local = context.read_mirror_role().await;
+        if !is_local {
+            read_role_at_leader(&feeds).await;
+        }
+        sleep(match context.mirror_role.get() {
+            Some(MirrorRole { pair: None, .. }) => UNPAIRED_INTERVAL,
+            _ if is_local => INTERVAL,
+            _ => REMOTE_INTERVAL,
+        })
+        .await;
+        if is_local && updates.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Updates the cluster's role from the group of the first shard, if it answers.
+pub(crate) async fn read_role_at_leader(feeds: &Feeds) {
+    let context = &feeds.context;
+    let owner = context.directory.table().owner(ShardId(0));
+    if let Some(owner) = owner.filter(|_| context.too_old_for(Formats::MIRRORS, None).is_none())
+        && let Some(Answer::Mirror(MirrorAnswer::Newest(Some(state)))) =
+            feeds.read_at_leader(owner.group, Query::Mirror(Box::new(MirrorQuery::Newest))).await
+    {
+        context.mirror_role.learn(&state);
+    }
+}
+
+/// A middleware of the unary service. It also names the timeline in each response of a primary.
+#[derive(Clone)]
+pub(crate) struct PrimaryCheck(pub(crate) Arc<NodeContext>);
+
+impl Middleware for PrimaryCheck {
+    fn call(&self, service: &mut impl GrpcService, request: Request<Body>) -> ResponseFuture {
+        let Some(role) = self.0.mirror_role.get() else { return service.call(request) };
+        let timeline =
+            request.headers().get(TIMELINE_KEY).and_then(|value| value.to_str().ok()?.parse().ok());
+        // A borrowed session is valid in both clusters.
+        if let Some(status) = refusal(role, timeline).filter(|_| !request.uri().path().ends_with("Session")) {
+            return Box::pin(std::future::ready(Ok(status.into_http())));
+        }
+        let response = service.call(request);
+        Box::pin(async move {
+            let mut response = response.await?;
+            response.headers_mut().insert(TIMELINE_KEY, role.era.timeline.into());
+            Ok(response)
+        })
+    }
+}
+
+/// The status for a call of a client that has seen this timeline, unless the cluster may answer it.
+fn refusal(role: MirrorRole, timeline: Option<u64>) -> Option<Status> {
+    match timeline {
+        Some(timeline) if timeline < role.era.timeline => {
+            let message = "the mirror has failed over, and may lack writes that this client has seen: create a new client";
+            Some(status(Code::FailedPrecondition, message, "ANOTHER_CLUSTER", v1::Outcome::NotExecuted))
+        }
+        Some(timeline) if timeline > role.era.timeline && role.pair.is_some() => Some(not_primary()),
+        _ => role.is_passive.then(not_primary),
+    }
+}

@@ -1,0 +1,137 @@
+//! Fails over while the old primary still takes writes, and rejoins it.
+//!
+//! One client runs numbered transactions in order. So every moment of the history is the state after some number, and
+//! the lost writes are the difference between two such states.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::io;
+
+use client::{Client, Consistency, Transaction};
+use kvmirror::Environment;
+use kvmirror::lost::{LostKey, LostKeys};
+use kvstore::mirror::Side;
+use tokio::time::sleep;
+
+use super::operator::Operator;
+use super::watcher::scan;
+use super::{CHECK_TIMEOUT, Site, both, suffer_faults};
+
+const PREFIX: &str = "f/";
+/// The key with the number of the last transaction.
+const LAST: &str = "f/last";
+/// Number of transactions after which a key is deleted.
+const KEPT: u64 = 3;
+
+type Values = BTreeMap<Vec<u8>, Vec<u8>>;
+
+/// A file of lost keys, which a killed process doesn't complete.
+#[derive(Default)]
+struct File {
+    unfinished: Vec<LostKey>,
+    saved: Option<Vec<LostKey>>,
+}
+
+pub(super) async fn check(sites: &mut [Site; 2], operator: &Operator, old: Side) -> Result<(), String> {
+    let client = sites[old as usize]
+        .cluster()
+        .client_within(CHECK_TIMEOUT)
+        .await
+        .map_err(|error| error.to_string())?;
+    client.get(LAST.as_bytes(), Consistency::Linearizable).await.map_err(|error| error.to_string())?;
+    let (acknowledged, mut file) = (RefCell::default(), File::default());
+    let recover = async {
+        tokio::select! {
+            biased;
+            () = sleep(operator.time(&[4_000])) => {}
+            error = operator.keep_running() => return Err(error),
+        }
+        let remote = if operator.below(2) == 0 { operator.without(old) } else { operator.clone() };
+        let failover = remote.repeat(async |process| process.fail_over(old.other()).await).await?;
+        sleep(operator.time(&[1_000])).await;
+        operator.repeat(async |process| process.rejoin(&mut file).await).await?;
+        Ok(failover.synced_ms.unwrap_or(0))
+    };
+    let synced_ms = tokio::select! {
+        biased;
+        (synced_ms, _) = async { tokio::join!(recover, suffer_faults(sites)) } => synced_ms?,
+        () = write(&client, operator, &acknowledged) => unreachable!("the client writes until it is stopped"),
+    };
+    let (acknowledged, pair) = (acknowledged.take(), both(sites));
+    let mut values: Values =
+        scan(&pair, PREFIX).await?.into_iter().map(|(key, (value, _))| (key, value)).collect();
+    check_moment(
+        "the new primary",
+        &values,
+        acknowledged.iter().filter(|at_ms| **at_ms < synced_ms).count(),
+    )?;
+    let saved = file.saved.ok_or("no rejoin has saved a file")?;
+    for LostKey { key, lost, .. } in saved.iter().filter(|lost| lost.key.starts_with(PREFIX.as_bytes())) {
+        let value = lost.as_ref().map(|entry| entry.value.clone());
+        if values.remove(key) == value {
+            return Err(format!("{} is reported, but wasn't lost", key.escape_ascii()));
+        }
+        values.extend(value.map(|value| (key.clone(), value)));
+    }
+    check_moment("the new primary with the lost writes", &values, acknowledged.len())?;
+    operator.observer.count(|figures| {
+        figures.failovers += 1;
+        figures.lost_keys += saved.len() as u64;
+    });
+    operator.verify().await?;
+    operator.switch_over(old).await?;
+    match client.get(LAST.as_bytes(), Consistency::Linearizable).await {
+        Err(error) if error.is_another_cluster() => Ok(()),
+        answer => Err(format!("a client of the old timeline gets {answer:?}")),
+    }
+}
+
+/// Runs the transactions, and records the wall-clock time at which each one is acknowledged.
+async fn write(client: &Client, operator: &Operator, acknowledged: &RefCell<Vec<u64>>) {
+    loop {
+        let number = acknowledged.borrow().len() as u64 + 1;
+        // An attempt with an unknown outcome is repeated, and must then change nothing.
+        let txn = Transaction::new().cas(
+            LAST,
+            (number > 1).then(|| (number - 1).to_string()).as_deref().map(str::as_bytes),
+            number.to_string(),
+        );
+        let txn = txn
+            .put(format!("{PREFIX}{number}"), "x")
+            .delete(format!("{PREFIX}{}", number.saturating_sub(KEPT)));
+        if client.transact(txn).await.err().is_none_or(|error| error.failed_step().is_some()) {
+            acknowledged.borrow_mut().push(operator.now_ms());
+        }
+        sleep(operator.time(&[10, 200])).await;
+    }
+}
+
+/// Checks that the values are the state after some transaction, and include this many.
+fn check_moment(what: &str, values: &Values, at_least: usize) -> Result<(), String> {
+    let last = values.get(LAST.as_bytes());
+    let number: u64 = last.and_then(|text| String::from_utf8_lossy(text).parse().ok()).unwrap_or(0);
+    let kept = (number.saturating_sub(KEPT) + 1..=number)
+        .map(|number| (format!("{PREFIX}{number}").into(), b"x".into()));
+    if *values == kept.chain(last.map(|text| (LAST.into(), text.clone()))).collect()
+        && number >= at_least as u64
+    {
+        return Ok(());
+    }
+    let keys: Vec<_> = values.keys().map(|key| key.escape_ascii().to_string()).collect();
+    Err(format!("{what} has {keys:?} after transaction {number}; it needs {at_least} transactions"))
+}
+
+impl LostKeys for File {
+    fn begin(&mut self) -> io::Result<()> {
+        self.unfinished.begin()
+    }
+
+    fn add(&mut self, key: LostKey) -> io::Result<()> {
+        self.unfinished.add(key)
+    }
+
+    fn commit(&mut self) -> io::Result<()> {
+        self.saved = Some(std::mem::take(&mut self.unfinished));
+        Ok(())
+    }
+}

@@ -1,0 +1,198 @@
+//! Mirrors on real processes (P15): refusals, outages, limits, and the page of the manual.
+
+mod under_load;
+
+use std::os::unix::process::CommandExt as _;
+use std::process::Command;
+use std::time::Duration;
+use std::{env, fs, thread};
+
+use client::{Consistency, Ttl};
+use rustix::process::{Pid, Signal, kill_process_group};
+use tests::mirror::Mirror;
+use tests::nodes::{Nodes, Plan, TIMEOUT, until};
+use tests::released::{self, Profile};
+use tests::work::{connect, runtime};
+use tests::{Demo, binaries, kvctl, kvctl_alone};
+
+fn single() -> Nodes {
+    Nodes::start(Plan::new(1))
+}
+
+fn between(source: &Nodes, target: &Nodes) -> Mirror {
+    Mirror::new(&source.endpoints(), &target.endpoints())
+}
+
+fn get(nodes: &Nodes, key: &str) -> String {
+    kvctl(&nodes.endpoints(), &["get", key]).trim_end().to_owned()
+}
+
+#[test]
+fn a_wrong_file_overwrites_nothing() {
+    let (source, target, third) = (single(), single(), single());
+    kvctl(&source.endpoints(), &["put", "a", "source"]);
+    kvctl(&third.endpoints(), &["put", "a", "third"]);
+    between(&target, &source).refused("run", "SWAPPED");
+    between(&source, &third).refused("run", "NOT_EMPTY");
+
+    let mirror = between(&source, &target);
+    mirror.refused("failover --to target --accept-loss", "NOT_PAIRED");
+    let _run = mirror.start();
+    mirror.refused("failover --to target", "LOSS");
+    for line in ["run", "switchover --to source", "failover --to source --accept-loss"] {
+        between(&target, &source).refused(line, "SWAPPED");
+    }
+    between(&third, &target).refused("run", "ANOTHER_CLUSTER");
+    assert_eq!([get(&source, "a"), get(&third, "a")], ["source", "third"]);
+    mirror.switch_to("target");
+    assert_eq!(get(&target, "a"), "source");
+}
+
+#[test]
+#[ignore = "slow: builds the previous release"]
+fn a_mirror_is_refused_until_the_last_node_is_upgraded() {
+    let (mut mixed, new) = (Nodes::plan(Plan::new(3)), single());
+    mixed.node_mut(2).program = Some(released::binaries(Profile::Dev).join("kvserver"));
+    mixed.start_all();
+    mixed.await_serving(TIMEOUT);
+    for mirror in [between(&mixed, &new), between(&new, &mixed)] {
+        let message = mirror.refused("run", "OLD_RELEASE");
+        assert!(message.contains("n2") || message.contains("node 2"), "{message}");
+    }
+    kvctl(&mixed.endpoints(), &["put", "a", "1"]);
+    mixed.stop(2);
+    mixed.node_mut(2).program = None;
+    mixed.start_node(2);
+    let mirror = between(&mixed, &new);
+    until("the upgrade is known", TIMEOUT, || (mirror.roles() == ["unpaired"; 2]).then_some(()));
+    mixed.await_agreement(&[1, 2, 3]);
+    let _run = mirror.start();
+    mirror.switch_to("target");
+    assert_eq!(get(&new, "a"), "1");
+}
+
+#[test]
+#[ignore = "slow: restarts both clusters"]
+fn a_mirror_catches_up_after_outages_of_its_process_and_of_either_cluster() {
+    let (mut source, mut target) = (single(), Nodes::start(Plan::new(3).with_long_leases()));
+    let (mirror, runtime) = (between(&source, &target), runtime());
+    let (client, long) = (runtime.block_on(connect(source.endpoints())), vec![7; 8 << 20]);
+    runtime.block_on(client.multi_put(&[("deleted", "1"), ("changed", "1")])).unwrap();
+    drop(mirror.start());
+    runtime.block_on(async {
+        client.delete(b"deleted").await.unwrap();
+        client.put_for(b"changed", b"2", Duration::from_secs(3600)).await.unwrap();
+        client.put(b"\xff\0", &long).await.unwrap();
+    });
+    let _run = mirror.start();
+    for nodes in [&mut source, &mut target] {
+        nodes.kill(&nodes.ids());
+        nodes.start_all();
+        mirror.await_round();
+    }
+    target.kill(&[1]);
+    assert_eq!(mirror.ok("verify")["keys"], 2);
+    mirror.switch_to("target");
+    runtime.block_on(async {
+        let (client, read) = (connect(mirror.endpoints.clone()).await, Consistency::Linearizable);
+        assert_eq!(client.get(b"deleted", read).await.unwrap(), None);
+        assert!(matches!(client.ttl(b"changed", read).await.unwrap(), Ttl::In(_)));
+        assert!(client.get(b"\xff\0", read).await.unwrap().unwrap().value == long);
+    });
+}
+
+#[test]
+#[ignore = "slow: fills a node"]
+fn a_full_cluster_moves_to_a_larger_one() {
+    let (source, target) = (Nodes::start(Plan::new(1).with("--limits.state=16MiB")), single());
+    runtime().block_on(async {
+        let client = connect(source.endpoints()).await;
+        for key in 0..=255 {
+            if client.put(&[key], &[0; 500_000]).await.is_err_and(|error| error.is_state_full()) {
+                return;
+            }
+        }
+        panic!("the source doesn't fill up");
+    });
+    let mirror = between(&source, &target);
+    drop(mirror.start());
+    mirror.switch_to("target");
+    kvctl(&mirror.endpoints, &["put", "a", "1"]);
+    assert_eq!(get(&target, "a"), "1");
+}
+
+#[test]
+fn a_write_runs_in_one_cluster_even_if_the_old_primary_has_missed_a_failover() {
+    let (source, target) = (single(), single());
+    let mirror = between(&source, &target);
+    kvctl(&source.endpoints(), &["put", "n", "0"]);
+    drop(mirror.start());
+    let nowhere = Nodes::plan(Plan::new(1));
+    between(&nowhere, &target).ok("failover --to target --accept-loss");
+    let increment =
+        |_: &usize| kvctl_alone(&["-e", &mirror.endpoints.join(","), "incr", "n"]).status.success();
+    let acknowledged = (0..12).filter(increment).count();
+    let executed: usize =
+        [&source, &target].map(|nodes| get(nodes, "n").parse().unwrap_or(usize::MAX)).iter().sum();
+    assert!((acknowledged..=12).contains(&executed), "{acknowledged} acknowledged, {executed} executed");
+}
+
+#[test]
+#[ignore = "slow: waits for a time to live"]
+fn keys_expire_only_in_the_primary_and_a_wiped_primary_is_replaced() {
+    let (source, target, wiped) = (single(), single(), single());
+    let mirror = between(&source, &target);
+    kvctl(&source.endpoints(), &["put", "kept", "1"]);
+    drop(mirror.start());
+    kvctl(&source.endpoints(), &["put", "short", "1", "--ttl", "4s"]);
+    let keys = mirror.ok("verify")["keys"].clone();
+    until("the key expires", TIMEOUT, || (mirror.ok("status")["source"]["keys"] == 1).then_some(()));
+    thread::sleep(Duration::from_secs(1));
+    assert_eq!(mirror.ok("status")["target"]["keys"], keys);
+
+    let mirror = between(&wiped, &target);
+    mirror.refused("run", "ANOTHER_CLUSTER");
+    mirror.refused("failover --to source --accept-loss", "ANOTHER_CLUSTER");
+    assert!(!mirror.refused("failover --to target", "LOSS").contains("switchover"));
+    mirror.ok("failover --to target --accept-loss");
+    mirror.ok("remove");
+    let mirror = between(&target, &wiped);
+    let _run = mirror.start();
+    mirror.switch_to("target");
+    until("the key expires again", TIMEOUT, || (mirror.ok("status")["target"]["keys"] == 1).then_some(()));
+    assert_eq!(get(&wiped, "kept"), "1");
+}
+
+#[test]
+#[ignore = "slow: restarts two demo clusters"]
+fn the_page_about_mirrors_works_as_written() {
+    let page = include_str!("../../docs/how-to/mirror.md");
+    let blocks =
+        |language| page.split("```").filter_map(|block| block.strip_prefix(language)).collect::<String>();
+    // A slow machine needs a longer pause and longer timeouts.
+    let mut script = blocks("sh\n")
+        .replace("switchover", "switchover --max-pause 40s")
+        .replace("[source]", "timeout = '15s'\n[source]");
+    let dir = tempfile::tempdir().unwrap();
+    let _demos = [("east", 7100), ("west", 8100)].map(|(name, base)| {
+        fs::create_dir(dir.path().join(name)).unwrap();
+        let demo = Demo::start_in(&dir.path().join(name), &[]);
+        for node in [1, 2] {
+            script = script.replace(&format!("127.0.0.1:{}", base + node), &demo.port(node, "client"));
+        }
+        demo
+    });
+    let (mut shell, log) = (Command::new("timeout"), fs::File::create(dir.path().join("output")).unwrap());
+    shell.args(["600", "bash", "-ec", &script]).current_dir(&dir).process_group(0);
+    shell.env("PATH", format!("{}:{}", binaries().display(), env::var("PATH").unwrap()));
+    shell.env("KVCTL_TIMEOUT", "60s").stdout(log.try_clone().unwrap()).stderr(log);
+    let mut shell = shell.spawn().unwrap();
+    let status = shell.wait().unwrap();
+    let _gone = kill_process_group(Pid::from_child(&shell), Signal::KILL);
+    let output = fs::read_to_string(dir.path().join("output")).unwrap();
+    assert!(status.success(), "{output}");
+    let mut lines = output.lines();
+    for expected in blocks("text\n").lines() {
+        assert!(lines.any(|line| line.starts_with(expected.trim_end_matches('…'))), "{expected}\n{output}");
+    }
+}

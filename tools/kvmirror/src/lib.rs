@@ -1,0 +1,27 @@
+//! Keeps a second cluster equal to a recent moment of the first, and changes their roles (P15). This library is for the
+//! program `kvmirror`, the model and the simulator, and may change in any release.
+//!
+//! A process stores nothing. It claims all shards with a ballot, reads their states, and decides the next step from
+//! these alone. So any process can finish what another one began.
+//!
+//! - [`plan`] decides the next step, without I/O.
+//! - [`cut`], [`round`], [`comparison`] and [`lost`] read a cut of the primary, and find what differs from it.
+//! - `cluster` has the calls to one cluster, and `session` executes steps under one ballot.
+//! - [`Mirror`] has the commands. It waits for other processes, and begins a new session after a failure.
+
+mod cluster;
+pub mod comparison;
+pub mod cut;
+mod error;
+mod event;
+pub mod lost;
+mod mirror;
+pub mod plan;
+pub mod round;
+mod session;
+
+pub use cluster::Survey;
+pub use error::{Error, Refusal};
+pub use event::{Environment, Event};
+pub use mirror::{Failover, Mirror};
+pub use session::Verified;
