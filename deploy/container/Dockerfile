@@ -1,8 +1,8 @@
-# Builds an image with kvserver, kvctl and kvmon, without a shell. The build context is the repository.
+# Builds an image with kvserver, kvctl, kvmon and kvmirror, without a shell. The build context is the repository.
 FROM rust:1.95-bookworm AS build
 WORKDIR /src
 COPY . .
-RUN cargo build --locked --profile dist -p kvserver -p kvctl -p kvmon \
+RUN cargo build --locked --profile dist -p kvserver -p kvctl -p kvmon -p kvmirror \
     && bash deploy/container/files.sh target/dist /image
 
 FROM scratch

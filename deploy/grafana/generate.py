@@ -38,6 +38,12 @@ def graph(title: str, unit: str, legend: str, expression: str) -> Panel:
     )
 
 
+def mirror_graph(title: str, unit: str, expression: str, legend: str = "{{cluster}}") -> Panel:
+    """Shows all clusters, because a mirror spans two."""
+    target = prometheus.Dataquery().datasource(SOURCE).ref_id("A").expr(expression).legend_format(legend)
+    return timeseries.Panel().title(title).unit(unit).min(0).span(8).with_target(target)
+
+
 def number(title: str, unit: str, legend: str, expression: str) -> Panel:
     """Shows current values, in red from 1 on."""
     steps = [model.Threshold(color="green"), model.Threshold(value=1, color="red")]
@@ -58,6 +64,7 @@ NODE, GROUP, PROBE = "n{{node}}", "group {{group}}", "{{from_zone}} to {{target}
 BUDGET_USED = "sum_over_time(synod:budget_spent:1m[30d]) / clamp_min(sum_over_time(synod:events:1m[30d]), 30 * 86400)"
 NODES_DOWN = 'sum(1 - up{job="synod"})'
 TCP_LOSS = 'synod:probe_loss:ratio1m{method="tcp"}'
+ROUNDS = rate("synod_mirror_rounds_total", "cluster")
 
 DASHBOARDS = {
     "overview": [
@@ -125,6 +132,17 @@ DASHBOARDS = {
         graph("Hops", "none", PROBE, "synod_probe_hops"),
         graph("Route changes in an hour", "none", PROBE, "increase(synod_probe_route_changes_total[1h])"),
     ],
+    "mirrors": [
+        mirror_graph("Lag of the secondary", "s", "synod:mirror_lag_seconds"),
+        mirror_graph("Groups by role", "none", "sum by (cluster, role) (synod:mirror_role)", "{{cluster}} {{role}}"),
+        mirror_graph("Active processes", "none", "sum by (cluster) (synod_mirror_active)"),
+        mirror_graph("Records sent", "ops", rate("synod_mirror_records_total", "cluster")),
+        mirror_graph("Bytes sent", "Bps", rate("synod_mirror_bytes_total", "cluster")),
+        mirror_graph("Shards compared", "ops", rate("synod_mirror_comparisons_total", "cluster")),
+        mirror_graph("Rounds", "ops", ROUNDS),
+        mirror_graph("Round time, mean", "s", f"{rate('synod_mirror_round_seconds_total', 'cluster')} / {ROUNDS}"),
+        mirror_graph("Failed attempts", "ops", rate("synod_mirror_errors_total", "cluster")),
+    ],
 }
 
 
@@ -139,8 +157,9 @@ def build(name: str, panels: list[Panel]) -> model.Dashboard:
         .time("now-1h", "now")
         .link(others.include_vars(True).keep_time(True))
         .with_variable(dashboard.DatasourceVariable("datasource").type("prometheus"))
-        .with_variable(clusters.refresh(model.VariableRefresh.ON_TIME_RANGE_CHANGED))
     )
+    if name != "mirrors":
+        board.with_variable(clusters.refresh(model.VariableRefresh.ON_TIME_RANGE_CHANGED))
     for index, panel in enumerate(panels, 1):
         board.with_panel(panel.id(index).datasource(SOURCE).height(8))
     return board.build()

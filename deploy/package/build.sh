@@ -9,7 +9,7 @@ mkdir -p "$work/out" "$out"
 
 name=synod-$version-linux-$(uname -m)
 mkdir -p "$work/$name/bin"
-for program in kvserver kvctl kvmon; do
+for program in kvserver kvctl kvmon kvmirror; do
   found=$("$programs/$program" --version)
   [ "$found" = "$program $version" ] || { echo "$programs has $found; build version $version" >&2; exit 1; }
   strip -o "$work/$name/bin/$program" "$programs/$program"
@@ -44,7 +44,8 @@ Depends: ${libraries#*=}, passwd, procps
 Section: database
 Priority: optional
 Description: sharded Multi-Paxos key-value store
- Contains the server kvserver, the client kvctl and the monitor kvmon.
+ Contains the server kvserver, the client kvctl, the monitor kvmon, and
+ kvmirror, which mirrors a cluster to a second one.
 END
 dpkg-deb --root-owner-group -Zgzip -z6 --build "$root" "$work/out" >/dev/null
 

@@ -1,4 +1,4 @@
-# A Prometheus that finds nodes and monitors in Consul. Don't drop unhealthy targets: their alerts would resolve.
+# A Prometheus that finds nodes, monitors and mirrors in Consul. Don't drop unhealthy targets: their alerts would resolve.
 global:
   # The rules need an interval of at most 20 s.
   scrape_interval: 15s
@@ -34,3 +34,11 @@ scrape_configs:
     relabel_configs:
       - action: labelmap
         regex: __meta_consul_service_metadata_(cluster|zone)
+
+  - job_name: synod-mirror
+    consul_sd_configs:
+      - server: 127.0.0.1:8500
+        services: [synod-mirror]
+    relabel_configs:
+      - action: labelmap
+        regex: __meta_consul_service_metadata_(cluster)

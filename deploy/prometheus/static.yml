@@ -30,3 +30,9 @@ scrape_configs:
     static_configs:
       - targets: ["127.0.0.1:7401"]
         labels: {cluster: demo, zone: default}
+
+  # For `kvmirror run` with metrics = "127.0.0.1:7501". Also add the second cluster's nodes above, with another `cluster`.
+  # - job_name: synod-mirror
+  #   static_configs:
+  #     - targets: ["127.0.0.1:7501"]
+  #       labels: {cluster: demo}

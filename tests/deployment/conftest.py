@@ -58,7 +58,7 @@ def new_host(start, tmp_path):
 
     yield new_host
     for host in hosts:
-        run(*host, "sh", "-c", "systemctl stop kvmon; systemctl stop kvserver")
+        run(*host, "sh", "-c", "systemctl stop kvmirror; systemctl stop kvmon; systemctl stop kvserver")
         print(run(*host, "sh", "-c", "tail /run/*.log || true"))
 
 

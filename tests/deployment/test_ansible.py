@@ -100,6 +100,7 @@ def test_the_role_upgrades_under_load_but_never_risks_the_majority(cluster, star
     assert counts == list(range(1, int(run(*KVCTL, "get", "counter")) + 1))
     print(len(counts), "increments during the upgrade")
     assert all(f"/{VERSION}-" in os.readlink(f"/proc/{pid}/exe") for pid in cluster.pids())
+    assert run(*cluster.hosts[1], "kvmirror", "--version") == f"kvmirror {VERSION}"
     assert not any(node["drained"] for node in json.loads(run(*KVCTL, "-ojson", "node", "list"))["nodes"])
     assert f"version={VERSION} commit=" in run(*cluster.hosts[1], "cat", "/var/log/synod-deployments.log")
 

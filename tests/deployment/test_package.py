@@ -10,6 +10,9 @@ NODE = """node = 1
 data_dir = "/var/lib/synod"
 nodes = [{ id = 1, client = "127.0.0.1:7101", peer = "127.0.0.1:7201", http = "127.0.0.1:7301" }]"""
 MONITOR = "KVCTL_ENDPOINTS=127.0.0.1:7101\nSYNOD_MONITOR_ZONE=a\nSYNOD_MONITOR_LISTEN=127.0.0.1:7401"
+MIRROR = """metrics = "127.0.0.1:7501"
+source.endpoints = ["127.0.0.1:7101"]
+target.endpoints = ["127.0.0.1:8101"]"""
 
 
 def test_the_checksums_cover_all_files():
@@ -20,18 +23,24 @@ def test_the_package_serves_and_neither_restarts_a_node_nor_deletes_its_data(new
     host = new_host()
     install = [*host, "dpkg", "--install", *PACKAGES.glob("*.deb")]
     run(*install)
-    assert run(*host, "sh", "-c", "systemd-analyze verify kvserver.service kvmon.service 2>&1") == ""
+    assert run(*host, "sh", "-c", "systemd-analyze verify kvserver.service kvmon.service kvmirror.service 2>&1") == ""
     run(*host, "tee", "/etc/synod/node.toml", input=NODE)
     run(*host, "tee", "/etc/synod/kvmon.env", input=MONITOR)
     run(*host, "sh", "-ec", "systemctl start kvserver; systemctl start kvmon")
     write_and_read(*host, "kvctl")
     wait(lambda: b"synod_probe_total" in urlopen("http://127.0.0.1:7401/metrics", timeout=60).read())
 
+    run(*host, "systemctl", "is-enabled", "kvmirror", fails=True)
+    run(*host, "tee", "/etc/synod/mirror.toml", input=MIRROR)
+    run(*host, "systemctl", "start", "kvmirror")
+    wait(lambda: b"synod_mirror_active" in urlopen("http://127.0.0.1:7501/metrics", timeout=60).read())
+
     process = Path("/proc", run(*host, "cat", "/run/kvserver.pid"))
     assert "still runs the previous program" in run(*install)
     assert process.exists()
     run(*host, "dpkg", "--purge", "synod")
     assert not process.exists()
+    run(*host, "systemctl", "is-active", "kvmirror", fails=True)
     run(*install)
     run(*host, "systemctl", "is-active", "kvserver", fails=True)
     run(*host, "systemctl", "start", "kvserver")
@@ -39,7 +48,7 @@ def test_the_package_serves_and_neither_restarts_a_node_nor_deletes_its_data(new
 
 
 def test_the_image_runs_the_compose_services_without_root_or_a_shell(image, container, start, new_host):
-    assert {path.name for path in image.glob("rootfs/**/*bin/*")} == {"kvserver", "kvctl", "kvmon"}
+    assert {path.name for path in image.glob("rootfs/**/*bin/*")} == {"kvserver", "kvctl", "kvmon", "kvmirror"}
     compose = run("docker-compose", "--file", ROOT / "deploy/compose/compose.yml", "config", "--format=json")
     services = json.loads(compose)["services"]
     hosts = "".join(f"127.0.1.{number} {name}\n" for number, name in enumerate(services, 1))
@@ -54,6 +63,7 @@ def test_the_image_runs_the_compose_services_without_root_or_a_shell(image, cont
             processes.append(start(*inside, *service["command"]))
     write_and_read(*inside, "kvctl")
     wait(lambda: run(*inside, "kvmon", "check"))
+    assert run(*inside, "kvmirror", "--version") == f"kvmirror {VERSION}"
     assert [Path(f"/proc/{process.pid}").stat().st_uid for process in processes] == [65532] * 4
 
     host = new_host()

@@ -57,7 +57,9 @@ def test_a_paused_node_a_lost_majority_and_full_memory(site):
 
 
 def check_panels():
-    boards = [json.loads(path.read_text()) for path in DEPLOY.glob("grafana/dashboards/*.json")]
+    # test_mirror.py checks the remaining dashboard.
+    paths = [path for path in DEPLOY.glob("grafana/dashboards/*.json") if path.stem != "mirrors"]
+    boards = [json.loads(path.read_text()) for path in paths]
     targets = [target for board in boards for panel in board["panels"] for target in panel["targets"]]
     assert len(boards) == 4 and len(targets) > 40
 

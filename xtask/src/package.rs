@@ -9,12 +9,12 @@ use std::path::{self, PathBuf};
 use crate::{cargo, in_root, run, say_to, target_dir, usage_error};
 
 pub(crate) const HELP: &str = concat!(
-    "  --programs DIR   takes kvserver, kvctl and kvmon from DIR instead of building them\n",
+    "  --programs DIR   takes kvserver, kvctl, kvmon and kvmirror from DIR instead of building them\n",
     "  --out DIR        writes to DIR [default: target/package]\n\n",
     "Needs Linux, Helm, and the Debian packages binutils and dpkg-dev. See docs/how-to/deploy.md."
 );
 
-const PROGRAMS: [&str; 3] = ["kvserver", "kvctl", "kvmon"];
+const PROGRAMS: [&str; 4] = ["kvserver", "kvctl", "kvmon", "kvmirror"];
 
 /// The tools that the script runs, each with the software that provides it.
 const TOOLS: &[(&str, &str)] = &[

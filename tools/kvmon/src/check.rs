@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{Client, v1};
+use client::{Client, Consistency, v1};
 use cmdline::failure::{Exit, Failure};
 use cmdline::output::{self, Format};
 use cmdline::settings::{Flags, Settings};
@@ -34,6 +34,8 @@ enum Verdict {
 struct Report {
     verdict: Verdict,
     reasons: Vec<String>,
+    /// Whether the cluster rejects clients because of its role in a mirror. `groups` is then empty.
+    not_primary: bool,
     groups: Vec<GroupReport>,
     nodes: Vec<NodeReport>,
 }
@@ -76,9 +78,12 @@ async fn check(settings: &Settings) -> Result<Report, Failure> {
     cluster.configure(settings)?;
     let client = Client::connect(cluster.client_options(settings.timeout)).await?;
     let keys = canary::keys(&client.routing().await, "check");
-    let groups: JoinSet<_> =
+    let mut groups: JoinSet<_> =
         keys.into_iter().map(|(group, key)| try_group(client.clone(), group.0, key)).collect();
-    let statuses = cluster.refresh().await;
+    let (statuses, not_primary) = tokio::join!(cluster.refresh(), is_not_primary(&client));
+    if not_primary {
+        groups.shutdown().await;
+    }
     let mut groups = groups.join_all().await.into_iter().collect::<Result<Vec<_>, _>>()?;
     groups.sort_by_key(|report| report.group);
     client.close().await;
@@ -92,7 +97,13 @@ async fn check(settings: &Settings) -> Result<Report, Failure> {
         };
         nodes.push(NodeReport { node: *id, address, problem });
     }
-    Ok(Report::new(groups, nodes, &statuses))
+    Ok(Report::new(not_primary, groups, nodes, &statuses))
+}
+
+/// On a secondary, this takes the client's whole timeout, because the client waits for a switchover.
+async fn is_not_primary(client: &Client) -> bool {
+    let read = client.get(b"_canary/", Consistency::Linearizable).await;
+    read.is_err_and(|error| error.is_not_primary())
 }
 
 /// Fails only if this user may not use the key.
@@ -178,7 +189,12 @@ fn judge_replicas(statuses: &Statuses) -> Vec<(Verdict, String)> {
 }
 
 impl Report {
-    fn new(groups: Vec<GroupReport>, nodes: Vec<NodeReport>, statuses: &Statuses) -> Report {
+    fn new(
+        not_primary: bool,
+        groups: Vec<GroupReport>,
+        nodes: Vec<NodeReport>,
+        statuses: &Statuses,
+    ) -> Report {
         let mut findings = judge_replicas(statuses);
         for GroupReport { group, succeeded, .. } in groups.iter().filter(|group| group.problem.is_some()) {
             findings.push(match succeeded {
@@ -189,7 +205,8 @@ impl Report {
         let unwell = nodes.iter().filter(|node| node.problem.is_some());
         findings.extend(unwell.map(|node| (Verdict::Degraded, format!("n{} has a problem", node.node))));
         let verdict = findings.iter().map(|(verdict, _)| *verdict).max().unwrap_or(Verdict::Healthy);
-        Report { verdict, reasons: findings.into_iter().map(|(_, reason)| reason).collect(), groups, nodes }
+        let reasons = findings.into_iter().map(|(_, reason)| reason).collect();
+        Report { verdict, reasons, not_primary, groups, nodes }
     }
 
     fn text(&self) -> String {
@@ -200,6 +217,7 @@ impl Report {
                 [Some(head), time("write", it.write_ms), time("watch", it.watch_ms), it.problem.clone()];
             cells.into_iter().flatten().collect::<Vec<_>>().join("  ")
         });
+        let skipped = self.not_primary.then(|| "skipped: not the primary of its mirror".to_owned());
         let inside =
             self.nodes.iter().map(|it| format!("n{} {}", it.node, it.problem.as_deref().unwrap_or("ok")));
         let verdict = match self.verdict {
@@ -208,7 +226,7 @@ impl Report {
             Verdict::Unavailable => "unavailable:",
         };
         let sections = [
-            ("from outside", outside.collect()),
+            ("from outside", outside.chain(skipped).collect()),
             ("from inside", inside.collect()),
             (verdict, self.reasons.clone()),
         ];

@@ -18,6 +18,7 @@ pub(crate) struct Metrics {
     #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only Linux traces routes"))]
     pub(crate) route_changes: Family<Labels, Counter>,
     pub(crate) events: Family<Labels, Counter>,
+    pub(crate) skipped_rounds: Family<Labels, Counter>,
     pub(crate) wrong_answers: Family<Labels, Counter>,
     pub(crate) step_seconds: Family<Labels, Histogram>,
     pub(crate) replica_seconds: Family<Labels, Histogram>,
@@ -42,6 +43,7 @@ impl Metrics {
             hops: add(r, "probe_hops", "Length of the last complete route", Family::default()),
             route_changes: add(r, "probe_route_changes", "Changes of the route", Family::default()),
             events: add(r, "canary_events", "Good and bad events of each objective", Family::default()),
+            skipped_rounds: add(r, "canary_skipped_rounds", "Rounds on a secondary", Family::default()),
             wrong_answers: add(r, "canary_wrong_answers", "Outdated answers", Family::default()),
             step_seconds: add(r, "canary_seconds", "Duration of a write, read or watch", times()),
             replica_seconds: add(r, "canary_replica_seconds", "Time until a replica has a write", times()),

@@ -84,9 +84,16 @@ async fn run_rounds(
                 }
             }
             Some(Ok((group, round))) = rounds.join_next() => {
+                if round.as_ref().is_err_and(canary::is_not_primary) {
+                    metrics.skipped_rounds.get_or_create(&vec![label("group", group.0)]).inc();
+                    continue;
+                }
                 let error = round.as_ref().err().map(Failure::message);
                 logs.entry(group).or_default().note(&format!("the canary of group {}", group.0), error);
                 record(metrics, group.0, round.as_ref().ok());
+                if round.as_ref().is_err_and(canary::is_another_cluster) {
+                    return;
+                }
             }
         }
     }
