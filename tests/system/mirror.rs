@@ -15,8 +15,16 @@ use tests::released::{self, Profile};
 use tests::work::{connect, runtime};
 use tests::{Demo, binaries, kvctl, kvctl_alone};
 
+/// Starts a cluster without writing a key.
+fn start(plan: Plan) -> Nodes {
+    let mut nodes = Nodes::plan(plan);
+    nodes.start_all();
+    kvctl(&nodes.endpoints(), &["scan", ""]);
+    nodes
+}
+
 fn single() -> Nodes {
-    Nodes::start(Plan::new(1))
+    start(Plan::new(1))
 }
 
 fn between(source: &Nodes, target: &Nodes) -> Mirror {
@@ -74,7 +82,7 @@ fn a_mirror_is_refused_until_the_last_node_is_upgraded() {
 #[test]
 #[ignore = "slow: restarts both clusters"]
 fn a_mirror_catches_up_after_outages_of_its_process_and_of_either_cluster() {
-    let (mut source, mut target) = (single(), Nodes::start(Plan::new(3).with_long_leases()));
+    let (mut source, mut target) = (single(), start(Plan::new(3).with_long_leases()));
     let (mirror, runtime) = (between(&source, &target), runtime());
     let (client, long) = (runtime.block_on(connect(source.endpoints())), vec![7; 8 << 20]);
     runtime.block_on(client.multi_put(&[("deleted", "1"), ("changed", "1")])).unwrap();
@@ -104,7 +112,7 @@ fn a_mirror_catches_up_after_outages_of_its_process_and_of_either_cluster() {
 #[test]
 #[ignore = "slow: fills a node"]
 fn a_full_cluster_moves_to_a_larger_one() {
-    let (source, target) = (Nodes::start(Plan::new(1).with("--limits.state=16MiB")), single());
+    let (source, target) = (start(Plan::new(1).with("--limits.state=16MiB")), single());
     runtime().block_on(async {
         let client = connect(source.endpoints()).await;
         for key in 0..=255 {

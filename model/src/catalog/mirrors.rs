@@ -50,19 +50,19 @@ pub(super) fn all() -> Vec<Named> {
             "mirror-move-source",
             "a switchover during a transaction, while a shard of the source moves",
             Bounds { moves: Some(Source), ..transaction(&[FORTH]) },
-            1,
+            21_450,
         ),
         named(
             "mirror-move-target",
             "a switchover during a transaction, while a shard of the target moves",
             Bounds { moves: Some(Target), ..transaction(&[FORTH]) },
-            2,
+            12_640,
         ),
         named(
             "mirror-pairing",
             "a process pairs the clusters and another one unpairs them, while either gets a write",
             Bounds { paired: false, ..one_write(&[Start, Remove]) },
-            3,
+            38_391,
         ),
         named(
             "mirror-remove",

@@ -41,5 +41,5 @@ fn a_cluster_snapshot_has_all_of_a_transaction_or_nothing() {
 fn a_switchover_keeps_a_write_and_its_retry() {
     let bounds =
         mirror::bounds::Bounds { ops: &[Operation::Append(1)], timeouts: 0, ..mirrors::switchover() };
-    exhaust::<Mirror>(&bounds, 1);
+    exhaust::<Mirror>(&bounds, 75);
 }

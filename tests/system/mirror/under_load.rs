@@ -13,7 +13,7 @@ use tests::mirror::Mirror;
 use tests::nodes::{Nodes, Plan, TIMEOUT, until};
 use tests::work::{Running, Worker, connect, env_or, runtime};
 
-use super::between;
+use super::{between, start};
 
 const SIDES: [&str; 2] = ["target", "source"];
 const ACCOUNTS: u64 = 16;
@@ -23,7 +23,7 @@ const LISTS: u64 = 8;
 type Pairs = BTreeMap<Vec<u8>, (Vec<u8>, u64)>;
 
 fn clusters() -> (Nodes, Nodes) {
-    (Nodes::start(Plan::new(3)), Nodes::start(Plan { groups: 4, ..Plan::new(5) }))
+    (start(Plan::new(3)), start(Plan { groups: 4, ..Plan::new(5) }))
 }
 
 fn account(number: u64) -> String {

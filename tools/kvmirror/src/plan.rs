@@ -300,10 +300,11 @@ impl View {
         Ok(self.paired(primary).and_then(unpair).unwrap_or(Step::Done(primary)))
     }
 
-    /// Whether only some shards have become secondary, for example because others got a write first.
+    /// Whether some shards have become secondary, while another one got a write first. Unpaired shards can't be claimed,
+    /// so only that write proves that no other process completes the pairing.
     fn is_half_paired(&self, side: Side) -> bool {
-        let has = |role| self.states(side).any(|state| state.role == role && state.round.is_none());
-        has(Role::Unpaired) && has(Role::Secondary)
+        self.of(side).iter().any(|shard| shard.state.role == Role::Unpaired && shard.contents.revision > 0)
+            && self.states(side).any(|state| state.role == Role::Secondary && state.round.is_none())
     }
 
     fn resume(&self, primary: Side) -> Step {

@@ -4,22 +4,15 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use axum::Router;
-use axum::http::HeaderMap;
-use axum::routing::get;
 use cmdline::failure::Failure;
-use cmdline::settings::{Flags, Settings};
-use monitoring::consul::{Agent, Service};
-use prometheus_client::registry::Registry;
+use cmdline::settings::{Flags, Settings, plain_address};
+use monitoring::consul::{Agent, Service, name};
 use tokio::net::TcpListener;
 
 use crate::cluster::Cluster;
 use crate::metrics::Metrics;
 use crate::probe::Target;
 use crate::{objectives, probe};
-
-/// Maximum length of a name, as in the configuration of a node.
-const NAME_BYTES_MAX: usize = 63;
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
@@ -30,13 +23,13 @@ pub(crate) struct Args {
     #[arg(long, env = "SYNOD_MONITOR_NAME", value_parser = name)]
     name: Option<String>,
     /// Address for /metrics, /livez and /readyz; plain HTTP without authentication
-    #[arg(long, env = "SYNOD_MONITOR_LISTEN", value_name = "HOST:PORT", default_value = "127.0.0.1:7401", value_parser = address)]
+    #[arg(long, env = "SYNOD_MONITOR_LISTEN", value_name = "HOST:PORT", default_value = "127.0.0.1:7401", value_parser = plain_address)]
     listen: String,
     /// Another monitor to probe; may be repeated, and may include this one
     #[arg(long = "monitor", env = "SYNOD_MONITORS", value_name = "ZONE=HOST:PORT", value_delimiter = ',')]
     monitors: Vec<String>,
     /// Register as the service synod-monitor with the Consul agent at this plain HTTP port
-    #[arg(long, env = "SYNOD_MONITOR_CONSUL", value_name = "HOST:PORT", requires = "cluster_name", value_parser = address)]
+    #[arg(long, env = "SYNOD_MONITOR_CONSUL", value_name = "HOST:PORT", requires = "cluster_name", value_parser = plain_address)]
     consul: Option<String>,
     /// File with a Consul ACL token
     #[arg(long, env = "SYNOD_MONITOR_CONSUL_TOKEN_FILE", value_name = "FILE", requires = "consul")]
@@ -46,24 +39,9 @@ pub(crate) struct Args {
     cluster_name: Option<String>,
 }
 
-fn name(text: &str) -> Result<String, String> {
-    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
-    if (1..=NAME_BYTES_MAX).contains(&text.len()) && text.chars().all(is_allowed) {
-        return Ok(text.to_owned());
-    }
-    Err(format!("a name has 1 to {NAME_BYTES_MAX} letters, digits, dots, dashes and underscores"))
-}
-
-fn address(text: &str) -> Result<String, String> {
-    if text.starts_with("https://") {
-        return Err("expected HOST:PORT of a port without TLS".to_owned());
-    }
-    cmdline::settings::address(text).ok_or_else(|| "expected HOST:PORT".to_owned())
-}
-
 fn monitor(text: &str) -> Result<Target, String> {
     let (zone, at) = text.trim().split_once('=').ok_or("expected ZONE=HOST:PORT")?;
-    let address = address(at)?;
+    let address = plain_address(at)?;
     Ok(Target { name: address.clone(), zone: name(zone)?, address, is_node: false })
 }
 
@@ -98,21 +76,13 @@ pub(crate) async fn run(args: &Args, flags: &Flags) -> Result<(), Failure> {
         tokio::join!(probes, objectives::measure(name, cluster, &metrics));
         Ok(())
     };
+    let registry = Arc::new(registry);
+    let pages =
+        monitoring::page::of_tool("kvmon", move |headers| monitoring::page::respond(&registry, headers));
     tokio::select! {
         result = measure => result,
-        result = axum::serve(listener, pages(Arc::new(registry))) => result.map_err(port_failure),
+        result = axum::serve(listener, pages) => result.map_err(port_failure),
     }
-}
-
-/// A monitor is ready even if its cluster is down, because it is needed most then.
-fn pages(registry: Arc<Registry>) -> Router {
-    let metrics =
-        move |headers: HeaderMap| std::future::ready(monitoring::page::respond(&registry, &headers));
-    Router::new()
-        .route("/", get(async || "This is kvmon. Its pages are /metrics, /livez and /readyz.\n"))
-        .route("/metrics", get(metrics))
-        .route("/livez", get(async || "ok\n"))
-        .route("/readyz", get(async || "ok\n"))
 }
 
 fn service(args: &Args, name: &str, bound: SocketAddr) -> Service {

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use docgen::markdown::{code, table, text};
@@ -11,7 +12,12 @@ use docgen::{Page, commands, source};
 use kvserver::config::keys::{KEYS, Key, NODE_KEYS};
 use kvserver::config::{Config, Listen};
 use kvserver::exit::Exit;
-use paxos::ids::{Incarnation, NodeId};
+use kvstore::command::ShardId;
+use kvstore::entry::{GroupCommand, GroupRequest};
+use kvstore::machine::Machine;
+use kvstore::mirror::{Action, Era, MirrorCommand, Pair, RoleChange};
+use paxos::ids::{ClientId, GroupId, Incarnation, LogTime, NodeId, Sequence};
+use runtime::api::{Call, CallResult, Sink, WriteFlags};
 use runtime::hosting::Peer;
 
 const CONFIGURATION: Page = Page("configuration.md");
@@ -118,13 +124,23 @@ async fn metrics_of_a_node() -> String {
     let silent_peer = std::net::TcpListener::bind(any_port()).unwrap();
     let address = silent_peer.local_addr().unwrap().to_string();
     node.handle.known_genesis().await;
-    node.handle.set_peers(vec![Peer { node: NodeId(2), incarnation: Incarnation(1), address }]);
+    let mut peer = Some(Peer { node: NodeId(2), incarnation: Incarnation(1), address });
     let (address, deadline) = (node.http_addr, Instant::now() + Duration::from_secs(120));
     loop {
+        node.handle.call(GroupId(1), become_secondary(), 0, &(Arc::new(Ignored) as _));
         let metrics = tokio::task::spawn_blocking(move || get_metrics(address)).await.unwrap();
-        if ["synod_registered{", "synod_oldest_txn_seconds{", "synod_peer_connected{"]
-            .iter()
-            .all(|name| metrics.contains(name))
+        // The formats of a silent peer are unknown, so it would prevent the mirror.
+        if let Some(peer) = peer.take_if(|_| metrics.contains("synod_mirror_role{")) {
+            node.handle.set_peers(vec![peer]);
+        }
+        if [
+            "synod_registered{",
+            "synod_oldest_txn_seconds{",
+            "synod_peer_connected{",
+            "synod_mirror_round_timestamp_seconds{",
+        ]
+        .iter()
+        .all(|name| metrics.contains(name))
         {
             node.stop().await;
             return metrics;
@@ -132,6 +148,24 @@ async fn metrics_of_a_node() -> String {
         assert!(Instant::now() < deadline, "the node lacks metrics:\n{metrics}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
+}
+
+struct Ignored;
+
+impl Sink<Machine> for Ignored {
+    fn answer(&self, _: u64, _: CallResult<Machine>, _: u64) {}
+}
+
+/// Makes the first shard a secondary with a complete copy.
+fn become_secondary() -> Call<Machine> {
+    let changes =
+        [RoleChange::Pair(Pair::default(), Era::default()), RoleChange::Pause(1), RoleChange::Demote(1)];
+    let actions =
+        (0..).zip(changes).map(|(version, change)| (ShardId(0), Action::Change(version, change))).collect();
+    let command = GroupCommand::Mirror(MirrorCommand { peer: 0, ballot: 0, log_time: LogTime(0), actions });
+    let request = GroupRequest { client: ClientId(1), sequence: Sequence(1), command };
+    let flags = WriteFlags { formats: request.formats(), grows: false, replaces: None };
+    Call::Write { id: request.id(), request: request.encode().into(), sent_at: 0, flags }
 }
 
 #[tokio::test]

@@ -43,8 +43,8 @@ fn code(refusal: Refusal) -> &'static str {
 pub(crate) fn hint(error: &Error, file: &str) -> Option<String> {
     Some(match error {
         Error::Refused(Refusal::ShardCounts(shards, _)) => format!("create the target with {shards} shards"),
-        Error::Refused(Refusal::TargetHasData) => {
-            "check that [source] and [target] aren't swapped; no data was changed".into()
+        Error::Refused(Refusal::TargetHasData | Refusal::SeemSwapped) => {
+            "check that [source] and [target] aren't swapped, and that kvmon hasn't written to the target; no data was changed".into()
         }
         Error::Refused(Refusal::Swapped(_)) => {
             "the file stays the same after a switchover; `kvmirror run` finds the direction".into()
