@@ -39,6 +39,14 @@ impl Mirror {
         Mirror { dir, endpoints: [source, target].concat() }
     }
 
+    /// Shortens the timeout, for commands that are expected to wait for all of it.
+    #[must_use]
+    pub fn with_timeout(self, timeout: &str) -> Mirror {
+        let text = self.read("mirror.toml").replace("30s", timeout);
+        fs::write(self.dir.path().join("mirror.toml"), text).expect("the directory is writable");
+        self
+    }
+
     /// Returns a command with the words of this line, and with JSON output.
     pub fn command(&self, line: &str) -> Command {
         let mut command = Command::new(binaries().join("kvmirror"));

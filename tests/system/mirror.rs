@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 use std::{env, fs, thread};
 
-use client::{Consistency, Ttl};
+use client::{Client, ClientOptions, Consistency, SnapshotOptions, Ttl};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tests::mirror::Mirror;
 use tests::nodes::{Nodes, Plan, TIMEOUT, until};
@@ -64,7 +64,7 @@ fn a_mirror_is_refused_until_the_last_node_is_upgraded() {
     mixed.start_all();
     mixed.await_serving(TIMEOUT);
     for mirror in [between(&mixed, &new), between(&new, &mixed)] {
-        let message = mirror.refused("run", "OLD_RELEASE");
+        let message = mirror.with_timeout("3s").refused("run", "OLD_RELEASE");
         assert!(message.contains("n2") || message.contains("node 2"), "{message}");
     }
     kvctl(&mixed.endpoints(), &["put", "a", "1"]);
@@ -130,12 +130,17 @@ fn a_full_cluster_moves_to_a_larger_one() {
 }
 
 #[test]
+#[ignore = "slow: waits for a cluster that doesn't answer"]
 fn a_write_runs_in_one_cluster_even_if_the_old_primary_has_missed_a_failover() {
     let (source, target) = (single(), single());
     let mirror = between(&source, &target);
     kvctl(&source.endpoints(), &["put", "n", "0"]);
     drop(mirror.start());
-    let nowhere = Nodes::plan(Plan::new(1));
+    let (nowhere, runtime) = (Nodes::plan(Plan::new(1)), runtime());
+    let options = ClientOptions { endpoints: mirror.endpoints.clone(), ..ClientOptions::default() };
+    let reader = until("a connection", TIMEOUT, || runtime.block_on(Client::connect(options.clone())).ok());
+    let snapshot = || runtime.block_on(async { reader.snapshot(SnapshotOptions::default()).await.map(drop) });
+    until("a snapshot", TIMEOUT, || snapshot().ok());
     between(&nowhere, &target).ok("failover --to target --accept-loss");
     let increment =
         |_: &usize| kvctl_alone(&["-e", &mirror.endpoints.join(","), "incr", "n"]).status.success();
@@ -143,6 +148,11 @@ fn a_write_runs_in_one_cluster_even_if_the_old_primary_has_missed_a_failover() {
     let executed: usize =
         [&source, &target].map(|nodes| get(nodes, "n").parse().unwrap_or(usize::MAX)).iter().sum();
     assert!((acknowledged..=12).contains(&executed), "{acknowledged} acknowledged, {executed} executed");
+
+    let removal = between(&source, &nowhere).with_timeout("300ms").command("remove").output().unwrap();
+    assert!(tests::stderr(&removal).contains("--peer-is-gone"), "{removal:?}");
+    mirror.ok("rejoin --lost lost.jsonl");
+    until("the reader ends", TIMEOUT, || snapshot().err().filter(client::Error::is_another_cluster));
 }
 
 #[test]

@@ -108,7 +108,10 @@ impl Mirror {
                 _ => {}
             }
             self.pause_after(&error).await;
-            if !error.is_temporary() {
+            // Each attempt at a cut makes all groups wait for the slowest one.
+            if !error.is_temporary()
+                || matches!(&error, Error::Call(_, cause) if cause.kind == client::ErrorKind::Busy)
+            {
                 sleep(TAKEOVER).await;
             }
         }
@@ -296,6 +299,10 @@ impl Mirror {
             View { ids: [source.id, target.id], shards: [source.shards, target.shards], is_saved: false };
         if let Some(synced_ms) = Side::BOTH.into_iter().find_map(|side| view.synced_ms(side)) {
             self.env.notify(Event::Synced(synced_ms));
+        }
+        if goal == Goal::Start && matches!(view.check_pair(goal), Err(Refusal::Removed(_))) {
+            // The old primary may have returned after the removal.
+            self.depose(&view).await?;
         }
         view.check_pair(goal)?;
         if goal == Goal::Start && source.limits.zip(target.limits).is_some_and(|(a, b)| !agree(&a, b)) {

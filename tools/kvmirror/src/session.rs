@@ -101,6 +101,7 @@ impl Session {
         let (from, began) = (self.reach(Goal::Settle).await?, Instant::now());
         let (cut, totals) = self.stage(from).await?;
         self.reach(Goal::Settle).await?;
+        self.cuts.lock()[from as usize][0] = None;
         let synced_ms = self.view.lock().synced_ms(from.other());
         self.env.notify(Event::Synced(synced_ms.unwrap_or(0)));
         self.env.notify(Event::Round { from, totals, took: began.elapsed() });

@@ -53,10 +53,15 @@ impl Calls {
     }
 
     pub(super) async fn take(&self, watch: bool) -> Result<v1::TakeSnapshotResponse, Error> {
-        self.close_groups(|mut node, hold_ms| async move {
+        self.shared.with(|engine| engine.cluster.pair.check_timeline())?;
+        let take = |mut node: Node, hold_ms| async move {
             node.take(v1::TakeSnapshotRequest { cluster: self.cluster(), hold_ms, watch }).await
+        };
+        let taken = self.close_groups(take).await;
+        self.shared.with(|engine| {
+            engine.cluster.pair.check_timeline()?;
+            taken.inspect(|_| engine.cluster.pair.keep_timeline())
         })
-        .await
     }
 
     /// Like [`Calls::call`], for a call that gets the time for which groups may stay closed.

@@ -8,6 +8,7 @@ use cmdline::failure::{Exit, Failure};
 use cmdline::files;
 use cmdline::output::{human_duration, json_bytes, plural, quoted};
 use kvmirror::comparison::Difference;
+use kvmirror::plan::Goal;
 use kvmirror::{Environment, Error, Failover, Mirror, Verified};
 use kvstore::mirror::{RecordKey, Side};
 use serde_json::json;
@@ -128,7 +129,14 @@ impl Context {
         written
     }
 
-    pub(crate) async fn remove(&mut self) -> Result<(), Failure> {
+    pub(crate) async fn remove(&mut self, is_peer_gone: bool) -> Result<(), Failure> {
+        if !is_peer_gone
+            && let Some(error) = self.mirror.survey(Goal::Remove).await.into_iter().find_map(|it| it.error)
+        {
+            let hint =
+                "that cluster may be serving after a failover; if it is gone for good, add --peer-is-gone";
+            return Err(self.failure(error).hint(hint).not_executed());
+        }
         self.console.say("removing the mirror; no data is deleted");
         let primary = self.mirror.remove().await.map_err(|error| self.failure(error))?;
         let text = if self.console.has_changed() {

@@ -112,7 +112,13 @@ enum Command {
         lost: PathBuf,
     },
     /// End the mirror for good; the primary serves alone, and the secondary can be deleted
-    Remove(File),
+    Remove {
+        #[command(flatten)]
+        file: File,
+        /// Go on although one cluster doesn't answer; it must never start again
+        #[arg(long)]
+        peer_is_gone: bool,
+    },
 }
 
 fn side() -> impl TypedValueParser<Value = Side> {
@@ -154,7 +160,7 @@ async fn until_stopped(cli: &Cli) -> Result<(), Failure> {
     };
     let (Command::Run(file)
     | Command::Verify(file)
-    | Command::Remove(file)
+    | Command::Remove { file, .. }
     | Command::Status { file, .. }
     | Command::Switchover { file, .. }
     | Command::Failover { file, .. }
@@ -182,6 +188,6 @@ async fn execute(command: &Command, context: &mut Context) -> Result<(), Failure
         Command::Failover { to, accept_loss: true, .. } => context.fail_over(*to).await,
         Command::Failover { to, .. } => context.preview_failover(*to).await,
         Command::Rejoin { lost, .. } => context.rejoin(lost).await,
-        Command::Remove(_) => context.remove().await,
+        Command::Remove { peer_is_gone, .. } => context.remove(*peer_is_gone).await,
     }
 }
