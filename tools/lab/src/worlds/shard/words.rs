@@ -84,7 +84,7 @@ fn chunk_contents(chunk: &Chunk) -> String {
         Item::Row { client, .. } => Some(format!("session of {}", text::client(*client))),
         Item::Record { .. } => Some("a decision".to_string()),
         Item::Change(_) => Some("a change for watchers".to_string()),
-        Item::ShardTime(_) | Item::Changelog { .. } => None,
+        Item::ShardTime(_) | Item::Changelog { .. } | Item::Mirror(_) => None,
     });
     let parts: Vec<String> = items.chain(chunk.is_last().then(|| "the final checksum".to_string())).collect();
     if parts.is_empty() { "empty".to_string() } else { parts.join(", ") }
