@@ -165,6 +165,7 @@ fn keys_expire_only_in_the_primary_and_a_wiped_primary_is_replaced() {
     kvctl(&source.endpoints(), &["put", "short", "1", "--ttl", "4s"]);
     let keys = mirror.ok("verify")["keys"].clone();
     until("the key expires", TIMEOUT, || (mirror.ok("status")["source"]["keys"] == 1).then_some(()));
+    // There is no event to wait for. This gives a faulty secondary time to expire its copy.
     thread::sleep(Duration::from_secs(1));
     assert_eq!(mirror.ok("status")["target"]["keys"], keys);
 

@@ -129,6 +129,7 @@ fn mirror() {
             let (mut run, mut lag_ms) =
                 (cluster.start_bench(&format!("{arguments} --clients {callers}"), 6), 0);
             while run.is_running() {
+                // Samples the lag on both sides, so that both pay for it.
                 thread::sleep(Duration::from_millis(300));
                 lag_ms = lag_ms.max(mirror.ok("status")["target"]["lag_ms"].as_u64().expect("a lag"));
             }
