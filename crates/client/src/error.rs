@@ -42,8 +42,8 @@ impl Error {
         Err(Error::not_executed(ErrorKind::TooLarge, message))
     }
 
-    /// The stable name of the error: `"ANOTHER_CLUSTER"`, `"SNAPSHOT_GONE"`, or that of its kind, such as
-    /// `"NO_LEADER"`.
+    /// The stable name of the error: that of its cause, such as `"QUOTA_EXCEEDED"`, or else that of its kind,
+    /// such as `"NO_LEADER"`.
     pub fn code(&self) -> &'static str {
         if self.is_another_cluster() {
             "ANOTHER_CLUSTER"
@@ -51,6 +51,10 @@ impl Error {
             "NOT_PRIMARY"
         } else if self.is_snapshot_gone() {
             "SNAPSHOT_GONE"
+        } else if self.is_quota_exceeded() {
+            "QUOTA_EXCEEDED"
+        } else if self.is_throttled() {
+            "THROTTLED"
         } else {
             self.kind.code()
         }
@@ -85,6 +89,16 @@ impl Error {
     /// Whether a write is [too large](ErrorKind::TooLarge) only because a node has no memory for more data.
     pub fn is_state_full(&self) -> bool {
         Cause::StateFull.explains(self)
+    }
+
+    /// Whether a write is [too large](ErrorKind::TooLarge) only because its tenant is full.
+    pub fn is_quota_exceeded(&self) -> bool {
+        Cause::QuotaExceeded.explains(self)
+    }
+
+    /// Whether a call failed as [busy](ErrorKind::Busy) because its tenant was above its rate until the deadline.
+    pub fn is_throttled(&self) -> bool {
+        Cause::Throttled.explains(self)
     }
 
     /// Whether a change is [too large](ErrorKind::TooLarge) because the cluster has the maximum number of groups.

@@ -14,7 +14,8 @@ use wire::v1::{
     ChangeMembersRequest, ChangeResponse, DrainRequest, DrainResponse, HistoryRequest, HistoryResponse,
     JoinRequest, LeaveRequest, MembersRequest, MembersResponse, MigrationsRequest, MigrationsResponse,
     MoveRequest, NodesRequest, NodesResponse, PinRequest, PinResponse, QueryRequest, RebalanceRequest,
-    RebalanceResponse, RemoveNodeRequest, ReplaceNodeRequest, ShardMap,
+    RebalanceResponse, RemoveNodeRequest, ReplaceNodeRequest, SetTenantsRequest, ShardMap, Tenant,
+    TenantsRequest, TenantsResponse,
 };
 
 use crate::access::{Access, Authorized};
@@ -194,6 +195,27 @@ impl Shardmaster {
         let PinResponse {} =
             self.ask(true, request, |mut node, request| async move { node.pin(request).await }).await?;
         Ok(())
+    }
+
+    /// Returns the table of tenants. With `with_storage`, also reads from all groups how much each tenant stores.
+    ///
+    /// # Errors
+    /// The same as for a read.
+    pub async fn tenants(&self, with_storage: bool) -> Result<TenantsResponse, Error> {
+        let request = TenantsRequest { with_storage };
+        self.ask(false, request, |mut node, request| async move { node.tenants(request).await }).await
+    }
+
+    /// Replaces the table of tenants that has this version. Returns `false`, and changes nothing, if somebody else has
+    /// changed it since. With `dry_run`, only checks the table. [`Shardmaster::tenants`] shows when all groups enforce it.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Invalid`] if the table is invalid, [`ErrorKind::Precondition`] if a node runs a release that doesn't
+    /// know tenants. Otherwise the same as for a write.
+    pub async fn set_tenants(&self, version: u64, tenants: &[Tenant], dry_run: bool) -> Result<bool, Error> {
+        let request = SetTenantsRequest { version, tenants: tenants.to_vec(), dry_run };
+        let set = |mut node: ShardmasterClient<_>, request| async move { node.set_tenants(request).await };
+        Ok(!self.ask(!dry_run, request, set).await?.outdated)
     }
 
     async fn ask<Q: Clone, T, F, Answering>(&self, changes: bool, request: Q, ask: F) -> Result<T, Error>

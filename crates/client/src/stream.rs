@@ -341,6 +341,8 @@ fn refused(refusal: v1::Refusal) -> Refused {
         code: refusal.code(),
         unknown: refusal.outcome_or_unknown() != v1::Outcome::NotExecuted,
         state_full: refusal.state_full,
+        is_of_tenant: !refusal.tenant.is_empty(),
+        retry_after_ms: refusal.retry_after_ms,
         message: refusal.message,
         leader: (refusal.leader != 0).then_some((NodeId(refusal.leader), refusal.leader_address)),
         owner,

@@ -11,9 +11,10 @@
 //! | `parts` | creates the parts of a node, and gives each service those that it needs |
 //! | `ops`, `peer_service` | status, metrics, readiness and HTTP pages; the calls of other nodes |
 //! | `clients` | the calls of clients |
-//! | `cluster` | the shardmaster's service, rebalancing and placement |
+//! | `cluster` | the shardmaster's service, rebalancing, placement and quotas |
 //! | `groups` | calls between groups: transactions and moves |
 //! | `load` | the report of this node's load and health |
+//! | `tenants` | the rates of tenants, and their lanes in the queues |
 //! | `node` | the replicas of this node and its routing table |
 //! | `stats` | counters, and the spans of traced calls |
 //! | `rules` | the users who may make each call |
@@ -34,6 +35,7 @@ pub mod process;
 mod rules;
 mod salvage;
 mod stats;
+mod tenants;
 
 use std::io;
 use std::net::SocketAddr;
@@ -197,6 +199,8 @@ fn spawn_background_work(host: &mut Host, parts: Parts, config: &Config, handle:
         ReplicaPlacer::new(groups.clone(), balancer.clone(), reporter.pending_changes.clone(), config).run(),
     );
     host.spawn(balancer.run());
+    host.spawn(cluster::quotas::run(groups.clone()));
+    host.spawn(groups.limiter().clone().run(groups.context.clone()));
     host.spawn(ChangelogTrimmer::new(groups.clone()).run());
     host.spawn(MemberChanges::new(groups.clone()).run());
     host.spawn(GroupHosting::new(groups, handle.clone(), own_addresses(config, handle)).run());

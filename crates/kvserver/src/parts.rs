@@ -45,6 +45,7 @@ use crate::ops::metrics::Metrics;
 use crate::peer_service::Handlers;
 use crate::rules;
 use crate::stats::Stats;
+use crate::tenants::Limiter;
 
 /// Maximum size of a message about nodes, groups and shards, in bytes. All shards of a cluster fit.
 const ORDER_BYTES_MAX: usize = 256 << 10;
@@ -87,11 +88,16 @@ impl Parts {
         let crash = Arc::new(Crash::new(env.clone()));
         let context = Arc::new(NodeContext::new(env, node, Directory::new(config), lifecycle, security));
         let reporter = Arc::new(LoadReporter::new(context.clone(), stats.clone(), config.zone.clone()));
-        let responder = Responder { context: context.clone(), stats: stats.clone(), crash: crash.clone() };
+        let responder = Responder {
+            context: context.clone(),
+            stats: stats.clone(),
+            crash: crash.clone(),
+            limiter: Limiter::new(stats.clone()),
+        };
         let groups = GroupClient::new(responder.clone(), reporter.clone());
         let balancer = Balancer::new(groups.clone());
         let stamps = StampLimit::new(groups.clone());
-        let executor = Arc::new(Executor::new(groups.clone(), stamps.clone()));
+        let executor = Arc::new(Executor::new(groups.clone(), stats.clone(), stamps.clone()));
         let backlog = Backlog::new(answer_bytes, ports.connections.clone());
         let large = Arc::new(LargeAnswers::new(context.clone(), stats.clone(), backlog));
         let feeds = Feeds::new(groups.clone());

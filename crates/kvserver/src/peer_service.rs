@@ -100,7 +100,7 @@ impl Groups for InterGroupService {
         let (headers, _, call) = request.into_parts();
         let handlers = self.linked(sender, call.from, &call.cluster)?;
         let context = &*handlers.context;
-        let (group, Admitted { call, op, .. }) = match admit(context, &handlers.stats, call) {
+        let (group, Admitted { call, op, cost, .. }) = match admit(context, &handlers.stats, call) {
             Ok(admitted) => admitted,
             Err(rejected) => {
                 let result = Some(Answered::Refusal(refusal_of(&rejected)));
@@ -109,7 +109,7 @@ impl Groups for InterGroupService {
         };
         let header = headers.get(wire::traceparent::KEY).and_then(|value| value.to_str().ok());
         let span = header.and_then(|header| handlers.stats.spans.begin(&context.env, op, header));
-        let result = CallSpan::scope(span.clone(), handlers.executor.execute(group, call)).await;
+        let result = CallSpan::scope(span.clone(), handlers.executor.execute(group, call, cost)).await;
         if let Some(span) = span {
             span.end(result.as_ref().map_or(ResultCode::Unavailable, ResultCode::of_result));
         }

@@ -15,8 +15,8 @@ pub(crate) fn of_call(path: &str) -> Rule {
         ("synod.v1.Admin", "GetRouting")
         | ("grpc.reflection.v1.ServerReflection", "ServerReflectionInfo")
         | ("grpc.reflection.v1alpha.ServerReflection", "ServerReflectionInfo") => Audience::Users,
-        ("synod.v1.Admin", "Status" | "GetFaults" | "Spans")
-        | ("synod.v1.Shardmaster", "Query" | "History" | "Migrations" | "Nodes" | "Members") => {
+        ("synod.v1.Admin", "Status" | "GetFaults" | "Spans" | "Usage")
+        | ("synod.v1.Shardmaster", "Query" | "History" | "Migrations" | "Nodes" | "Members" | "Tenants") => {
             Audience::Monitors
         }
         // These show keys.
@@ -24,7 +24,7 @@ pub(crate) fn of_call(path: &str) -> Rule {
         | ("synod.v1.Snapshots", "Submit" | "Mirror") => Audience::AdminTools,
         ("synod.v1.Admin", "TransferLeader" | "SetFaults")
         | ("synod.v1.Shardmaster", "Join" | "Leave" | "Move" | "Rebalance" | "Drain" | "Pin")
-        | ("synod.v1.Shardmaster", "ChangeMembers" | "ReplaceNode" | "RemoveNode")
+        | ("synod.v1.Shardmaster", "ChangeMembers" | "ReplaceNode" | "RemoveNode" | "SetTenants")
         | ("synod.v1.Snapshots", "Take") => Audience::Admins,
         _ => Audience::AdminTools,
     };

@@ -5,6 +5,7 @@
 //! (P9). A refused request leaves no trace.
 
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use paxos::ids::{LogTime, Slot};
 use paxos::mutants::{self, Mutant};
@@ -20,6 +21,7 @@ use crate::handoff::NotServing;
 use crate::limits::CHANGELOG_BYTES_MAX;
 use crate::mirror::MirrorQuery;
 use crate::query::{Answer, LARGE_BYTES, Query, ShardChanges};
+use crate::quota;
 use crate::session::{Context, Head};
 use crate::store::Store;
 use crate::txn::{Parked, Step, TxnDuty};
@@ -135,6 +137,10 @@ fn apply_group_request(store: &mut Store, bytes: &[u8], formats: Formats, step: 
         GroupCommand::ClusterSnapshot(command) => {
             Reply::ClusterSnapshot(cluster_snapshot::apply(store, command))
         }
+        GroupCommand::Quota(command) => {
+            Arc::make_mut(&mut store.quotas).apply(command);
+            Reply::Acked
+        }
         GroupCommand::Restore(command) => Reply::Restore(Box::new(backup::apply(store, command))),
         GroupCommand::Mirror(command) => match mirror::apply(store, command, step) {
             Some(reply) => Reply::Mirror(Box::new(reply)),
@@ -160,7 +166,7 @@ fn apply_request(store: &mut Store, bytes: &[u8], formats: Formats, step: &mut S
         op if op.key().is_some_and(|key| is_locked(store, request.shard, key)) => {
             apply_to_locked(store, &request, bytes, &head, step)
         }
-        _ => store.apply_single(&request, &head).map(Some),
+        _ => quota::apply_single(store, &request, &head).map(Some),
     };
     match reply {
         Ok(Some(reply)) => step.reply(id, reply),
@@ -260,6 +266,7 @@ fn prefetch_queries<'a>(store: &Store, queries: impl Iterator<Item = &'a Query>)
             | Query::Mirror(_)
             | Query::InClusterSnapshot(..) => None,
             Query::Duties | Query::Copies | Query::TxnDuties | Query::Txns | Query::Activity => None,
+            Query::QuotaCounters | Query::Usage | Query::Accounts => None,
         }),
     );
 }
@@ -285,7 +292,8 @@ impl StateMachine for Store {
     fn is_long(query: &Query) -> bool {
         match query {
             Query::Scan { .. } | Query::ScanTtls { .. } | Query::Pull { .. } | Query::State { .. } => true,
-            Query::InClusterSnapshot(..) => true,
+            Query::InClusterSnapshot(..) | Query::Usage => true,
+            Query::QuotaCounters | Query::Accounts => false,
             Query::Mirror(query) => **query != MirrorQuery::Newest,
             Query::Changes { .. } | Query::ClusterSnapshotCount => false,
             Query::Get { .. } | Query::Ttl { .. } | Query::Duties | Query::Copies => false,
@@ -315,6 +323,9 @@ impl StateMachine for Store {
                     Answer::Pulled(handoff::pull(slot, *shard, *epoch, at, self.limits(), self.led_time.ms))
                 })
             }
+            Query::QuotaCounters => Answer::QuotaCounters(Box::new(quota::counters(self))),
+            Query::Usage => Answer::Usage(Box::new(quota::usage(self))),
+            Query::Accounts => Answer::Accounts(Box::new(self.quotas.as_ref().clone())),
             Query::Duties => Answer::Duties(self.duties()),
             Query::Activity => Answer::Activity {
                 expiring: expiry::sample(self),
@@ -432,6 +443,7 @@ impl StateMachine for Store {
             // The pending writes of a transaction come as later changes.
             Query::Changes { .. } | Query::State { .. } => false,
             Query::ClusterSnapshotCount | Query::InClusterSnapshot(..) | Query::Mirror(_) => false,
+            Query::QuotaCounters | Query::Usage | Query::Accounts => false,
         }
     }
 

@@ -19,6 +19,7 @@ use crate::cluster_snapshot::ClusterSnapshotReply;
 use crate::key::shard_of;
 use crate::limits::{Limits, TTL_MS_MAX};
 use crate::mirror::MirrorReply;
+use crate::quota::QuotaRefusal;
 use crate::txn::{Conflict, Txn, TxnAnswer, TxnError, TxnReply};
 
 pub use shardmaster::ids::ShardId;
@@ -244,7 +245,7 @@ pub enum Reply {
         /// New version of the value.
         version: u64,
     },
-    /// To an ack, and to a command to watch shards.
+    /// To an ack, and to commands about watches and quotas.
     Acked,
     /// To a cas whose value wasn't as expected, and to a claim of a key that exists. The request was executed
     /// without a change.
@@ -370,6 +371,9 @@ pub enum Refusal {
     /// The bytes aren't a valid request, or exceed a limit.
     #[error("invalid request")]
     Invalid,
+    /// A tenant has met a limit. Nodes translate it for clients, because those of earlier releases can't decode it.
+    #[error(transparent)]
+    Quota(Box<QuotaRefusal>),
 }
 
 /// The limit that was reached.

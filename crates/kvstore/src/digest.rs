@@ -41,6 +41,8 @@ pub(crate) enum Table {
     ClusterSnapshots = 13,
     /// The state of a mirrored shard, and its staged round.
     Mirror = 14,
+    /// The accounts of tenants.
+    Quotas = 15,
 }
 
 impl Table {

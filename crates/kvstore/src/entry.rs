@@ -16,6 +16,7 @@ use crate::cluster_snapshot::ClusterSnapshotCommand;
 use crate::command::MARK;
 use crate::handoff::HandoffCommand;
 use crate::mirror::MirrorCommand;
+use crate::quota::QuotaCommand;
 use crate::txn::TxnCommand;
 
 /// A request between groups, as it is written to the log of a shard group.
@@ -54,6 +55,8 @@ pub enum GroupCommand {
     TrimChangelogs(Vec<(ShardId, u64)>),
     /// From a node whose client mirrors the cluster.
     Mirror(MirrorCommand),
+    /// From the coordinator of quotas.
+    Quota(QuotaCommand),
 }
 
 impl From<HandoffCommand> for GroupCommand {
@@ -99,6 +102,7 @@ impl GroupRequest {
             }
             GroupCommand::ClusterSnapshot(_) | GroupCommand::Restore(_) => Formats::SNAPSHOTS,
             GroupCommand::TrimChangelogs(_) => Formats::CHANGELOG_TRIMS,
+            GroupCommand::Quota(_) => Formats::TENANTS,
         }
     }
 

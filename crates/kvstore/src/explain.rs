@@ -8,6 +8,7 @@ use paxos::rsm::batch::{BatchView, Piece};
 use paxos::rsm::state_machine::{RequestId, RequestSummary};
 use shardmaster::command::Command;
 use shardmaster::ids::SHARDMASTER;
+use shardmaster::tenants::TenantCommand;
 
 use crate::backup::RestoreCommand;
 use crate::cluster_snapshot::ClusterSnapshotCommand;
@@ -15,6 +16,7 @@ use crate::command::{NOBODY, Op, Request, is_group_request};
 use crate::entry::{GroupCommand, GroupRequest};
 use crate::handoff::{HandoffCommand, Item};
 use crate::mirror::MirrorCommand;
+use crate::quota::QuotaCommand;
 use crate::txn::{Decision, Txn, TxnCommand, TxnOp};
 
 /// Maximum number of bytes shown of a key or value.
@@ -200,6 +202,11 @@ fn master_line(request: &[u8]) -> String {
                 changes.iter().map(|change| change.group_ref.group.to_string()).collect();
             format!("place the replicas of {}", groups.join(", "))
         }
+        Command::Tenants(TenantCommand::Replace(version, _)) => format!("replace tenant table {version}"),
+        Command::Tenants(TenantCommand::BeginTerm(_)) => "quotas: new coordinator".to_string(),
+        Command::Tenants(TenantCommand::Installed(version, _)) => {
+            format!("quotas: tenant table {version} installed")
+        }
         Command::SetPinned { group, pinned: true } => format!("pin {group}"),
         Command::SetPinned { group, pinned: false } => format!("unpin {group}"),
         Command::ReportMembers { group_ref: at, present, saved } => {
@@ -225,6 +232,12 @@ fn group_line(request: &[u8]) -> String {
         GroupCommand::ClusterSnapshot(ClusterSnapshotCommand::Keep(id)) => format!("snapshot {id}: keep"),
         GroupCommand::ClusterSnapshot(ClusterSnapshotCommand::Release(id)) => {
             format!("snapshot {id}: release")
+        }
+        GroupCommand::Quota(QuotaCommand::Install(_, table)) => {
+            format!("quotas: install tenant table {}", table.version)
+        }
+        GroupCommand::Quota(QuotaCommand::Grant(number, _)) => {
+            format!("quotas: grant {}.{}", number.term, number.step)
         }
         GroupCommand::Mirror(MirrorCommand { actions, .. }) => {
             format!(

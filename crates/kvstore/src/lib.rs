@@ -4,7 +4,7 @@
 //! The modules form layers. From the bottom up:
 //!
 //! - `limits`: the replicated limits and the maximum sizes.
-//! - `key`, `btree`: keys, their shards, and the ordered map of a shard.
+//! - `key`, `usage`, `btree`: keys, their shards and sizes, and the ordered map of a shard.
 //! - `digest`: the incremental state hash.
 //! - `cursor`: the position of a watching client.
 //! - `changelog`: the recent changes of a watched shard.
@@ -19,6 +19,7 @@
 //! - `shard`: one shard with its data, sessions and transactions.
 //! - `handoff::slot`: a group's state for one shard, and the phases of a move.
 //! - `store`: the state of a group, with a slot for each shard.
+//! - `quota`: the allowances of tenants, and their usage.
 //! - `txn::commit`, `handoff::apply`: apply the commands of transactions and of moves to a store.
 //! - `expiry`: removes expired keys.
 //! - `watch`: turns the changelogs of shards on and off, and answers reads of changes.
@@ -50,6 +51,7 @@ pub mod limits;
 pub mod machine;
 pub mod mirror;
 pub mod query;
+pub mod quota;
 pub mod resync;
 pub mod routing;
 pub mod salvage;
@@ -59,4 +61,5 @@ mod shard;
 mod snapshot;
 pub mod store;
 pub mod txn;
+pub mod usage;
 mod watch;

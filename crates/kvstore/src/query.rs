@@ -8,6 +8,7 @@ use crate::cluster_snapshot::{ClusterSnapshotAnswer, ClusterSnapshotId, ClusterS
 use crate::handoff::{HandoffCommand, Position, Pulled};
 use crate::key::{has_prefix, shard_of, shard_of_prefix};
 use crate::mirror::{MirrorAnswer, MirrorQuery};
+use crate::quota::{Accounts, Counters, GroupUsage};
 use crate::txn::{TxnDuty, TxnStatus};
 
 /// Maximum number of pairs in one page of a scan.
@@ -106,6 +107,12 @@ pub enum Query {
     Activity,
     /// A read of a mirror in the present state.
     Mirror(Box<MirrorQuery>),
+    /// The growth that the group may still cause for each tenant.
+    QuotaCounters,
+    /// The stored data by tenant and by shard.
+    Usage,
+    /// The tenants and their accounts.
+    Accounts,
 }
 
 /// The keys that a client watches.
@@ -229,6 +236,12 @@ pub enum Answer {
     },
     /// To `Mirror`.
     Mirror(MirrorAnswer),
+    /// To `QuotaCounters`.
+    QuotaCounters(Box<Counters>),
+    /// To `Usage`.
+    Usage(Box<GroupUsage>),
+    /// To `Accounts`.
+    Accounts(Box<Accounts>),
 }
 
 /// A key that expires.

@@ -14,6 +14,7 @@
 //! | `00` | format version, limits, shard count, log time, unreadable batches, retired flag, state hash |
 //! | `00 01` | led time and the offsets of shard times; from format version 4 |
 //! | `00 02` | ids and deadlines of cluster snapshots, and the restored backup; from version 6 |
+//! | `00 03` | the tenants and their accounts; from version 8 |
 //! | `01 shard(2) 00 index(4)` | the `ShardSlot`, and the scalars of its copy |
 //! | `01 shard(2) 01 index(4)` | pairs: key, version, value |
 //! | `01 shard(2) 02 index(4)` | session rows |
@@ -64,7 +65,9 @@ const CHANGELOGS_VERSION: u16 = 5;
 /// Version of the page format with cluster snapshots and restores.
 const CLUSTER_SNAPSHOTS_VERSION: u16 = 6;
 /// Version of the page format with mirrored shards.
-const SNAPSHOT_VERSION: u16 = 7;
+const MIRRORS_VERSION: u16 = 7;
+/// Version of the page format with tenants.
+const SNAPSHOT_VERSION: u16 = 8;
 /// Maximum size of the records in a page, in bytes. A page may always hold one record.
 const PAGE_BYTES: usize = 4 << 10;
 
@@ -92,6 +95,7 @@ enum PageKey {
     Header,
     Times,
     ClusterSnapshots,
+    Quotas,
     Slot(ShardId),
     Data(ShardId, u32),
     Sessions(ShardId, u32),
@@ -142,6 +146,7 @@ impl PageKey {
             PageKey::Header => return vec![0],
             PageKey::Times => return vec![0, 1],
             PageKey::ClusterSnapshots => return vec![0, 2],
+            PageKey::Quotas => return vec![0, 3],
             PageKey::Slot(shard) => (shard, 0, 0),
             PageKey::Data(shard, index) => (shard, 1, index),
             PageKey::Sessions(shard, index) => (shard, 2, index),
@@ -160,6 +165,7 @@ impl PageKey {
             [0] => Some(PageKey::Header),
             [0, 1] => Some(PageKey::Times),
             [0, 2] => Some(PageKey::ClusterSnapshots),
+            [0, 3] => Some(PageKey::Quotas),
             [1, s0, s1, table, i0, i1, i2, i3] => {
                 let shard = ShardId(u16::from_be_bytes([s0, s1]));
                 let index = u32::from_be_bytes([i0, i1, i2, i3]);
@@ -198,7 +204,7 @@ pub(crate) fn into_pages(store: Store, put: &mut dyn FnMut(Page) -> ControlFlow<
     }
 }
 
-/// The header, and the times and cluster snapshots if there are any.
+/// The header, and the times, cluster snapshots and tenants if there are any.
 fn first_pages(store: &Store) -> impl Iterator<Item = Page> + use<> {
     let offset = |(id, slot): (ShardId, &ShardSlot)| Some((id, slot.copy.as_ref()?.shard.offset_ms()));
     let offsets_ms = store.slots().filter_map(offset).filter(|(_, offset_ms)| *offset_ms != 0).collect();
@@ -209,20 +215,25 @@ fn first_pages(store: &Store) -> impl Iterator<Item = Page> + use<> {
     };
     let cluster_snapshots =
         store.cluster_snapshots_record().map(|body| Page { key: PageKey::ClusterSnapshots.encode(), body });
-    let version =
-        if store.slots().any(|(_, slot)| slot.copy.as_ref().is_some_and(|copy| copy.mirror.is_some())) {
-            SNAPSHOT_VERSION
-        } else if cluster_snapshots.is_some() {
-            CLUSTER_SNAPSHOTS_VERSION
-        } else if store.slots().any(has_changelog) {
-            CHANGELOGS_VERSION
-        } else if has_times {
-            TIMES_VERSION
-        } else {
-            FIRST_VERSION
-        };
+    let quotas = store.quotas_record().map(|body| Page { key: PageKey::Quotas.encode(), body });
+    let version = if quotas.is_some() {
+        SNAPSHOT_VERSION
+    } else if store.slots().any(|(_, slot)| slot.copy.as_ref().is_some_and(|copy| copy.mirror.is_some())) {
+        MIRRORS_VERSION
+    } else if cluster_snapshots.is_some() {
+        CLUSTER_SNAPSHOTS_VERSION
+    } else if store.slots().any(has_changelog) {
+        CHANGELOGS_VERSION
+    } else if has_times {
+        TIMES_VERSION
+    } else {
+        FIRST_VERSION
+    };
     let header = header_page(store, version);
-    iter::once(header).chain(has_times.then(|| page(PageKey::Times, &times))).chain(cluster_snapshots)
+    iter::once(header)
+        .chain(has_times.then(|| page(PageKey::Times, &times)))
+        .chain(cluster_snapshots)
+        .chain(quotas)
 }
 
 fn header_page(store: &Store, version: u16) -> Page {
@@ -371,6 +382,9 @@ pub(crate) fn restore(empty: Store, pages: &mut dyn Iterator<Item = Page>) -> Re
             let (table, origin) = codec::decode(&page.body).map_err(malformed(key))?;
             store.cluster_snapshots = ClusterSnapshots::new(table);
             store.origin = origin;
+        } else if key == PageKey::Quotas {
+            store.quotas = codec::decode(&page.body).map_err(malformed(key))?;
+            in_place(store.quotas.accounts.len() == store.quotas.table.tenants.len(), key)?;
         } else if let PageKey::Slot(id) = key {
             finish(&mut store, shard.take())?;
             let body: SlotPage = codec::decode(&page.body).map_err(malformed(key))?;
@@ -504,6 +518,7 @@ impl SlotBuilder {
             PageKey::Header
             | PageKey::Mirror(..)
             | PageKey::Times
+            | PageKey::Quotas
             | PageKey::ClusterSnapshots
             | PageKey::Slot(_)
             | PageKey::Data(..)

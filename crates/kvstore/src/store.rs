@@ -23,6 +23,7 @@ use crate::digest::{StateDigest, Table, hash_bytes, hash_numbers};
 use crate::handoff::{Copy, Discarded, NotServing, Open, ShardSlot};
 use crate::limits::Limits;
 use crate::query::{CopyStatus, Duty, Pair, TXNS_MAX};
+use crate::quota::{Accounts, GrantNumber};
 use crate::session::{Context, Head, SessionRow};
 use crate::shard::Shard;
 use crate::txn::{
@@ -64,6 +65,8 @@ pub struct Store {
     pub(crate) cluster_snapshots: ClusterSnapshots<Store>,
     /// The backup from which the group was restored, or is being restored.
     pub(crate) origin: Option<Origin>,
+    /// The tenants and their allowances.
+    pub(crate) quotas: Arc<Accounts>,
     /// The slots, indexed by shard.
     slots: Arc<Vec<ShardSlot>>,
     /// Shards that are being staged. An idle group needn't search all slots for them.
@@ -95,6 +98,7 @@ impl Store {
             retired: false,
             cluster_snapshots: ClusterSnapshots::new(ClusterSnapshotTable::default()),
             origin: None,
+            quotas: Arc::default(),
             slots: Arc::new(vec![ShardSlot::default(); usize::from(shards)]),
             staging: Arc::default(),
             busy: Arc::default(),
@@ -352,7 +356,11 @@ impl Store {
 
     /// The shards that this group owns, even if a mirror has stopped them.
     fn owned(&self) -> impl Iterator<Item = &Shard> + '_ {
-        self.slots.iter().filter_map(|slot| Some(&*slot.current().ok()?.shard))
+        self.owned_copies().map(|copy| &*copy.shard)
+    }
+
+    pub(crate) fn owned_copies(&self) -> impl Iterator<Item = &Copy> {
+        self.slots.iter().filter_map(|slot| slot.current().ok())
     }
 
     /// Number of keys in all shards.
@@ -487,7 +495,7 @@ impl Store {
         self.record(attempt.home, attempt.number).filter(|record| record.attempt == *attempt)
     }
 
-    /// The state hash, in O(1).
+    /// The state hash. Its time doesn't depend on the data.
     pub(crate) fn digest(&self) -> u128 {
         self.digest.hash.wrapping_add(self.scalars_hash())
     }
@@ -504,7 +512,13 @@ impl Store {
         let cluster_snapshots = self
             .cluster_snapshots_record()
             .map_or(0, |record| hash_bytes(Table::ClusterSnapshots, ShardId(0), &record));
-        led_time.wrapping_add(cluster_snapshots).wrapping_add(self.first_scalars_hash())
+        let quotas = self.quotas_record().map_or(0, |record| hash_bytes(Table::Quotas, ShardId(0), &record));
+        led_time.wrapping_add(cluster_snapshots).wrapping_add(quotas).wrapping_add(self.first_scalars_hash())
+    }
+
+    /// The accounts of tenants, encoded. `None` if there never were any.
+    pub(crate) fn quotas_record(&self) -> Option<Vec<u8>> {
+        (self.quotas.number != GrantNumber::default()).then(|| codec::encode(&self.quotas))
     }
 
     /// The cluster snapshots and the origin, encoded. `None` if there never were any, as in releases that

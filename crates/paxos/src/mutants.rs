@@ -206,6 +206,24 @@ seeded! {
         "A secondary serves, and expires keys." against "P15: a shard has one primary in each timeline";
     76 NoRevisionJump "no-revision-jump" in "crates/kvstore/src/mirror/roles.rs":
         "Versions continue without a gap after a failover." against "P15: the versions of lost writes never come again";
+    77 UsageReadFirst "usage-read-first" in "crates/kvstore/src/quota/coordinator.rs":
+        "The usage is read before the counters." against "P16: a tenant exceeds a limit by at most one request per group";
+    78 MovingShardMissed "moving-shard-missed" in "crates/kvstore/src/quota/coordinator.rs":
+        "Room is granted although a shard moved during the reads." against "P16: a tenant exceeds a limit by at most one request per group";
+    79 LoweredGrantedAtOnce "lowered-granted-at-once" in "crates/kvstore/src/quota/shares.rs":
+        "A lowered allowance is handed out in the same round." against "P16: a tenant exceeds a limit by at most one request per group";
+    80 LateGrantAccepted "late-grant-accepted" in "crates/kvstore/src/quota/accounts.rs":
+        "A group accepts a grant with a lower number." against "P16: a tenant exceeds a limit by at most one request per group";
+    81 UninstalledNotCounted "uninstalled-not-counted" in "crates/kvstore/src/quota/coordinator.rs":
+        "Committed writes that aren't installed yet count as free room." against "P16: a tenant exceeds a limit by at most one request per group";
+    82 ActiveWithoutTenants "active-without-tenants" in "crates/shardmaster/src/tenants.rs":
+        "A joining group gets shards before it has the tenants." against "P16: a tenant exceeds a limit by at most one request per group";
+    83 QuotaBeforeSessions "quota-before-sessions" in "crates/kvstore/src/quota/charge.rs":
+        "The quota is checked before the session table." against "P9: a retry gets the reply of the first execution";
+    84 QuotaRefusalRecorded "quota-refusal-recorded" in "crates/kvstore/src/quota/charge.rs":
+        "A refusal by a quota is stored as the reply." against "P9: a refused request leaves no trace";
+    85 ParticipantChecksQuota "participant-checks-quota" in "crates/kvstore/src/txn/commit.rs":
+        "A participant without an allowance drops committed writes." against "P7: a transaction takes effect in all shards or in none";
     0 Canary "canary" in "crates/paxos/src/replica.rs":
         "Every step of a replica fails." against "whoever runs the suite notices failures";
 }
@@ -288,7 +306,7 @@ mod tests {
         assert_eq!(numbers.pop(), Some(0));
         assert!(numbers.is_sorted());
         numbers.dedup();
-        assert_eq!(numbers, (1..=76).collect::<Vec<_>>());
+        assert_eq!(numbers, (1..=85).collect::<Vec<_>>());
         for mutant in Mutant::ALL {
             assert_eq!(Mutant::named(mutant.name()), Some(*mutant), "names are unique");
         }

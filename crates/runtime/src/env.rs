@@ -100,6 +100,14 @@ pub struct Env {
 }
 
 impl Env {
+    /// The time in which the thread of the calling task wasn't idle. Simulated work takes no time.
+    pub fn busy_time(&self) -> Duration {
+        if self.platform().is_some() {
+            return Duration::ZERO;
+        }
+        tokio::runtime::Handle::current().metrics().worker_total_busy_duration(0)
+    }
+
     /// The environment of a simulated machine.
     pub fn on(machine: Arc<dyn Platform>) -> Env {
         Env { platform: Some(machine), ..Env::default() }

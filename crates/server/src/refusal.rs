@@ -14,6 +14,10 @@ pub const CODE_KEY: &str = "synod-code";
 pub const OUTCOME_KEY: &str = "synod-outcome";
 /// Metadata key of the leader's address, `host:port`, if it is known.
 pub const LEADER_KEY: &str = "synod-leader";
+/// Metadata key of the tenant whose limit caused a refusal.
+const TENANT_KEY: &str = "synod-tenant";
+/// Metadata key of the pause before the next attempt. The retry policies of gRPC libraries obey it.
+const PUSHBACK_KEY: &str = "grpc-retry-pushback-ms";
 
 /// On streams this has a code that clients don't retry, since a retry wouldn't help.
 pub const STATE_FULL: &str = "no memory is left for more data on a node of the group (limits.state; `kvctl status` shows which): \
@@ -136,7 +140,12 @@ pub fn insert_text(metadata: &mut MetadataMap, key: &'static str, text: &str) {
 /// since clients retry that automatically.
 pub fn status_of(refusal: &v1::Refusal) -> Status {
     let outcome = refusal.outcome_or_unknown();
-    let is_state_full = is_state_full(refusal);
+    let detail = match refusal.code() {
+        _ if is_state_full(refusal) => Some("STATE_FULL"),
+        v1::Code::TooLarge if !refusal.tenant.is_empty() => Some("QUOTA_EXCEEDED"),
+        v1::Code::Busy if refusal.retry_after_ms > 0 => Some("THROTTLED"),
+        _ => None,
+    };
     let code = match refusal.code() {
         _ if outcome == v1::Outcome::Unknown => Code::Unknown,
         v1::Code::NotLeader
@@ -147,14 +156,20 @@ pub fn status_of(refusal: &v1::Refusal) -> Status {
         | v1::Code::Busy
         | v1::Code::Stopping => Code::Unavailable,
         v1::Code::DiskFull => Code::ResourceExhausted,
-        v1::Code::TooLarge if is_state_full => Code::ResourceExhausted,
+        v1::Code::TooLarge if detail.is_some() => Code::ResourceExhausted,
         v1::Code::Invalid | v1::Code::TooLarge => Code::InvalidArgument,
         v1::Code::OldRelease => Code::FailedPrecondition,
         v1::Code::NotAllowed => Code::PermissionDenied,
         v1::Code::Unspecified => Code::Internal,
     };
-    let name = if is_state_full { "STATE_FULL" } else { refusal.code().as_str_name() };
+    let name = detail.unwrap_or(refusal.code().as_str_name());
     let mut status = status(code, &refusal.message, name, outcome);
+    if !refusal.tenant.is_empty() {
+        insert_text(status.metadata_mut(), TENANT_KEY, &refusal.tenant);
+    }
+    if refusal.retry_after_ms > 0 {
+        insert_text(status.metadata_mut(), PUSHBACK_KEY, &refusal.retry_after_ms.to_string());
+    }
     if !refusal.leader_address.is_empty() {
         insert_text(status.metadata_mut(), LEADER_KEY, &refusal.leader_address);
     }

@@ -58,6 +58,7 @@ impl Master {
             | Command::ChangeMembers { .. }
             | Command::ReplaceNode { .. }
             | Command::Place { .. }
+            | Command::Tenants(_)
             | Command::SetPinned { .. } => false,
         }
     }
@@ -77,6 +78,9 @@ impl Master {
             Command::SetPaused(paused) => {
                 self.paused = *paused;
                 Ok(Reply::Done)
+            }
+            Command::Tenants(command) => {
+                self.tenancy.execute(command).map(|()| Reply::Done).map_err(Refusal::Tenants)
             }
             Command::SetPolicy(policy) => self.set_policy(policy),
             Command::SetDrained { node, drained } => self.set_drained(*node, *drained),
@@ -157,6 +161,7 @@ impl StateMachine for Master {
             Query::DryRun(command) => Answer::DryRun(self.clone().execute(command)),
             Query::Drained => Answer::Drained(self.drained.iter().copied().collect()),
             Query::Members => Answer::Members { groups: self.members(), replaced: self.replaced().collect() },
+            Query::Tenants => Answer::Tenants(self.tenancy.clone(), self.groups.values().cloned().collect()),
             Query::Layout => Answer::Layout(self.layout()),
         }
     }
@@ -187,7 +192,11 @@ impl StateMachine for Master {
 
     fn state_bytes(&self) -> u64 {
         let entries = self.rows.len() + self.groups.len() + self.nodes.len() + self.moves.len();
-        let entries = entries + self.remnants.len() + self.drained.len() + self.pins.len();
+        let entries = entries
+            + self.remnants.len()
+            + self.drained.len()
+            + self.pins.len()
+            + self.tenancy.table.tenants.len();
         let entries = (entries + self.members.len() + self.former.len()) as u64 + self.memory.len();
         self.history.bytes() + entries * ENTRY_BYTES
     }

@@ -12,6 +12,7 @@ use crate::ids::{ConfigNum, GroupRef, ShardId};
 use crate::members::PlannedChange;
 use crate::orders::Report;
 use crate::refusal::Refusal;
+use crate::tenants::TenantCommand;
 
 /// Id of the reply if the bytes contain no request.
 pub const NOBODY: RequestId = RequestId { client: ClientId(0), sequence: Sequence(0) };
@@ -107,6 +108,8 @@ pub enum Command {
         /// Whether it keeps them.
         pinned: bool,
     },
+    /// About tenants.
+    Tenants(TenantCommand),
 }
 
 impl Command {
@@ -126,6 +129,7 @@ impl Command {
                 Formats::MEMBERS
             }
             Command::Place { .. } | Command::SetPinned { .. } => Formats::PLACEMENT,
+            Command::Tenants(_) => Formats::TENANTS,
         }
     }
 }

@@ -25,7 +25,9 @@ impl Master {
     /// retires. Linear in their number and in the number of groups.
     pub fn duties(&self) -> Vec<Duty> {
         let groups = self.groups.values().filter_map(|group| match group.state {
-            GroupState::Joining => Some(Duty { to: group.group_ref, order: Order::Greet }),
+            GroupState::Joining => {
+                self.tenancy.admits(group).then_some(Duty { to: group.group_ref, order: Order::Greet })
+            }
             GroupState::Retiring => Some(Duty { to: group.group_ref, order: Order::Retire }),
             GroupState::Active | GroupState::Leaving => None,
         });

@@ -26,3 +26,4 @@ pub mod rebalance;
 mod reconcile;
 pub mod refusal;
 mod snapshot;
+pub mod tenants;

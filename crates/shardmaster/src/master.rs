@@ -16,6 +16,7 @@ use crate::ids::{Epoch, GroupRef, Owner, SHARDMASTER, ShardId};
 use crate::limits::Limits;
 use crate::members::{FormerMember, GroupMembers};
 use crate::moves::{Move, OrphanedCopy};
+use crate::tenants::Tenancy;
 
 /// The replicated state of the shardmaster.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -46,6 +47,7 @@ pub struct Master {
     pub(crate) former: OrdMap<NodeId, FormerMember>,
     /// The groups that were pinned or unpinned by a command, each with its id and whether it is pinned.
     pub(crate) pins: OrdMap<GroupId, (GroupId, bool)>,
+    pub(crate) tenancy: Tenancy,
 }
 
 /// The state of a shard.
@@ -114,6 +116,7 @@ impl Master {
             members: OrdMap::new(),
             former: OrdMap::new(),
             pins: OrdMap::new(),
+            tenancy: Tenancy::default(),
         };
         let groups = master.groups.values();
         master.history.push("genesis".to_string(), LogTime(0), Vec::new(), groups, owners.into_iter());

@@ -12,6 +12,7 @@ use crate::master::Master;
 use crate::members::{GroupMembers, Layout};
 use crate::moves::{Move, OrphanedCopy, Phase, RemnantKind};
 use crate::rebalance::View;
+use crate::tenants::Tenancy;
 
 /// Maximum number of history lines in one answer.
 pub const HISTORY_LINES_MAX: u32 = 1_000;
@@ -51,6 +52,8 @@ pub enum Query {
     Members,
     /// The input for the placement of replicas.
     Layout,
+    /// The tenants.
+    Tenants,
 }
 
 /// The answer to the query of the same name.
@@ -97,6 +100,8 @@ pub enum Answer {
     },
     /// The input for the placement of replicas.
     Layout(Layout),
+    /// The tenants, and all groups at the same moment.
+    Tenants(Tenancy, Vec<Group>),
 }
 
 /// The group that serves each shard, and the addresses of all nodes.

@@ -71,6 +71,7 @@ impl Master {
         if let Some(group) = self.groups.get_mut(&from.group)
             && group.group_ref == from
             && group.state == GroupState::Joining
+            && self.tenancy.admits(group)
         {
             group.state = GroupState::Active;
             self.routing_version += 1;
@@ -80,6 +81,7 @@ impl Master {
     fn on_retired(&mut self, from: GroupRef) {
         let retiring = |group: &Group| group.group_ref == from && group.state == GroupState::Retiring;
         if self.groups.get(&from.group).is_some_and(retiring) {
+            self.tenancy.installed.remove(&from);
             self.groups.remove(&from.group);
             self.members.remove(&from.group);
             self.pins.remove(&from.group);

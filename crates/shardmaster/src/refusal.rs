@@ -4,6 +4,7 @@ use bincode::{Decode, Encode};
 use paxos::ids::{GroupId, NodeId};
 
 use crate::ids::{SHARDMASTER, ShardId};
+use crate::tenants::TenantError;
 
 /// The name of a group in messages.
 pub fn group_name(group: GroupId) -> String {
@@ -108,4 +109,7 @@ pub enum Refusal {
     /// A change was planned for other desired members than the group has now.
     #[error("the members of {} were changed in the meantime", group_name(*.0))]
     OutdatedPlan(GroupId),
+    /// A table of tenants is invalid or outdated.
+    #[error(transparent)]
+    Tenants(TenantError),
 }

@@ -6,8 +6,8 @@
 //! hash doesn't match the header, which detects missing, duplicated and damaged pages (P5). It also rejects
 //! states that violate an invariant.
 //!
-//! Later versions add tables: drained nodes, changed members, pinned groups. A table is written and hashed only
-//! while it has records. Without any, pages and hashes are those of release 0.1.0.
+//! Later versions add tables: drained nodes, changed members, pinned groups, tenants. A table is written and hashed
+//! only while it has records. Without any, pages and hashes are those of release 0.1.0.
 
 use bincode::{Decode, Encode};
 use imbl::{OrdMap, OrdSet, Vector};
@@ -24,6 +24,7 @@ use crate::limits::Limits;
 use crate::master::{Master, Row};
 use crate::members::{FormerMember, GroupMembers};
 use crate::moves::{Move, OrphanedCopy};
+use crate::tenants::Tenancy;
 
 /// Version of the page format while no node is drained.
 const VERSION: u16 = 1;
@@ -33,6 +34,8 @@ const VERSION_WITH_DRAINED: u16 = 2;
 const VERSION_WITH_MEMBERS: u16 = 3;
 /// Version of the page format with the table of pinned groups.
 const VERSION_WITH_PINS: u16 = 4;
+/// Version of the page format with tenants.
+const VERSION_WITH_TENANTS: u16 = 5;
 /// Maximum size of the records in a page, in bytes. One record is always allowed.
 const PAGE_BYTES: usize = 4 << 10;
 
@@ -48,6 +51,7 @@ const DRAINED: u8 = 8;
 const MEMBERS: u8 = 9;
 const FORMER: u8 = 10;
 const PINS: u8 = 11;
+const TENANCY: u8 = 12;
 
 #[derive(Encode, Decode)]
 struct Header {
@@ -101,7 +105,15 @@ pub(crate) fn state_hash(master: &Master) -> u128 {
     if !master.pins.is_empty() {
         hash_table(&mut hasher, PINS, master.pins.values());
     }
+    if let Some(tenancy) = tenancy(master) {
+        hash_table(&mut hasher, TENANCY, std::iter::once(tenancy));
+    }
     hasher.digest128()
+}
+
+/// The state about tenants, if there ever were any.
+fn tenancy(master: &Master) -> Option<&Tenancy> {
+    Some(&master.tenancy).filter(|tenancy| **tenancy != Tenancy::default())
 }
 
 /// Whether members were ever changed.
@@ -112,6 +124,7 @@ fn has_members(master: &Master) -> bool {
 /// The oldest version of the page format that has all tables with records.
 fn version(master: &Master) -> u16 {
     match (has_members(master), master.drained.is_empty()) {
+        _ if tenancy(master).is_some() => VERSION_WITH_TENANTS,
         _ if !master.pins.is_empty() => VERSION_WITH_PINS,
         (true, _) => VERSION_WITH_MEMBERS,
         (false, false) => VERSION_WITH_DRAINED,
@@ -147,6 +160,7 @@ pub(crate) fn pages(master: &Master) -> impl Iterator<Item = Page> + '_ {
         .chain(table(MEMBERS, master.members.values()))
         .chain(table(FORMER, master.former.values()))
         .chain(table(PINS, master.pins.values()))
+        .chain(table(TENANCY, tenancy(master).into_iter()))
 }
 
 fn page_key(table: u8, index: u32) -> Vec<u8> {
@@ -205,8 +219,8 @@ pub(crate) fn restore(fresh: Master, pages: &mut dyn Iterator<Item = Page>) -> R
 fn read_header(fresh: &Master, page: &Page) -> Result<Header, RestoreError> {
     let malformed = |error: codec::CodecError| refused(format!("header: {error}"));
     let version = codec::decode_prefix::<u16>(&page.body).map_err(malformed)?;
-    if !(VERSION..=VERSION_WITH_PINS).contains(&version) {
-        return Err(refused(format!("version {version}, this release reads up to {VERSION_WITH_PINS}")));
+    if !(VERSION..=VERSION_WITH_TENANTS).contains(&version) {
+        return Err(refused(format!("version {version}, this release reads up to {VERSION_WITH_TENANTS}")));
     }
     let header: Header = codec::decode(&page.body).map_err(malformed)?;
     if header.limits != fresh.limits || header.scalars.shards != fresh.shard_count() {
@@ -235,6 +249,7 @@ fn emptied(fresh: Master, scalars: &Scalars) -> Master {
         members: OrdMap::new(),
         former: OrdMap::new(),
         pins: OrdMap::new(),
+        tenancy: Tenancy::default(),
     }
 }
 
@@ -274,6 +289,7 @@ fn take(master: &mut Master, page: &Page, shards: usize) -> Result<(), RestoreEr
         Some(PINS) => {
             master.pins.extend(records::<(GroupId, bool)>(page)?.into_iter().map(|pin| (pin.0, pin)))
         }
+        Some(TENANCY) => master.tenancy = records(page)?.pop().unwrap_or_default(),
         Some(_) | None => return Err(refused("unknown kind of page")),
     }
     Ok(())

@@ -9,7 +9,7 @@ use wire::v1::{
     ActivityRequest, ActivityResponse, ExplainRequest, ExplainResponse, Faults, FaultsRequest,
     LastWriteRequest, LastWriteResponse, LogRequest, LogResponse, ReplicaStatus, Routing, RoutingRequest,
     StatusRequest, StatusResponse, TraceLine, TraceRequest, TransactionsRequest, TransactionsResponse,
-    TransferLeaderRequest, TransferLeaderResponse,
+    TransferLeaderRequest, TransferLeaderResponse, UsageRequest, UsageResponse,
 };
 
 use super::World;
@@ -72,6 +72,10 @@ impl Admin for Tables {
         _: Request<TransferLeaderRequest>,
     ) -> Result<Response<TransferLeaderResponse>, Status> {
         no()
+    }
+
+    async fn usage(&self, _: Request<UsageRequest>) -> Result<Response<UsageResponse>, Status> {
+        Err(Status::unimplemented("the fake cluster counts no usage"))
     }
 
     async fn activity(&self, _: Request<ActivityRequest>) -> Result<Response<ActivityResponse>, Status> {

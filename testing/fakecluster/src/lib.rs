@@ -433,6 +433,9 @@ impl World {
             | Query::Txns
             | Query::Activity
             | Query::Mirror(_)
+            | Query::QuotaCounters
+            | Query::Usage
+            | Query::Accounts
             | Query::Changes { .. }
             | Query::State { .. }
             | Query::ClusterSnapshotCount

@@ -12,7 +12,8 @@ use wire::v1::{
     LeaveRequest, MapGroup, MembersRequest, MembersResponse, Migration, MigrationsRequest,
     MigrationsResponse, MoveRequest, NodesRequest, NodesResponse, PinRequest, PinResponse, QueryRequest,
     RebalancePolicy, RebalanceRequest, RebalanceResponse, RegisteredNode, RemoveNodeRequest,
-    ReplaceNodeRequest, ShardChange, ShardMap,
+    ReplaceNodeRequest, SetTenantsRequest, SetTenantsResponse, ShardChange, ShardMap, TenantsRequest,
+    TenantsResponse,
 };
 
 use super::World;
@@ -270,6 +271,17 @@ impl Shardmaster for Service {
 
     async fn remove_node(&self, _: Request<RemoveNodeRequest>) -> Result<Response<MembersResponse>, Status> {
         Err(Status::unimplemented("the fake cluster places no replicas"))
+    }
+
+    async fn tenants(&self, _: Request<TenantsRequest>) -> Result<Response<TenantsResponse>, Status> {
+        Err(Status::unimplemented("the fake cluster has no tenants"))
+    }
+
+    async fn set_tenants(
+        &self,
+        _: Request<SetTenantsRequest>,
+    ) -> Result<Response<SetTenantsResponse>, Status> {
+        Err(Status::unimplemented("the fake cluster has no tenants"))
     }
 
     async fn pin(&self, _: Request<PinRequest>) -> Result<Response<PinResponse>, Status> {

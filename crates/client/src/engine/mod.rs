@@ -94,6 +94,10 @@ pub(crate) struct Refused {
     pub(crate) unknown: bool,
     /// For `TooLarge`: whether a node has no memory for more data.
     pub(crate) state_full: bool,
+    /// For `TooLarge` and `Busy`: whether a limit of a tenant is the cause.
+    pub(crate) is_of_tenant: bool,
+    /// For `Busy`: the pause for a tenant above its rate, otherwise 0.
+    pub(crate) retry_after_ms: u32,
 }
 
 /// An event for the caller of a call.
@@ -739,6 +743,8 @@ impl Engine {
             Refusal::SessionExpired => ErrorKind::SessionExpired,
             Refusal::SequenceReused => ErrorKind::SequenceReused,
             Refusal::Invalid => ErrorKind::Invalid,
+            // Nodes send this as a refusal of their own.
+            Refusal::Quota(_) => ErrorKind::Protocol,
             _ if !acts => return,
             Refusal::WrongGroup { owner } => return self.wrong_group(key, *owner, None, now),
             Refusal::Awaiting => return self.retry(key, Setback::Awaiting, now),
@@ -784,6 +790,11 @@ impl Engine {
             Code::TooLarge if refused.state_full => {
                 return self.fail_with(key, Cause::StateFull, &refused.message);
             }
+            // A newer attempt may find room.
+            Code::TooLarge if refused.is_of_tenant && !acts => return,
+            Code::TooLarge if refused.is_of_tenant => {
+                return self.fail_with(key, Cause::QuotaExceeded, &refused.message);
+            }
             Code::TooLarge => return self.fail(key, ErrorKind::TooLarge, refused.message),
             // The client has validated the request, so the node doesn't know its kind.
             Code::Invalid if self.cluster.is_old(link) && call.is_new_kind() => {
@@ -804,6 +815,10 @@ impl Engine {
                 return self.dispatch(key, now);
             }
             Code::Awaiting => Setback::Awaiting,
+            Code::Busy if refused.retry_after_ms > 0 => {
+                Setback::Throttled(refused.message, Duration::from_millis(refused.retry_after_ms.into()))
+            }
+            Code::Busy if refused.is_of_tenant => Setback::NoAllowance(refused.message),
             Code::Busy => Setback::Busy,
             Code::DiskFull => Setback::DiskFull,
             Code::GroupUnreachable => Setback::GroupUnreachable(refused.message),

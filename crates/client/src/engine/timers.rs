@@ -13,7 +13,7 @@ use super::cluster::Cluster;
 use super::router::GroupIndex;
 use super::{Call, Phase, Signal};
 use crate::backoff;
-use crate::error::{Error, ErrorKind, Outcome};
+use crate::error::{Cause, Error, ErrorKind, Outcome};
 use crate::options::ClientOptions;
 
 /// Tick interval while a retry or a search for a leader is pending.
@@ -97,6 +97,10 @@ pub(super) enum Setback {
     Busy,
     /// This limit of the shard is exhausted.
     Full(BusyReason),
+    /// A tenant is above its rate, as this message says. The node asks for this pause.
+    Throttled(String, Duration),
+    /// A tenant waits for room in the group, as this message says.
+    NoAllowance(String),
     /// The disk of the node is full.
     DiskFull,
     /// A transaction needs another group that doesn't answer, as this message of the node says.
@@ -135,6 +139,7 @@ impl Retries {
                 Duration::ZERO
             }
             Setback::Unrouted => UNROUTED,
+            Setback::Throttled(_, pause) => *pause,
             Setback::WrongGroup | Setback::Moving | Setback::Conflict(Conflict::Moving) => {
                 backoff::MOVING.next(&mut self.redirects, random).max(SOONEST)
             }
@@ -151,6 +156,7 @@ impl Retries {
             Setback::Busy
             | Setback::Full(_)
             | Setback::DiskFull
+            | Setback::NoAllowance(_)
             | Setback::GroupUnreachable(_)
             | Setback::Unspecified(_) => backoff::CALL.next(&mut self.refusals, random),
         };
@@ -220,6 +226,8 @@ pub(super) fn deadline_error(call: &Call, cluster: &Cluster) -> (ErrorKind, Stri
             ErrorKind::Busy,
             format!("group {group} is still waiting for the shard, from another group or from a backup"),
         ),
+        (_, Setback::Throttled(message, _)) => (ErrorKind::Busy, Cause::Throttled.error(message).message),
+        (_, Setback::NoAllowance(message)) => (ErrorKind::Busy, message.clone()),
         (_, Setback::Full(reason)) => (ErrorKind::Busy, reason.to_string()),
         (_, Setback::DiskFull) => {
             (ErrorKind::DiskFull, format!("the disk of the leader of group {group} is full"))

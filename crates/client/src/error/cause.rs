@@ -21,6 +21,10 @@ pub(crate) enum Cause {
     StateFull,
     /// The cluster has the maximum number of groups.
     ClusterFull,
+    /// A tenant is full.
+    QuotaExceeded,
+    /// A tenant is above its rate.
+    Throttled,
 }
 
 impl Cause {
@@ -30,8 +34,10 @@ impl Cause {
         let message = match self {
             Cause::AnotherCluster => format!("{phrase} at {details}"),
             Cause::NotPrimary | Cause::OldRelease | Cause::SnapshotGone => format!("{phrase}: {details}"),
-            Cause::StateFull | Cause::ClusterFull if details.contains(phrase) => details.to_owned(),
-            Cause::StateFull | Cause::ClusterFull => format!("{details} ({phrase})"),
+            _ if details.contains(phrase) => details.to_owned(),
+            Cause::StateFull | Cause::ClusterFull | Cause::QuotaExceeded | Cause::Throttled => {
+                format!("{details} ({phrase})")
+            }
         };
         Error::not_executed(self.kind(), message)
     }
@@ -42,7 +48,11 @@ impl Cause {
             Cause::AnotherCluster | Cause::NotPrimary | Cause::OldRelease | Cause::SnapshotGone => {
                 error.message.starts_with(self.phrase())
             }
-            Cause::StateFull | Cause::ClusterFull => error.message.contains(self.phrase()),
+            // The name of a tenant may contain the phrase.
+            Cause::StateFull if Cause::QuotaExceeded.explains(error) => false,
+            Cause::StateFull | Cause::ClusterFull | Cause::QuotaExceeded | Cause::Throttled => {
+                error.message.contains(self.phrase())
+            }
         };
         error.kind == self.kind() && has_phrase
     }
@@ -52,7 +62,8 @@ impl Cause {
             Cause::AnotherCluster | Cause::NotPrimary | Cause::OldRelease | Cause::SnapshotGone => {
                 ErrorKind::Unavailable
             }
-            Cause::StateFull | Cause::ClusterFull => ErrorKind::TooLarge,
+            Cause::StateFull | Cause::ClusterFull | Cause::QuotaExceeded => ErrorKind::TooLarge,
+            Cause::Throttled => ErrorKind::Busy,
         }
     }
 
@@ -64,6 +75,8 @@ impl Cause {
             Cause::SnapshotGone => "the snapshot is gone",
             Cause::StateFull => "limits.state",
             Cause::ClusterFull => "which is the most",
+            Cause::QuotaExceeded => "has reached its limit",
+            Cause::Throttled => "has exceeded its",
         }
     }
 }

@@ -16,6 +16,7 @@ use wire::v1;
 
 use crate::stats::calls::Operation;
 use crate::stats::counters::Loads;
+use crate::tenants::cost::Cost;
 
 /// Maximum size of an encoded request, in bytes: two values, a key, and the numbers around them. The keys and
 /// values of a transaction together may be as large as one value.
@@ -32,6 +33,7 @@ pub(crate) struct Admitted {
     pub(crate) call: Call<Machine>,
     pub(crate) op: Operation,
     pub(crate) about: TargetShards,
+    pub(crate) cost: Cost,
 }
 
 /// The shards that a call reads or writes.
@@ -94,10 +96,11 @@ pub(crate) fn admit_write(shards: u16, request: Bytes) -> Result<Admitted, Rejec
         _ => (Vec::new(), true),
     };
     let (id, sent_at) = (view.id(), view.sent_at.0);
-    let flags = WriteFlags { formats: view.op.formats(), grows: may_grow(&view.op), replaces: None };
+    let flags = WriteFlags { formats: view.op.formats(), grows: may_grow(&view.op), ..WriteFlags::default() };
     let about = TargetShards { shard: Some(shard), others, writes };
     let op = Operation::of_write(&view.op);
-    Ok(Admitted { call: Call::Write { id, request, sent_at, flags }, op, about })
+    let cost = Cost::of_write(&view);
+    Ok(Admitted { call: Call::Write { id, request, sent_at, flags }, op, about, cost })
 }
 
 /// A node that joined its cluster has no shards after a start, until it has read the routing table. It must not call
@@ -221,7 +224,12 @@ pub(crate) fn admit_query(
         _ => (Operation::Scan, machine::Query::Store(query)),
     };
     let call = Call::Read { query, consistency };
-    Ok(Admitted { call, op, about: TargetShards { shard, others: Vec::new(), writes: false } })
+    Ok(Admitted {
+        call,
+        op,
+        about: TargetShards { shard, others: Vec::new(), writes: false },
+        cost: Cost::of_read(shard),
+    })
 }
 
 #[cfg(test)]

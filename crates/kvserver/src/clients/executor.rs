@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use kvstore::command::Reply;
+use kvstore::command::{Refusal, Reply};
 use kvstore::machine::{self, Machine};
 use paxos::ids::GroupId;
 use runtime::api::{Call, CallResult, Refused, RefusedReason};
@@ -11,17 +11,21 @@ use runtime::api::{Call, CallResult, Refused, RefusedReason};
 use crate::clients::sessions::Dates;
 use crate::clients::stamps::StampLimit;
 use crate::groups::client::GroupClient;
+use crate::stats::Stats;
+use crate::stats::calls::ResultCode;
+use crate::tenants::cost::Cost;
 
 /// Executes unary calls, and dates their transactions.
 pub(crate) struct Executor {
     groups: Arc<GroupClient>,
+    stats: Arc<Stats>,
     stamps: Arc<StampLimit>,
     pub(super) dates: Dates,
 }
 
 impl Executor {
-    pub(crate) fn new(groups: Arc<GroupClient>, stamps: Arc<StampLimit>) -> Executor {
-        Executor { groups, stamps, dates: Dates::default() }
+    pub(crate) fn new(groups: Arc<GroupClient>, stats: Arc<Stats>, stamps: Arc<StampLimit>) -> Executor {
+        Executor { groups, stats, stamps, dates: Dates::default() }
     }
 
     /// Executes a client's call on the local replica. Returns `None` if the node stops first.
@@ -31,12 +35,27 @@ impl Executor {
         &self,
         group: GroupId,
         mut call: Call<Machine>,
+        cost: Cost,
     ) -> Option<CallResult<Machine>> {
         if let Some(silent) = self.groups.unreachable(&call) {
             let reason = RefusedReason::Unreachable(silent);
             return Some(CallResult::Refused(Refused { reason, leader: None, outcome_unknown: false }));
         }
         self.stamps.apply(&mut call);
+        let ticket = match self.groups.limiter().admit(group, &mut call, cost) {
+            Ok(ticket) => ticket,
+            Err(refusal) => {
+                return Some(CallResult::Reply(machine::Reply::Store(Reply::Refused(Refusal::Quota(
+                    refusal,
+                )))));
+            }
+        };
+        let result = self.ask_dated(group, call).await?;
+        ticket.settle(&result, ResultCode::of_result(&result), &self.stats.usage);
+        Some(result)
+    }
+
+    async fn ask_dated(&self, group: GroupId, call: Call<Machine>) -> Option<CallResult<Machine>> {
         let context = &self.groups.context;
         let Some(dated) = self.dates.date(&call, context.log_time()) else {
             return context.ask(group, call).await;

@@ -26,6 +26,7 @@ use tonic::{Code, Status};
 use wire::v1;
 use wire::v1::group_answer::Result as Answered;
 
+use crate::clients::admission::Admitted;
 use crate::clients::executor::Executor;
 use crate::groups::client::GroupClient;
 use crate::node::context::{NodeContext, cluster_bytes};
@@ -177,10 +178,11 @@ impl Forwarder {
     pub(crate) async fn ask(
         &self,
         to: Destination,
-        call: &Call<Machine>,
+        admitted: &Admitted,
         budget: &mut CallBudget,
     ) -> Result<GroupAnswer, Status> {
         let here = self.context.directory.node;
+        let call = &admitted.call;
         let began = Instant::now();
         let (mut node, mut turn, mut pause, mut time_limit) = (here, 0, PAUSE_MIN, TRY);
         // The last answer of a leader. It says more than the redirect or the timeout that happens to come last.
@@ -197,7 +199,7 @@ impl Forwarder {
                 return Err(budget.end(status_of(&refusal_of(&Rejected::UnknownGroup))));
             };
             let tried = if node == here {
-                self.try_here(group, call, budget).await
+                self.try_here(group, admitted, budget).await
             } else {
                 self.try_at(node, group, call, time_limit, budget).await
             };
@@ -288,10 +290,10 @@ impl Forwarder {
         members.get(*turn % members.len().max(1)).map_or(here, |(node, _)| *node)
     }
 
-    async fn try_here(&self, group: GroupId, call: &Call<Machine>, budget: &CallBudget) -> Tried {
+    async fn try_here(&self, group: GroupId, admitted: &Admitted, budget: &CallBudget) -> Tried {
         let answer = tokio::select! {
             biased;
-            answer = timeout_at(budget.until, self.executor.execute(group, call.clone())) => answer,
+            answer = timeout_at(budget.until, self.executor.execute(group, admitted.call.clone(), admitted.cost)) => answer,
             () = self.context.lifecycle.reached(Phase::Closed) => return Tried::Silent,
         };
         self.tried(group, answer.ok().flatten())

@@ -16,14 +16,15 @@ use crate::node::context::NodeContext;
 use crate::stats::Stats;
 use crate::stats::calls::{Operation, ResultCode};
 use crate::stats::spans::CallSpan;
+use crate::tenants::Ticket;
 
 /// Receives the answers to calls of a stream that were submitted together. The number of a call is its index here, so
 /// an answer finds its operation and its start without a lock.
 pub(super) struct MeteredSink<S> {
     pub(super) sink: Arc<S>,
     pub(super) stats: Arc<Stats>,
-    /// The client's id and the operation of each call.
-    pub(super) calls: Box<[(u64, Operation)]>,
+    /// The client's id, the operation and the ticket of each call.
+    pub(super) calls: Box<[(u64, Operation, Ticket)]>,
     pub(super) began: Instant,
     /// A traced call has a sink of its own.
     pub(super) span: Option<Arc<CallSpan>>,
@@ -31,8 +32,9 @@ pub(super) struct MeteredSink<S> {
 
 impl<S: Sink<Machine>> Sink<Machine> for MeteredSink<S> {
     fn answer(&self, index: u64, result: CallResult<Machine>, log_time: u64) {
-        let (id, op) = self.calls[index as usize];
+        let (id, op, ref ticket) = self.calls[index as usize];
         let code = ResultCode::of_result(&result);
+        ticket.settle(&result, code, &self.stats.usage);
         self.stats.calls.record(op, code, self.began.elapsed());
         if let Some(span) = &self.span {
             span.end(code);
@@ -111,6 +113,8 @@ fn code_of(headers: &HeaderMap) -> ResultCode {
         (Code::Ok, _) => ResultCode::Ok,
         (_, Some("STOPPING" | "NOT_PRIMARY")) => ResultCode::Redirected,
         (_, Some("DISK_FULL" | "STATE_FULL")) => ResultCode::Full,
+        (_, Some("QUOTA_EXCEEDED")) => ResultCode::QuotaExceeded,
+        (_, Some("THROTTLED")) => ResultCode::Throttled,
         (_, Some("BUSY")) | (Code::ResourceExhausted, _) => ResultCode::Busy,
         (Code::FailedPrecondition, Some("MISMATCH" | "NOT_A_NUMBER" | "TOO_LARGE")) => ResultCode::Failed,
         (Code::PermissionDenied | Code::Unauthenticated, _) => ResultCode::Denied,

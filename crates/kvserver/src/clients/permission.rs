@@ -15,6 +15,12 @@ use tonic::{Extensions, Status};
 const PROBE_KEY: [u8; 1] = [0];
 const PROBE_BIT: u64 = 1 << 63;
 
+/// Whether the call with this id on a stream only looks for a leader.
+pub(crate) fn is_probe(id: u64, call: &Call<Machine>) -> bool {
+    id & PROBE_BIT != 0
+        && matches!(call, Call::Read { query: machine::Query::SizeLimited(Query::Get { key, .. }), .. } if *key == PROBE_KEY)
+}
+
 /// Checks a right of the user of a unary call.
 pub(crate) fn require(call: &Extensions, right: Right<'_>, operation: &str) -> Result<(), Status> {
     restricted_caller(call).map_or(Ok(()), |caller| caller.require(right, operation).map_err(status_denied))
@@ -43,6 +49,7 @@ pub(crate) fn check_write<B: AsRef<[u8]>>(caller: &Caller, op: &Op<B>) -> Result
 /// Checks the validated call with this id on a stream.
 pub(crate) fn check_call(caller: &Caller, id: u64, call: &mut Call<Machine>) -> Result<(), Denied> {
     let unknown = || caller.require(Right::Admin, "call");
+    let is_probe = is_probe(id, call);
     let query = match call {
         Call::Write { request, .. } => {
             return Request::read(request).map_or_else(|_| unknown(), |write| check_write(caller, &write.op));
@@ -52,7 +59,7 @@ pub(crate) fn check_call(caller: &Caller, id: u64, call: &mut Call<Machine>) -> 
     let (machine::Query::SizeLimited(read) | machine::Query::Store(read)) = &*query else { return unknown() };
     match read {
         // Every user must find leaders. So a probe becomes a scan that begins after the end of its prefix.
-        Query::Get { shard, key } if id & PROBE_BIT != 0 && *key == PROBE_KEY => {
+        Query::Get { shard, .. } if is_probe => {
             let shards = vec![ShardCursor { shard: *shard, after: Some(vec![1]) }];
             *query =
                 machine::Query::Store(Query::Scan { shards, prefix: vec![0], limit: 1, keys_only: true });

@@ -1,8 +1,9 @@
 //! Encodes the failures of the store's state machine as the gRPC status of a unary call.
 
+use crate::tenants::messages::quota_refusal;
 use kvstore::command::{BusyReason, Refusal, Reply};
 use kvstore::txn::TxnError;
-use server::refusal::{insert_text, status};
+use server::refusal::{insert_text, status, status_of};
 use tonic::{Code, Status};
 use wire::v1;
 
@@ -77,6 +78,7 @@ pub(crate) fn status_of_session(refusal: &Refusal, only_try: bool) -> Status {
         Refusal::WrongGroup { .. } => (Code::Unavailable, "WRONG_GROUP", not),
         Refusal::Awaiting => (Code::Unavailable, "AWAITING", not),
         Refusal::Conflict(_) => (Code::Aborted, "CONFLICT", not),
+        Refusal::Quota(refusal) => return status_of(&quota_refusal(refusal)),
         Refusal::Invalid => (Code::InvalidArgument, "INVALID", not),
     };
     let message = if *refusal == Refusal::Awaiting { AWAITING.to_string() } else { refusal.to_string() };

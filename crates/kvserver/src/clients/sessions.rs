@@ -430,7 +430,10 @@ mod tests {
         let ask = async |sequence, sent_at, log_time, answers: Vec<CallResult<Machine>>| {
             context.raise_log_time(log_time);
             *says.lock() = answers;
-            executor.execute(GroupId(1), call(sequence, sent_at)).await.unwrap();
+            executor
+                .execute(GroupId(1), call(sequence, sent_at), crate::tenants::cost::Cost::FREE)
+                .await
+                .unwrap();
             std::mem::take(&mut *seen.lock())
         };
         assert_eq!(ask(1, 0, 5_000, vec![conflict()]).await, [Some(5_000)]);

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use kvstore::command::Reply;
+use kvstore::command::{Refusal, Reply};
 use kvstore::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use kvstore::machine::{self, Machine};
 use kvstore::query::{Answer, LARGE_BYTES, Query};
@@ -33,7 +33,7 @@ use crate::clients::admission::{Admitted, admit};
 use crate::clients::answers::{Answers, Kind, Outgoing};
 use crate::clients::large::{COPIES, LargeAnswers, bytes_of, connection_of, large_read};
 use crate::clients::metering::MeteredSink;
-use crate::clients::permission::check_call;
+use crate::clients::permission::{check_call, is_probe};
 use crate::clients::rate_limit::Large;
 use crate::clients::stamps::StampLimit;
 use crate::groups::client::GroupClient;
@@ -43,6 +43,9 @@ use crate::stats::Stats;
 use crate::stats::calls::{Operation, ResultCode};
 use crate::stats::counters::count;
 use crate::stats::spans::CallSpan;
+use crate::tenants::Ticket;
+use crate::tenants::cost::Cost;
+use crate::tenants::messages::quota_refusal;
 
 /// How often the log time is sent on an idle stream.
 const KEEPALIVE: Duration = Duration::from_secs(2);
@@ -195,8 +198,8 @@ struct GroupCalls {
     sink: Arc<GroupSink>,
     /// The calls of the current frame. The vector is kept for its capacity.
     calls: Vec<Numbered>,
-    /// Their ids and operations.
-    ids: Vec<(u64, Operation)>,
+    /// Their ids, operations and tickets.
+    ids: Vec<(u64, Operation, Ticket)>,
 }
 
 impl Incoming {
@@ -271,7 +274,13 @@ impl Incoming {
                 trace.and_then(|trace| self.stats.spans.begin(&self.context.env, op, &trace.traceparent));
             if let Err(rejected) = admitted.and_then(|admitted| self.take(id, group, admitted, span.as_ref()))
             {
-                self.reject(id, op, span, &rejected);
+                self.reject(
+                    id,
+                    op,
+                    span.as_ref(),
+                    ResultCode::of_rejection(&rejected),
+                    refusal_of(&rejected),
+                );
             }
         }
         for group in &mut self.by_group {
@@ -286,7 +295,8 @@ impl Incoming {
         admitted: Admitted,
         span: Option<&Arc<CallSpan>>,
     ) -> Result<(), Rejected> {
-        let Admitted { mut call, op, about } = admitted;
+        let Admitted { mut call, op, about, cost } = admitted;
+        let cost = if is_probe(id, &call) { Cost::FREE } else { cost };
         if let Some(caller) = &self.restricted {
             check_call(caller, id, &mut call).map_err(|denied| Rejected::NotAllowed(denied.to_string()))?;
         }
@@ -294,6 +304,13 @@ impl Incoming {
         if let Some(group) = self.groups.unreachable(&call) {
             return Err(Rejected::Unreachable(group));
         }
+        let ticket = match self.groups.limiter().admit(group, &mut call, cost) {
+            Ok(ticket) => ticket,
+            Err(refusal) => {
+                self.reject(id, op, span, ResultCode::Throttled, quota_refusal(&refusal));
+                return Ok(());
+            }
+        };
         let calls_max = self.calls_max;
         let of = self.calls_to(group).ok_or(Rejected::UnknownGroup)?;
         if of.sink.in_flight.load(Ordering::Relaxed) >= calls_max {
@@ -303,19 +320,25 @@ impl Incoming {
         if matches!(call, Call::Write { .. }) {
             of.sink.begin_sample(id);
         }
-        of.push(id, op, call, span);
+        of.push((id, op, ticket), call, span);
         about.count(&self.stats.loads);
         Ok(())
     }
 
-    fn reject(&self, id: u64, op: Operation, span: Option<Arc<CallSpan>>, rejected: &Rejected) {
-        let code = ResultCode::of_rejection(rejected);
+    fn reject(
+        &self,
+        id: u64,
+        op: Operation,
+        span: Option<&Arc<CallSpan>>,
+        code: ResultCode,
+        refusal: v1::Refusal,
+    ) {
         self.stats.calls.record(op, code, Duration::ZERO);
         if let Some(span) = span {
             span.end(code);
         }
         count(&self.stats.traffic.calls_rejected, 1);
-        if self.answers.rejected(id, refusal_of(rejected)) {
+        if self.answers.rejected(id, refusal) {
             count(&self.stats.traffic.streams_too_slow, 1);
         }
     }
@@ -323,12 +346,12 @@ impl Incoming {
 
 impl GroupCalls {
     /// Adds a call. A traced call is submitted alone, but keeps its place in the order.
-    fn push(&mut self, id: u64, op: Operation, call: Call<Machine>, span: Option<&Arc<CallSpan>>) {
+    fn push(&mut self, metered: (u64, Operation, Ticket), call: Call<Machine>, span: Option<&Arc<CallSpan>>) {
         if span.is_some() || self.calls.len() >= CALLS_PER_SINK {
             self.submit(None);
         }
         self.calls.push((self.group, call, self.ids.len() as u64));
-        self.ids.push((id, op));
+        self.ids.push(metered);
         if span.is_some() {
             self.submit(span);
         }
@@ -401,6 +424,9 @@ impl GroupSink {
         self.answered(call);
         self.context.raise_log_time(log_time);
         let too_slow = match result {
+            CallResult::Reply(machine::Reply::Store(Reply::Refused(Refusal::Quota(refusal)))) => {
+                self.answers.refused(call, log_time, quota_refusal(&refusal))
+            }
             CallResult::Reply(machine::Reply::Store(reply)) => {
                 self.stats.outcomes.count(&reply);
                 let size = size_of_reply(&reply);
@@ -522,6 +548,9 @@ fn size_of_answer(answer: &Answer) -> usize {
         | Answer::State { .. }
         | Answer::ClusterSnapshotCount(_)
         | Answer::Mirror(_)
+        | Answer::QuotaCounters(_)
+        | Answer::Usage(_)
+        | Answer::Accounts(_)
         | Answer::InClusterSnapshot(_) => 0,
     }
 }

@@ -10,6 +10,7 @@ use kvstore::command::{BusyReason, Op, Refusal, Reply, Request as Write, ShardId
 use kvstore::key::shard_of;
 use kvstore::machine;
 use kvstore::query::{Answer, LARGE_BYTES, Pair, Query, SCAN_BYTES_MAX, SCAN_PAIRS_MAX, ShardCursor, Ttl};
+use kvstore::quota::RefusalReason;
 use kvstore::routing::SHARDS_MAX;
 use kvstore::txn::{Conflict, Txn, TxnReply};
 use paxos::codec;
@@ -53,6 +54,8 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 const CHUNK_BYTES: usize = 1 << 20;
 /// How long the acknowledgement of a large reply may delay the response.
 const ACK_TIMEOUT: Duration = Duration::from_millis(100);
+/// How long a write waits for a new allowance of its tenant.
+const GRANT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of unary calls in progress. Further calls are refused as busy.
 const CALLS_MAX: usize = 4096;
 
@@ -125,7 +128,7 @@ impl Unary {
         admitted.about.count(&self.stats.loads);
         let mut held = None;
         let (answer, held) = loop {
-            match self.forwarder.ask(to, &admitted.call, budget).await? {
+            match self.forwarder.ask(to, &admitted, budget).await? {
                 GroupAnswer::Found(answer) => {
                     // A large value that another node sent is already in memory.
                     let bytes = match &answer {
@@ -151,6 +154,7 @@ impl Unary {
                     };
                     break (answer, Some(held));
                 }
+                GroupAnswer::Reply(Reply::Refused(refusal)) => return Err(status_of_session(&refusal, true)),
                 GroupAnswer::Reply(_) => return Err(mismatched()),
             }
         };
@@ -261,15 +265,23 @@ impl Unary {
         let admitted = admit_write(self.context.directory.shards(), Bytes::from(codec::encode(request)));
         let admitted = admitted.map_err(|rejected| self.rejected(&rejected))?;
         admitted.about.count(&self.stats.loads);
+        let began = tokio::time::Instant::now();
         let mut pause = PAUSE_MIN;
         loop {
             let GroupAnswer::Reply(reply) =
-                self.forwarder.ask(Destination::Shard(request.shard), &admitted.call, budget).await?
+                self.forwarder.ask(Destination::Shard(request.shard), &admitted, budget).await?
             else {
                 return Err(mismatched());
             };
             self.stats.outcomes.count(&reply);
-            let waits = matches!(&reply, Reply::Refused(refusal) if is_txn && gives_way(refusal));
+            let waits = match &reply {
+                // The next grant comes soon, unless a group is down. So these calls mustn't take the places of others for long.
+                Reply::Refused(Refusal::Quota(refusal)) => {
+                    refusal.reason == RefusalReason::AllowanceSpent && began.elapsed() < GRANT_TIMEOUT
+                }
+                Reply::Refused(refusal) => is_txn && gives_way(refusal),
+                _ => false,
+            };
             if !waits || budget.is_over_after(pause) {
                 return Ok(reply);
             }
@@ -393,6 +405,7 @@ fn gives_way(refusal: &Refusal) -> bool {
         | Refusal::SessionExpired
         | Refusal::FromTheFuture
         | Refusal::SequenceReused
+        | Refusal::Quota(_)
         | Refusal::WrongGroup { .. }
         | Refusal::Invalid => false,
     }

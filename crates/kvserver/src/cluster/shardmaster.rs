@@ -13,6 +13,7 @@ use shardmaster::ids::{ConfigNum, SHARDMASTER, ShardId};
 use shardmaster::members::{GroupMembers, Layout};
 use shardmaster::query::{Answer, Query};
 use shardmaster::refusal::Refusal;
+use shardmaster::tenants::{self, TenantCommand, TenantError};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Request, Response, Status};
@@ -24,7 +25,9 @@ use crate::cluster::balance::{Balancer, change_of};
 use crate::cluster::member_requests::MemberRequest;
 use crate::cluster::members::progress;
 use crate::cluster::placement::survey;
+use crate::cluster::quotas;
 use crate::groups::client::{GroupClient, GroupClientError};
+use crate::tenants::messages::tenant_from;
 
 /// How long to look for the shardmaster's leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(4);
@@ -247,6 +250,7 @@ fn refused(refusal: &Refusal) -> Status {
         | Refusal::ReplicaCount { .. }
         | Refusal::DuplicateNode(_)
         | Refusal::NothingToMove
+        | Refusal::Tenants(_)
         | Refusal::UnknownShard { .. } => (Code::InvalidArgument, "INVALID"),
         Refusal::TooManyGroups { .. } => (Code::ResourceExhausted, "LIMIT"),
         _ => (Code::FailedPrecondition, "PRECONDITION"),
@@ -469,6 +473,48 @@ impl Shardmaster for ShardmasterService {
     ) -> Result<Response<v1::MembersResponse>, Status> {
         let v1::RemoveNodeRequest { node, dry_run } = request.into_inner();
         self.change_of_members(MemberRequest::Remove(NodeId(node)), dry_run).await
+    }
+
+    async fn tenants(
+        &self,
+        request: Request<v1::TenantsRequest>,
+    ) -> Result<Response<v1::TenantsResponse>, Status> {
+        // A leader of an older release wouldn't understand the question.
+        let too_old = self.too_old_for(Formats::TENANTS);
+        let time_limit = if too_old.is_some() { Duration::ZERO } else { LEADER_TIMEOUT };
+        let answer =
+            self.groups.query(Query::Tenants, time_limit).await.map_err(|error| unanswered(&error))?;
+        let Answer::Tenants(tenancy, groups) = answer else { return Err(mismatched()) };
+        Ok(Response::new(
+            quotas::describe(&self.groups, &tenancy, &groups, request.get_ref().with_storage).await,
+        ))
+    }
+
+    async fn set_tenants(
+        &self,
+        request: Request<v1::SetTenantsRequest>,
+    ) -> Result<Response<v1::SetTenantsResponse>, Status> {
+        let v1::SetTenantsRequest { version, tenants, dry_run } = request.into_inner();
+        let tenants = tenants::validated(tenants.into_iter().map(tenant_from).collect());
+        let tenants = tenants.map_err(|error| refused(&Refusal::Tenants(error)))?;
+        if let Some(old) = self.too_old_for(Formats::TENANTS) {
+            return Err(status_of(&old_release(old)));
+        }
+        let command = Command::Tenants(TenantCommand::Replace(version, tenants));
+        let reply = if dry_run {
+            let Answer::DryRun(reply) = self.query(Query::DryRun(command)).await? else {
+                return Err(mismatched());
+            };
+            reply
+        } else {
+            self.groups.submit(command, LEADER_TIMEOUT).await.map_err(|error| unanswered(&error))?
+        };
+        match reply {
+            Reply::Refused(refusal) if refusal != Refusal::Tenants(TenantError::Outdated) => {
+                Err(refused(&refusal))
+            }
+            reply => Ok(Response::new(v1::SetTenantsResponse { outdated: reply != Reply::Done })),
+        }
     }
 
     async fn pin(&self, request: Request<v1::PinRequest>) -> Result<Response<v1::PinResponse>, Status> {

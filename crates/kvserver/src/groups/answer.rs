@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kvstore::entry::{GroupCommand, GroupRequest};
 use kvstore::machine::{self, Machine};
-use kvstore::query::Query;
+use kvstore::query::{Answer, Query};
 use kvstore::txn::TxnCommand;
 use paxos::ids::{Generation, GroupId, NodeId};
 use paxos::rsm::formats::Formats;
@@ -22,6 +22,7 @@ use crate::groups::failpoints::{Crash, Point};
 use crate::groups::votes::Granted;
 use crate::node::context::NodeContext;
 use crate::stats::Stats;
+use crate::tenants::Limiter;
 
 /// Answers the calls of groups.
 #[derive(Clone)]
@@ -29,6 +30,7 @@ pub(crate) struct Responder {
     pub(crate) context: Arc<NodeContext>,
     pub(crate) stats: Arc<Stats>,
     pub(crate) crash: Arc<Crash>,
+    pub(crate) limiter: Arc<Limiter>,
 }
 
 impl Responder {
@@ -37,7 +39,15 @@ impl Responder {
         let context = &*self.context;
         let is_master = call.group == SHARDMASTER.0;
         answered(match admit(context, call) {
-            Ok((group, call)) => answered_by(context, context.ask(group, call).await),
+            Ok((group, call)) => {
+                let mut result = context.ask(group, call).await;
+                if let Some(CallResult::Found(machine::Answer::Store(Answer::QuotaCounters(counters)))) =
+                    &mut result
+                {
+                    counters.demand = self.limiter.demand(group, &counters.accounts);
+                }
+                answered_by(context, result)
+            }
             Err(Rejected::UnknownGroup) if is_master => {
                 Answered::Refusal(context.directory.master_elsewhere())
             }
@@ -110,7 +120,8 @@ fn admit(context: &NodeContext, call: v1::GroupCall) -> Result<(GroupId, Call<Ma
             let about = machine::about_request(group, &request);
             let (id, formats) = about.ok_or(Rejected::Invalid("not a request"))?;
             let grows = formats >= Formats::SNAPSHOTS && group != SHARDMASTER && may_grow(&request);
-            let flags = WriteFlags { formats, grows, replaces: replaced_by(group, formats, &request) };
+            let flags =
+                WriteFlags { formats, grows, replaces: replaced_by(group, formats, &request), lane: 0 };
             Call::Write { id, request, sent_at: 0, flags }
         }
         Some(Kind::Read(query)) => {

@@ -51,6 +51,7 @@ use crate::node::context::{NodeContext, cluster_bytes};
 use crate::node::directory::MASTER;
 use crate::stats::Stats;
 use crate::stats::counters::count;
+use crate::tenants::Limiter;
 
 /// How long the client waits for the answer of a node.
 const TRY_TIMEOUT: Duration = Duration::from_millis(1000);
@@ -151,6 +152,11 @@ impl GroupClient {
             queues: Mutex::default(),
             reachability: Reachability::default(),
         })
+    }
+
+    /// The rate limiter of this node.
+    pub(crate) fn limiter(&self) -> &Arc<Limiter> {
+        &self.responder.limiter
     }
 
     // -------------------------------------------------------------------------------------- calls to a group

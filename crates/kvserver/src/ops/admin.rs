@@ -12,6 +12,7 @@ use monitoring::process::memory_bytes;
 use paxos::ids::{GroupId, NodeId, Slot};
 use runtime::api::{LinkFaults, LogView, ReplicaStatus, SlotView};
 use server::config::Config;
+use server::ports::access::restricted_caller;
 use server::refusal::transfer_response;
 use shardmaster::ids::SHARDMASTER;
 use tokio::sync::{Semaphore, mpsc};
@@ -32,6 +33,7 @@ use crate::ops::last_write;
 use crate::ops::security_status;
 use crate::ops::span_stream::{self, SpanStream};
 use crate::ops::trace::{Tracing, Wanted};
+use crate::ops::usage;
 use crate::stats::Stats;
 
 /// Maximum number of slots in an answer.
@@ -417,6 +419,12 @@ impl Admin for Administration {
         _: Request<v1::ActivityRequest>,
     ) -> Result<Response<v1::ActivityResponse>, Status> {
         activity(&self.feeds).await.map(Response::new)
+    }
+
+    async fn usage(&self, request: Request<v1::UsageRequest>) -> Result<Response<v1::UsageResponse>, Status> {
+        let is_admin = restricted_caller(request.extensions()).is_none();
+        let report = usage::report(&self.context, &self.stats.usage, request.into_inner(), is_admin).await?;
+        Ok(Response::new(v1::UsageResponse { zone: self.reporter.zone.clone(), ..report }))
     }
 
     async fn get_faults(&self, _: Request<v1::FaultsRequest>) -> Result<Response<v1::Faults>, Status> {

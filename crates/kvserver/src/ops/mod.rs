@@ -9,3 +9,4 @@ pub(crate) mod readiness;
 mod security_status;
 mod span_stream;
 pub(crate) mod trace;
+mod usage;

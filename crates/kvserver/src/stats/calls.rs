@@ -6,6 +6,7 @@ use std::time::Duration;
 use kvstore::command::{Op, Refusal, Reply};
 use kvstore::machine::{self, Machine};
 use kvstore::query::Answer;
+use kvstore::quota::RefusalReason;
 use runtime::api::{CallResult, RefusedReason};
 use runtime::histogram::Histogram;
 use server::refusal::Rejected;
@@ -39,10 +40,10 @@ label_values! {
 
 label_values! {
     /// The kind of result of a call. docs/reference/metrics.md explains each.
-    ResultCode: 11 {
+    ResultCode: 13 {
         Ok = "ok", Failed = "failed", Invalid = "invalid", Denied = "denied", Cancelled = "cancelled",
         Redirected = "redirected", NoLeader = "no_leader", Conflict = "conflict", Busy = "busy",
-        Full = "full", Unavailable = "unavailable",
+        Full = "full", Unavailable = "unavailable", QuotaExceeded = "quota_exceeded", Throttled = "throttled",
     }
 }
 
@@ -97,6 +98,11 @@ impl ResultCode {
             Reply::Refused(Refusal::WrongGroup { .. } | Refusal::Awaiting) => ResultCode::Redirected,
             Reply::Refused(Refusal::Conflict(_)) => ResultCode::Conflict,
             Reply::Refused(Refusal::Busy(_)) => ResultCode::Busy,
+            Reply::Refused(Refusal::Quota(refusal)) => match refusal.reason {
+                RefusalReason::Keys(_) | RefusalReason::Bytes(_) => ResultCode::QuotaExceeded,
+                RefusalReason::AllowanceSpent => ResultCode::Busy,
+                RefusalReason::Throttled { .. } => ResultCode::Throttled,
+            },
             Reply::Refused(_) => ResultCode::Invalid,
             _ => ResultCode::Ok,
         }

@@ -4,11 +4,13 @@ pub(crate) mod calls;
 pub(crate) mod counters;
 mod latency;
 pub(crate) mod spans;
+pub(crate) mod usage;
 
 use crate::stats::calls::Calls;
 use crate::stats::counters::{Loads, Outcomes, Traffic};
 use crate::stats::latency::Latencies;
 use crate::stats::spans::Spans;
+use crate::stats::usage::UsageStats;
 
 /// The statistics of a node.
 #[derive(Debug, Default)]
@@ -19,4 +21,5 @@ pub(crate) struct Stats {
     pub(crate) outcomes: Outcomes,
     pub(crate) loads: Loads,
     pub(crate) latencies: Latencies,
+    pub(crate) usage: UsageStats,
 }

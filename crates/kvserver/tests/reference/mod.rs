@@ -164,7 +164,7 @@ fn become_secondary() -> Call<Machine> {
         (0..).zip(changes).map(|(version, change)| (ShardId(0), Action::Change(version, change))).collect();
     let command = GroupCommand::Mirror(MirrorCommand { peer: 0, ballot: 0, log_time: LogTime(0), actions });
     let request = GroupRequest { client: ClientId(1), sequence: Sequence(1), command };
-    let flags = WriteFlags { formats: request.formats(), grows: false, replaces: None };
+    let flags = WriteFlags { formats: request.formats(), ..WriteFlags::default() };
     Call::Write { id: request.id(), request: request.encode().into(), sent_at: 0, flags }
 }
 

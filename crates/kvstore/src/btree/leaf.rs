@@ -10,6 +10,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::btree::deadlines::NEVER;
 use crate::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::usage::Usage;
 
 /// A leaf with this many pairs is split.
 pub(super) const LEAF_PAIRS: usize = 46;
@@ -83,6 +84,11 @@ impl<'a> Value<'a> {
         self.0
             .split_first_chunk()
             .map_or((0, &[][..]), |(version, rest)| (u64::from_le_bytes(*version), rest))
+    }
+
+    /// The usage of this value with its key.
+    pub(crate) fn usage(self, key: &[u8]) -> Usage {
+        Usage::of(key, Some(self.as_bytes().len()))
     }
 
     /// Version and value as they are stored, for hashing.
@@ -195,6 +201,14 @@ impl Leaf {
 
     pub(super) fn iter(&self, from: usize) -> impl Iterator<Item = (&[u8], Value<'_>)> + '_ {
         (from..self.len()).map(|at| self.pair(at))
+    }
+
+    /// The usage of all pairs. Unless some may expire, it reads none of them.
+    pub(super) fn usage(&self, may_expire: bool) -> Usage {
+        let deadlines =
+            if may_expire { self.iter(0).filter_map(|(_, value)| value.deadline()).count() } else { 0 };
+        let overhead = PAIRS + self.len() * (LENGTH_BYTES + VERSION_BYTES) + deadlines * DEADLINE_BYTES;
+        Usage { keys: self.len() as u64, bytes: (self.used() - overhead) as u64 }
     }
 
     /// The earliest deadline of the leaf's values.

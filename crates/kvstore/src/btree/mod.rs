@@ -20,6 +20,7 @@ use crate::btree::deadlines::NEVER;
 use crate::btree::leaf::Leaf;
 use crate::btree::siblings::{Branch, Siblings};
 use crate::key::Key;
+use crate::usage::Usage;
 
 pub(crate) use crate::btree::leaf::{HAS_DEADLINE, Slot, Value, are_parts, pair_bytes};
 
@@ -58,6 +59,11 @@ impl Pairs {
         let pairs = leaves.flat_map(|leaf| leaf.iter(0));
         let expired = pairs.filter(|(_, value)| value.deadline().is_some_and(|deadline| deadline <= now));
         expired.map(|(key, _)| key).filter(|key| may_go(key)).take(max).map(<[u8]>::to_vec).collect()
+    }
+
+    /// The usage of the keys with a prefix. Branches keep their totals, so this reads little.
+    pub(crate) fn usage(&self, prefix: &[u8]) -> Usage {
+        self.branches.overlapping(prefix).map(|at| self.branches.children[at].node.usage_with(prefix)).sum()
     }
 
     /// The value of a key.
@@ -177,7 +183,9 @@ impl Pairs {
             branch.index();
         }
         let leaf = &branch.children[at].node;
-        let deadline = leaf.value(leaf.len() - 1).deadline();
+        let value = leaf.value(leaf.len() - 1);
+        let deadline = value.deadline();
+        branch.usage += value.usage(key);
         if deadline.is_some() {
             self.move_deadline(above, at, None, deadline);
         }
@@ -195,9 +203,15 @@ impl Pairs {
         let leaf = &mut branch.children[at].node;
         let (before, found) = (leaf.len(), leaf.find(key));
         let mut slot = Slot { leaf, key, at: found };
-        let old_deadline = slot.value().and_then(Value::deadline);
+        let measure = |slot: &Slot<'_>| {
+            slot.value().map(|value| (value.deadline(), value.usage(key))).unwrap_or_default()
+        };
+        let (old_deadline, old_usage) = measure(&slot);
         let result = edit(&mut slot);
-        let deadline = slot.value().and_then(Value::deadline);
+        let (deadline, usage) = measure(&slot);
+        if usage != old_usage {
+            branch.usage = branch.usage + usage - old_usage;
+        }
         let last = slot.at.is_some_and(|at| at + 1 == slot.leaf.len());
         let (len, is_over) = (leaf.len(), leaf.is_over());
         self.len = self.len + len - before;

@@ -6,9 +6,10 @@ use std::sync::Arc;
 
 use prefetch_index::prefetch_index;
 
-use crate::btree::deadlines::Deadlines;
+use crate::btree::deadlines::{Deadlines, NEVER};
 use crate::btree::leaf::{LEAF_BYTES, LEAF_PAIRS, Leaf};
 use crate::key::Key;
+use crate::usage::Usage;
 
 /// Number of children that a search compares first.
 const GUIDE: usize = 16;
@@ -25,6 +26,8 @@ pub(super) struct Siblings<T> {
     /// Lower bound of each child's keys. They end before the next child's bound.
     pub(super) lows: Vec<Key>,
     pub(super) deadlines: Deadlines,
+    /// The usage of all pairs below. Only branches keep it.
+    pub(super) usage: Usage,
     /// Common prefix of all lower bounds.
     prefix: Key,
     /// Heads of children at equal distances, so that a search needn't read all heads.
@@ -46,6 +49,7 @@ impl<T> Default for Siblings<T> {
             children: Vec::new(),
             lows: Vec::new(),
             deadlines: Deadlines::default(),
+            usage: Usage::default(),
             prefix: Key::from(&[][..]),
             guide: [u64::MAX; GUIDE],
             step: 1,
@@ -168,6 +172,13 @@ impl<T: Clone + Default> Siblings<T> {
         self.children.iter().skip(self.position(key)).map(|child| &child.node)
     }
 
+    /// The indexes of the children that may have keys with a prefix.
+    pub(super) fn overlapping(&self, prefix: &[u8]) -> impl Iterator<Item = usize> {
+        let first = self.position(prefix);
+        (first..self.children.len())
+            .take_while(move |at| *at == first || self.lows[*at].as_bytes().starts_with(prefix))
+    }
+
     /// The nodes that contain a value whose deadline isn't after `now`.
     pub(super) fn with_deadline_by(&self, now: u64) -> impl Iterator<Item = &T> + use<'_, T> {
         let children = self.children.iter().enumerate();
@@ -226,6 +237,29 @@ impl Siblings<Arc<Branch>> {
 }
 
 impl Branch {
+    /// The usage of the keys with a prefix. Reads pairs only at the two ends of their range.
+    pub(super) fn usage_with(&self, prefix: &[u8]) -> Usage {
+        let begins_inside =
+            |at: usize| self.lows.get(at).is_some_and(|low| low.as_bytes().starts_with(prefix));
+        let ends_inside = |leaf: &Leaf| leaf.key(leaf.len() - 1).starts_with(prefix);
+        if begins_inside(0) && self.children.last().is_some_and(|last| ends_inside(&last.node)) {
+            return self.usage;
+        }
+        let of_leaf = |at: usize| {
+            if begins_inside(at) && begins_inside(at + 1) {
+                return self.usage_of_leaf(at);
+            }
+            let leaf = &self.children[at].node;
+            let pairs = leaf.iter(leaf.position(prefix)).take_while(|(key, _)| key.starts_with(prefix));
+            pairs.map(|(key, value)| value.usage(key)).sum()
+        };
+        self.overlapping(prefix).map(of_leaf).sum()
+    }
+
+    fn usage_of_leaf(&self, at: usize) -> Usage {
+        self.children[at].node.usage(self.deadlines.get(at) != NEVER)
+    }
+
     /// Looks up the earliest deadline of a leaf again.
     pub(super) fn update_deadline(&mut self, at: usize) {
         self.deadlines.set(at, self.children[at].node.deadline(), self.children.len());
@@ -235,6 +269,8 @@ impl Branch {
         let (children, lows) = (self.children.split_off(at), self.lows.split_off(at));
         let deadlines = self.deadlines.split_off(at);
         let mut right = Siblings { children, lows, deadlines, ..Siblings::default() };
+        right.usage = (0..right.children.len()).map(|at| right.usage_of_leaf(at)).sum();
+        self.usage = self.usage - right.usage;
         right.index();
         self.index();
         right
@@ -244,6 +280,7 @@ impl Branch {
         self.deadlines.extend(self.children.len(), &right.deadlines, right.children.len());
         self.children.extend_from_slice(&right.children);
         self.lows.extend_from_slice(&right.lows);
+        self.usage += right.usage;
         self.index();
     }
 

@@ -17,6 +17,7 @@ use crate::command::{BusyReason, Refusal, Reply, Request};
 use crate::handoff::{NotServing, Open};
 use crate::key::shard_of;
 use crate::limits::KEY_BYTES_MAX;
+use crate::quota;
 use crate::session::{Context, Head};
 use crate::store::Store;
 use crate::txn::evaluate::{Bounds, Evaluated, evaluate};
@@ -145,6 +146,9 @@ fn run_here(store: &mut Store, txn: &Txn, parts: &Parts, head: &Head) -> Result<
     };
     let (reply, changes) = match evaluate(txn, &bounds(store), found) {
         Ok(Evaluated { reply, writes, expiries }) => {
+            if let Err(refusal) = quota::charge_writes(store, borrowed(&writes), |_| None) {
+                return Ok(Some(Reply::Refused(refusal)));
+            }
             (Reply::Txn(Box::new(reply)), by_shard(writes, expiries, shards))
         }
         Err((op, error)) => (Reply::TxnFailed { op, error }, BTreeMap::new()),
@@ -316,6 +320,12 @@ fn decide(store: &mut Store, attempt: &Attempt, step: &mut Step<'_>) {
     match evaluate(&undecided.txn, &bounds(store), |key| found.get(key).copied()) {
         Err((op, error)) => fail(store, attempt, op, error, step),
         Ok(evaluated) => {
+            // A participant can't refuse a commit, so this group pays for the growth in all groups (P16).
+            let read = |key: &[u8]| found.get(key).map(|(value, _)| value.len());
+            if let Err(refusal) = quota::charge_writes(store, borrowed(&evaluated.writes), read) {
+                let aborts = undecided.votes.keys().map(|shard| (*shard, Decision::Abort)).collect();
+                return end(store, attempt, aborts, &Reply::Refused(refusal), step);
+            }
             let mut changes = by_shard(evaluated.writes, evaluated.expiries, shards);
             let commit = |(shard, grant): (&ShardId, &PreparedVote)| {
                 let (lock, Changes { writes, expiries }) =
@@ -578,8 +588,13 @@ fn apply_decision(
         if named != lock && !mutants::is_on(Mutant::LockNumberIgnored) {
             return TxnAnswer::Done;
         }
-        // The shard is served here: it was looked up above.
-        let _served = install(store, shard, &changes);
+        let writes = changes.writes().map(|(key, value, _)| (key, value));
+        if !mutants::is_on(Mutant::ParticipantChecksQuota)
+            || quota::charge_writes(store, writes, |_| None).is_ok()
+        {
+            // The shard is served here: it was looked up above.
+            let _served = install(store, shard, &changes);
+        }
     }
     let _served = store.open(shard, |open| open.change_txns(|_, txns, digest| txns.unlock(lock, digest)));
     step.mark_unlocked(shard);
@@ -644,6 +659,10 @@ fn drop_waiter(
     }
     let command = TxnCommand::Refuse { attempt: *attempt, shard, conflict };
     store.due.push(TxnDuty { to: attempt.home, urgent: true, command });
+}
+
+fn borrowed(writes: &BTreeMap<Vec<u8>, Option<Vec<u8>>>) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
+    writes.iter().map(|(key, value)| (&key[..], value.as_deref()))
 }
 
 fn by_shard(

@@ -40,8 +40,10 @@ impl Formats {
     pub const HISTORY_TRIMS: Formats = Formats::CHANGELOG_TRIMS;
     /// Adds the commands of mirrors.
     pub const MIRRORS: Formats = Formats(7);
+    /// Adds tenants and their quotas.
+    pub const TENANTS: Formats = Formats(8);
     /// The newest formats that this release can read.
-    pub const NEWEST: Formats = Formats::MIRRORS;
+    pub const NEWEST: Formats = Formats::TENANTS;
 
     /// Returns the formats of a batch version, and whether the batch begins with a piece of a long request.
     /// Returns `None` for a version that this release can't read.

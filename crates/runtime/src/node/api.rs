@@ -63,6 +63,8 @@ pub struct WriteFlags {
     pub grows: bool,
     /// The node that the request replaces by another one, if it does.
     pub replaces: Option<NodeId>,
+    /// The lane in the leader's queue. Lane 0 goes first, and the others share the rest of each batch equally.
+    pub lane: u16,
 }
 
 /// The consistency of a read.

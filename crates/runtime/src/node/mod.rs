@@ -11,6 +11,7 @@ mod capacity;
 mod checkpointing;
 mod group_lifecycle;
 mod group_replica;
+mod lanes;
 mod leader_changes;
 mod queue;
 mod slot_events;
@@ -511,8 +512,13 @@ impl<S: StateMachine> Node<S> {
             self.refuse(index, &queued.caller, reason);
         } else if let Some(node) = self.peer_below(queued.flags.formats, queued.flags.replaces) {
             self.refuse(index, &queued.caller, RefusedReason::OldRelease(node));
-        } else if let Err(queued) = self.hosted[index].queue.push(queued, &self.options.bounds) {
-            self.refuse(index, &queued.caller, RefusedReason::Busy);
+        } else {
+            while let Some(other) = self.hosted[index].queue.evict_for(&queued, &self.options.bounds) {
+                self.refuse(index, &other, RefusedReason::Busy);
+            }
+            if let Err(queued) = self.hosted[index].queue.push(queued, &self.options.bounds) {
+                self.refuse(index, &queued.caller, RefusedReason::Busy);
+            }
         }
     }
 

@@ -4,8 +4,6 @@
 //! only until one piece is durable on a majority, not the whole long request. Replicas reassemble the pieces,
 //! see [`paxos::rsm::assembled`].
 
-use std::collections::VecDeque;
-
 use bytes::Bytes;
 use paxos::ids::{Ballot, Slot};
 use paxos::rsm::batch::BatchBuilder;
@@ -13,6 +11,7 @@ use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::RequestId;
 
 use crate::node::api::WriteFlags;
+use crate::node::lanes::Lanes;
 use crate::options::Bounds;
 
 /// Number of batches in the recent window. While the window contains a short request, more short ones are
@@ -60,8 +59,8 @@ pub(crate) struct Queued<C> {
 
 /// The writes of one group that wait to be proposed.
 pub(crate) struct Queue<C> {
-    short: VecDeque<Queued<C>>,
-    long: VecDeque<Queued<C>>,
+    short: Lanes<Queued<C>>,
+    long: Lanes<Queued<C>>,
     /// Total size of all requests, in bytes.
     bytes: usize,
     /// The newest formats of all requests since the queue was last empty.
@@ -102,17 +101,37 @@ impl<C> Queue<C> {
         self.short.len() + self.long.len()
     }
 
+    fn has_room(&self, bytes: usize, bounds: &Bounds) -> bool {
+        self.len() < bounds.queue_requests && (self.bytes == 0 || self.bytes + bytes <= bounds.queue_bytes)
+    }
+
+    /// If the queue has no room for a write, removes the newest one of a longer lane, and returns its caller.
+    pub(crate) fn evict_for(&mut self, new: &Queued<C>, bounds: &Bounds) -> Option<C> {
+        if self.has_room(new.request.len(), bounds) {
+            return None;
+        }
+        let by_count = self.len() >= bounds.queue_requests;
+        let measure = |(count, bytes)| if by_count { count } else { bytes };
+        let length = |lane| measure(self.short.size(lane)) + measure(self.long.size(lane));
+        let longest = self.short.ids().chain(self.long.ids()).max_by_key(|lane| length(*lane))?;
+        if length(longest) <= length(new.flags.lane) + measure((1, new.request.len())) {
+            return None;
+        }
+        let evicted = self.long.pop_newest(longest).or_else(|| self.short.pop_newest(longest))?;
+        self.bytes -= evicted.request.len();
+        Some(evicted.caller)
+    }
+
     /// Adds a write. Returns it if the queue is full.
     pub(crate) fn push(&mut self, queued: Queued<C>, bounds: &Bounds) -> Result<(), Queued<C>> {
-        let (requests, bytes) = (self.len(), queued.request.len());
-        let is_full = self.bytes > 0 && self.bytes + bytes > bounds.queue_bytes;
-        if requests >= bounds.queue_requests || is_full {
+        let bytes = queued.request.len();
+        if !self.has_room(bytes, bounds) {
             return Err(queued);
         }
         self.formats = self.formats().max(queued.flags.formats);
         self.bytes += bytes;
         let is_long = end_of_piece(bytes, 0, bounds.piece_bytes) < bytes;
-        if is_long { &mut self.long } else { &mut self.short }.push_back(queued);
+        if is_long { &mut self.long } else { &mut self.short }.push(queued.flags.lane, queued, bytes);
         Ok(())
     }
 
@@ -194,11 +213,14 @@ impl<C> Queue<C> {
         if self.long.front().is_some_and(|first| first.flags.grows) {
             self.sent.2 = 0;
         }
-        let mut taken = VecDeque::new();
+        let mut taken = Vec::new();
         for queue in [&mut self.short, &mut self.long] {
-            let (grows, kept) = std::mem::take(queue).into_iter().partition(|queued| queued.flags.grows);
-            *queue = kept;
-            taken.extend::<VecDeque<Queued<C>>>(grows);
+            for queued in std::mem::take(queue).into_items() {
+                // The first one may be partly proposed, so it must stay in front.
+                let lane = if queue.is_empty() { 0 } else { queued.flags.lane };
+                let bytes = queued.request.len();
+                if queued.flags.grows { taken.push(queued) } else { queue.push(lane, queued, bytes) }
+            }
         }
         self.bytes -= taken.iter().map(|queued| queued.request.len()).sum::<usize>();
         taken.into_iter().map(|queued| queued.caller).collect()
@@ -206,7 +228,7 @@ impl<C> Queue<C> {
 
     /// The callers of all queued writes.
     pub(crate) fn into_callers(self) -> impl Iterator<Item = C> {
-        self.short.into_iter().chain(self.long).map(|queued| queued.caller)
+        self.short.into_items().chain(self.long.into_items()).map(|queued| queued.caller)
     }
 }
 
@@ -262,6 +284,24 @@ mod tests {
         let others = piece.map_or_else(|| batch.clone(), |piece| piece.without());
         let requests = BatchView::new(&others).unwrap().map(|request| request.unwrap()[0]).collect();
         Some((piece.map(|piece| piece.offset..piece.offset + piece.bytes.len()), requests, waiting))
+    }
+
+    #[test]
+    fn a_full_queue_refuses_the_newest_write_of_the_longest_lane() {
+        let in_lane = |lane, number, bytes| Queued {
+            flags: WriteFlags { lane, ..WriteFlags::default() },
+            ..queued(number, bytes)
+        };
+        for (count, bytes) in [(5, 5), (4, 50)] {
+            let mut queue = Queue::default();
+            for number in 1..=count {
+                assert!(queue.push(in_lane(1, number, bytes), &bounds()).is_ok());
+            }
+            assert_eq!(queue.evict_for(&in_lane(1, 8, 5), &bounds()), None);
+            assert_eq!(queue.evict_for(&in_lane(2, 9, 5), &bounds()), Some(count));
+            assert_eq!(queue.evict_for(&in_lane(2, 9, 5), &bounds()), None);
+            assert!(queue.push(in_lane(2, 9, 5), &bounds()).is_ok());
+        }
     }
 
     #[test]

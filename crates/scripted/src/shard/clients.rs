@@ -157,6 +157,7 @@ fn is_final(reply: &Reply) -> bool {
         | Refusal::SessionExpired
         | Refusal::SequenceReused
         | Refusal::Invalid => true,
+        Refusal::Quota(refusal) => refusal.reason.is_full(),
     }
 }
 

@@ -968,6 +968,7 @@ fn leaves_no_trace(reply: &Reply) -> bool {
         | Refusal::FromTheFuture
         | Refusal::SequenceReused
         | Refusal::Conflict(_)
+        | Refusal::Quota(_)
         | Refusal::Invalid => false,
     }
 }

@@ -103,6 +103,12 @@ pub struct Refusal {
     /// (limits.state). Releases before 0.3.0 never set it.
     #[prost(bool, tag = "9")]
     pub state_full: bool,
+    /// For TOO_LARGE and BUSY: a limit of this tenant caused the refusal. With TOO_LARGE, the tenant is full.
+    #[prost(string, tag = "10")]
+    pub tenant: ::prost::alloc::string::String,
+    /// For BUSY: the tenant has exceeded its rate, and should retry after this time. 0 for any other reason.
+    #[prost(uint32, tag = "11")]
+    pub retry_after_ms: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Hello {
@@ -1917,6 +1923,200 @@ pub struct Page {
     #[prost(bytes = "bytes", tag = "2")]
     pub body: ::prost::bytes::Bytes,
 }
+/// A name and a key prefix, with limits. An absent limit means that there is none.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Tenant {
+    /// 1 to 63 ASCII letters, digits, `-`, `_` and `.`, beginning with a letter or digit; not `default`
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// 1 to 256 bytes; no prefix begins with another one
+    #[prost(bytes = "bytes", tag = "2")]
+    pub prefix: ::prost::bytes::Bytes,
+    #[prost(uint64, optional, tag = "3")]
+    pub max_keys: ::core::option::Option<u64>,
+    /// of keys and values
+    #[prost(uint64, optional, tag = "4")]
+    pub max_bytes: ::core::option::Option<u64>,
+    /// units per second, from 1 to 1,000,000,000
+    #[prost(uint64, optional, tag = "5")]
+    pub read_rate: ::core::option::Option<u64>,
+    /// likewise
+    #[prost(uint64, optional, tag = "6")]
+    pub write_rate: ::core::option::Option<u64>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TenantsRequest {
+    /// also read from all groups how much each tenant stores
+    #[prost(bool, tag = "1")]
+    pub with_storage: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TenantsResponse {
+    /// grows with each change of the table
+    #[prost(uint64, tag = "1")]
+    pub version: u64,
+    /// in the order of their prefixes
+    #[prost(message, repeated, tag = "2")]
+    pub tenants: ::prost::alloc::vec::Vec<Tenant>,
+    /// the groups that don't enforce this version yet
+    #[prost(uint32, repeated, tag = "3")]
+    pub waiting: ::prost::alloc::vec::Vec<u32>,
+    /// One entry for each tenant, then one for `default`. Empty if it wasn't requested, or if a group doesn't answer.
+    #[prost(message, repeated, tag = "4")]
+    pub storage: ::prost::alloc::vec::Vec<TenantStorage>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SetTenantsRequest {
+    /// of the table that this one replaces
+    #[prost(uint64, tag = "1")]
+    pub version: u64,
+    /// at most 256, in any order
+    #[prost(message, repeated, tag = "2")]
+    pub tenants: ::prost::alloc::vec::Vec<Tenant>,
+    #[prost(bool, tag = "3")]
+    pub dry_run: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetTenantsResponse {
+    /// nothing was changed, because the table no longer has that version
+    #[prost(bool, tag = "1")]
+    pub outdated: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TenantStorage {
+    /// `default` for the keys of no tenant
+    #[prost(string, tag = "1")]
+    pub tenant: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub keys: u64,
+    /// of keys and values
+    #[prost(uint64, tag = "3")]
+    pub bytes: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UsageRequest {
+    /// Sample the keys of calls for this long from now on, at most an hour. Ignored unless the user is an administrator.
+    #[prost(uint32, tag = "1")]
+    pub sample_keys_ms: u32,
+    /// Only count that a collector has stored its samples, and return an empty response.
+    #[prost(bool, tag = "2")]
+    pub collected: bool,
+}
+/// Counters are cumulative since the start of the node. A call counts at the node that executed it.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct UsageResponse {
+    /// 16 bytes; empty until the cluster exists
+    #[prost(bytes = "bytes", tag = "1")]
+    pub cluster: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "2")]
+    pub node: u32,
+    /// number of starts on this data directory
+    #[prost(uint64, tag = "3")]
+    pub boot: u64,
+    #[prost(uint64, tag = "4")]
+    pub uptime_ms: u64,
+    /// time in which the node's thread wasn't idle
+    #[prost(uint64, tag = "5")]
+    pub busy_us: u64,
+    /// limits.state; 0 without a limit
+    #[prost(uint64, tag = "6")]
+    pub state_bytes_max: u64,
+    #[prost(string, tag = "7")]
+    pub zone: ::prost::alloc::string::String,
+    /// the cluster is the secondary of a mirror
+    #[prost(bool, tag = "8")]
+    pub secondary: bool,
+    /// the newest table that a replica on this node has
+    #[prost(message, repeated, tag = "9")]
+    pub tenants: ::prost::alloc::vec::Vec<Tenant>,
+    /// also for `default`; a tenant that is removed and added may begin at 0 again
+    #[prost(message, repeated, tag = "10")]
+    pub calls: ::prost::alloc::vec::Vec<TenantCalls>,
+    /// only shards with calls
+    #[prost(message, repeated, tag = "11")]
+    pub shards: ::prost::alloc::vec::Vec<ShardCalls>,
+    #[prost(message, repeated, tag = "12")]
+    pub replicas: ::prost::alloc::vec::Vec<ReplicaUsage>,
+    /// the most frequent keys in the sample; only for administrators
+    #[prost(message, repeated, tag = "13")]
+    pub hot_keys: ::prost::alloc::vec::Vec<HotKey>,
+    /// size of the sample: one call in 64, at most the last 1,024
+    #[prost(uint32, tag = "14")]
+    pub sampled_calls: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TenantCalls {
+    #[prost(string, tag = "1")]
+    pub tenant: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub reads: u64,
+    #[prost(uint64, tag = "3")]
+    pub writes: u64,
+    #[prost(uint64, tag = "4")]
+    pub read_units: u64,
+    #[prost(uint64, tag = "5")]
+    pub write_units: u64,
+    /// attempts that were refused because the tenant was full
+    #[prost(uint64, tag = "6")]
+    pub quota_exceeded: u64,
+    /// attempts that were refused because of a rate
+    #[prost(uint64, tag = "7")]
+    pub throttled: u64,
+}
+/// A transaction counts for its home shard, and a scan for none.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ShardCalls {
+    #[prost(uint32, tag = "1")]
+    pub shard: u32,
+    #[prost(uint64, tag = "2")]
+    pub reads: u64,
+    #[prost(uint64, tag = "3")]
+    pub writes: u64,
+}
+/// The state that a replica has applied. The shardmaster, group 0, has neither tenants nor shards.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReplicaUsage {
+    #[prost(uint32, tag = "1")]
+    pub group: u32,
+    #[prost(bool, tag = "2")]
+    pub leads: bool,
+    #[prost(uint64, tag = "3")]
+    pub applied_end: u64,
+    #[prost(uint32, repeated, tag = "4")]
+    pub voters: ::prost::alloc::vec::Vec<u32>,
+    /// memory that counts towards limits.state
+    #[prost(uint64, tag = "5")]
+    pub state_bytes: u64,
+    /// in the shards below; also for `default`
+    #[prost(message, repeated, tag = "6")]
+    pub tenants: ::prost::alloc::vec::Vec<TenantStorage>,
+    /// the shards that the group owns
+    #[prost(message, repeated, tag = "7")]
+    pub shards: ::prost::alloc::vec::Vec<ShardStorage>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ShardStorage {
+    #[prost(uint32, tag = "1")]
+    pub shard: u32,
+    #[prost(uint64, tag = "2")]
+    pub epoch: u64,
+    #[prost(uint64, tag = "3")]
+    pub keys: u64,
+    /// of keys and values
+    #[prost(uint64, tag = "4")]
+    pub bytes: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HotKey {
+    /// the first 256 bytes
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "2")]
+    pub shard: u32,
+    /// of `sampled_calls`
+    #[prost(uint32, tag = "3")]
+    pub calls: u32,
+}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Consistency {
@@ -2482,17 +2682,21 @@ pub mod kv_client {
     ///   synod-leader     host:port of the leader, if the call should have gone there.
     ///   synod-version    for a Cas that found another value: the version of that value.
     ///   synod-operation  for a failed transaction: the index of the operation, from 0.
+    ///   synod-tenant     the tenant whose limit caused the refusal.
+    ///   grpc-retry-pushback-ms  for THROTTLED: the pause before the next attempt.
     ///
     /// The gRPC status tells you what to do, and synod-code gives the reason:
     ///   UNAVAILABLE          Not executed. Retry after a pause. NOT_LEADER, NO_LEADER, WRONG_GROUP, AWAITING (a
-    ///                        shard is moving), GROUP_UNREACHABLE, BUSY, STOPPING.
+    ///                        shard is moving), GROUP_UNREACHABLE, BUSY, STOPPING, THROTTLED (the rate of a tenant),
+    ///                        NOT_PRIMARY (call the other cluster of the mirror).
     ///   RESOURCE_EXHAUSTED   Retrying doesn't help until there is room. DISK_FULL, STATE_FULL (memory), BUSY (the
     ///                        session has 1,024 unacknowledged answers, the shard has too many sessions, or you
-    ///                        don't read your answers).
+    ///                        don't read your answers), QUOTA_EXCEEDED (a tenant is full).
     ///   INVALID_ARGUMENT     The request is invalid. Don't retry it. INVALID, TOO_LARGE, SEQUENCE_REUSED.
     ///   FAILED_PRECONDITION  The request doesn't fit the state of the data, the session or the cluster. MISMATCH
     ///                        (Cas), NOT_A_NUMBER (Incr), TOO_LARGE (the resulting value), SESSION_EXPIRED,
-    ///                        FROM_THE_FUTURE (`sent_at`), OLD_RELEASE.
+    ///                        FROM_THE_FUTURE (`sent_at`), OLD_RELEASE, ANOTHER_CLUSTER (a mirror has failed over
+    ///                        since the `synod-timeline` that the call repeats from an earlier response).
     ///   ABORTED              Conflicts with other transactions lasted until the deadline. CONFLICT.
     ///   DEADLINE_EXCEEDED    No answer in time. TIMEOUT.
     ///   UNKNOWN              The call may have been executed. Any code; ALREADY_ACKNOWLEDGED.
@@ -3021,17 +3225,21 @@ pub mod kv_server {
     ///   synod-leader     host:port of the leader, if the call should have gone there.
     ///   synod-version    for a Cas that found another value: the version of that value.
     ///   synod-operation  for a failed transaction: the index of the operation, from 0.
+    ///   synod-tenant     the tenant whose limit caused the refusal.
+    ///   grpc-retry-pushback-ms  for THROTTLED: the pause before the next attempt.
     ///
     /// The gRPC status tells you what to do, and synod-code gives the reason:
     ///   UNAVAILABLE          Not executed. Retry after a pause. NOT_LEADER, NO_LEADER, WRONG_GROUP, AWAITING (a
-    ///                        shard is moving), GROUP_UNREACHABLE, BUSY, STOPPING.
+    ///                        shard is moving), GROUP_UNREACHABLE, BUSY, STOPPING, THROTTLED (the rate of a tenant),
+    ///                        NOT_PRIMARY (call the other cluster of the mirror).
     ///   RESOURCE_EXHAUSTED   Retrying doesn't help until there is room. DISK_FULL, STATE_FULL (memory), BUSY (the
     ///                        session has 1,024 unacknowledged answers, the shard has too many sessions, or you
-    ///                        don't read your answers).
+    ///                        don't read your answers), QUOTA_EXCEEDED (a tenant is full).
     ///   INVALID_ARGUMENT     The request is invalid. Don't retry it. INVALID, TOO_LARGE, SEQUENCE_REUSED.
     ///   FAILED_PRECONDITION  The request doesn't fit the state of the data, the session or the cluster. MISMATCH
     ///                        (Cas), NOT_A_NUMBER (Incr), TOO_LARGE (the resulting value), SESSION_EXPIRED,
-    ///                        FROM_THE_FUTURE (`sent_at`), OLD_RELEASE.
+    ///                        FROM_THE_FUTURE (`sent_at`), OLD_RELEASE, ANOTHER_CLUSTER (a mirror has failed over
+    ///                        since the `synod-timeline` that the call repeats from an earlier response).
     ///   ABORTED              Conflicts with other transactions lasted until the deadline. CONFLICT.
     ///   DEADLINE_EXCEEDED    No answer in time. TIMEOUT.
     ///   UNKNOWN              The call may have been executed. Any code; ALREADY_ACKNOWLEDGED.
@@ -4073,6 +4281,25 @@ pub mod admin_client {
             req.extensions_mut().insert(GrpcMethod::new("synod.v1.Admin", "Activity"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns the counters of this node, and the usage of its replicas. Doesn't need a quorum.
+        pub async fn usage(
+            &mut self,
+            request: impl tonic::IntoRequest<super::UsageRequest>,
+        ) -> std::result::Result<tonic::Response<super::UsageResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::StreamCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/synod.v1.Admin/Usage");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("synod.v1.Admin", "Usage"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Injects faults. Only on nodes started with `faults.enabled`.
         pub async fn set_faults(
             &mut self,
@@ -4198,6 +4425,11 @@ pub mod admin_server {
             tonic::Response<super::ActivityResponse>,
             tonic::Status,
         >;
+        /// Returns the counters of this node, and the usage of its replicas. Doesn't need a quorum.
+        async fn usage(
+            &self,
+            request: tonic::Request<super::UsageRequest>,
+        ) -> std::result::Result<tonic::Response<super::UsageResponse>, tonic::Status>;
         /// Injects faults. Only on nodes started with `faults.enabled`.
         async fn set_faults(
             &self,
@@ -4709,6 +4941,49 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ActivitySvc(inner);
+                        let codec = crate::codec::StreamCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/synod.v1.Admin/Usage" => {
+                    #[allow(non_camel_case_types)]
+                    struct UsageSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::UsageRequest>
+                    for UsageSvc<T> {
+                        type Response = super::UsageResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::UsageRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::usage(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = UsageSvc(inner);
                         let codec = crate::codec::StreamCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -5258,6 +5533,56 @@ pub mod shardmaster_client {
             req.extensions_mut().insert(GrpcMethod::new("synod.v1.Shardmaster", "Pin"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns the table of tenants.
+        pub async fn tenants(
+            &mut self,
+            request: impl tonic::IntoRequest<super::TenantsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TenantsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::PlainCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/synod.v1.Shardmaster/Tenants",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("synod.v1.Shardmaster", "Tenants"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Replaces the table of tenants. The groups receive it in the background. Repeating a change is not an error.
+        pub async fn set_tenants(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetTenantsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetTenantsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::PlainCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/synod.v1.Shardmaster/SetTenants",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("synod.v1.Shardmaster", "SetTenants"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -5351,6 +5676,19 @@ pub mod shardmaster_server {
             &self,
             request: tonic::Request<super::PinRequest>,
         ) -> std::result::Result<tonic::Response<super::PinResponse>, tonic::Status>;
+        /// Returns the table of tenants.
+        async fn tenants(
+            &self,
+            request: tonic::Request<super::TenantsRequest>,
+        ) -> std::result::Result<tonic::Response<super::TenantsResponse>, tonic::Status>;
+        /// Replaces the table of tenants. The groups receive it in the background. Repeating a change is not an error.
+        async fn set_tenants(
+            &self,
+            request: tonic::Request<super::SetTenantsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetTenantsResponse>,
+            tonic::Status,
+        >;
     }
     /// Any node accepts these calls and forwards them to the leader of the shardmaster. UNAVAILABLE with the
     /// synod-code NOT_REGISTERED means that one of the cluster's first nodes hasn't finished its start: retry.
@@ -6031,6 +6369,96 @@ pub mod shardmaster_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = PinSvc(inner);
+                        let codec = crate::codec::PlainCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/synod.v1.Shardmaster/Tenants" => {
+                    #[allow(non_camel_case_types)]
+                    struct TenantsSvc<T: Shardmaster>(pub Arc<T>);
+                    impl<
+                        T: Shardmaster,
+                    > tonic::server::UnaryService<super::TenantsRequest>
+                    for TenantsSvc<T> {
+                        type Response = super::TenantsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::TenantsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Shardmaster>::tenants(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = TenantsSvc(inner);
+                        let codec = crate::codec::PlainCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/synod.v1.Shardmaster/SetTenants" => {
+                    #[allow(non_camel_case_types)]
+                    struct SetTenantsSvc<T: Shardmaster>(pub Arc<T>);
+                    impl<
+                        T: Shardmaster,
+                    > tonic::server::UnaryService<super::SetTenantsRequest>
+                    for SetTenantsSvc<T> {
+                        type Response = super::SetTenantsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SetTenantsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Shardmaster>::set_tenants(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SetTenantsSvc(inner);
                         let codec = crate::codec::PlainCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvstore::mirror::{MirrorState, Role};
+use kvstore::quota::GroupUsage;
 use kvstore::{machine, query};
 use monitoring::page::{Gauge, Page, label};
 use parking_lot::Mutex;
@@ -19,6 +20,8 @@ use tokio::time::Instant;
 
 use crate::node::context::NodeContext;
 use crate::node::directory::Table;
+use crate::ops::metrics::tenants;
+use crate::ops::usage;
 
 /// The time at which each running move was first seen. The shardmaster's state has no times.
 #[derive(Default)]
@@ -41,6 +44,7 @@ pub(super) struct ClusterView {
     oldest_move: Option<Duration>,
     /// For the groups that this node leads.
     oldest_txns: Vec<(GroupId, Duration)>,
+    usage: Vec<(GroupId, GroupUsage)>,
     /// For the replicas with mirrored shards.
     mirrored: Vec<(GroupId, MirrorState)>,
 }
@@ -52,6 +56,7 @@ impl ClusterView {
             layout: None,
             oldest_move: None,
             oldest_txns: Vec::new(),
+            usage: Vec::new(),
             mirrored: Vec::new(),
         };
         for replica in &status.replicas {
@@ -78,6 +83,9 @@ impl ClusterView {
                 // The group measures time by its log, which doesn't advance while the group is idle.
                 let oldest_ms = txns.iter().map(|txn| txn.since_ms + replica.idle_ms).max();
                 view.oldest_txns.push((replica.group, Duration::from_millis(oldest_ms.unwrap_or(0))));
+                view.usage.extend(
+                    usage::of_replica(context, replica.group).await.map(|usage| (replica.group, usage)),
+                );
             }
         }
         view
@@ -100,6 +108,7 @@ impl ClusterView {
             let help = "Time since a scrape first saw the oldest running shard move";
             page.metric("oldest_move_seconds", help, Gauge(age.as_secs_f64()))?;
         }
+        tenants::write_storage(page, &self.usage)?;
         let roles = self.mirrored.iter().map(|(group, state)| {
             let pair = label("pair", format!("{:032x}", state.pair.id));
             (vec![label("group", group.0), label("role", state.role.name()), pair], Gauge(true))

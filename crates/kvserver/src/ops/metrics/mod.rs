@@ -2,6 +2,7 @@
 
 mod cluster;
 mod counters;
+mod tenants;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,6 +47,7 @@ impl Metrics {
             server::metrics::write(page, feeds.context.node.counters(), &ports, status.as_ref(), is_ready)?;
             page.metric("watchers", "Open watches", Gauge(feeds.watcher_count() as u64))?;
             counters::write(page, &stats)?;
+            tenants::write_calls(page, &stats.usage)?;
             cluster.as_ref().map_or(Ok(()), |cluster| cluster.write(page))
         })
     }

@@ -1,0 +1,246 @@
+//! Admits the calls of tenants at the node that answers them: enforces their rates, chooses their lanes in the leader's
+//! queue, and counts them. Storage limits are replicated, see `kvstore::quota`.
+
+mod bucket;
+pub(crate) mod cost;
+pub(crate) mod messages;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use kvstore::command::{Refusal, Reply};
+use kvstore::machine::{self, Machine};
+use kvstore::query::{Answer, Query};
+use kvstore::quota::{Accounts, Demand, QuotaRefusal, RefusalReason};
+use parking_lot::Mutex;
+use paxos::ids::GroupId;
+use runtime::api::{Call, CallResult, ReadConsistency};
+use shardmaster::ids::SHARDMASTER;
+use shardmaster::tenants::{Tenant, TenantTable};
+use tokio::time::{Instant, sleep};
+
+use crate::node::context::NodeContext;
+use crate::stats::Stats;
+use crate::stats::calls::ResultCode;
+use crate::stats::counters::count;
+use crate::stats::usage::{SampledKey, TenantCounters, UsageStats};
+use crate::tenants::bucket::Bucket;
+use crate::tenants::cost::Cost;
+
+/// Minimum interval between two reads of the replicas' accounts, with and without tenants.
+const INTERVAL: Duration = Duration::from_millis(50);
+const UNUSED_INTERVAL: Duration = Duration::from_millis(500);
+/// The lane of the keys of no tenant. Messages between groups have lane 0, and tenants those after this one.
+const DEFAULT_LANE: u16 = 1;
+
+/// The rate limiter of a node.
+pub(crate) struct Limiter {
+    stats: Arc<Stats>,
+    has_tenants: AtomicBool,
+    groups: Mutex<BTreeMap<GroupId, GroupMeters>>,
+}
+
+#[derive(Default)]
+struct GroupMeters {
+    table: TenantTable,
+    /// In the order of the table.
+    meters: Vec<Arc<Meter>>,
+    leads: bool,
+}
+
+/// A tenant in one group.
+struct Meter {
+    tenant: Tenant,
+    counters: Arc<TenantCounters>,
+    /// For reads and for writes, if they are limited.
+    buckets: [Option<Mutex<Bucket>>; 2],
+}
+
+/// An admitted call, which is counted when it has its result.
+pub(crate) struct Ticket {
+    cost: Cost,
+    /// The tenants of its keys, each with its units.
+    tenants: Vec<(Arc<Meter>, u32)>,
+    sampled: Option<Box<SampledKey>>,
+}
+
+impl Limiter {
+    pub(crate) fn new(stats: Arc<Stats>) -> Arc<Limiter> {
+        Arc::new(Limiter { stats, has_tenants: AtomicBool::new(false), groups: Mutex::default() })
+    }
+
+    /// Follows the accounts of the replicas on this node, as long as it runs.
+    pub(crate) async fn run(self: Arc<Limiter>, context: Arc<NodeContext>) {
+        let mut updates = context.node.updates();
+        loop {
+            updates.mark_unchanged();
+            let leaders = context.node.leaders();
+            self.groups.lock().retain(|group, _| leaders.iter().any(|(hosted, _)| hosted == group));
+            for (group, leader) in leaders.into_iter().filter(|(group, _)| *group != SHARDMASTER) {
+                let answer = context.read(group, machine::Query::Store(Query::Accounts)).await;
+                if let Some(machine::Answer::Store(Answer::Accounts(accounts))) = answer {
+                    self.update(group, &accounts, leader == Some(context.directory.node));
+                }
+            }
+            self.stats.usage.forget_removed_tenants();
+            sleep(if self.has_tenants.load(Ordering::Relaxed) { INTERVAL } else { UNUSED_INTERVAL }).await;
+            if updates.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Takes the accounts of a group that this node leads, and returns the demand of each tenant.
+    pub(crate) fn demand(&self, group: GroupId, accounts: &Accounts) -> Vec<[Demand; 2]> {
+        self.update(group, accounts, true);
+        let now = Instant::now();
+        let demand = |bucket: &Option<Mutex<Bucket>>| {
+            bucket.as_ref().map(|bucket| bucket.lock().demand(now)).unwrap_or_default()
+        };
+        let groups = self.groups.lock();
+        groups
+            .get(&group)
+            .into_iter()
+            .flat_map(|group| &group.meters)
+            .map(|meter| meter.buckets.each_ref().map(demand))
+            .collect()
+    }
+
+    fn update(&self, id: GroupId, accounts: &Accounts, leads: bool) {
+        let now = Instant::now();
+        let mut groups = self.groups.lock();
+        let group = groups.entry(id).or_default();
+        group.leads = leads;
+        if group.table.version != accounts.table.version {
+            let meters = accounts.table.tenants.iter().zip(&accounts.accounts).map(|(tenant, account)| {
+                let bucket = |limit: usize| {
+                    tenant.rates[limit].map(|_| Mutex::new(Bucket::new(account.rates[limit], now)))
+                };
+                group.meters.iter().find(|meter| meter.tenant == *tenant).cloned().unwrap_or_else(|| {
+                    let counters = self.stats.usage.of_tenant(&tenant.name);
+                    Arc::new(Meter { tenant: tenant.clone(), counters, buckets: [0, 1].map(bucket) })
+                })
+            });
+            group.meters = meters.collect();
+            group.table = accounts.table.clone();
+        }
+        for (meter, account) in group.meters.iter().zip(&accounts.accounts) {
+            for (bucket, rate) in meter.buckets.iter().zip(account.rates) {
+                if let Some(bucket) = bucket {
+                    bucket.lock().set_rate(rate, now);
+                }
+            }
+        }
+        self.has_tenants.store(groups.values().any(|group| !group.meters.is_empty()), Ordering::Relaxed);
+    }
+
+    /// Admits a call if all its tenants are within their rates, and sets the lane of a write.
+    pub(crate) fn admit(
+        &self,
+        group: GroupId,
+        call: &mut Call<Machine>,
+        cost: Cost,
+    ) -> Result<Ticket, Box<QuotaRefusal>> {
+        let mut ticket = Ticket { cost, tenants: Vec::new(), sampled: None };
+        if let Some(shard) = cost.shard
+            && self.stats.usage.keys.takes_next()
+        {
+            cost::visit_keys(call, |key, _| {
+                ticket.sampled.get_or_insert_with(|| Box::new(SampledKey::new(key, shard)));
+            });
+        }
+        if self.has_tenants.load(Ordering::Relaxed)
+            && cost != Cost::FREE
+            && let Some(group) = self.groups.lock().get(&group)
+        {
+            ticket.tenants = group.classify(call);
+            // A follower only redirects the call, so that the leader charges it.
+            if group.leads || matches!(call, Call::Read { consistency: ReadConsistency::Stale, .. }) {
+                ticket.pay()?;
+            }
+        }
+        Ok(ticket)
+    }
+}
+
+impl GroupMeters {
+    /// Returns the tenants of a call with their units. A write gets the lane of the first.
+    fn classify(&self, call: &mut Call<Machine>) -> Vec<(Arc<Meter>, u32)> {
+        let mut tenants: Vec<(Arc<Meter>, u32)> = Vec::new();
+        let mut first = None;
+        cost::visit_keys(call, |key, units| {
+            let Some(index) = self.table.index_of(key) else { return };
+            first.get_or_insert(index);
+            match tenants.iter_mut().find(|(meter, _)| Arc::ptr_eq(meter, &self.meters[index])) {
+                Some((_, sum)) => *sum += units,
+                None => tenants.push((self.meters[index].clone(), units)),
+            }
+        });
+        if let Call::Write { flags, .. } = call {
+            flags.lane = first.map_or(DEFAULT_LANE, |index| DEFAULT_LANE + 1 + index as u16);
+        }
+        tenants
+    }
+}
+
+impl Ticket {
+    /// Takes the units from the buckets of all tenants, or of none.
+    fn pay(&self) -> Result<(), Box<QuotaRefusal>> {
+        let writes = self.cost.writes;
+        let limit = usize::from(writes);
+        let paying = self.tenants.iter().filter(|(_, units)| *units > 0);
+        let buckets = paying
+            .filter_map(|(meter, units)| Some((meter, meter.buckets[limit].as_ref()?, u64::from(*units))));
+        for (meter, bucket, units) in buckets.clone() {
+            if let Err(pause) = bucket.lock().check(units, Instant::now()) {
+                count(&meter.counters.throttled, 1);
+                let rate = meter.tenant.rates[limit].unwrap_or(0);
+                let reason =
+                    RefusalReason::Throttled { writes, rate, retry_after_ms: pause.as_millis() as u32 + 1 };
+                return Err(Box::new(QuotaRefusal { tenant: meter.tenant.name.clone(), reason }));
+            }
+        }
+        for (_, bucket, units) in buckets {
+            bucket.lock().take(units);
+        }
+        Ok(())
+    }
+
+    /// Counts the call if it was executed. Its first tenant pays for the data that it has read.
+    pub(crate) fn settle(&self, result: &CallResult<Machine>, code: ResultCode, stats: &UsageStats) {
+        if let CallResult::Reply(machine::Reply::Store(Reply::Refused(Refusal::Quota(refusal)))) = result
+            && refusal.reason.is_full()
+        {
+            count(&stats.of_tenant(&refusal.tenant).quota_exceeded, 1);
+        }
+        let is_upkeep = self.cost.units == 0 && self.tenants.is_empty();
+        if !matches!(code, ResultCode::Ok | ResultCode::Failed) || is_upkeep {
+            return;
+        }
+        let limit = usize::from(self.cost.writes);
+        let add = |counters: &TenantCounters, units: u32| {
+            count(&counters.calls[limit], 1);
+            count(&counters.units[limit], units.into());
+        };
+        let mut further = cost::further_units(result);
+        let mut rest = self.cost.units;
+        for (meter, units) in &self.tenants {
+            if let Some(bucket) = meter.buckets[limit].as_ref().filter(|_| further > 0) {
+                bucket.lock().take(further.into());
+            }
+            add(&meter.counters, units + std::mem::take(&mut further));
+            rest -= units;
+        }
+        if rest > 0 {
+            add(&stats.default, rest + further);
+        }
+        if let Some(shard) = self.cost.shard {
+            stats.shards.count(shard, self.cost.writes);
+        }
+        if let Some(key) = &self.sampled {
+            stats.keys.add(SampledKey::clone(key));
+        }
+    }
+}

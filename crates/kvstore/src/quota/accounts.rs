@@ -1,0 +1,142 @@
+//! The replicated accounts of a group, one for each tenant, and the commands that change them.
+
+use bincode::{Decode, Encode};
+use paxos::mutants::{self, Mutant};
+use shardmaster::tenants::{Tenant, TenantTable};
+
+/// Shares of rates are in thousandths of a unit, so that a rate of 1 can be divided among groups.
+pub const MILLI: u64 = 1000;
+
+/// The accounts of a group. They stay with the group when shards move.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Encode, Decode)]
+pub struct Accounts {
+    /// The number of the last command.
+    pub number: GrantNumber,
+    /// The tenants.
+    pub table: TenantTable,
+    /// Their accounts, in the same order.
+    pub accounts: Vec<Account>,
+}
+
+/// The part of a tenant's limits that one group may use.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Encode, Decode)]
+pub struct Account {
+    /// For keys, and for bytes.
+    pub allowances: [Allowance; 2],
+    /// For reads and for writes, in thousandths of a unit per second. Nodes enforce them.
+    pub rates: [u64; 2],
+}
+
+/// The room for growth under one storage limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Encode, Decode)]
+pub struct Allowance {
+    /// All growth so far. Deletes don't lower it; they show in the usage.
+    pub spent: u64,
+    /// Growth is refused once `spent` has reached this.
+    pub ceiling: u64,
+    /// Whether the tenant had reached its limit at the last grant.
+    pub is_full: bool,
+    /// Whether a write was refused although the tenant wasn't full, and no room was granted since.
+    pub is_starved: bool,
+}
+
+impl Allowance {
+    /// The unspent part.
+    pub fn left(&self) -> u64 {
+        self.ceiling.saturating_sub(self.spent)
+    }
+}
+
+/// Orders the commands of all coordinators.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
+pub struct GrantNumber {
+    /// The term that the shardmaster gave the coordinator.
+    pub term: u64,
+    /// Counted by the coordinator.
+    pub step: u64,
+}
+
+/// A command of a coordinator. A group ignores it unless its number is higher than all before.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
+pub enum QuotaCommand {
+    /// Sets the tenants. It also stops all earlier grants that are still on their way.
+    Install(GrantNumber, TenantTable),
+    /// Changes the accounts, in the order of the table.
+    Grant(GrantNumber, Vec<Grant>),
+}
+
+/// The fields of an [`Account`] that the coordinator sets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Encode, Decode)]
+pub struct Grant {
+    /// For keys and for bytes: the ceiling, and whether the tenant is full.
+    pub storage: [(u64, bool); 2],
+    /// The shares of the rates.
+    pub rates: [u64; 2],
+}
+
+impl Account {
+    /// The grant that would change nothing.
+    pub fn grant(&self) -> Grant {
+        Grant {
+            storage: self.allowances.map(|allowance| (allowance.ceiling, allowance.is_full)),
+            rates: self.rates,
+        }
+    }
+
+    fn receive(&mut self, grant: &Grant) {
+        self.rates = grant.rates;
+        for (allowance, (ceiling, is_full)) in self.allowances.iter_mut().zip(grant.storage) {
+            allowance.ceiling = ceiling;
+            allowance.is_full = is_full;
+            allowance.is_starved &= allowance.left() == 0 && !is_full;
+        }
+    }
+}
+
+impl Accounts {
+    pub(crate) fn apply(&mut self, command: QuotaCommand) {
+        let (QuotaCommand::Install(number, _) | QuotaCommand::Grant(number, _)) = command;
+        if number <= self.number && !mutants::is_on(Mutant::LateGrantAccepted) {
+            return;
+        }
+        self.number = self.number.max(number);
+        match command {
+            QuotaCommand::Install(_, table) => {
+                self.accounts = table.tenants.iter().map(|tenant| self.carried_over(tenant)).collect();
+                self.table = table;
+            }
+            QuotaCommand::Grant(_, grants) => {
+                for (account, grant) in self.accounts.iter_mut().zip(&grants) {
+                    account.receive(grant);
+                }
+            }
+        }
+    }
+
+    /// The account of a tenant in a new table. A new or lower storage limit begins without an allowance.
+    fn carried_over(&self, new: &Tenant) -> Account {
+        let rates = new.rates.map(|rate| rate.unwrap_or(0).saturating_mul(MILLI));
+        let mut account = Account { rates, ..Account::default() };
+        let index =
+            self.table.index_of(&new.prefix).filter(|index| self.table.tenants[*index].prefix == new.prefix);
+        let Some((old, before)) = index.map(|index| (&self.table.tenants[index], self.accounts[index]))
+        else {
+            return account;
+        };
+        for limit in 0..2 {
+            if old.storage[limit].is_some() && new.storage[limit] >= old.storage[limit] {
+                account.allowances[limit] = before.allowances[limit];
+                account.allowances[limit].is_full &= new.storage[limit] == old.storage[limit];
+            }
+            if new.rates[limit] == old.rates[limit] {
+                account.rates[limit] = before.rates[limit];
+            }
+        }
+        account
+    }
+
+    /// The index of a key's tenant, if it has a storage limit.
+    pub(crate) fn limited(&self, key: &[u8]) -> Option<usize> {
+        self.table.index_of(key).filter(|index| self.table.tenants[*index].storage != [None; 2])
+    }
+}

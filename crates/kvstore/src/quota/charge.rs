@@ -1,0 +1,119 @@
+//! Charges the growth of writes to the allowances of their tenants. Writes that don't grow always pass.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use paxos::mutants::{self, Mutant};
+
+use super::messages::{QuotaRefusal, RefusalReason};
+use crate::command::{Op, Refusal, Reply, Request, number};
+use crate::handoff::NotServing;
+use crate::key::shard_of;
+use crate::session::{Context, Head};
+use crate::store::Store;
+use crate::usage::Usage;
+
+/// Executes a request on one key, unless its tenant has no room for it.
+pub(crate) fn apply_single(
+    store: &mut Store,
+    request: &Request<&[u8]>,
+    head: &Head,
+) -> Result<Reply, NotServing> {
+    let Some((key, tenant)) = request.op.key().and_then(|key| Some((key, store.quotas.limited(key)?))) else {
+        return store.apply_single(request, head);
+    };
+    let limits = store.limits.clone();
+    let context = Context { limits: &limits, log_time: store.log_time, led_ms: store.led_time.ms };
+    let shard = store.shard(request.shard)?;
+    // The retry of the write that filled the quota must get its stored reply (P9).
+    if shard.sessions().check(head, true, &context).is_some() && !mutants::is_on(Mutant::QuotaBeforeSessions)
+    {
+        return store.apply_single(request, head);
+    }
+    let present = shard.data().pairs.get(key).map(|value| value.as_bytes());
+    let length =
+        written_length(&request.op, present).filter(|length| *length as u64 <= limits.value_bytes_max);
+    let growth = Usage::of(key, length) - Usage::of(key, present.map(<[u8]>::len));
+    if let Err(refusal) = check(store, tenant, growth) {
+        let reply = Reply::Refused(refusal);
+        if mutants::is_on(Mutant::QuotaRefusalRecorded) {
+            store.open(request.shard, |open| open.record(head, &context, Some(&reply)))?;
+        }
+        return Ok(reply);
+    }
+    let reply = store.apply_single(request, head)?;
+    if !matches!(reply, Reply::Refused(_)) {
+        spend(store, tenant, growth);
+    }
+    Ok(reply)
+}
+
+/// The length of the value that an operation writes, if it writes one.
+fn written_length(op: &Op<&[u8]>, present: Option<&[u8]>) -> Option<usize> {
+    match *op {
+        Op::Put { value, .. } | Op::PutFor { value, .. } => Some(value.len()),
+        Op::Append { value, .. } => Some(present.map_or(0, <[u8]>::len) + value.len()),
+        Op::Cas { expected, value, .. } => (present == expected).then_some(value.len()),
+        Op::Claim { value, .. } => present.is_none().then_some(value.len()),
+        Op::Incr { by, .. } => Some(present.map_or(Some(0), number)?.checked_add(by)?.to_string().len()),
+        Op::Delete { .. } | Op::Expire { .. } | Op::Ack | Op::Txn(_) | Op::TxnSince(..) => None,
+    }
+}
+
+/// Charges all writes of a transaction, or none. `read` returns the length of a value in another group, if the
+/// transaction has read it. Other keys there count as new.
+pub(crate) fn charge_writes<'a>(
+    store: &mut Store,
+    writes: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)>,
+    read: impl Fn(&[u8]) -> Option<usize>,
+) -> Result<(), Refusal> {
+    // Shards install their writes at different times, so a delete makes room only in its own shard.
+    let mut changes: BTreeMap<_, (Usage, Usage)> = BTreeMap::new();
+    for (key, value) in writes {
+        let Some(tenant) = store.quotas.limited(key) else { continue };
+        let shard = shard_of(key, store.shard_count());
+        let present = match store.shard(shard) {
+            Ok(here) => here.data().pairs.get(key).map(|value| value.as_bytes().len()),
+            Err(_) => read(key),
+        };
+        let (before, after) = changes.entry((tenant, shard)).or_default();
+        *before += Usage::of(key, present);
+        *after += Usage::of(key, value.map(<[u8]>::len));
+    }
+    for (&(tenant, _), &(before, after)) in &changes {
+        check(store, tenant, after - before)?;
+    }
+    for ((tenant, _), (before, after)) in changes {
+        spend(store, tenant, after - before);
+    }
+    Ok(())
+}
+
+/// Refuses growth under a limit whose allowance is spent. The last request may overdraw it, or a large one would starve.
+fn check(store: &mut Store, index: usize, growth: Usage) -> Result<(), Refusal> {
+    let mut refused = None;
+    for (limit, full) in [RefusalReason::Keys, RefusalReason::Bytes].into_iter().enumerate() {
+        let Some(max) = store.quotas.table.tenants[index].storage[limit] else { continue };
+        let allowance = store.quotas.accounts[index].allowances[limit];
+        if growth.amounts()[limit] == 0 || allowance.left() > 0 {
+            continue;
+        } else if allowance.is_full {
+            refused = Some(full(max));
+            break;
+        }
+        Arc::make_mut(&mut store.quotas).accounts[index].allowances[limit].is_starved = true;
+        refused = Some(RefusalReason::AllowanceSpent);
+    }
+    let Some(reason) = refused else { return Ok(()) };
+    Err(Refusal::Quota(Box::new(QuotaRefusal {
+        tenant: store.quotas.table.tenants[index].name.clone(),
+        reason,
+    })))
+}
+
+fn spend(store: &mut Store, index: usize, growth: Usage) {
+    let allowances = &mut Arc::make_mut(&mut store.quotas).accounts[index].allowances;
+    for (allowance, amount) in allowances.iter_mut().zip(growth.amounts()) {
+        allowance.spent = allowance.spent.saturating_add(amount);
+    }
+}
