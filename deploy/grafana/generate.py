@@ -65,6 +65,9 @@ BUDGET_USED = "sum_over_time(synod:budget_spent:1m[30d]) / clamp_min(sum_over_ti
 NODES_DOWN = 'sum(1 - up{job="synod"})'
 TCP_LOSS = 'synod:probe_loss:ratio1m{method="tcp"}'
 ROUNDS = rate("synod_mirror_rounds_total", "cluster")
+TENANT = "{{tenant}}"
+UNITS = rate("synod_tenant_units_total", "tenant, kind")
+RATE_LIMITS = 'label_replace(synod:tenant_limit{resource=~".*_rate"}, "kind", "$1", "resource", "(.*)_rate")'
 
 DASHBOARDS = {
     "overview": [
@@ -131,6 +134,16 @@ DASHBOARDS = {
         graph("Round trip by method, p99", "s", "{{method}}", quantile(0.99, "synod_probe_seconds", "method")),
         graph("Hops", "none", PROBE, "synod_probe_hops"),
         graph("Route changes in an hour", "none", PROBE, "increase(synod_probe_route_changes_total[1h])"),
+    ],
+    "tenants": [
+        graph("Storage, of its limit", "percentunit", TENANT + " {{resource}}", "synod:tenant_quota_used:ratio"),
+        graph("Keys", "short", TENANT, 'synod:tenant_usage{resource="keys"}'),
+        graph("Size", "bytes", TENANT, 'synod:tenant_usage{resource="bytes"}'),
+        graph("Rate, of its limit", "percentunit", TENANT + " {{kind}}", f"{UNITS} / on (tenant, kind) {RATE_LIMITS}"),
+        graph("Units", "ops", TENANT + " {{kind}}", UNITS),
+        graph("Calls", "ops", TENANT + " {{kind}}", rate("synod_tenant_calls_total", "tenant, kind")),
+        graph("Refused attempts", "ops", TENANT + " {{code}}", rate("synod_tenant_refusals_total", "tenant, code")),
+        graph("Usage samples in an hour", "none", NODE, "increase(synod_usage_collections_total[1h])"),
     ],
     "mirrors": [
         mirror_graph("Lag of the secondary", "s", "synod:mirror_lag_seconds"),

@@ -50,6 +50,22 @@ def values(expression, label):
     return {series["metric"].get(label) for series in query(expression)}
 
 
+def wrong_panels(dashboard):
+    """Returns the queries that have no data for the cluster, or have some for another one."""
+    board = json.loads((DEPLOY / f"grafana/dashboards/{dashboard}.json").read_text())
+    targets = [target for panel in board["panels"] for target in panel["targets"]]
+    assert targets
+
+    def has_data(target, cluster):
+        expression = target["expr"].replace("$cluster", cluster).replace("$__rate_interval", "1m")
+        if target.get("instant"):
+            return any(series["value"][1] != "NaN" for series in query(expression))
+        found = query(expression, "query_range", start=time.time() - 3600, end=time.time(), step=30)
+        return any(value != "NaN" for series in found for _, value in series["values"])
+
+    return [target["expr"] for target in targets if not has_data(target, "prod") or has_data(target, "other")]
+
+
 class Site:
     """The processes of one test."""
 

@@ -1,10 +1,8 @@
 """Real faults fire the right alerts, which then resolve, and every panel has data afterwards."""
 
-import json
-import time
 from signal import SIGCONT, SIGKILL, SIGSTOP
 
-from harness import DEPLOY, query, total, until
+from harness import DEPLOY, query, total, until, wrong_panels
 
 SETTINGS = """
     consul.address = "127.0.0.1:8500"
@@ -52,25 +50,10 @@ def test_a_paused_node_a_lost_majority_and_full_memory(site):
     pages = {it["alertname"] for it in site.notified(to="page")}
     assert pages == {"SynodGroupUnavailable", "SynodBudgetBurningFast", "SynodWritesRefused"}
     assert total("127.0.0.1:9090", "prometheus_rule_evaluation_failures_total") == 0
-    check_panels()
+    # Two dashboards have tests of their own.
+    for name in {path.stem for path in (DEPLOY / "grafana/dashboards").iterdir()} - {"mirrors", "tenants"}:
+        assert wrong_panels(name) == []
     check_inhibition(site)
-
-
-def check_panels():
-    # test_mirror.py checks the remaining dashboard.
-    paths = [path for path in DEPLOY.glob("grafana/dashboards/*.json") if path.stem != "mirrors"]
-    boards = [json.loads(path.read_text()) for path in paths]
-    targets = [target for board in boards for panel in board["panels"] for target in panel["targets"]]
-    assert len(boards) == 4 and len(targets) > 40
-
-    def has_data(target, cluster):
-        expression = target["expr"].replace("$cluster", cluster).replace("$__rate_interval", "1m")
-        if target.get("instant"):
-            return any(series["value"][1] != "NaN" for series in query(expression))
-        found = query(expression, "query_range", start=time.time() - 3600, end=time.time(), step=30)
-        return any(value != "NaN" for series in found for _, value in series["values"])
-
-    assert [target["expr"] for target in targets if not has_data(target, "prod") or has_data(target, "other")] == []
 
 
 def check_inhibition(site):

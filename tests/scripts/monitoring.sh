@@ -7,7 +7,7 @@
 # BIN is the directory of kvserver, kvctl, kvmon and kvmirror [default: target/debug].
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-[ $# -gt 0 ] || set -- rules kvmon traces healthy faults network mirror
+[ $# -gt 0 ] || set -- rules kvmon traces healthy faults network mirror tenants
 
 tools=$PWD/target/monitoring
 # Debian's Prometheus lacks discovery by Consul, and conda-forge has neither promtool nor Alertmanager.

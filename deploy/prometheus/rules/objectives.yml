@@ -22,7 +22,7 @@ groups:
       - record: synod:bad_events:1m
         expr: 60 * sum by (cluster, group, objective) (rate(synod_canary_events_total{result="bad"}[2m]))
       - record: synod:events:1m
-        expr: 60 * sum by (cluster) (rate(synod_client_calls_total{code!~"redirected|no_leader"}[2m]))
+        expr: 60 * sum by (cluster) (rate(synod_client_calls_total{code!~"redirected|no_leader|throttled"}[2m]))
         labels: {objective: errors}
       - record: synod:bad_events:1m
         expr: 60 * sum by (cluster) (rate(synod_client_calls_total{code=~"full|unavailable"}[2m]))

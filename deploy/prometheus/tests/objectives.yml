@@ -14,10 +14,11 @@ tests:
         eval_time: 62m
         exp_samples: [{labels: '{group="1"}', value: 1}]
 
-  - name: SynodBudgetBurningFast fires after six hours with 0.7 % errors
+  - name: SynodBudgetBurningFast fires after six hours with 0.7 % errors, which throttled attempts don't dilute
     interval: 1m
     input_series:
       - {series: 'synod_client_calls_total{code="ok"}', values: 0+993x360}
+      - {series: 'synod_client_calls_total{code="throttled"}', values: 0+9000x360}
       - {series: 'synod_client_calls_total{code="unavailable"}', values: 0+7x360}
     promql_expr_test:
       - expr: count by (objective) (ALERTS{alertname="SynodBudgetBurningFast", alertstate="firing"})
@@ -45,6 +46,8 @@ tests:
       - {series: 'synod_client_calls_total{code="failed"}', values: 0+600x20}
       - {series: 'synod_client_calls_total{code="cancelled"}', values: 0+600x20}
       - {series: 'synod_client_calls_total{code="no_leader"}', values: 0+600x20}
+      - {series: 'synod_client_calls_total{code="quota_exceeded"}', values: 0+600x20}
+      - {series: 'synod_client_calls_total{code="throttled"}', values: 0+600x20}
       - {series: 'synod_canary_events_total{group="1", objective="latency", result="good"}', values: 0+0x20}
       - {series: 'synod_canary_events_total{group="1", objective="latency", result="bad"}', values: 0+60x20}
     alert_rule_test: [{alertname: SynodBudgetBurningFast, eval_time: 15m, exp_alerts: []}]
