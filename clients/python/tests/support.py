@@ -63,6 +63,7 @@ class Fault:
     code: str = ""
     executes: bool = False
     hangs: bool = False
+    metadata: tuple[tuple[str, str], ...] = ()
 
 
 class Relay(grpc.GenericRpcHandler):
@@ -99,5 +100,6 @@ class Relay(grpc.GenericRpcHandler):
         if fault.hangs:
             until(lambda: not context.is_active())
         if fault.code:
-            context.set_trailing_metadata((("synod-code", fault.code), ("synod-outcome", "not executed")))
+            refusal = (("synod-code", fault.code), ("synod-outcome", "not executed"))
+            context.set_trailing_metadata(refusal + fault.metadata)
         context.abort(fault.status, "injected")

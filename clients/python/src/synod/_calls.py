@@ -15,6 +15,8 @@ from .generated import synod_pb2 as pb
 TIMEOUT_S_MAX = 1800
 # Timeout of the first attempt. It doubles each time that it is exceeded.
 ATTEMPT_S = 2.0
+# Minimum time left for the retry of a throttled call, unless that is over a quarter of the timeout.
+_THROTTLED_ATTEMPT_S_MIN = 1.0
 
 Response = TypeVar("Response", bound=Message)
 Write = pb.PutRequest | pb.AppendRequest | pb.DeleteRequest | pb.CasRequest | pb.IncrRequest | pb.ExpireRequest
@@ -23,11 +25,12 @@ Write = pb.PutRequest | pb.AppendRequest | pb.DeleteRequest | pb.CasRequest | pb
 class Caller:
     """Makes calls of the service `Kv`, each within `timeout` seconds."""
 
-    def __init__(self, transport: Transport, timeout: float) -> None:
+    def __init__(self, transport: Transport, timeout: float, *, retries_throttled: bool = True) -> None:
         if not 0 < timeout <= TIMEOUT_S_MAX:
             raise ValueError(f"timeout must be above 0 and at most {TIMEOUT_S_MAX} seconds, not {timeout}")
         self.transport = transport
         self.timeout = timeout
+        self._retries_throttled = retries_throttled
 
     def read(self, method: str, request: Message, response: type[Response]) -> Response:
         try:
@@ -57,9 +60,13 @@ class Caller:
                 may_be_executed |= error.outcome is Outcome.UNKNOWN
                 if may_be_executed and error.outcome is Outcome.NOT_EXECUTED:
                     error.outcome = Outcome.UNKNOWN
-                if not isinstance(error, UnavailableError):
+                is_throttled = error.code == "THROTTLED"
+                if not isinstance(error, UnavailableError) or (is_throttled and not self._retries_throttled):
                     raise
                 self.transport.closed.wait(min(self.transport.choose_pause(error, pauses), deadline - now()))
+                # An attempt that the deadline cuts off would make the outcome unknown.
+                if is_throttled and deadline - now() < min(_THROTTLED_ATTEMPT_S_MIN, self.timeout / 4):
+                    raise
                 if now() >= deadline:
                     # A last attempt that had little time must not hide the reason.
                     if error.code == "TIMEOUT" and not_primary_message:

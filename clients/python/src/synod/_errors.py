@@ -17,7 +17,10 @@ class Outcome(enum.Enum):
 
 
 class Error(Exception):
-    """A failed call. `code` is stable, and `message` isn't. `operation` is the index in a failed transaction."""
+    """A failed call. `code` is stable, and `message` isn't. `operation` is the index in a failed transaction.
+
+    `tenant` names the tenant whose limit refused the call, and `retry_after` is the pause in seconds after `THROTTLED`.
+    """
 
     def __init__(self, code: str, message: str, outcome: Outcome = Outcome.NOT_EXECUTED) -> None:
         super().__init__(code, message)
@@ -25,6 +28,8 @@ class Error(Exception):
         self.message = message
         self.outcome = outcome
         self.operation: int | None = None
+        self.tenant: str | None = None
+        self.retry_after: float | None = None
 
     def __str__(self) -> str:
         return f"{self.code}: {self.message} (outcome: {self.outcome.value})"
@@ -43,7 +48,7 @@ class InvalidError(Error):
 
 
 class LimitError(Error):
-    """The request is too large, or a node's memory or disk is full."""
+    """The request is too large, or its tenant or a node's memory or disk is full."""
 
 
 class AccessError(Error):
@@ -63,7 +68,7 @@ class LockLostError(Error):
 
 
 _BY_CODE: dict[str, type[Error]] = {
-    **dict.fromkeys(["TOO_LARGE", "STATE_FULL", "DISK_FULL"], LimitError),
+    **dict.fromkeys(["TOO_LARGE", "STATE_FULL", "DISK_FULL", "QUOTA_EXCEEDED"], LimitError),
     **dict.fromkeys(["NOT_AUTHENTICATED", "NOT_ALLOWED"], AccessError),
     **dict.fromkeys(["ALREADY_ACKNOWLEDGED", "MISMATCHED_REPLY"], Error),
     # Nodes set the timestamps of writes, so another attempt gets a better one.
@@ -89,4 +94,7 @@ def translate(failure: grpc.RpcError, address: str) -> Error:
     error = kind(code, f"{address}: {failure.details()}", outcome)
     if "synod-operation" in metadata:
         error.operation = int(metadata["synod-operation"])
+    error.tenant = metadata.get("synod-tenant")
+    if (pushback_ms := metadata.get("grpc-retry-pushback-ms", "")).isdecimal():
+        error.retry_after = int(pushback_ms) / 1000
     return error

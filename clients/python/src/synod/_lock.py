@@ -79,8 +79,8 @@ class Lock:
             raise LockLostError("LOCK_LOST", f"the lock {self.name!r} was lost before its release", Outcome.UNKNOWN)
 
     def _keep(self) -> None:
-        # Short calls keep a slow check from delaying the renewal.
-        caller = Caller(self._caller.transport, min(self._ttl / 4, 10))
+        # Short calls keep a slow check from delaying the renewal. Only checks can be throttled.
+        caller = Caller(self._caller.transport, min(self._ttl / 4, 10), retries_throttled=False)
         while not self.wait_lost(_CHECK_S):
             sent = now()
             with suppress(Error):

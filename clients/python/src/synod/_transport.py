@@ -81,6 +81,8 @@ class Transport:
 
     def choose_pause(self, error: Error | None, pauses: Iterator[float]) -> float:
         """Returns the pause before a retry. In the search for a primary, all endpoints share one pause."""
+        if error and error.retry_after:
+            return error.retry_after
         if error and error.code == "NOT_PRIMARY":
             return next(pauses) / len(self._addresses)
         return next(pauses)
@@ -124,7 +126,8 @@ class Transport:
             if error.code == "ANOTHER_CLUSTER":
                 self.has_failed_over = True
             with self._mutex:
-                if isinstance(error, UnavailableError) and turn == self._turn:
+                # A tenant's rate is the same through every node.
+                if isinstance(error, UnavailableError) and error.code != "THROTTLED" and turn == self._turn:
                     self._turn += 1
                     self._current = None
             raise error from None

@@ -147,7 +147,7 @@ class Answer(_message.Message):
     def __init__(self, id: _Optional[int] = ..., reply: _Optional[bytes] = ..., found: _Optional[bytes] = ..., refusal: _Optional[_Union[Refusal, _Mapping]] = ...) -> None: ...
 
 class Refusal(_message.Message):
-    __slots__ = ("code", "message", "leader", "leader_address", "group", "outcome", "generation", "epoch", "state_full")
+    __slots__ = ("code", "message", "leader", "leader_address", "group", "outcome", "generation", "epoch", "state_full", "tenant", "retry_after_ms")
     CODE_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
     LEADER_FIELD_NUMBER: _ClassVar[int]
@@ -157,6 +157,8 @@ class Refusal(_message.Message):
     GENERATION_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     STATE_FULL_FIELD_NUMBER: _ClassVar[int]
+    TENANT_FIELD_NUMBER: _ClassVar[int]
+    RETRY_AFTER_MS_FIELD_NUMBER: _ClassVar[int]
     code: Code
     message: str
     leader: int
@@ -166,7 +168,9 @@ class Refusal(_message.Message):
     generation: int
     epoch: int
     state_full: bool
-    def __init__(self, code: _Optional[_Union[Code, str]] = ..., message: _Optional[str] = ..., leader: _Optional[int] = ..., leader_address: _Optional[str] = ..., group: _Optional[int] = ..., outcome: _Optional[_Union[Outcome, str]] = ..., generation: _Optional[int] = ..., epoch: _Optional[int] = ..., state_full: bool = ...) -> None: ...
+    tenant: str
+    retry_after_ms: int
+    def __init__(self, code: _Optional[_Union[Code, str]] = ..., message: _Optional[str] = ..., leader: _Optional[int] = ..., leader_address: _Optional[str] = ..., group: _Optional[int] = ..., outcome: _Optional[_Union[Outcome, str]] = ..., generation: _Optional[int] = ..., epoch: _Optional[int] = ..., state_full: bool = ..., tenant: _Optional[str] = ..., retry_after_ms: _Optional[int] = ...) -> None: ...
 
 class Hello(_message.Message):
     __slots__ = ("node", "cluster", "routing", "key_bytes_max", "value_bytes_max", "mirror")
@@ -1791,3 +1795,171 @@ class Page(_message.Message):
     key: bytes
     body: bytes
     def __init__(self, key: _Optional[bytes] = ..., body: _Optional[bytes] = ...) -> None: ...
+
+class Tenant(_message.Message):
+    __slots__ = ("name", "prefix", "max_keys", "max_bytes", "read_rate", "write_rate")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
+    MAX_KEYS_FIELD_NUMBER: _ClassVar[int]
+    MAX_BYTES_FIELD_NUMBER: _ClassVar[int]
+    READ_RATE_FIELD_NUMBER: _ClassVar[int]
+    WRITE_RATE_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    prefix: bytes
+    max_keys: int
+    max_bytes: int
+    read_rate: int
+    write_rate: int
+    def __init__(self, name: _Optional[str] = ..., prefix: _Optional[bytes] = ..., max_keys: _Optional[int] = ..., max_bytes: _Optional[int] = ..., read_rate: _Optional[int] = ..., write_rate: _Optional[int] = ...) -> None: ...
+
+class TenantsRequest(_message.Message):
+    __slots__ = ("with_storage",)
+    WITH_STORAGE_FIELD_NUMBER: _ClassVar[int]
+    with_storage: bool
+    def __init__(self, with_storage: bool = ...) -> None: ...
+
+class TenantsResponse(_message.Message):
+    __slots__ = ("version", "tenants", "waiting", "storage")
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    TENANTS_FIELD_NUMBER: _ClassVar[int]
+    WAITING_FIELD_NUMBER: _ClassVar[int]
+    STORAGE_FIELD_NUMBER: _ClassVar[int]
+    version: int
+    tenants: _containers.RepeatedCompositeFieldContainer[Tenant]
+    waiting: _containers.RepeatedScalarFieldContainer[int]
+    storage: _containers.RepeatedCompositeFieldContainer[TenantStorage]
+    def __init__(self, version: _Optional[int] = ..., tenants: _Optional[_Iterable[_Union[Tenant, _Mapping]]] = ..., waiting: _Optional[_Iterable[int]] = ..., storage: _Optional[_Iterable[_Union[TenantStorage, _Mapping]]] = ...) -> None: ...
+
+class SetTenantsRequest(_message.Message):
+    __slots__ = ("version", "tenants", "dry_run")
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    TENANTS_FIELD_NUMBER: _ClassVar[int]
+    DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    version: int
+    tenants: _containers.RepeatedCompositeFieldContainer[Tenant]
+    dry_run: bool
+    def __init__(self, version: _Optional[int] = ..., tenants: _Optional[_Iterable[_Union[Tenant, _Mapping]]] = ..., dry_run: bool = ...) -> None: ...
+
+class SetTenantsResponse(_message.Message):
+    __slots__ = ("outdated",)
+    OUTDATED_FIELD_NUMBER: _ClassVar[int]
+    outdated: bool
+    def __init__(self, outdated: bool = ...) -> None: ...
+
+class TenantStorage(_message.Message):
+    __slots__ = ("tenant", "keys", "bytes")
+    TENANT_FIELD_NUMBER: _ClassVar[int]
+    KEYS_FIELD_NUMBER: _ClassVar[int]
+    BYTES_FIELD_NUMBER: _ClassVar[int]
+    tenant: str
+    keys: int
+    bytes: int
+    def __init__(self, tenant: _Optional[str] = ..., keys: _Optional[int] = ..., bytes: _Optional[int] = ...) -> None: ...
+
+class UsageRequest(_message.Message):
+    __slots__ = ("sample_keys_ms", "collected")
+    SAMPLE_KEYS_MS_FIELD_NUMBER: _ClassVar[int]
+    COLLECTED_FIELD_NUMBER: _ClassVar[int]
+    sample_keys_ms: int
+    collected: bool
+    def __init__(self, sample_keys_ms: _Optional[int] = ..., collected: bool = ...) -> None: ...
+
+class UsageResponse(_message.Message):
+    __slots__ = ("cluster", "node", "boot", "uptime_ms", "busy_us", "state_bytes_max", "zone", "secondary", "tenants", "calls", "shards", "replicas", "hot_keys", "sampled_calls")
+    CLUSTER_FIELD_NUMBER: _ClassVar[int]
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    BOOT_FIELD_NUMBER: _ClassVar[int]
+    UPTIME_MS_FIELD_NUMBER: _ClassVar[int]
+    BUSY_US_FIELD_NUMBER: _ClassVar[int]
+    STATE_BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
+    ZONE_FIELD_NUMBER: _ClassVar[int]
+    SECONDARY_FIELD_NUMBER: _ClassVar[int]
+    TENANTS_FIELD_NUMBER: _ClassVar[int]
+    CALLS_FIELD_NUMBER: _ClassVar[int]
+    SHARDS_FIELD_NUMBER: _ClassVar[int]
+    REPLICAS_FIELD_NUMBER: _ClassVar[int]
+    HOT_KEYS_FIELD_NUMBER: _ClassVar[int]
+    SAMPLED_CALLS_FIELD_NUMBER: _ClassVar[int]
+    cluster: bytes
+    node: int
+    boot: int
+    uptime_ms: int
+    busy_us: int
+    state_bytes_max: int
+    zone: str
+    secondary: bool
+    tenants: _containers.RepeatedCompositeFieldContainer[Tenant]
+    calls: _containers.RepeatedCompositeFieldContainer[TenantCalls]
+    shards: _containers.RepeatedCompositeFieldContainer[ShardCalls]
+    replicas: _containers.RepeatedCompositeFieldContainer[ReplicaUsage]
+    hot_keys: _containers.RepeatedCompositeFieldContainer[HotKey]
+    sampled_calls: int
+    def __init__(self, cluster: _Optional[bytes] = ..., node: _Optional[int] = ..., boot: _Optional[int] = ..., uptime_ms: _Optional[int] = ..., busy_us: _Optional[int] = ..., state_bytes_max: _Optional[int] = ..., zone: _Optional[str] = ..., secondary: bool = ..., tenants: _Optional[_Iterable[_Union[Tenant, _Mapping]]] = ..., calls: _Optional[_Iterable[_Union[TenantCalls, _Mapping]]] = ..., shards: _Optional[_Iterable[_Union[ShardCalls, _Mapping]]] = ..., replicas: _Optional[_Iterable[_Union[ReplicaUsage, _Mapping]]] = ..., hot_keys: _Optional[_Iterable[_Union[HotKey, _Mapping]]] = ..., sampled_calls: _Optional[int] = ...) -> None: ...
+
+class TenantCalls(_message.Message):
+    __slots__ = ("tenant", "reads", "writes", "read_units", "write_units", "quota_exceeded", "throttled")
+    TENANT_FIELD_NUMBER: _ClassVar[int]
+    READS_FIELD_NUMBER: _ClassVar[int]
+    WRITES_FIELD_NUMBER: _ClassVar[int]
+    READ_UNITS_FIELD_NUMBER: _ClassVar[int]
+    WRITE_UNITS_FIELD_NUMBER: _ClassVar[int]
+    QUOTA_EXCEEDED_FIELD_NUMBER: _ClassVar[int]
+    THROTTLED_FIELD_NUMBER: _ClassVar[int]
+    tenant: str
+    reads: int
+    writes: int
+    read_units: int
+    write_units: int
+    quota_exceeded: int
+    throttled: int
+    def __init__(self, tenant: _Optional[str] = ..., reads: _Optional[int] = ..., writes: _Optional[int] = ..., read_units: _Optional[int] = ..., write_units: _Optional[int] = ..., quota_exceeded: _Optional[int] = ..., throttled: _Optional[int] = ...) -> None: ...
+
+class ShardCalls(_message.Message):
+    __slots__ = ("shard", "reads", "writes")
+    SHARD_FIELD_NUMBER: _ClassVar[int]
+    READS_FIELD_NUMBER: _ClassVar[int]
+    WRITES_FIELD_NUMBER: _ClassVar[int]
+    shard: int
+    reads: int
+    writes: int
+    def __init__(self, shard: _Optional[int] = ..., reads: _Optional[int] = ..., writes: _Optional[int] = ...) -> None: ...
+
+class ReplicaUsage(_message.Message):
+    __slots__ = ("group", "leads", "applied_end", "voters", "state_bytes", "tenants", "shards")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    LEADS_FIELD_NUMBER: _ClassVar[int]
+    APPLIED_END_FIELD_NUMBER: _ClassVar[int]
+    VOTERS_FIELD_NUMBER: _ClassVar[int]
+    STATE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    TENANTS_FIELD_NUMBER: _ClassVar[int]
+    SHARDS_FIELD_NUMBER: _ClassVar[int]
+    group: int
+    leads: bool
+    applied_end: int
+    voters: _containers.RepeatedScalarFieldContainer[int]
+    state_bytes: int
+    tenants: _containers.RepeatedCompositeFieldContainer[TenantStorage]
+    shards: _containers.RepeatedCompositeFieldContainer[ShardStorage]
+    def __init__(self, group: _Optional[int] = ..., leads: bool = ..., applied_end: _Optional[int] = ..., voters: _Optional[_Iterable[int]] = ..., state_bytes: _Optional[int] = ..., tenants: _Optional[_Iterable[_Union[TenantStorage, _Mapping]]] = ..., shards: _Optional[_Iterable[_Union[ShardStorage, _Mapping]]] = ...) -> None: ...
+
+class ShardStorage(_message.Message):
+    __slots__ = ("shard", "epoch", "keys", "bytes")
+    SHARD_FIELD_NUMBER: _ClassVar[int]
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
+    KEYS_FIELD_NUMBER: _ClassVar[int]
+    BYTES_FIELD_NUMBER: _ClassVar[int]
+    shard: int
+    epoch: int
+    keys: int
+    bytes: int
+    def __init__(self, shard: _Optional[int] = ..., epoch: _Optional[int] = ..., keys: _Optional[int] = ..., bytes: _Optional[int] = ...) -> None: ...
+
+class HotKey(_message.Message):
+    __slots__ = ("key", "shard", "calls")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    SHARD_FIELD_NUMBER: _ClassVar[int]
+    CALLS_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    shard: int
+    calls: int
+    def __init__(self, key: _Optional[bytes] = ..., shard: _Optional[int] = ..., calls: _Optional[int] = ...) -> None: ...

@@ -1,0 +1,98 @@
+"""Storage limits and rates of tenants."""
+
+import grpc
+import pytest
+from support import TIMEOUT_S, Fault, Relay, until
+
+import synod
+from synod import Client, Outcome
+from synod._clock import now
+from synod.generated import synod_pb2 as pb
+from synod.testing import Cluster
+
+TTL_S = 4000
+
+
+@pytest.fixture(autouse=True)
+def patient_attempts(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("synod._calls.ATTEMPT_S", TIMEOUT_S)
+
+
+def set_tenants(cluster: Cluster, *tenants: pb.Tenant) -> None:
+    """Replaces the table, and waits until all groups enforce it."""
+    with grpc.insecure_channel(cluster.endpoints[0], [("grpc.enable_http_proxy", 0)]) as channel:
+
+        def call(method: str, request: bytes = b"") -> bytes:
+            rpc: grpc.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary(f"/synod.v1.Shardmaster/{method}")
+            return rpc(request, TIMEOUT_S)
+
+        version = pb.TenantsResponse.FromString(call("Tenants")).version
+        call("SetTenants", pb.SetTenantsRequest(version=version, tenants=tenants).SerializeToString())
+        until(lambda: not pb.TenantsResponse.FromString(call("Tenants")).waiting)
+
+
+def skip_pauses(client: Client, monkeypatch: pytest.MonkeyPatch) -> list[float]:
+    """Records the client's pauses. Only they advance its clock."""
+    pauses: list[float] = []
+    monkeypatch.setattr(client._caller.transport.closed, "wait", pauses.append)
+    monkeypatch.setattr("synod._calls.now", lambda: sum(pauses))
+    return pauses
+
+
+def throttled(pause_ms: int) -> Fault:
+    return Fault(code="THROTTLED", metadata=(("grpc-retry-pushback-ms", str(pause_ms)),))
+
+
+def test_a_full_tenant_fails_at_once(
+    client: Client, shared: Cluster, key: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    set_tenants(shared, pb.Tenant(name="full", prefix=key, max_keys=0))
+    with pytest.raises(synod.LimitError, match="QUOTA_EXCEEDED") as raised:
+        client.put(key, "x")
+    assert (raised.value.tenant, raised.value.outcome) == ("full", Outcome.NOT_EXECUTED)
+    pauses = skip_pauses(client, monkeypatch)
+    with pytest.raises(synod.LimitError):
+        client.lock(key)
+    assert pauses == []
+
+
+def test_a_throttled_write_waits_as_told_at_the_same_node(
+    relay: Relay, shared: Cluster, key: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    relay.faults.extend([throttled(700), throttled(30)])
+    with Client([relay.address, *shared.endpoints], timeout=TIMEOUT_S) as client:
+        pauses = skip_pauses(client, monkeypatch)
+        assert client.incr(key) == 1
+    assert (pauses, len(relay.writes)) == ([0.7, 0.03], 3)
+
+
+def test_a_throttled_write_makes_no_attempt_just_before_its_deadline(
+    relay: Relay, key: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    relay.faults.extend([throttled(TIMEOUT_S * 1000 - 1), Fault(hangs=True)])
+    with Client(relay.address, timeout=TIMEOUT_S) as client:
+        skip_pauses(client, monkeypatch)
+        with pytest.raises(synod.UnavailableError, match=r"THROTTLED.*outcome: not executed"):
+            client.incr(key)
+
+
+def test_a_lock_stays_held_in_a_full_and_throttled_tenant(
+    client: Client, shared: Cluster, key: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # At one unit per second, this value leaves a debt of over four minutes.
+    large = bytes(1 << 20)
+    client.put(key + b"{a}large", large)
+    lock = client.lock(key + b"{a}lock", ttl=TTL_S)
+    set_tenants(shared, pb.Tenant(name="slow", prefix=key, max_keys=0, max_bytes=0, read_rate=1, write_rate=1))
+    client.put(key + b"{a}large", large)
+    client.get(key + b"{a}large")
+    monkeypatch.setattr(client._caller, "_retries_throttled", False)
+    for call in (client.get, client.delete):
+        with pytest.raises(synod.UnavailableError, match=r"THROTTLED.*outcome: not executed") as raised:
+            call(key + b"{a}large")
+        assert raised.value.retry_after
+    for step in (1, 2, 3):
+        time = now() + step * 0.3 * TTL_S
+        monkeypatch.setattr("synod._lock.now", lambda time=time: time)
+        until(lambda: lock._renewed == time)  # noqa: B023
+    assert lock.is_held
