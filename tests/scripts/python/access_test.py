@@ -45,10 +45,10 @@ AUDIENCES = [
     ({"admin", "writer", "reader"}, "Kv", "BorrowSession"),
     (USERS, "Kv", "ReturnSession"),
     (USERS, "Admin", "GetRouting"),
-    (MONITORS, "Admin", "Status GetFaults Spans"),
-    (MONITORS, "Shardmaster", "Query History Migrations Nodes Members"),
+    (MONITORS, "Admin", "Status GetFaults Spans Usage"),
+    (MONITORS, "Shardmaster", "Query History Migrations Nodes Members Tenants"),
     ({"admin"}, "Admin", "Log Explain LastWrite Trace TransferLeader Transactions Activity SetFaults"),
-    ({"admin"}, "Shardmaster", "Join Leave Move Rebalance Drain ChangeMembers ReplaceNode RemoveNode Pin"),
+    ({"admin"}, "Shardmaster", "Join Leave Move Rebalance Drain ChangeMembers ReplaceNode RemoveNode Pin SetTenants"),
     ({"admin"}, "Snapshots", "Take Submit Mirror"),
 ]
 PEER_SERVICES = {"Peer", "Groups"}
@@ -245,6 +245,25 @@ def check_pages(client: Client) -> None:
         assert status in expected, (client, path, status)
 
 
+def check_hot_keys(monitor: Client) -> None:
+    """Only an administrator starts the sampling of keys, and sees them."""
+
+    def read_and_report(client: Client) -> list[bytes]:
+        # A stale read is executed by the node that gets it.
+        read = pb.GetRequest(key=b"secret/hidden", consistency=pb.STALE)
+        with ADMIN.channel(CLIENT_PORT) as channel:
+            assert all(ADMIN.call(channel, "/synod.v1.Kv/Get", read)[0] == "OK" for _ in range(256))
+        with client.channel(CLIENT_PORT) as channel:
+            status, answer = client.call(channel, "/synod.v1.Admin/Usage", pb.UsageRequest(sample_keys_ms=600_000))
+        assert status == "OK", (client, status, answer)
+        return [hot.key for hot in pb.UsageResponse.FromString(answer).hot_keys]
+
+    assert read_and_report(monitor) == []
+    assert read_and_report(ADMIN) == []
+    until("the administrator sees the hot key", lambda: b"secret/hidden" in read_and_report(ADMIN))
+    assert read_and_report(monitor) == []
+
+
 def check_openssl() -> None:
     for port in [CLIENT_PORT, PEER_PORT, HTTP_PORT]:
         for version in ["-tls1_2", "-tls1_3"]:
@@ -264,6 +283,7 @@ def main() -> None:
     def protected() -> list[str]:
         return [run(f"{kvctl} {command}") for command in ["scan secret/", "scan catalog/", "config history"]]
 
+    check_hot_keys(next(client for client in clients if client.kind == "monitor"))
     before = protected()
     # The administrator comes last, because its calls do change these keys.
     for client in reversed(clients):
