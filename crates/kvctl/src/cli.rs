@@ -27,9 +27,11 @@ use crate::commands::reshard::shard::ShardCommand;
 use crate::commands::scan::ScanArgs;
 use crate::commands::status::StatusArgs;
 use crate::commands::status::health::HealthArgs;
+use crate::commands::tenant::TenantCommand;
 use crate::commands::token::TokenCommand;
 use crate::commands::trace::TraceArgs;
 use crate::commands::txn::TxnArgs;
+use crate::commands::usage::UsageArgs;
 use crate::commands::watch::WatchArgs;
 use crate::console::args::ConsoleArgs;
 use crate::demo::args::DemoArgs;
@@ -210,6 +212,12 @@ pub(crate) enum Command {
     /// Control the automatic rebalancing of shards between groups
     #[command(subcommand)]
     Rebalance(RebalanceCommand),
+    /// Limit the keys, size and rates of key prefixes
+    #[command(subcommand)]
+    Tenant(TenantCommand),
+    /// Report the usage and cost of tenants, groups, nodes and shards, with advice
+    #[command(after_help = crate::commands::usage::HELP)]
+    Usage(UsageArgs),
     /// Measure throughput and latency
     #[command(after_help = "Examples:\n  kvctl bench --workload put --clients 256 --seconds 20\n  \
         kvctl -o json bench --workload mixed --read-ratio 0.9\n  \

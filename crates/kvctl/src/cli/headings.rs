@@ -5,13 +5,14 @@ use std::fmt::Write as _;
 use clap::Command;
 
 /// The headings with their commands, in the order in which users need them.
-pub(crate) const HEADINGS: [(&str, &[&str]); 9] = [
+pub(crate) const HEADINGS: [(&str, &[&str]); 10] = [
     ("Key commands", &["get", "put", "append", "del", "cas", "incr", "scan", "expire", "persist", "ttl"]),
     ("Transaction commands", &["mget", "mput", "swap", "txn"]),
     ("Coordination commands", &["watch", "lock", "elect"]),
     ("Import and backup commands", &["import", "export", "backup"]),
     ("Inspection commands", &["status", "health", "console", "locate", "log", "explain", "trace"]),
     ("Cluster commands", &["node", "member", "group", "shard", "config", "migration", "rebalance"]),
+    ("Tenant commands", &["tenant", "usage"]),
     ("Security commands", &["certs", "token"]),
     ("Demo and test commands", &["demo", "fault", "check", "bench"]),
     ("Other commands", &["shell", "completion", "version"]),

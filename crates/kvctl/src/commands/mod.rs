@@ -18,9 +18,12 @@ pub(crate) mod prefix;
 pub(crate) mod reshard;
 pub(crate) mod scan;
 pub(crate) mod status;
+pub(crate) mod tenant;
+pub(crate) mod throttled;
 pub(crate) mod token;
 pub(crate) mod trace;
 pub(crate) mod txn;
+pub(crate) mod usage;
 pub(crate) mod values;
 pub(crate) mod watch;
 
@@ -167,6 +170,8 @@ async fn run(command: &Command, context: &Context) -> Result<(), Failure> {
         Command::Config(command) => config::run(command, context).await,
         Command::Migration(command) => migration::run(command, context).await,
         Command::Rebalance(command) => rebalance::run(command, context).await,
+        Command::Tenant(command) => tenant::run(command, context).await,
+        Command::Usage(args) => usage::run(args, context).await,
         Command::Bench(args) => bench::run(args, context).await,
         Command::Check(command) => check::run(command, context).await,
         Command::Fault(args) => fault::run(args, context).await,

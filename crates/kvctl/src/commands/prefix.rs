@@ -5,6 +5,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 use tokio::task::JoinSet;
 
+use crate::commands::throttled::{patiently, should_repeat};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{self, plural, quoted};
@@ -43,15 +44,19 @@ async fn remove_pages(
     progress: &ProgressBar,
 ) -> Result<(), Failure> {
     let mut under_way = JoinSet::new();
-    while let Some(page) = scan.next_page().await? {
+    while let Some(page) = patiently(async || Ok(scan.next_page().await?)).await? {
         for pair in page {
             while under_way.len() >= AT_ONCE {
                 note(under_way.join_next().await, progress)?;
             }
             let client = client.clone();
             under_way.spawn(async move {
-                let removed = client.delete(&pair.key).await;
-                removed.map_err(|error| Failure::from(error).at(quoted(&pair.key)))
+                loop {
+                    match client.delete(&pair.key).await.map_err(Failure::from) {
+                        Err(failure) if should_repeat(&failure) => {}
+                        removed => return removed.map_err(|failure| failure.at(quoted(&pair.key))),
+                    }
+                }
             });
         }
     }

@@ -319,7 +319,10 @@ impl Import<'_> {
             // record.
             Err(error) if was_begun_before && is_known(error.kind) => {}
             Err(error) => {
-                self.fail(Failure::from(error).at(format!("line {}", sent.line)));
+                let is_throttled = error.is_throttled();
+                let failure = Failure::from(error).at(format!("line {}", sent.line));
+                let hint = "set --in-flight below the tenant's write rate, or raise --timeout or the rate";
+                self.fail(if is_throttled { failure.hint(hint) } else { failure });
                 return Ok(());
             }
         }

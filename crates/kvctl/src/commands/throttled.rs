@@ -1,0 +1,27 @@
+//! Slows a bulk command down to the rate of a tenant. One page of a scan can cost more than the rate allows within the
+//! timeout, so a command that gave up would fail at the same page every time.
+
+use std::sync::Once;
+
+use crate::failure::{Exit, Failure};
+use crate::output;
+
+/// Whether a call was refused because of a rate, and had no effect. The client has already paused between its attempts.
+pub(crate) fn should_repeat(failure: &Failure) -> bool {
+    static NOTICE: Once = Once::new();
+    let is_throttled = failure.code() == "THROTTLED" && failure.exit() == Exit::Unavailable;
+    if is_throttled && output::progress_is_seen() {
+        NOTICE.call_once(|| output::message(format!("slowing down: {}", failure.message())));
+    }
+    is_throttled
+}
+
+/// Repeats a call until the rate lets it pass.
+pub(crate) async fn patiently<T>(mut call: impl AsyncFnMut() -> Result<T, Failure>) -> Result<T, Failure> {
+    loop {
+        match call().await {
+            Err(failure) if should_repeat(&failure) => {}
+            result => return result,
+        }
+    }
+}
