@@ -14,6 +14,7 @@ use crate::{claims, expiry, handoff, lease, once, pair, txn, watch};
 pub mod cluster_snapshots;
 pub mod members;
 pub mod mirrors;
+pub mod quotas;
 
 /// A model of the catalog.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,7 +37,7 @@ const UNHEEDED: &[&str] = &["Heartbeat", "HeartbeatAck", "Preempted"];
 
 /// All models.
 pub fn all() -> Vec<Named> {
-    [basic(), members::all(), cluster_snapshots::all(), mirrors::all()].concat()
+    [basic(), members::all(), cluster_snapshots::all(), mirrors::all(), quotas::all()].concat()
 }
 
 /// The models that have no module of their own.

@@ -11,6 +11,7 @@ use crate::lease::{self, Lease};
 use crate::mirror::{self, Mirror};
 use crate::once::{self, Once};
 use crate::pair::{self, backup::Backup, naive::Naive};
+use crate::quota::{self, Quota};
 use crate::replicas::{self, Replicas};
 use crate::txn::{self, Commit};
 use crate::watch::{self, Watch};
@@ -38,6 +39,8 @@ pub enum Kind {
     ClusterSnapshot(cluster_snapshot::bounds::Bounds),
     /// Two clusters, and a mirror between them.
     Mirror(mirror::bounds::Bounds),
+    /// Two groups, and the quota of a tenant.
+    Quota(quota::bounds::Bounds),
     /// Naive replication.
     Naive(pair::Bounds),
     /// Primary and backup.
@@ -58,6 +61,7 @@ impl Kind {
             Kind::Commit(bounds) => check::run::<Commit>(bounds, options),
             Kind::ClusterSnapshot(bounds) => check::run::<ClusterSnapshot>(bounds, options),
             Kind::Mirror(bounds) => check::run::<Mirror>(bounds, options),
+            Kind::Quota(bounds) => check::run::<Quota>(bounds, options),
             Kind::Naive(bounds) => check::run::<Naive>(bounds, options),
             Kind::Backup(bounds) => check::run::<Backup>(bounds, options),
         }
@@ -76,6 +80,7 @@ impl Kind {
             Kind::Commit(bounds) => check::explore::<Commit>(bounds, address),
             Kind::ClusterSnapshot(bounds) => check::explore::<ClusterSnapshot>(bounds, address),
             Kind::Mirror(bounds) => check::explore::<Mirror>(bounds, address),
+            Kind::Quota(bounds) => check::explore::<Quota>(bounds, address),
             Kind::Naive(bounds) => check::explore::<Naive>(bounds, address),
             Kind::Backup(bounds) => check::explore::<Backup>(bounds, address),
         }
@@ -94,6 +99,7 @@ impl Kind {
             | Kind::Commit(_)
             | Kind::ClusterSnapshot(_)
             | Kind::Mirror(_)
+            | Kind::Quota(_)
             | Kind::Naive(_)
             | Kind::Backup(_) => None,
         }

@@ -8,6 +8,7 @@
 //! - [`txn`] has two groups and transactions over them;
 //! - [`cluster_snapshot`] has two groups, of which a cluster snapshot is taken (the models named `cut`);
 //! - [`mirror`] has two clusters, and the processes that mirror one to the other;
+//! - [`quota`] has two groups, a tenant, and the coordinators that grant its room;
 //! - [`pair`] has the two small protocols of the crate `replication`, which aren't shipped.
 //!
 //! Each is a [`search::World`], which says what a state is and what can happen in it, and has a file with its
@@ -38,6 +39,7 @@ pub mod mutants;
 pub mod network;
 pub mod once;
 pub mod pair;
+pub mod quota;
 pub mod reference;
 pub mod replicas;
 pub mod search;

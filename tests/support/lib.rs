@@ -13,6 +13,7 @@ use rustix::process::{Pid, Signal};
 use crate::nodes::TIMEOUT;
 
 pub mod cluster;
+pub mod manual;
 pub mod mirror;
 pub mod nodes;
 pub mod proxy;

@@ -28,9 +28,11 @@ mod security;
 mod short_terms;
 mod small_limits;
 mod strangers;
+mod tenants;
 mod transactions;
 mod turns;
 mod upgrade;
+mod usage;
 mod watch;
 
 /// The exit code as a shell reports it: 128 plus the number of a signal that ended the process.

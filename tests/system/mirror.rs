@@ -2,18 +2,15 @@
 
 mod under_load;
 
-use std::os::unix::process::CommandExt as _;
-use std::process::Command;
 use std::time::Duration;
-use std::{env, fs, thread};
+use std::{fs, thread};
 
 use client::{Client, ClientOptions, Consistency, SnapshotOptions, Ttl};
-use rustix::process::{Pid, Signal, kill_process_group};
 use tests::mirror::Mirror;
 use tests::nodes::{Nodes, Plan, TIMEOUT, until};
 use tests::released::{self, Profile};
 use tests::work::{connect, runtime};
-use tests::{Demo, binaries, kvctl, kvctl_alone};
+use tests::{Demo, kvctl, kvctl_alone, manual};
 
 /// Starts a cluster without writing a key.
 fn start(plan: Plan) -> Nodes {
@@ -145,6 +142,7 @@ fn a_write_runs_in_one_cluster_even_if_the_old_primary_has_missed_a_failover() {
     let increment =
         |_: &usize| kvctl_alone(&["-e", &mirror.endpoints.join(","), "incr", "n"]).status.success();
     let acknowledged = (0..12).filter(increment).count();
+    // Which cluster answers first is a race. The tests of the client's engine fix the order.
     let executed: usize =
         [&source, &target].map(|nodes| get(nodes, "n").parse().unwrap_or(usize::MAX)).iter().sum();
     assert!((acknowledged..=12).contains(&executed), "{acknowledged} acknowledged, {executed} executed");
@@ -162,12 +160,16 @@ fn keys_expire_only_in_the_primary_and_a_wiped_primary_is_replaced() {
     let mirror = between(&source, &target);
     kvctl(&source.endpoints(), &["put", "kept", "1"]);
     drop(mirror.start());
-    kvctl(&source.endpoints(), &["put", "short", "1", "--ttl", "4s"]);
-    let keys = mirror.ok("verify")["keys"].clone();
+    let mut ttl_s = 1;
+    until("a round has the key", TIMEOUT, || {
+        ttl_s *= 2;
+        kvctl(&source.endpoints(), &["put", "short", "1", "--ttl", &format!("{ttl_s}s")]);
+        (mirror.ok("verify")["keys"] == 2).then_some(())
+    });
     until("the key expires", TIMEOUT, || (mirror.ok("status")["source"]["keys"] == 1).then_some(()));
     // There is no event to wait for. This gives a faulty secondary time to expire its copy.
     thread::sleep(Duration::from_secs(1));
-    assert_eq!(mirror.ok("status")["target"]["keys"], keys);
+    assert_eq!(mirror.ok("status")["target"]["keys"], 2);
 
     let mirror = between(&wiped, &target);
     mirror.refused("run", "ANOTHER_CLUSTER");
@@ -186,10 +188,8 @@ fn keys_expire_only_in_the_primary_and_a_wiped_primary_is_replaced() {
 #[ignore = "slow: restarts two demo clusters"]
 fn the_page_about_mirrors_works_as_written() {
     let page = include_str!("../../docs/how-to/mirror.md");
-    let blocks =
-        |language| page.split("```").filter_map(|block| block.strip_prefix(language)).collect::<String>();
     // A slow machine needs a longer pause and longer timeouts.
-    let mut script = blocks("sh\n")
+    let mut script = manual::blocks(page, "sh")
         .replace("switchover", "switchover --max-pause 40s")
         .replace("[source]", "timeout = '15s'\n[source]");
     let dir = tempfile::tempdir().unwrap();
@@ -201,17 +201,5 @@ fn the_page_about_mirrors_works_as_written() {
         }
         demo
     });
-    let (mut shell, log) = (Command::new("timeout"), fs::File::create(dir.path().join("output")).unwrap());
-    shell.args(["600", "bash", "-ec", &script]).current_dir(&dir).process_group(0);
-    shell.env("PATH", format!("{}:{}", binaries().display(), env::var("PATH").unwrap()));
-    shell.env("KVCTL_TIMEOUT", "60s").stdout(log.try_clone().unwrap()).stderr(log);
-    let mut shell = shell.spawn().unwrap();
-    let status = shell.wait().unwrap();
-    let _gone = kill_process_group(Pid::from_child(&shell), Signal::KILL);
-    let output = fs::read_to_string(dir.path().join("output")).unwrap();
-    assert!(status.success(), "{output}");
-    let mut lines = output.lines();
-    for expected in blocks("text\n").lines() {
-        assert!(lines.any(|line| line.starts_with(expected.trim_end_matches('…'))), "{expected}\n{output}");
-    }
+    manual::run(page, &script, dir.path());
 }

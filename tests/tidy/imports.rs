@@ -23,6 +23,7 @@ const OTHER_CRATES: &[&str] = &[
     "tools/lab",
     "tools/lab/server",
     "tools/site",
+    "tools/usage",
 ];
 
 /// The crates whose folders form layers, too.

@@ -9,14 +9,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use kvstore::command::{Op, Reply, ShardId};
 use kvstore::query::{Answer, Query, ShardPage, Ttl};
-use kvstore::txn::Txn;
+use kvstore::txn::{Compare, Condition, Txn};
 use parking_lot::Mutex;
 use paxos::codec;
 use paxos::ids::GroupId;
 use shardmaster::ids::Owner;
 use tokio::time::Instant;
 
-use crate::engine::{Engine, Event, Key, Kind, RequestStamp, Response, Signal, Target};
+use crate::engine::{Engine, Event, Key, Kind, RequestStamp, Response, Signal, Target, URGENT};
 use crate::error::{Error, ErrorKind, Outcome};
 use crate::options::Consistency;
 use crate::trace;
@@ -124,12 +124,33 @@ pub(crate) async fn write(shared: &Shared, shard: ShardId, op: &Op<&[u8]>) -> Re
         Some(stamp) => encode_request(&stamp, shard, op, cost).into(),
         None => Bytes::new(),
     };
-    match Calling::begin(shared, Target::Shard(shard), Kind::Write, cost, encode)?.await? {
+    // The renewal of a lock mustn't wait behind throttled writes.
+    let is_renewal = matches!(op, Op::Txn(txn) if is_renewal(txn));
+    match Calling::begin(
+        shared,
+        Target::Shard(shard),
+        Kind::Write,
+        if is_renewal { URGENT } else { cost },
+        encode,
+    )?
+    .await?
+    {
         Response::Reply(reply) => Ok(reply),
         Response::Found(_) | Response::Refused(_) | Response::Elsewhere | Response::Malformed => {
             Err(Error { outcome: Outcome::Unknown, ..unexpected() })
         }
     }
+}
+
+fn is_renewal(txn: &Txn) -> bool {
+    let is_part = |compare: &Compare| {
+        matches!(compare.condition, Condition::Version(..) | Condition::ThenExpires { .. })
+    };
+    txn.then.is_empty()
+        && txn.otherwise.is_empty()
+        && txn.compares.len() == 2
+        && txn.compares.iter().all(is_part)
+        && !txn.is_read_only()
 }
 
 fn encode_request(stamp: &RequestStamp, shard: ShardId, op: &Op<&[u8]>, cost: usize) -> Vec<u8> {

@@ -238,9 +238,7 @@ impl From<client::Error> for Failure {
         } else if error.is_old_release() {
             Some("upgrade and start all nodes first; see docs/how-to/upgrade.md")
         } else if error.is_quota_exceeded() {
-            Some(
-                "a retry doesn't help: delete keys of the tenant, or raise its limit with `kvctl tenant set`",
-            )
+            Some("raise the limit with `kvctl tenant set`, or delete keys and retry after a second")
         } else if error.is_throttled() {
             Some("try again with fewer calls at once, or raise the rate with `kvctl tenant set`")
         } else if error.is_snapshot_gone() {

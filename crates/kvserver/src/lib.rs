@@ -200,7 +200,7 @@ fn spawn_background_work(host: &mut Host, parts: Parts, config: &Config, handle:
     );
     host.spawn(balancer.run());
     host.spawn(cluster::quotas::run(groups.clone()));
-    host.spawn(groups.limiter().clone().run(groups.context.clone()));
+    host.spawn(groups.limiter().clone().run());
     host.spawn(ChangelogTrimmer::new(groups.clone()).run());
     host.spawn(MemberChanges::new(groups.clone()).run());
     host.spawn(GroupHosting::new(groups, handle.clone(), own_addresses(config, handle)).run());

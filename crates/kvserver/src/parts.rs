@@ -92,7 +92,7 @@ impl Parts {
             context: context.clone(),
             stats: stats.clone(),
             crash: crash.clone(),
-            limiter: Limiter::new(stats.clone()),
+            limiter: Limiter::new(context.clone(), stats.clone()),
         };
         let groups = GroupClient::new(responder.clone(), reporter.clone());
         let balancer = Balancer::new(groups.clone());

@@ -266,7 +266,7 @@ fn prefetch_queries<'a>(store: &Store, queries: impl Iterator<Item = &'a Query>)
             | Query::Mirror(_)
             | Query::InClusterSnapshot(..) => None,
             Query::Duties | Query::Copies | Query::TxnDuties | Query::Txns | Query::Activity => None,
-            Query::QuotaCounters | Query::Usage | Query::Accounts => None,
+            Query::QuotaCounters | Query::Usage(_) | Query::Accounts => None,
         }),
     );
 }
@@ -292,7 +292,7 @@ impl StateMachine for Store {
     fn is_long(query: &Query) -> bool {
         match query {
             Query::Scan { .. } | Query::ScanTtls { .. } | Query::Pull { .. } | Query::State { .. } => true,
-            Query::InClusterSnapshot(..) | Query::Usage => true,
+            Query::InClusterSnapshot(..) | Query::Usage(_) => true,
             Query::QuotaCounters | Query::Accounts => false,
             Query::Mirror(query) => **query != MirrorQuery::Newest,
             Query::Changes { .. } | Query::ClusterSnapshotCount => false,
@@ -324,7 +324,7 @@ impl StateMachine for Store {
                 })
             }
             Query::QuotaCounters => Answer::QuotaCounters(Box::new(quota::counters(self))),
-            Query::Usage => Answer::Usage(Box::new(quota::usage(self))),
+            Query::Usage(pending) => Answer::Usage(Box::new(quota::usage(self, pending))),
             Query::Accounts => Answer::Accounts(Box::new(self.quotas.as_ref().clone())),
             Query::Duties => Answer::Duties(self.duties()),
             Query::Activity => Answer::Activity {
@@ -443,7 +443,7 @@ impl StateMachine for Store {
             // The pending writes of a transaction come as later changes.
             Query::Changes { .. } | Query::State { .. } => false,
             Query::ClusterSnapshotCount | Query::InClusterSnapshot(..) | Query::Mirror(_) => false,
-            Query::QuotaCounters | Query::Usage | Query::Accounts => false,
+            Query::QuotaCounters | Query::Usage(_) | Query::Accounts => false,
         }
     }
 

@@ -8,7 +8,7 @@ use crate::cluster_snapshot::{ClusterSnapshotAnswer, ClusterSnapshotId, ClusterS
 use crate::handoff::{HandoffCommand, Position, Pulled};
 use crate::key::{has_prefix, shard_of, shard_of_prefix};
 use crate::mirror::{MirrorAnswer, MirrorQuery};
-use crate::quota::{Accounts, Counters, GroupUsage};
+use crate::quota::{Accounts, Counters, GroupUsage, PendingWrite};
 use crate::txn::{TxnDuty, TxnStatus};
 
 /// Maximum number of pairs in one page of a scan.
@@ -109,8 +109,8 @@ pub enum Query {
     Mirror(Box<MirrorQuery>),
     /// The growth that the group may still cause for each tenant.
     QuotaCounters,
-    /// The stored data by tenant and by shard.
-    Usage,
+    /// The stored data by tenant and by shard, and the growth that these writes would add.
+    Usage(Vec<PendingWrite>),
     /// The tenants and their accounts.
     Accounts,
 }

@@ -17,7 +17,10 @@ pub struct Usage {
 impl Usage {
     /// The usage of a key with a value of this length, or of an absent key.
     pub fn of(key: &[u8], value_bytes: Option<usize>) -> Usage {
-        value_bytes.map_or(Usage::default(), |bytes| Usage { keys: 1, bytes: (key.len() + bytes) as u64 })
+        value_bytes.map_or(Usage::default(), |bytes| Usage {
+            keys: 1,
+            bytes: key.len().saturating_add(bytes) as u64,
+        })
     }
 
     /// The amounts in the order of a tenant's storage limits.

@@ -1,6 +1,8 @@
 //! Encodes refusals for the two client protocols: as a `Refusal` on streams, as a gRPC status for unary
 //! calls. Nothing here depends on the store.
 
+use std::time::Duration;
+
 use paxos::ids::{GroupId, NodeId};
 use runtime::hosting::TransferError;
 use security::caller::Denied;
@@ -174,6 +176,11 @@ pub fn status_of(refusal: &v1::Refusal) -> Status {
         insert_text(status.metadata_mut(), LEADER_KEY, &refusal.leader_address);
     }
     status
+}
+
+/// The pause that the status of a throttled call asks for.
+pub fn retry_after(status: &Status) -> Option<Duration> {
+    status.metadata().get(PUSHBACK_KEY)?.to_str().ok()?.parse().ok().map(Duration::from_millis)
 }
 
 /// Changes a status whose call may have been executed by another try. `by_this_node` means that this node

@@ -174,3 +174,50 @@ impl Tenancy {
         !self.is_awaited_by(group) || mutants::is_on(Mutant::ActiveWithoutTenants)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn tenants(pairs: &[(&str, &str)]) -> Vec<Tenant> {
+        pairs
+            .iter()
+            .map(|&(name, prefix)| Tenant { name: name.into(), prefix: prefix.into(), ..Tenant::default() })
+            .collect()
+    }
+
+    #[test]
+    fn a_key_belongs_to_the_tenant_with_its_prefix() {
+        let sorted = validated(tenants(&[("b", "shop2/"), ("a", "shop/")])).unwrap();
+        let table = TenantTable { version: 1, tenants: sorted.into() };
+        let found = ["", "shop", "shop/", "shop/x", "shop1", "shop2/x", "z"]
+            .map(|key| table.index_of(key.as_bytes()));
+        assert_eq!(found, [None, None, Some(0), Some(0), None, Some(1), None]);
+    }
+
+    #[test]
+    fn invalid_tables_are_refused() {
+        let error = |pairs: &[_]| validated(tenants(pairs)).unwrap_err();
+        assert_eq!(
+            error(&[("a", "xy"), ("b", "z"), ("c", "x")]),
+            TenantError::Overlap("c".into(), "a".into())
+        );
+        assert_eq!(error(&[("a", "x"), ("a", "y")]), TenantError::Duplicate("a".into()));
+        assert_eq!(error(&[("a", "")]), TenantError::Prefix("a".into()));
+        assert_eq!(error(&[("a", "x"); TENANTS_MAX + 1]), TenantError::TooMany);
+        for name in ["", "default", "-1", "=1", "a\"b", "ä"] {
+            assert_eq!(error(&[(name, "x")]), TenantError::Name(name.into()));
+        }
+    }
+
+    #[test]
+    fn a_change_can_be_repeated_but_overwrites_no_other() {
+        let mut tenancy = Tenancy::default();
+        let mut replace =
+            |version, name| tenancy.execute(&TenantCommand::Replace(version, tenants(&[(name, "x")])));
+        assert_eq!(
+            [replace(0, "a"), replace(0, "a"), replace(0, "b"), replace(1, "b")],
+            [Ok(()), Ok(()), Err(TenantError::Outdated), Ok(())]
+        );
+    }
+}

@@ -7,6 +7,7 @@ use kvstore::cluster_snapshot::ClusterSnapshotId;
 use kvstore::command::ShardId;
 use kvstore::mirror::{Action, MirrorCommand, MirrorReply, Side};
 use paxos::ids::LogTime;
+use paxos::mutants::{self, Mutant};
 
 use super::clusters::{Closed, Clusters, Collector, at_once};
 use crate::hashed::{Hashed, Shared};
@@ -69,6 +70,8 @@ impl Process {
     pub(super) fn on_reply(&mut self, command: &Command, reply: &MirrorReply) -> Checked<()> {
         let Some(report) = reply.shards.first() else { return Ok(()) };
         let part = if let Action::Stage(part) = &command.1.actions[0].1 { Some(part) } else { None };
+        // With this bug, the process expects that the last part installs the round.
+        let part = part.filter(|part| !mutants::is_on(Mutant::InstalledWhenStaged) || part.end.is_none());
         let staged = report.staged.filter(|staged| staged.ballot == self.ballot);
         if report.state.ballot > self.ballot
             || part.is_some_and(|part| staged.is_none_or(|it| it.parts != part.index + 1))

@@ -14,6 +14,7 @@ use crate::claims::{self, Claims};
 use crate::expiry::Expiry;
 use crate::handoff::{self, Handoff};
 use crate::mirror::Mirror;
+use crate::quota::Quota;
 use crate::replicas::Replicas;
 use crate::replicas::bounds::Bounds;
 use crate::search::World;
@@ -62,6 +63,7 @@ pub const LAYERS: &[Layer] = &[
     },
     Layer { name: "watch", unit: "states", about: "a small model of a watch, exhausted", run: watches },
     Layer { name: "mirror", unit: "states", about: "small models of a mirror, exhausted", run: mirrors },
+    Layer { name: "quota", unit: "states", about: "small models of quotas, exhausted", run: quotas },
     Layer {
         name: "log",
         unit: "seeds",
@@ -285,6 +287,14 @@ fn mirrors(at: At<'_>) -> Result<u64, Found> {
     let mut states = 0;
     for (name, bounds) in catalog::mirrors::small() {
         search::<Mirror>(name, bounds, &mut states, at)?;
+    }
+    Ok(states)
+}
+
+fn quotas(at: At<'_>) -> Result<u64, Found> {
+    let mut states = 0;
+    for (name, bounds) in catalog::quotas::small() {
+        search::<Quota>(name, bounds, &mut states, at)?;
     }
     Ok(states)
 }

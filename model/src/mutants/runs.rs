@@ -117,9 +117,13 @@ fn assertion(stderr: &str) -> Result<String> {
 fn row(mutant: Option<Mutant>, every_layer: bool) -> Result<Row> {
     let began = Instant::now();
     let (mut caught, mut passed) = (Vec::new(), Vec::new());
-    // The models of a mirror take seconds, and only they reach its bugs.
-    let needs_mirror = every_layer || mutant.is_none_or(|mutant| mutant.rule().starts_with("P15"));
-    for layer in LAYERS.iter().filter(|layer| needs_mirror || layer.name != "mirror") {
+    // The models of mirrors and of quotas take seconds, and are only needed for their own bugs.
+    let is_needed = |layer: &&Layer| match (layer.name, mutant.filter(|_| !every_layer)) {
+        ("mirror", Some(mutant)) => mutant.rule().starts_with("P15"),
+        ("quota", Some(mutant)) => mutant.rule().starts_with("P16") || mutant.name().contains("quota"),
+        _ => true,
+    };
+    for layer in LAYERS.iter().filter(is_needed) {
         match run(layer, mutant)? {
             Outcome::Passed(all) => passed.push((layer, all)),
             Outcome::Found(found) => {

@@ -1,9 +1,10 @@
-//! Exhausts small models of members, watches, cluster snapshots and mirrors, with their exact numbers of states.
+//! Exhausts small models of members, watches, cluster snapshots, mirrors and quotas, with their exact numbers of states.
 
-use model::catalog::{self, cluster_snapshots, members, mirrors};
+use model::catalog::{self, cluster_snapshots, members, mirrors, quotas};
 use model::cluster_snapshot::bounds::Operation;
 use model::cluster_snapshot::{self, ClusterSnapshot};
 use model::mirror::{self, Mirror};
+use model::quota::Quota;
 use model::replicas::{self, Replicas};
 use model::watch::{self, Watch};
 
@@ -42,4 +43,9 @@ fn a_switchover_keeps_a_write_and_its_retry() {
     let bounds =
         mirror::bounds::Bounds { ops: &[Operation::Append(1)], timeouts: 0, ..mirrors::switchover() };
     exhaust::<Mirror>(&bounds, 75);
+}
+
+#[test]
+fn a_round_of_grants_keeps_a_tenant_within_its_limit() {
+    exhaust::<Quota>(&quotas::BASE, 668);
 }

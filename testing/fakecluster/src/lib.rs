@@ -434,7 +434,7 @@ impl World {
             | Query::Activity
             | Query::Mirror(_)
             | Query::QuotaCounters
-            | Query::Usage
+            | Query::Usage(_)
             | Query::Accounts
             | Query::Changes { .. }
             | Query::State { .. }

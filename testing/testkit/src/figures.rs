@@ -66,6 +66,8 @@ pub struct Figures {
     pub completed: u64,
     /// Number of backups that were restored and compared.
     pub restores: u64,
+    /// Number of writes that a full tenant was refused.
+    pub quota_refusals: u64,
     /// Number of rounds of a mirror.
     pub rounds: u64,
     /// Number of switchovers that one process has begun and finished.
@@ -114,6 +116,7 @@ impl Figures {
         self.restores += other.restores;
         self.rounds += other.rounds;
         self.switchovers += other.switchovers;
+        self.quota_refusals += other.quota_refusals;
         self.mirror_kills += other.mirror_kills;
         self.failovers += other.failovers;
         self.lost_keys += other.lost_keys;
@@ -150,6 +153,9 @@ impl fmt::Display for Figures {
             f,
             "{cluster_snapshots} snapshots of the cluster, {completed} of them in the middle of a commit, {restores} restores"
         )?;
+        if self.quota_refusals > 0 {
+            writeln!(f, "{} writes of full tenants refused", self.quota_refusals)?;
+        }
         let Figures { rounds, switchovers, mirror_kills, failovers, lost_keys, .. } = self;
         if *rounds > 0 {
             writeln!(f, "mirror: {rounds} rounds, {switchovers} switchovers, {mirror_kills} kills")?;

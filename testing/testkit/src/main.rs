@@ -71,6 +71,9 @@ struct Arguments {
     /// Mirrors each cluster to a second one, with switchovers and failovers.
     #[arg(long, conflicts_with = "script")]
     mirror: bool,
+    /// Adds clients that write into tenants with small limits.
+    #[arg(long, conflicts_with_all = ["script", "mirror"])]
+    tenants: bool,
     /// Adds a property that never holds.
     #[arg(long)]
     canary: bool,
@@ -162,11 +165,12 @@ fn act(arguments: &Arguments) -> Result<u8> {
 fn again(arguments: &Arguments, which: &str) -> String {
     let canary = if arguments.canary { " --canary" } else { "" };
     let mirror = if arguments.mirror { " --mirror" } else { "" };
-    replay(&format!("{which}{canary}{mirror}"))
+    let tenants = if arguments.tenants { " --tenants" } else { "" };
+    replay(&format!("{which}{canary}{mirror}{tenants}"))
 }
 
 fn plan_of(arguments: &Arguments, seed: u64) -> Plan {
-    Plan { is_mirrored: arguments.mirror, ..draw(seed) }
+    Plan { is_mirrored: arguments.mirror, has_tenants: arguments.tenants, ..draw(seed) }
 }
 
 fn read(path: &Path) -> Result<Plan> {

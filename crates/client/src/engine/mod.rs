@@ -49,6 +49,8 @@ use timers::{Due, Retries, Setback, TickRate, Ticker};
 
 /// Maximum number of consecutive redirects that are followed without a pause.
 const REDIRECTS: u32 = 4;
+/// The cost of a small call that passes the limits on calls in flight.
+pub(crate) const URGENT: usize = 0;
 
 /// The destination of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -331,7 +333,11 @@ impl Engine {
         if self.calls.len() == 1 {
             self.ticker.hurry_from(TickRate::Parked, &mut self.wakers);
         }
-        self.waiting.push_back(key);
+        if cost == URGENT {
+            self.waiting.push_front(key)
+        } else {
+            self.waiting.push_back(key)
+        }
         self.admit();
         Ok(key)
     }
@@ -346,7 +352,7 @@ impl Engine {
             let bytes = self.in_flight_bytes + call.cost;
             let fits =
                 self.in_flight < self.options.in_flight_max && bytes <= self.options.in_flight_bytes_max;
-            if self.in_flight > 0 && !fits {
+            if self.in_flight > 0 && !fits && call.cost != URGENT {
                 return;
             }
             self.waiting.pop_front();

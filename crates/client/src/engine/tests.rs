@@ -169,6 +169,8 @@ fn refusal(code: v1::Code, leader: Option<(NodeId, String)>) -> Response {
         owner: None,
         unknown: false,
         state_full: false,
+        is_of_tenant: false,
+        retry_after_ms: 0,
     }))
 }
 
@@ -198,4 +200,40 @@ fn a_scan_that_an_old_node_cannot_decode_stays_invalid_so_that_it_falls_back() {
     let read = Kind::Read(Consistency::Linearizable);
     let error = error_of(&mut engine_on(Path::DirectToOld), read, paxos::codec::encode(&query), invalid);
     assert_eq!(error.kind, ErrorKind::Invalid);
+}
+
+/// Lets the cluster with this id report its role in a mirror.
+fn report_role(engine: &mut Engine, cluster: u8, timeline: u64, primary: bool) {
+    let mirror = Some(v1::MirrorRole { pair: vec![1; 16].into(), timeline, term: 1, primary });
+    let routing = Some(table(1, ["n1:1", "n2:1", "n3:1"]));
+    engine.on_role(
+        LinkId(0),
+        &v1::Hello { cluster: vec![cluster; 16].into(), mirror, routing, ..v1::Hello::default() },
+    );
+}
+
+#[test]
+fn a_client_follows_a_failover_only_if_it_has_sent_no_write() {
+    for has_written in [false, true] {
+        let mut engine = engine();
+        report_role(&mut engine, 1, 0, true);
+        if has_written {
+            error_of_put_with_ttl(&mut engine, |_| Vec::new());
+        }
+        report_role(&mut engine, 2, 1, true);
+        let pair = &engine.cluster.pair;
+        assert_eq!((pair.has_successor(), pair.check_timeline().is_err()), (!has_written, has_written));
+    }
+}
+
+#[test]
+fn only_the_full_memory_of_a_primary_ends_a_write() {
+    for primary in [false, true] {
+        let mut engine = engine();
+        report_role(&mut engine, 1, 0, primary);
+        let Response::Refused(mut full) = refusal(v1::Code::TooLarge, None) else { unreachable!() };
+        full.state_full = true;
+        let error = error_of_put_with_ttl(&mut engine, |id| vec![(id, Response::Refused(full))]);
+        assert_eq!((error.is_state_full(), error.is_not_primary()), (primary, !primary));
+    }
 }

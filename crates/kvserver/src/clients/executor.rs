@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use kvstore::command::{Refusal, Reply};
+use kvstore::command::Reply;
 use kvstore::machine::{self, Machine};
 use paxos::ids::GroupId;
 use runtime::api::{Call, CallResult, Refused, RefusedReason};
@@ -12,8 +12,8 @@ use crate::clients::sessions::Dates;
 use crate::clients::stamps::StampLimit;
 use crate::groups::client::GroupClient;
 use crate::stats::Stats;
-use crate::stats::calls::ResultCode;
 use crate::tenants::cost::Cost;
+use crate::tenants::ticket::refused;
 
 /// Executes unary calls, and dates their transactions.
 pub(crate) struct Executor {
@@ -44,14 +44,10 @@ impl Executor {
         self.stamps.apply(&mut call);
         let ticket = match self.groups.limiter().admit(group, &mut call, cost) {
             Ok(ticket) => ticket,
-            Err(refusal) => {
-                return Some(CallResult::Reply(machine::Reply::Store(Reply::Refused(Refusal::Quota(
-                    refusal,
-                )))));
-            }
+            Err(refusal) => return Some(refused(refusal)),
         };
-        let result = self.ask_dated(group, call).await?;
-        ticket.settle(&result, ResultCode::of_result(&result), &self.stats.usage);
+        let mut result = self.ask_dated(group, call).await?;
+        ticket.settle(&mut result, &self.stats.usage);
         Some(result)
     }
 

@@ -16,7 +16,7 @@ use crate::node::context::NodeContext;
 use crate::stats::Stats;
 use crate::stats::calls::{Operation, ResultCode};
 use crate::stats::spans::CallSpan;
-use crate::tenants::Ticket;
+use crate::tenants::ticket::Ticket;
 
 /// Receives the answers to calls of a stream that were submitted together. The number of a call is its index here, so
 /// an answer finds its operation and its start without a lock.
@@ -31,10 +31,9 @@ pub(super) struct MeteredSink<S> {
 }
 
 impl<S: Sink<Machine>> Sink<Machine> for MeteredSink<S> {
-    fn answer(&self, index: u64, result: CallResult<Machine>, log_time: u64) {
+    fn answer(&self, index: u64, mut result: CallResult<Machine>, log_time: u64) {
         let (id, op, ref ticket) = self.calls[index as usize];
-        let code = ResultCode::of_result(&result);
-        ticket.settle(&result, code, &self.stats.usage);
+        let code = ticket.settle(&mut result, &self.stats.usage);
         self.stats.calls.record(op, code, self.began.elapsed());
         if let Some(span) = &self.span {
             span.end(code);

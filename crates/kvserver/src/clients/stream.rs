@@ -43,9 +43,9 @@ use crate::stats::Stats;
 use crate::stats::calls::{Operation, ResultCode};
 use crate::stats::counters::count;
 use crate::stats::spans::CallSpan;
-use crate::tenants::Ticket;
 use crate::tenants::cost::Cost;
 use crate::tenants::messages::quota_refusal;
+use crate::tenants::ticket::Ticket;
 
 /// How often the log time is sent on an idle stream.
 const KEEPALIVE: Duration = Duration::from_secs(2);

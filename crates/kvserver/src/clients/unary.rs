@@ -22,7 +22,7 @@ use server::lifecycle::Phase;
 use server::ports::access::{caller_of, restricted_caller};
 use server::ports::backlog::BacklogPermit;
 use server::ports::connections::Connection;
-use server::refusal::{Rejected, refusal_of, status, status_denied, status_invalid, status_of};
+use server::refusal::{Rejected, refusal_of, retry_after, status, status_denied, status_invalid, status_of};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep};
 use tonic::metadata::MetadataMap;
@@ -348,7 +348,7 @@ impl Unary {
         budget: &mut CallBudget,
     ) -> Result<Result<Merge, Refusal>, Status> {
         let table = self.context.directory.table();
-        let mut merge = Merge::default();
+        let (mut merge, mut has_paid) = (Merge::default(), false);
         for group in table.groups.keys().copied() {
             let cursor = |shard| ShardCursor { shard, after: after.map(<[u8]>::to_vec) };
             let shards: Vec<ShardCursor> = table.shards_of(group).map(cursor).collect();
@@ -357,13 +357,23 @@ impl Unary {
             }
             let (prefix, keys_only) = (scan.prefix.to_vec(), scan.keys_only);
             let query = Query::Scan { shards, prefix, limit, keys_only };
-            let answer =
-                match self.read(Destination::Group(group), query, scan.consistency, None, budget).await {
+            let answer = loop {
+                match self
+                    .read(Destination::Group(group), query.clone(), scan.consistency, None, budget)
+                    .await
+                {
                     Err(_) if !self.context.directory.table().groups.contains_key(&group) => {
                         return Ok(Err(Refusal::WrongGroup { owner: None }));
                     }
-                    answer => answer?.0,
-                };
+                    // If the caller repeated the scan, its tenant would pay for the earlier groups again.
+                    Err(status) => match retry_after(&status) {
+                        Some(pause) if has_paid && !budget.is_over_after(pause) => sleep(pause).await,
+                        _ => return Err(status),
+                    },
+                    Ok((answer, _)) => break answer,
+                }
+            };
+            has_paid = true;
             match answer {
                 Answer::Page(shards) => merge.add(shards),
                 Answer::WrongGroup { .. } => return Ok(Err(Refusal::WrongGroup { owner: None })),

@@ -11,6 +11,7 @@ use kvstore::query::{Answer, Query};
 use kvstore::quota::{Coordinator, Message, QuotaCommand, total_usage};
 use kvstore::usage::Usage;
 use kvstore::{cluster_snapshot, machine};
+use paxos::rsm::formats::Formats;
 use rand::RngExt as _;
 use shardmaster::command::Command;
 use shardmaster::group::{Group, GroupState};
@@ -29,6 +30,8 @@ const PAUSE: Duration = Duration::from_millis(500);
 const URGENT_PAUSE: Duration = Duration::from_millis(50);
 /// Maximum time by which a joining group without a leader delays a round.
 const JOINING_TIMEOUT: Duration = Duration::from_millis(500);
+/// Time after which failing rounds are logged, and logged again.
+const WARN_AFTER: Duration = Duration::from_secs(30);
 /// Maximum time for reading the usage of all groups for a client.
 const STORAGE_TIMEOUT: Duration = Duration::from_millis(1200);
 
@@ -36,10 +39,11 @@ const STORAGE_TIMEOUT: Duration = Duration::from_millis(1200);
 pub(crate) async fn run(client: Arc<GroupClient>) {
     let context = &client.context;
     let mut updates = context.node.updates();
-    let mut own = None;
+    let (mut own, mut failing_since) = (None, None);
     loop {
         updates.mark_unchanged();
         if !has_work(&client).await {
+            failing_since = None::<Instant>;
             sleep(PAUSE).await;
             if updates.changed().await.is_err() {
                 return;
@@ -51,7 +55,19 @@ pub(crate) async fn run(client: Arc<GroupClient>) {
             (id, Coordinator::new(id, context.directory.shards()))
         });
         let began = Instant::now();
-        let is_urgent = round(&client, *id, coordinator).await.unwrap_or(true);
+        let result = round(&client, *id, coordinator).await;
+        failing_since = failing_since.or(Some(began)).filter(|_| result.is_none());
+        if failing_since.take_if(|since| since.elapsed() > WARN_AFTER).is_some() {
+            match context.too_old_for(Formats::TENANTS, None) {
+                Some(node) => tracing::warn!(
+                    "tenants get no more room: {node} runs an older release, or has never connected"
+                ),
+                None => {
+                    tracing::warn!("tenants get no more room: a group doesn't answer, or refuses all entries")
+                }
+            }
+        }
+        let is_urgent = result.unwrap_or(true);
         sleep(if is_urgent { began.elapsed().clamp(URGENT_PAUSE, PAUSE) } else { PAUSE }).await;
     }
 }
@@ -165,7 +181,7 @@ pub(super) async fn describe(
 async fn read_usage(client: &GroupClient, table: &TenantTable, groups: &[Group]) -> Vec<Usage> {
     let groups = Vec::from_iter(cluster_snapshot::Coordinator::participants(groups));
     loop {
-        let answers = read_all(client, &groups, &Query::Usage).await.into_iter().flatten();
+        let answers = read_all(client, &groups, &Query::Usage(Vec::new())).await.into_iter().flatten();
         let answers: Vec<_> = answers
             .filter_map(|answer| if let Answer::Usage(usage) = answer { Some(*usage) } else { None })
             .collect();

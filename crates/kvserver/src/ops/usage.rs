@@ -61,7 +61,7 @@ pub(super) async fn report(
             state_bytes: replica.state_bytes.saturating_sub(replica.reclaimable_bytes),
             ..Default::default()
         };
-        if let Some(GroupUsage { table, tenants, shards }) = of_replica(context, replica.group).await {
+        if let Some(GroupUsage { table, tenants, shards, .. }) = of_replica(context, replica.group).await {
             report.tenants = storage_of(&table, &tenants);
             for (shard, epoch, usage) in shards {
                 report.shards.push(v1::ShardStorage {
@@ -81,7 +81,7 @@ pub(super) async fn report(
 
 /// The usage in the state that a replica on this node has applied. The shardmaster has none.
 pub(super) async fn of_replica(context: &NodeContext, group: GroupId) -> Option<GroupUsage> {
-    match context.read(group, machine::Query::Store(Query::Usage)).await? {
+    match context.read(group, machine::Query::Store(Query::Usage(Vec::new()))).await? {
         machine::Answer::Store(Answer::Usage(usage)) => Some(*usage),
         _ => None,
     }

@@ -67,6 +67,16 @@ impl Bucket {
         self.window_units += units;
     }
 
+    pub(super) fn refund(&mut self, units: u64) {
+        self.tokens += units as f64;
+        self.window_units = self.window_units.saturating_sub(units);
+    }
+
+    /// Whether the debt is above one burst, apart from these units.
+    pub(super) fn is_overdrawn(&self, units: u64) -> bool {
+        self.tokens + (units as f64) < -self.rate * BURST_S
+    }
+
     /// The use in the last window.
     pub(super) fn demand(&mut self, now: Instant) -> Demand {
         let elapsed = now - self.window_began;

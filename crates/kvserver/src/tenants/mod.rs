@@ -4,30 +4,29 @@
 mod bucket;
 pub(crate) mod cost;
 pub(crate) mod messages;
+pub(crate) mod ticket;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use kvstore::command::{Refusal, Reply};
 use kvstore::machine::{self, Machine};
 use kvstore::query::{Answer, Query};
-use kvstore::quota::{Accounts, Demand, QuotaRefusal, RefusalReason};
+use kvstore::quota::{Accounts, Demand, MILLI, QuotaRefusal};
 use parking_lot::Mutex;
 use paxos::ids::GroupId;
-use runtime::api::{Call, CallResult, ReadConsistency};
+use runtime::api::{Call, ReadConsistency};
 use shardmaster::ids::SHARDMASTER;
-use shardmaster::tenants::{Tenant, TenantTable};
+use shardmaster::tenants::TenantTable;
 use tokio::time::{Instant, sleep};
 
 use crate::node::context::NodeContext;
 use crate::stats::Stats;
-use crate::stats::calls::ResultCode;
-use crate::stats::counters::count;
-use crate::stats::usage::{SampledKey, TenantCounters, UsageStats};
+use crate::stats::usage::SampledKey;
 use crate::tenants::bucket::Bucket;
 use crate::tenants::cost::Cost;
+use crate::tenants::ticket::{Meter, Ticket};
 
 /// Minimum interval between two reads of the replicas' accounts, with and without tenants.
 const INTERVAL: Duration = Duration::from_millis(50);
@@ -37,6 +36,7 @@ const DEFAULT_LANE: u16 = 1;
 
 /// The rate limiter of a node.
 pub(crate) struct Limiter {
+    context: Arc<NodeContext>,
     stats: Arc<Stats>,
     has_tenants: AtomicBool,
     groups: Mutex<BTreeMap<GroupId, GroupMeters>>,
@@ -50,29 +50,14 @@ struct GroupMeters {
     leads: bool,
 }
 
-/// A tenant in one group.
-struct Meter {
-    tenant: Tenant,
-    counters: Arc<TenantCounters>,
-    /// For reads and for writes, if they are limited.
-    buckets: [Option<Mutex<Bucket>>; 2],
-}
-
-/// An admitted call, which is counted when it has its result.
-pub(crate) struct Ticket {
-    cost: Cost,
-    /// The tenants of its keys, each with its units.
-    tenants: Vec<(Arc<Meter>, u32)>,
-    sampled: Option<Box<SampledKey>>,
-}
-
 impl Limiter {
-    pub(crate) fn new(stats: Arc<Stats>) -> Arc<Limiter> {
-        Arc::new(Limiter { stats, has_tenants: AtomicBool::new(false), groups: Mutex::default() })
+    pub(crate) fn new(context: Arc<NodeContext>, stats: Arc<Stats>) -> Arc<Limiter> {
+        Arc::new(Limiter { context, stats, has_tenants: AtomicBool::new(false), groups: Mutex::default() })
     }
 
     /// Follows the accounts of the replicas on this node, as long as it runs.
-    pub(crate) async fn run(self: Arc<Limiter>, context: Arc<NodeContext>) {
+    pub(crate) async fn run(self: Arc<Limiter>) {
+        let context = &self.context;
         let mut updates = context.node.updates();
         loop {
             updates.mark_unchanged();
@@ -113,10 +98,16 @@ impl Limiter {
         let mut groups = self.groups.lock();
         let group = groups.entry(id).or_default();
         group.leads = leads;
+        // A follower answers only stale reads, whose demand no grant knows.
+        let group_count = self.context.directory.table().groups.len().max(1) as u64;
+        let share = |max: u64, granted: u64| {
+            if leads && granted > 0 { granted } else { granted.max(max.saturating_mul(MILLI) / group_count) }
+        };
         if group.table.version != accounts.table.version {
             let meters = accounts.table.tenants.iter().zip(&accounts.accounts).map(|(tenant, account)| {
                 let bucket = |limit: usize| {
-                    tenant.rates[limit].map(|_| Mutex::new(Bucket::new(account.rates[limit], now)))
+                    tenant.rates[limit]
+                        .map(|max| Mutex::new(Bucket::new(share(max, account.rates[limit]), now)))
                 };
                 group.meters.iter().find(|meter| meter.tenant == *tenant).cloned().unwrap_or_else(|| {
                     let counters = self.stats.usage.of_tenant(&tenant.name);
@@ -127,9 +118,9 @@ impl Limiter {
             group.table = accounts.table.clone();
         }
         for (meter, account) in group.meters.iter().zip(&accounts.accounts) {
-            for (bucket, rate) in meter.buckets.iter().zip(account.rates) {
-                if let Some(bucket) = bucket {
-                    bucket.lock().set_rate(rate, now);
+            for limit in 0..2 {
+                if let Some((bucket, max)) = meter.buckets[limit].as_ref().zip(meter.tenant.rates[limit]) {
+                    bucket.lock().set_rate(share(max, account.rates[limit]), now);
                 }
             }
         }
@@ -143,7 +134,7 @@ impl Limiter {
         call: &mut Call<Machine>,
         cost: Cost,
     ) -> Result<Ticket, Box<QuotaRefusal>> {
-        let mut ticket = Ticket { cost, tenants: Vec::new(), sampled: None };
+        let mut ticket = Ticket::new(cost);
         if let Some(shard) = cost.shard
             && self.stats.usage.keys.takes_next()
         {
@@ -182,65 +173,5 @@ impl GroupMeters {
             flags.lane = first.map_or(DEFAULT_LANE, |index| DEFAULT_LANE + 1 + index as u16);
         }
         tenants
-    }
-}
-
-impl Ticket {
-    /// Takes the units from the buckets of all tenants, or of none.
-    fn pay(&self) -> Result<(), Box<QuotaRefusal>> {
-        let writes = self.cost.writes;
-        let limit = usize::from(writes);
-        let paying = self.tenants.iter().filter(|(_, units)| *units > 0);
-        let buckets = paying
-            .filter_map(|(meter, units)| Some((meter, meter.buckets[limit].as_ref()?, u64::from(*units))));
-        for (meter, bucket, units) in buckets.clone() {
-            if let Err(pause) = bucket.lock().check(units, Instant::now()) {
-                count(&meter.counters.throttled, 1);
-                let rate = meter.tenant.rates[limit].unwrap_or(0);
-                let reason =
-                    RefusalReason::Throttled { writes, rate, retry_after_ms: pause.as_millis() as u32 + 1 };
-                return Err(Box::new(QuotaRefusal { tenant: meter.tenant.name.clone(), reason }));
-            }
-        }
-        for (_, bucket, units) in buckets {
-            bucket.lock().take(units);
-        }
-        Ok(())
-    }
-
-    /// Counts the call if it was executed. Its first tenant pays for the data that it has read.
-    pub(crate) fn settle(&self, result: &CallResult<Machine>, code: ResultCode, stats: &UsageStats) {
-        if let CallResult::Reply(machine::Reply::Store(Reply::Refused(Refusal::Quota(refusal)))) = result
-            && refusal.reason.is_full()
-        {
-            count(&stats.of_tenant(&refusal.tenant).quota_exceeded, 1);
-        }
-        let is_upkeep = self.cost.units == 0 && self.tenants.is_empty();
-        if !matches!(code, ResultCode::Ok | ResultCode::Failed) || is_upkeep {
-            return;
-        }
-        let limit = usize::from(self.cost.writes);
-        let add = |counters: &TenantCounters, units: u32| {
-            count(&counters.calls[limit], 1);
-            count(&counters.units[limit], units.into());
-        };
-        let mut further = cost::further_units(result);
-        let mut rest = self.cost.units;
-        for (meter, units) in &self.tenants {
-            if let Some(bucket) = meter.buckets[limit].as_ref().filter(|_| further > 0) {
-                bucket.lock().take(further.into());
-            }
-            add(&meter.counters, units + std::mem::take(&mut further));
-            rest -= units;
-        }
-        if rest > 0 {
-            add(&stats.default, rest + further);
-        }
-        if let Some(shard) = self.cost.shard {
-            stats.shards.count(shard, self.cost.writes);
-        }
-        if let Some(key) = &self.sampled {
-            stats.keys.add(SampledKey::clone(key));
-        }
     }
 }

@@ -16,9 +16,11 @@ use kvstore::command::ShardId;
 use kvstore::entry::{GroupCommand, GroupRequest};
 use kvstore::machine::Machine;
 use kvstore::mirror::{Action, Era, MirrorCommand, Pair, RoleChange};
+use kvstore::quota::{GrantNumber, QuotaCommand};
 use paxos::ids::{ClientId, GroupId, Incarnation, LogTime, NodeId, Sequence};
 use runtime::api::{Call, CallResult, Sink, WriteFlags};
 use runtime::hosting::Peer;
+use shardmaster::tenants::{Tenant, TenantTable};
 
 const CONFIGURATION: Page = Page("configuration.md");
 const ERRORS: Page = Page("errors.md");
@@ -127,7 +129,10 @@ async fn metrics_of_a_node() -> String {
     let mut peer = Some(Peer { node: NodeId(2), incarnation: Incarnation(1), address });
     let (address, deadline) = (node.http_addr, Instant::now() + Duration::from_secs(120));
     loop {
-        node.handle.call(GroupId(1), become_secondary(), 0, &(Arc::new(Ignored) as _));
+        node.handle.call_many(
+            [add_tenant(), become_secondary()].map(|command| (GroupId(1), call(command), 0)),
+            &(Arc::new(Ignored) as _),
+        );
         let metrics = tokio::task::spawn_blocking(move || get_metrics(address)).await.unwrap();
         // The formats of a silent peer are unknown, so it would prevent the mirror.
         if let Some(peer) = peer.take_if(|_| metrics.contains("synod_mirror_role{")) {
@@ -135,6 +140,7 @@ async fn metrics_of_a_node() -> String {
         }
         if [
             "synod_registered{",
+            "synod_tenant_limit{",
             "synod_oldest_txn_seconds{",
             "synod_peer_connected{",
             "synod_mirror_round_timestamp_seconds{",
@@ -157,12 +163,24 @@ impl Sink<Machine> for Ignored {
 }
 
 /// Makes the first shard a secondary with a complete copy.
-fn become_secondary() -> Call<Machine> {
+fn become_secondary() -> GroupCommand {
     let changes =
         [RoleChange::Pair(Pair::default(), Era::default()), RoleChange::Pause(1), RoleChange::Demote(1)];
     let actions =
         (0..).zip(changes).map(|(version, change)| (ShardId(0), Action::Change(version, change))).collect();
-    let command = GroupCommand::Mirror(MirrorCommand { peer: 0, ballot: 0, log_time: LogTime(0), actions });
+    GroupCommand::Mirror(MirrorCommand { peer: 0, ballot: 0, log_time: LogTime(0), actions })
+}
+
+fn add_tenant() -> GroupCommand {
+    let tenants =
+        vec![Tenant { name: "t".into(), prefix: "t".into(), storage: [Some(1); 2], rates: [None; 2] }].into();
+    GroupCommand::Quota(QuotaCommand::Install(
+        GrantNumber { term: 1, step: 1 },
+        TenantTable { version: 1, tenants },
+    ))
+}
+
+fn call(command: GroupCommand) -> Call<Machine> {
     let request = GroupRequest { client: ClientId(1), sequence: Sequence(1), command };
     let flags = WriteFlags { formats: request.formats(), ..WriteFlags::default() };
     Call::Write { id: request.id(), request: request.encode().into(), sent_at: 0, flags }

@@ -110,6 +110,11 @@ fn assert_same(pairs: &Pairs, model: &Model) {
 
 /// Checks all size limits of the tree, and that each node contains only keys of its range.
 fn assert_sound(pairs: &Pairs) {
+    let middle = pairs.iter().nth(pairs.len() / 2).map_or(&[][..], |(key, _)| key);
+    for prefix in (0..=middle.len().min(8)).map(|length| &middle[..length]).chain([&[0][..], &[255]]) {
+        let found = pairs.iter_from(Bound::Included(prefix)).take_while(|(key, _)| key.starts_with(prefix));
+        assert_eq!(pairs.usage(prefix), found.map(|(key, value)| value.usage(key)).sum(), "{prefix:?}");
+    }
     let mut leaves = 0;
     for (at, (branch, low)) in pairs.branches.children.iter().zip(&pairs.branches.lows).enumerate() {
         let branch = &branch.node;

@@ -23,7 +23,7 @@ pub struct Accounts {
 pub struct Account {
     /// For keys, and for bytes.
     pub allowances: [Allowance; 2],
-    /// For reads and for writes, in thousandths of a unit per second. Nodes enforce them.
+    /// For reads and for writes, in thousandths of a unit per second; 0 until the first grant. Nodes enforce them.
     pub rates: [u64; 2],
 }
 
@@ -115,8 +115,7 @@ impl Accounts {
 
     /// The account of a tenant in a new table. A new or lower storage limit begins without an allowance.
     fn carried_over(&self, new: &Tenant) -> Account {
-        let rates = new.rates.map(|rate| rate.unwrap_or(0).saturating_mul(MILLI));
-        let mut account = Account { rates, ..Account::default() };
+        let mut account = Account::default();
         let index =
             self.table.index_of(&new.prefix).filter(|index| self.table.tenants[*index].prefix == new.prefix);
         let Some((old, before)) = index.map(|index| (&self.table.tenants[index], self.accounts[index]))

@@ -86,10 +86,11 @@ impl Coordinator {
         let except = |done: &dyn Fn(&GroupRef) -> bool| {
             self.groups.iter().copied().filter(|group| !done(group)).collect()
         };
+        let writes = self.counters.values().flat_map(|group| group.pending.iter().cloned()).collect();
         let mut steps: [(Message, Vec<GroupRef>); 3] = [
             (Message::Command(self.install()), except(&|group| self.confirmed.contains(group))),
             (Message::Read(Query::QuotaCounters), except(&|group| self.counters.contains_key(group))),
-            (Message::Read(Query::Usage), except(&|group| self.usage.contains_key(group))),
+            (Message::Read(Query::Usage(writes)), except(&|group| self.usage.contains_key(group))),
         ];
         if mutants::is_on(Mutant::UsageReadFirst) {
             steps.swap(1, 2);
@@ -128,7 +129,8 @@ impl Coordinator {
         let is_stable = counters.values().zip(usage.values()).all(|(first, second)| {
             first.shards.iter().copied().eq(second.shards.iter().map(|(shard, epoch, _)| (*shard, *epoch)))
         });
-        let total = total_usage(&self.table, self.shards, &usage.into_values().collect::<Vec<_>>());
+        let measured: Vec<GroupUsage> = usage.into_values().collect();
+        let total = total_usage(&self.table, self.shards, &measured);
         let Some(total) = total.filter(|_| is_stable || mutants::is_on(Mutant::MovingShardMissed)) else {
             return Outcome { grants: Vec::new(), is_urgent: true };
         };
@@ -139,7 +141,12 @@ impl Coordinator {
         let mut outcome = Outcome::default();
         for (index, (tenant, usage)) in self.table.tenants.iter().zip(total).enumerate() {
             let mut grants: Vec<&mut Grant> = grants.iter_mut().map(|group| &mut group[index]).collect();
-            outcome.is_urgent |= grant_storage(tenant.storage, usage, index, &groups, &mut grants);
+            let uninstalled = groups
+                .iter()
+                .zip(&measured)
+                .map(|(first, second)| first.unlisted[index] + second.uninstalled[index]);
+            let taken = usage + uninstalled.filter(|_| !mutants::is_on(Mutant::UninstalledNotCounted)).sum();
+            outcome.is_urgent |= grant_storage(tenant.storage, usage, taken, index, &groups, &mut grants);
             grant_rates(tenant.rates, index, &groups, &mut grants);
         }
         self.number.step += 1;
@@ -165,16 +172,16 @@ pub fn total_usage(table: &TenantTable, shards: u16, groups: &[GroupUsage]) -> O
         .then(|| (0..=table.tenants.len()).map(sum).collect())
 }
 
-/// Sets the ceilings of the tenant with this index. Returns whether a group wants more of the room.
+/// Sets the ceilings of the tenant with this index. `taken` is its usage with the uninstalled writes. Returns whether a
+/// group wants more of the room.
 fn grant_storage(
     limits: [Option<u64>; 2],
     usage: Usage,
+    taken: Usage,
     index: usize,
     groups: &[&Counters],
     grants: &mut [&mut Grant],
 ) -> bool {
-    let uninstalled = groups.iter().map(|group| group.uninstalled[index]);
-    let taken = usage + uninstalled.filter(|_| !mutants::is_on(Mutant::UninstalledNotCounted)).sum();
     let mut is_wanted = false;
     for (limit, max) in limits.into_iter().enumerate() {
         let Some(max) = max else { continue };

@@ -7,18 +7,23 @@ use shardmaster::tenants::TenantTable;
 use super::accounts::Accounts;
 use crate::usage::Usage;
 
-/// The first read of a round: the growth that a group may still cause. Lists are in the order of the table.
+/// The first read of a round: the growth that a group may still cause. Amounts are in the order of the table.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
 pub struct Counters {
     /// The accounts.
     pub accounts: Accounts,
     /// The writes that this group has committed, and that other groups may not have installed yet.
-    pub uninstalled: Vec<Usage>,
+    pub pending: Vec<PendingWrite>,
+    /// Those that didn't fit into that list. Each counts as a new key.
+    pub unlisted: Vec<Usage>,
     /// The shards that the group owns.
     pub shards: Vec<(ShardId, Epoch)>,
     /// The recent reads and writes. They aren't replicated, so the answering node adds them.
     pub demand: Vec<[Demand; 2]>,
 }
+
+/// A key, and the length of its new value. Only the key's group can tell how much it grows.
+pub type PendingWrite = (Vec<u8>, usize);
 
 /// A tenant's recent use of a rate in one group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Encode, Decode)]
@@ -36,6 +41,8 @@ pub struct GroupUsage {
     pub table: TenantTable,
     /// The usage of each, and finally that of all other keys.
     pub tenants: Vec<Usage>,
+    /// The growth of each if the pending writes of the query were installed now.
+    pub uninstalled: Vec<Usage>,
     /// The shards that the group owns.
     pub shards: Vec<(ShardId, Epoch, Usage)>,
 }

@@ -17,5 +17,5 @@ mod shares;
 pub use accounts::{Account, Accounts, Allowance, Grant, GrantNumber, MILLI, QuotaCommand};
 pub(crate) use charge::{apply_single, charge_writes};
 pub use coordinator::{Coordinator, Message, Outcome, total_usage};
-pub use messages::{Counters, Demand, GroupUsage, QuotaRefusal, RefusalReason};
+pub use messages::{Counters, Demand, GroupUsage, PendingWrite, QuotaRefusal, RefusalReason};
 pub(crate) use read::{counters, usage};

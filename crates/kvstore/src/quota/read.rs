@@ -1,14 +1,19 @@
 //! Measures a group. Usage is computed from the trees of the shards, so no move or restore can make it wrong.
 
-use super::messages::{Counters, GroupUsage};
+use super::messages::{Counters, GroupUsage, PendingWrite};
+use crate::key::shard_of;
 use crate::store::Store;
 use crate::txn::{Decision, RecordState};
 use crate::usage::Usage;
 
-/// The accounts, and the committed writes that other groups may still install. Each of those counts as a new key.
+/// Maximum size of the list of pending writes, in bytes.
+const PENDING_BYTES_MAX: usize = 256 << 10;
+
+/// The accounts, and the committed writes that other groups may still install.
 pub(crate) fn counters(store: &Store) -> Counters {
     let accounts = store.quotas.as_ref().clone();
-    let mut uninstalled = vec![Usage::default(); accounts.accounts.len()];
+    let (mut listed, mut bytes) = (Vec::new(), 0);
+    let mut unlisted = vec![Usage::default(); accounts.accounts.len()];
     for (_, record) in store.owned_copies().flat_map(|copy| copy.shard.txns().records()) {
         let RecordState::Decided { pending } = &record.state else { continue };
         for decision in pending.values() {
@@ -16,20 +21,33 @@ pub(crate) fn counters(store: &Store) -> Counters {
                 continue;
             };
             for (key, value) in writes {
-                if let Some(tenant) = accounts.limited(key) {
-                    uninstalled[tenant] += Usage::of(key, value.as_ref().map(Vec::len));
+                let Some((tenant, value)) = accounts.limited(key).zip(value.as_ref()) else { continue };
+                bytes += key.len() + size_of::<usize>();
+                if bytes <= PENDING_BYTES_MAX {
+                    listed.push((key.clone(), value.len()));
+                } else {
+                    unlisted[tenant] += Usage::of(key, Some(value.len()));
                 }
             }
         }
     }
     let shards = store.owned_copies().map(|copy| (copy.shard.id(), copy.epoch)).collect();
-    Counters { accounts, uninstalled, shards, demand: Vec::new() }
+    Counters { accounts, pending: listed, unlisted, shards, demand: Vec::new() }
 }
 
 /// The usage by tenant and by shard.
-pub(crate) fn usage(store: &Store) -> GroupUsage {
+pub(crate) fn usage(store: &Store, pending: &[PendingWrite]) -> GroupUsage {
     let table = store.quotas.table.clone();
     let mut tenants = vec![Usage::default(); table.tenants.len()];
+    let mut uninstalled = tenants.clone();
+    for (key, length) in pending {
+        if let Some((tenant, copy)) =
+            table.index_of(key).zip(store.owned_copy(shard_of(key, store.shard_count())))
+        {
+            let present = copy.shard.data().pairs.get(key).map(|value| value.usage(key));
+            uninstalled[tenant] += Usage::of(key, Some(*length)) - present.unwrap_or_default();
+        }
+    }
     let mut shards = Vec::new();
     for copy in store.owned_copies() {
         let pairs = &copy.shard.data().pairs;
@@ -40,5 +58,5 @@ pub(crate) fn usage(store: &Store) -> GroupUsage {
     }
     let all: Usage = shards.iter().map(|(.., usage)| *usage).sum();
     tenants.push(all - tenants.iter().copied().sum());
-    GroupUsage { table, tenants, shards }
+    GroupUsage { table, tenants, uninstalled, shards }
 }

@@ -9,6 +9,7 @@ use kvstore::handoff::{Chunk, CopyPosition, HandoffCommand, Item, Position};
 use kvstore::limits::Limits;
 use kvstore::mirror::{self, Action, Era, MirrorCommand, Pair, RoleChange, Side};
 use kvstore::query::{Change, ChangeKind};
+use kvstore::quota::{Grant, GrantNumber, QuotaCommand};
 use kvstore::store::Store;
 use kvstore::txn::{Compare, Condition, Relation, Txn, TxnOp};
 use paxos::codec;
@@ -18,6 +19,7 @@ use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::StateMachine;
 use shardmaster::ids::{Epoch, GroupRef};
 use shardmaster::orders::Order;
+use shardmaster::tenants::{Tenant, TenantTable};
 
 use crate::common::{SHARDS, apply_bytes, batch_of, between_groups, key, request, store};
 
@@ -120,6 +122,16 @@ pub(crate) fn entries() -> Vec<Vec<u8>> {
     let changes = [RoleChange::Pause(300), RoleChange::Promote(era, 900), RoleChange::Unpair(3)];
     entries.extend([Action::Stage(part.into()), Action::Install(1), Action::Depose(era)].map(of_mirror));
     entries.extend(changes.map(|change| of_mirror(Action::Change(1, change))));
+    let tenants =
+        vec![Tenant { name: "t".into(), prefix: "k".into(), storage: [Some(9); 2], rates: [None; 2] }].into();
+    let quotas = [
+        QuotaCommand::Install(GrantNumber { term: 1, step: 1 }, TenantTable { version: 1, tenants }),
+        QuotaCommand::Grant(
+            GrantNumber { term: 1, step: 2 },
+            vec![Grant { storage: [(5, false); 2], rates: [0; 2] }],
+        ),
+    ];
+    entries.extend(quotas.map(|command| between_groups(GroupCommand::Quota(command))));
     let chunk = Chunk { shard, epoch, from, to, items, left: 2, changes_end: 9, seal: None };
     entries.push(between_groups(HandoffCommand::Chunk(chunk.into())));
     entries.push(between_groups(watch()));

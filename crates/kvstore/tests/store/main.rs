@@ -12,6 +12,7 @@ mod exactly_once;
 mod expiry;
 mod mirror;
 mod operations;
+mod quotas;
 mod salvage;
 mod scan;
 mod snapshots;

@@ -157,7 +157,7 @@ fn snapshots_of_other_limits_or_versions_are_refused_by_name() {
     assert_eq!(refused.0, "written with different replicated limits");
     let mut pages = pages(&store);
     pages[0].body[0] = 9;
-    assert_eq!(restore(small_limits(), pages).unwrap_err().0, "version 9, this release reads 7");
+    assert_eq!(restore(small_limits(), pages).unwrap_err().0, "version 9, this release reads 8");
     assert_eq!(restore(small_limits(), vec![]).unwrap_err().0, "no header");
 }
 

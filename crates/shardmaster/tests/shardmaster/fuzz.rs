@@ -18,6 +18,7 @@ use shardmaster::master::Master;
 use shardmaster::orders::Report;
 use shardmaster::query::{Answer, Query};
 use shardmaster::refusal::Refusal;
+use shardmaster::tenants::{Tenant, TenantCommand};
 
 fn commands() -> Vec<Command> {
     let from = GroupRef { group: GroupId(1), generation: Generation(1) };
@@ -37,6 +38,11 @@ fn commands() -> Vec<Command> {
         Command::ReplaceNode { old: NodeId(3), new: NodeId(5) },
         Command::Place { changes: Vec::new(), removes: Some(NodeId(5)) },
         Command::SetPinned { group: GroupId(1), pinned: true },
+        Command::Tenants(TenantCommand::Replace(
+            0,
+            vec![Tenant { name: "t".into(), prefix: "t".into(), ..Tenant::default() }],
+        )),
+        Command::Tenants(TenantCommand::BeginTerm(7)),
         Command::ReportMembers {
             group_ref: from,
             present: Membership::first(Voters::new([NodeId(1)])),

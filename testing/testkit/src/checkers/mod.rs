@@ -11,6 +11,7 @@ mod p10;
 mod p11;
 mod p12;
 mod p14;
+mod p16;
 mod p2;
 mod p3;
 mod p4;
@@ -49,6 +50,7 @@ pub use p10::P10;
 pub use p11::P11;
 pub use p12::P12;
 pub use p14::P14;
+pub use p16::P16;
 pub use reference::Reference;
 
 use crate::figures::Figures;

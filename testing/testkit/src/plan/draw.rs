@@ -103,8 +103,18 @@ pub fn draw(seed: u64) -> Plan {
     let mut clients = clients(rng);
     clients.extend(lender(seed));
     clients.extend(holders(seed));
-    let mut plan =
-        Plan { seed, shape, network, log, timeout_ms, calm_ms, is_mirrored: false, events, clients };
+    let mut plan = Plan {
+        seed,
+        shape,
+        network,
+        log,
+        timeout_ms,
+        calm_ms,
+        is_mirrored: false,
+        has_tenants: false,
+        events,
+        clients,
+    };
     // Most later seeds also have watchers, renewals, snapshots and clocks that jump. They have a generator of their own, and
     // the seeds in `tests/fixtures/seeds.txt` keep their plans.
     if seed >= CHANGING_MEMBERS && seed % 4 != 2 {

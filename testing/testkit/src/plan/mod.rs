@@ -30,6 +30,8 @@ pub struct Plan {
     pub calm_ms: u64,
     /// Whether the cluster is mirrored to a second one. The seed decides the faults of that one, and the switchovers.
     pub is_mirrored: bool,
+    /// Whether further clients write into tenants with small limits.
+    pub has_tenants: bool,
     /// The events, by time.
     pub events: Vec<Event>,
     /// The steps of each client, in order.

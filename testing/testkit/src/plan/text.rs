@@ -16,7 +16,8 @@
 //! between nodes. `keep` is the amount of log that a node keeps in memory for lagging replicas, and
 //! `checkpoint` the size of the log at which it writes a checkpoint, both in bytes. `patience` is the timeout
 //! of a client's operation. At `calm` all faults end. `spares=1` in the line `cluster` adds a node without
-//! replicas. The line `mirror` adds a second cluster, with switchovers between the two.
+//! replicas. The line `mirror` adds a second cluster, with switchovers between the two. The line `tenants`
+//! adds clients that write into tenants with small limits.
 //!
 //! # Events
 //!
@@ -169,6 +170,9 @@ impl fmt::Display for Plan {
         let Log { keep_bytes, checkpoint_bytes } = self.log;
         writeln!(f, "log keep={keep_bytes} checkpoint={checkpoint_bytes}")?;
         writeln!(f, "patience {}ms\ncalm {}ms", self.timeout_ms, self.calm_ms)?;
+        if self.has_tenants {
+            writeln!(f, "tenants")?;
+        }
         if self.is_mirrored {
             writeln!(f, "mirror")?;
         }
@@ -381,6 +385,7 @@ struct Draft {
     timeout_ms: Option<u64>,
     calm_ms: Option<u64>,
     is_mirrored: bool,
+    has_tenants: bool,
     events: Vec<Event>,
     clients: std::collections::BTreeMap<u32, Vec<Step>>,
 }
@@ -396,6 +401,7 @@ impl Draft {
             "patience" => self.timeout_ms = Some(words.with_unit("ms")?),
             "calm" => self.calm_ms = Some(words.with_unit("ms")?),
             "mirror" => self.is_mirrored = true,
+            "tenants" => self.has_tenants = true,
             "at" => self.events.push(event(words)?),
             "client" => {
                 let client = with_unit(words.word()?, ":")?;
@@ -407,11 +413,33 @@ impl Draft {
     }
 
     fn finish(self) -> Option<Plan> {
-        let Draft { seed, shape, network, log, timeout_ms, calm_ms, is_mirrored, mut events, clients } = self;
+        let Draft {
+            seed,
+            shape,
+            network,
+            log,
+            timeout_ms,
+            calm_ms,
+            is_mirrored,
+            has_tenants,
+            mut events,
+            clients,
+        } = self;
         events.sort_by_key(|event| event.at_ms);
         let (seed, shape, network) = (seed?, shape?, network?);
         let (log, timeout_ms, calm_ms) = (log?, timeout_ms?, calm_ms?);
-        Some(Plan { seed, shape, network, log, timeout_ms, calm_ms, is_mirrored, events, clients })
+        Some(Plan {
+            seed,
+            shape,
+            network,
+            log,
+            timeout_ms,
+            calm_ms,
+            is_mirrored,
+            has_tenants,
+            events,
+            clients,
+        })
     }
 }
 

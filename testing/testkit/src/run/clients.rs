@@ -34,7 +34,7 @@ pub(super) struct Clients {
     /// All keys in the plan.
     pub(super) keys: BTreeSet<String>,
     pub(super) snapshots: Snapshots,
-    working: JoinSet<()>,
+    pub(super) working: JoinSet<()>,
 }
 
 impl Calls {

@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::observer::RunObserver;
 use crate::plan::{Action, Plan};
+use crate::run::tenants::Tenants;
 
 /// Maximum time until a new cluster serves.
 const READY_WITHIN: Duration = Duration::from_secs(20);
@@ -61,6 +62,7 @@ pub(super) struct Cluster {
     pub(super) changes_members: bool,
     /// Whether the plan lets clocks jump.
     pub(super) has_jumps: bool,
+    has_tenants: bool,
     /// Pending requests to the shardmaster.
     orders: Mutex<JoinSet<()>>,
 }
@@ -81,6 +83,7 @@ impl Cluster {
                 .iter()
                 .any(|event| matches!(event.action, Action::Members(..) | Action::Replace { .. })),
             has_jumps: plan.events.iter().any(|event| matches!(event.action, Action::Jump(..))),
+            has_tenants: plan.has_tenants,
             orders: Mutex::default(),
         }
     }
@@ -107,6 +110,9 @@ impl Cluster {
                 return Err(error);
             }
             sleep(POLL).await;
+        }
+        if self.has_tenants {
+            Tenants::create(self, self.seed).await?;
         }
         Ok(())
     }

@@ -9,6 +9,7 @@ mod holders;
 mod mirror;
 mod panics;
 mod snapshots;
+mod tenants;
 mod watchers;
 
 use std::sync::Arc;
@@ -24,7 +25,7 @@ use testcluster::Supervisor;
 
 pub use panics::note as note_panics;
 
-use crate::checkers::{Canary, Checkers};
+use crate::checkers::{Canary, Checkers, P16};
 use crate::figures::Figures;
 use crate::observation::Observation;
 use crate::observer::{RunObserver, Trace};
@@ -71,6 +72,7 @@ pub fn run(plan: &Plan, options: &Options) -> Report {
     if backup.is_some() && report.violation.is_none() {
         let mut plan = plan.clone();
         plan.clients.clear();
+        plan.has_tenants = false;
         plan.shape.groups = plan.shape.shards.min(plan.shape.groups + 1);
         let (second, _) = run_cluster(&plan, options, backup);
         report.figures.add(&Figures { runs: 0, ..second.figures });
@@ -131,6 +133,9 @@ fn checkers(plan: &Plan, options: &Options, awaits_backup: bool) -> Checkers {
     let genesis = genesis.expect("a plan has at least one shard a group");
     let mut checkers = Checkers::new(if awaits_backup { genesis.awaiting_backup() } else { genesis });
     checkers.is_mirrored = plan.is_mirrored;
+    if plan.has_tenants {
+        checkers.push(Box::<P16>::default());
+    }
     if options.canary {
         checkers.push(Box::new(Canary));
     }
@@ -148,6 +153,13 @@ async fn through(plan: &Plan, observer: &Arc<RunObserver>, restored: Option<Back
         let mut clients = Clients::begin(plan, &cluster).await;
         if let Some(restored) = restored {
             clients.restore(restored, cluster.clone());
+        }
+        if plan.has_tenants {
+            clients.working.spawn(tenants::Tenants::run(
+                cluster.clone(),
+                clients.recorder.clone(),
+                plan.seed,
+            ));
         }
         let snapshots = clients.snapshots.clone();
         let healed_us = Faults::new(plan, &world, &cluster, &mut supervisor).run().await;

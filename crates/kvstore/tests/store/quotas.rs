@@ -1,0 +1,137 @@
+//! The growth that a group charges to a tenant, and its allowances after a change of the table (P16).
+
+use kvstore::command::{Op, Refusal, Reply};
+use kvstore::entry::GroupCommand;
+use kvstore::limits::Limits;
+use kvstore::query::{Answer, Query};
+use kvstore::quota::{Allowance, Grant, GrantNumber, QuotaCommand};
+use kvstore::store::Store;
+use kvstore::txn::{Txn, TxnOp};
+use paxos::codec;
+use paxos::ids::LogTime;
+use paxos::rsm::batch::BatchBuilder;
+use paxos::rsm::formats::Formats;
+use paxos::rsm::state_machine::StateMachine;
+use proptest::prelude::*;
+use shardmaster::tenants::{Tenant, TenantTable};
+
+use crate::common::{append, apply_bytes, between_groups, cas, delete, incr, put, request, store};
+
+#[derive(Clone)]
+struct Group {
+    store: Store,
+    entries: u64,
+}
+
+impl Group {
+    fn new() -> Group {
+        let mut group =
+            Group { store: store(Limits { value_bytes_max: 5, ..Limits::default() }), entries: 1 };
+        group.install([Some(1000); 2]);
+        group.grant(1000);
+        group
+    }
+
+    fn log(&mut self, entry: &[u8]) -> Reply {
+        self.entries += 1;
+        let mut batch = BatchBuilder::default();
+        batch.push(entry);
+        batch.need(Formats::NEWEST);
+        apply_bytes(&mut self.store, &batch.finish(LogTime(0))).remove(0).1
+    }
+
+    fn command(&mut self, command: impl FnOnce(GrantNumber) -> QuotaCommand) {
+        self.log(&between_groups(GroupCommand::Quota(command(GrantNumber { term: 1, step: self.entries }))));
+    }
+
+    fn install(&mut self, storage: [Option<u64>; 2]) {
+        let tenants =
+            vec![Tenant { name: "t".into(), prefix: "{t}".into(), storage, rates: [None; 2] }].into();
+        self.command(|number| QuotaCommand::Install(number, TenantTable { version: number.step, tenants }));
+    }
+
+    fn grant(&mut self, ceiling: u64) {
+        self.command(|number| {
+            QuotaCommand::Grant(number, vec![Grant { storage: [(ceiling, ceiling == 0); 2], rates: [0; 2] }])
+        });
+    }
+
+    fn write(&mut self, op: Op) -> Reply {
+        self.log(&codec::encode(&request(1, self.entries, 0, 0, op)))
+    }
+
+    fn allowances(&self) -> [Allowance; 2] {
+        let Answer::Accounts(accounts) = self.store.query(&Query::Accounts) else { panic!() };
+        accounts.accounts[0].allowances
+    }
+
+    fn scan(&self) -> [u64; 2] {
+        let pairs = self
+            .store
+            .shards()
+            .flat_map(|shard| self.store.copy_pairs(shard))
+            .filter(|(pair, _)| pair.key.starts_with(b"{t}"));
+        pairs.fold([0, 0], |[keys, bytes], (pair, _)| {
+            [keys + 1, bytes + (pair.key.len() + pair.value.len()) as u64]
+        })
+    }
+}
+
+fn op() -> impl Strategy<Value = Op> {
+    let key = || prop::sample::select(&["{t}a", "{t}bb", "other"][..]);
+    let txn = |then| Op::Txn(Box::new(Txn { then, ..Txn::default() }));
+    (0..11, key(), key(), prop::sample::select(&["", "9", "abc", "too long"][..])).prop_map(
+        move |(kind, key, other, value)| match kind {
+            0 => put(key, value),
+            1 => append(key, value),
+            2 => delete(key),
+            3 => cas(key, None, value),
+            4 => cas(key, Some("9"), value),
+            5 => incr(key, 1),
+            6 => Op::PutFor { key: key.into(), value: value.into(), ttl_ms: 9 },
+            7 => Op::Claim { key: key.into(), value: value.into(), ttl_ms: 9 },
+            8 => Op::Expire { key: key.into(), ttl_ms: Some(9) },
+            9 => txn(vec![TxnOp::Copy { key: key.into(), from: other.into() }]),
+            _ => txn(vec![
+                TxnOp::Delete { key: other.into() },
+                TxnOp::Put { key: key.into(), value: value.into() },
+            ]),
+        },
+    )
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
+    #[test]
+    fn exactly_the_growth_is_charged_and_a_full_tenant_can_do_all_else(ops in prop::collection::vec(op(), 30)) {
+        let mut group = Group::new();
+        for op in ops {
+            let mut full = group.clone();
+            full.grant(0);
+            let (before, allowances) = (group.scan(), group.allowances());
+            let reply = group.write(op.clone());
+            let growth = [0, 1].map(|limit| group.scan()[limit].saturating_sub(before[limit]));
+            prop_assert_eq!([0, 1].map(|limit| group.allowances()[limit].spent - allowances[limit].spent), growth);
+            let hash = full.store.state_hash();
+            match full.write(op) {
+                Reply::Refused(Refusal::Quota(_)) => prop_assert!(growth != [0, 0] && full.store.state_hash() == hash),
+                other => prop_assert_eq!((other, growth), (reply, [0, 0])),
+            }
+        }
+    }
+}
+
+#[test]
+fn an_allowance_survives_only_a_limit_that_stays_or_rises() {
+    let left_after = |limits: &[Option<u64>]| {
+        let mut group = Group::new();
+        for limit in limits {
+            group.install([*limit, Some(1000)]);
+        }
+        group.allowances().map(|allowance| allowance.left())
+    };
+    assert_eq!(left_after(&[Some(1001)]), [1000, 1000]);
+    assert_eq!(left_after(&[Some(999)]), [0, 1000]);
+    assert_eq!(left_after(&[None, Some(1000)]), [0, 1000]);
+}

@@ -1,0 +1,344 @@
+//! The limits of tenants (P16) and their fairness. `TENANT_KEYS` sets the size of the bulk load.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use client::{ClaimOptions, Client, ClientOptions, Consistency, Error, Outcome, ScanOptions, Transaction};
+use testcluster::TestCluster;
+use tests::cluster::{assert_virtual_time, connect, lead, on_processes, simulated, until};
+use tests::mirror::Mirror;
+use tests::nodes::{Nodes, Plan, TIMEOUT};
+use tests::work::{self, env_or, runtime};
+use tests::{Demo, kvctl, manual};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+use tonic::Code;
+use wire::v1::kv_client::KvClient;
+use wire::v1::{GetRequest, PutRequest, Tenant};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const SECOND: Duration = Duration::from_secs(1);
+
+fn shop() -> Tenant {
+    Tenant { name: "shop".into(), prefix: "shop/".into(), ..Tenant::default() }
+}
+
+/// Repeats a call until it returns something.
+async fn eventually<T>(what: &str, mut call: impl AsyncFnMut() -> Option<T>) -> T {
+    let began = Instant::now();
+    loop {
+        if let Some(result) = call().await {
+            return result;
+        }
+        assert!(began.elapsed() < TIMEOUT, "not within {TIMEOUT:?}: {what}");
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn set(client: &Client, tenants: &[Tenant]) {
+    let master = client.shardmaster();
+    let change =
+        async || master.set_tenants(master.tenants(false).await.ok()?.version, tenants, false).await.ok();
+    assert!(eventually("the table is stored", change).await);
+    eventually("all groups have it", async || {
+        master.tenants(false).await.ok().filter(|table| table.waiting.is_empty())
+    })
+    .await;
+}
+
+async fn start(tenant: Tenant) -> (TestCluster, Client) {
+    // A new leader begins with a full burst.
+    let cluster =
+        simulated().shards(8).configure(|config| config.spread_leaders = false).start().await.unwrap();
+    let client = connect(&cluster, TIMEOUT).await;
+    set(&client, &[tenant]).await;
+    (cluster, client)
+}
+
+/// Checks that the computed usage equals a scan. Returns the number of keys.
+async fn checked_keys(client: &Client) -> u64 {
+    let (mut scan, mut found) = (client.scan(b"shop/", ScanOptions::default()), Vec::new());
+    while let Some(page) = scan.next_page().await.unwrap() {
+        found.extend(page.iter().map(|pair| (pair.key.len() + pair.value.len()) as u64));
+    }
+    let usage = eventually("usage", async || {
+        client.shardmaster().tenants(true).await.ok()?.storage.into_iter().next()
+    })
+    .await;
+    assert_eq!((usage.keys, usage.bytes), (found.len() as u64, found.iter().sum()));
+    usage.keys
+}
+
+/// Callers that repeat a call with new numbers until the tenant is full.
+struct Load {
+    callers: JoinSet<()>,
+    done: Arc<AtomicU64>,
+}
+
+impl Load {
+    fn start<F>(
+        client: &Client,
+        callers: u64,
+        call: impl Fn(Client, u64) -> F + Copy + Send + 'static,
+    ) -> Load
+    where
+        F: Future<Output = Result<(), Error>> + Send,
+    {
+        let mut load = Load { callers: JoinSet::new(), done: Arc::default() };
+        for caller in 0..callers {
+            let (client, done) = (client.clone(), load.done.clone());
+            load.callers.spawn(async move {
+                for number in (caller..).step_by(callers as usize) {
+                    match call(client.clone(), number).await {
+                        Ok(()) => done.fetch_add(1, Ordering::Relaxed),
+                        Err(error) if error.is_quota_exceeded() => return,
+                        Err(error) => panic!("{error}"),
+                    };
+                }
+            });
+        }
+        load
+    }
+
+    fn puts(client: &Client, callers: u64, prefix: &'static str) -> Load {
+        Load::start(client, callers, move |client, number| async move {
+            client.put(format!("{prefix}{number}").as_bytes(), b"x").await.map(drop)
+        })
+    }
+
+    fn done(&self) -> u64 {
+        self.done.load(Ordering::Relaxed)
+    }
+
+    /// Calls per second of virtual time, once the burst is used up.
+    async fn rate(self) -> u64 {
+        sleep(2 * SECOND).await;
+        let before = self.done();
+        sleep(4 * SECOND).await;
+        (self.done() - before) / 4
+    }
+}
+
+async fn fill_under_faults(cluster: TestCluster, limit: u64, callers: u64) {
+    let client = connect(&cluster, TIMEOUT).await;
+    set(&client, &[Tenant { max_keys: Some(limit), ..shop() }]).await;
+    let load = Load::puts(&client, callers, "shop/");
+    client.shardmaster().join(3, &cluster.nodes(), false).await.unwrap();
+    for (group, tenths) in [(1, 1), (0, 4), (2, 7)] {
+        until("the load goes on", || load.done() >= limit * tenths / 10).await;
+        let leader = cluster.wait().leader(group).await.unwrap();
+        println!("n{leader} is killed at {} keys", load.done());
+        let _crash = cluster.crash(leader).await.unwrap();
+        client.shardmaster().move_shards(&[0, 1, 2], 1 + group % 2, false).await.unwrap();
+        cluster.heal().await.unwrap();
+    }
+    load.callers.join_all().await;
+    assert_eq!((checked_keys(&client).await, load.done.load(Ordering::Relaxed)), (limit, limit));
+
+    let first = client.scan(b"shop/", ScanOptions::default()).next_page().await.unwrap().unwrap();
+    client.delete(&first[0].key).await.unwrap();
+    let began = Instant::now();
+    eventually("a put", async || client.put(b"shop/new", b"x").await.ok()).await;
+    assert_virtual_time(&cluster, "from a delete to the next put", began.elapsed(), 5 * SECOND);
+}
+
+#[tokio::test]
+async fn a_bulk_load_ends_exactly_at_its_limit() {
+    fill_under_faults(simulated().shards(8).start().await.unwrap(), 500, 16).await;
+}
+
+#[tokio::test]
+#[ignore = "slow: kills three leaders under 256 callers"]
+async fn a_bulk_load_on_processes_ends_exactly_at_its_limit() {
+    fill_under_faults(on_processes().start().await.unwrap(), env_or("TENANT_KEYS", 10_000), 256).await;
+}
+
+#[tokio::test]
+async fn a_tenant_in_one_shard_gets_its_whole_limit_and_keeps_its_data_under_a_lower_one() {
+    let (_cluster, client) = start(Tenant { max_keys: Some(50), ..shop() }).await;
+    Load::puts(&client, 1, "shop/{tag}").callers.join_all().await;
+    set(&client, &[Tenant { max_keys: Some(10), ..shop() }]).await;
+    let error = client.put(b"shop/new", b"x").await.unwrap_err();
+    assert_eq!(
+        (error.code(), error.outcome, error.is_temporary()),
+        ("QUOTA_EXCEEDED", Outcome::NotExecuted, false)
+    );
+    assert_eq!(error.message, "tenant \"shop\" has reached its limit of 10 keys");
+    client.put(b"shop/{tag}0", b"longer").await.unwrap();
+    // Some of these are coordinated by another group, which must read the key to know that it exists.
+    for home in ["a", "b", "c", "d"] {
+        client.transact(Transaction::new().get(home).append("shop/{tag}1", "x")).await.unwrap();
+        let error =
+            client.transact(Transaction::new().put(home, "x").put("shop/new", "x")).await.unwrap_err();
+        assert!(
+            error.is_quota_exceeded()
+                && client.get(home.as_bytes(), Consistency::Lease).await.unwrap().is_none()
+        );
+    }
+    assert_eq!(checked_keys(&client).await, 50);
+    set(&client, &[]).await;
+    client.put(b"shop/new", b"x").await.unwrap();
+}
+
+#[tokio::test]
+#[ignore = "slow: simulates half a minute"]
+async fn a_tenant_gets_its_rates_wherever_its_keys_are_and_keeps_its_lock() {
+    let (cluster, client) = start(Tenant { write_rate: Some(100), read_rate: Some(200), ..shop() }).await;
+    client.put(b"shop/large", &[0; 16 << 10]).await.unwrap();
+    let spread = Load::puts(&client, 32, "shop/").rate().await;
+    lead(&cluster, 1, cluster.wait().leader(1).await.unwrap() % 3 + 1).await;
+    let tagged = Load::puts(&client, 32, "shop/{tag}").rate().await;
+    let get =
+        |client: Client, _| async move { client.get(b"shop/large", Consistency::Lease).await.map(drop) };
+    let large = Load::start(&client, 8, get).rate().await;
+    assert!(
+        [spread, tagged, 2 * large].iter().all(|rate| (85..=115).contains(rate)),
+        "{spread}, {tagged}, {large}"
+    );
+
+    // This debt takes longer to pay off than the lock lives.
+    set(&client, &[Tenant { write_rate: Some(1), ..shop() }]).await;
+    let options = ClientOptions { timeout: 12 * SECOND, in_flight_max: 1, ..ClientOptions::default() };
+    let holder = cluster.client_with(options).await.unwrap();
+    let lock = holder.lock(b"shop/lock", ClaimOptions { ttl: 9 * SECOND, wait: TIMEOUT }).await.unwrap();
+    client.put(b"shop/{shop/lock}", &[0; 200 << 10]).await.unwrap();
+    let error = holder.put(b"shop/{shop/lock}", b"").await.unwrap_err();
+    assert_eq!(
+        (error.code(), error.outcome, error.is_temporary()),
+        ("THROTTLED", Outcome::NotExecuted, true)
+    );
+    set(&client, &[]).await;
+    let began = Instant::now();
+    assert!(lock.release().await.unwrap());
+    assert_virtual_time(&cluster, "a write after the removal", began.elapsed(), 2 * SECOND);
+}
+
+#[tokio::test]
+async fn transfers_between_groups_take_no_room() {
+    let (_cluster, client) = start(Tenant { max_keys: Some(25), ..shop() }).await;
+    let routing = client.routing().await;
+    let tags: &[String; 2] = Box::leak(Box::new([1, 2].map(|group| tests::key_of_group(&routing, group, 0))));
+    let load = Load::start(&client, 12, move |client, number| async move {
+        let [from, to] = tags.each_ref().map(|tag| format!("shop/{{{tag}}}{}", number % 12));
+        client.transact(Transaction::new().incr(from, -1).incr(to, 1)).await.map(drop)
+    });
+    eventually("all accounts exist", async || {
+        client.shardmaster().tenants(true).await.ok().filter(|table| table.storage[0].keys == 24)
+    })
+    .await;
+    sleep(SECOND).await;
+    let began = Instant::now();
+    client.put(b"shop/last", b"").await.unwrap();
+    assert!(began.elapsed() < SECOND && load.done() > 100);
+}
+
+#[tokio::test]
+async fn a_burst_of_large_reads_gets_no_more_than_the_rate_allows() {
+    let (_cluster, client) = start(Tenant { read_rate: Some(200), ..shop() }).await;
+    client.put(b"shop/large", &[0; 400 << 10]).await.unwrap();
+    let load = Load::start(&client, 50, |client, _| async move {
+        client.get(b"shop/large", Consistency::Lease).await.map(drop)
+    });
+    sleep(3 * SECOND).await;
+    assert!((2..=10).contains(&load.done()), "{}", load.done());
+}
+
+#[tokio::test]
+async fn unary_calls_get_the_same_refusals_at_every_node() {
+    let (cluster, client) = start(shop()).await;
+    client.put(b"shop/a", &[0; 60 << 10]).await.unwrap();
+    set(&client, &[Tenant { max_bytes: Some(1), read_rate: Some(1), ..shop() }]).await;
+    client.get(b"shop/a", Consistency::Lease).await.unwrap();
+    for endpoint in cluster.endpoints() {
+        let mut node = KvClient::new(cluster.access().channel(&endpoint, TIMEOUT).await.unwrap());
+        let full = node.put(PutRequest { key: "shop/b".into(), ..PutRequest::default() }).await.unwrap_err();
+        let throttled =
+            node.get(GetRequest { key: "shop/a".into(), ..GetRequest::default() }).await.unwrap_err();
+        assert_eq!(throttled.metadata().get("grpc-retry-pushback-ms").unwrap(), "1001");
+        for (status, code, name) in
+            [(full, Code::ResourceExhausted, "QUOTA_EXCEEDED"), (throttled, Code::Unavailable, "THROTTLED")]
+        {
+            let metadata = ["synod-code", "synod-tenant", "synod-outcome"]
+                .map(|key| status.metadata().get(key).unwrap().to_str().unwrap());
+            assert_eq!((status.code(), metadata), (code, [name, "shop", "not executed"]));
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_quiet_tenant_passes_the_queue_of_a_noisy_one() {
+    let builder = simulated().groups(1).shards(8).configure(|config| {
+        config.bounds.batch_bytes = 8 << 10;
+        config.bounds.piece_bytes = 8 << 10;
+    });
+    let cluster = builder.start().await.unwrap();
+    let (noisy, quiet) = (connect(&cluster, TIMEOUT).await, connect(&cluster, TIMEOUT).await);
+    let mut overtakers = Vec::new();
+    for tenants in [vec![], vec![shop()]] {
+        set(&quiet, &tenants).await;
+        sleep(SECOND).await;
+        quiet.put(b"quiet", b"").await.unwrap();
+        let load =
+            Load::start(
+                &noisy,
+                200,
+                |client, _| async move { client.put(b"shop/a", &[0; 2000]).await.map(drop) },
+            );
+        until("the load runs", || load.done() > 0).await;
+        let before = load.done();
+        quiet.put(b"quiet", b"").await.unwrap();
+        overtakers.push(load.done() - before);
+    }
+    assert!(overtakers[0] > 150 && overtakers[1] < 50, "{overtakers:?}");
+}
+
+#[test]
+#[ignore = "slow: starts three clusters"]
+fn usage_equals_a_scan_after_expiry_a_restore_and_a_switchover() {
+    let (first, runtime) = (Demo::start(&["--shards", "16"]), runtime());
+    let [restored, secondary] = ["true", "false"].map(|awaits| {
+        let mut nodes = Nodes::plan(Plan::new(1).with(&format!("--awaits_backup={awaits}")));
+        nodes.start_all();
+        nodes
+    });
+    let tenants = [Tenant { max_keys: Some(300), ..shop() }];
+    let assert_full = |endpoints| {
+        runtime.block_on(async {
+            let client = work::connect(endpoints).await;
+            set(&client, &tenants).await;
+            assert_eq!(checked_keys(&client).await, 300);
+            assert!(client.put(b"shop/new", b"").await.unwrap_err().is_quota_exceeded());
+        });
+    };
+    runtime.block_on(async {
+        let client = work::connect(first.endpoints()).await;
+        set(&client, &tenants).await;
+        client.put_for(b"shop/long", b"x", 3600 * SECOND).await.unwrap();
+        client.put(b"shop/short", b"x").await.unwrap();
+        Load::puts(&client, 8, "shop/").callers.join_all().await;
+        client.put_for(b"shop/short", b"x", SECOND / 10).await.unwrap();
+        eventually("expiry makes room", async || client.put(b"shop/last", b"x").await.ok()).await;
+    });
+    assert_full(first.endpoints());
+
+    let backup = first.dir().join("backup").display().to_string();
+    first.ok(&["backup", "create", &backup]);
+    kvctl(&restored.endpoints(), &["backup", "restore", &backup]);
+    assert_full(restored.endpoints());
+
+    let mirror = Mirror::new(&restored.endpoints(), &secondary.endpoints());
+    let _run = mirror.start();
+    mirror.switch_to("target");
+    assert_full(secondary.endpoints());
+}
+
+#[test]
+#[ignore = "slow: runs twenty commands"]
+fn the_page_about_tenants_works_as_written() {
+    let (page, demo, dir) =
+        (include_str!("../../docs/how-to/tenants.md"), Demo::start(&[]), tempfile::tempdir().unwrap());
+    let script = format!("export KVCTL_DEMO='{}'\n{}", demo.dir().display(), manual::blocks(page, "sh"));
+    manual::run(page, &script, dir.path());
+    assert!(std::fs::read_to_string(dir.path().join("usage.html")).unwrap().contains("shop"));
+}
