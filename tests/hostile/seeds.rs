@@ -207,6 +207,10 @@ fn admin() -> Vec<Call> {
         call("/synod.v1.Admin/TransferLeader", vec![transfer.encode_to_vec()]),
         call("/synod.v1.Admin/Transactions", vec![Vec::new()]),
         call("/synod.v1.Admin/Activity", vec![Vec::new()]),
+        call(
+            "/synod.v1.Admin/Usage",
+            vec![v1::UsageRequest { sample_keys_ms: 100, collected: false }.encode_to_vec()],
+        ),
         call("/synod.v1.Admin/SetFaults", vec![faults.encode_to_vec()]),
         call("/synod.v1.Admin/GetFaults", vec![Vec::new()]),
     ]
@@ -249,6 +253,26 @@ fn shardmaster() -> Vec<Call> {
             vec![v1::RemoveNodeRequest { node: 3, dry_run: true }.encode_to_vec()],
         ),
         call("/synod.v1.Shardmaster/Pin", vec![v1::PinRequest { group: 1, pinned: true }.encode_to_vec()]),
+        call(
+            "/synod.v1.Shardmaster/Tenants",
+            vec![v1::TenantsRequest { with_storage: true }.encode_to_vec()],
+        ),
+        call(
+            "/synod.v1.Shardmaster/SetTenants",
+            vec![
+                v1::SetTenantsRequest {
+                    version: 0,
+                    tenants: vec![v1::Tenant {
+                        name: "t".into(),
+                        prefix: "tenant/".into(),
+                        max_keys: Some(9),
+                        ..Default::default()
+                    }],
+                    dry_run: false,
+                }
+                .encode_to_vec(),
+            ],
+        ),
     ]
 }
 

@@ -166,14 +166,24 @@ async fn a_tenant_in_one_shard_gets_its_whole_limit_and_keeps_its_data_under_a_l
     );
     assert_eq!(error.message, "tenant \"shop\" has reached its limit of 10 keys");
     client.put(b"shop/{tag}0", b"longer").await.unwrap();
-    // Some of these are coordinated by another group, which must read the key to know that it exists.
+    // Some of these are coordinated by another group, which learns from the votes that the keys exist.
     for home in ["a", "b", "c", "d"] {
-        client.transact(Transaction::new().get(home).append("shop/{tag}1", "x")).await.unwrap();
+        client
+            .transact(Transaction::new().get(home).append("shop/{tag}1", "x").put("shop/{tag}2", "y"))
+            .await
+            .unwrap();
         let error =
             client.transact(Transaction::new().put(home, "x").put("shop/new", "x")).await.unwrap_err();
         assert!(
             error.is_quota_exceeded()
                 && client.get(home.as_bytes(), Consistency::Lease).await.unwrap().is_none()
+        );
+    }
+    set(&client, &[Tenant { max_bytes: Some(1), ..shop() }]).await;
+    for home in ["a", "b", "c", "d"] {
+        let overwrite = |value| client.transact(Transaction::new().get(home).put("shop/{tag}0", value));
+        assert!(
+            overwrite("as big").await.is_ok() && overwrite("too big").await.unwrap_err().is_quota_exceeded()
         );
     }
     assert_eq!(checked_keys(&client).await, 50);
@@ -331,6 +341,8 @@ fn usage_equals_a_scan_after_expiry_a_restore_and_a_switchover() {
     let _run = mirror.start();
     mirror.switch_to("target");
     assert_full(secondary.endpoints());
+    let both = tests::kvctl_alone(&["-e", &mirror.endpoints.join(","), "--timeout", "60s", "usage"]);
+    assert!(tests::stderr(&both).contains("several clusters"), "{both:?}");
 }
 
 #[test]

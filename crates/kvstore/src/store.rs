@@ -473,8 +473,12 @@ impl Store {
         let value = |key: &[u8]| {
             tables.data().pairs.get(key).map(|value| (value.as_bytes().to_vec(), value.parts().0))
         };
+        let length = |key: &[u8]| {
+            self.quotas.limited(key)?;
+            tables.data().pairs.get(key).map(|value| (Vec::new(), value.as_bytes().len() as u64))
+        };
         let keys = &tables.txns().locks().get(number)?.keys;
-        let found = keys.iter().map(|(key, access)| if access.reads { value(key) } else { None });
+        let found = keys.iter().map(|(key, access)| if access.reads { value(key) } else { length(key) });
         Some(PreparedVote { lock: number, found: found.collect() })
     }
 

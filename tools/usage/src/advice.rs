@@ -65,7 +65,8 @@ fn of_tenant(totals: &Totals, tenant: &Tenant, stored: [u64; 2]) -> Vec<Advice> 
         .tenants
         .get(name)
         .and_then(|it| Some((it.peak, evidence(totals.period.end_ms - it.first_ms, totals.coverage())?)));
-    let amounts: [fn(u64) -> String; 2] = [|keys| format!("{} keys", grouped(keys)), human_bytes];
+    let amounts: [fn(u64) -> String; 2] =
+        [|keys| format!("{} key{}", grouped(keys), if keys == 1 { "" } else { "s" }), human_bytes];
     for (kind, limit) in [tenant.max_keys, tenant.max_bytes].into_iter().enumerate() {
         let Some(limit) = limit.filter(|limit| *limit > 0) else { continue };
         let (share, whole) = (|used: u64| used as f64 / limit as f64, amounts[kind](limit));

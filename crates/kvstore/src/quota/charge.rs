@@ -60,12 +60,11 @@ fn written_length(op: &Op<&[u8]>, present: Option<&[u8]>) -> Option<usize> {
     }
 }
 
-/// Charges all writes of a transaction, or none. `read` returns the length of a value in another group, if the
-/// transaction has read it. Other keys there count as new.
+/// Charges all writes of a transaction, or none. `voted` returns the length of a value in another group.
 pub(crate) fn charge_writes<'a>(
     store: &mut Store,
     writes: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)>,
-    read: impl Fn(&[u8]) -> Option<usize>,
+    voted: impl Fn(&[u8]) -> Option<usize>,
 ) -> Result<(), Refusal> {
     // Shards install their writes at different times, so a delete makes room only in its own shard.
     let mut changes: BTreeMap<_, (Usage, Usage)> = BTreeMap::new();
@@ -74,7 +73,7 @@ pub(crate) fn charge_writes<'a>(
         let shard = shard_of(key, store.shard_count());
         let present = match store.shard(shard) {
             Ok(here) => here.data().pairs.get(key).map(|value| value.as_bytes().len()),
-            Err(_) => read(key),
+            Err(_) => voted(key),
         };
         let (before, after) = changes.entry((tenant, shard)).or_default();
         *before += Usage::of(key, present);

@@ -321,8 +321,13 @@ fn decide(store: &mut Store, attempt: &Attempt, step: &mut Step<'_>) {
         Err((op, error)) => fail(store, attempt, op, error, step),
         Ok(evaluated) => {
             // A participant can't refuse a commit, so this group pays for the growth in all groups (P16).
-            let read = |key: &[u8]| found.get(key).map(|(value, _)| value.len());
-            if let Err(refusal) = quota::charge_writes(store, borrowed(&evaluated.writes), read) {
+            let length = |key: &[u8]| {
+                let (value, number) = found.get(key)?;
+                let (_, access) =
+                    parts.get(&shard_of(key, shards))?.iter().find(|(other, _)| other == key)?;
+                Some(if access.reads { value.len() } else { usize::try_from(*number).ok()? })
+            };
+            if let Err(refusal) = quota::charge_writes(store, borrowed(&evaluated.writes), length) {
                 let aborts = undecided.votes.keys().map(|shard| (*shard, Decision::Abort)).collect();
                 return end(store, attempt, aborts, &Reply::Refused(refusal), step);
             }
@@ -477,7 +482,14 @@ pub(crate) fn apply_between(
         TxnCommand::Refuse { attempt, conflict, .. } => abort_attempt(store, &attempt, conflict, step),
         TxnCommand::Expire { attempt } => abort_attempt(store, &attempt, Conflict::TimedOut, step),
         TxnCommand::Decide { attempt, shard, decision } => {
-            apply_decision(store, &attempt, shard, decision, step)
+            let is_refused = mutants::is_on(Mutant::ParticipantChecksQuota)
+                && decision.clone().committed().is_some_and(|(_, changes)| {
+                    quota::charge_writes(store, changes.writes().map(|(key, value, _)| (key, value)), |_| {
+                        None
+                    })
+                    .is_err()
+                });
+            apply_decision(store, &attempt, shard, if is_refused { Decision::Abort } else { decision }, step)
         }
         TxnCommand::Acked { attempt, shard } => acked(store, &attempt, shard),
     })
@@ -588,13 +600,8 @@ fn apply_decision(
         if named != lock && !mutants::is_on(Mutant::LockNumberIgnored) {
             return TxnAnswer::Done;
         }
-        let writes = changes.writes().map(|(key, value, _)| (key, value));
-        if !mutants::is_on(Mutant::ParticipantChecksQuota)
-            || quota::charge_writes(store, writes, |_| None).is_ok()
-        {
-            // The shard is served here: it was looked up above.
-            let _served = install(store, shard, &changes);
-        }
+        // The shard is served here: it was looked up above.
+        let _served = install(store, shard, &changes);
     }
     let _served = store.open(shard, |open| open.change_txns(|_, txns, digest| txns.unlock(lock, digest)));
     step.mark_unlocked(shard);

@@ -100,6 +100,8 @@ pub struct PreparedVote {
     /// Value and version of each key in the order of the Prepare. `None` for absent keys and for keys that
     /// are only written. The list is empty if the vote only asks for the decision. If the key expires, the
     /// version has its highest bit set.
+    ///
+    /// If a tenant with a storage limit only overwrites a key, it has no value here, and its length instead of its version.
     pub found: Vec<Option<(Vec<u8>, u64)>>,
 }
 

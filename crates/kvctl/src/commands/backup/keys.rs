@@ -96,6 +96,12 @@ async fn write(
         Some(ttl_ms) => client.put_for(&key, &value, Duration::from_millis(ttl_ms)).await,
         None => client.put(&key, &value).await,
     };
-    let hint = "other keys may have been written; the same command writes all of them again";
-    written.map(drop).map_err(|error| Failure::from(error).at(quoted(&key)).partly().hint(hint))
+    written.map(drop).map_err(|error| {
+        let hint = if error.is_quota_exceeded() || error.is_throttled() {
+            "other keys may have been written; raise the limit with `kvctl tenant set`, and repeat the command"
+        } else {
+            "other keys may have been written; the same command writes all of them again"
+        };
+        Failure::from(error).at(quoted(&key)).partly().hint(hint)
+    })
 }

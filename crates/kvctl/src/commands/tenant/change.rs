@@ -123,8 +123,7 @@ async fn wait(limit: Duration, context: &Context) -> Result<(), Failure> {
         };
         let message = format!("the table is stored, but {lack}");
         if deadline.has_passed() {
-            let hint =
-                "a group gets it as soon as it has a leader; see `kvctl status` and `kvctl tenant list`";
+            let hint = "a tenant with a new or lower storage limit can't grow until every group has a leader; see `kvctl status`";
             return Err(Failure::new(Exit::Failed, "TIMEOUT", message).hint(hint).executed());
         }
         spinner.set_message(message);

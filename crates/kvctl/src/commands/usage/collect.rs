@@ -1,6 +1,6 @@
 //! Takes samples of all nodes, for `usage collect` and for a measurement. A node that doesn't answer leaves a gap.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
@@ -8,7 +8,7 @@ use indicatif::ProgressBar;
 use serde_json::json;
 use tokio::time::{Instant, sleep_until};
 use usage::Sample;
-use wire::v1::{RoutingRequest, UsageRequest};
+use wire::v1::{RoutingRequest, StatusRequest, UsageRequest};
 
 use crate::admin::nodes::{self, CallOptions, Node};
 use crate::context::Context;
@@ -88,6 +88,7 @@ impl Collector {
     async fn connect(context: &Context) -> Result<Collector, Failure> {
         let mut nodes = nodes::discover(context).await?;
         let reach = nodes::reach(context);
+        check_one_cluster(context, &reach).await?;
         for entry in nodes::registered(&nodes, &reach).await.unwrap_or_default() {
             if nodes.iter().all(|node| node.id != Some(entry.node)) {
                 // An endpoint without an id may be the same node.
@@ -166,6 +167,25 @@ impl Collector {
             output::message(format!("warning: {warning}"));
         }
     }
+}
+
+/// With the endpoints of both clusters of a mirror, each run would sample the one that answers first.
+async fn check_one_cluster(context: &Context, reach: &CallOptions) -> Result<(), Failure> {
+    let endpoints =
+        Vec::from_iter(context.endpoints()?.into_iter().map(|address| Node { id: None, address }));
+    let answers =
+        nodes::on_all(&endpoints, reach, |mut node| async move { node.status(StatusRequest {}).await }).await;
+    let ids: BTreeSet<_> = answers
+        .into_iter()
+        .flatten()
+        .map(|status| status.cluster.to_vec())
+        .filter(|id| !id.is_empty())
+        .collect();
+    if ids.len() > 1 {
+        return Err(Failure::usage("the endpoints belong to several clusters")
+            .hint("run the command for each with its own --endpoints"));
+    }
+    Ok(())
 }
 
 fn is_old(failure: &Failure) -> bool {
