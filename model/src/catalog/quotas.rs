@@ -17,25 +17,25 @@ pub(super) fn all() -> Vec<Named> {
             "quota",
             "two rival coordinators with late grants; three puts with retries",
             Bounds { writes: &[Put(0), Put(0), Put(1)], rounds: &[2, 1], ..BASE },
-            1,
+            694_957,
         ),
         named(
             "quota-commit",
             "a round during a transaction whose home shard moves there and back",
             Bounds { moves: 2, ..COMMIT },
-            2,
+            84_360,
         ),
         named(
             "quota-join",
             "two rival coordinators, while a group joins and gets a shard",
             Bounds { rounds: &[1, 1], joins: true, ..BASE },
-            3,
+            370_353,
         ),
         named(
             "quota-large",
             "two rival coordinators; requests of two keys overdraw their allowances",
             Bounds { writes: &[PutTwo(0), PutTwo(0), PutTwo(1), Delete], rounds: &[1, 1], ..BASE },
-            4,
+            201_014,
         ),
     ]
 }
