@@ -73,8 +73,9 @@ fn the_seeds_that_once_failed_run_without_a_violation() {
         let (seed, why) = line.split_once('#').unwrap_or_else(|| panic!("`{line}` doesn't say why"));
         assert!(!why.trim().is_empty(), "`{line}` doesn't say why");
         let seed = seed.trim();
-        let number = seed.parse().unwrap_or_else(|_| panic!("`{line}` names no seed"));
-        assert_right(seed, &draw(number));
+        let number =
+            seed.trim_end_matches(" --mirror").parse().unwrap_or_else(|_| panic!("`{line}` names no seed"));
+        assert_right(seed, &Plan { is_mirrored: seed.ends_with(" --mirror"), ..draw(number) });
     }
 }
 
@@ -92,6 +93,14 @@ fn a_plan_decides_its_run() {
     let (first, again) = (run_with_timeout(&draw(3)), run_with_timeout(&draw(3)));
     assert_eq!((first.hash, first.figures, first.trace), (again.hash, again.figures, again.trace));
     assert_ne!(run_with_timeout(&draw(4)).hash, again.hash);
+}
+
+#[test]
+#[ignore = "slow: simulates several clusters"]
+fn a_plan_with_a_mirror_or_tenants_decides_its_run() {
+    for plan in [Plan { is_mirrored: true, ..draw(3) }, Plan { has_tenants: true, ..draw(3) }] {
+        assert_eq!(run_with_timeout(&plan).hash, run_with_timeout(&plan).hash);
+    }
 }
 
 /// A limit that `docs/contributing/storage.md` states: no other node can notice the copy.

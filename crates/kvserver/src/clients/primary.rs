@@ -49,16 +49,21 @@ pub(crate) async fn follow_role(feeds: Arc<Feeds>) {
     }
 }
 
-/// Updates the cluster's role from the group of the first shard, if it answers.
-pub(crate) async fn read_role_at_leader(feeds: &Feeds) {
+/// Updates the cluster's role from the group of the first shard. Returns false if the role may be out of date.
+pub(crate) async fn read_role_at_leader(feeds: &Feeds) -> bool {
     let context = &feeds.context;
     let owner = context.directory.table().owner(ShardId(0));
-    if let Some(owner) = owner.filter(|_| context.too_old_for(Formats::MIRRORS, None).is_none())
+    if context.too_old_for(Formats::MIRRORS, None).is_some() {
+        return true;
+    }
+    if let Some(owner) = owner
         && let Some(Answer::Mirror(MirrorAnswer::Newest(Some(state)))) =
             feeds.read_at_leader(owner.group, Query::Mirror(Box::new(MirrorQuery::Newest))).await
     {
         context.mirror_role.learn(&state);
+        return true;
     }
+    false
 }
 
 /// A middleware of the unary service. It also names the timeline in each response of a primary.

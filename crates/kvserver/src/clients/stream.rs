@@ -141,8 +141,6 @@ async fn read(
     let mut keepalive = interval(KEEPALIVE);
     keepalive.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut version = context.directory.version();
-    let mut roles = context.mirror_role.subscribe();
-    roles.mark_changed();
     while !answers.has_ended() {
         tokio::select! {
             biased;
@@ -156,7 +154,7 @@ async fn read(
                     answers.hello(hello, context.log_time());
                 }
             }
-            _ = roles.changed() => if context.mirror_role.to_wire() != role {
+            () = context.mirror_role.wait_for(|known| known.to_wire() != role) => {
                 match hello(&context).await {
                     Ok(hello) => {
                         role.clone_from(&hello.mirror);

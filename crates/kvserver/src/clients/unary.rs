@@ -619,7 +619,7 @@ impl Kv for Unary {
         if self.context.lifecycle.phase() > Phase::Serving {
             return Err(self.rejected(&Rejected::Stopping));
         }
-        watch::check_cluster_of(&request.get_ref().cursor, &self.feeds).await;
+        watch::check_cluster_of(&request.get_ref().cursor, &self.feeds).await?;
         watch::begin(&self.feeds, &self.large.backlog, request).map(Response::new)
     }
 

@@ -72,10 +72,16 @@ enum Start {
 }
 
 /// Makes sure that the node knows its mirror if a cursor names another cluster. The watch would resync otherwise.
-pub(crate) async fn check_cluster_of(cursor: &[u8], feeds: &Feeds) {
-    if Cursor::decode(cursor).is_some_and(|cursor| !cursor.is_resync() && !is_own(&cursor, feeds)) {
-        read_role_at_leader(feeds).await;
+///
+/// # Errors
+/// If the node can't find out, for example after a restart while there is no leader. The client then tries again.
+pub(crate) async fn check_cluster_of(cursor: &[u8], feeds: &Feeds) -> Result<(), Status> {
+    let is_foreign =
+        Cursor::decode(cursor).is_some_and(|cursor| !cursor.is_resync() && !is_own(&cursor, feeds));
+    if is_foreign && !read_role_at_leader(feeds).await {
+        return Err(status_of(&refusal_of(&Rejected::UnknownCluster)));
     }
+    Ok(())
 }
 
 fn is_own(cursor: &Cursor, feeds: &Feeds) -> bool {

@@ -13,7 +13,7 @@ use paxos::ids::{ClientId, GroupId, Incarnation, LogTime, Sequence, Slot};
 use paxos::rsm::batch::BatchBuilder;
 use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::StateMachine;
-use runtime::api::{Call, CallResult, ReadConsistency};
+use runtime::api::{Call, CallResult, ReadConsistency, Refused, RefusedReason};
 use tokio_stream::StreamExt;
 
 use super::*;
@@ -306,6 +306,20 @@ async fn a_resync_that_breaks_begins_again_from_the_last_cursor() {
         known.take(next(&mut responses).await);
     }
     assert_eq!((known.resyncs, known.keys.len()), (2, 20));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_cant_read_its_role_takes_no_cursor_for_a_foreign_one() {
+    let world = World::new();
+    let check = async |cluster| {
+        let cursor = Cursor::new(cluster, [(ShardId(0), 1)].into()).encode();
+        check_cluster_of(&cursor, &world.feeds).await.map_err(|status| status.code())
+    };
+    assert_eq!(check(CLUSTER + 1).await, Ok(()));
+    let refused = Refused { reason: RefusedReason::NotLeader, leader: None, outcome_unknown: false };
+    *world.node.respond.lock() = Some(Box::new(move |_| CallResult::Refused(refused)));
+    assert_eq!(check(CLUSTER + 1).await, Err(Code::Unavailable));
+    assert_eq!(check(CLUSTER).await, Ok(()));
 }
 
 #[tokio::test(start_paused = true)]

@@ -2,8 +2,9 @@
 //! whether it serves (P15).
 
 use kvstore::mirror::{Era, MirrorState};
+use parking_lot::Mutex;
 use server::refusal::status;
-use tokio::sync::watch;
+use tokio::sync::Notify;
 use tonic::{Code, Status};
 use wire::v1;
 
@@ -17,11 +18,15 @@ pub(crate) struct MirrorRole {
 
 /// The newest role that this node has seen. `None` until it has seen a shard.
 #[derive(Default)]
-pub(crate) struct KnownRole(watch::Sender<Option<MirrorRole>>);
+pub(crate) struct KnownRole {
+    role: Mutex<Option<MirrorRole>>,
+    /// Not a `watch` channel: that wakes its receivers in random order, so a seed wouldn't determine a simulation.
+    changed: Notify,
+}
 
 impl KnownRole {
     pub(crate) fn get(&self) -> Option<MirrorRole> {
-        *self.0.borrow()
+        *self.role.lock()
     }
 
     pub(crate) fn pair(&self) -> Option<u128> {
@@ -32,27 +37,31 @@ impl KnownRole {
         self.get().is_some_and(|role| role.is_passive)
     }
 
-    pub(crate) fn subscribe(&self) -> watch::Receiver<Option<MirrorRole>> {
-        self.0.subscribe()
+    /// Returns when a condition about the role holds.
+    pub(crate) async fn wait_for(&self, holds: impl Fn(&KnownRole) -> bool) {
+        loop {
+            let changed = self.changed.notified();
+            if holds(self) {
+                return;
+            }
+            changed.await;
+        }
     }
 
     /// Takes the role of a shard, unless a newer one is known.
     pub(crate) fn learn(&self, state: &MirrorState) {
         let pair = (state.version > 0).then_some(state.pair.id);
         let role = MirrorRole { pair, era: state.era, is_passive: state.role.is_passive() };
-        self.0.send_if_modified(|known| {
-            let is_newer = known.is_none_or(|known| known.era < role.era);
-            if is_newer {
-                *known = Some(role);
-            }
-            is_newer
-        });
+        let mut known = self.role.lock();
+        if known.is_none_or(|known| known.era < role.era) {
+            *known = Some(role);
+            self.changed.notify_waiters();
+        }
     }
 
     /// Returns when clients belong with the other cluster.
     pub(crate) async fn passive(&self) {
-        let mut roles = self.subscribe();
-        let _never_closed = roles.wait_for(|role| role.is_some_and(|role| role.is_passive)).await;
+        self.wait_for(KnownRole::is_passive).await;
     }
 
     /// The role for the first frame of a stream.
