@@ -23,7 +23,7 @@ pub struct Report {
     pub shards: Table,
     /// The findings.
     pub advice: Vec<Advice>,
-    /// What the figures lack, and why.
+    /// Notes on missing data and its causes.
     pub notes: Vec<String>,
     pub(crate) totals: Totals,
     pub(crate) costs: Option<Costs>,

@@ -54,7 +54,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 const CHUNK_BYTES: usize = 1 << 20;
 /// How long the acknowledgement of a large reply may delay the response.
 const ACK_TIMEOUT: Duration = Duration::from_millis(100);
-/// How long a write waits for a new allowance of its tenant.
+/// Timeout of a write that waits for a new allowance of its tenant.
 const GRANT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of unary calls in progress. Further calls are refused as busy.
 const CALLS_MAX: usize = 4096;

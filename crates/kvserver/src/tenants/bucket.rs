@@ -19,7 +19,7 @@ pub(super) struct Bucket {
     rate: f64,
     tokens: f64,
     filled: Instant,
-    /// When the last refused call will be back. Each gets a later time, so they return no faster than they can pass.
+    /// The retry time of the last refused call. Each call gets a later one, so retries stay within the rate.
     line_ends: Instant,
     window_began: Instant,
     window_units: u64,
