@@ -111,7 +111,7 @@ async fn written(links: &[[Channel; 2]]) -> usize {
     written
 }
 
-/// Checks that all nodes are healthy, and that replicas have applied the same entries and have the same state
+/// Checks that all nodes are healthy, and that voters have applied the same entries and have the same state
 /// (P5).
 fn are_equal(view: &View) -> Result<(), String> {
     let mut states = BTreeMap::new();
@@ -119,6 +119,14 @@ fn are_equal(view: &View) -> Result<(), String> {
         let status = node.status.as_ref()?;
         assert_eq!(status.condition, "ok", "node {id} goes on");
         for replica in &status.replicas {
+            // A forged `StepMembers` that reaches a leader removes members. The shardmaster doesn't know, so they keep
+            // their replicas.
+            let all = view.nodes.values().flat_map(|node| &node.status).flat_map(|status| &status.replicas);
+            let newest =
+                all.filter(|other| other.group == replica.group).max_by_key(|other| other.applied_end);
+            if newest.is_some_and(|newest| !newest.voters.contains(&status.node)) {
+                continue;
+            }
             let state = (replica.applied_end, &replica.state_hash);
             if *states.entry((replica.group, replica.generation)).or_insert(state) != state {
                 return Err(format!("replicas of group {} aren't equally far", replica.group));
