@@ -67,7 +67,7 @@ fn concurrent_changes_all_count_and_a_file_restores_them() {
 }
 
 #[test]
-fn an_import_into_a_full_tenant_continues_and_bulk_commands_keep_to_a_rate() {
+fn an_import_into_a_full_tenant_continues_and_bulk_commands_finish_under_a_rate() {
     let demo = &Demo::start(&["--nodes", "1", "--groups", "1", "--shards", "4"]);
     ok(demo, "tenant set a --prefix a/ --keys 10");
     write(demo, "a.tsv", (0..30).map(|number| format!("a/{number}\tx\n")).collect::<String>());

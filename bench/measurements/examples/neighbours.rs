@@ -22,14 +22,19 @@ const NOISY_TIMEOUT: Duration = Duration::from_millis(100);
 
 fn main() -> Result<(), Error> {
     let (demo, rate) = (Demo::start(&[]), env_or("RATE", 2000));
-    demo.ok(&["bench", "--seconds", "2", "--clients", "1024"]);
+    // Afterwards the nodes reuse their log files instead of creating them.
+    demo.ok(&["bench", "--seconds", "10", "--clients", "1024"]);
     demo.ok(&["tenant", "set", "quiet", "--prefix", "quiet/"]);
     demo.ok(&["tenant", "set", "noisy", "--prefix", "noisy/", "--write-rate", &rate.to_string()]);
     let quiet = ClientOptions { endpoints: demo.endpoints(), ..ClientOptions::default() };
     let noisy = ClientOptions { timeout: NOISY_TIMEOUT, in_flight_max: 100_000, ..quiet.clone() };
     let run = |noisy_rate| {
         std::thread::scope(|scope| {
-            let noise = scope.spawn(|| runtime().block_on(send(noisy.clone(), "noisy", noisy_rate)));
+            let noise = scope.spawn(|| {
+                // A real tenant has processors of its own. On Linux, this affects only this thread and its runtime.
+                rustix::process::nice(19).expect("a priority can be lowered");
+                runtime().block_on(send(noisy.clone(), "noisy", noisy_rate))
+            });
             let latencies = runtime().block_on(send(quiet.clone(), "quiet", QUIET_RATE))?;
             assert_eq!(latencies.len() as u64, QUIET_RATE * MEASURED_S, "puts of the quiet tenant failed");
             let executed = noise.join().expect("the load doesn't panic")?.len() as f64;
@@ -41,13 +46,19 @@ fn main() -> Result<(), Error> {
     };
     let mut rounds = Vec::new();
     for _ in 0..env_or("ROUNDS", 7).max(1) {
-        let ((alone, _), (beside, executed)) = (run(0)?, run(10 * rate)?);
-        rounds.push([alone, beside, beside / alone, executed / rate as f64]);
+        let ((alone, _), (within, _), (beside, executed)) = (run(0)?, run(rate * 9 / 10)?, run(10 * rate)?);
+        rounds.push([alone, within, beside, beside / alone, beside / within, executed / rate as f64]);
     }
-    for (column, name) in
-        ["p99 alone, ms", "p99 beside the noisy tenant, ms", "ratio", "noisy puts per limit"]
-            .iter()
-            .enumerate()
+    for (column, name) in [
+        "p99 alone, ms",
+        "p99 beside a tenant within its rate, ms",
+        "p99 beside the noisy tenant, ms",
+        "noisy against alone",
+        "noisy against within its rate",
+        "noisy puts per limit",
+    ]
+    .iter()
+    .enumerate()
     {
         let mut all: Vec<f64> = rounds.iter().map(|round| round[column]).collect();
         all.sort_by(f64::total_cmp);

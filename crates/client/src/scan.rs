@@ -173,7 +173,10 @@ impl Scan {
         });
         let (mut came, mut known_now) = (false, false);
         let mut moved = known < asked;
-        for answer in call::all(requests).await {
+        // The pages of other groups are kept if one fails, because a tenant has paid for them.
+        let mut answers = call::all(requests).await;
+        answers.sort_by_key(Result::is_err);
+        for answer in answers {
             match answer? {
                 Paged::Pages(pages, ttls) => {
                     let ttls = ttls.into_iter().map(|(key, ms)| (key, Duration::from_millis(ms)));

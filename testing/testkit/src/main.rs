@@ -29,7 +29,7 @@ const LAST_LINES: usize = 40;
 /// Maximum real time for each run of `--seeds` or `--fresh`. A typical run takes less than a second.
 const RUN_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Simulates whole clusters in virtual time and checks the properties P0 to P15. Exits with 0 if all
+/// Simulates whole clusters in virtual time and checks the properties P0 to P16. Exits with 0 if all
 /// properties hold, 1 after a violation, and 2 for wrong usage.
 #[derive(Parser)]
 #[command(name = "sim", version, group(ArgGroup::new("what").required(true)))]

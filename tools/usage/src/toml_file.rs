@@ -34,7 +34,7 @@ impl FileError {
 /// If it is too long, isn't TOML, or doesn't fit the type.
 pub fn parse<T: DeserializeOwned>(text: &str) -> Result<T, FileError> {
     if text.len() > FILE_BYTES_MAX {
-        return Err(FileError::at(text, FILE_BYTES_MAX, "the file has more than 1 MiB"));
+        return Err(FileError::at(text, FILE_BYTES_MAX, "the file is larger than 1 MiB"));
     }
     toml::from_str(text).map_err(|error| {
         let mut error = FileError::at(text, error.span().map_or(0, |span| span.start), error.message());

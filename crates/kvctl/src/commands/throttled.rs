@@ -25,3 +25,17 @@ pub(crate) async fn patiently<T>(mut call: impl AsyncFnMut() -> Result<T, Failur
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_throttled_call_is_repeated_until_it_may_have_had_an_effect() {
+        let mut exits = [Exit::Unavailable, Exit::Unavailable, Exit::Unknown].into_iter();
+        let result =
+            patiently(async || exits.next().map_or(Ok(()), |exit| Err(Failure::new(exit, "THROTTLED", ""))))
+                .await;
+        assert_eq!(result.unwrap_err().exit(), Exit::Unknown);
+    }
+}

@@ -37,7 +37,7 @@ pub(crate) enum TenantCommand {
     /// Add a tenant, or change the named settings of one; `none` removes a limit
     #[command(
         after_help = "Examples:\n  kvctl tenant set shop --prefix shop/ --keys 1000000 --size 2GiB\n  \
-        kvctl tenant set shop --write-rate 5000 --keys none\n\nA call costs one unit per key and started 4 KiB."
+        kvctl tenant set shop --write-rate 5000 --keys none\n\nEach operation costs one unit per 4 KiB, rounded up."
     )]
     Set(SetArgs),
     /// List the tenants with their usage and limits
@@ -55,7 +55,7 @@ pub(crate) enum TenantCommand {
         #[command(flatten)]
         change: ChangeArgs,
     },
-    /// Replace all tenants by those of a file
+    /// Replace all tenants with those in a file
     #[command(after_help = APPLY_HELP)]
     Apply {
         /// TOML file, or - for stdin

@@ -16,7 +16,7 @@ use crate::failure::{Exit, Failure};
 use crate::output::{self, plural};
 use crate::{durable, files};
 
-/// Duration of key sampling after a collection. It exceeds the usual collection interval of five minutes.
+/// Duration of key sampling after a collection. It covers collection intervals of up to five minutes.
 const SAMPLE_KEYS: Duration = Duration::from_secs(6 * 60);
 /// Maximum number of steps in a measurement.
 const STEPS_MAX: u64 = 60;

@@ -92,7 +92,7 @@ pub(crate) async fn run(args: &UsageArgs, context: &Context) -> Result<(), Failu
 
 async fn report(args: &ReportArgs, context: &Context) -> Result<(), Failure> {
     if args.csv && context.is_json() {
-        return Err(Failure::usage("--csv and JSON output exclude each other")
+        return Err(Failure::usage("--csv can't be combined with JSON output")
             .hint("add `-o text`, or leave out --csv"));
     }
     let prices = args.prices.as_deref().map(read_prices).transpose()?;
