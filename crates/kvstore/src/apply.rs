@@ -14,7 +14,6 @@ use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::{Counts, Page, RequestId, RestoreError, StateMachine};
 use shardmaster::ids::ShardId;
 
-use crate::btree::Pairs;
 use crate::command::{BusyReason, NOBODY, Op, Refusal, Reply, Request, is_group_request};
 use crate::entry::{GroupCommand, GroupRequest};
 use crate::handoff::NotServing;
@@ -29,9 +28,6 @@ use crate::{backup, cluster_snapshot, expiry, handoff, mirror, scan, snapshot, t
 
 /// Interval between checks for requests that have waited too long for a lock, in ms of log time.
 const EXPIRE_EVERY_MS: u64 = 100;
-/// Maximum size of a state for which nothing is prefetched, in bytes. It is mostly in the processor's cache
-/// anyway.
-const CACHED_BYTES: u64 = 16 << 20;
 /// Number of requests in a batch whose keys are prefetched together.
 const PREFETCHED: usize = 64;
 
@@ -201,6 +197,10 @@ fn apply_to_locked(
 fn settle(store: &mut Store, step: &mut Step<'_>) {
     while let Some(shard) = step.next() {
         store.last_batch.unlock();
+        if !store.shard(shard).is_ok_and(|tables| tables.txns().has_waiters()) {
+            store.freeze_if_drained(shard);
+            continue;
+        }
         while let Ok(Some(lock)) =
             store.open(shard, |open| open.change_txns(|id, txns, digest| txns.grant_next(id, digest)))
         {
@@ -239,15 +239,14 @@ fn expire_waiters(store: &mut Store, step: &mut Step<'_>) {
 
 /// Prefetches the keys of the next requests in a batch, and the changelogs that will record their changes.
 fn prefetch_requests<'a>(store: &Store, requests: impl Iterator<Item = Result<&'a [u8], BatchError>>) {
-    let requests = requests.filter_map(|bytes| Request::read(bytes.ok()?).ok());
-    let keys = requests.filter_map(|request| Some((request.shard, *request.op.raw_key()?)));
+    let keys = requests.filter_map(|bytes| Request::peek_key(bytes.ok()?));
     let (is_watched, mut changelogs) = (store.changelog_bytes() > 0, Vec::new());
     let keys = keys.inspect(|(id, _)| {
         if is_watched {
             changelogs.extend(store.changelog(*id).inspect(|changelog| changelog.prefetch()));
         }
     });
-    prefetch_keys(store, keys);
+    store.prefetch_keys(keys);
     for changelog in &changelogs {
         changelog.prefetch_end();
     }
@@ -255,26 +254,17 @@ fn prefetch_requests<'a>(store: &Store, requests: impl Iterator<Item = Result<&'
 
 /// Prefetches the keys of the next queries.
 fn prefetch_queries<'a>(store: &Store, queries: impl Iterator<Item = &'a Query>) {
-    prefetch_keys(
-        store,
-        queries.filter_map(|query| match query {
-            Query::Get { shard, key } | Query::Ttl { shard, key } => Some((*shard, &key[..])),
-            Query::Scan { .. } | Query::ScanTtls { .. } | Query::Pull { .. } => None,
-            Query::Changes { .. }
-            | Query::State { .. }
-            | Query::ClusterSnapshotCount
-            | Query::Mirror(_)
-            | Query::InClusterSnapshot(..) => None,
-            Query::Duties | Query::Copies | Query::TxnDuties | Query::Txns | Query::Activity => None,
-            Query::QuotaCounters | Query::Usage(_) | Query::Accounts => None,
-        }),
-    );
-}
-
-fn prefetch_keys<'a>(store: &Store, keys: impl Iterator<Item = (ShardId, &'a [u8])>) {
-    if store.state_bytes() > CACHED_BYTES {
-        Pairs::prefetch(keys.filter_map(|(id, key)| Some((&store.shard(id).ok()?.data().pairs, key))));
-    }
+    store.prefetch_keys(queries.filter_map(|query| match query {
+        Query::Get { shard, key } | Query::Ttl { shard, key } => Some((*shard, &key[..])),
+        Query::Scan { .. } | Query::ScanTtls { .. } | Query::Pull { .. } => None,
+        Query::Changes { .. }
+        | Query::State { .. }
+        | Query::ClusterSnapshotCount
+        | Query::Mirror(_)
+        | Query::InClusterSnapshot(..) => None,
+        Query::Duties | Query::Copies | Query::TxnDuties | Query::Txns | Query::Activity => None,
+        Query::QuotaCounters | Query::Usage(_) | Query::Accounts => None,
+    }));
 }
 
 impl StateMachine for Store {
@@ -472,6 +462,7 @@ mod tests {
     use crate::key::shard_of;
     use crate::limits::{Limits, VALUE_BYTES_MAX};
     use crate::machine::{self, Machine};
+    use crate::store::CACHED_BYTES;
 
     /// Only this test fails if a node never prefetches. All answers would be the same, just later.
     #[test]

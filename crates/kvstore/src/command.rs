@@ -28,6 +28,8 @@ pub use shardmaster::ids::ShardId;
 pub(crate) const MARK: u8 = 0;
 /// Maximum length of a decimal i64, in bytes. Longer values aren't parsed.
 const NUMBER_BYTES_MAX: usize = 20;
+/// Variant indexes of [`Op::Ack`] and of transactions. All other operations begin with their key.
+const WITHOUT_KEY: [u32; 3] = [5, 6, 7];
 
 /// Request id in the reply to an unreadable request. Sequences begin at 1, so no request has this id.
 pub(crate) const NOBODY: RequestId = RequestId { client: ClientId(0), sequence: Sequence(0) };
@@ -76,7 +78,7 @@ impl<'a> Request<&'a [u8]> {
         if let Op::Txn(txn) | Op::TxnSince(_, txn) = &self.op {
             let ttls_fit = txn.ttls().all(|ttl_ms| (1..=TTL_MS_MAX).contains(&ttl_ms));
             let fits = txn.check(limits.txn_keys, limits.txn_bytes).is_ok() && ttls_fit;
-            let small = || txn.accesses().keys().all(|key| key.len() as u64 <= limits.key_bytes_max);
+            let small = || txn.uses().all(|(key, _)| key.len() as u64 <= limits.key_bytes_max);
             let home = || txn.first_key().map(|key| shard_of(key, shards));
             return fits && small() && home() == Some(self.shard) && self.ack_through < self.sequence;
         }
@@ -92,6 +94,19 @@ impl<'a> Request<&'a [u8]> {
     /// Identifies the request. All retries have the same id.
     pub fn id(&self) -> RequestId {
         RequestId { client: self.client, sequence: self.sequence }
+    }
+
+    /// The shard and the key of an encoded request on one key. The rest isn't decoded or checked.
+    pub(crate) fn peek_key(bytes: &'a [u8]) -> Option<(ShardId, &'a [u8])> {
+        type Start = (ClientId, Sequence, Sequence, LogTime, ShardId, u32);
+        if is_group_request(bytes) {
+            return None;
+        }
+        let ((.., shard, variant), used) = codec::decode_next::<Start>(bytes).ok()?;
+        if WITHOUT_KEY.contains(&variant) {
+            return None;
+        }
+        codec::decode_next(&bytes[used..]).ok().map(|(key, _)| (shard, key))
     }
 }
 
@@ -479,6 +494,35 @@ mod tests {
         #[test]
         fn both_accept_the_same_random_bytes(bytes in proptest::collection::vec(0_u8..8, 0..40)) {
             prop_assert_eq!(read(&bytes), decoded(&bytes));
+        }
+    }
+
+    #[test]
+    fn peeking_finds_the_key_of_every_operation() {
+        let (key, value) = (&b"key"[..], &b"value"[..]);
+        for op in [
+            Op::Put { key, value },
+            Op::Append { key, value },
+            Op::Delete { key },
+            Op::Cas { key, expected: None, value },
+            Op::Incr { key, by: 1 },
+            Op::Ack,
+            Op::Txn(Box::default()),
+            Op::TxnSince(LogTime(0), Box::default()),
+            Op::PutFor { key, value, ttl_ms: 1 },
+            Op::Expire { key, ttl_ms: None },
+            Op::Claim { key, value, ttl_ms: 1 },
+        ] {
+            let (client, shard) = (ClientId(9), ShardId(300));
+            let request = Request {
+                client,
+                sequence: Sequence(2),
+                ack_through: Sequence(1),
+                sent_at: LogTime(7),
+                shard,
+                op,
+            };
+            assert_eq!(Request::peek_key(&codec::encode(&request)), request.op.key().map(|key| (shard, key)));
         }
     }
 }

@@ -58,7 +58,12 @@ pub(crate) fn hash_pair(shard: ShardId, key: &[u8], value: Value<'_>) -> u128 {
 
 /// Hash of a record that consists of numbers.
 pub(crate) fn hash_numbers<const N: usize>(table: Table, shard: ShardId, numbers: [u64; N]) -> u128 {
-    xxh3_128_with_seed(numbers.map(u64::to_le_bytes).as_flattened(), table.seed(shard))
+    // Without link-time optimization, `map` would make a call for each number.
+    let mut bytes = [[0; 8]; N];
+    for at in 0..N {
+        bytes[at] = numbers[at].to_le_bytes();
+    }
+    xxh3_128_with_seed(bytes.as_flattened(), table.seed(shard))
 }
 
 /// Hash of an encoded record.

@@ -32,6 +32,7 @@ const _: () = assert!(size_of::<Key>() == 24, "maps have many of them");
 
 impl Key {
     /// The key's bytes.
+    #[inline]
     pub fn as_bytes(&self) -> &[u8] {
         match &self.0 {
             Repr::Inline { length_plus_one, bytes } => &bytes[..usize::from(length_plus_one.get()) - 1],
@@ -55,6 +56,7 @@ impl From<&[u8]> for Key {
 }
 
 impl Borrow<[u8]> for Key {
+    #[inline]
     fn borrow(&self) -> &[u8] {
         self.as_bytes()
     }
@@ -112,7 +114,7 @@ fn hashed_part(key: &[u8]) -> &[u8] {
 
 /// The text inside the first `{…}`, unless it is empty.
 fn tag(key: &[u8]) -> Option<&[u8]> {
-    let open = key.iter().position(|b| *b == b'{')?;
+    let open = memchr::memchr(b'{', key)?;
     let length = key[open + 1..].iter().position(|b| *b == b'}').filter(|length| *length > 0)?;
     Some(&key[open + 1..open + 1 + length])
 }

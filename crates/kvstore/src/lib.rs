@@ -6,6 +6,7 @@
 //! - `limits`: the replicated limits and the maximum sizes.
 //! - `key`, `usage`, `btree`: keys, their shards and sizes, and the ordered map of a shard.
 //! - `digest`: the incremental state hash.
+//! - `pacer`: congestion control for imports, bulk deletes and shard moves. It isn't replicated.
 //! - `cursor`: the position of a watching client.
 //! - `changelog`: the recent changes of a watched shard.
 //! - `txn::language`, `txn::messages`: the transactions that clients send, and the messages of two-phase
@@ -50,6 +51,7 @@ pub mod key;
 pub mod limits;
 pub mod machine;
 pub mod mirror;
+pub mod pacer;
 pub mod query;
 pub mod quota;
 pub mod resync;

@@ -265,9 +265,12 @@ impl Shard {
         change: impl FnOnce(ShardId, &mut Txns, &mut StateDigest) -> T,
     ) -> T {
         let Shard { id, data, sessions, txns, digest, .. } = self;
-        digest.remove(scalars_hash(*id, data, sessions, txns), 0);
+        let tickets = txns.tickets();
         let result = change(*id, txns, digest);
-        digest.add(scalars_hash(*id, data, sessions, txns), 0);
+        if txns.tickets() != tickets {
+            digest.remove(scalars_hash(*id, data, sessions, &Txns::with_tickets(tickets)), 0);
+            digest.add(scalars_hash(*id, data, sessions, txns), 0);
+        }
         result
     }
 

@@ -16,6 +16,7 @@ use paxos::rsm::led_time::LedTime;
 use shardmaster::ids::{Epoch, ShardId};
 
 use crate::backup::Origin;
+use crate::btree::Pairs;
 use crate::changelog::Changelog;
 use crate::cluster_snapshot::{ClusterSnapshotId, ClusterSnapshotTable, ClusterSnapshots};
 use crate::command::{Reply, Request};
@@ -30,6 +31,10 @@ use crate::txn::{
     Attempt, Decision, Due, LastBatch, Lock, PreparedVote, Record, RecordState, TxnCommand, TxnDuty,
     TxnState, TxnStatus,
 };
+
+/// Maximum size of a state for which nothing is prefetched, in bytes. It is mostly in the processor's cache
+/// anyway.
+pub(crate) const CACHED_BYTES: u64 = 16 << 20;
 
 /// The status of a shard, as shown by `status`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -144,8 +149,26 @@ impl Store {
         change: impl FnOnce(&mut Open<'_>) -> T,
     ) -> Result<T, NotServing> {
         self.shard(id)?;
-        let changed = self.change(id, |slot| slot.open().map(|mut open| change(&mut open)));
-        changed.unwrap_or(Err(NotServing::Gone(None)))
+        let mut open = Arc::make_mut(&mut self.slots)[usize::from(id.0)].open()?;
+        if open.is_moving() {
+            let changed = self.change(id, |slot| slot.open().map(|mut open| change(&mut open)));
+            return changed.unwrap_or(Err(NotServing::Gone(None)));
+        }
+        // Only the tables can change, so the rest of the slot isn't hashed again.
+        let shard = open.shard();
+        let (before, expires_at) = (shard.digest_with_changelog(), shard.expires_at());
+        let (was_idle, was_watched) = (shard.txns().is_idle(), shard.data().changelog.is_some());
+        let result = change(&mut open);
+        let shard = open.shard();
+        self.digest.replace(before, shard.digest_with_changelog());
+        note_expiry(&mut self.expires_at, id, expires_at, shard.expires_at());
+        if was_idle != shard.txns().is_idle() {
+            note(&mut self.busy, id, was_idle);
+        }
+        if was_watched != shard.data().changelog.is_some() {
+            note(&mut self.watched, id, !was_watched);
+        }
+        Ok(result)
     }
 
     /// The led time at which the next key expires, in ms.
@@ -350,6 +373,7 @@ impl Store {
     }
 
     /// The copy of a shard, if the shard is served here.
+    #[inline]
     pub(crate) fn shard(&self, id: ShardId) -> Result<&Shard, NotServing> {
         self.slot(id).map_or(Err(NotServing::Gone(None)), ShardSlot::serving)
     }
@@ -582,6 +606,13 @@ impl Store {
     /// Approximate memory of the state, in bytes.
     pub(crate) fn digest_bytes(&self) -> u64 {
         self.digest.bytes
+    }
+
+    /// Prefetches the memory that the searches for these keys read.
+    pub(crate) fn prefetch_keys<'a>(&self, keys: impl Iterator<Item = (ShardId, &'a [u8])>) {
+        if self.digest.bytes > CACHED_BYTES {
+            Pairs::prefetch(keys.filter_map(|(id, key)| Some((&self.shard(id).ok()?.data().pairs, key))));
+        }
     }
 
     /// Executes a request that isn't a transaction.

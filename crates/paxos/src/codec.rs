@@ -25,6 +25,9 @@ const SMALL_CONFIG: Configuration<LittleEndian, Varint, Limit<SMALL_DECODE_BYTES
 /// data that follows them, to avoid a reallocation, and [`decode_shared`] doesn't copy them.
 pub(crate) const LONG_BYTES: usize = 64 << 10;
 
+/// Initial capacity of an encoding. Most records and messages fit, so their buffer never grows.
+const INITIAL_BYTES: usize = 192;
+
 /// Why bytes couldn't be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
@@ -38,7 +41,7 @@ pub enum CodecError {
 
 /// Encodes a value.
 pub fn encode<T: Encode>(value: &T) -> Vec<u8> {
-    let mut bytes = Vec::new();
+    let mut bytes = Vec::with_capacity(INITIAL_BYTES);
     encode_into(value, &mut bytes);
     bytes
 }
@@ -52,6 +55,7 @@ pub fn encode_into<T: Encode>(value: &T, bytes: &mut Vec<u8>) {
 struct Appender<'a>(&'a mut Vec<u8>);
 
 impl Writer for Appender<'_> {
+    #[inline]
     fn write(&mut self, bytes: &[u8]) -> Result<(), EncodeError> {
         if bytes.len() >= LONG_BYTES && bytes.len() > self.0.capacity() - self.0.len() {
             self.0.reserve(bytes.len() + bytes.len() / 4);

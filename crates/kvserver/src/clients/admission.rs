@@ -122,7 +122,7 @@ fn may_grow(op: &Op<&[u8]>) -> bool {
 
 /// Returns the shards of a transaction other than its home shard. Fails if no key is in the home shard.
 fn other_shards(shards: u16, home: ShardId, txn: &Txn) -> Result<Vec<ShardId>, Rejected> {
-    let mut of: Vec<ShardId> = txn.accesses().keys().map(|key| shard_of(key, shards)).collect();
+    let mut of: Vec<ShardId> = txn.uses().map(|(key, _)| shard_of(key, shards)).collect();
     of.sort_unstable();
     of.dedup();
     let at = of

@@ -202,12 +202,14 @@ impl ShardSlot {
     }
 
     /// The copy, if it serves.
+    #[inline]
     pub(crate) fn serving(&self) -> Result<&Shard, NotServing> {
         let copy = self.current()?;
         if copy.is_stopped() { Err(NotServing::Awaiting) } else { Ok(&copy.shard) }
     }
 
     /// The copy, if this group is the present owner of the shard.
+    #[inline]
     pub(crate) fn current(&self) -> Result<&Copy, NotServing> {
         let Some(copy) = &self.copy else { return Err(NotServing::Gone(self.gone)) };
         match &copy.phase {

@@ -20,13 +20,16 @@ use crate::limits::KEY_BYTES_MAX;
 use crate::quota;
 use crate::session::{Context, Head};
 use crate::store::Store;
-use crate::txn::evaluate::{Bounds, Evaluated, evaluate};
+use crate::txn::evaluate::{Bounds, Evaluated, Writes, evaluate};
 use crate::txn::locks::Prepared;
 use crate::txn::record::{ParticipantVote, RecordState, Undecided};
 use crate::txn::{
     Access, Age, Attempt, Conflict, Decision, Expiry, PreparedVote, Record, Step, Txn, TxnAnswer, TxnCommand,
     TxnDuty, TxnError,
 };
+
+/// Minimum number of operations for which prefetching pays.
+const PREFETCHED_MIN: usize = 8;
 
 /// Keys by shard.
 type Parts = BTreeMap<ShardId, Vec<(Vec<u8>, Access)>>;
@@ -120,7 +123,8 @@ fn attach(store: &mut Store, home: ShardId, number: u64, head: &Head) -> Option<
     let record = store.record(home, number)?;
     let RecordState::Undecided(undecided) = &record.state else { return None };
     if undecided.request_hash != head.request_hash {
-        return Some(Reply::Refused(Refusal::SequenceReused));
+        // The other request may still be aborted, and then the sequence is unused.
+        return Some(Reply::Refused(Refusal::Busy(BusyReason::Locked)));
     }
     let mut again = Record::clone(record);
     if let RecordState::Undecided(undecided) = &mut again.state {
@@ -139,9 +143,16 @@ fn run_here(store: &mut Store, txn: &Txn, parts: &Parts, head: &Head) -> Result<
             return Ok(Some(Reply::Refused(Refusal::Busy(BusyReason::Moving))));
         }
     }
+    if txn.then.len() >= PREFETCHED_MIN {
+        store.prefetch_keys(
+            parts.iter().flat_map(|(shard, keys)| keys.iter().map(|(key, _)| (*shard, &key[..]))),
+        );
+    }
     let shards = store.shard_count();
+    let only_shard = parts.keys().next().copied().filter(|_| parts.len() == 1);
     let found = |key: &[u8]| {
-        let value = store.shard(shard_of(key, shards)).ok()?.data().pairs.get(key)?;
+        let value =
+            store.shard(only_shard.unwrap_or_else(|| shard_of(key, shards))).ok()?.data().pairs.get(key)?;
         Some((value.as_bytes(), value.parts().0))
     };
     let (reply, changes) = match evaluate(txn, &bounds(store), found) {
@@ -232,12 +243,14 @@ fn begin(
     };
     let is_complete = undecided.missing().next().is_none();
     let state = RecordState::Undecided(Box::new(undecided));
-    set_record(store, home, number, Some(Record { attempt, since: store.log_time, state }));
-    match refused {
+    let record = Record { attempt, since: store.log_time, state };
+    let complete = is_complete.then(|| record.clone());
+    set_record(store, home, number, Some(record));
+    match (refused, complete) {
         // No other group knows of the attempt yet.
-        Some(conflict) => give_up(store, &attempt, conflict, false, step),
-        None if is_complete => decide(store, &attempt, step),
-        None => {
+        (Some(conflict), _) => give_up(store, &attempt, conflict, false, step),
+        (None, Some(record)) => decide(store, &record, step),
+        (None, None) => {
             for duty in remote {
                 store.due.push(duty);
             }
@@ -292,15 +305,15 @@ fn take_vote(store: &mut Store, attempt: &Attempt, shard: ShardId, grant: Prepar
     if let Some(asked) = undecided.votes.get_mut(&shard) {
         asked.grant = Some(Arc::new(grant));
     }
-    let complete = undecided.missing().next().is_none();
-    set_record(store, attempt.home, attempt.number, Some(again));
-    if complete {
-        decide(store, attempt, step);
+    if undecided.missing().next().is_none() {
+        return decide(store, &again, step);
     }
+    set_record(store, attempt.home, attempt.number, Some(again));
 }
 
-fn decide(store: &mut Store, attempt: &Attempt, step: &mut Step<'_>) {
-    let Some(record) = store.record_of(attempt).cloned() else { return };
+/// Decides an attempt from a record that has all votes. The decision replaces the stored record.
+fn decide(store: &mut Store, record: &Record, step: &mut Step<'_>) {
+    let attempt = &record.attempt;
     let RecordState::Undecided(undecided) = &record.state else { return };
     let head = record.head(undecided);
     // The client no longer waits for this request, so it must not take effect any more.
@@ -388,8 +401,8 @@ fn end(
     let RecordState::Undecided(undecided) = &record.state else { return };
     let (attached, since, id) = (undecided.attached, record.since, record.head(undecided).id());
     // A shard with locks can't move, so the shards that were locked here are still served here.
-    let (here, pending): (BTreeMap<_, _>, BTreeMap<_, _>) =
-        decisions.into_iter().partition(|(shard, _)| store.shard(*shard).is_ok());
+    let mut pending = decisions;
+    let here: Vec<_> = pending.extract_if(.., |shard, _| store.shard(*shard).is_ok()).collect();
     let is_over = pending.is_empty() || mutants::is_on(Mutant::DecisionNotLogged);
     let record = Record { attempt: *attempt, since, state: RecordState::Decided { pending } };
     let due = record.duties(store.shard_count());
@@ -415,13 +428,12 @@ fn acked(store: &mut Store, attempt: &Attempt, shard: ShardId) -> TxnAnswer {
         && let RecordState::Decided { pending } = &record.state
         && pending.contains_key(&shard)
     {
-        let mut again = Record::clone(record);
-        let mut left = false;
-        if let RecordState::Decided { pending } = &mut again.state {
+        let left = (pending.len() > 1).then(|| {
+            let mut pending = pending.clone();
             pending.remove(&shard);
-            left = !pending.is_empty();
-        }
-        set_record(store, attempt.home, attempt.number, left.then_some(again));
+            Record { state: RecordState::Decided { pending }, ..*record }
+        });
+        set_record(store, attempt.home, attempt.number, left);
     }
     TxnAnswer::Done
 }
@@ -668,18 +680,18 @@ fn drop_waiter(
     store.due.push(TxnDuty { to: attempt.home, urgent: true, command });
 }
 
-fn borrowed(writes: &BTreeMap<Vec<u8>, Option<Vec<u8>>>) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
+fn borrowed<'a>(writes: &'a Writes<'_>) -> impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)> {
     writes.iter().map(|(key, value)| (&key[..], value.as_deref()))
 }
 
 fn by_shard(
-    writes: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
+    writes: Writes<'_>,
     expiries: BTreeMap<Vec<u8>, Expiry>,
     shards: u16,
 ) -> BTreeMap<ShardId, Changes> {
     let mut parts: BTreeMap<ShardId, Changes> = BTreeMap::new();
     for (key, value) in writes {
-        parts.entry(shard_of(&key, shards)).or_default().writes.push((key, value));
+        parts.entry(shard_of(key, shards)).or_default().writes.push((key.to_vec(), value));
     }
     for (key, expiry) in expiries {
         parts.entry(shard_of(&key, shards)).or_default().expiries.push((key, expiry));

@@ -24,14 +24,17 @@ pub(crate) struct Bounds {
     pub(crate) txn_bytes_max: u64,
 }
 
+/// New values by key.
+pub(crate) type Writes<'t> = BTreeMap<&'t [u8], Option<Vec<u8>>>;
+
 /// The result of a transaction that ran.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Evaluated {
+pub(crate) struct Evaluated<'t> {
     /// The reply.
     pub(crate) reply: TxnReply,
     /// New values of the written keys, `None` to remove a key. Deleting an absent key writes nothing. Writing
     /// the value that a key already has is a write.
-    pub(crate) writes: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
+    pub(crate) writes: Writes<'t>,
     /// When keys expire. Written keys that aren't here never do.
     pub(crate) expiries: BTreeMap<Vec<u8>, Expiry>,
 }
@@ -39,24 +42,27 @@ pub(crate) struct Evaluated {
 /// Evaluates `txn`. `lookup` returns the value and version that a key had before the transaction. The version
 /// contains [`HAS_DEADLINE`] if the key expires. An error names the failed operation in the branch that ran. It
 /// names the first one if the transaction reads too much in total, whichever branch runs.
-pub(crate) fn evaluate<'a>(
-    txn: &Txn,
+pub(crate) fn evaluate<'a, 't>(
+    txn: &'t Txn,
     bounds: &Bounds,
     lookup: impl Fn(&[u8]) -> Option<(&'a [u8], u64)>,
-) -> Result<Evaluated, (u32, TxnError)> {
-    let accesses = txn.accesses();
-    let reads = || accesses.iter().filter(|(_, access)| access.reads).map(|(key, _)| *key);
-    let read: u64 = reads().filter_map(&lookup).map(|(value, _)| size(value)).sum();
+) -> Result<Evaluated<'t>, (u32, TxnError)> {
+    let (mut read, mut expiring) = (0, Vec::new());
+    for (key, _) in txn.sorted_accesses().into_iter().filter(|(_, access)| access.reads) {
+        let Some((value, version)) = lookup(key) else { continue };
+        read += size(value);
+        if version & HAS_DEADLINE != 0 {
+            expiring.push(key);
+        }
+    }
     if read > bounds.txn_bytes_max {
         return Err((0, TxnError::TooLarge));
     }
-    let expiring: Vec<&[u8]> =
-        reads().filter(|key| lookup(key).is_some_and(|(_, version)| version & HAS_DEADLINE != 0)).collect();
     let lookup = |key: &[u8]| lookup(key).map(|(value, version)| (value, version & !HAS_DEADLINE));
     let held = txn.compares.iter().all(|compare| holds(compare, lookup(&compare.key)));
     let held = held || (mutants::is_on(Mutant::UnlockWithoutToken) && is_release(txn));
     let branch = if held { &txn.then } else { &txn.otherwise };
-    let mut run = Run { lookup, bounds, overlay: BTreeMap::new(), written: 0, returned: 0 };
+    let mut run = Run { lookup, bounds: *bounds, overlay: BTreeMap::new(), written: 0, returned: 0 };
     let results = branch.iter().zip(0_u32..).map(|(op, index)| run.step(op).map_err(|error| (index, error)));
     let results = results.collect::<Result<Vec<TxnResult>, _>>()?;
     let mut expiries = BTreeMap::new();
@@ -80,8 +86,7 @@ pub(crate) fn evaluate<'a>(
             }
         }
     }
-    let writes = run.overlay.into_iter().map(|(key, value)| (key.to_vec(), value)).collect();
-    Ok(Evaluated { reply: TxnReply { held, results }, writes, expiries })
+    Ok(Evaluated { reply: TxnReply { held, results }, writes: run.overlay, expiries })
 }
 
 /// Whether a transaction is the release of a lock: it compares the version of a key, and deletes the key.
@@ -133,9 +138,9 @@ fn size(value: &[u8]) -> u64 {
 /// A branch that is being executed.
 struct Run<'t, F> {
     lookup: F,
-    bounds: &'t Bounds,
+    bounds: Bounds,
     /// Writes so far.
-    overlay: BTreeMap<&'t [u8], Option<Vec<u8>>>,
+    overlay: Writes<'t>,
     /// Size of the values in the overlay, in bytes.
     written: u64,
     /// Size of the values in the results, in bytes.

@@ -18,14 +18,25 @@ fn bytes(text: &str) -> Vec<u8> {
     text.as_bytes().to_vec()
 }
 
-fn run(txn: &Txn, bounds: &Bounds, state: &State) -> Result<Evaluated, (u32, TxnError)> {
+/// An [`Evaluated`] that outlives its transaction.
+#[derive(Debug, PartialEq)]
+struct Done {
+    reply: TxnReply,
+    writes: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
+}
+
+fn run(txn: &Txn, bounds: &Bounds, state: &State) -> Result<Done, (u32, TxnError)> {
     let accesses = txn.accesses();
-    evaluate(txn, bounds, |key| {
+    let done = evaluate(txn, bounds, |key| {
         assert!(
             accesses.get(key).is_some_and(|access| access.reads),
             "a key that is only written is unknown"
         );
         state.get(key).map(|(value, version)| (&value[..], *version))
+    })?;
+    Ok(Done {
+        reply: done.reply,
+        writes: done.writes.into_iter().map(|(key, value)| (key.to_vec(), value)).collect(),
     })
 }
 

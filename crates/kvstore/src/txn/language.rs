@@ -338,30 +338,36 @@ impl Txn {
 impl<C: AnyCondition> Txn<C> {
     /// The keys of the transaction in ascending order, each with its use in both branches.
     pub fn accesses(&self) -> BTreeMap<&[u8], Access> {
-        let mut keys: BTreeMap<&[u8], Access> = BTreeMap::new();
-        let mut touch = |key, reads, writes| {
-            let access = keys.entry(key).or_default();
-            access.reads |= reads;
-            access.writes |= writes;
-        };
-        for compare in &self.compares {
-            touch(&compare.key, true, compare.condition.writes());
-        }
-        for op in self.then.iter().chain(&self.otherwise) {
-            match op {
-                TxnOp::Get { key } => touch(key, true, false),
-                TxnOp::Put { key, .. } => touch(key, false, true),
-                TxnOp::Append { key, .. }
-                | TxnOp::Delete { key }
-                | TxnOp::Incr { key, .. }
-                | TxnOp::Cas { key, .. } => touch(key, true, true),
-                TxnOp::Copy { key, from } => {
-                    touch(key, false, true);
-                    touch(from, true, false);
-                }
+        self.sorted_accesses().into_iter().collect()
+    }
+
+    /// Like [`Txn::accesses`], but cheaper.
+    pub(crate) fn sorted_accesses(&self) -> Vec<(&[u8], Access)> {
+        let mut keys = Vec::with_capacity(self.compares.len() + self.then.len() + self.otherwise.len());
+        keys.extend(self.uses());
+        keys.sort_unstable_by_key(|(key, _)| *key);
+        keys.dedup_by(|(key, access), (first, merged)| {
+            let is_same = key == first;
+            if is_same {
+                merged.reads |= access.reads;
+                merged.writes |= access.writes;
             }
-        }
+            is_same
+        });
         keys
+    }
+
+    /// Each use of a key by a compare or an operation. A key may come several times.
+    pub fn uses(&self) -> impl Iterator<Item = (&[u8], Access)> {
+        let compares = self.compares.iter();
+        let compared = compares
+            .map(|compare| (&compare.key[..], Access { reads: true, writes: compare.condition.writes() }));
+        let ops = self.then.iter().chain(&self.otherwise);
+        let copied = ops.clone().filter_map(|op| match op {
+            TxnOp::Copy { from, .. } => Some((&from[..], Access { reads: true, writes: false })),
+            _ => None,
+        });
+        compared.chain(ops.map(|op| (op.key(), op.access()))).chain(copied)
     }
 
     /// Checks the limits that don't depend on the state. The client checks them, and so does the group that
@@ -375,14 +381,13 @@ impl<C: AnyCondition> Txn<C> {
         if [self.compares.len(), self.then.len(), self.otherwise.len()].iter().any(|n| *n > TXN_OPS_MAX) {
             return Err(InvalidTxn::Operations);
         }
-        let keys = self.accesses();
-        if keys.is_empty() {
+        if self.first_key().is_none() {
             return Err(InvalidTxn::NoKey);
         }
-        if keys.keys().any(|key| key.len() > KEY_BYTES_MAX) {
+        if self.uses().any(|(key, _)| key.len() > KEY_BYTES_MAX) {
             return Err(InvalidTxn::Key);
         }
-        if keys.len() as u64 > keys_max {
+        if self.uses().count() as u64 > keys_max && self.sorted_accesses().len() as u64 > keys_max {
             return Err(InvalidTxn::Keys(keys_max));
         }
         if self.bytes() > bytes_max { Err(InvalidTxn::Bytes(bytes_max)) } else { Ok(()) }
@@ -426,7 +431,7 @@ impl<C: AnyCondition> Txn<C> {
     /// The shards of the transaction in ascending order, each with its keys.
     pub fn parts(&self, shards: u16) -> BTreeMap<ShardId, Vec<(Vec<u8>, Access)>> {
         let mut parts: BTreeMap<ShardId, Vec<(Vec<u8>, Access)>> = BTreeMap::new();
-        for (key, access) in self.accesses() {
+        for (key, access) in self.sorted_accesses() {
             parts.entry(shard_of(key, shards)).or_default().push((key.to_vec(), access));
         }
         parts
@@ -434,7 +439,19 @@ impl<C: AnyCondition> Txn<C> {
 }
 
 impl TxnOp {
+    /// The way in which the operation uses its key.
+    fn access(&self) -> Access {
+        match self {
+            TxnOp::Get { .. } => Access { reads: true, writes: false },
+            TxnOp::Put { .. } | TxnOp::Copy { .. } => Access { reads: false, writes: true },
+            TxnOp::Append { .. } | TxnOp::Delete { .. } | TxnOp::Incr { .. } | TxnOp::Cas { .. } => {
+                Access { reads: true, writes: true }
+            }
+        }
+    }
+
     /// The key that the operation reads or changes.
+    #[inline]
     pub fn key(&self) -> &[u8] {
         match self {
             TxnOp::Get { key }

@@ -8,7 +8,6 @@
 //! keys.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -78,6 +77,10 @@ impl Locks {
         self.all.is_empty()
     }
 
+    pub(crate) fn has_waiters(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.all.len()
     }
@@ -124,7 +127,7 @@ impl Locks {
         let is_free = |(key, access): &(Vec<u8>, Access)| {
             if access.writes { !self.blocks_write(key) } else { self.writer(key).is_none() }
         };
-        keys.iter().all(is_free)
+        self.by_key.is_empty() || keys.iter().all(is_free)
     }
 
     /// Locks all keys of an attempt, makes it wait, or refuses it. A new attempt gets the lock number
@@ -147,7 +150,7 @@ impl Locks {
         }
         let waiters = self.waiters(&keys);
         let dropped = waiters.into_iter().filter_map(|waiter| self.remove(waiter, digest)).collect();
-        let granted = self.holders(&keys).is_empty();
+        let granted = self.allows(&keys);
         let lock = Lock { attempt, keys, granted, late: false, since };
         self.insert(number, Hashed::new(Table::Lock, shard, number, lock), digest);
         (if granted { Prepared::Granted(number) } else { Prepared::Waiting }, dropped)
@@ -156,31 +159,29 @@ impl Locks {
     /// Whether an older attempt holds these keys or waits for them.
     pub(crate) fn refuses(&self, attempt: &Attempt, keys: &[(Vec<u8>, Access)]) -> bool {
         let older = |number: &u64| self.get(*number).is_some_and(|lock| rank(&lock.attempt) < rank(attempt));
-        self.holders(keys).iter().any(older) || self.waiters(keys).iter().any(older)
+        self.holders(keys).any(older) || self.waiters(keys).iter().any(older)
     }
 
     /// The granted locks that conflict with these keys.
-    fn holders(&self, keys: &[(Vec<u8>, Access)]) -> BTreeSet<u64> {
-        let of_key = |(key, access): &(Vec<u8>, Access)| {
-            let writes = access.writes;
-            let holders = self.by_key.get(&key[..]).map(|all| all.iter()).into_iter().flatten();
-            holders
-                .filter(move |holder| writes || holder.writes)
-                .map(|holder| holder.lock)
-                .collect::<Vec<_>>()
-        };
-        keys.iter().flat_map(of_key).collect()
+    fn holders(&self, keys: &[(Vec<u8>, Access)]) -> impl Iterator<Item = &u64> {
+        keys.iter().flat_map(|(key, access)| {
+            let holders = self.by_key.get(&key[..]).map_or(&[][..], |all| all);
+            holders.iter().filter(|holder| access.writes || holder.writes).map(|holder| &holder.lock)
+        })
     }
 
     /// The waiters that conflict with these keys.
     fn waiters(&self, keys: &[(Vec<u8>, Access)]) -> Vec<u64> {
+        if !self.has_waiters() {
+            return Vec::new();
+        }
         let conflicts = |number: &&u64| self.get(**number).is_some_and(|lock| overlap(&lock.keys, keys));
         self.waiting.values().filter(conflicts).copied().collect()
     }
 
     /// Grants the oldest waiter whose keys are free. Returns its number.
     pub(crate) fn grant_next(&mut self, shard: ShardId, digest: &mut StateDigest) -> Option<u64> {
-        let free = |number: &&u64| self.get(**number).is_some_and(|lock| self.holders(&lock.keys).is_empty());
+        let free = |number: &&u64| self.get(**number).is_some_and(|lock| self.allows(&lock.keys));
         let number = self.waiting.values().find(free).copied()?;
         let waited = self.all.get(&number)?.clone();
         self.remove(number, digest);
@@ -196,13 +197,11 @@ impl Locks {
         self.by_attempt.remove(&(lock.attempt.home, lock.attempt.number));
         self.waiting.remove(&rank(&lock.attempt));
         for (key, _) in lock.keys.iter().filter(|_| lock.granted) {
-            let left: Vec<Holder> = self.by_key.get(&key[..]).map_or(Vec::new(), |holders| {
-                holders.iter().filter(|holder| holder.lock != number).copied().collect()
-            });
-            if left.is_empty() {
-                self.by_key.remove(&key[..]);
-            } else {
-                self.by_key.insert(Key::from(&key[..]), Arc::new(left));
+            if let Some(mut holders) = self.by_key.remove(&key[..])
+                && holders.len() > 1
+            {
+                Arc::make_mut(&mut holders).retain(|holder| holder.lock != number);
+                self.by_key.insert(Key::from(&key[..]), holders);
             }
         }
         Some(lock.attempt)
@@ -214,10 +213,11 @@ impl Locks {
         self.by_attempt.insert((lock.attempt.home, lock.attempt.number), number);
         if lock.granted {
             for (key, access) in &lock.keys {
-                let holders = Arc::make_mut(self.by_key.entry(Key::from(&key[..])).or_default());
+                let mut holders = self.by_key.get(&key[..]).map_or(Vec::new(), |all| all.to_vec());
                 // Sorted by number, as after a restore from a snapshot. Waiters are granted in another order.
                 let at = holders.partition_point(|holder| holder.lock < number);
                 holders.insert(at, Holder { lock: number, writes: access.writes });
+                self.by_key.insert(Key::from(&key[..]), Arc::new(holders));
             }
         } else {
             self.waiting.insert(rank(&lock.attempt), number);
@@ -238,7 +238,7 @@ impl Locks {
         let fits = in_order
             && self.of_attempt(&lock.attempt).is_none()
             && lock.keys.is_sorted_by(|a, b| a.0 < b.0)
-            && (!lock.granted || self.holders(&lock.keys).is_empty());
+            && (!lock.granted || self.allows(&lock.keys));
         if fits {
             self.insert(number, Hashed::new(Table::Lock, shard, number, lock), digest);
         }

@@ -86,6 +86,11 @@ impl Txns {
         self.records.is_empty() && self.locks.is_empty() && self.parked.is_empty()
     }
 
+    /// Whether a transaction or a request waits for a lock.
+    pub(crate) fn has_waiters(&self) -> bool {
+        self.locks.has_waiters() || !self.parked.is_empty()
+    }
+
     /// Whether nothing is in progress that can't move with the shard.
     pub(crate) fn may_freeze(&self) -> bool {
         self.undecided.is_empty() && self.locks.is_empty() && self.parked.is_empty()

@@ -122,6 +122,18 @@ fn a_date_says_how_old_a_transaction_is_but_not_which_one_it_is() {
     assert_eq!(home.due()[0].command.attempt().age.sent_at, LogTime(50));
 }
 
+/// A continued import takes `SequenceReused` for proof that its batch was written.
+#[test]
+fn the_sequence_of_an_undecided_transaction_is_not_used_yet() {
+    let mut home = half(&Limits::default());
+    let transfer = |by| request(1, 1, txn(vec![incr(&key(0, 0), by), incr(&key(2, 0), -by)]));
+    assert_eq!(ask(&mut home, &transfer(1)), []);
+    assert_eq!(
+        ask(&mut home, &transfer(2)),
+        [(1, Reply::Refused(Refusal::Busy(kvstore::command::BusyReason::Locked)))]
+    );
+}
+
 #[test]
 fn a_group_answers_only_for_the_shards_that_it_serves() {
     let mut store = half(&Limits::default());

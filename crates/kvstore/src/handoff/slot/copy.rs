@@ -52,6 +52,7 @@ impl Copy {
     }
 
     /// Whether a mirror keeps the copy from serving (P15).
+    #[inline]
     pub(super) fn is_stopped(&self) -> bool {
         self.mirror.as_ref().is_some_and(|mirror| match mirror.state.role {
             Role::Unpaired | Role::Primary => false,
@@ -85,6 +86,11 @@ pub(crate) struct Open<'a> {
 impl Open<'_> {
     pub(crate) fn shard(&self) -> &Shard {
         self.shard
+    }
+
+    /// Whether changes also go to the dirty index of a move.
+    pub(crate) fn is_moving(&self) -> bool {
+        self.moving.is_some()
     }
 
     /// Whether new transactions are refused because the copy is about to freeze.
