@@ -387,7 +387,13 @@ impl World {
     fn send(&self, to: &Answers, answers: Vec<v1::Answer>) {
         if !answers.is_empty() {
             let log_time = self.log_time.load(Ordering::Relaxed);
-            let _sent = to.send(Ok(v1::ServerFrame { answers, log_time, hello: None, routing: None }));
+            let _sent = to.send(Ok(v1::ServerFrame {
+                answers,
+                log_time,
+                hello: None,
+                routing: None,
+                other_calls: Some(0),
+            }));
         }
     }
 

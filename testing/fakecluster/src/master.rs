@@ -222,7 +222,7 @@ impl Shardmaster for Service {
         let left = if slow { changes } else { Vec::new() };
         let migrations = left.into_iter().map(migration).collect();
         let (config, paused) = (self.world.newest().config, self.world.master.lock().paused);
-        Ok(Response::new(MigrationsResponse { config, migrations, paused }))
+        Ok(Response::new(MigrationsResponse { config, migrations, paused, copy_rates: Vec::new() }))
     }
 
     async fn rebalance(

@@ -122,7 +122,12 @@ impl Client for Streams {
         tasks.spawn(async move {
             drop(paused.wait_for(|paused| !paused).await);
             let (hello, log_time) = (Some(world.hello(id)), world.log_time.load(Ordering::Relaxed));
-            let _sent = answers.send(Ok(v1::ServerFrame { hello, log_time, ..v1::ServerFrame::default() }));
+            let _sent = answers.send(Ok(v1::ServerFrame {
+                hello,
+                log_time,
+                other_calls: Some(0),
+                ..v1::ServerFrame::default()
+            }));
             while let Some((due, frame)) = frames.recv().await {
                 sleep_until(due).await;
                 drop(paused.wait_for(|paused| !paused).await);

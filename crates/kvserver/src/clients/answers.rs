@@ -11,6 +11,7 @@ use std::mem;
 use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context as TaskContext, Poll, Waker};
 
 use bytes::Bytes;
@@ -102,6 +103,8 @@ struct Queue {
 pub(crate) struct Answers {
     queue: Mutex<Queue>,
     bytes_max: usize,
+    /// Number of calls that the stream has received.
+    pub(crate) calls: AtomicU64,
 }
 
 impl Chunk {
@@ -131,6 +134,7 @@ impl Chunk {
             log_time,
             hello: self.hello.map(|hello| *hello),
             routing: self.routing.map(|routing| *routing),
+            other_calls: None,
         }
     }
 }
@@ -209,7 +213,7 @@ impl Queue {
 
 impl Answers {
     pub(crate) fn new(bytes_max: usize) -> Answers {
-        Answers { queue: Mutex::default(), bytes_max }
+        Answers { queue: Mutex::default(), bytes_max, calls: AtomicU64::new(0) }
     }
 
     /// Changes the queue and wakes the writer of the stream.
@@ -371,12 +375,14 @@ impl Answers {
 pub(crate) struct Outgoing {
     answers: Arc<Answers>,
     stats: Arc<Stats>,
+    /// Number of calls that the node had received before the stream began.
+    calls_before: u64,
 }
 
 impl Outgoing {
     pub(crate) fn new(answers: Arc<Answers>, stats: Arc<Stats>) -> Outgoing {
         count(&stats.traffic.streams_opened, 1);
-        Outgoing { answers, stats }
+        Outgoing { answers, calls_before: stats.traffic.client_calls(), stats }
     }
 }
 
@@ -384,8 +390,10 @@ impl Stream for Outgoing {
     type Item = Result<v1::ServerFrame, Status>;
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut TaskContext<'_>) -> Poll<Option<Self::Item>> {
-        let next = self.answers.poll(cx);
-        if let Poll::Ready(Some(Ok(_))) = &next {
+        let mut next = self.answers.poll(cx);
+        if let Poll::Ready(Some(Ok(frame))) = &mut next {
+            let known = self.calls_before + self.answers.calls.load(Ordering::Relaxed);
+            frame.other_calls = Some(self.stats.traffic.client_calls().saturating_sub(known));
             count(&self.stats.traffic.frames_sent, 1);
         }
         next

@@ -6,7 +6,6 @@
 //! unlocked after the call began, and its value doesn't change until the lock is released.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kvstore::machine::{self, Machine};
@@ -51,7 +50,7 @@ impl LargeAnswers {
     /// Returns how long the rate limit delays a large answer.
     pub(crate) fn delay_of(&self, large: Large, bytes: usize) -> Duration {
         let traffic = &self.stats.traffic;
-        let calls = traffic.calls.load(Ordering::Relaxed) + traffic.unary_calls.load(Ordering::Relaxed);
+        let calls = traffic.client_calls();
         self.rate.delay_of(large, bytes, calls, Instant::now())
     }
 

@@ -260,6 +260,7 @@ impl Incoming {
     fn on_frame(&mut self, frame: v1::ClientFrame) {
         count(&self.stats.traffic.frames_received, 1);
         count(&self.stats.traffic.calls, frame.calls.len() as u64);
+        count(&self.answers.calls, frame.calls.len() as u64);
         let stopping = self.context.lifecycle.phase() > Phase::Serving;
         let mut traced = frame.traced.into_iter().peekable();
         for call in frame.calls {

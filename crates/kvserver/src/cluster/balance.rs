@@ -223,8 +223,12 @@ impl Balancer {
         }
     }
 
-    /// Encodes migrations. Those that are copying get the number of copied items and of all items.
-    pub(crate) async fn with_progress(&self, migrations: &[Migration]) -> Vec<v1::Migration> {
+    /// Encodes migrations. Those that are copying get the number of copied items and of all items. Also returns the
+    /// rates of their destinations.
+    pub(crate) async fn with_progress(
+        &self,
+        migrations: &[Migration],
+    ) -> (Vec<v1::Migration>, Vec<v1::CopyRate>) {
         let is_copying = |migration: &Migration| migration.state == MigrationState::Copying;
         let loads = if migrations.iter().any(is_copying) { self.gather().await.loads } else { Vec::new() };
         let encode = |migration: &Migration| {
@@ -240,8 +244,28 @@ impl Balancer {
             }
             encoded
         };
-        migrations.iter().map(encode).collect()
+        let encoded: Vec<_> = migrations.iter().map(encode).collect();
+        let rates = copy_rates(&encoded, &loads);
+        (encoded, rates)
     }
+}
+
+/// The rates of the groups to which shards move, with the time that they still need.
+fn copy_rates(migrations: &[v1::Migration], loads: &[(NodeId, v1::LoadResponse)]) -> Vec<v1::CopyRate> {
+    let serving = loads.iter().flat_map(|(_, load)| &load.copies).filter(|copy| is_serving(copy));
+    let items: BTreeMap<_, _> =
+        serving.map(|copy| ((copy.group, copy.shard), copy.keys + copy.sessions)).collect();
+    let mut left: BTreeMap<u32, u64> = BTreeMap::new();
+    for migration in migrations {
+        let at_source = items.get(&(migration.from, migration.shard)).copied().unwrap_or(0);
+        *left.entry(migration.to).or_default() += at_source.saturating_sub(migration.copied);
+    }
+    let with_time = |(group, left): (u32, u64)| {
+        let rate = loads.iter().flat_map(|(_, load)| &load.copy_rates).find(|rate| rate.group == group)?;
+        let seconds_left = (rate.items_per_s > 0).then(|| left.div_ceil(rate.items_per_s));
+        Some(v1::CopyRate { seconds_left, ..rate.clone() })
+    };
+    left.into_iter().filter_map(with_time).collect()
 }
 
 /// Encodes a change of the assignment.

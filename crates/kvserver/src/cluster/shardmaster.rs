@@ -398,8 +398,8 @@ impl Shardmaster for ShardmasterService {
         let Answer::Migrations(found) = self.query(Query::Migrations).await? else {
             return Err(mismatched());
         };
-        let migrations = self.balancer.with_progress(&found).await;
-        Ok(Response::new(v1::MigrationsResponse { config, migrations, paused }))
+        let (migrations, copy_rates) = self.balancer.with_progress(&found).await;
+        Ok(Response::new(v1::MigrationsResponse { config, migrations, paused, copy_rates }))
     }
 
     async fn rebalance(

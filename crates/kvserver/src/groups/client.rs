@@ -62,8 +62,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 /// Idle time after which a connection is pinged. If the ping isn't answered within the same time, the
 /// connection is closed.
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
-/// Maximum number of calls with messages in flight to one group.
-const CALLS_MAX: usize = 2;
+/// Maximum number of calls with messages in flight to one group. A message that waits for a call keeps keys locked.
+const CALLS_MAX: usize = 8;
 /// Maximum number of messages per call.
 const CALL_MESSAGES: usize = 1024;
 /// Maximum size of the messages in a call, in bytes. A single message may be larger.
@@ -124,7 +124,7 @@ pub(crate) struct GroupClient {
     stats: Arc<Stats>,
     /// These two answer the calls that go to this node.
     responder: Responder,
-    reporter: Arc<LoadReporter>,
+    pub(super) reporter: Arc<LoadReporter>,
     /// Identifies this process in requests between groups. It is only used to match replies.
     client: ClientId,
     last: AtomicU64,
@@ -379,10 +379,19 @@ impl GroupClient {
     /// Begins a search for the leader of a group, at the node that most likely leads it.
     pub(super) fn search(&self, to: GroupRef) -> LeaderSearch {
         let leader = self.last_leader(to.group).or_else(|| self.context.leader_of(to.group));
-        LeaderSearch::new(self.members(to), leader)
+        let mut nodes = self.members(to);
+        // Since the last report to the shardmaster, a standby may have taken over and removed all other members (P10).
+        for known in self.context.directory.members().groups.iter().filter(|known| known.group_ref == to) {
+            for standby in known.present.members.standbys.iter() {
+                if !nodes.contains(&standby) {
+                    nodes.push(standby);
+                }
+            }
+        }
+        LeaderSearch::new(nodes, leader)
     }
 
-    fn members(&self, to: GroupRef) -> Vec<NodeId> {
+    pub(super) fn members(&self, to: GroupRef) -> Vec<NodeId> {
         if to.group == SHARDMASTER {
             let masters = self.context.directory.masters();
             // After a restart, this node may know only members that are gone. All other nodes know better ones.
@@ -923,5 +932,33 @@ mod tests {
         assert!(reachability.begin_probe(one) && !reachability.begin_probe(one), "one is enough");
         reachability.answered(one);
         assert!(!reachability.is_any_down(|| began + DOWN_AFTER));
+    }
+
+    #[tokio::test]
+    async fn the_search_for_a_leader_includes_standbys() {
+        use paxos::quorum::{Membership, Voters};
+
+        let parts = crate::fake::FakeNode::parts(&Arc::default(), |_| {});
+        let group_ref = parts.context.directory.table().owner(ShardId(0)).unwrap().group;
+        let mut nodes = parts.groups.members(group_ref);
+        let mut present = Membership::first(Voters::new(nodes.clone()));
+        present.members.standbys.insert(NodeId(9));
+        let known = shardmaster::members::GroupMembers {
+            group_ref,
+            request_number: 1,
+            desired: Vec::new(),
+            present,
+            saved: false,
+        };
+        parts
+            .context
+            .directory
+            .set_members(crate::node::directory::AllMembers { groups: vec![known], ..Default::default() });
+        nodes.push(NodeId(9));
+        let mut search = parts.groups.search(group_ref);
+        assert_eq!(
+            nodes.iter().filter_map(|_| search.next_node()).collect::<BTreeSet<_>>(),
+            BTreeSet::from_iter(nodes)
+        );
     }
 }

@@ -22,7 +22,7 @@ use crate::node::context::{NodeContext, cluster_bytes};
 
 /// How long to wait for the answer of a node.
 const TRY_TIMEOUT: Duration = Duration::from_secs(1);
-/// Number of nodes that are asked in search of the leader.
+/// Minimum number of nodes that are asked in search of the leader.
 const TRIES: u32 = 8;
 
 /// The reason why a group's members can't change now. Nothing was changed.
@@ -53,7 +53,7 @@ impl GroupClient {
     ) -> Result<LeaderReport, Unchanged> {
         let mut search = self.search(at);
         let mut why = "no member is known".to_string();
-        for _ in 0..TRIES {
+        for _ in 0..TRIES.max(search.member_count() + 1) {
             let Some(node) = search.next_node() else { break };
             let hint = match self.step_members_on(node, at, desired).await {
                 Ok(Ok(report)) => return Ok(LeaderReport { leader: node, report }),

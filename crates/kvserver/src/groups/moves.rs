@@ -1,20 +1,23 @@
 //! Performs single steps of moves: gives an order of the shardmaster to a group, or copies the next chunk of
 //! a shard to a group that this node leads.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use kvstore::handoff::{Duty, HandoffCommand};
+use futures_util::future::join_all;
+use kvstore::handoff::{Duty, HandoffCommand, HandoffReply};
 use parking_lot::Mutex;
 use paxos::ids::GroupId;
+use rand::RngExt as _;
 use shardmaster::command::Command;
 use shardmaster::ids::{GroupRef, ShardId};
 use shardmaster::orders::{Order, Report};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::groups::client::{GroupClient, GroupClientError};
+use crate::load::copy_speed::POLL_INTERVAL;
 use crate::node::context::NodeContext;
 
 /// Time after which an order without a report is sent again.
@@ -88,8 +91,8 @@ impl Moves {
         }
         let answer = self.groups.query_store(duty.from, duty.pull()).await?;
         let Some(chunk) = duty.take(answer) else { return Ok(RETRY) };
-        self.slow_down(&chunk).await;
-        let reply = self.groups.hand_off(own, chunk).await?;
+        self.poll_members(own, duty.from);
+        let reply = self.submit(own, chunk).await?;
         if let Some(report) = reply.report {
             // The shardmaster would query the group later. Reporting now avoids the delay.
             if let Err(error) = self.report(own, report).await {
@@ -142,15 +145,54 @@ impl Moves {
         None
     }
 
-    /// Waits until the rate limit allows for a chunk. The chunks of a frozen shard aren't delayed.
-    async fn slow_down(&self, command: &HandoffCommand) {
-        let HandoffCommand::Chunk(chunk) = command else { return };
-        let now = u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX);
-        let cost = chunk.bytes() * 1_000_000 / self.copy_bytes_per_s;
-        let until = self.copied_until.load(Ordering::Relaxed).max(now);
-        self.copied_until.store(until + cost, Ordering::Relaxed);
-        if chunk.seal.is_none() && until > now {
-            sleep(Duration::from_micros(until - now)).await;
+    /// Submits a chunk as soon as the pacer and the rate limit allow for it.
+    async fn submit(&self, own: GroupRef, command: HandoffCommand) -> Result<HandoffReply, GroupClientError> {
+        let HandoffCommand::Chunk(chunk) = &command else { return self.groups.hand_off(own, command).await };
+        let (bytes, items) = (chunk.bytes(), chunk.items.len());
+        let speeds = &self.groups.reporter.copy_speeds;
+        let capped = self.use_rate(bytes);
+        // The writers of a frozen shard wait for its chunks.
+        if chunk.seal.is_none() {
+            // After the tables, the copy must catch up with the writers.
+            let paced_bytes = (!chunk.from.base.has_tables()).then_some(bytes);
+            let pause = speeds.of(own.group, |speed| speed.pause(capped, paced_bytes));
+            if !pause.is_zero() {
+                sleep(pause).await;
+            }
         }
+        let sent = Instant::now();
+        let reply = self.groups.hand_off(own, command).await?;
+        let jitter = self.context.env.rng().random();
+        speeds.of(own.group, |speed| speed.on_applied(bytes, items, sent, jitter));
+        Ok(reply)
+    }
+
+    /// Returns the pause until the rate limit allows for these bytes. Less than a millisecond is left to the next chunk.
+    fn use_rate(&self, bytes: u64) -> Duration {
+        let now = u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX);
+        let until = self.copied_until.load(Ordering::Relaxed).max(now);
+        self.copied_until.store(until + bytes * 1_000_000 / self.copy_bytes_per_s, Ordering::Relaxed);
+        Duration::from_millis((until - now) / 1000)
+    }
+
+    /// Asks the members of both groups for their clients' calls and their lag, in the background, if that is due.
+    fn poll_members(&self, own: GroupRef, source: GroupRef) {
+        if !self.groups.reporter.copy_speeds.of(own.group, |speed| speed.begin_poll(source.group)) {
+            return;
+        }
+        let client = self.groups.clone();
+        self.context.env.spawn(async move {
+            let nodes: BTreeSet<_> =
+                [own, source].into_iter().flat_map(|group| client.members(group)).collect();
+            let client = &*client;
+            let ask =
+                |node| async move { Some((node, timeout(POLL_INTERVAL, client.load_of(node)).await.ok()??)) };
+            let loads: Vec<_> = join_all(nodes.into_iter().map(ask)).await.into_iter().flatten().collect();
+            let jitter = client.context.env.rng().random();
+            client
+                .reporter
+                .copy_speeds
+                .of(own.group, |speed| speed.on_loads([own.group, source.group], &loads, jitter));
+        });
     }
 }

@@ -1,6 +1,7 @@
 //! Reports the load and the health of this node. The shardmaster's leader plans from these reports, and
 //! operators see them in the status.
 
+pub(crate) mod copy_speed;
 pub(crate) mod pending_changes;
 pub(crate) mod placed_leaders;
 
@@ -17,6 +18,7 @@ use shardmaster::ids::SHARDMASTER;
 use tokio::time::Instant;
 use wire::v1;
 
+use crate::load::copy_speed::CopySpeeds;
 use crate::load::pending_changes::PendingChanges;
 use crate::load::placed_leaders::PlacedLeaders;
 use crate::node::context::NodeContext;
@@ -29,6 +31,7 @@ pub(crate) struct LoadReporter {
     stats: Arc<Stats>,
     /// The zone of this node; empty if it names none.
     pub(crate) zone: String,
+    pub(crate) copy_speeds: CopySpeeds,
     pub(crate) placed_leaders: PlacedLeaders,
     pub(crate) pending_changes: Arc<PendingChanges>,
 }
@@ -39,6 +42,7 @@ impl LoadReporter {
             context,
             stats,
             zone,
+            copy_speeds: CopySpeeds::default(),
             placed_leaders: PlacedLeaders::default(),
             pending_changes: Arc::default(),
         }
@@ -87,6 +91,8 @@ impl LoadReporter {
             copies,
             groups: groups.collect(),
             p99_us: self.stats.latencies.p99_us(),
+            client_calls: Some(self.stats.traffic.client_calls()),
+            copy_rates: self.copy_speeds.rates(&context.led()),
         })
     }
 

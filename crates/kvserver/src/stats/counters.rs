@@ -26,6 +26,13 @@ pub(crate) struct Traffic {
     pub(crate) group_entries: AtomicU64,
 }
 
+impl Traffic {
+    /// Number of calls of clients, in streams and unary.
+    pub(crate) fn client_calls(&self) -> u64 {
+        self.calls.load(Ordering::Relaxed) + self.unary_calls.load(Ordering::Relaxed)
+    }
+}
+
 /// Number of calls that this node submitted to its replicas, by shard.
 #[derive(Debug)]
 pub(crate) struct Loads(Vec<ShardCalls>);

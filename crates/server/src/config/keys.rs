@@ -185,7 +185,7 @@ pub const KEYS: &[Key<Config>] = &[
     key!("limits.connections", Count, 1, 65_536, serving.connections, "Maximum number of open connections on the client port, and the same number on the HTTP port. Above it, the node closes the connection that has been idle longest."),
     key!("limits.stream_calls", Count, 1, 1 << 20, serving.stream_calls, "Maximum number of calls in flight per client stream and group. Above it, calls are refused as BUSY."),
     key!("limits.answers", Size, MIB, 16 * GIB, serving.answer_bytes, "Maximum size of the replies that one client hasn't read yet; twice as much for all clients together. Above it, reads of large values wait, and the reply to a write closes the stream."),
-    key!("limits.copy_rate", Size, 64 * KIB, 64 * GIB, serving.copy_bytes_per_s, "Maximum number of bytes per second copied for shards that move to groups led by this node. Copying a pair costs about as much as a put."),
+    key!("limits.copy_rate", Size, 64 * KIB, 64 * GIB, serving.copy_bytes_per_s, "Maximum number of bytes per second copied for shards that move to groups led by this node. Below this limit, moves regulate their own speed."),
     key!("timing.heartbeat", Time, MS, 60 * S, limits.heartbeat_us, "Time between two heartbeats of a leader."),
     key!("timing.check_quorum", Time, MS, 60 * S, limits.check_quorum_us, "A leader that receives no answers from a quorum for this long steps down. Longer than `heartbeat`."),
     key!("timing.lease", Time, MS, 60 * S, limits.lease_us, "How long a follower votes for nobody else after a message from its leader, and how long the leader's lease lasts. At least `check_quorum`. If nodes differ, the shorter time counts."),

@@ -141,7 +141,7 @@ impl Default for Serving {
             connections: 1024,
             stream_calls: 4096,
             answer_bytes: 64 << 20,
-            copy_bytes_per_s: 3 << 20,
+            copy_bytes_per_s: 1 << 30,
             prepare_timeout_us: 2_000_000,
         }
     }

@@ -55,6 +55,10 @@ pub struct ServerFrame {
     /// Sent when the node learns of a newer routing table.
     #[prost(message, optional, tag = "4")]
     pub routing: ::core::option::Option<Routing>,
+    /// Number of calls that the node has received from other clients since the stream began. Bulk work slows down for
+    /// them. Absent from old releases.
+    #[prost(uint64, optional, tag = "5")]
+    pub other_calls: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Answer {
@@ -1273,6 +1277,25 @@ pub struct MigrationsResponse {
     pub migrations: ::prost::alloc::vec::Vec<Migration>,
     #[prost(bool, tag = "3")]
     pub paused: bool,
+    /// of each group that copies shards; absent from old releases
+    #[prost(message, repeated, tag = "4")]
+    pub copy_rates: ::prost::alloc::vec::Vec<CopyRate>,
+}
+/// The speed at which a group has copied shards in the last seconds.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CopyRate {
+    #[prost(uint32, tag = "1")]
+    pub group: u32,
+    #[prost(uint64, tag = "2")]
+    pub bytes_per_s: u64,
+    #[prost(uint64, tag = "3")]
+    pub items_per_s: u64,
+    /// round_trips | copy_rate | commit_latency | follower_lag
+    #[prost(string, tag = "4")]
+    pub limited_by: ::prost::alloc::string::String,
+    /// Estimated time until all shards for the group have arrived. Only in a MigrationsResponse.
+    #[prost(uint64, optional, tag = "5")]
+    pub seconds_left: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Migration {
@@ -1643,6 +1666,12 @@ pub struct LoadResponse {
     /// absent from old releases
     #[prost(message, optional, tag = "4")]
     pub node: ::core::option::Option<NodeHealth>,
+    /// since the start of the node; absent from old releases
+    #[prost(uint64, optional, tag = "5")]
+    pub client_calls: ::core::option::Option<u64>,
+    /// of the groups that this node leads
+    #[prost(message, repeated, tag = "6")]
+    pub copy_rates: ::prost::alloc::vec::Vec<CopyRate>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NodeHealth {
