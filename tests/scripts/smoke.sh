@@ -76,9 +76,9 @@ done
 [ -s "$data/demo.json" ] || die "the demo isn't ready after 30 s"
 say "three nodes: $(head -n 1 "$work/demo.log")"
 
-# Limits the number of requests in flight, so that the import takes longer than the kills, even on a fast
+# Limits the number of records in flight, so that the import takes longer than the kills, even on a fast
 # machine.
-kvctl -o json import "$work/words.tsv" --format tsv --in-flight 64 >"$work/import.json" 2>"$work/import.log" &
+kvctl -o json import "$work/words.tsv" --format tsv --in-flight 32 >"$work/import.json" 2>"$work/import.log" &
 import=$!
 for kill in $(seq $KILLS); do
   sleep 0.3

@@ -103,7 +103,8 @@ async fn tick(shared: Arc<Shared>) {
         let hurry = shared.raised(|engine| &mut engine.ticker.hurry);
         if idle > LINGER {
             // Acknowledges the replies that this client has received, so that the shards can delete them.
-            if shared.with(|engine| engine.session.idle_homes().next().is_some()) {
+            if shared.with(|engine| !engine.session.is_manual && engine.session.idle_homes().next().is_some())
+            {
                 let shared = shared.clone();
                 let _ended = acknowledging.try_join_next();
                 acknowledging.spawn(async move { call::acknowledge(&shared).await });

@@ -120,8 +120,14 @@ impl<E> Drop for Calling<'_, E> {
 /// Executes a write. Refusals become errors, so the reply is never one.
 pub(crate) async fn write(shared: &Shared, shard: ShardId, op: &Op<&[u8]>) -> Result<Reply, Error> {
     let cost = OVERHEAD_BYTES + op_bytes(op);
-    let encode = |stamp: Option<RequestStamp>| match stamp {
-        Some(stamp) => encode_request(&stamp, shard, op, cost).into(),
+    let mut acknowledged = None;
+    let encode = move |stamp: Option<RequestStamp>| match stamp {
+        Some(stamp) => {
+            // A second stamp acknowledges no more than the first. A write that has failed since may be sent again by a
+            // program that continues the session.
+            let ack_through = *acknowledged.get_or_insert(stamp.ack_through);
+            encode_request(&RequestStamp { ack_through, ..stamp }, shard, op, cost).into()
+        }
         None => Bytes::new(),
     };
     // The renewal of a lock mustn't wait behind throttled writes.

@@ -22,6 +22,7 @@ use crate::attempt::Attempt;
 use crate::background::Connection;
 use crate::backoff::Backoff;
 use crate::call::{self, Shared};
+use crate::contention::Contention;
 use crate::engine::{Engine, LinkId};
 use crate::error::{Error, ErrorKind, Outcome};
 use crate::expiry::{KeyExpiry, Ttl, millis};
@@ -520,7 +521,10 @@ impl Client {
         let reply = call::write(self.shared(), home, &op).await;
         let Op::Txn(txn) = &op else { return Err(call::unexpected()) };
         // A client that is never idle would leave one such reply in every shard.
-        if reply.as_ref().is_ok_and(Reply::is_large) && !txn.is_read_only() {
+        if reply.as_ref().is_ok_and(Reply::is_large)
+            && !txn.is_read_only()
+            && !self.shared().with(|engine| engine.session.is_manual)
+        {
             call::acknowledge_to(self.shared(), home).await;
         }
         match reply {
@@ -636,6 +640,27 @@ impl Client {
     /// Number of operations in flight, including waiting ones, over all clones.
     pub fn in_flight(&self) -> usize {
         self.shared().with(|engine| engine.calls())
+    }
+
+    /// Sets the session and the sequence number of the next write, for a program that must give a write the same number
+    /// after a crash. As with [`ClientOptions::session`], lower numbers that aren't in flight count as answered. From now
+    /// on only [`Client::close`] takes numbers for acknowledgements.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Invalid`] for the number 0, and for a lower number or another session while writes are in flight.
+    pub fn set_session(&self, id: ClientId, next: Sequence) -> Result<(), Error> {
+        if self.shared().with(|engine| engine.session.set_position(id, next)) {
+            return Ok(());
+        }
+        Err(Error::not_executed(
+            ErrorKind::Invalid,
+            "sequence numbers begin at 1, and must grow while writes are in flight",
+        ))
+    }
+
+    /// Shows whether this client competes with others, so that bulk work can slow down for them.
+    pub fn contention(&self) -> Contention {
+        self.shared().with(|engine| engine.contention)
     }
 
     /// Acknowledges all received replies, so that the shards can delete them, and closes the streams.

@@ -202,7 +202,7 @@ async fn serve(shared: &Shared, link: LinkId, opened: Opened) -> Result<Infallib
     let epoch = epoch.ok_or_else(|| Ended::Failed("another cluster answers".to_string()))?;
     // If the sending side is gone, the answers end too.
     let _started = start.send(epoch);
-    let mut received = 0;
+    let (mut received, mut other_calls) = (0, 0);
     while let Some(frame) = answers.message().await.map_err(|status| Ended::Failed(status.to_string()))? {
         if let Some(id) = frame.hello.as_ref().and_then(cluster_id) {
             // The node didn't know its cluster yet when the stream began.
@@ -214,7 +214,10 @@ async fn serve(shared: &Shared, link: LinkId, opened: Opened) -> Result<Infallib
         let table = frame.routing.or(frame.hello.and_then(|hello| hello.routing));
         let answers: Vec<_> = frame.answers.into_iter().map(|a| (a.id, decode(a.result))).collect();
         received += answers.len();
-        shared.with(|engine| engine.on_answers(link, answers, LogTime(frame.log_time), Instant::now()));
+        shared.with(|engine| {
+            engine.contention.on_frame(frame.other_calls, &mut other_calls);
+            engine.on_answers(link, answers, LogTime(frame.log_time), Instant::now());
+        });
         if let Some(table) = table.and_then(Routing::from_wire) {
             shared.with(|engine| engine.learn(&table, Instant::now()));
         }

@@ -14,6 +14,7 @@ mod demo;
 mod durable;
 mod import;
 mod local;
+mod pipeline;
 mod records;
 #[cfg(test)]
 mod reference;

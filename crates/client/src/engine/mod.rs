@@ -39,6 +39,7 @@ use slab::{ATTEMPT_MASK, Slab};
 
 use crate::attempt::AttemptReports;
 use crate::backoff::Backoff;
+use crate::contention::Contention;
 use crate::error::{Cause, Error, ErrorKind, Outcome};
 use crate::options::{ClientOptions, Consistency};
 use crate::routing::Routing;
@@ -49,7 +50,7 @@ use timers::{Due, Retries, Setback, TickRate, Ticker};
 
 /// Maximum number of consecutive redirects that are followed without a pause.
 const REDIRECTS: u32 = 4;
-/// The cost of a small call that passes the limits on calls in flight.
+/// The cost of a small call that bypasses the limits on calls in flight.
 pub(crate) const URGENT: usize = 0;
 
 /// The destination of a call.
@@ -234,6 +235,7 @@ pub(crate) struct Engine {
     pub(crate) ticker: Ticker,
     /// The receivers of reports about sent writes.
     pub(crate) reports: AttemptReports,
+    pub(crate) contention: Contention,
     calls: Slab<Call>,
     in_flight: usize,
     in_flight_bytes: usize,
@@ -265,6 +267,7 @@ impl Engine {
             cluster,
             ticker: Ticker::new(now),
             reports: AttemptReports::default(),
+            contention: Contention::default(),
             calls: Slab::default(),
             in_flight: 0,
             in_flight_bytes: 0,
@@ -822,6 +825,7 @@ impl Engine {
             }
             Code::Awaiting => Setback::Awaiting,
             Code::Busy if refused.retry_after_ms > 0 => {
+                self.contention.throttled += 1;
                 Setback::Throttled(refused.message, Duration::from_millis(refused.retry_after_ms.into()))
             }
             Code::Busy if refused.is_of_tenant => Setback::NoAllowance(refused.message),

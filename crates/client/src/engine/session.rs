@@ -35,6 +35,8 @@ pub(crate) struct RequestStamp {
 pub(crate) struct Session {
     client: ClientId,
     next: u64,
+    /// Whether the program chooses the sequence numbers, so that no acknowledgement may take one unasked.
+    pub(crate) is_manual: bool,
     log_time: LogTime,
     shards: Vec<ShardWrites>,
 }
@@ -51,12 +53,24 @@ struct ShardWrites {
 impl Session {
     /// Creates a session that continues at `next`.
     pub(crate) fn new(client: ClientId, next: Sequence) -> Session {
-        Session { client, next: next.0.max(1), log_time: LogTime(0), shards: Vec::new() }
+        Session { client, next: next.0.max(1), is_manual: false, log_time: LogTime(0), shards: Vec::new() }
     }
 
     /// The session's id and its next sequence number.
     pub(crate) fn position(&self) -> (ClientId, Sequence) {
         (self.client, Sequence(self.next))
+    }
+
+    /// Sets the id and the next sequence number. Returns `false` if that would disturb the order of open writes.
+    pub(crate) fn set_position(&mut self, client: ClientId, next: Sequence) -> bool {
+        let goes_forward = client == self.client && next.0 >= self.next;
+        if next.0 == 0 || !goes_forward && self.shards.iter().any(|home| !home.writes.is_empty()) {
+            return false;
+        }
+        self.client = client;
+        self.next = next.0;
+        self.is_manual = true;
+        true
     }
 
     /// Takes over a node's log time if it is higher.

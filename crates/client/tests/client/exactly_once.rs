@@ -186,3 +186,18 @@ async fn an_expired_session_after_a_lost_try_is_unknown() {
     let error = late.await.unwrap().unwrap_err();
     assert_eq!((error.kind, error.outcome), (ErrorKind::SessionExpired, Outcome::Unknown));
 }
+
+#[tokio::test(start_paused = true)]
+async fn no_acknowledgement_takes_a_number_that_the_program_has_planned() {
+    let cluster = Fake::in_memory(1);
+    let client = client::Client::connect(cluster.options()).await.unwrap();
+    for sequence in [5, 6, 9] {
+        client.set_session(ClientId(7), Sequence(sequence)).unwrap();
+        client.put(b"a", b"1").await.unwrap();
+        tokio::time::sleep(Duration::from_secs(10)).await;
+    }
+    assert_eq!(fakecluster::sequences(&cluster.writes()), [5, 6, 9].map(Sequence));
+    let (put, back) =
+        tokio::join!(biased; client.put(b"a", b"2"), async { client.set_session(ClientId(7), Sequence(7)) });
+    assert!(put.is_ok() && back.is_err());
+}

@@ -1,18 +1,25 @@
-//! `del --prefix` and `del --all`: deletes all keys that begin with a prefix, many in parallel.
+//! `del --prefix` and `del --all`: deletes all keys that begin with a prefix, in batches of one shard each.
 
-use client::{Client, ScanOptions};
+use std::collections::VecDeque;
+use std::pin::pin;
+
+use client::{Client, Outcome, ScanOptions, Transaction, TxnResult};
+use futures_util::{StreamExt as _, future, stream};
 use indicatif::{ProgressBar, ProgressStyle};
+use kvstore::key::shard_of;
+use kvstore::query::SCAN_PAIRS_MAX;
 use serde_json::json;
-use tokio::task::JoinSet;
 
-use crate::commands::throttled::{patiently, should_repeat};
+use crate::commands::throttled::patiently;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{self, plural, quoted};
+use crate::pipeline::{BATCH_BYTES_MAX, Event, IN_FLIGHT_KEYS, Pipeline, Size};
 
-/// Maximum number of concurrent deletes. This is enough for good throughput and leaves capacity for other
-/// clients.
-const AT_ONCE: usize = 64;
+/// Number of full batches at which the scan pauses.
+const READY_MAX: usize = 64;
+/// Number of batches after which their size is adapted.
+const ADAPT_EVERY: u64 = 256;
 
 /// Deletes the keys and prints their number. Keys that other clients write in the meantime may remain.
 pub(crate) async fn remove(prefix: &[u8], context: &Context) -> Result<(), Failure> {
@@ -27,59 +34,126 @@ pub(crate) async fn remove(prefix: &[u8], context: &Context) -> Result<(), Failu
 
 /// Deletes the keys page by page, so that their number doesn't matter, and returns the number.
 pub(crate) async fn remove_quietly(prefix: &[u8], context: &Context) -> Result<u64, Failure> {
-    let client = context.client().await?;
-    let options = ScanOptions { keys_only: true, ..ScanOptions::default() };
-    let mut scan = client.scan(prefix, options);
+    let client = Client::connect(context.client_options()?).await?;
     let progress = progress();
-    let removed = remove_pages(&client, &mut scan, &progress).await;
+    let removed = remove_pages(&client, prefix, &progress).await;
+    // The stored replies take memory, and the store may be full.
+    client.close().await;
     progress.finish_and_clear();
     let count = progress.position();
     removed.map_err(|failure| failure.at(format!("after removing {}", plural(count, "key"))))?;
     Ok(count)
 }
 
-async fn remove_pages(
-    client: &Client,
-    scan: &mut client::Scan,
-    progress: &ProgressBar,
-) -> Result<(), Failure> {
-    let mut under_way = JoinSet::new();
-    while let Some(page) = patiently(async || Ok(scan.next_page().await?)).await? {
-        for pair in page {
-            while under_way.len() >= AT_ONCE {
-                note(under_way.join_next().await, progress)?;
-            }
-            let client = client.clone();
-            under_way.spawn(async move {
-                loop {
-                    match client.delete(&pair.key).await.map_err(Failure::from) {
-                        Err(failure) if should_repeat(&failure) => {}
-                        removed => return removed.map_err(|failure| failure.at(quoted(&pair.key))),
+async fn remove_pages(client: &Client, prefix: &[u8], progress: &ProgressBar) -> Result<(), Failure> {
+    let options = ScanOptions { keys_only: true, page: SCAN_PAIRS_MAX, ..ScanOptions::default() };
+    let mut pages = pin!(stream::unfold(client.scan(prefix, options), |mut scan| async move {
+        let page = patiently(async || Ok(scan.next_page().await?)).await;
+        Some((page.transpose()?, scan))
+    }));
+    let mut batches = Batches::new(client.routing().await.shards);
+    let mut pipeline = Pipeline::new(IN_FLIGHT_KEYS);
+    let (mut is_scanned, mut sent, mut result) = (false, 0_u64, Ok(()));
+    // After a failure, the batches in flight still end, so that their keys are counted.
+    while !pipeline.is_empty() || result.is_ok() && !(is_scanned && batches.ready.is_empty()) {
+        let wanted = batches.ready.front().filter(|_| result.is_ok()).map(Batch::size);
+        tokio::select! {
+            biased;
+            event = pipeline.next(client, wanted) => match event {
+                Event::Done(removed) => result = result.and(removed),
+                Event::Room => {
+                    let batch = batches.ready.pop_front().unwrap_or_default();
+                    pipeline.send(batch.size(), batch.remove(client.clone(), progress.clone()));
+                    sent += 1;
+                    if sent.is_multiple_of(ADAPT_EVERY) {
+                        progress.set_message(pipeline.note());
+                        pipeline.adapt_batches();
                     }
                 }
-            });
+            },
+            page = pages.next(), if result.is_ok() && !is_scanned && batches.ready.len() < READY_MAX => match page {
+                Some(Ok(page)) => {
+                    for pair in page {
+                        batches.add(pair.key, pipeline.batch_keys());
+                    }
+                }
+                Some(Err(failure)) => result = Err(failure),
+                None => {
+                    is_scanned = true;
+                    batches.ready.extend(batches.open.drain(..).filter(|batch| !batch.keys.is_empty()));
+                }
+            },
         }
     }
-    while !under_way.is_empty() {
-        note(under_way.join_next().await, progress)?;
-    }
-    Ok(())
+    result
 }
 
-type Removed = Option<Result<Result<bool, Failure>, tokio::task::JoinError>>;
+/// The keys that were found and aren't sent yet.
+struct Batches {
+    shards: u16,
+    /// By shard.
+    open: Vec<Batch>,
+    ready: VecDeque<Batch>,
+}
 
-fn note(removed: Removed, progress: &ProgressBar) -> Result<(), Failure> {
-    // No task is cancelled, and a task that panicked has already printed its message.
-    if let Some(Ok(existed)) = removed {
-        progress.inc(u64::from(existed?));
+impl Batches {
+    fn new(shards: u16) -> Batches {
+        Batches { shards, open: vec![Batch::default(); shards.max(1).into()], ready: VecDeque::new() }
     }
-    Ok(())
+
+    fn add(&mut self, key: Vec<u8>, keys_max: usize) {
+        let batch = &mut self.open[usize::from(shard_of(&key, self.shards).0)];
+        batch.bytes += key.len();
+        batch.keys.push(key);
+        if batch.keys.len() >= keys_max || batch.bytes >= BATCH_BYTES_MAX {
+            self.ready.push_back(std::mem::take(batch));
+        }
+    }
+}
+
+#[derive(Clone, Default)]
+struct Batch {
+    keys: Vec<Vec<u8>>,
+    bytes: usize,
+}
+
+impl Batch {
+    fn size(&self) -> Size {
+        Size { keys: self.keys.len(), bytes: self.bytes }
+    }
+
+    /// Deletes the keys, and counts those that existed.
+    async fn remove(self, client: Client, progress: ProgressBar) -> Result<(), Failure> {
+        if let [first, _, ..] = &self.keys[..] {
+            match client.transact(self.keys.iter().fold(Transaction::new(), Transaction::delete)).await {
+                Ok(reply) => {
+                    let existed = reply
+                        .results
+                        .iter()
+                        .filter(|result| **result == TxnResult::Deleted { existed: true });
+                    progress.inc(existed.count() as u64);
+                    return Ok(());
+                }
+                Err(error) if error.outcome == Outcome::Unknown => {
+                    return Err(Failure::from(error).at(quoted(first)));
+                }
+                // The values may be too large for one transaction. Otherwise single deletes find the key that is refused.
+                Err(_) => {}
+            }
+        }
+        let delete = async |key: &Vec<u8>| {
+            let existed = patiently(async || Ok(client.delete(key).await?)).await;
+            progress.inc(existed.map_err(|failure| failure.at(quoted(key)))?.into());
+            Ok(())
+        };
+        future::join_all(self.keys.iter().map(delete)).await.into_iter().collect()
+    }
 }
 
 fn progress() -> ProgressBar {
     if !output::progress_is_seen() {
         return ProgressBar::hidden();
     }
-    let style = ProgressStyle::with_template("{spinner} {human_pos} keys removed, {per_sec}, {elapsed}");
+    let style = ProgressStyle::with_template("{spinner} {human_pos} keys removed, {per_sec}, {elapsed}{msg}");
     ProgressBar::new_spinner().with_style(style.unwrap_or_else(|_| ProgressStyle::default_spinner()))
 }

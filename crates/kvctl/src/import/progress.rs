@@ -4,27 +4,39 @@
 //! all of them must be imported. The file is replaced atomically and durably, and has a checksum: a damaged
 //! file must not cause records to be skipped.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
-use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
 
 use paxos::ids::{ClientId, Sequence};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::format::Format;
-use super::tracker::FilePosition;
 use crate::failure::Failure;
 use crate::{durable, files};
 
-/// Version of the file format. Version 1 didn't contain the cluster, and version 2 had no checksum.
-const VERSION: u32 = 3;
+/// Version of the file format. Version 1 didn't contain the cluster, version 2 had no checksum, and version 3
+/// gave each record a sequence.
+const VERSION: u32 = 4;
 /// Maximum size of the file, in bytes.
-const FILE_BYTES_MAX: u64 = 1 << 20;
+const FILE_BYTES_MAX: u64 = 8 << 20;
+
+/// A position between two records of a file.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct FilePosition {
+    /// Number of records before the position.
+    pub(super) records: u64,
+    /// Number of lines before the position.
+    pub(super) lines: u64,
+    /// Number of bytes before the position.
+    pub(super) offset: u64,
+    /// Hash of the records before the position. It differs if the text contains other records.
+    pub(super) hash: u64,
+}
 
 /// Attributes of a file that show whether it was changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,16 +63,28 @@ pub(super) struct Job {
 #[derive(Debug)]
 pub(super) struct Progress {
     path: Option<PathBuf>,
-    written: Option<Instant>,
-    /// The write that runs in the background.
-    writing: Option<JoinHandle<io::Result<()>>>,
+    is_written: bool,
     job: Job,
     /// All records before this position are done.
     pub(super) place: FilePosition,
-    /// Numbers of later records that earlier sessions have written.
+    /// Numbers of later records that an earlier release has written.
     pub(super) also_done: BTreeSet<u64>,
-    /// The current session and the sequence of the record at `place`; `None` between sessions.
+    /// The block that begins at `place`, if some of it may have been sent.
+    pub(super) block: Option<OpenBlock>,
+    /// The session and the sequence of the block's first batch, while only the shards know which batches they have.
     pub(super) session: Option<(ClientId, Sequence)>,
+}
+
+/// A block that was begun.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct OpenBlock {
+    pub(super) records: usize,
+    pub(super) batch_keys: usize,
+    pub(super) hash: u64,
+    pub(super) repeats_keys: bool,
+    /// The hashes of the batches that are done, by index.
+    pub(super) done: BTreeMap<usize, u64>,
 }
 
 /// The contents of the file.
@@ -77,6 +101,8 @@ struct Written {
     session: Option<WrittenSession>,
     #[serde(default)]
     selection: Option<(u64, bool, bool)>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    block: Option<OpenBlock>,
     /// The hash of the file with a checksum of 0.
     #[serde(default)]
     checksum: u64,
@@ -105,7 +131,7 @@ impl Progress {
     /// Starts without progress. Without a path, nothing is saved.
     fn new(path: Option<PathBuf>, job: Job) -> Progress {
         let (place, also_done) = (FilePosition::default(), BTreeSet::new());
-        Progress { path, written: None, writing: None, job, place, also_done, session: None }
+        Progress { path, is_written: false, job, place, also_done, block: None, session: None }
     }
 
     /// Reads the file at `path`. If it belongs to another job, starts over and returns the reason.
@@ -132,7 +158,7 @@ impl Progress {
             (Some(1), Some(_)) => {
                 return Ok((progress, Some("its progress file is from an earlier release")));
             }
-            (Some(2 | 3), Some(_)) => {}
+            (Some(2..=4), Some(_)) => {}
             (Some(_), Some(_)) => return Err(unusable("the progress file is from a later release")),
             _ if text.get(6..).is_some_and(|rest| rest.starts_with(b",\"cluster\"")) => return Err(damaged()),
             // This may be a file that the user needs.
@@ -151,15 +177,17 @@ impl Progress {
             return Ok((progress, Some("its progress file belongs to another cluster")));
         }
         progress.place = written.done;
-        // Records after the position are known only by their numbers. If the input or the flags have changed,
+        // Earlier releases name the records after the position only by their numbers. If the input or the flags have changed,
         // these numbers may belong to other records, so the records are written again. Version 2 has no flags,
         // but the hash of the records before the position shows whether the same lines are skipped.
         let has_same_numbers = match written.selection {
             Some(selection) => selection == job.selection,
             None => written.done.records > 0 && !job.selection.2,
         };
-        if job.mark.is_some() && written.input == job.mark && written.format == job.format && has_same_numbers
-        {
+        let is_same_input = job.mark.is_some() && written.input == job.mark && written.format == job.format;
+        // A block has a hash of its own.
+        if written.block.is_some() || is_same_input && has_same_numbers {
+            progress.block = written.block;
             progress.also_done = written.also_done;
             if let Some(session) = written.session {
                 progress.session = Some((ClientId(number(&session.client)?), Sequence(session.sequence)));
@@ -173,22 +201,21 @@ impl Progress {
         *self = Progress::new(self.path.take(), self.job);
     }
 
+    /// Whether no record has been written.
+    pub(super) fn is_empty(&self) -> bool {
+        let has_batches = self.block.as_ref().is_some_and(|block| !block.done.is_empty());
+        self.place.records == 0 && self.also_done.is_empty() && self.session.is_none() && !has_batches
+    }
+
     /// Whether the progress is currently stored in a file.
     pub(super) fn is_kept(&self) -> bool {
-        self.path.is_some() && self.written.is_some()
+        self.is_written
     }
 
-    /// Whether the last write began more than `interval` ago, and has ended.
-    pub(super) fn is_due(&self, interval: Duration) -> bool {
-        self.written.is_none_or(|written| written.elapsed() >= interval)
-            && self.writing.as_ref().is_none_or(JoinHandle::is_finished)
-    }
-
-    /// Begins to write the file in the background, so that a slow disk doesn't hold up the records.
-    pub(super) fn begin_write(&mut self) -> Result<(), Failure> {
-        self.await_write()?;
-        self.written = Some(Instant::now());
-        let Some(path) = self.path.clone() else { return Ok(()) };
+    /// Writes the file durably.
+    pub(super) fn save(&mut self) -> Result<(), Failure> {
+        let Some(path) = &self.path else { return Ok(()) };
+        self.is_written = true;
         let session = |(client, sequence): (ClientId, Sequence)| WrittenSession {
             client: format!("{:032x}", client.0),
             sequence: sequence.0,
@@ -202,30 +229,22 @@ impl Progress {
             also_done: self.also_done.clone(),
             session: self.session.map(session),
             selection: Some(self.job.selection),
+            block: self.block.clone(),
             checksum: 0,
         };
-        let text = written.with_checksum().text();
-        self.writing = Some(std::thread::spawn(move || durable::replace(&path, &text)));
-        Ok(())
-    }
-
-    /// Waits until the last write is durable.
-    pub(super) fn await_write(&mut self) -> Result<(), Failure> {
-        let (Some(writing), Some(path)) = (self.writing.take(), &self.path) else { return Ok(()) };
-        let written = writing.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-        written.map_err(|error| {
+        durable::replace(path, &written.with_checksum().text()).map_err(|error| {
             Failure::local(files::shown(path), &error).hint("--progress PATH saves the progress elsewhere")
         })
     }
 
     /// Removes the file, because either all records are done or none.
     pub(super) fn remove(&mut self) {
-        if let Some(path) = self.path.as_ref().filter(|_| self.written.is_some()) {
+        if let Some(path) = self.path.as_ref().filter(|_| self.is_written) {
             // If the file remains or comes back after a crash, the next run skips the records that it lists.
             if let Err(error) = fs::remove_file(path).and_then(|()| durable::sync_name(path)) {
                 crate::output::message(format!("warning: cannot remove {}: {error}", files::shown(path)));
             }
-            self.written = None;
+            self.is_written = false;
         }
     }
 }
@@ -260,7 +279,7 @@ mod tests {
         progress.place = FilePosition { records: 3, lines: 4, offset: 50, hash: u64::MAX };
         progress.also_done = [5].into();
         progress.session = Some((ClientId(u128::MAX - 1), Sequence(4)));
-        progress.begin_write().and_then(|()| progress.await_write()).unwrap();
+        progress.save().unwrap();
         path
     }
 
@@ -273,7 +292,7 @@ mod tests {
         assert_eq!((again.place.records, again.place.hash), (3, u64::MAX));
         assert_eq!(again.also_done, [5].into());
         assert_eq!(again.session, Some((ClientId(u128::MAX - 1), Sequence(4))));
-        again.begin_write().and_then(|()| again.await_write()).unwrap();
+        again.save().unwrap();
         again.remove();
         assert!(!path.unwrap().exists());
     }
@@ -355,7 +374,7 @@ mod tests {
     #[test]
     fn without_a_path_nothing_is_kept() {
         let (mut progress, _) = Progress::open(None, job()).unwrap();
-        progress.begin_write().and_then(|()| progress.await_write()).unwrap();
+        progress.save().unwrap();
         progress.remove();
         assert!(!progress.is_kept());
     }

@@ -1,23 +1,22 @@
-//! Reads records from a text, a few ahead of those being sent, without loading the whole text.
+//! Reads records from a text, a block ahead of those being sent, without loading the whole text.
 
 use std::collections::VecDeque;
 use std::path::Path;
 
+use futures_util::stream::{self, LocalBoxStream, StreamExt as _};
 use kvstore::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
-use tokio::sync::mpsc;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::format::Format;
 use super::options::ReadOptions;
 use super::parser::Parser;
 use super::pieces::{Stop, too_large};
+use super::progress::FilePosition;
 use super::source::Text;
-use super::tracker::FilePosition;
 use crate::failure::Failure;
+use crate::pipeline::Size;
 use crate::records::Record;
 
-/// Maximum number of records that wait to be sent. A few are enough, and each may be large.
-const READ_AHEAD: usize = 8;
 /// Maximum size of the beginning of an etcd dump that is held back until the dump is known to be complete.
 const HELD_BYTES_MAX: u64 = 64 << 20;
 
@@ -29,6 +28,12 @@ pub(super) struct Entry {
     pub(super) line: u64,
     /// The position after the record.
     pub(super) end: FilePosition,
+}
+
+impl Entry {
+    pub(super) fn bytes(&self) -> usize {
+        self.record.key.len() + self.record.value.len()
+    }
 }
 
 /// The records of a text.
@@ -93,31 +98,50 @@ impl Records {
     }
 }
 
-/// Reads records ahead in a separate task.
-pub(super) struct Reader(mpsc::Receiver<Result<Entry, Stop>>);
+/// Collects the records of the next block.
+pub(super) struct Reader {
+    /// `None` after the last record.
+    records: Option<LocalBoxStream<'static, Result<Entry, Stop>>>,
+    ahead: Vec<Entry>,
+    bytes: usize,
+    /// The reason why the records end before the text does.
+    pub(super) stop: Option<Stop>,
+}
 
 impl Reader {
-    pub(super) fn start(mut records: Records) -> Reader {
-        let (send, receive) = mpsc::channel(READ_AHEAD);
-        tokio::spawn(async move {
-            loop {
-                let read = match records.next().await {
-                    Ok(None) => return,
-                    Ok(Some(entry)) => Ok(entry),
-                    Err(stop) => Err(stop),
-                };
-                let is_last = read.is_err();
-                // The receiver is gone if the import failed.
-                if send.send(read).await.is_err() || is_last {
-                    return;
-                }
-            }
+    pub(super) fn new(records: Records) -> Reader {
+        let records = stream::unfold(Box::new(records), |mut records| async move {
+            Some((records.next().await.transpose()?, records))
         });
-        Reader(receive)
+        Reader { records: Some(records.boxed_local()), ahead: Vec::new(), bytes: 0, stop: None }
     }
 
-    /// Returns the next record, or `None` at the end.
-    pub(super) async fn next(&mut self) -> Option<Result<Entry, Stop>> {
-        self.0.recv().await
+    /// Whether the collected records are below both limits, and more may follow.
+    pub(super) fn is_below(&self, limit: Size) -> bool {
+        self.records.is_some() && self.ahead.len() < limit.keys && self.bytes < limit.bytes
+    }
+
+    /// Reads up to one of the limits, or to the end. Cancelling loses nothing.
+    pub(super) async fn fill(&mut self, limit: Size) {
+        while self.is_below(limit)
+            && let Some(records) = &mut self.records
+        {
+            match records.next().await {
+                Some(Ok(entry)) => {
+                    self.bytes += entry.bytes();
+                    self.ahead.push(entry);
+                }
+                end => {
+                    self.stop = end.and_then(Result::err);
+                    self.records = None;
+                }
+            }
+        }
+    }
+
+    /// Takes the collected records.
+    pub(super) fn take(&mut self) -> Vec<Entry> {
+        self.bytes = 0;
+        std::mem::take(&mut self.ahead)
     }
 }

@@ -22,12 +22,12 @@ impl ImportSpeed {
         self.began = Some(Instant::now());
     }
 
-    pub(super) fn count(&mut self) {
+    pub(super) fn count(&mut self, records: usize) {
         let now = Instant::now();
         if let Some(last) = self.last.replace(now) {
             self.longest_pause = self.longest_pause.max(now - last);
         }
-        self.records += 1;
+        self.records += records as u64;
     }
 
     pub(super) fn print(&self, context: &Context) -> Result<(), Failure> {
@@ -56,11 +56,11 @@ mod tests {
     fn a_pause_lies_between_two_records() {
         let mut pace = ImportSpeed::default();
         pace.begin();
-        pace.count();
+        pace.count(1);
         assert_eq!((pace.records, pace.longest_pause), (1, Duration::ZERO));
         pace.last = pace.last.and_then(|last| last.checked_sub(Duration::from_millis(300)));
-        pace.count();
-        pace.count();
+        pace.count(1);
+        pace.count(1);
         assert_eq!(pace.records, 3);
         assert!((300..10_000).contains(&pace.longest_pause.as_millis()), "{:?}", pace.longest_pause);
     }

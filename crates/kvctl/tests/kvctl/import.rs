@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::fs;
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
+use std::process::{Child, Command, Stdio};
 
 use fakecluster::{Act, Fake, SHARDS};
 use kvstore::key::shard_of;
@@ -82,40 +83,79 @@ fn assert_noted(path: &Path, is_noted: bool) {
     assert_eq!(path.exists(), is_noted, "{}", path.display());
 }
 
+/// Starts an import, and returns when the cluster has executed one more write without answering it. So the import can't end.
+fn start_until_stuck(cluster: &Fake, command: &mut Command, answered: usize) -> Child {
+    cluster.forget();
+    cluster.script(1, &[vec![Act::Serve; answered], vec![Act::ExecuteOnly; 100_000]].concat());
+    let child = command.spawn().unwrap();
+    until("a write gets no answer", || cluster.writes().len() > answered);
+    child
+}
+
 #[test]
-#[ignore = "slow: imports 20,000 records in six runs"]
-fn killed_again_and_again_it_applies_each_record_once() {
-    let cluster = Fake::start(2);
-    let job = Job::new(RECORDS);
-    let mut kills = 0;
-    let ended = loop {
-        let mut child = job.command(&cluster).spawn().unwrap();
-        if kills == 5 || !job.wait_for_more(job.done(), &mut child) {
-            break Some(child.wait_with_output().unwrap());
+fn killed_with_batches_in_flight_it_applies_each_record_once() {
+    for is_piped in [false, true] {
+        let cluster = Fake::start(1);
+        let job = Job::new(5000);
+        let command = || {
+            if !is_piped {
+                return job.command(&cluster);
+            }
+            let mut command = kvctl(&cluster, &["import", "-", "--progress"]);
+            command.arg(job.note()).stdin(fs::File::open(job.file()).unwrap());
+            command
+        };
+        for answered in [300, 5, 100] {
+            let mut child = start_until_stuck(&cluster, &mut command(), answered);
+            child.kill().unwrap();
+            child.wait().unwrap();
         }
-        child.kill().unwrap();
-        child.wait().unwrap();
-        // The kill may come too late. Without a note there is nothing to go on from: the next run would be a new import.
-        if !job.note().exists() {
-            break None;
-        }
-        kills += 1;
-    };
-    assert!(kills > 0, "it was too quick to be killed");
-    if let Some(output) = ended {
-        let (code, _, stderr) = result_of(&output);
+        // This run fails before it learns what the killed ones have written.
+        cluster.forget();
+        cluster.script(1, &[Act::Refuse(wire::v1::Code::NotAllowed); 10_000]);
+        assert!(result_of(&command().output().unwrap()).2.contains("NOT_ALLOWED"));
+        cluster.forget();
+        let (code, _, stderr) = result_of(&command().output().unwrap());
         assert_eq!(code, 0, "{stderr}");
-        assert!(stderr.contains("continuing after "), "{stderr}");
+        assert_noted(&job.note(), false);
+        assert_each_once(&cluster, 5000);
     }
-    assert_noted(&job.note(), false);
-    assert_each_once(&cluster, RECORDS);
+}
+
+#[test]
+fn a_change_within_the_interrupted_block_leaves_nothing_out() {
+    let cluster = Fake::start(1);
+    let job = Job::new(3);
+    let mut child = start_until_stuck(&cluster, &mut job.command(&cluster), 2);
+    child.kill().unwrap();
+    child.wait().unwrap();
+    cluster.forget();
+    fs::write(job.file(), "key-0\ta\nkey-1\tb\nkey-2\tc\n").unwrap();
+    assert_eq!(result_of(&job.command(&cluster).output().unwrap()).0, 0);
+    assert_eq!(run(&cluster, &["scan"]).1, "key-0\ta\nkey-1\tb\nkey-2\tc\n");
+}
+
+#[test]
+fn after_a_refused_line_is_removed_the_others_are_not_written_again() {
+    let cluster = Fake::start(1);
+    let job = Job::new(50);
+    cluster.script(1, &[&[Act::Serve; 20][..], &[Act::Refuse(wire::v1::Code::NotAllowed)]].concat());
+    let (_, _, stderr) = result_of(&job.command(&cluster).output().unwrap());
+    assert!(stderr.contains("error[NOT_ALLOWED]: line 21: "), "{stderr}");
+    fs::write(job.file(), fs::read_to_string(job.file()).unwrap().replace("key-20\tvalue-20\n", "")).unwrap();
+    assert_eq!(result_of(&job.command(&cluster).output().unwrap()).0, 0);
+    assert_each_once(&cluster, 49);
 }
 
 #[test]
 fn an_interrupt_waits_for_what_is_in_flight() {
     let cluster = Fake::start(2);
     let job = Job::new(RECORDS);
-    let mut child = job.command(&cluster).spawn().unwrap();
+    // The pipe stays open, so the import can't end before the signal.
+    let mut command = kvctl(&cluster, &["import", "-", "--progress"]);
+    let mut child = command.arg(job.note()).stdin(Stdio::piped()).spawn().unwrap();
+    let (mut pipe, text) = (child.stdin.take().unwrap(), fs::read(job.file()).unwrap());
+    let _feeder = std::thread::spawn(move || (pipe.write_all(&text), pipe));
     assert!(job.wait_for_more(0, &mut child));
     let pid = rustix::process::Pid::from_child(&child);
     rustix::process::kill_process(pid, rustix::process::Signal::INT).unwrap();
@@ -134,12 +174,15 @@ fn an_interrupt_waits_for_what_is_in_flight() {
 }
 
 #[test]
-fn a_record_without_an_answer_stops_it_and_is_sent_anew() {
+fn a_record_without_an_answer_stops_it_and_is_applied_once() {
     let stopped = GROWING_TIMEOUTS.into_iter().find_map(|timeout| {
         let cluster = Fake::start(1);
         let job = Job::new(50);
-        // The second record is lost, and so are its retries.
-        cluster.script(1, &[&[Act::Serve, Act::Lose][..], &[Act::Serve; 48], &[Act::Lose; 1000]].concat());
+        // The answer to the second record is lost, and so are its retries.
+        cluster.script(
+            1,
+            &[&[Act::Serve, Act::ExecuteOnly][..], &[Act::Serve; 48], &[Act::Lose; 1000]].concat(),
+        );
         let (code, _, stderr) =
             result_of(&job.command(&cluster).args(["--timeout", timeout]).output().unwrap());
         assert!(matches!(code, 5 | 6), "{code} {stderr}");
@@ -149,14 +192,9 @@ fn a_record_without_an_answer_stops_it_and_is_sent_anew() {
     assert!(code == 6 && stderr.contains(": line 2: "), "{code} {stderr}");
     cluster.forget();
 
-    let note: Value = serde_json::from_str(&fs::read_to_string(job.note()).unwrap()).unwrap();
-    assert_eq!(
-        (note["done"]["records"].as_u64(), note["also_done"].as_array().unwrap().len()),
-        (Some(1), 48)
-    );
     let (code, _, stderr) = result_of(&job.command(&cluster).output().unwrap());
     assert_eq!(code, 0, "{stderr}");
-    assert!(stderr.contains("imported 1 record in "), "{stderr}");
+    assert!(stderr.contains("after 49 records") && stderr.contains("imported 1 record in "), "{stderr}");
     assert_each_once(&cluster, 50);
 }
 
@@ -164,11 +202,11 @@ fn a_record_without_an_answer_stops_it_and_is_sent_anew() {
 fn the_later_of_two_records_wins() {
     let cluster = Fake::start(1);
     let job = Job::new(0);
-    let text: String = (0..300).map(|n| format!("key-{}\t{n}\n", n % 3)).collect();
+    let text: String = (0..1200).map(|n| format!("key-{}\t{n}\n", n % 3)).collect();
     fs::write(job.file(), text).unwrap();
     let (code, _, stderr) = result_of(&job.command(&cluster).output().unwrap());
     assert_eq!(code, 0, "{stderr}");
-    assert_eq!(run(&cluster, &["scan"]).1, "key-0\t297\nkey-1\t298\nkey-2\t299\n");
+    assert_eq!(run(&cluster, &["scan"]).1, "key-0\t1197\nkey-1\t1198\nkey-2\t1199\n");
 }
 
 #[test]

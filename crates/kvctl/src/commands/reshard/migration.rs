@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use serde_json::{Value as Json, json};
-use wire::v1::{Migration, MigrationsResponse};
+use wire::v1::{CopyRate, Migration, MigrationsResponse};
 
 use crate::admin::json::migration_json;
 use crate::commands::status;
@@ -21,7 +21,7 @@ pub(crate) enum MigrationCommand {
     /// List the shards that aren't in their desired group yet, and why
     #[command(after_help = "Example:\n  kvctl migration list")]
     List,
-    /// Follow the migrations until Ctrl-C
+    /// Follow the migrations with their rate and the time left, until Ctrl-C
     #[command(after_help = "Examples:\n  kvctl migration watch\n  kvctl migration watch --until-done")]
     Watch {
         /// Exit when no shard is moving
@@ -42,7 +42,29 @@ pub(crate) async fn run(command: &MigrationCommand, context: &Context) -> Result
 
 fn all_json(migrations: &MigrationsResponse) -> Json {
     let list: Vec<_> = migrations.migrations.iter().map(migration_json).collect();
-    json!({ "config": migrations.config, "paused": migrations.paused, "migrations": list })
+    let rate_json = |rate: &CopyRate| {
+        json!({
+            "group": rate.group,
+            "bytes_per_s": rate.bytes_per_s,
+            "seconds_left": rate.seconds_left,
+            "limited_by": rate.limited_by,
+        })
+    };
+    let rates: Vec<_> = migrations.copy_rates.iter().map(rate_json).collect();
+    json!({ "config": migrations.config, "paused": migrations.paused, "migrations": list, "rates": rates })
+}
+
+fn rate_line(rate: &CopyRate) -> String {
+    let left = rate
+        .seconds_left
+        .map(|seconds| format!(", {} left", output::human_duration(Duration::from_secs(seconds))));
+    let limit = rate.limited_by.replace('_', " ").replace("copy rate", "limits.copy_rate");
+    format!(
+        "to group {}: {}/s{}, limited by {limit}",
+        rate.group,
+        output::human_bytes(rate.bytes_per_s),
+        left.unwrap_or_default()
+    )
 }
 
 async fn list(migrations: &MigrationsResponse, context: &Context) -> Result<(), Failure> {
@@ -65,6 +87,9 @@ async fn list(migrations: &MigrationsResponse, context: &Context) -> Result<(), 
         ]);
     }
     output::line(table.to_string())?;
+    for rate in &migrations.copy_rates {
+        output::line(rate_line(rate))?;
+    }
     // A group without a majority can neither give nor receive shards.
     for outage in status::outages(context).await? {
         output::line(outage)?;
@@ -134,21 +159,31 @@ fn print_changes(
     for gone in earlier.iter().filter(|was| now.migrations.iter().all(|is| is.shard != was.shard)) {
         output::line(format!("shard {}, {} -> {}: done", gone.shard, gone.from, gone.to))?;
     }
+    for rate in now.copy_rates.iter().filter(|_| earlier != now.migrations) {
+        output::line(rate_line(rate))?;
+    }
     if now.migrations.is_empty() {
         output::line("no shards are moving")?;
     }
     Ok(())
 }
 
-/// Progress bars, one per shard.
+/// Progress bars, one per shard, below the rates.
 #[derive(Default)]
 struct Bars {
     all: MultiProgress,
+    rates: Option<ProgressBar>,
     by_shard: BTreeMap<u32, ProgressBar>,
 }
 
 impl Bars {
     fn show(&mut self, now: &MigrationsResponse) {
+        let rates = self.rates.get_or_insert_with(|| {
+            let style =
+                ProgressStyle::with_template("{msg}").unwrap_or_else(|_| ProgressStyle::default_spinner());
+            self.all.add(ProgressBar::new_spinner().with_style(style))
+        });
+        rates.set_message(now.copy_rates.iter().map(rate_line).collect::<Vec<_>>().join("\n"));
         for migration in &now.migrations {
             let bar = self.by_shard.entry(migration.shard).or_insert_with(|| {
                 let bar = self.all.add(ProgressBar::new(1));
