@@ -127,7 +127,7 @@ impl Block {
         if first == last {
             format!("line {first}")
         } else {
-            format!("{} records from line {first} to {last}", records.len())
+            format!("a batch of {} records between lines {first} and {last}", records.len())
         }
     }
 }

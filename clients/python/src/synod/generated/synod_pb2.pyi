@@ -123,16 +123,18 @@ class Call(_message.Message):
     def __init__(self, id: _Optional[int] = ..., group: _Optional[int] = ..., write: _Optional[bytes] = ..., read: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ...) -> None: ...
 
 class ServerFrame(_message.Message):
-    __slots__ = ("answers", "log_time", "hello", "routing")
+    __slots__ = ("answers", "log_time", "hello", "routing", "other_calls")
     ANSWERS_FIELD_NUMBER: _ClassVar[int]
     LOG_TIME_FIELD_NUMBER: _ClassVar[int]
     HELLO_FIELD_NUMBER: _ClassVar[int]
     ROUTING_FIELD_NUMBER: _ClassVar[int]
+    OTHER_CALLS_FIELD_NUMBER: _ClassVar[int]
     answers: _containers.RepeatedCompositeFieldContainer[Answer]
     log_time: int
     hello: Hello
     routing: Routing
-    def __init__(self, answers: _Optional[_Iterable[_Union[Answer, _Mapping]]] = ..., log_time: _Optional[int] = ..., hello: _Optional[_Union[Hello, _Mapping]] = ..., routing: _Optional[_Union[Routing, _Mapping]] = ...) -> None: ...
+    other_calls: int
+    def __init__(self, answers: _Optional[_Iterable[_Union[Answer, _Mapping]]] = ..., log_time: _Optional[int] = ..., hello: _Optional[_Union[Hello, _Mapping]] = ..., routing: _Optional[_Union[Routing, _Mapping]] = ..., other_calls: _Optional[int] = ...) -> None: ...
 
 class Answer(_message.Message):
     __slots__ = ("id", "reply", "found", "refusal")
@@ -1215,14 +1217,30 @@ class MigrationsRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class MigrationsResponse(_message.Message):
-    __slots__ = ("config", "migrations", "paused")
+    __slots__ = ("config", "migrations", "paused", "copy_rates")
     CONFIG_FIELD_NUMBER: _ClassVar[int]
     MIGRATIONS_FIELD_NUMBER: _ClassVar[int]
     PAUSED_FIELD_NUMBER: _ClassVar[int]
+    COPY_RATES_FIELD_NUMBER: _ClassVar[int]
     config: int
     migrations: _containers.RepeatedCompositeFieldContainer[Migration]
     paused: bool
-    def __init__(self, config: _Optional[int] = ..., migrations: _Optional[_Iterable[_Union[Migration, _Mapping]]] = ..., paused: bool = ...) -> None: ...
+    copy_rates: _containers.RepeatedCompositeFieldContainer[CopyRate]
+    def __init__(self, config: _Optional[int] = ..., migrations: _Optional[_Iterable[_Union[Migration, _Mapping]]] = ..., paused: bool = ..., copy_rates: _Optional[_Iterable[_Union[CopyRate, _Mapping]]] = ...) -> None: ...
+
+class CopyRate(_message.Message):
+    __slots__ = ("group", "bytes_per_s", "items_per_s", "limited_by", "seconds_left")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    BYTES_PER_S_FIELD_NUMBER: _ClassVar[int]
+    ITEMS_PER_S_FIELD_NUMBER: _ClassVar[int]
+    LIMITED_BY_FIELD_NUMBER: _ClassVar[int]
+    SECONDS_LEFT_FIELD_NUMBER: _ClassVar[int]
+    group: int
+    bytes_per_s: int
+    items_per_s: int
+    limited_by: str
+    seconds_left: int
+    def __init__(self, group: _Optional[int] = ..., bytes_per_s: _Optional[int] = ..., items_per_s: _Optional[int] = ..., limited_by: _Optional[str] = ..., seconds_left: _Optional[int] = ...) -> None: ...
 
 class Migration(_message.Message):
     __slots__ = ("shard", "to", "epoch", "state", "reason", "copied", "total", "source")
@@ -1545,16 +1563,20 @@ class LoadRequest(_message.Message):
     def __init__(self, cluster: _Optional[bytes] = ..., unsaved: _Optional[_Iterable[int]] = ..., **kwargs) -> None: ...
 
 class LoadResponse(_message.Message):
-    __slots__ = ("copies", "groups", "p99_us", "node")
+    __slots__ = ("copies", "groups", "p99_us", "node", "client_calls", "copy_rates")
     COPIES_FIELD_NUMBER: _ClassVar[int]
     GROUPS_FIELD_NUMBER: _ClassVar[int]
     P99_US_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
+    CLIENT_CALLS_FIELD_NUMBER: _ClassVar[int]
+    COPY_RATES_FIELD_NUMBER: _ClassVar[int]
     copies: _containers.RepeatedCompositeFieldContainer[CopyLoad]
     groups: _containers.RepeatedCompositeFieldContainer[GroupHealth]
     p99_us: int
     node: NodeHealth
-    def __init__(self, copies: _Optional[_Iterable[_Union[CopyLoad, _Mapping]]] = ..., groups: _Optional[_Iterable[_Union[GroupHealth, _Mapping]]] = ..., p99_us: _Optional[int] = ..., node: _Optional[_Union[NodeHealth, _Mapping]] = ...) -> None: ...
+    client_calls: int
+    copy_rates: _containers.RepeatedCompositeFieldContainer[CopyRate]
+    def __init__(self, copies: _Optional[_Iterable[_Union[CopyLoad, _Mapping]]] = ..., groups: _Optional[_Iterable[_Union[GroupHealth, _Mapping]]] = ..., p99_us: _Optional[int] = ..., node: _Optional[_Union[NodeHealth, _Mapping]] = ..., client_calls: _Optional[int] = ..., copy_rates: _Optional[_Iterable[_Union[CopyRate, _Mapping]]] = ...) -> None: ...
 
 class NodeHealth(_message.Message):
     __slots__ = ("incarnation", "stopped", "zone", "room_bytes", "hears", "waiting")

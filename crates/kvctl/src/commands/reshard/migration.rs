@@ -58,9 +58,13 @@ fn rate_line(rate: &CopyRate) -> String {
     let left = rate
         .seconds_left
         .map(|seconds| format!(", {} left", output::human_duration(Duration::from_secs(seconds))));
-    let limit = rate.limited_by.replace('_', " ").replace("copy rate", "limits.copy_rate");
+    let limit = match &rate.limited_by[..] {
+        "round_trips" => "at full speed".to_owned(),
+        "copy_rate" => "limited by limits.copy_rate".to_owned(),
+        other => format!("limited by {}", other.replace('_', " ")),
+    };
     format!(
-        "to group {}: {}/s{}, limited by {limit}",
+        "to group {}: {}/s{}, {limit}",
         rate.group,
         output::human_bytes(rate.bytes_per_s),
         left.unwrap_or_default()
@@ -168,7 +172,7 @@ fn print_changes(
     Ok(())
 }
 
-/// Progress bars, one per shard, below the rates.
+/// Progress bars, one per move, below the rates.
 #[derive(Default)]
 struct Bars {
     all: MultiProgress,
@@ -183,8 +187,17 @@ impl Bars {
                 ProgressStyle::with_template("{msg}").unwrap_or_else(|_| ProgressStyle::default_spinner());
             self.all.add(ProgressBar::new_spinner().with_style(style))
         });
-        rates.set_message(now.copy_rates.iter().map(rate_line).collect::<Vec<_>>().join("\n"));
-        for migration in &now.migrations {
+        // Most shards only wait for their turn, and would push the others off the screen.
+        let is_ordered = |migration: &&Migration| migration.epoch != 0;
+        let mut waiting: BTreeMap<&str, u64> = BTreeMap::new();
+        for migration in now.migrations.iter().filter(|migration| !is_ordered(migration)) {
+            *waiting.entry(&migration.reason).or_default() += 1;
+        }
+        let waiting = waiting
+            .into_iter()
+            .map(|(reason, count)| format!("{} waiting: {reason}", output::plural(count, "shard")));
+        rates.set_message(now.copy_rates.iter().map(rate_line).chain(waiting).collect::<Vec<_>>().join("\n"));
+        for migration in now.migrations.iter().filter(is_ordered) {
             let bar = self.by_shard.entry(migration.shard).or_insert_with(|| {
                 let bar = self.all.add(ProgressBar::new(1));
                 if let Ok(style) = ProgressStyle::with_template("{bar:20} {msg}") {
@@ -196,7 +209,8 @@ impl Bars {
             bar.set_position(migration.copied.min(migration.total));
             bar.set_message(line(migration));
         }
-        let is_on = |shard: &u32| now.migrations.iter().any(|migration| migration.shard == *shard);
+        let is_on =
+            |shard: &u32| now.migrations.iter().filter(is_ordered).any(|migration| migration.shard == *shard);
         for (shard, bar) in &self.by_shard {
             if !is_on(shard) {
                 bar.finish_and_clear();
