@@ -52,14 +52,14 @@ async fn overwrite(client: &Client, keys: usize, value_bytes: usize) {
     puts.join_all().await;
 }
 
-async fn back_up(client: &Client) -> usize {
+async fn back_up(client: &Client) -> Result<usize, client::Error> {
     let snapshot = client.snapshot(SnapshotOptions { watch: true }).await.unwrap();
     let (mut backup, mut keys) = (snapshot.backup(Default::default()), 0);
-    while let Some(part) = backup.next_part().await.unwrap() {
+    while let Some(part) = backup.next_part().await? {
         keys += part.entries.len();
     }
     snapshot.release().await;
-    keys
+    Ok(keys)
 }
 
 /// Writes three times the limit, while a watcher gets every change, backups are taken, and a group joins and leaves.
@@ -76,7 +76,16 @@ async fn overwrite_while_watched(cluster: TestCluster, keys: usize, value_bytes:
         match round {
             6 => cluster.join(3).await.unwrap(),
             14 => cluster.leave(1).await.unwrap(),
-            7 | 15 => assert_eq!(back_up(&client).await, keys),
+            7 | 15 => match back_up(&client).await {
+                // A group that has left takes its part of the snapshot with it.
+                Err(error) if error.is_snapshot_gone() => {
+                    assert!(
+                        client.shardmaster().members().await.unwrap().groups.iter().all(|it| it.group != 1)
+                    );
+                    assert_eq!(back_up(&client).await, Ok(keys));
+                }
+                result => assert_eq!(result, Ok(keys)),
+            },
             _ => {}
         }
         sleep(Duration::from_millis(300)).await;
