@@ -73,9 +73,13 @@ fn the_seeds_that_once_failed_run_without_a_violation() {
         let (seed, why) = line.split_once('#').unwrap_or_else(|| panic!("`{line}` doesn't say why"));
         assert!(!why.trim().is_empty(), "`{line}` doesn't say why");
         let seed = seed.trim();
-        let number =
-            seed.trim_end_matches(" --mirror").parse().unwrap_or_else(|_| panic!("`{line}` names no seed"));
-        assert_right(seed, &Plan { is_mirrored: seed.ends_with(" --mirror"), ..draw(number) });
+        let (number, flag) = seed.split_once(' ').unwrap_or((seed, ""));
+        assert!(["", "--mirror", "--tenants"].contains(&flag), "`{line}` has an unknown flag");
+        let plan = draw(number.parse().unwrap_or_else(|_| panic!("`{line}` names no seed")));
+        assert_right(
+            seed,
+            &Plan { is_mirrored: flag == "--mirror", has_tenants: flag == "--tenants", ..plan },
+        );
     }
 }
 
