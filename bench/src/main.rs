@@ -6,6 +6,7 @@
 //! of the servers is read from `/proc` during the load.
 
 mod big;
+mod bulk;
 mod compare;
 mod core;
 mod grow;
@@ -51,6 +52,8 @@ enum Command {
     Grow(grow::GrowArgs),
     /// Measure the speed of checkpoints, snapshots and shard moves
     Rates(rates::RatesArgs),
+    /// Compare imports, deletes of a prefix, shard moves and transactions with another build and with etcd
+    Bulk(bulk::BulkArgs),
     /// Measure consensus alone, in memory, on one thread
     Core(core::CoreArgs),
 }
@@ -81,6 +84,7 @@ async fn main() -> Result<()> {
             Command::Compare(args) => compare::run(args, &place, &arguments.out).await,
             Command::Grow(args) => grow::run(args, &place, &arguments.out).await,
             Command::Rates(args) => rates::run(args, &place, &arguments.out).await,
+            Command::Bulk(args) => bulk::run(args, &place, &arguments.out).await,
             Command::Core(_) => unreachable!("it needs no nodes"),
         }
     };

@@ -73,6 +73,30 @@ pub(super) async fn leader(nodes: &[Node]) -> Result<usize> {
     bail!("no node leads")
 }
 
+impl Caller {
+    /// Puts a value at several keys in one transaction.
+    pub(crate) async fn put_all(
+        &self,
+        keys: impl Iterator<Item = [u8; KEY_BYTES]>,
+        value: &Bytes,
+    ) -> Result<()> {
+        let put = |key: [u8; KEY_BYTES]| proto::PutRequest {
+            key: Bytes::copy_from_slice(&key),
+            value: value.clone(),
+        };
+        let success = keys.map(|key| proto::RequestOp { request_put: Some(put(key)) }).collect();
+        self.0.clone().txn(proto::TxnRequest { success }).await?;
+        Ok(())
+    }
+
+    /// Deletes the keys from `first` up to but not including `end`. Returns their number.
+    pub(crate) async fn delete_range(&self, first: &[u8], end: &[u8]) -> Result<u64> {
+        let [key, range_end] = [first, end].map(Bytes::copy_from_slice);
+        let response = self.0.clone().delete_range(proto::DeleteRangeRequest { key, range_end }).await?;
+        Ok(response.into_inner().deleted.try_into()?)
+    }
+}
+
 impl Calls for Caller {
     async fn put(&self, key: [u8; KEY_BYTES], value: &Bytes) -> Result<()> {
         let request = proto::PutRequest { key: Bytes::copy_from_slice(&key), value: value.clone() };

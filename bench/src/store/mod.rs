@@ -53,6 +53,7 @@ impl Kind {
 }
 
 /// The paths of programs and data on this machine.
+#[derive(Clone)]
 pub(crate) struct Place {
     pub(crate) data: PathBuf,
     pub(crate) kvserver: PathBuf,
