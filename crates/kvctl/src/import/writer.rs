@@ -205,7 +205,8 @@ impl<'a> Writer<'a> {
         self.session.1.0 += block.batches.len() as u64;
         self.progress.save()?;
         while let Err(failure) = self.send_batches(&block, session, self.block_size(shards)).await {
-            if !should_repeat(&failure) {
+            // A batch keeps its sequence, so it may be repeated even if its last attempt got no answer in time.
+            if !should_repeat(&failure) && failure.code() != "THROTTLED" {
                 return Err(failure);
             }
         }
