@@ -187,7 +187,7 @@ async fn of_etcd(args: &BulkArgs, place: &Place) -> Result<Figures> {
     }))
     .await?;
     figures.push((format!("{IMPORT}: seconds"), began.elapsed().as_secs_f64()));
-    // etcd gives up on a request after 7 s, so each range has at most 100,000 keys.
+    // One request for all keys might exceed etcd's timeout.
     let (mut deleted, began) = (0, Instant::now());
     for first in (FIRST_RECORD..FIRST_RECORD + args.keys).step_by(100_000) {
         deleted += callers[0].delete_range(&key(first), &key(first + 100_000)).await?;

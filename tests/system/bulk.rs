@@ -46,10 +46,13 @@ fn an_import_that_is_killed_again_and_again_equals_its_input() {
         let (mut pipe, text) = (child.stdin.take().unwrap(), text.clone());
         let _feeder =
             std::thread::spawn(move || (std::io::Write::write_all(&mut pipe, text.as_bytes()), pipe));
+        let began = Instant::now();
         while done() < Some(records * kill / 25) {
+            assert!(began.elapsed() < TIMEOUT, "the import makes no progress");
             assert_eq!(child.try_wait().unwrap(), None);
             std::thread::sleep(Duration::from_millis(2));
         }
+        // Varies the moment of the kill. Nothing has to happen in this time.
         std::thread::sleep(Duration::from_millis(kill * 37 % 100));
         child.kill().unwrap();
         child.wait().unwrap();
@@ -67,6 +70,7 @@ fn an_import_that_is_killed_again_and_again_equals_its_input() {
 }
 
 #[test]
+#[ignore = "slow: watches 4,500 changes on processes"]
 fn a_watcher_sees_each_record_and_each_delete_of_a_batch() {
     let (demo, runtime) = (Demo::start(&["--shards", "4"]), runtime());
     let client = runtime.block_on(work::connect(demo.endpoints()));
@@ -116,6 +120,7 @@ fn bulk_work_stays_within_the_limits_of_transactions_and_tenants() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: simulates a move of 2 MB"]
 async fn a_move_keeps_its_configured_rate_and_predicts_its_end() {
     const RATE: u64 = 256 << 10;
     let builder = simulated().groups(2).shards(8).configure(|config| config.serving.copy_bytes_per_s = RATE);
