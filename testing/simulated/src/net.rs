@@ -92,6 +92,7 @@ struct State {
     links: BTreeMap<(u32, u32), Link>,
     pipes: BTreeMap<u64, Weak<Pipe>>,
     traffic: Traffic,
+    bytes_sent: u64,
 }
 
 impl Net {
@@ -99,12 +100,22 @@ impl Net {
         let rng = SmallRng::seed_from_u64(seed);
         let (listeners, links, pipes) = Default::default();
         let traffic = Traffic::default();
-        let state = State { rng, delay, next: 1, listeners, links, pipes, traffic };
+        let state = State { rng, delay, next: 1, listeners, links, pipes, traffic, bytes_sent: 0 };
         Arc::new(Net { state: Mutex::new(state), changed: Notify::new() })
     }
 
     pub(crate) fn traffic(&self) -> Traffic {
         self.state.lock().traffic
+    }
+
+    pub(crate) fn bytes_sent(&self) -> u64 {
+        self.state.lock().bytes_sent
+    }
+
+    pub(crate) fn count_frame(&self, bytes: usize) {
+        let mut state = self.state.lock();
+        state.traffic.sent += 1;
+        state.bytes_sent += bytes as u64;
     }
 
     pub(crate) fn count(&self, count: impl FnOnce(&mut Traffic)) {

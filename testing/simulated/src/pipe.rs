@@ -105,7 +105,7 @@ impl Pipe {
 
     pub(crate) fn send(&self, item: Item) {
         let delay = self.net.delay(self.from.machine, self.to.machine);
-        self.net.count(|traffic| traffic.sent += 1);
+        self.net.count_frame(item.bytes());
         let mut state = self.state.lock();
         if state.unread || state.broken || state.ended {
             return;

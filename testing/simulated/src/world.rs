@@ -105,6 +105,11 @@ impl World {
         Outside { net: self.shared.net.clone() }
     }
 
+    /// The size of all frames that were sent, in bytes.
+    pub fn bytes_sent(&self) -> u64 {
+        self.shared.net.bytes_sent()
+    }
+
     /// Statistics of the network.
     pub fn traffic(&self) -> Traffic {
         self.shared.net.traffic()

@@ -60,6 +60,7 @@ use crate::observe::Observer;
 use crate::options::NodeOptions;
 use crate::peers::inbound::Arrival;
 use crate::peers::outbound::Link;
+use crate::peers::transit::MessageId;
 use crate::peers::{Network, vouched_for};
 use crate::record::{GroupInstance, GroupInstances, LogRecord, NODE, is_same, slot_of};
 
@@ -260,6 +261,12 @@ impl<S: StateMachine> Node<S> {
         for arm in timers {
             self.hosted[index].timers.apply(arm, now, &mut self.rng);
         }
+        let GroupReplica { timers, replica, .. } = &mut self.hosted[index];
+        if replica.leader_hint().is_some() {
+            timers.on_leader();
+        } else if writes.iter().any(|write| matches!(write, Write::Promised(_))) {
+            timers.on_election(&self.options.limits, now, &mut self.rng);
+        }
         self.send(index, sends);
         let instance = self.hosted[index].instance;
         let group = instance.0;
@@ -399,7 +406,8 @@ impl<S: StateMachine> Node<S> {
                 }
             };
             let bulk = envelope.message.is_bulk();
-            self.push(index, envelope.to, bulk, bytes, None);
+            let id = MessageId::of(self.hosted[index].instance, &envelope.message, bytes.len());
+            self.push(index, envelope.to, bulk, bytes, id, None);
         }
     }
 
@@ -409,6 +417,7 @@ impl<S: StateMachine> Node<S> {
         to: NodeId,
         bulk: bool,
         message: Bytes,
+        id: Option<MessageId>,
         digest: Option<v1::StateDigest>,
     ) {
         let (group, generation) = self.hosted[index].instance;
@@ -419,12 +428,12 @@ impl<S: StateMachine> Node<S> {
         let delay_ms = if self.faulty { self.fault_towards(to) } else { Some(0) };
         let queued = match delay_ms {
             None => false,
-            Some(0) => outbox.push(envelope, bytes_max),
+            Some(0) => outbox.push(envelope, id, bytes_max),
             Some(ms) => {
                 let outbox = outbox.clone();
                 self.env().spawn(async move {
                     tokio::time::sleep(Duration::from_millis(u64::from(ms))).await;
-                    outbox.push(envelope, bytes_max);
+                    outbox.push(envelope, id, bytes_max);
                 });
                 true
             }

@@ -2,41 +2,68 @@
 
 use paxos::ids::MonotonicTime;
 use paxos::io::{Delay, Timer, TimerUpdate};
+use paxos::limits::Limits;
 use rand::{Rng, RngExt};
+
+/// Number of elections in a row that have the usual timeout. Two candidates often collide once.
+const USUAL_ELECTIONS: u32 = 2;
+/// Maximum number of times that the election timeout doubles.
+const DOUBLINGS_MAX: u32 = 4;
 
 /// The expiry times of a replica's timers. Setting a timer again replaces it, and a replaced or cancelled
 /// timer doesn't expire.
 #[derive(Debug, Default)]
-pub(crate) struct Timers(Vec<(Timer, MonotonicTime)>);
+pub(crate) struct Timers {
+    set: Vec<(Timer, MonotonicTime)>,
+    /// Number of ballots that the replica has promised since it last knew a leader.
+    elections: u32,
+}
 
 impl Timers {
     pub(crate) fn apply(&mut self, arm: TimerUpdate, now: MonotonicTime, rng: &mut impl Rng) {
         let (TimerUpdate::Set(timer, _) | TimerUpdate::Cancel(timer)) = arm;
-        self.0.retain(|(set, _)| *set != timer);
+        self.set.retain(|(set, _)| *set != timer);
         if let TimerUpdate::Set(_, delay) = arm {
             let us = match delay {
                 Delay::Exactly(us) => us,
                 Delay::Between(min, max) => rng.random_range(min..=max.max(min)),
             };
-            self.0.push((timer, now.plus(us)));
+            self.set.push((timer, now.plus(us)));
+        }
+    }
+
+    /// Records that the replica knows a leader.
+    pub(crate) fn on_leader(&mut self) {
+        self.elections = 0;
+    }
+
+    /// Records that the replica has promised a new ballot, and backs off exponentially if earlier ones have failed.
+    /// A promise waits for a disk and may carry megabytes of votes, so no fixed timeout is long enough for it.
+    pub(crate) fn on_election(&mut self, limits: &Limits, now: MonotonicTime, rng: &mut impl Rng) {
+        self.elections = self.elections.saturating_add(1);
+        let doublings = self.elections.saturating_sub(USUAL_ELECTIONS).min(DOUBLINGS_MAX);
+        if doublings > 0 {
+            let delay =
+                Delay::Between(limits.election_min_us << doublings, limits.election_max_us << doublings);
+            self.apply(TimerUpdate::Set(Timer::Election, delay), now, rng);
         }
     }
 
     /// Returns an expired timer and clears it.
     pub(crate) fn expired(&mut self, now: MonotonicTime) -> Option<Timer> {
-        let (timer, _) = *self.0.iter().filter(|(_, due)| *due <= now).min()?;
-        self.0.retain(|(set, _)| *set != timer);
+        let (timer, _) = *self.set.iter().filter(|(_, due)| *due <= now).min()?;
+        self.set.retain(|(set, _)| *set != timer);
         Some(timer)
     }
 
     /// Whether a timer expires by `end`.
     pub(crate) fn fires_by(&self, timer: Timer, end: MonotonicTime) -> bool {
-        self.0.iter().any(|(set, due)| *set == timer && *due <= end)
+        self.set.iter().any(|(set, due)| *set == timer && *due <= end)
     }
 
     /// Lets a timer expire now if it would expire by `end`.
     pub(crate) fn hasten(&mut self, timer: Timer, end: MonotonicTime, now: MonotonicTime) {
-        let set = self.0.iter_mut().find(|(set, due)| *set == timer && *due <= end);
+        let set = self.set.iter_mut().find(|(set, due)| *set == timer && *due <= end);
         if let Some((_, due)) = set {
             *due = now;
         }
@@ -44,13 +71,29 @@ impl Timers {
 
     /// The earliest expiry time.
     pub(crate) fn next(&self) -> Option<MonotonicTime> {
-        self.0.iter().map(|(_, due)| *due).min()
+        self.set.iter().map(|(_, due)| *due).min()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn failed_elections_double_the_timeout_until_there_is_a_leader() {
+        let mut timers = Timers::default();
+        let limits = Limits { election_min_us: 1, election_max_us: 1, ..Limits::default() };
+        for _ in 0..2 {
+            let timeouts = [(); 7].map(|()| {
+                let (now, rng) = (MonotonicTime(0), &mut rand::rng());
+                timers.apply(TimerUpdate::Set(Timer::Election, Delay::Exactly(1)), now, rng);
+                timers.on_election(&limits, now, rng);
+                timers.next().unwrap().0
+            });
+            assert_eq!(timeouts, [1, 1, 2, 4, 8, 16, 16]);
+            timers.on_leader();
+        }
+    }
 
     #[test]
     fn arming_replaces_and_firing_disarms() {

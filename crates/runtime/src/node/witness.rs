@@ -208,7 +208,7 @@ impl<S: StateMachine> Node<S> {
         for peer in peers {
             // Sent on the bulk stream, after the entries that it covers. Otherwise it could arrive before
             // they are applied.
-            self.push(index, peer, true, Bytes::new(), Some(digest.clone()));
+            self.push(index, peer, true, Bytes::new(), None, Some(digest.clone()));
         }
     }
 

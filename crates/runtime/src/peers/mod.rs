@@ -11,6 +11,7 @@ pub(crate) mod joined;
 pub(crate) mod memory;
 pub(crate) mod outbound;
 pub(crate) mod snapshot;
+pub(crate) mod transit;
 
 use std::collections::BTreeMap;
 use std::path::Path;

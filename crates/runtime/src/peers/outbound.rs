@@ -24,6 +24,7 @@ use wire::v1;
 use wire::v1::peer_client::PeerClient;
 
 use crate::env::Env;
+use crate::peers::transit::{InTransit, MessageId};
 use crate::peers::{Network, Rooms, encode_promise};
 
 /// The two streams to one peer.
@@ -67,7 +68,8 @@ pub(crate) struct Outbox {
 
 #[derive(Default)]
 struct OutboxState {
-    envelopes: VecDeque<v1::PeerEnvelope>,
+    envelopes: VecDeque<(v1::PeerEnvelope, Option<MessageId>)>,
+    in_transit: InTransit,
     holds: Vec<v1::HeardPromise>,
     bytes: usize,
     waker: Option<Waker>,
@@ -79,15 +81,19 @@ struct OutboxState {
 const FRAME_BYTES: usize = 1 << 20;
 
 impl Outbox {
-    /// Queues a message. Returns false if the stream isn't connected or the outbox would exceed `bytes_max`.
-    pub(crate) fn push(&self, envelope: v1::PeerEnvelope, bytes_max: usize) -> bool {
+    /// Queues a message, unless one with this ID is on its way. Returns false if the stream isn't connected or the
+    /// outbox would exceed `bytes_max`.
+    pub(crate) fn push(&self, envelope: v1::PeerEnvelope, id: Option<MessageId>, bytes_max: usize) -> bool {
         let mut state = self.state.lock();
         let size = envelope.message.len();
         if !state.connected || (state.bytes > 0 && state.bytes + size > bytes_max) {
             return false;
         }
+        if id.is_some_and(|id| !state.in_transit.insert(id)) {
+            return true;
+        }
         state.bytes += size;
-        state.envelopes.push_back(envelope);
+        state.envelopes.push_back((envelope, id));
         if let Some(waker) = state.waker.take() {
             waker.wake();
         }
@@ -112,6 +118,7 @@ impl Outbox {
         let mut state = self.state.lock();
         state.connected = connected;
         state.envelopes.clear();
+        state.in_transit = InTransit::default();
         state.holds.clear();
         state.bytes = 0;
     }
@@ -140,13 +147,14 @@ impl Outbox {
         }
         let mut frame = v1::PeerFrame { holds: std::mem::take(&mut state.holds), ..v1::PeerFrame::default() };
         let mut bytes = 0;
-        while let Some(envelope) = state.envelopes.front() {
-            let size = envelope.message.len();
-            if bytes > 0 && bytes + size > FRAME_BYTES {
-                break;
+        while let Some((envelope, id)) =
+            state.envelopes.pop_front_if(|(next, _)| bytes == 0 || bytes + next.message.len() <= FRAME_BYTES)
+        {
+            if let Some(id) = id {
+                state.in_transit.on_sent(id, envelope.message.len());
             }
-            bytes += size;
-            frame.envelopes.extend(state.envelopes.pop_front());
+            bytes += envelope.message.len();
+            frame.envelopes.push(envelope);
         }
         state.bytes -= bytes;
         Poll::Ready(Some(frame))
@@ -426,6 +434,28 @@ mod tests {
     use super::*;
 
     const NODE: NodeId = NodeId(2);
+
+    #[tokio::test(start_paused = true)]
+    async fn a_large_message_is_repeated_only_when_it_should_have_arrived() {
+        let outbox = Outbox::default();
+        let push = |slot| {
+            let id = MessageId::CatchUp { instance: crate::record::NODE, from: paxos::ids::Slot(slot) };
+            let envelope = v1::PeerEnvelope { message: vec![0; 256 << 10].into(), ..Default::default() };
+            assert!(outbox.push(envelope, Some(id), usize::MAX));
+            outbox.state.lock().envelopes.len()
+        };
+        outbox.set_connected(true);
+        assert_eq!(push(1), 1);
+        tokio::time::advance(Duration::from_secs(60)).await;
+        assert_eq!([push(1), push(2)], [1, 2]);
+        assert!(outbox.poll_frame(&mut Context::from_waker(Waker::noop())).is_ready());
+        tokio::time::advance(Duration::from_millis(999)).await;
+        assert_eq!(push(1), 0);
+        tokio::time::advance(Duration::from_millis(1)).await;
+        assert_eq!(push(1), 1);
+        outbox.set_connected(true);
+        assert_eq!(push(1), 1, "a new stream has lost everything");
+    }
 
     #[test]
     fn nothing_that_one_source_says_takes_away_what_another_said() {

@@ -55,7 +55,11 @@ impl Cluster {
 
     /// Starts the nodes on simulated machines, and pauses the clock of the runtime.
     pub(crate) async fn simulated(bounds: Bounds) -> Cluster {
-        let world = World::new(WorldOptions::new(1)).await.unwrap();
+        Cluster::simulated_with(WorldOptions::new(1), bounds).await
+    }
+
+    pub(crate) async fn simulated_with(options: WorldOptions, bounds: Bounds) -> Cluster {
+        let world = World::new(options).await.unwrap();
         Cluster::start_in(Some(world), Bounds { segment_bytes: 64 << 10, ..bounds }).await
     }
 
@@ -131,6 +135,11 @@ impl Cluster {
     /// The machine of a simulated node.
     pub(crate) fn machine(&self, id: u32) -> Option<Machine> {
         Some(self.world.as_ref()?.machine(id))
+    }
+
+    /// The number of bytes that the simulated network has carried.
+    pub(crate) fn bytes_sent(&self) -> u64 {
+        self.world.as_ref().unwrap().bytes_sent()
     }
 
     pub(crate) async fn restart_all(&mut self) {

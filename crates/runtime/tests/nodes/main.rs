@@ -9,6 +9,7 @@ mod guests;
 mod hosting;
 mod journal;
 mod members;
+mod slowness;
 mod tracing;
 mod upgrade;
 mod waiting;
