@@ -96,6 +96,8 @@ fn record_key(number: u64, keys: u64) -> [u8; KEY_BYTES] {
 async fn of_synod(args: &BulkArgs, place: &Place, input: &Path) -> Result<Figures> {
     let cluster = Cluster::start(Kind::Synod { groups: 2, nodes: 3 }, place, &[]).await?;
     cluster.spread_leaders(2).await?;
+    // Otherwise the cluster might move a leader, which would look like an election.
+    cluster.move_shardmaster(2).await?;
     let mut figures = Figures::new();
     for (name, callers, keys) in TRANSACTIONS.into_iter().filter(|_| args.beside == 0) {
         let seconds = LOAD_TIME.as_secs();

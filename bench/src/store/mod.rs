@@ -136,6 +136,11 @@ impl Cluster {
         Ok(())
     }
 
+    /// Lets a Synod node lead the shardmaster.
+    pub(crate) async fn move_shardmaster(&self, node: usize) -> Result<()> {
+        synod::hand_over(&self.nodes, 0, node).await
+    }
+
     /// Returns the status of a Synod node's replica of a group.
     pub(crate) async fn replica(&self, node: usize, group: u32) -> Result<wire::v1::ReplicaStatus> {
         synod::replica(&self.nodes[node], group).await
