@@ -154,7 +154,7 @@ impl From<Transaction> for Txn {
 
 /// Checks the limits before anything is sent.
 pub(crate) fn fit(txn: kvstore::txn::Txn) -> Result<kvstore::txn::Txn, Error> {
-    for key in txn.accesses().keys() {
+    for (key, _) in txn.uses() {
         Error::check_size(key, KEY_BYTES_MAX, "a key")?;
     }
     for op in txn.then.iter().chain(&txn.otherwise) {

@@ -263,6 +263,13 @@ fn written(written: Written, context: &Context) -> Result<(), Failure> {
     }
 }
 
+impl DelArgs {
+    /// Whether the command deletes whatever a scan finds.
+    pub(crate) fn is_bulk(&self) -> bool {
+        self.all || self.prefix
+    }
+}
+
 pub(crate) async fn del(args: &DelArgs, context: &Context) -> Result<(), Failure> {
     if args.all {
         return prefix::remove(b"", context).await;

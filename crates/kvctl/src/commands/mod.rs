@@ -111,6 +111,11 @@ fn interrupted(command: &Command) -> Failure {
         return Failure::new(Exit::Interrupted, "INTERRUPTED", "the restore is incomplete")
             .hint("the same command completes it");
     }
+    if matches!(command, Command::Del(args) if args.is_bulk()) {
+        return Failure::new(Exit::Interrupted, "INTERRUPTED", "stopped before all keys were removed")
+            .unknown()
+            .hint("the same command removes the rest");
+    }
     if writes_briefly(command) { stopped() } else { Failure::silent(Exit::Interrupted) }
 }
 

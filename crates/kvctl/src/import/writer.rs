@@ -207,6 +207,9 @@ impl<'a> Writer<'a> {
         while let Err(failure) = self.send_batches(&block, session, self.block_size(shards)).await {
             // A batch keeps its sequence, so it may be repeated even if its last attempt got no answer in time.
             if !should_repeat(&failure) && failure.code() != "THROTTLED" {
+                for (index, hash) in self.done().range_mut(..block.batches.len()) {
+                    *hash = block.hash_of(*index);
+                }
                 return Err(failure);
             }
         }
@@ -290,7 +293,8 @@ impl<'a> Writer<'a> {
             }
         }
         self.speed.count(block.batches[index].size().keys);
-        self.done().insert(index, block.hash_of(index));
+        // Only a block that fails is saved with its batches, and needs their hashes.
+        self.done().insert(index, 0);
         let done = self.done().len();
         let start = self.progress.place.offset;
         self.bar.set_position(
