@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::process::Stdio;
 use std::time::Duration;
 
-use client::{WatchKind, WatchOptions, WatchedKeys};
+use client::{Consistency, WatchKind, WatchOptions, WatchedKeys};
 use serde_json::Value as Json;
 use tests::cluster::{connect, simulated};
 use tests::nodes::TIMEOUT;
@@ -143,4 +143,34 @@ async fn a_move_keeps_its_configured_rate_and_predicts_its_end() {
         "{rate:?}, {:?}",
         asked.elapsed()
     );
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow: simulates a move of 10 MB"]
+async fn an_idle_cluster_moves_several_chunks_in_one_log_entry() {
+    let cluster = simulated().groups(2).shards(2).start().await.unwrap();
+    let client = connect(&cluster, TIMEOUT).await;
+    // Each value fills a chunk.
+    let key = |number: u8| format!("{{one}}{number}").into_bytes();
+    for number in 0..250 {
+        client.put(&key(number), &[number; 40_000]).await.unwrap();
+    }
+    let master = client.shardmaster();
+    let source = u32::from(kvstore::key::shard_of(&key(0), 2).0) + 1;
+    master.leave(source, false).await.unwrap();
+    let began = Instant::now();
+    // These writes land before and behind the position of the copy, and are too few to slow it down.
+    let mut changed = 0;
+    while !master.migrations().await.unwrap().migrations.is_empty() {
+        assert!(began.elapsed() < TIMEOUT);
+        client.put(&key(changed), b"changed").await.unwrap();
+        changed += 1;
+        sleep(Duration::from_millis(100)).await;
+    }
+    let entries = cluster.view().await.groups()[&(3 - source)][0].1.applied_end;
+    assert!((40..200).contains(&entries), "{entries} entries");
+    for number in 0..250 {
+        let value = if number < changed { b"changed".to_vec() } else { vec![number; 40_000] };
+        assert!(client.get(&key(number), Consistency::Linearizable).await.unwrap().unwrap().value == value);
+    }
 }

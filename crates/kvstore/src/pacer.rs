@@ -123,7 +123,10 @@ impl Pacer {
             self.measured = now;
         }
         let Some(latency_max) = self.latency_max() else { return };
-        if latency > latency_max {
+        if latency > latency_max && self.is_shared() {
+            // Some replies exceed this narrow limit by chance. Larger steps would keep the window at its minimum.
+            return self.shrink(0.75 + 0.15 * jitter, now);
+        } else if latency > latency_max {
             return self.back_off(now, jitter);
         }
         let growth = if self.is_shared() { GROWTH_SHARED } else { GROWTH_ALONE };
@@ -203,6 +206,18 @@ mod tests {
         let (rate, latency_ms) = job.run(4, 500);
         assert!(latency_ms < 8 && rate > alone.0 / 4, "{rate} of {alone:?}, {latency_ms} ms");
         assert_eq!(job.run(4, 20).1, alone.1);
+    }
+
+    #[test]
+    fn a_disk_that_stalls_now_and_then_is_no_congestion() {
+        let mut pacer = Pacer::new(1.0);
+        for reply in 0..400 {
+            let sent = Duration::from_millis(20 * reply);
+            let now = sent + Duration::from_millis(if reply % 20 == 0 { 15 } else { 2 });
+            pacer.on_other_calls(100, now);
+            pacer.on_reply(1.0, sent, now, 0.5);
+        }
+        assert_eq!(pacer.window(), 1.0);
     }
 
     #[test]

@@ -168,7 +168,7 @@ fn progress() -> ProgressBar {
         return ProgressBar::hidden();
     }
     let bar = ProgressBar::new_spinner();
-    if let Ok(style) = ProgressStyle::with_template("{spinner} {human_pos} records, {per_sec}") {
+    if let Ok(style) = ProgressStyle::with_template("{spinner} {human_pos} records, {per_sec:0}") {
         bar.set_style(style);
     }
     bar

@@ -154,6 +154,7 @@ fn progress() -> ProgressBar {
     if !output::progress_is_seen() {
         return ProgressBar::hidden();
     }
-    let style = ProgressStyle::with_template("{spinner} {human_pos} keys removed, {per_sec}, {elapsed}{msg}");
+    let style =
+        ProgressStyle::with_template("{spinner} {human_pos} keys removed, {per_sec:0}, {elapsed}{msg}");
     ProgressBar::new_spinner().with_style(style.unwrap_or_else(|_| ProgressStyle::default_spinner()))
 }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use kvstore::handoff::{Duty, HandoffCommand, HandoffReply};
+use kvstore::handoff::{Chunk, CopyPosition, Duty, HandoffCommand, HandoffReply};
 use parking_lot::Mutex;
 use paxos::ids::GroupId;
 use rand::RngExt as _;
@@ -28,6 +28,8 @@ const RETRY: Duration = Duration::from_millis(60);
 const NO_ROOM: Duration = Duration::from_secs(5);
 /// How long to wait for the sizes of a node's shards.
 const SIZE_TIMEOUT: Duration = Duration::from_millis(500);
+/// Size up to which a copy at full speed appends further chunks to one, in bytes.
+const JOINED_BYTES: u64 = 256 << 10;
 
 /// The moves in which the groups led by this node take part.
 pub(crate) struct Moves {
@@ -90,7 +92,12 @@ impl Moves {
             self.groups.hand_off(duty.from, message).await?;
         }
         let answer = self.groups.query_store(duty.from, duty.pull()).await?;
-        let Some(chunk) = duty.take(answer) else { return Ok(RETRY) };
+        let Some(mut chunk) = duty.take(answer) else { return Ok(RETRY) };
+        if let HandoffCommand::Chunk(chunk) = &mut chunk
+            && self.groups.reporter.copy_speeds.of(own.group, |speed| speed.is_unlimited())
+        {
+            self.pull_ahead(duty, chunk).await;
+        }
         self.poll_members(own, duty.from);
         let reply = self.submit(own, chunk).await?;
         if let Some(report) = reply.report {
@@ -100,6 +107,21 @@ impl Moves {
             }
         }
         Ok(if reply.applied { Duration::ZERO } else { RETRY })
+    }
+
+    /// Appends the next chunks of keys. A pull waits for no disk, so it is quicker than a log entry.
+    async fn pull_ahead(&self, duty: &Duty, chunk: &mut Chunk) {
+        while matches!(chunk.to.base, CopyPosition::Keys(_)) && chunk.bytes() < JOINED_BYTES {
+            let duty = Duty { at: chunk.to.clone(), ..duty.clone() };
+            match self.groups.query_store(duty.from, duty.pull()).await.map(|answer| duty.take(answer)) {
+                Ok(Some(HandoffCommand::Chunk(next))) if next.bytes() < JOINED_BYTES => {
+                    // The result stages the same as one chunk after the other.
+                    let items = std::mem::take(&mut chunk.items).into_iter().chain(next.items).collect();
+                    *chunk = Chunk { from: chunk.from.clone(), items, ..*next };
+                }
+                _ => return,
+            }
+        }
     }
 
     async fn report(&self, from: GroupRef, report: Report) -> Result<(), GroupClientError> {

@@ -122,6 +122,11 @@ impl CopySpeed {
         }
     }
 
+    /// Whether no client and no limit slows the copy down.
+    pub(crate) fn is_unlimited(&self) -> bool {
+        !self.pacer.is_shared() && self.pacer.window() >= WINDOW_MAX && self.capped_until <= Instant::now()
+    }
+
     /// Returns the pause before a chunk. `capped` is the pause that `limits.copy_rate` requires, and `paced_bytes` the size of
     /// the chunk, unless the pacer mustn't delay it.
     pub(crate) fn pause(&mut self, capped: Duration, paced_bytes: Option<u64>) -> Duration {

@@ -107,7 +107,7 @@ pub struct Chunk {
     pub from: Position,
     /// The position after the chunk.
     pub to: Position,
-    /// The items between the two positions: at most `handoff_chunk_bytes`, or one item.
+    /// The items between the two positions. A pull returns at most `handoff_chunk_bytes`, or one item.
     pub items: Vec<Item>,
     /// Number of items in the dirty index after `to`, at the time of the pull. Until the tables are staged,
     /// it also includes all items in the tables.

@@ -111,7 +111,8 @@ fn copied(migration: &Migration) -> String {
 fn line(migration: &Migration) -> String {
     let Migration { shard, from, to, state, reason, .. } = migration;
     let why = if reason.is_empty() { String::new() } else { format!(": {reason}") };
-    format!("shard {shard}, {from} -> {to}: {state} {}{why}", copied(migration))
+    let count = if migration.total == 0 { String::new() } else { format!(" {}", copied(migration)) };
+    format!("shard {shard}, {from} -> {to}: {state}{count}{why}")
 }
 
 async fn watch(until_done: bool, context: &Context) -> Result<(), Failure> {
