@@ -9,6 +9,8 @@ use rand::{Rng, RngExt};
 const USUAL_ELECTIONS: u32 = 2;
 /// Maximum number of times that the election timeout doubles.
 const DOUBLINGS_MAX: u32 = 4;
+/// Maximum number of times that the election timer is postponed. A candidate that can't win mustn't silence the others.
+const POSTPONEMENTS_MAX: u32 = 3;
 
 /// The expiry times of a replica's timers. Setting a timer again replaces it, and a replaced or cancelled
 /// timer doesn't expire.
@@ -17,6 +19,8 @@ pub(crate) struct Timers {
     set: Vec<(Timer, MonotonicTime)>,
     /// Number of ballots that the replica has promised since it last knew a leader.
     elections: u32,
+    /// Number of those that have postponed the election timer since it last expired.
+    postponements: u32,
 }
 
 impl Timers {
@@ -35,6 +39,7 @@ impl Timers {
     /// Records that the replica knows a leader.
     pub(crate) fn on_leader(&mut self) {
         self.elections = 0;
+        self.postponements = 0;
     }
 
     /// Records that the replica has promised a new ballot, and backs off exponentially if earlier ones have failed.
@@ -42,7 +47,8 @@ impl Timers {
     pub(crate) fn on_election(&mut self, limits: &Limits, now: MonotonicTime, rng: &mut impl Rng) {
         self.elections = self.elections.saturating_add(1);
         let doublings = self.elections.saturating_sub(USUAL_ELECTIONS).min(DOUBLINGS_MAX);
-        if doublings > 0 {
+        if doublings > 0 && self.postponements < POSTPONEMENTS_MAX {
+            self.postponements += 1;
             let delay =
                 Delay::Between(limits.election_min_us << doublings, limits.election_max_us << doublings);
             self.apply(TimerUpdate::Set(Timer::Election, delay), now, rng);
@@ -53,6 +59,9 @@ impl Timers {
     pub(crate) fn expired(&mut self, now: MonotonicTime) -> Option<Timer> {
         let (timer, _) = *self.set.iter().filter(|(_, due)| *due <= now).min()?;
         self.set.retain(|(set, _)| *set != timer);
+        if timer == Timer::Election {
+            self.postponements = 0;
+        }
         Some(timer)
     }
 
@@ -88,11 +97,22 @@ mod tests {
                 let (now, rng) = (MonotonicTime(0), &mut rand::rng());
                 timers.apply(TimerUpdate::Set(Timer::Election, Delay::Exactly(1)), now, rng);
                 timers.on_election(&limits, now, rng);
-                timers.next().unwrap().0
+                let due = timers.next().unwrap();
+                assert_eq!(timers.expired(due), Some(Timer::Election));
+                due.0
             });
             assert_eq!(timeouts, [1, 1, 2, 4, 8, 16, 16]);
             timers.on_leader();
         }
+    }
+
+    #[test]
+    fn endless_ballots_of_another_node_let_the_timer_expire() {
+        let mut timers = Timers::default();
+        assert!((0..20).map(|ballot| MonotonicTime(ballot * 300_000)).any(|now| {
+            timers.on_election(&Limits::default(), now, &mut rand::rng());
+            timers.expired(now) == Some(Timer::Election)
+        }));
     }
 
     #[test]
