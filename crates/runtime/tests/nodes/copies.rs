@@ -1,32 +1,12 @@
 //! Tests of nodes that are started from an older copy of their data directory. Such a node must not vote, and
 //! must report the reason. The original directory stays usable.
 
-use std::path::Path;
 use std::time::Duration;
 
 use runtime::api::Health;
 use runtime::options::Bounds;
 
 use crate::cluster::Cluster;
-
-fn copy(from: &Path, to: &Path) {
-    std::fs::create_dir_all(to).unwrap();
-    for entry in std::fs::read_dir(from).unwrap() {
-        let entry = entry.unwrap();
-        let to = to.join(entry.file_name());
-        if entry.file_type().unwrap().is_dir() {
-            copy(&entry.path(), &to);
-        } else {
-            std::fs::copy(entry.path(), to).unwrap();
-        }
-    }
-}
-
-/// Replaces the directory `to` with a copy of `from`.
-fn replace(from: &Path, to: &Path) {
-    std::fs::remove_dir_all(to).unwrap();
-    copy(from, to);
-}
 
 impl Cluster {
     async fn until_refused(&self, id: u32) {
@@ -54,22 +34,21 @@ impl Cluster {
 
 #[tokio::test]
 async fn a_copy_of_a_directory_that_was_started_again_since_is_refused() {
-    let mut cluster = Cluster::start(Bounds::default()).await;
+    let mut cluster = Cluster::simulated(Bounds::default()).await;
     cluster.write(1, 10).await;
     let id = cluster.follower().await;
-    let (dir, old, new) = (cluster.dir(id), cluster.dir(90), cluster.dir(91));
+    let machine = cluster.machine(id).unwrap();
     cluster.stop_node(id).await;
-    copy(&dir, &old);
+    let old = machine.copy_disk();
     cluster.start_node(id).await;
     cluster.until_well(id, 2).await;
     cluster.stop_node(id).await;
-    copy(&dir, &new);
     // This start gets the same boot number as the later start that the copy doesn't contain.
-    replace(&old, &dir);
+    let new = machine.replace_disk(old);
     cluster.start_node(id).await;
     cluster.until_refused(id).await;
     cluster.stop_node(id).await;
-    replace(&new, &dir);
+    machine.replace_disk(new);
     cluster.start_node(id).await;
     cluster.until_well(id, 3).await;
     cluster.finish().await;
