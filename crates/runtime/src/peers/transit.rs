@@ -19,7 +19,7 @@ const SLOW_BYTES_PER_S: f64 = 262_144.0;
 /// Maximum time for which a message counts as on its way after it has left the outbox.
 const TRANSIT_MAX: Duration = Duration::from_secs(2);
 
-/// What a message has in common with its copies.
+/// Identifies a message. A retransmission has the same ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MessageId {
     Accept { instance: GroupInstance, ballot: Ballot, slot: Slot },
