@@ -109,20 +109,22 @@ test("each kill of the leader draws the election and the retried write", async (
 });
 
 test("the page draws reads, and the transaction of its button", async () => {
-  const describes = (pattern) =>
-    browser.until(`${pattern}.test(document.querySelector(".messages h3 span")?.textContent)`);
+  // One click may not be enough. The console traces a restarted node a little later, and a leader that is starved of
+  // processor time loses its lease, and asks the others.
+  const draws = (button, description, step) =>
+    eventually(`"${button}" is drawn`, async () => {
+      await browser.click(".offers button", button);
+      await browser.until("!document.querySelector('.offers [aria-busy=true]')");
+      return browser.run(
+        `${description}.test(document.querySelector(".messages h3 span")?.textContent) &&
+         ${events}.some((text) => ${step}.test(text))`,
+      );
+    });
   await browser.open(demo.address);
   await browser.until(`${events}.includes("chosen")`);
-  await browser.click(".offers button", "Read a key");
-  await describes(/^get "demo.k1": a majority confirmed the leader/);
-  assert.ok(await browser.run(`${events}.includes("still follows")`));
-  // A leader that is starved of processor time loses its lease, and asks the others.
-  await eventually("a read under the lease", async () => {
-    await browser.click(".offers button", "Read with a lease");
-    return browser.run(`${events}.includes("answers under its lease")`);
-  });
-  await browser.click(".offers button", "Run a transaction");
-  await describes(/^txn "try.left"/);
+  await draws("Read a key", /^get "demo.k1": a majority confirmed the leader/, /still follows/);
+  await draws("Read with a lease", /^get "demo.k1": the leader holds a lease/, /answers under its lease/);
+  await draws("Run a transaction", /^txn "try.left"/, /all agree: commits/);
 });
 
 test("the keyboard alone does the same", async (context) => {

@@ -6,6 +6,7 @@
 //! dropped.
 
 mod between;
+mod command;
 mod election;
 mod group;
 mod history;
@@ -21,8 +22,9 @@ use crate::groups::Groups;
 use crate::nodes::{Moment, Nodes};
 use crate::picture::{Choice, Life, LifeName, Slowest};
 use crate::states::{LifeKind, MessageKind, Role};
-use crate::words::{key, title};
+use crate::words::title;
 use between::{Between, Exchange};
+use command::{Ran, Wanted};
 use group::{Election, Scene, Write};
 use history::History;
 use read::Reading;
@@ -84,26 +86,12 @@ pub(crate) struct Lives {
     command: Option<Ran>,
     /// The group that this command used.
     commanded: Option<u32>,
+    /// The time at which the newest `get` ended.
+    get_ended: Option<u64>,
     /// The next time at which drawings are finished.
     finish_at: u64,
     /// No life without a finished drawing begins before this event.
     undrawn: u64,
-}
-
-/// The newest command that leads to a life.
-#[derive(Clone, Debug)]
-struct Ran {
-    /// The time at which it ended.
-    t: u64,
-    wanted: Wanted,
-    line: String,
-}
-
-impl Ran {
-    /// Whether the command names the key of a request.
-    fn names(&self, request: &str) -> bool {
-        key(request).is_some_and(|key| self.line.contains(key))
-    }
 }
 
 #[derive(Clone, Debug)]
@@ -152,31 +140,6 @@ enum Subject {
     Write(Write),
     Read(Reading),
     Election(Election),
-}
-
-/// The kind of life that a command leads to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Wanted {
-    Write,
-    Read,
-    Transaction,
-    Move,
-    Election,
-}
-
-impl Wanted {
-    fn by(line: &str) -> Option<Wanted> {
-        let mut words = line.split_whitespace();
-        match (words.next()?, words.next()) {
-            ("put" | "append" | "del" | "cas" | "incr", _) => Some(Wanted::Write),
-            ("txn" | "mput" | "swap", _) => Some(Wanted::Transaction),
-            ("shard", Some("move")) | ("group", Some("join" | "leave")) => Some(Wanted::Move),
-            ("member", Some("transfer-leader")) | ("node", Some("drain" | "resume")) => {
-                Some(Wanted::Election)
-            }
-            _ => None,
-        }
-    }
 }
 
 impl Kept {
@@ -475,6 +438,10 @@ impl Lives {
     /// A command has ended. Its write is the newest one of another program with a key that it names.
     fn ran(&mut self, t: u64, line: &str) {
         let Some(wanted) = Wanted::by(line) else { return };
+        if wanted == Wanted::Read {
+            self.get_ended = Some(t);
+            return;
+        }
         let ran = self.command.insert(Ran { t, wanted, line: line.to_owned() });
         self.commanded = None;
         let is_its =
@@ -497,8 +464,13 @@ impl Lives {
         }
     }
 
+    /// The console reports a read only when it has the traces. By then, a later command may have ended.
     fn read(&mut self, group: u32, read: &Read, now: Moment) {
-        self.command = Some(Ran { t: now.t, wanted: Wanted::Read, line: String::new() });
+        let t = self.get_ended.unwrap_or(now.t);
+        if self.command.as_ref().is_some_and(|ran| ran.t > t) {
+            return;
+        }
+        self.command = Some(Ran { t, wanted: Wanted::Read, line: String::new() });
         self.commanded = Some(group);
         if let Some(lives) = self.group(group) {
             let reading = Reading { read: read.clone(), at: now };
@@ -506,9 +478,14 @@ impl Lives {
         }
     }
 
-    /// The group that the newest command used.
-    pub(crate) fn commanded(&self) -> Option<u32> {
-        self.commanded
+    /// The newest command that leads to a life, unless a fault began after it.
+    fn last_command(&self, nodes: &Nodes) -> Option<&Ran> {
+        self.command.as_ref().filter(|ran| nodes.fault().is_none_or(|fault| fault.t < ran.t))
+    }
+
+    /// The group that the newest command used, unless a fault began after it.
+    pub(crate) fn commanded(&self, nodes: &Nodes) -> Option<u32> {
+        self.last_command(nodes).and(self.commanded)
     }
 
     fn ended(&mut self, write: Write) {
@@ -575,8 +552,7 @@ impl Lives {
             return Some(life);
         }
         let fault = nodes.fault().filter(|fault| fault.t.saturating_add(FAULT_US) > now.t);
-        let command = self.command.as_ref().filter(|ran| ran.t.saturating_add(COMMAND_US) > now.t);
-        if let Some(ran) = command.filter(|ran| fault.is_none_or(|fault| fault.t < ran.t))
+        if let Some(ran) = self.last_command(nodes).filter(|ran| ran.t.saturating_add(COMMAND_US) > now.t)
             && let Some(life) = self.of_command(ran, group, &scene)
         {
             return Some(life);

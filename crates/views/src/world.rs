@@ -151,7 +151,7 @@ impl World {
         }
         self.lives.apply(event, &self.nodes, &self.groups);
         if matches!(event.what, What::Command { .. } | What::Read(_)) {
-            self.hit = self.lives.commanded().or(self.hit);
+            self.hit = self.lives.commanded(&self.nodes).or(self.hit);
         }
     }
 

@@ -114,7 +114,8 @@ impl Cluster {
         150 + self.random(300)
     }
 
-    fn own(&mut self, t: u64, at: &str, group: Option<u32>, what: What) {
+    /// Adds an event that the console itself saw.
+    pub(crate) fn own(&mut self, t: u64, at: &str, group: Option<u32>, what: What) {
         self.events.push(Told { t, at: at.into(), group, is_traced: false, what });
     }
 
