@@ -1,5 +1,6 @@
 //! Mirrors on real processes (P15): refusals, outages, limits, and the page of the manual.
 
+mod features;
 mod under_load;
 
 use std::time::Duration;

@@ -134,7 +134,7 @@ fn apply_group_request(store: &mut Store, bytes: &[u8], formats: Formats, step: 
             Reply::ClusterSnapshot(cluster_snapshot::apply(store, command))
         }
         GroupCommand::Quota(command) => {
-            Arc::make_mut(&mut store.quotas).apply(command);
+            Arc::make_mut(&mut store.quotas).apply(command, &mut store.granted_round);
             Reply::Acked
         }
         GroupCommand::Restore(command) => Reply::Restore(Box::new(backup::apply(store, command))),
@@ -263,7 +263,7 @@ fn prefetch_queries<'a>(store: &Store, queries: impl Iterator<Item = &'a Query>)
         | Query::Mirror(_)
         | Query::InClusterSnapshot(..) => None,
         Query::Duties | Query::Copies | Query::TxnDuties | Query::Txns | Query::Activity => None,
-        Query::QuotaCounters | Query::Usage(_) | Query::Accounts => None,
+        Query::QuotaCounters | Query::QuotaCountersAndRounds | Query::Usage(_) | Query::Accounts => None,
     }));
 }
 
@@ -283,7 +283,7 @@ impl StateMachine for Store {
         match query {
             Query::Scan { .. } | Query::ScanTtls { .. } | Query::Pull { .. } | Query::State { .. } => true,
             Query::InClusterSnapshot(..) | Query::Usage(_) => true,
-            Query::QuotaCounters | Query::Accounts => false,
+            Query::QuotaCounters | Query::QuotaCountersAndRounds | Query::Accounts => false,
             Query::Mirror(query) => **query != MirrorQuery::Newest,
             Query::Changes { .. } | Query::ClusterSnapshotCount => false,
             Query::Get { .. } | Query::Ttl { .. } | Query::Duties | Query::Copies => false,
@@ -314,6 +314,9 @@ impl StateMachine for Store {
                 })
             }
             Query::QuotaCounters => Answer::QuotaCounters(Box::new(quota::counters(self))),
+            Query::QuotaCountersAndRounds => {
+                Answer::QuotaCountersAndRounds(Box::new(quota::counters(self)), quota::rounds(self))
+            }
             Query::Usage(pending) => Answer::Usage(Box::new(quota::usage(self, pending))),
             Query::Accounts => Answer::Accounts(Box::new(self.quotas.as_ref().clone())),
             Query::Duties => Answer::Duties(self.duties()),
@@ -433,7 +436,7 @@ impl StateMachine for Store {
             // The pending writes of a transaction come as later changes.
             Query::Changes { .. } | Query::State { .. } => false,
             Query::ClusterSnapshotCount | Query::InClusterSnapshot(..) | Query::Mirror(_) => false,
-            Query::QuotaCounters | Query::Usage(_) | Query::Accounts => false,
+            Query::QuotaCounters | Query::QuotaCountersAndRounds | Query::Usage(_) | Query::Accounts => false,
         }
     }
 

@@ -102,6 +102,7 @@ impl GroupRequest {
             }
             GroupCommand::ClusterSnapshot(_) | GroupCommand::Restore(_) => Formats::SNAPSHOTS,
             GroupCommand::TrimChangelogs(_) => Formats::CHANGELOG_TRIMS,
+            GroupCommand::Quota(QuotaCommand::GrantInRound(..)) => Formats::ROUND_GRANTS,
             GroupCommand::Quota(_) => Formats::TENANTS,
         }
     }

@@ -236,7 +236,7 @@ fn group_line(request: &[u8]) -> String {
         GroupCommand::Quota(QuotaCommand::Install(_, table)) => {
             format!("quotas: install tenant table {}", table.version)
         }
-        GroupCommand::Quota(QuotaCommand::Grant(number, _)) => {
+        GroupCommand::Quota(QuotaCommand::Grant(number, _) | QuotaCommand::GrantInRound(number, ..)) => {
             format!("quotas: grant {}.{}", number.term, number.step)
         }
         GroupCommand::Mirror(MirrorCommand { actions, .. }) => {

@@ -8,7 +8,7 @@ use crate::cluster_snapshot::{ClusterSnapshotAnswer, ClusterSnapshotId, ClusterS
 use crate::handoff::{HandoffCommand, Position, Pulled};
 use crate::key::{has_prefix, shard_of, shard_of_prefix};
 use crate::mirror::{MirrorAnswer, MirrorQuery};
-use crate::quota::{Accounts, Counters, GroupUsage, PendingWrite};
+use crate::quota::{Accounts, Counters, GroupUsage, PendingWrite, Rounds};
 use crate::txn::{TxnDuty, TxnStatus};
 
 /// Maximum number of pairs in one page of a scan.
@@ -113,6 +113,8 @@ pub enum Query {
     Usage(Vec<PendingWrite>),
     /// The tenants and their accounts.
     Accounts,
+    /// Like `QuotaCounters`, with the rounds of a mirror. Releases before 0.4.0 refuse it.
+    QuotaCountersAndRounds,
 }
 
 /// The keys that a client watches.
@@ -242,6 +244,8 @@ pub enum Answer {
     Usage(Box<GroupUsage>),
     /// To `Accounts`.
     Accounts(Box<Accounts>),
+    /// To `QuotaCountersAndRounds`.
+    QuotaCountersAndRounds(Box<Counters>, Rounds),
 }
 
 /// A key that expires.

@@ -14,7 +14,7 @@
 //! | `00` | format version, limits, shard count, log time, unreadable batches, retired flag, state hash |
 //! | `00 01` | led time and the offsets of shard times; from format version 4 |
 //! | `00 02` | ids and deadlines of cluster snapshots, and the restored backup; from version 6 |
-//! | `00 03` | the tenants and their accounts; from version 8 |
+//! | `00 03` | the tenants and their accounts; from version 8. In version 9, the round of their grant follows |
 //! | `01 shard(2) 00 index(4)` | the `ShardSlot`, and the scalars of its copy |
 //! | `01 shard(2) 01 index(4)` | pairs: key, version, value |
 //! | `01 shard(2) 02 index(4)` | session rows |
@@ -67,7 +67,9 @@ const CLUSTER_SNAPSHOTS_VERSION: u16 = 6;
 /// Version of the page format with mirrored shards.
 const MIRRORS_VERSION: u16 = 7;
 /// Version of the page format with tenants.
-const SNAPSHOT_VERSION: u16 = 8;
+const TENANTS_VERSION: u16 = 8;
+/// Version of the page format with the round of the tenants' last grant.
+const SNAPSHOT_VERSION: u16 = 9;
 /// Maximum size of the records in a page, in bytes. A page may always hold one record.
 const PAGE_BYTES: usize = 4 << 10;
 
@@ -216,8 +218,10 @@ fn first_pages(store: &Store) -> impl Iterator<Item = Page> + use<> {
     let cluster_snapshots =
         store.cluster_snapshots_record().map(|body| Page { key: PageKey::ClusterSnapshots.encode(), body });
     let quotas = store.quotas_record().map(|body| Page { key: PageKey::Quotas.encode(), body });
-    let version = if quotas.is_some() {
+    let version = if store.granted_round.is_some() {
         SNAPSHOT_VERSION
+    } else if quotas.is_some() {
+        TENANTS_VERSION
     } else if store.slots().any(|(_, slot)| slot.copy.as_ref().is_some_and(|copy| copy.mirror.is_some())) {
         MIRRORS_VERSION
     } else if cluster_snapshots.is_some() {
@@ -383,7 +387,13 @@ pub(crate) fn restore(empty: Store, pages: &mut dyn Iterator<Item = Page>) -> Re
             store.cluster_snapshots = ClusterSnapshots::new(table);
             store.origin = origin;
         } else if key == PageKey::Quotas {
-            store.quotas = codec::decode(&page.body).map_err(malformed(key))?;
+            if header.version > TENANTS_VERSION {
+                let (quotas, round) = codec::decode(&page.body).map_err(malformed(key))?;
+                store.quotas = quotas;
+                store.granted_round = Some(round);
+            } else {
+                store.quotas = codec::decode(&page.body).map_err(malformed(key))?;
+            }
             in_place(store.quotas.accounts.len() == store.quotas.table.tenants.len(), key)?;
         } else if let PageKey::Slot(id) = key {
             finish(&mut store, shard.take())?;

@@ -72,6 +72,8 @@ pub struct Store {
     pub(crate) origin: Option<Origin>,
     /// The tenants and their allowances.
     pub(crate) quotas: Arc<Accounts>,
+    /// The last round of a mirror that the allowances have counted. `None` if their grant has named no round.
+    pub(crate) granted_round: Option<u64>,
     /// The slots, indexed by shard.
     slots: Arc<Vec<ShardSlot>>,
     /// Shards that are being staged. An idle group needn't search all slots for them.
@@ -104,6 +106,7 @@ impl Store {
             cluster_snapshots: ClusterSnapshots::new(ClusterSnapshotTable::default()),
             origin: None,
             quotas: Arc::default(),
+            granted_round: None,
             slots: Arc::new(vec![ShardSlot::default(); usize::from(shards)]),
             staging: Arc::default(),
             busy: Arc::default(),
@@ -544,9 +547,12 @@ impl Store {
         led_time.wrapping_add(cluster_snapshots).wrapping_add(quotas).wrapping_add(self.first_scalars_hash())
     }
 
-    /// The accounts of tenants, encoded. `None` if there never were any.
+    /// The accounts of tenants and the round of their grant, encoded. `None` if there never were any.
     pub(crate) fn quotas_record(&self) -> Option<Vec<u8>> {
-        (self.quotas.number != GrantNumber::default()).then(|| codec::encode(&self.quotas))
+        match self.granted_round {
+            Some(round) => Some(codec::encode(&(&self.quotas, round))),
+            None => (self.quotas.number != GrantNumber::default()).then(|| codec::encode(&self.quotas)),
+        }
     }
 
     /// The cluster snapshots and the origin, encoded. `None` if there never were any, as in releases that

@@ -224,6 +224,12 @@ seeded! {
         "A refusal by a quota is stored as the reply." against "P9: a refused request leaves no trace";
     85 ParticipantChecksQuota "participant-checks-quota" in "crates/kvstore/src/txn/commit.rs":
         "A participant without an allowance drops committed writes." against "P7: a transaction takes effect in all shards or in none";
+    86 AllowanceOutlivesRound "allowance-outlives-round" in "crates/kvstore/src/quota/charge.rs":
+        "A new primary spends allowances that were granted before its last round." against "P16 with a mirror: a limit holds through a switchover";
+    87 LostExpiryIgnored "lost-expiry-ignored" in "tools/kvmirror/src/lost.rs":
+        "A rejoin erases a key whose lost `persist` let it expire in the new primary." against "P15 with expiry: lost writes are saved before they are overwritten";
+    88 FailoverAheadOfRestore "failover-ahead-of-restore" in "crates/kvstore/src/backup/content.rs":
+        "A restore begins at the present time, although a failover jumps ahead of it." against "P13 with a mirror: tokens grow through a failover and a restore";
     0 Canary "canary" in "crates/paxos/src/replica.rs":
         "Every step of a replica fails." against "whoever runs the suite notices failures";
 }
@@ -306,7 +312,7 @@ mod tests {
         assert_eq!(numbers.pop(), Some(0));
         assert!(numbers.is_sorted());
         numbers.dedup();
-        assert_eq!(numbers, (1..=85).collect::<Vec<_>>());
+        assert_eq!(numbers, (1..=88).collect::<Vec<_>>());
         for mutant in Mutant::ALL {
             assert_eq!(Mutant::named(mutant.name()), Some(*mutant), "names are unique");
         }

@@ -94,11 +94,6 @@ fn accounts(store: &Store) -> Accounts {
     *accounts
 }
 
-fn number_of(command: &QuotaCommand) -> GrantNumber {
-    let (QuotaCommand::Install(number, _) | QuotaCommand::Grant(number, _)) = command;
-    *number
-}
-
 impl State {
     fn new(cluster: Cluster, rounds: &[u8]) -> State {
         let process = |(id, &rounds_left)| {
@@ -194,7 +189,7 @@ impl Quota {
             // The group ignores these from now on. Those whose reply is awaited come back below.
             state.network = self
                 .networks
-                .lose(&state.network, |(to, other)| to == group && number_of(other) <= number_of(command));
+                .lose(&state.network, |(to, other)| to == group && other.number() <= command.number());
         }
         for id in 0..state.processes.len() {
             let mut process = state.processes[id].value.clone();
@@ -360,7 +355,7 @@ impl World for Quota {
             Action::Begin(id) => format!("coordinator {id} begins a round"),
             Action::Read(id, group) => format!("coordinator {id} reads {}", group.group),
             Action::Deliver(letter) => {
-                let GrantNumber { term, step } = number_of(&letter.1);
+                let GrantNumber { term, step } = letter.1.number();
                 let kind = if matches!(letter.1, QuotaCommand::Install(..)) { "install" } else { "grant" };
                 format!("{} <- {kind} {term}.{step}", letter.0.group)
             }

@@ -440,6 +440,7 @@ impl World {
             | Query::Activity
             | Query::Mirror(_)
             | Query::QuotaCounters
+            | Query::QuotaCountersAndRounds
             | Query::Usage(_)
             | Query::Accounts
             | Query::Changes { .. }

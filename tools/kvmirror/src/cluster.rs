@@ -24,7 +24,7 @@ const MOVING_INTERVAL: Duration = Duration::from_millis(20);
 pub(crate) struct Cluster {
     side: Side,
     id: u128,
-    client: Client,
+    pub(crate) client: Client,
     calls: MirrorCalls,
 }
 
@@ -169,8 +169,11 @@ impl Cuts for Cluster {
 }
 
 pub(crate) fn unavailable(side: Side, message: &str) -> Error {
-    let message = message.to_owned();
-    Error::Call(side, client::Error { kind: ErrorKind::Unavailable, outcome: Outcome::NotExecuted, message })
+    Error::Call(side, no_answer(message))
+}
+
+pub(crate) fn no_answer(message: &str) -> client::Error {
+    client::Error { kind: ErrorKind::Unavailable, outcome: Outcome::NotExecuted, message: message.to_owned() }
 }
 
 fn owner(routing: &Routing, shard: ShardId) -> GroupRef {

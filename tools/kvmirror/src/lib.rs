@@ -7,6 +7,7 @@
 //! - [`plan`] decides the next step, without I/O.
 //! - [`cut`], [`round`], [`comparison`] and [`lost`] read a cut of the primary, and find what differs from it.
 //! - `cluster` has the calls to one cluster, and `session` executes steps under one ballot.
+//! - `settings` compares what a mirror doesn't copy, such as tenants and users.
 //! - [`Mirror`] has the commands. It waits for other processes, and begins a new session after a failure.
 
 mod cluster;
@@ -19,9 +20,11 @@ mod mirror;
 pub mod plan;
 pub mod round;
 mod session;
+mod settings;
 
 pub use cluster::Survey;
 pub use error::{Error, Refusal};
 pub use event::{Environment, Event};
 pub use mirror::{Failover, Mirror};
 pub use session::Verified;
+pub use settings::SettingDifference;

@@ -21,6 +21,7 @@ use crate::event::{Environment, Event};
 use crate::lost::LostKeys;
 use crate::plan::{Goal, Step, View};
 use crate::session::{HEARTBEAT_INTERVAL, Session, Verified};
+use crate::settings::{self, SettingDifference, Settings};
 
 /// Time without a heartbeat after which another process takes over.
 const TAKEOVER: Duration = HEARTBEAT_INTERVAL.saturating_mul(5);
@@ -206,6 +207,19 @@ impl Mirror {
             target.survey(&*self.env, Side::Target, goal)
         )
         .into()
+    }
+
+    /// Compares the tenants and users of the clusters, after a command or a survey has connected to both.
+    ///
+    /// # Errors
+    /// If a cluster doesn't answer.
+    pub async fn compare_settings(&self) -> Result<Vec<SettingDifference>, Error> {
+        let read = async |side: Side| {
+            let cluster = self.connections[side as usize].cluster.as_ref();
+            let client = &cluster.ok_or_else(|| unavailable(side, "no node answers"))?.client;
+            Settings::read(client, &self.env.options(side)).await.map_err(|error| Error::Call(side, error))
+        };
+        Ok(settings::compare(&tokio::try_join!(read(Side::Source), read(Side::Target))?.into()))
     }
 
     async fn command<T>(

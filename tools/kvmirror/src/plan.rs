@@ -4,11 +4,12 @@
 //! pause may end and a shard may be deposed. Both raise the shard's version, which every change of a role names.
 
 use client::{ClusterSnapshotId, ShardId};
-use kvstore::backup::revision_after_loss;
+use kvstore::backup::revision_after_failover;
 use kvstore::mirror::{Action, Era, MirrorState, Pair, Role, RoleChange, ShardReport, Side};
 use paxos::mutants::{self, Mutant};
 
 use crate::error::{Error, Refusal};
+use crate::lost::has_unmirrored_changes;
 
 /// Length of a pause once some shard is demoted, in ms. The cluster is then down until the switchover is complete.
 const LAST_PAUSE_MS: u64 = 600_000;
@@ -129,6 +130,23 @@ impl View {
     pub fn synced_ms(&self, side: Side) -> Option<u64> {
         let secondaries = self.states(side).filter(|state| state.role == Role::Secondary);
         secondaries.map(|state| state.synced_ms).max().filter(|ms| *ms > 0)
+    }
+
+    /// The cluster that a failover has left behind, if it may have writes that the other one lacks.
+    pub fn with_lost_writes(&self) -> Option<Side> {
+        Side::BOTH.into_iter().find(|side| {
+            // If some shard has rejoined, the lost writes are saved.
+            let has_rejoined =
+                self.states(*side).any(|state| state.role == Role::Secondary && state.era == self.era());
+            let has_lost = |(old, new): (&ShardReport, &ShardReport)| {
+                old.state.data_timeline < new.state.era.timeline && !old.state.role.is_passive()
+                    || old.state.role == Role::Deposed && has_unmirrored_changes(old, new)
+            };
+            self.ids[side.other() as usize] == Some(self.peer_of(*side))
+                && self.paired(*side).is_some()
+                && !has_rejoined
+                && self.of(*side).iter().zip(self.of(side.other())).any(has_lost)
+        })
     }
 
     /// Deposes the shards that belong to an older timeline than the peer. This needs no claim, and not all shards.
@@ -255,10 +273,10 @@ impl View {
     }
 
     fn promote(&self, side: Side, era: Era, now_s: u64) -> Option<Step> {
-        // Each timeline counts as a minute, so that failovers within one minute begin with different versions.
-        let now_s = now_s + 60 * era.timeline;
         self.send(side, |ShardReport { state, contents, .. }| {
-            let change = RoleChange::Promote(era, revision_after_loss(contents.revision, now_s));
+            let revision =
+                revision_after_failover(contents.revision, (state.data_timeline, era.timeline), now_s);
+            let change = RoleChange::Promote(era, revision);
             (state.era < era).then_some(Action::Change(state.version, change))
         })
     }

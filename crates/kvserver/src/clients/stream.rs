@@ -548,6 +548,7 @@ fn size_of_answer(answer: &Answer) -> usize {
         | Answer::ClusterSnapshotCount(_)
         | Answer::Mirror(_)
         | Answer::QuotaCounters(_)
+        | Answer::QuotaCountersAndRounds(..)
         | Answer::Usage(_)
         | Answer::Accounts(_)
         | Answer::InClusterSnapshot(_) => 0,

@@ -54,7 +54,8 @@ pub(crate) async fn run(client: Arc<GroupClient>) {
             let id = context.env.rng().random();
             (id, Coordinator::new(id, context.directory.shards()))
         });
-        let began = Instant::now();
+        let (began, role) = (Instant::now(), context.mirror_role.get());
+        coordinator.set_has_old_node(context.too_old_for(Formats::ROUND_GRANTS, None).is_some());
         let result = round(&client, *id, coordinator).await;
         failing_since = failing_since.or(Some(began)).filter(|_| result.is_none());
         if failing_since.take_if(|since| since.elapsed() > WARN_AFTER).is_some() {
@@ -68,7 +69,9 @@ pub(crate) async fn run(client: Arc<GroupClient>) {
             }
         }
         let is_urgent = result.unwrap_or(true);
-        sleep(if is_urgent { began.elapsed().clamp(URGENT_PAUSE, PAUSE) } else { PAUSE }).await;
+        let pause = if is_urgent { began.elapsed().clamp(URGENT_PAUSE, PAUSE) } else { PAUSE };
+        // The new primary of a mirror has no valid allowances.
+        let _unchanged = timeout(pause, context.mirror_role.wait_for(|known| known.get() != role)).await;
     }
 }
 

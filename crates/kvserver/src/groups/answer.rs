@@ -41,8 +41,9 @@ impl Responder {
         answered(match admit(context, call) {
             Ok((group, call)) => {
                 let mut result = context.ask(group, call).await;
-                if let Some(CallResult::Found(machine::Answer::Store(Answer::QuotaCounters(counters)))) =
-                    &mut result
+                if let Some(CallResult::Found(machine::Answer::Store(
+                    Answer::QuotaCounters(counters) | Answer::QuotaCountersAndRounds(counters, _),
+                ))) = &mut result
                 {
                     counters.demand = self.limiter.demand(group, &counters.accounts);
                 }

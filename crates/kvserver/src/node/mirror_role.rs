@@ -1,7 +1,7 @@
 //! The role of this cluster in a mirror, as far as this node knows. It only directs clients: each shard decides by itself
 //! whether it serves (P15).
 
-use kvstore::mirror::{Era, MirrorState};
+use kvstore::mirror::{Era, MirrorState, Role};
 use parking_lot::Mutex;
 use server::refusal::status;
 use tokio::sync::Notify;
@@ -14,6 +14,8 @@ pub(crate) struct MirrorRole {
     pub(crate) pair: Option<u128>,
     pub(crate) era: Era,
     pub(crate) is_passive: bool,
+    /// Whether the mirror still exists. Clients keep using its id after it was removed.
+    pub(crate) is_paired: bool,
 }
 
 /// The newest role that this node has seen. `None` until it has seen a shard.
@@ -37,6 +39,10 @@ impl KnownRole {
         self.get().is_some_and(|role| role.is_passive)
     }
 
+    pub(crate) fn is_paired(&self) -> bool {
+        self.get().is_some_and(|role| role.is_paired)
+    }
+
     /// Returns when a condition about the role holds.
     pub(crate) async fn wait_for(&self, holds: impl Fn(&KnownRole) -> bool) {
         loop {
@@ -51,7 +57,8 @@ impl KnownRole {
     /// Takes the role of a shard, unless a newer one is known.
     pub(crate) fn learn(&self, state: &MirrorState) {
         let pair = (state.version > 0).then_some(state.pair.id);
-        let role = MirrorRole { pair, era: state.era, is_passive: state.role.is_passive() };
+        let is_paired = state.role != Role::Unpaired;
+        let role = MirrorRole { pair, era: state.era, is_passive: state.role.is_passive(), is_paired };
         let mut known = self.role.lock();
         if known.is_none_or(|known| known.era < role.era) {
             *known = Some(role);
@@ -66,7 +73,7 @@ impl KnownRole {
 
     /// The role for the first frame of a stream.
     pub(crate) fn to_wire(&self) -> Option<v1::MirrorRole> {
-        let MirrorRole { pair, era: Era { timeline, term }, is_passive } = self.get()?;
+        let MirrorRole { pair, era: Era { timeline, term }, is_passive, .. } = self.get()?;
         Some(v1::MirrorRole {
             pair: pair?.to_be_bytes().to_vec().into(),
             timeline,

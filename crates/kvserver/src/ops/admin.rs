@@ -243,6 +243,7 @@ impl Admin for Administration {
             |copy: &&v1::CopyLoad| copy.epoch == 1 && phase_of(copy) == Some(CopyPhase::Staging);
         let awaiting_backup = load.iter().flat_map(|load| &load.copies).filter(awaits_backup).count() as u32;
         Ok(Response::new(v1::StatusResponse {
+            mirror: self.context.mirror_role.to_wire().filter(|_| self.context.mirror_role.is_paired()),
             awaiting_backup,
             shard_loads: load.map_or(Vec::new(), |load| load.copies.iter().filter_map(shard_load).collect()),
             node: status.node.0,

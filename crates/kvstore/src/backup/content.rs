@@ -12,6 +12,12 @@ use crate::session::SessionRow;
 
 /// Number of versions that are reserved for each minute. No shard gets that many writes.
 const VERSIONS_PER_MINUTE: u64 = 1 << 27;
+/// Number of versions that each timeline of a mirror adds, so that no two failovers begin with the same version.
+const VERSIONS_PER_TIMELINE: u64 = 1 << 14;
+/// Maximum number of minutes by which the versions after a failover are ahead of the clock.
+const FAILOVER_LEAD_MAX: u64 = 2;
+/// Number of minutes by which the versions after a restore are ahead of the clock, and so of all earlier failovers.
+const RESTORE_LEAD: u64 = FAILOVER_LEAD_MAX + 1;
 
 /// The beginning of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -54,20 +60,34 @@ impl Header {
     /// The revision at which shards begin if they are restored now, `now_s` seconds after 1970.
     ///
     /// Versions are fencing tokens, so they must not repeat (P13). The result is above all versions that the old
-    /// cluster can have assigned after the backup, and above those of restores in earlier minutes. Until the year 2097
+    /// cluster can have assigned after the backup, and above those of earlier restores and failovers. Until the year 2097
     /// it is below 2^53, so JSON keeps it exact.
     pub fn restored_revision(&self, now_s: u64) -> u64 {
         if mutants::is_on(Mutant::RevisionRestored) {
             return self.revision;
         }
-        revision_after_loss(self.revision, now_s)
+        let lead = if mutants::is_on(Mutant::FailoverAheadOfRestore) { 0 } else { RESTORE_LEAD };
+        revision_after_loss(self.revision, now_s, lead)
     }
 }
 
-/// A revision above all that a cluster can have reached since it had `revision`. `now_s` is the time since 1970.
-pub fn revision_after_loss(revision: u64, now_s: u64) -> u64 {
-    let minute = (revision / VERSIONS_PER_MINUTE + 1).max(now_s / 60);
-    minute.saturating_mul(VERSIONS_PER_MINUTE)
+/// The revision at which a shard begins a timeline, if it has `revision` of the timeline `from`.
+///
+/// Of two opposite failovers, the one that skips a timeline wins. So it begins a minute ahead of the other.
+pub fn revision_after_failover(revision: u64, (from, timeline): (u64, u64), now_s: u64) -> u64 {
+    let lead = timeline.saturating_sub(from).min(FAILOVER_LEAD_MAX);
+    revision_after_loss(revision, now_s, lead).saturating_add(timeline.saturating_mul(VERSIONS_PER_TIMELINE))
+}
+
+/// A revision above all that a cluster can have reached since it had `revision`: that of the clock, `lead` minutes
+/// from now. `now_s` is the time since 1970.
+fn revision_after_loss(revision: u64, now_s: u64, lead: u64) -> u64 {
+    let in_minutes =
+        |minutes: u64| now_s.saturating_add(60 * minutes).saturating_mul(VERSIONS_PER_MINUTE) / 60;
+    // Large gaps in quick succession would overtake the next restore. Only a clock that is wrong needs them.
+    let is_clock_behind = revision > in_minutes(RESTORE_LEAD + 1);
+    let gap = if is_clock_behind { VERSIONS_PER_MINUTE } else { VERSIONS_PER_MINUTE / 60 };
+    in_minutes(lead).max(revision.saturating_add(gap))
 }
 
 /// Neighbouring records of one shard: about 1 MiB at most, or one larger record.
@@ -156,5 +176,38 @@ impl Position {
                 keys,
             }
         };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const NOW_S: u64 = 1_800_000_000;
+
+    proptest! {
+        /// Each event is a restore of the first backup, or a failover that skips a timeline or not.
+        #[test]
+        fn versions_grow_through_failovers_and_restores(events in prop::collection::vec((0..3_u64, 2..200_u64), 1..100)) {
+            let (mut now_s, mut timeline, mut used) = (NOW_S, 0, 9);
+            for (timelines, pause_s) in events {
+                now_s += pause_s;
+                let first = match timelines {
+                    0 => revision_after_loss(9, now_s, RESTORE_LEAD),
+                    _ => revision_after_failover(used - 9, (timeline, timeline + timelines), now_s),
+                };
+                prop_assert!(first > used && first < 1 << 53);
+                timeline = if timelines == 0 { 0 } else { timeline + timelines };
+                used = first + 1_000;
+            }
+        }
+    }
+
+    #[test]
+    fn versions_jump_far_although_the_clock_is_wrong() {
+        let revision = revision_after_loss(0, NOW_S, RESTORE_LEAD);
+        assert!(revision_after_failover(revision, (0, 1), 0) > revision + VERSIONS_PER_MINUTE);
     }
 }

@@ -14,7 +14,7 @@ mod export;
 
 pub use crate::command::{RestoreRefusal, RestoreReply};
 pub use command::RestoreCommand;
-pub use content::{Header, Part, Position, revision_after_loss};
+pub use content::{Header, Part, Position, revision_after_failover};
 pub use export::Export;
 
 pub(crate) use apply::apply;

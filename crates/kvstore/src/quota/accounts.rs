@@ -63,6 +63,17 @@ pub enum QuotaCommand {
     Install(GrantNumber, TenantTable),
     /// Changes the accounts, in the order of the table.
     Grant(GrantNumber, Vec<Grant>),
+    /// Like `Grant`, but the allowances end when a mirror installs a round after this one. Rounds add data without
+    /// spending any allowance.
+    GrantInRound(GrantNumber, Vec<Grant>, u64),
+}
+
+impl QuotaCommand {
+    /// The number of the command.
+    pub fn number(&self) -> GrantNumber {
+        let (Self::Install(number, _) | Self::Grant(number, _) | Self::GrantInRound(number, ..)) = self;
+        *number
+    }
 }
 
 /// The fields of an [`Account`] that the coordinator sets.
@@ -94,22 +105,25 @@ impl Account {
 }
 
 impl Accounts {
-    pub(crate) fn apply(&mut self, command: QuotaCommand) {
-        let (QuotaCommand::Install(number, _) | QuotaCommand::Grant(number, _)) = command;
+    /// Applies a command. `granted_round` is the round that the last grant has named.
+    pub(crate) fn apply(&mut self, command: QuotaCommand, granted_round: &mut Option<u64>) {
+        let number = command.number();
         if number <= self.number && !mutants::is_on(Mutant::LateGrantAccepted) {
             return;
         }
         self.number = self.number.max(number);
-        match command {
+        let (grants, round) = match command {
             QuotaCommand::Install(_, table) => {
                 self.accounts = table.tenants.iter().map(|tenant| self.carried_over(tenant)).collect();
                 self.table = table;
+                return;
             }
-            QuotaCommand::Grant(_, grants) => {
-                for (account, grant) in self.accounts.iter_mut().zip(&grants) {
-                    account.receive(grant);
-                }
-            }
+            QuotaCommand::Grant(_, grants) => (grants, None),
+            QuotaCommand::GrantInRound(_, grants, round) => (grants, Some(round)),
+        };
+        *granted_round = round;
+        for (account, grant) in self.accounts.iter_mut().zip(&grants) {
+            account.receive(grant);
         }
     }
 

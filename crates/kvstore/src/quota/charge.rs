@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use paxos::mutants::{self, Mutant};
+use shardmaster::ids::ShardId;
 
+use super::accounts::Allowance;
 use super::messages::{QuotaRefusal, RefusalReason};
 use crate::command::{Op, Refusal, Reply, Request, number};
 use crate::handoff::NotServing;
@@ -34,7 +36,7 @@ pub(crate) fn apply_single(
     let length =
         written_length(&request.op, present).filter(|length| *length as u64 <= limits.value_bytes_max);
     let growth = Usage::of(key, length) - Usage::of(key, present.map(<[u8]>::len));
-    if let Err(refusal) = check(store, tenant, growth) {
+    if let Err(refusal) = check(store, request.shard, tenant, growth) {
         let reply = Reply::Refused(refusal);
         if mutants::is_on(Mutant::QuotaRefusalRecorded) {
             store.open(request.shard, |open| open.record(head, &context, Some(&reply)))?;
@@ -60,9 +62,11 @@ fn written_length(op: &Op<&[u8]>, present: Option<&[u8]>) -> Option<usize> {
     }
 }
 
-/// Charges all writes of a transaction, or none. `voted` returns the length of a value in another group.
+/// Charges all writes of a transaction, or none. `home` is the shard that decides it, and `voted` returns the length of a
+/// value in another group.
 pub(crate) fn charge_writes<'a>(
     store: &mut Store,
+    home: ShardId,
     writes: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)>,
     voted: impl Fn(&[u8]) -> Option<usize>,
 ) -> Result<(), Refusal> {
@@ -80,7 +84,7 @@ pub(crate) fn charge_writes<'a>(
         *after += Usage::of(key, value.map(<[u8]>::len));
     }
     for (&(tenant, _), &(before, after)) in &changes {
-        check(store, tenant, after - before)?;
+        check(store, home, tenant, after - before)?;
     }
     for ((tenant, _), (before, after)) in changes {
         spend(store, tenant, after - before);
@@ -89,11 +93,13 @@ pub(crate) fn charge_writes<'a>(
 }
 
 /// Refuses growth under a limit whose allowance is spent. The last request may overdraw it, or a large one would starve.
-fn check(store: &mut Store, index: usize, growth: Usage) -> Result<(), Refusal> {
+fn check(store: &mut Store, home: ShardId, index: usize, growth: Usage) -> Result<(), Refusal> {
+    let is_outdated = has_uncounted_round(store, home);
     let mut refused = None;
     for (limit, full) in [RefusalReason::Keys, RefusalReason::Bytes].into_iter().enumerate() {
         let Some(max) = store.quotas.table.tenants[index].storage[limit] else { continue };
-        let allowance = store.quotas.accounts[index].allowances[limit];
+        let allowance =
+            if is_outdated { Allowance::default() } else { store.quotas.accounts[index].allowances[limit] };
         if growth.amounts()[limit] == 0 || allowance.left() > 0 {
             continue;
         } else if allowance.is_full {
@@ -108,6 +114,12 @@ fn check(store: &mut Store, index: usize, growth: Usage) -> Result<(), Refusal> 
         tenant: store.quotas.table.tenants[index].name.clone(),
         reason,
     })))
+}
+
+/// Whether a mirror has brought data since the usage was measured for the last grant (P16).
+fn has_uncounted_round(store: &Store, shard: ShardId) -> bool {
+    store.granted_round.zip(store.owned_copy(shard)).is_some_and(|(granted, copy)| copy.rounds() > granted)
+        && !mutants::is_on(Mutant::AllowanceOutlivesRound)
 }
 
 fn spend(store: &mut Store, index: usize, growth: Usage) {

@@ -14,7 +14,7 @@ use shardmaster::ids::GroupRef;
 use shardmaster::tenants::{Tenancy, TenantTable};
 
 use super::accounts::{Account, Allowance, Grant, GrantNumber, MILLI, QuotaCommand};
-use super::messages::{Counters, Demand, GroupUsage};
+use super::messages::{Counters, Demand, GroupUsage, Rounds};
 use super::shares;
 use crate::cluster_snapshot;
 use crate::query::{Answer, Query};
@@ -31,7 +31,10 @@ pub struct Coordinator {
     /// The groups that have this table, and have confirmed the last command to them in this term.
     confirmed: BTreeSet<GroupRef>,
     counters: BTreeMap<GroupRef, Counters>,
+    rounds: BTreeMap<GroupRef, Rounds>,
     usage: BTreeMap<GroupRef, GroupUsage>,
+    /// Whether some node can't read grants that name a round of a mirror.
+    has_old_node: bool,
 }
 
 /// A message to the leader of a group.
@@ -58,6 +61,11 @@ impl Coordinator {
         Coordinator { id, shards, ..Coordinator::default() }
     }
 
+    /// Makes the next round use only messages that release 0.3.0 can read, or ends that.
+    pub fn set_has_old_node(&mut self, has_old_node: bool) {
+        self.has_old_node = has_old_node;
+    }
+
     /// Begins a round with a linearizable read of the shardmaster. Returns `false` if the term is another coordinator's:
     /// this one might then grant room to a new group that the other one doesn't know of.
     pub fn begin(&mut self, tenancy: &Tenancy, groups: &[Group]) -> bool {
@@ -72,6 +80,7 @@ impl Coordinator {
         self.groups = cluster_snapshot::Coordinator::participants(groups);
         self.confirmed.retain(|group| self.groups.contains(group));
         self.counters.clear();
+        self.rounds.clear();
         self.usage.clear();
         true
     }
@@ -87,9 +96,10 @@ impl Coordinator {
             self.groups.iter().copied().filter(|group| !done(group)).collect()
         };
         let writes = self.counters.values().flat_map(|group| group.pending.iter().cloned()).collect();
+        let counters = if self.has_old_node { Query::QuotaCounters } else { Query::QuotaCountersAndRounds };
         let mut steps: [(Message, Vec<GroupRef>); 3] = [
             (Message::Command(self.install()), except(&|group| self.confirmed.contains(group))),
-            (Message::Read(Query::QuotaCounters), except(&|group| self.counters.contains_key(group))),
+            (Message::Read(counters), except(&|group| self.counters.contains_key(group))),
             (Message::Read(Query::Usage(writes)), except(&|group| self.usage.contains_key(group))),
         ];
         if mutants::is_on(Mutant::UsageReadFirst) {
@@ -114,6 +124,10 @@ impl Coordinator {
             Answer::QuotaCounters(counters) if counters.accounts.table == self.table => {
                 self.counters.insert(group, *counters);
             }
+            Answer::QuotaCountersAndRounds(counters, rounds) if counters.accounts.table == self.table => {
+                self.counters.insert(group, *counters);
+                self.rounds.insert(group, rounds);
+            }
             Answer::Usage(usage) if usage.table == self.table => {
                 self.usage.insert(group, *usage);
             }
@@ -126,6 +140,7 @@ impl Coordinator {
     pub fn finish(&mut self) -> Outcome {
         assert!(self.pending().is_none(), "P16: room is granted only after all groups were read");
         let (counters, usage) = (mem::take(&mut self.counters), mem::take(&mut self.usage));
+        let rounds = mem::take(&mut self.rounds);
         let is_stable = counters.values().zip(usage.values()).all(|(first, second)| {
             first.shards.iter().copied().eq(second.shards.iter().map(|(shard, epoch, _)| (*shard, *epoch)))
         });
@@ -150,11 +165,18 @@ impl Coordinator {
             grant_rates(tenant.rates, index, &groups, &mut grants);
         }
         self.number.step += 1;
+        // The usage was read later, so it includes at least this round.
+        let round = rounds.values().filter_map(|group| group.installed).min();
         for ((group, counters), grants) in counters.iter().zip(grants) {
-            if grants != present(counters) {
-                self.confirmed.remove(group);
-                outcome.grants.push((*group, QuotaCommand::Grant(self.number, grants)));
+            if grants == present(counters) && rounds.get(group).is_none_or(|group| group.granted == round) {
+                continue;
             }
+            let command = match round {
+                Some(round) => QuotaCommand::GrantInRound(self.number, grants, round),
+                None => QuotaCommand::Grant(self.number, grants),
+            };
+            self.confirmed.remove(group);
+            outcome.grants.push((*group, command));
         }
         outcome
     }

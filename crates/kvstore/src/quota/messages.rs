@@ -22,6 +22,15 @@ pub struct Counters {
     pub demand: Vec<[Demand; 2]>,
 }
 
+/// The rounds of a mirror, as one group sees them. A cluster that was never a secondary is in round 0.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Encode, Decode)]
+pub struct Rounds {
+    /// The last round that all shards of the group have installed. `None` if it has no shard.
+    pub installed: Option<u64>,
+    /// The round that the last grant has named, if it has named one.
+    pub granted: Option<u64>,
+}
+
 /// A key, and the length of its new value. Only the key's group can tell how much it grows.
 pub type PendingWrite = (Vec<u8>, usize);
 

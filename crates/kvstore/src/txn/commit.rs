@@ -157,7 +157,8 @@ fn run_here(store: &mut Store, txn: &Txn, parts: &Parts, head: &Head) -> Result<
     };
     let (reply, changes) = match evaluate(txn, &bounds(store), found) {
         Ok(Evaluated { reply, writes, expiries }) => {
-            if let Err(refusal) = quota::charge_writes(store, borrowed(&writes), |_| None) {
+            let home = parts.keys().next().copied().unwrap_or_default();
+            if let Err(refusal) = quota::charge_writes(store, home, borrowed(&writes), |_| None) {
                 return Ok(Some(Reply::Refused(refusal)));
             }
             (Reply::Txn(Box::new(reply)), by_shard(writes, expiries, shards))
@@ -340,7 +341,9 @@ fn decide(store: &mut Store, record: &Record, step: &mut Step<'_>) {
                     parts.get(&shard_of(key, shards))?.iter().find(|(other, _)| other == key)?;
                 Some(if access.reads { value.len() } else { usize::try_from(*number).ok()? })
             };
-            if let Err(refusal) = quota::charge_writes(store, borrowed(&evaluated.writes), length) {
+            if let Err(refusal) =
+                quota::charge_writes(store, attempt.home, borrowed(&evaluated.writes), length)
+            {
                 let aborts = undecided.votes.keys().map(|shard| (*shard, Decision::Abort)).collect();
                 return end(store, attempt, aborts, &Reply::Refused(refusal), step);
             }
@@ -496,9 +499,12 @@ pub(crate) fn apply_between(
         TxnCommand::Decide { attempt, shard, decision } => {
             let is_refused = mutants::is_on(Mutant::ParticipantChecksQuota)
                 && decision.clone().committed().is_some_and(|(_, changes)| {
-                    quota::charge_writes(store, changes.writes().map(|(key, value, _)| (key, value)), |_| {
-                        None
-                    })
+                    quota::charge_writes(
+                        store,
+                        shard,
+                        changes.writes().map(|(key, value, _)| (key, value)),
+                        |_| None,
+                    )
                     .is_err()
                 });
             apply_decision(store, &attempt, shard, if is_refused { Decision::Abort } else { decision }, step)

@@ -151,7 +151,12 @@ fn fuzz_queries() {
     ];
     queries.extend(in_snapshot.map(|query| Query::InClusterSnapshot(SNAPSHOT, query.into())));
     queries.extend([Query::ClusterSnapshotCount, Query::Mirror(MirrorQuery::Newest.into())]);
-    queries.extend([Query::QuotaCounters, Query::Usage(vec![(b"k0".to_vec(), 3)]), Query::Accounts]);
+    queries.extend([
+        Query::QuotaCounters,
+        Query::QuotaCountersAndRounds,
+        Query::Usage(vec![(b"k0".to_vec(), 3)]),
+        Query::Accounts,
+    ]);
     queries.extend(groups().iter().flat_map(Store::duties).map(|duty| duty.pull()));
     let stores = [groups(), vec![served]].concat();
     Target::new("store_query", queries.iter().map(codec::encode).collect()).run(|bytes| {

@@ -130,6 +130,11 @@ pub(crate) fn entries() -> Vec<Vec<u8>> {
             GrantNumber { term: 1, step: 2 },
             vec![Grant { storage: [(5, false); 2], rates: [0; 2] }],
         ),
+        QuotaCommand::GrantInRound(
+            GrantNumber { term: 1, step: 3 },
+            vec![Grant { storage: [(6, false); 2], rates: [0; 2] }],
+            0,
+        ),
     ];
     entries.extend(quotas.map(|command| between_groups(GroupCommand::Quota(command))));
     let chunk = Chunk { shard, epoch, from, to, items, left: 2, changes_end: 9, seal: None };

@@ -1,10 +1,12 @@
 //! The growth that a group charges to a tenant, and its allowances after a change of the table (P16).
 
-use kvstore::command::{Op, Refusal, Reply};
+use kvstore::cluster_snapshot::ClusterSnapshotId;
+use kvstore::command::{Op, Refusal, Reply, ShardId};
 use kvstore::entry::GroupCommand;
 use kvstore::limits::Limits;
+use kvstore::mirror::{Action, Era, MirrorCommand, Pair, Part, RoleChange, Round, ShardReport, Side};
 use kvstore::query::{Answer, Query};
-use kvstore::quota::{Allowance, Grant, GrantNumber, QuotaCommand};
+use kvstore::quota::{Allowance, Grant, GrantNumber, QuotaCommand, RefusalReason};
 use kvstore::store::Store;
 use kvstore::txn::{Txn, TxnOp};
 use paxos::codec;
@@ -15,7 +17,7 @@ use paxos::rsm::state_machine::StateMachine;
 use proptest::prelude::*;
 use shardmaster::tenants::{Tenant, TenantTable};
 
-use crate::common::{append, apply_bytes, between_groups, cas, delete, incr, put, request, store};
+use crate::common::{SHARDS, append, apply_bytes, between_groups, cas, delete, incr, put, request, store};
 
 #[derive(Clone)]
 struct Group {
@@ -58,6 +60,28 @@ impl Group {
 
     fn write(&mut self, op: Op) -> Reply {
         self.log(&codec::encode(&request(1, self.entries, 0, 0, op)))
+    }
+
+    /// Sends an action of a mirror to each shard.
+    fn mirror(&mut self, action: impl Fn(ShardId) -> Action) -> Vec<ShardReport> {
+        let actions = (0..SHARDS).map(ShardId).map(|shard| (shard, action(shard))).collect();
+        let command = MirrorCommand { peer: 1, ballot: 1, log_time: LogTime(0), actions };
+        let Reply::Mirror(reply) = self.log(&between_groups(GroupCommand::Mirror(command))) else { panic!() };
+        reply.shards
+    }
+
+    /// Makes the empty group a secondary, installs a round, and promotes it.
+    fn switch_over(&mut self) {
+        let (pair, era) = (Pair { id: 1, peer: 1, side: Side::Target }, Era::default().next());
+        let reports = self.mirror(|_| Action::Change(0, RoleChange::Pair(pair, era)));
+        self.mirror(|shard| {
+            let contents = reports[usize::from(shard.0)].contents;
+            let end =
+                Some(Round { cut: ClusterSnapshotId(1), taken_ms: 1, era, primary_version: 1, contents });
+            Action::Stage(Part { round: 1, index: 0, items: Vec::new(), end }.into())
+        });
+        self.mirror(|_| Action::Install(1));
+        self.mirror(|_| Action::Change(1, RoleChange::Promote(era.next(), 0)));
     }
 
     fn allowances(&self) -> [Allowance; 2] {
@@ -134,4 +158,36 @@ fn an_allowance_survives_only_a_limit_that_stays_or_rises() {
     assert_eq!(left_after(&[Some(1001)]), [1000, 1000]);
     assert_eq!(left_after(&[Some(999)]), [0, 1000]);
     assert_eq!(left_after(&[None, Some(1000)]), [0, 1000]);
+}
+
+#[test]
+fn an_allowance_ends_with_the_next_round_of_a_mirror_even_if_it_arrives_late() {
+    let grant = |group: &mut Group, round| {
+        let grants = vec![Grant { storage: [(1000, false); 2], rates: [0; 2] }];
+        group.command(|number| QuotaCommand::GrantInRound(number, grants, round));
+    };
+    let waits = |group: &mut Group| {
+        let then = vec![TxnOp::Put { key: "{t}b".into(), value: Vec::new() }];
+        [put("{t}a", ""), Op::Txn(Box::new(Txn { then, ..Txn::default() }))].map(|op| {
+            matches!(group.write(op), Reply::Refused(Refusal::Quota(it)) if it.reason == RefusalReason::AllowanceSpent)
+        })
+    };
+    let mut group = Group::new();
+    let mut of_old_release = group.clone();
+    grant(&mut group, 0);
+    group.switch_over();
+    let restored = store(group.store.limits().clone()).restore(&mut group.store.pages()).unwrap();
+    group.store = restored;
+    assert_eq!(waits(&mut group), [true; 2]);
+    grant(&mut group, 0);
+    assert_eq!(waits(&mut group), [true; 2]);
+    grant(&mut group, 1);
+    assert_eq!(waits(&mut group), [false; 2]);
+
+    of_old_release.switch_over();
+    assert_eq!(
+        waits(&mut of_old_release),
+        [false; 2],
+        "the log of release 0.3.0 has the same effect as there"
+    );
 }

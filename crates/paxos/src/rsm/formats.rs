@@ -42,8 +42,10 @@ impl Formats {
     pub const MIRRORS: Formats = Formats(7);
     /// Adds tenants and their quotas.
     pub const TENANTS: Formats = Formats(8);
+    /// Adds grants of quotas that end with the next round of a mirror.
+    pub const ROUND_GRANTS: Formats = Formats(9);
     /// The newest formats that this release can read.
-    pub const NEWEST: Formats = Formats::TENANTS;
+    pub const NEWEST: Formats = Formats::ROUND_GRANTS;
 
     /// Returns the formats of a batch version, and whether the batch begins with a piece of a long request.
     /// Returns `None` for a version that this release can't read.

@@ -721,6 +721,9 @@ pub struct StatusResponse {
     /// absent from releases before 0.3.0
     #[prost(message, optional, tag = "16")]
     pub security: ::core::option::Option<SecurityStatus>,
+    /// absent without a mirror, and from releases before 0.4.0
+    #[prost(message, optional, tag = "17")]
+    pub mirror: ::core::option::Option<MirrorRole>,
 }
 /// The security settings that a node uses now.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -8,10 +8,10 @@ use cmdline::failure::{Exit, Failure};
 use cmdline::files;
 use cmdline::output::{human_duration, json_bytes, plural, quoted};
 use kvmirror::comparison::Difference;
-use kvmirror::plan::Goal;
+use kvmirror::plan::{Goal, View};
 use kvmirror::{Environment, Error, Failover, Mirror, Verified};
 use kvstore::mirror::{RecordKey, Side};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::console::Console;
 use crate::failure;
@@ -34,16 +34,14 @@ impl Context {
             None if self.console.has_changed() => format!("{to} is primary; finished an earlier attempt"),
             None => format!("{to} is primary already"),
         };
-        self.console.result(
-            &text,
-            json!({ "primary": to.to_string(), "pause_ms": pause.map(|pause| pause.as_millis()) }),
-        )
+        let json = json!({ "primary": to.to_string(), "pause_ms": pause.map(|pause| pause.as_millis()) });
+        self.result_with_warnings(&text, json).await
     }
 
     pub(crate) async fn preview_failover(&mut self, to: Side) -> Result<(), Failure> {
         let preview = self.mirror.preview_failover(to).await.map_err(|error| self.failure(error))?;
         if preview.was_primary {
-            return self.report_failover(to, &preview);
+            return self.report_failover(to, &preview).await;
         }
         let other = to.other();
         let hint = match &preview.obstacle {
@@ -62,7 +60,7 @@ impl Context {
     pub(crate) async fn fail_over(&mut self, to: Side) -> Result<(), Failure> {
         self.console.say(&format!("failing over to {to}"));
         let failover = self.mirror.fail_over(to).await.map_err(|error| self.failure(error))?;
-        self.report_failover(to, &failover)?;
+        self.report_failover(to, &failover).await?;
         if let Some(why) = &failover.obstacle {
             self.console.say(&format!("warning: {} may still accept writes ({why})", to.other()));
         }
@@ -93,9 +91,17 @@ impl Context {
             Some(saved) => format!("{saved}; {secondary} is secondary"),
             None => format!("{secondary} is secondary already; no file was written"),
         };
+        if file.removed > 0 {
+            self.console.say(&format!(
+                "the file marks {} as `removed`: a lost `persist` or `expire` may have let them expire, or a client \
+                 of {} has deleted them",
+                plural(file.removed, "key"),
+                secondary.other()
+            ));
+        }
         let (path, keys) = file.saved.map(|(path, keys)| (path.to_string_lossy().into_owned(), keys)).unzip();
-        self.console
-            .result(&text, json!({ "secondary": secondary.to_string(), "file": path, "lost_keys": keys }))
+        let json = json!({ "secondary": secondary.to_string(), "file": path, "lost_keys": keys, "removed_keys": file.removed });
+        self.console.result(&text, json)
     }
 
     pub(crate) async fn verify(&mut self) -> Result<(), Failure> {
@@ -118,9 +124,8 @@ impl Context {
             );
             listed.push(json!({ "shard": shard.0, "key": key.as_deref().map(json_bytes), "kind": kind }));
         }
-        let written = self
-            .console
-            .result(&text, json!({ "keys": keys, "differences": differences, "examples": listed }));
+        let json = json!({ "keys": keys, "differences": differences, "examples": listed });
+        let written = self.result_with_warnings(&text, json).await;
         if differences > 0 {
             let failure =
                 Failure::new(Exit::CheckFailed, "DIFFERENT", "the secondary differs from the primary");
@@ -129,13 +134,24 @@ impl Context {
         written
     }
 
-    pub(crate) async fn remove(&mut self, is_peer_gone: bool) -> Result<(), Failure> {
-        if !is_peer_gone
-            && let Some(error) = self.mirror.survey(Goal::Remove).await.into_iter().find_map(|it| it.error)
-        {
+    pub(crate) async fn remove(&mut self, is_peer_gone: bool, accepts_loss: bool) -> Result<(), Failure> {
+        let [source, target] = self.mirror.survey(Goal::Remove).await;
+        if !is_peer_gone && let Some(error) = source.error.or(target.error) {
             let hint =
                 "that cluster may be serving after a failover; if it is gone for good, add --peer-is-gone";
             return Err(self.failure(error).hint(hint).not_executed());
+        }
+        let view =
+            View { ids: [source.id, target.id], shards: [source.shards, target.shards], is_saved: false };
+        if !accepts_loss && let Some(side) = view.with_lost_writes() {
+            let message = format!(
+                "{side} may have writes that a failover has lost, and nothing can read them after `remove`"
+            );
+            let hint = format!(
+                "save them first with `kvmirror rejoin {} --lost lost.jsonl`, or give them up with --accept-loss",
+                self.console.config.name
+            );
+            return Err(Failure::new(Exit::Precondition, "DEPOSED", message).hint(hint).not_executed());
         }
         self.console.say("removing the mirror; no data is deleted");
         let primary = self.mirror.remove().await.map_err(|error| self.failure(error))?;
@@ -161,6 +177,20 @@ impl Context {
         Ok(())
     }
 
+    /// Writes a result, with a warning for each setting that a switchover changes for clients.
+    pub(crate) async fn result_with_warnings(&self, text: &str, mut json: Value) -> Result<(), Failure> {
+        let warnings: Vec<String> = match self.mirror.compare_settings().await {
+            Ok(differences) => differences.iter().map(ToString::to_string).collect(),
+            Err(error) => vec![format!("cannot compare the tenants and users of the clusters: {error}")],
+        };
+        json["warnings"] = json!(warnings);
+        let written = self.console.result(text, json);
+        for warning in warnings {
+            self.console.say(&format!("warning: {warning}"));
+        }
+        written
+    }
+
     pub(crate) fn failure(&self, error: Error) -> Failure {
         let failure = failure::of(&error, &self.console.config.name);
         if error.is_temporary() && self.console.has_changed() {
@@ -171,7 +201,7 @@ impl Context {
         failure
     }
 
-    fn report_failover(&self, to: Side, failover: &Failover) -> Result<(), Failure> {
+    async fn report_failover(&self, to: Side, failover: &Failover) -> Result<(), Failure> {
         let Failover { was_primary, synced_ms, .. } = *failover;
         let text = if was_primary {
             format!("{to} is primary already")
@@ -179,7 +209,10 @@ impl Context {
             format!("{to} is primary; {}", self.loss(to, failover))
         };
         let json = json!({ "primary": to.to_string(), "was_primary": was_primary, "synced_ms": synced_ms, "other_answers": failover.obstacle.is_none() });
-        self.console.result(&text, json)
+        match failover.obstacle {
+            None => self.result_with_warnings(&text, json).await,
+            Some(_) => self.console.result(&text, json),
+        }
     }
 
     fn loss(&self, to: Side, failover: &Failover) -> String {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use cmdline::files;
 use cmdline::output::json_bytes;
-use kvmirror::lost::{LostKey, LostKeys};
+use kvmirror::lost::{LostChange, LostKey, LostKeys};
 use kvstore::cluster_snapshot::Entry;
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
@@ -18,6 +18,8 @@ pub(crate) struct LostFile {
     path: PathBuf,
     writer: Option<BufWriter<NamedTempFile>>,
     keys: u64,
+    /// Number of those that the primary has removed, perhaps on purpose.
+    pub(crate) removed: u64,
     /// The complete file, and its number of keys.
     pub(crate) saved: Option<(PathBuf, u64)>,
 }
@@ -25,7 +27,7 @@ pub(crate) struct LostFile {
 impl LostFile {
     /// Fails at once if the file can't be created.
     pub(crate) fn new(path: &Path) -> io::Result<LostFile> {
-        let mut file = LostFile { path: path.to_owned(), writer: None, keys: 0, saved: None };
+        let mut file = LostFile { path: path.to_owned(), writer: None, keys: 0, removed: 0, saved: None };
         let is_folder = path.as_os_str().as_encoded_bytes().ends_with(b"/");
         if is_folder || path == "-" || path.metadata().is_ok_and(|metadata| !metadata.is_file()) {
             return Err(file.failed(&io::Error::other("it must be a regular file")));
@@ -69,12 +71,14 @@ impl LostKeys for LostFile {
             .map_err(|error| self.failed(&error.kind().into()))?;
         self.writer = Some(BufWriter::new(file));
         self.keys = 0;
+        self.removed = 0;
         Ok(())
     }
 
     fn add(&mut self, LostKey { key, change, lost, current }: LostKey) -> io::Result<()> {
         let line = json!({ "key": json_bytes(&key), "change": change, "lost": lost.map(entry), "current": current.map(entry) });
         self.keys += 1;
+        self.removed += u64::from(change == LostChange::Removed);
         writeln!(self.writer.as_mut().ok_or(io::ErrorKind::NotFound)?, "{line}")
             .map_err(|error| self.failed(&error))
     }

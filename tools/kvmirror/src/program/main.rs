@@ -118,6 +118,9 @@ enum Command {
         /// Go on although one cluster doesn't answer; it must never start again
         #[arg(long)]
         peer_is_gone: bool,
+        /// Go on although `rejoin` hasn't saved the lost writes of a failover
+        #[arg(long)]
+        accept_loss: bool,
     },
 }
 
@@ -188,6 +191,8 @@ async fn execute(command: &Command, context: &mut Context) -> Result<(), Failure
         Command::Failover { to, accept_loss: true, .. } => context.fail_over(*to).await,
         Command::Failover { to, .. } => context.preview_failover(*to).await,
         Command::Rejoin { lost, .. } => context.rejoin(lost).await,
-        Command::Remove { peer_is_gone, .. } => context.remove(*peer_is_gone).await,
+        Command::Remove { peer_is_gone, accept_loss, .. } => {
+            context.remove(*peer_is_gone, *accept_loss).await
+        }
     }
 }

@@ -46,11 +46,12 @@ pub(crate) async fn show(context: &mut Context, lag_max: Option<Duration>) -> Re
                 .chain(cells.map(|cell| cell.unwrap_or("-".into()))),
         );
     }
-    let written =
-        context.console.result(&table.trim_fmt(), json!({ "source": clusters[0], "target": clusters[1] }));
+    let json = json!({ "source": clusters[0], "target": clusters[1] });
     if let Some(error) = errors.into_iter().flatten().next() {
+        let _unwritten = context.console.result(&table.trim_fmt(), json);
         return Err(context.failure(error));
     }
+    let written = context.result_with_warnings(&table.trim_fmt(), json).await;
     check_roles(&view, context)?;
     let lag = clusters.iter().find_map(|cluster| cluster.lag_ms).map(Duration::from_millis);
     let advice = format!("start `kvmirror run {}`, or read its log", context.console.config.name);

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use serde_json::{Value as Json, json};
 use wire::v1::{
-    Faults, FaultsRequest, MembersResponse, MigrationsResponse, ReplicaStatus, Routing, RoutingRequest,
-    StatusResponse,
+    Faults, FaultsRequest, MembersResponse, MigrationsResponse, MirrorRole, ReplicaStatus, Routing,
+    RoutingRequest, StatusResponse,
 };
 
 use crate::admin::json::{members_json, migration_json};
@@ -141,6 +141,12 @@ impl ClusterStatus {
         leader.or_else(|| replicas.values().copied().max_by_key(|replica| replica.applied_end))
     }
 
+    /// Returns the newest role in a mirror that a node knows.
+    fn mirror(&self) -> Option<&MirrorRole> {
+        let roles = self.answers.iter().flatten().filter_map(|status| status.mirror.as_ref());
+        roles.max_by_key(|role| (role.timeline, role.term))
+    }
+
     fn json(&self) -> Json {
         let cluster = self.answers.iter().flatten().map(|status| hex(&status.cluster)).next();
         let is_drained = |node: &Node| Some(self.drained.as_ref()?.contains(&node.id?));
@@ -169,6 +175,7 @@ impl ClusterStatus {
             "config": migrations.map(|moving| moving.config),
             "migrations": migrations.map(|moving| moving.migrations.iter().map(migration_json).collect::<Vec<_>>()),
             "members": self.members.as_ref().map(members_json),
+            "mirror": self.mirror().map(|role| json!({ "primary": role.primary, "timeline": role.timeline })),
             "problems": self.outages(),
             "warnings": self.warnings(),
         })
@@ -273,6 +280,17 @@ mod tests {
         let group = &json["groups"][0];
         assert_eq!((group["leader"].as_u64(), group["keys"].as_u64()), (Some(2), Some(80)));
         assert_eq!(group["replicas"].as_array().unwrap().len(), 2);
+    }
+
+    #[test]
+    fn the_newest_role_in_a_mirror_is_shown() {
+        let mut picture = picture();
+        assert!(picture.json()["mirror"].is_null() && !picture.text().contains("mirror"));
+        for (status, (term, primary)) in picture.answers.iter_mut().flatten().zip([(2, false), (1, true)]) {
+            status.mirror = Some(MirrorRole { term, primary, ..MirrorRole::default() });
+        }
+        assert_eq!(picture.json()["mirror"], json!({ "primary": false, "timeline": 0 }));
+        assert!(picture.text().contains("secondary of a mirror"), "{}", picture.text());
     }
 
     #[test]

@@ -48,6 +48,14 @@ impl ClusterStatus {
                 if led.is_empty() { String::new() } else { format!(", but still leads {}", led.join(", ")) };
             let _ = writeln!(text, "\nn{node} is drained{under_way} (undo with `kvctl node resume n{node}`)");
         }
+        match self.mirror().map(|role| role.primary) {
+            Some(true) => text.push_str("\nprimary of a mirror (`kvmirror status` shows the secondary)\n"),
+            Some(false) => {
+                let line = "secondary of a mirror: it refuses all reads and writes (`kvmirror status`)";
+                let _ = writeln!(text, "\n{}", painted(line, Color::Yellow));
+            }
+            None => {}
+        }
         let (outages, warnings) = (self.outages(), self.warnings());
         if outages.is_empty() && warnings.is_empty() {
             let _ = writeln!(text, "\n{}", painted("no problems found", Color::Green));

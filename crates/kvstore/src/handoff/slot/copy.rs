@@ -71,6 +71,11 @@ impl Copy {
         self.mirror.as_ref().map(|mirror| mirror.state).unwrap_or_default()
     }
 
+    /// Number of rounds that a mirror has installed.
+    pub(crate) fn rounds(&self) -> u64 {
+        self.mirror.as_ref().map_or(0, |mirror| mirror.state.rounds)
+    }
+
     /// The round of a mirror that is being staged.
     pub(crate) fn staged(&self) -> Option<&Staged> {
         self.mirror.as_ref()?.staged.as_ref()

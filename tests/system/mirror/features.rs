@@ -1,0 +1,95 @@
+//! The state that a mirror doesn't copy, or that a failover leaves behind.
+
+use kvstore::key::shard_of;
+use serde_json::{Value, json};
+use tests::nodes::{Nodes, Plan, TIMEOUT, until};
+use tests::{kvctl, kvctl_alone};
+
+use super::{between, single};
+
+fn role(nodes: &Nodes) -> Value {
+    let status: Value = serde_json::from_str(&kvctl(&nodes.endpoints(), &["status", "-o", "json"])).unwrap();
+    status["mirror"]["primary"].clone()
+}
+
+#[test]
+#[ignore = "slow: switches over"]
+fn commands_name_the_role_and_the_tenants_that_one_cluster_lacks() {
+    let (source, target) = (single(), single());
+    let mirror = between(&source, &target);
+    let set_tenant =
+        |nodes: &Nodes| kvctl(&nodes.endpoints(), &["tenant", "set", "shop", "--prefix", "shop/"]);
+    set_tenant(&source);
+    drop(mirror.start());
+    for line in ["status", "verify", "switchover --max-pause 40s --to target"] {
+        let warnings = mirror.ok(line)["warnings"].clone();
+        assert!(
+            warnings[0].as_str().unwrap().starts_with("target lacks the tenant \"shop\""),
+            "{line}: {warnings}"
+        );
+    }
+    until("the roles are shown", TIMEOUT, || (role(&source) == false && role(&target) == true).then_some(()));
+    set_tenant(&target);
+    assert_eq!(mirror.ok("status")["warnings"], json!([]));
+    mirror.ok("remove");
+    until("no role is shown", TIMEOUT, || role(&target).is_null().then_some(()));
+}
+
+#[test]
+#[ignore = "slow: fails over, and waits for a time to live"]
+fn a_lost_persist_is_saved_and_remove_does_not_strand_it() {
+    let (source, target) = (single(), single());
+    let (mirror, old, new) = (between(&source, &target), source.endpoints(), target.endpoints());
+    let in_other_shard = |key: &String| shard_of(key.as_bytes(), 16) != shard_of(b"a", 16);
+    let deleted = (0..).map(|number| format!("deleted{number}")).find(in_other_shard).unwrap();
+    kvctl(
+        &old,
+        &["mput", "{a}persisted=1", "{a}extended=1", "{a}same=1", &format!("{deleted}=1"), "--ttl", "1h"],
+    );
+    drop(mirror.start());
+    kvctl(&old, &["persist", "{a}persisted"]);
+    kvctl(&old, &["expire", "{a}extended", "30d"]);
+    mirror.ok("failover --to target --accept-loss");
+    kvctl(&new, &["del", &deleted]);
+    // The test can't wait for an hour.
+    kvctl(&new, &["expire", "{a}persisted", "1ms"]);
+    let is_gone = || kvctl_alone(&["-e", &new[0], "get", "{a}persisted"]).status.code() == Some(3);
+    until("the key expires", TIMEOUT, || is_gone().then_some(()));
+
+    assert!(mirror.refused("remove", "DEPOSED").contains("kvmirror rejoin"));
+    assert_eq!(mirror.ok("rejoin --lost lost.jsonl")["removed_keys"], 1);
+    let change = |line: &str| {
+        let lost: Value = serde_json::from_str(line).unwrap();
+        json!([lost["key"], lost["change"], lost["lost"]["value"]])
+    };
+    let saved: Vec<Value> = mirror.read("lost.jsonl").lines().map(change).collect();
+    assert_eq!(saved, [json!(["{a}extended", "expiry", "1"]), json!(["{a}persisted", "removed", "1"])]);
+
+    kvctl(&new, &["put", "lost", "1"]);
+    mirror.ok("failover --to source --accept-loss");
+    mirror.refused("remove", "DEPOSED");
+    assert_eq!(mirror.ok("remove --accept-loss")["removed"], true);
+}
+
+#[test]
+#[ignore = "slow: fails over twice, and restores a backup"]
+fn tokens_grow_through_failovers_and_a_restore() {
+    let (source, target, dir) = (single(), single(), tempfile::tempdir().unwrap());
+    let (mirror, file) = (between(&source, &target), dir.path().join("backup").display().to_string());
+    let token = |endpoints: &[String]| -> u64 {
+        kvctl(endpoints, &["lock", "job", "--", "printenv", "SYNOD_TOKEN"]).trim().parse().unwrap()
+    };
+    let mut tokens = vec![token(&source.endpoints())];
+    kvctl(&source.endpoints(), &["backup", "create", &file]);
+    drop(mirror.start());
+    for (side, nodes) in [("target", &target), ("source", &source)] {
+        mirror.ok(&format!("failover --to {side} --accept-loss"));
+        mirror.ok("rejoin --lost lost.jsonl");
+        tokens.push(token(&nodes.endpoints()));
+    }
+    let mut restored = Nodes::plan(Plan::new(1).with("--awaits_backup=true"));
+    restored.start_all();
+    kvctl(&restored.endpoints(), &["backup", "restore", &file]);
+    tokens.push(token(&restored.endpoints()));
+    assert!(tokens.is_sorted_by(|a, b| a < b), "{tokens:?}");
+}
