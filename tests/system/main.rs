@@ -12,6 +12,7 @@ mod cli;
 mod compatibility;
 mod embedded;
 mod forwarded_port;
+mod guarantees;
 mod holders;
 mod lifecycle;
 mod limits;
