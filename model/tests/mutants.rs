@@ -48,7 +48,7 @@ fn table(output: &Value) -> String {
         // Some details change too often, and tell the reader nothing: state hashes, and what a seed does in a
         // whole cluster.
         let (layer, what) = (text(&first["layer"]), text(&first["what"]));
-        let is_cluster = ["clusters", "members"].contains(&&*layer);
+        let is_cluster = ["clusters", "members", "features"].contains(&&*layer);
         let end = if is_cluster { ":" } else { ": state hash" };
         let by = format!("{layer}: {}", what.split(end).next().unwrap_or_default());
         let after = if is_cluster { String::new() } else { first["after"].to_string() + " " };
@@ -71,7 +71,7 @@ fn every_bug_is_caught() {
         .filter(|row| row["name"].is_null() != row["caught"].as_array().is_none_or(Vec::is_empty))
         .collect();
     assert!(missed.is_empty(), "false alarms, or not caught: {missed:#?}");
-    assert_eq!((output["caught"].as_u64(), output["of"].as_u64(), code), (Some(85), Some(85), Some(0)));
+    assert_eq!((output["caught"].as_u64(), output["of"].as_u64(), code), (Some(88), Some(88), Some(0)));
 
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../model/mutants.md");
     let recorded = std::fs::read_to_string(&path).expect("model/mutants.md");

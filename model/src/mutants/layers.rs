@@ -7,6 +7,7 @@ use paxos::ids::Slot;
 use scripted::golden::{self, Language};
 use scripted::shard::random::{moves, transactions};
 use scripted::{random, script, shard};
+use testkit::plan::{COMBINING, Step, draw};
 
 use crate::catalog::{self, named};
 use crate::check::{self, Options, Outcome};
@@ -52,6 +53,7 @@ const TRANSACTION_SEEDS: u64 = 100;
 const SCHEDULE_SEEDS: u64 = 100;
 const CLUSTER_SEEDS: u64 = 40;
 const MEMBER_SEEDS: u64 = 20;
+const FEATURE_SEEDS: u64 = 10;
 
 /// All layers, in the order in which they are run.
 pub const LAYERS: &[Layer] = &[
@@ -129,6 +131,12 @@ pub const LAYERS: &[Layer] = &[
         run: |at| seeds(MEMBER_SEEDS, at, |seed| cluster(random::CHANGING_MEMBERS + seed)),
     },
     Layer {
+        name: "features",
+        unit: "seeds",
+        about: "simulated clusters with a mirror that fails over, tenants, keys that expire, and a restore",
+        run: features,
+    },
+    Layer {
         name: "traces",
         unit: "scripts",
         about: "the golden scripts again: every line is as recorded",
@@ -151,9 +159,23 @@ fn seeds(count: u64, at: At<'_>, run: impl Fn(u64) -> Result<(), String>) -> Res
     Ok(count)
 }
 
+/// Runs the first seeds that combine the features of the layer. Odd seeds have a failover.
+fn features(at: At<'_>) -> Result<u64, Found> {
+    let has_all = |seed: &u64| {
+        let plan = draw(*seed);
+        plan.is_mirrored
+            && plan.keys_max.is_some()
+            && plan.has_step(|step| matches!(step, Step::Lend(..)))
+            && plan.has_step(|step| *step == Step::Backup)
+    };
+    let chosen: Vec<u64> =
+        (COMBINING + 1..).step_by(2).filter(has_all).take(FEATURE_SEEDS as usize).collect();
+    seeds(FEATURE_SEEDS, at, |index| cluster(chosen[index as usize]))
+}
+
 fn cluster(seed: u64) -> Result<(), String> {
     let options = testkit::run::Options { canary: false, trace: testkit::observer::Trace::Off };
-    let report = testkit::run::run(&testkit::plan::draw(seed), &options);
+    let report = testkit::run::run(&draw(seed), &options);
     report.violation.map_or(Ok(()), |broken| Err(broken.to_string()))
 }
 

@@ -119,6 +119,11 @@ fn row(mutant: Option<Mutant>, every_layer: bool) -> Result<Row> {
     let (mut caught, mut passed) = (Vec::new(), Vec::new());
     // The models of mirrors and of quotas take seconds, and are only needed for their own bugs.
     let is_needed = |layer: &&Layer| match (layer.name, mutant.filter(|_| !every_layer)) {
+        // No other layer combines features.
+        (
+            name,
+            Some(Mutant::AllowanceOutlivesRound | Mutant::LostExpiryIgnored | Mutant::FailoverAheadOfRestore),
+        ) => name == "features",
         ("mirror", Some(mutant)) => mutant.rule().starts_with("P15"),
         ("quota", Some(mutant)) => mutant.rule().starts_with("P16") || mutant.name().contains("quota"),
         _ => true,

@@ -4,6 +4,8 @@ use std::fmt;
 
 use serde::Serialize;
 
+use crate::features::{Feature, Pairs};
+
 /// Totals of all runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Figures {
@@ -68,6 +70,12 @@ pub struct Figures {
     pub restores: u64,
     /// Number of writes that a full tenant was refused.
     pub quota_refusals: u64,
+    /// Number of attempts that were refused because of a tenant's rate.
+    pub throttled: u64,
+    /// Number of calls that were throttled until their timeout.
+    pub throttled_calls: u64,
+    /// Number of batches of keys that were written or deleted.
+    pub batches: u64,
     /// Number of rounds of a mirror.
     pub rounds: u64,
     /// Number of switchovers that one process has begun and finished.
@@ -78,11 +86,31 @@ pub struct Figures {
     pub failovers: u64,
     /// Number of keys that these have saved.
     pub lost_keys: u64,
+    /// Number of runs in which two features have both occurred.
+    pub pairs: Pairs,
     /// Number of runs with a violation.
     pub violations: u64,
 }
 
 impl Figures {
+    /// Whether a feature has had an effect. It isn't enough that a plan has it.
+    pub fn has(&self, feature: Feature) -> bool {
+        let count = match feature {
+            Feature::Mirror => self.switchovers,
+            Feature::StorageLimits => self.quota_refusals,
+            Feature::Rates => self.throttled,
+            Feature::Expiry => self.expired,
+            Feature::Locks => self.locks,
+            Feature::Watches => self.watch_events,
+            Feature::Transactions => self.transactions,
+            Feature::BulkRequests => self.batches,
+            Feature::Moves => self.moves,
+            Feature::MemberChanges => self.member_changes,
+            Feature::Restores => self.restores,
+        };
+        count > 0
+    }
+
     /// Adds the figures of other runs.
     pub fn add(&mut self, other: &Figures) {
         self.runs += other.runs;
@@ -117,6 +145,10 @@ impl Figures {
         self.rounds += other.rounds;
         self.switchovers += other.switchovers;
         self.quota_refusals += other.quota_refusals;
+        self.throttled += other.throttled;
+        self.throttled_calls += other.throttled_calls;
+        self.batches += other.batches;
+        self.pairs.add(&other.pairs);
         self.mirror_kills += other.mirror_kills;
         self.failovers += other.failovers;
         self.lost_keys += other.lost_keys;
@@ -153,13 +185,30 @@ impl fmt::Display for Figures {
             f,
             "{cluster_snapshots} snapshots of the cluster, {completed} of them in the middle of a commit, {restores} restores"
         )?;
-        if self.quota_refusals > 0 {
-            writeln!(f, "{} writes of full tenants refused", self.quota_refusals)?;
-        }
+        let Figures { quota_refusals, throttled, throttled_calls, batches, .. } = self;
+        writeln!(
+            f,
+            "{quota_refusals} writes of full tenants refused, {throttled} attempts throttled, {batches} batches"
+        )?;
         let Figures { rounds, switchovers, mirror_kills, failovers, lost_keys, .. } = self;
         if *rounds > 0 {
             writeln!(f, "mirror: {rounds} rounds, {switchovers} switchovers, {mirror_kills} kills")?;
             writeln!(f, "{failovers} failovers, {lost_keys} lost keys saved")?;
+        }
+        if self.runs > 1 {
+            write!(f, "{}", self.pairs)?;
+        }
+        if *failovers > 0 {
+            writeln!(
+                f,
+                "paused: P7 and P10 to P14 during {failovers} failovers; P15 judges what these lose"
+            )?;
+        }
+        if *rounds > 0 && *quota_refusals > 0 {
+            writeln!(f, "paused: the limits of P16 in a secondary, whose shards install a round one by one")?;
+        }
+        if *throttled_calls > 0 {
+            writeln!(f, "paused: P10 for {throttled_calls} calls that were throttled until their timeout")?;
         }
         write!(f, "{} violations", self.violations)
     }

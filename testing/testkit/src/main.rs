@@ -19,7 +19,7 @@ use serde::Serialize;
 use testkit::figures::Figures;
 use testkit::minimize::minimize;
 use testkit::observer::Trace;
-use testkit::plan::{Plan, draw};
+use testkit::plan::{COMBINING, Plan, draw};
 use testkit::run::{Options, Report, replay, run};
 
 const VIOLATED: u8 = 1;
@@ -43,7 +43,7 @@ struct Arguments {
     /// Runs the plan in this file.
     #[arg(long, group = "what", value_name = "FILE")]
     script: Option<PathBuf>,
-    /// Runs this number of new seeds, taken from the current time.
+    /// Runs this number of new seeds, taken from the current time. Each chooses a subset of all features.
     #[arg(long, group = "what", value_name = "N")]
     fresh: Option<u64>,
     /// Starts no new seed after this time, such as 60s or 5m. Prints which seeds were run.
@@ -71,8 +71,8 @@ struct Arguments {
     /// Mirrors each cluster to a second one, with switchovers and failovers.
     #[arg(long, conflicts_with = "script")]
     mirror: bool,
-    /// Adds clients that write into tenants with small limits.
-    #[arg(long, conflicts_with_all = ["script", "mirror"])]
+    /// Adds clients that write into tenants with small limits, and throttles all others.
+    #[arg(long, conflicts_with = "script")]
     tenants: bool,
     /// Adds a property that never holds.
     #[arg(long)]
@@ -170,7 +170,7 @@ fn again(arguments: &Arguments, which: &str) -> String {
 }
 
 fn plan_of(arguments: &Arguments, seed: u64) -> Plan {
-    Plan { is_mirrored: arguments.mirror, has_tenants: arguments.tenants, ..draw(seed) }
+    draw(seed).with(arguments.mirror, arguments.tenants)
 }
 
 fn read(path: &Path) -> Result<Plan> {
@@ -178,10 +178,10 @@ fn read(path: &Path) -> Result<Plan> {
     text.parse().with_context(|| path.display().to_string())
 }
 
-/// Returns the current time in µs. It is small enough for an exact JSON number.
+/// Returns a seed from the current time in µs. It is small enough for an exact JSON number.
 fn fresh() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(now.as_micros()).unwrap_or(0)
+    COMBINING + u64::try_from(now.as_micros()).unwrap_or(0)
 }
 
 // ------------------------------------------------------------------------------------------------ many seeds

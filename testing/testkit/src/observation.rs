@@ -167,6 +167,8 @@ pub enum Observation<'a> {
     },
     /// Derived: the last chosen entry executed a client's request. A retry isn't reported again.
     Executed {
+        /// The request.
+        id: RequestId,
         /// The operation.
         op: &'a Op,
         /// Its result.

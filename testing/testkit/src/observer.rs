@@ -49,6 +49,8 @@ struct State {
     trace: Trace,
     /// The beginning of each line.
     name: &'static str,
+    /// Number of clients so far.
+    clients: u64,
     lines: VecDeque<String>,
 }
 
@@ -65,6 +67,7 @@ impl RunObserver {
             hash: Xxh3::new(),
             trace,
             name: "",
+            clients: 0,
             lines: VecDeque::new(),
         };
         RunObserver { state: Mutex::new(state) }
@@ -97,6 +100,13 @@ impl RunObserver {
         self.state.lock().violated(violation);
     }
 
+    /// Returns the number of a new client. It decides the client's session.
+    pub fn next_client(&self) -> u64 {
+        let mut state = self.state.lock();
+        state.clients += 1;
+        state.clients
+    }
+
     /// Updates the figures.
     pub fn count(&self, count: impl FnOnce(&mut Figures)) {
         count(&mut self.state.lock().figures);
@@ -117,6 +127,11 @@ impl RunObserver {
     /// Whether the watch of a client hasn't reported all changes yet.
     pub fn watchers_lag(&self) -> bool {
         self.state.lock().checkers.watchers_lag()
+    }
+
+    /// Stops the checkers that a failover would trip.
+    pub fn begin_failover(&self) {
+        self.state.lock().checkers.begin_failover();
     }
 
     /// The current groups.

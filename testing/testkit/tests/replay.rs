@@ -7,7 +7,7 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use testkit::observer::Trace;
-use testkit::plan::{Plan, draw};
+use testkit::plan::{COMBINING, Plan, draw};
 use testkit::run::{Options, Report, replay, run};
 
 /// Number of trace lines printed for a failed run.
@@ -76,10 +76,7 @@ fn the_seeds_that_once_failed_run_without_a_violation() {
         let (number, flag) = seed.split_once(' ').unwrap_or((seed, ""));
         assert!(["", "--mirror", "--tenants"].contains(&flag), "`{line}` has an unknown flag");
         let plan = draw(number.parse().unwrap_or_else(|_| panic!("`{line}` names no seed")));
-        assert_right(
-            seed,
-            &Plan { is_mirrored: flag == "--mirror", has_tenants: flag == "--tenants", ..plan },
-        );
+        assert_right(seed, &plan.with(flag == "--mirror", flag == "--tenants"));
     }
 }
 
@@ -101,10 +98,9 @@ fn a_plan_decides_its_run() {
 
 #[test]
 #[ignore = "slow: simulates several clusters"]
-fn a_plan_with_a_mirror_or_tenants_decides_its_run() {
-    for plan in [Plan { is_mirrored: true, ..draw(3) }, Plan { has_tenants: true, ..draw(3) }] {
-        assert_eq!(run_with_timeout(&plan).hash, run_with_timeout(&plan).hash);
-    }
+fn a_plan_with_a_mirror_and_tenants_decides_its_run() {
+    let plan = draw(COMBINING + 1).with(true, true);
+    assert_eq!(run_with_timeout(&plan).hash, run_with_timeout(&plan).hash);
 }
 
 /// A limit that `docs/contributing/storage.md` states: no other node can notice the copy.

@@ -20,19 +20,27 @@ mod p6;
 mod p7;
 mod p8;
 mod p9;
+mod pair;
 mod reference;
 
 #[cfg(test)]
 mod fixture;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
+use kvstore::command::ShardId;
 use kvstore::genesis::Genesis;
 use kvstore::handoff::CopyPhase;
+use kvstore::mirror::{MirrorAnswer, MirrorQuery, Role};
+use kvstore::query::{Answer, Query};
+use kvstore::store::Store;
+use parking_lot::Mutex;
 use paxos::invariants::Violation;
 use paxos::message::Entry;
 use paxos::replica::FIRST_SLOT;
 use paxos::rsm::batch::BatchView;
+use paxos::rsm::state_machine::StateMachine;
 use shardmaster::ids::{Epoch, GroupRef};
 
 pub use canary::Canary;
@@ -55,6 +63,7 @@ pub use reference::Reference;
 
 use crate::figures::Figures;
 use crate::observation::Observation;
+use pair::PairCheckers;
 
 /// Checks a property.
 pub trait Checker: Send {
@@ -69,16 +78,26 @@ fn violation(property: &'static str, detail: String) -> Result<(), Violation> {
     Err(Violation { property, detail })
 }
 
-/// All checkers of a run.
+/// The shards that a group owns, unless a mirror has stopped them.
+fn serving(store: &Store) -> impl Iterator<Item = ShardId> {
+    let Answer::Mirror(MirrorAnswer::Reports(reports, _)) =
+        store.query(&Query::Mirror(MirrorQuery::Reports.into()))
+    else {
+        unreachable!("every group reports its shards")
+    };
+    reports
+        .into_iter()
+        .filter(|it| matches!(it.state.role, Role::Unpaired | Role::Primary))
+        .map(|it| it.shard)
+}
+
+/// All checkers of a cluster.
 pub struct Checkers {
     p4: P4,
     p6: P6,
-    p11: P11,
-    p12: P12,
+    pair: Arc<Mutex<PairCheckers>>,
     others: Vec<Box<dyn Checker>>,
     reference: Reference,
-    /// Whether a second cluster has a part of the history. Clients then check P11 and P12.
-    pub is_mirrored: bool,
     /// Number of chosen slots.
     pub chosen: u64,
     /// Number of those that only count time.
@@ -99,7 +118,6 @@ impl Checkers {
             Box::<P3>::default(),
             Box::<P5>::default(),
             Box::<P8>::default(),
-            Box::<P9>::default(),
             // The slowest checkers, whose violations often follow from those of the others, come last.
             Box::<P7>::default(),
             Box::<P14>::default(),
@@ -108,16 +126,24 @@ impl Checkers {
         Checkers {
             p4: P4::default(),
             p6: P6::default(),
-            p11: P11::default(),
-            p12: P12::default(),
+            pair: Arc::default(),
             others,
             reference: Reference::new(genesis),
-            is_mirrored: false,
             chosen: 0,
             ticks: 0,
             moves: 0,
             member_changes: 0,
         }
+    }
+
+    /// Makes the checkers of two clusters follow one history.
+    pub fn pair_with(&mut self, other: &Checkers) {
+        self.pair = other.pair.clone();
+    }
+
+    /// Stops the checkers that a failover would trip.
+    pub fn begin_failover(&self) {
+        self.pair.lock().has_lost_writes = true;
     }
 
     /// Adds a checker.
@@ -165,7 +191,7 @@ impl Checkers {
 
     /// Whether an open watch hasn't reported all changes yet.
     pub fn watchers_lag(&self) -> bool {
-        self.p11.lacks().is_some()
+        self.pair.lock().p11.lacks().is_some()
     }
 
     /// Sets the figures that follow from the logs.
@@ -173,7 +199,7 @@ impl Checkers {
         figures.chosen += self.chosen;
         figures.moves += self.moves;
         figures.member_changes += self.member_changes;
-        figures.expired += self.p12.expired;
+        figures.expired += std::mem::take(&mut self.pair.lock().p12.expired);
     }
 
     /// The groups that serve shards, and the shardmaster's group.
@@ -183,12 +209,8 @@ impl Checkers {
 
     fn notify_all(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
         self.p6.observe(seen)?;
-        self.others.iter_mut().try_for_each(|checker| checker.observe(seen))?;
-        if self.is_mirrored {
-            return Ok(());
-        }
-        self.p11.observe(seen)?;
-        self.p12.observe(seen)
+        self.pair.lock().observe(seen)?;
+        self.others.iter_mut().try_for_each(|checker| checker.observe(seen))
     }
 }
 

@@ -16,7 +16,7 @@ use kvstore::store::Store;
 use paxos::invariants::Violation;
 use paxos::rsm::state_machine::StateMachine;
 
-use super::Checker;
+use super::{Checker, serving};
 use crate::observation::{Observation, Watched};
 
 type Pairs = BTreeMap<Vec<u8>, Versioned>;
@@ -59,7 +59,7 @@ impl Checker for P11 {
             Observation::Stored { store, .. } => {
                 self.shard_count = store.shard_count();
                 let store = store.visible().unwrap_or(store);
-                store.shards().try_for_each(|shard| self.follow(store, shard))
+                serving(store).try_for_each(|shard| self.follow(store, shard))
             }
             Observation::Watched { client, what } => {
                 self.on_watched(client, what).map_err(|detail| format!("client {client} {detail}"))

@@ -55,7 +55,7 @@ impl Checker for P12 {
             Observation::Jumped { by } => {
                 self.jumps.push((Instant::now(), by.min(Duration::from_millis(STEP_MS_MAX.into()))));
             }
-            Observation::Executed { op, reply } => self.on_executed(op, reply),
+            Observation::Executed { op, reply, .. } => self.on_executed(op, reply),
             Observation::Stored { store, .. } => return self.check_removals(store),
             _ => {}
         }
@@ -70,6 +70,7 @@ impl P12 {
                 self.set(key, Some(*ttl_ms));
             }
             (Op::Expire { key, ttl_ms }, Reply::Expires { exists: true }) => self.set(key, *ttl_ms),
+            (Op::Delete { key }, Reply::Deleted { .. }) => self.set(key, None),
             // The holders of locks renew and release them with transactions.
             (Op::Txn(txn) | Op::TxnSince(_, txn), Reply::Txn(reply)) if reply.held => {
                 for compare in &txn.compares {
@@ -126,8 +127,7 @@ mod tests {
     async fn removed(after_ms: u64, jump_ms: u64) -> Option<&'static str> {
         let mut p12 = P12 { proposed: Some(Instant::now()), ..P12::default() };
         let op = Op::PutFor { key: b"k".to_vec(), value: Vec::new(), ttl_ms: 10_000 };
-        p12.observe(&Observation::Executed { op: &op, reply: &Reply::Written { length: 0, version: 1 } })
-            .unwrap();
+        p12.on_executed(&op, &Reply::Written { length: 0, version: 1 });
         p12.observe(&Observation::Jumped { by: Duration::from_millis(jump_ms) }).unwrap();
         tokio::time::sleep(Duration::from_millis(after_ms)).await;
         let empty = Store::new(Limits::default(), 1, &[ShardId(0)]);

@@ -1,20 +1,19 @@
 //! P16: after every chosen entry, each tenant is within its storage limits, apart from one request per group. The checker
 //! counts the pairs itself, and compares them with the usage that groups compute.
 //!
-//! It relies on the clients of a run: their tenants begin empty, keep their limits, and add at most one key per request.
+//! It relies on the clients of a run: their tenants keep their limits, and add at most one key per request near a limit.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use kvstore::command::ShardId;
-use kvstore::query::{Answer, Query};
-use kvstore::store::Store;
+use kvstore::query::{Answer, Pair, Query};
 use kvstore::usage::Usage;
 use paxos::invariants::Violation;
 use paxos::rsm::state_machine::StateMachine;
 use shardmaster::ids::GroupRef;
 use shardmaster::tenants::Tenant;
 
-use super::{Checker, violation};
+use super::{Checker, serving, violation};
 use crate::observation::Observation;
 
 /// Maximum growth by one request of a run, in bytes.
@@ -23,9 +22,18 @@ const REQUEST_BYTES_MAX: u64 = 32;
 /// The checker of P16.
 #[derive(Default)]
 pub struct P16 {
+    /// Number of groups in another cluster from which the data may come.
+    other_groups: u64,
     groups: BTreeSet<GroupRef>,
     /// By name: each tenant that any group had, and its usage in the last served copy of each shard.
     tenants: BTreeMap<String, (Tenant, BTreeMap<ShardId, Usage>)>,
+}
+
+impl P16 {
+    /// A checker for a cluster whose data may come from one with this number of groups, by a mirror or a backup.
+    pub fn new(other_groups: u64) -> P16 {
+        P16 { other_groups, ..P16::default() }
+    }
 }
 
 impl Checker for P16 {
@@ -33,9 +41,18 @@ impl Checker for P16 {
         let Observation::Stored { group, store } = *seen else { return Ok(()) };
         let Answer::Usage(computed) = store.query(&Query::Usage(Vec::new())) else { return Ok(()) };
         self.groups.insert(group);
-        for (tenant, computed) in computed.table.tenants.iter().zip(computed.tenants) {
+        for tenant in computed.table.tenants.iter() {
             self.tenants.entry(tenant.name.clone()).or_insert_with(|| (tenant.clone(), BTreeMap::new()));
-            let scanned: Usage = store.shards().map(|shard| scan(store, shard, tenant)).sum();
+        }
+        for shard in store.shards() {
+            let pairs: Vec<Pair> = store.copy_pairs(shard).map(|(pair, _)| pair).collect();
+            for (tenant, shards) in self.tenants.values_mut() {
+                let own = pairs.iter().filter(|pair| pair.key.starts_with(&tenant.prefix));
+                shards.insert(shard, own.map(|pair| Usage::of(&pair.key, Some(pair.value.len()))).sum());
+            }
+        }
+        for (tenant, computed) in computed.table.tenants.iter().zip(computed.tenants) {
+            let scanned: Usage = store.shards().map(|shard| self.tenants[&tenant.name].1[&shard]).sum();
             if scanned != computed {
                 return violation(
                     "P16",
@@ -43,9 +60,12 @@ impl Checker for P16 {
                 );
             }
         }
-        let overdrafts = [0, self.groups.len() as u64 * REQUEST_BYTES_MAX];
-        for (tenant, shards) in self.tenants.values_mut() {
-            shards.extend(store.shards().map(|shard| (shard, scan(store, shard, tenant))));
+        // The shards of a secondary may have different rounds.
+        if serving(store).next().is_none() {
+            return Ok(());
+        }
+        let overdrafts = [0, self.other_groups.max(self.groups.len() as u64) * REQUEST_BYTES_MAX];
+        for (tenant, shards) in self.tenants.values() {
             let usage: Usage = shards.values().copied().sum();
             if (0..2).any(|limit| {
                 tenant.storage[limit].is_some_and(|max| usage.amounts()[limit] > max + overdrafts[limit])
@@ -60,15 +80,11 @@ impl Checker for P16 {
     }
 }
 
-fn scan(store: &Store, shard: ShardId, tenant: &Tenant) -> Usage {
-    let pairs = store.copy_pairs(shard).filter(|(pair, _)| pair.key.starts_with(&tenant.prefix));
-    pairs.map(|(pair, _)| Usage::of(&pair.key, Some(pair.value.len()))).sum()
-}
-
 #[cfg(test)]
 mod tests {
     use kvstore::command::{Op, Request};
     use kvstore::limits::Limits;
+    use kvstore::store::Store;
     use paxos::codec;
     use paxos::ids::{ClientId, Generation, GroupId, LogTime, Sequence};
     use paxos::rsm::batch::BatchBuilder;

@@ -53,6 +53,7 @@ pub(super) enum Derived {
         reply: Reply,
     },
     Executed {
+        id: RequestId,
         op: Op,
         reply: Reply,
     },
@@ -72,7 +73,7 @@ impl Derived {
             Derived::Answered { group, shard, id, recorded, reply } => {
                 Observation::Answered { group: *group, shard: *shard, id: *id, recorded: *recorded, reply }
             }
-            Derived::Executed { op, reply } => Observation::Executed { op, reply },
+            Derived::Executed { id, op, reply } => Observation::Executed { id: *id, op, reply },
             Derived::Reached { group, end, hash } => {
                 Observation::Reached { group: *group, end: *end, hash: *hash }
             }
@@ -205,7 +206,7 @@ impl Reference {
             if !matches!(reply, Reply::Refused(_))
                 && let Some(op) = self.pending.remove(&id)
             {
-                derived.push(Derived::Executed { op, reply: reply.clone() });
+                derived.push(Derived::Executed { id, op, reply: reply.clone() });
             }
             if let Some((shard, recorded)) = self.requests.get(&id).copied() {
                 derived.push(Derived::Answered { group, shard, id, recorded, reply });

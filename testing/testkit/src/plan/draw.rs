@@ -1,6 +1,8 @@
 //! Generates a plan from a seed. It first chooses which kinds of faults occur, and then their number: a run
 //! without message loss finds bugs that a run with all faults hides (A. Groce et al., "Swarm Testing", 2012).
 
+mod combine;
+
 use std::collections::BTreeMap;
 
 use scripted::prng::Prng;
@@ -13,6 +15,8 @@ use super::{Action, Event, Log, Network, Plan, Shape, Step, Target, Watching};
 const DRIFT_PPM_MAX: u64 = 9_000;
 /// From this seed on, the members of groups change, too.
 const CHANGING_MEMBERS: u64 = scripted::random::CHANGING_MEMBERS;
+/// From this seed on, each seed chooses a subset of all features.
+pub const COMBINING: u64 = 2_000_000_000_000_000;
 
 /// The kinds of events, each with the function that generates one. A plan has only some of the kinds.
 const KINDS: [fn(&mut Drawing<'_>) -> Action; 20] = [
@@ -111,14 +115,18 @@ pub fn draw(seed: u64) -> Plan {
         timeout_ms,
         calm_ms,
         is_mirrored: false,
-        has_tenants: false,
+        keys_max: None,
+        rate: None,
         events,
         clients,
     };
     // Most later seeds also have watchers, renewals, snapshots and clocks that jump. They have a generator of their own, and
     // the seeds in `tests/fixtures/seeds.txt` keep their plans.
-    if seed >= CHANGING_MEMBERS && seed % 4 != 2 {
-        let rng = &mut Prng::new(seed.rotate_left(32) ^ 3);
+    let rng = &mut Prng::new(seed.rotate_left(32) ^ 3);
+    if seed >= COMBINING {
+        combine::combine(&mut plan, rng);
+        add_jumps(&mut plan, rng);
+    } else if seed >= CHANGING_MEMBERS && seed % 4 != 2 {
         add_watchers(&mut plan, rng);
         add_renewals(&mut plan, rng);
         add_jumps(&mut plan, rng);

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use kvstore::query::WatchedKeys;
 
-pub use draw::draw;
+pub use draw::{COMBINING, draw};
 pub use text::PlanError;
 
 /// A run.
@@ -30,8 +30,11 @@ pub struct Plan {
     pub calm_ms: u64,
     /// Whether the cluster is mirrored to a second one. The seed decides the faults of that one, and the switchovers.
     pub is_mirrored: bool,
-    /// Whether further clients write into tenants with small limits.
-    pub has_tenants: bool,
+    /// If set, further clients write into tenants with small storage limits, one of them with this number of keys. The
+    /// keys of all other clients get limits that they don't reach.
+    pub keys_max: Option<u64>,
+    /// If set, the keys of all clients belong to tenants with this rate of reads and of writes, per second.
+    pub rate: Option<u64>,
     /// The events, by time.
     pub events: Vec<Event>,
     /// The steps of each client, in order.
@@ -190,6 +193,10 @@ pub enum Step {
     Swap(String, String),
     /// Reads several keys in a transaction.
     Look(Vec<String>),
+    /// Sets this number of keys with a prefix in one request, as an import does.
+    PutBatch(String, u64),
+    /// Deletes these keys in one request.
+    DeleteBatch(String, u64),
     /// Sets a key that expires after this time, in ms, and reads it until it is gone. No other step may use the
     /// key.
     Lend(String, u64),
@@ -222,6 +229,22 @@ pub struct Watching {
 }
 
 impl Plan {
+    /// Adds a mirror, and tenants with small limits, if they are wanted.
+    #[must_use]
+    pub fn with(mut self, mirror: bool, tenants: bool) -> Plan {
+        self.is_mirrored |= mirror;
+        if tenants {
+            self.keys_max.get_or_insert(1 + self.seed % 7);
+            self.rate.get_or_insert(100);
+        }
+        self
+    }
+
+    /// Whether any client has such a step.
+    pub fn has_step(&self, is_wanted: impl Fn(&Step) -> bool) -> bool {
+        self.clients.values().flatten().any(is_wanted)
+    }
+
     /// Number of events and steps. Each of them can be removed.
     pub fn parts(&self) -> usize {
         self.events.len() + self.clients.values().map(Vec::len).sum::<usize>()

@@ -16,8 +16,9 @@
 //! between nodes. `keep` is the amount of log that a node keeps in memory for lagging replicas, and
 //! `checkpoint` the size of the log at which it writes a checkpoint, both in bytes. `patience` is the timeout
 //! of a client's operation. At `calm` all faults end. `spares=1` in the line `cluster` adds a node without
-//! replicas. The line `mirror` adds a second cluster, with switchovers between the two. The line `tenants`
-//! adds clients that write into tenants with small limits.
+//! replicas. The line `mirror` adds a second cluster, with switchovers between the two. The line `tenants keys=3`
+//! adds clients that write into tenants with small storage limits. With `rate 20`, tenants throttle all clients
+//! at this number of reads and of writes per second.
 //!
 //! # Events
 //!
@@ -49,6 +50,7 @@
 //! - `wait 50ms`, `get K`, `get-leased K`, `put K`, `append K`, `delete K`, `incr K 1`.
 //! - `create K`: sets a key that has no value.
 //! - `transfer K K 3`, `swap K K`, `look K K`: transactions. The last one only reads.
+//! - `put-batch P 128`, `delete-batch P 128`: sets or deletes the keys from `P0` to `P127` in one request.
 //! - `lend K 300ms`, `renew K 300ms`: sets a key that expires, and reads it until it is gone. `renew` extends
 //!   its life once.
 //! - `hold L 5000ms`: takes a lock and holds it.
@@ -138,6 +140,8 @@ impl fmt::Display for Step {
             Step::Transfer(from, to, by) => write!(f, "transfer {from} {to} {by}"),
             Step::Swap(a, b) => write!(f, "swap {a} {b}"),
             Step::Look(keys) => write!(f, "look {}", keys.join(" ")),
+            Step::PutBatch(prefix, count) => write!(f, "put-batch {prefix} {count}"),
+            Step::DeleteBatch(prefix, count) => write!(f, "delete-batch {prefix} {count}"),
             Step::Lend(key, ttl_ms) => write!(f, "lend {key} {ttl_ms}ms"),
             Step::Hold(lock, ms) => write!(f, "hold {lock} {ms}ms"),
             Step::Nap(lock, ms) => write!(f, "nap {lock} {ms}ms"),
@@ -170,8 +174,11 @@ impl fmt::Display for Plan {
         let Log { keep_bytes, checkpoint_bytes } = self.log;
         writeln!(f, "log keep={keep_bytes} checkpoint={checkpoint_bytes}")?;
         writeln!(f, "patience {}ms\ncalm {}ms", self.timeout_ms, self.calm_ms)?;
-        if self.has_tenants {
-            writeln!(f, "tenants")?;
+        if let Some(keys) = self.keys_max {
+            writeln!(f, "tenants keys={keys}")?;
+        }
+        if let Some(rate) = self.rate {
+            writeln!(f, "rate {rate}")?;
         }
         if self.is_mirrored {
             writeln!(f, "mirror")?;
@@ -329,6 +336,8 @@ fn step(mut words: Words<'_>) -> Read<Step> {
         "incr" => Step::Incr(words.key()?, words.number()?),
         "transfer" => Step::Transfer(words.key()?, words.key()?, words.number()?),
         "swap" => Step::Swap(words.key()?, words.key()?),
+        "put-batch" => Step::PutBatch(words.key()?, words.number()?),
+        "delete-batch" => Step::DeleteBatch(words.key()?, words.number()?),
         "lend" => Step::Lend(words.key()?, words.with_unit("ms")?),
         "hold" => Step::Hold(words.key()?, words.with_unit("ms")?),
         "nap" => Step::Nap(words.key()?, words.with_unit("ms")?),
@@ -385,7 +394,8 @@ struct Draft {
     timeout_ms: Option<u64>,
     calm_ms: Option<u64>,
     is_mirrored: bool,
-    has_tenants: bool,
+    keys_max: Option<u64>,
+    rate: Option<u64>,
     events: Vec<Event>,
     clients: std::collections::BTreeMap<u32, Vec<Step>>,
 }
@@ -401,7 +411,8 @@ impl Draft {
             "patience" => self.timeout_ms = Some(words.with_unit("ms")?),
             "calm" => self.calm_ms = Some(words.with_unit("ms")?),
             "mirror" => self.is_mirrored = true,
-            "tenants" => self.has_tenants = true,
+            "tenants" => self.keys_max = Some(number(words.field("keys")?)?),
+            "rate" => self.rate = Some(words.number()?),
             "at" => self.events.push(event(words)?),
             "client" => {
                 let client = with_unit(words.word()?, ":")?;
@@ -412,33 +423,20 @@ impl Draft {
         Ok(())
     }
 
-    fn finish(self) -> Option<Plan> {
-        let Draft {
-            seed,
-            shape,
-            network,
-            log,
-            timeout_ms,
-            calm_ms,
-            is_mirrored,
-            has_tenants,
-            mut events,
-            clients,
-        } = self;
-        events.sort_by_key(|event| event.at_ms);
-        let (seed, shape, network) = (seed?, shape?, network?);
-        let (log, timeout_ms, calm_ms) = (log?, timeout_ms?, calm_ms?);
+    fn finish(mut self) -> Option<Plan> {
+        self.events.sort_by_key(|event| event.at_ms);
         Some(Plan {
-            seed,
-            shape,
-            network,
-            log,
-            timeout_ms,
-            calm_ms,
-            is_mirrored,
-            has_tenants,
-            events,
-            clients,
+            seed: self.seed?,
+            shape: self.shape?,
+            network: self.network?,
+            log: self.log?,
+            timeout_ms: self.timeout_ms?,
+            calm_ms: self.calm_ms?,
+            is_mirrored: self.is_mirrored,
+            keys_max: self.keys_max,
+            rate: self.rate,
+            events: self.events,
+            clients: self.clients,
         })
     }
 }

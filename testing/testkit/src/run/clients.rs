@@ -12,8 +12,9 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::cluster::Cluster;
-use super::holders::Holders;
+use super::holders::{self, Holders};
 use super::snapshots::{Backup, Snapshots};
+use super::tenants;
 use super::watchers::Watchers;
 use crate::observation::CallRecord;
 use crate::plan::{Plan, Step};
@@ -34,7 +35,8 @@ pub(super) struct Clients {
     /// All keys in the plan.
     pub(super) keys: BTreeSet<String>,
     pub(super) snapshots: Snapshots,
-    pub(super) working: JoinSet<()>,
+    pub(super) watchers: Watchers,
+    working: JoinSet<()>,
 }
 
 impl Calls {
@@ -52,10 +54,15 @@ impl Calls {
             calls.len() - 1
         };
         let answer = operation.await;
-        let failed = answer.as_ref().err().filter(|error| error.failed_step().is_none()).map(|error| {
-            let Error { kind, outcome, message } = error;
-            format!("{kind}: {message} ({outcome})")
-        });
+        let is_throttled = answer.as_ref().is_err_and(Error::is_throttled);
+        cluster.observer.count(|figures| figures.throttled_calls += u64::from(is_throttled));
+        let failed =
+            answer.as_ref().err().filter(|error| error.failed_step().is_none() && !is_throttled).map(
+                |error| {
+                    let Error { kind, outcome, message } = error;
+                    format!("{kind}: {message} ({outcome})")
+                },
+            );
         let mut calls = self.0.lock();
         calls[number].returned_us = Some(cluster.now_us());
         let called = &calls[number];
@@ -64,6 +71,9 @@ impl Calls {
             format!("{} after {} ms: {}", called.what, us / 1_000, failed.as_deref().unwrap_or("done"))
         });
         calls[number].failed = failed;
+        if is_throttled {
+            calls[number].invoked_us = cluster.now_us();
+        }
         answer.ok()
     }
 
@@ -117,23 +127,31 @@ impl Clients {
                             holders.hold(&cluster, (client.client(), number), lock, time, is_paused).await;
                         }
                         _ => {
-                            calls.call(&cluster, what, act(&client, step, token.as_bytes())).await;
+                            let done = calls.call(&cluster, what, act(&client, step, token.as_bytes())).await;
+                            if done.is_some() && matches!(step, Step::PutBatch(..) | Step::DeleteBatch(..)) {
+                                cluster.observer.count(|figures| figures.batches += 1);
+                            }
                         }
                     }
                 }
+                cluster.observer.count(|figures| figures.throttled += client.client().contention().throttled);
             });
         }
-        Clients { recorder, calls, keys, snapshots, working }
+        if plan.keys_max.is_some() && !plan.clients.is_empty() {
+            working.spawn(tenants::work(cluster.clone(), recorder.clone(), plan.seed, plan.calm_ms));
+        }
+        Clients { recorder, calls, keys, snapshots, watchers, working }
     }
 
     /// No clients.
     pub(super) fn none() -> Clients {
-        let (recorder, calls, keys, working) = Default::default();
+        let (recorder, calls, keys, watchers, working) = Default::default();
         Clients {
             recorder,
             calls,
             keys,
             snapshots: Snapshots::new(Recorder::default(), BTreeSet::new()),
+            watchers,
             working,
         }
     }
@@ -151,18 +169,21 @@ impl Clients {
     }
 }
 
+/// Checks the guarantees that hold only without faults. The clients of the plan have finished.
+pub(super) async fn check_calm_guarantees(plan: &Plan, cluster: &Cluster) {
+    if let Some(keys_max) = plan.keys_max {
+        tenants::check_refill(cluster, keys_max).await;
+    }
+    if plan.rate.is_some() && plan.has_step(|step| matches!(step, Step::Hold(..))) {
+        holders::check_removal(cluster).await;
+    }
+}
+
 /// Sets a key that expires, and reads it until it is gone.
 async fn lend(calls: &Calls, cluster: &Cluster, client: &Client, what: String, key: &str, ttl_ms: u64) {
     let put = client.put_for(key.as_bytes(), b"lent", Duration::from_millis(ttl_ms));
-    let began_us = cluster.now_us();
     if calls.call(cluster, what, put).await.is_some() {
         until_gone(cluster, client, key, ttl_ms).await;
-        // The checker of P12 is more exact, but can't follow a key to another cluster.
-        let lived_ms = (cluster.now_us() - began_us) / 1_000;
-        if lived_ms + 5 < ttl_ms * 99 / 100 && !cluster.has_jumps {
-            let detail = format!("{key} was to live for {ttl_ms} ms, and is gone after {lived_ms} ms");
-            cluster.observer.violated(Violation { property: "P12", detail });
-        }
     }
 }
 
@@ -204,6 +225,8 @@ fn keys_of(step: &Step) -> Vec<&str> {
         | Step::Watch(_)
         | Step::Unwatch
         | Step::Snapshot(_)
+        | Step::PutBatch(..)
+        | Step::DeleteBatch(..)
         | Step::Backup => Vec::new(),
         Step::Get(key) | Step::GetLeased(key) | Step::Put(key) | Step::Append(key) => vec![key],
         Step::Delete(key) | Step::Create(key) | Step::Incr(key, _) => vec![key],
@@ -234,6 +257,15 @@ async fn act(client: &Recorded, step: &Step, token: &[u8]) -> Result<(), Error> 
             client.transact(Transaction::new().incr(from, -by).incr(to, *by)).await.map(drop)
         }
         Step::Swap(a, b) => client.transact(Transaction::new().copy(b, a).copy(a, b)).await.map(drop),
+        Step::PutBatch(prefix, count) => {
+            let puts =
+                (0..*count).fold(Transaction::new(), |txn, at| txn.put(format!("{prefix}{at}"), token));
+            client.transact(puts).await.map(drop)
+        }
+        Step::DeleteBatch(prefix, count) => {
+            let deletes = (0..*count).fold(Transaction::new(), |txn, at| txn.delete(format!("{prefix}{at}")));
+            client.transact(deletes).await.map(drop)
+        }
         Step::Look(keys) => {
             let look = keys.iter().fold(Transaction::new(), |txn, key| txn.get(key));
             client.transact(look).await.map(drop)

@@ -1,10 +1,11 @@
 //! The cluster of a run, as seen by its clients.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use client::{Access, Client, ClientOptions, Dialer, Error};
+use client::v1::Tenant;
+use client::{Access, Client, ClientOptions, Dialer, Error, ScanOptions, Shardmaster};
 use kvserver::config::Config;
 use parking_lot::Mutex;
 use paxos::invariants::Violation;
@@ -17,12 +18,13 @@ use tokio::time::{Instant, sleep};
 
 use crate::observer::RunObserver;
 use crate::plan::{Action, Plan};
-use crate::run::tenants::Tenants;
 
 /// Maximum time until a new cluster serves.
 const READY_WITHIN: Duration = Duration::from_secs(20);
 /// Small, so that some requests are sent in pieces and others aren't.
 const PIECE_BYTES: usize = 24;
+/// A limit that the keys of a plan never reach, although they spend allowances.
+const UNREACHED_KEYS: u64 = 1_000;
 const POLL: Duration = Duration::from_millis(20);
 
 /// Returns the configurations of the nodes.
@@ -45,6 +47,30 @@ fn joining(mut config: Config, founders: u32) -> Config {
     Config { joins, ..config }
 }
 
+/// The tenants of a plan. `keys` and `size` fill up; the others have the keys of the plan's clients.
+fn tenants_of(plan: &Plan) -> Vec<Tenant> {
+    let tenant = |name: &str, prefix: &str, rate| Tenant {
+        name: name.into(),
+        prefix: prefix.to_owned().into(),
+        read_rate: rate,
+        write_rate: rate,
+        ..Tenant::default()
+    };
+    let mut tenants = Vec::new();
+    if plan.keys_max.or(plan.rate).is_some() {
+        tenants.extend(["a", "b", "e", "l", "n", "r"].map(|prefix| tenant(prefix, prefix, plan.rate)));
+        tenants.push(tenant("bulk", "{", plan.rate.map(|rate| 10 * rate)));
+    }
+    if plan.keys_max.is_some() {
+        for tenant in &mut tenants {
+            tenant.max_keys = Some(UNREACHED_KEYS);
+        }
+        tenants.push(Tenant { max_keys: plan.keys_max, ..tenant("keys", "keys/", None) });
+        tenants.push(Tenant { max_bytes: Some(20), ..tenant("size", "size/", plan.rate.map(|_| 4)) });
+    }
+    tenants
+}
+
 /// Connects clients to the cluster, and requests changes of groups and shards.
 pub(super) struct Cluster {
     pub(super) observer: Arc<RunObserver>,
@@ -57,12 +83,10 @@ pub(super) struct Cluster {
     pub(super) calm_us: u64,
     seed: u64,
     call_timeout: Duration,
-    clients: AtomicU64,
     /// Whether the plan changes the members of groups.
     pub(super) changes_members: bool,
-    /// Whether the plan lets clocks jump.
-    pub(super) has_jumps: bool,
-    has_tenants: bool,
+    /// The tenants that the cluster begins with.
+    pub(super) tenants: Vec<Tenant>,
     /// Pending requests to the shardmaster.
     orders: Mutex<JoinSet<()>>,
 }
@@ -77,13 +101,11 @@ impl Cluster {
             calm_us: plan.calm_ms * 1_000,
             seed: plan.seed,
             call_timeout: Duration::from_millis(plan.timeout_ms),
-            clients: AtomicU64::new(0),
             changes_members: plan
                 .events
                 .iter()
                 .any(|event| matches!(event.action, Action::Members(..) | Action::Replace { .. })),
-            has_jumps: plan.events.iter().any(|event| matches!(event.action, Action::Jump(..))),
-            has_tenants: plan.has_tenants,
+            tenants: tenants_of(plan),
             orders: Mutex::default(),
         }
     }
@@ -111,15 +133,24 @@ impl Cluster {
             }
             sleep(POLL).await;
         }
-        if self.has_tenants {
-            Tenants::create(self, self.seed).await?;
+        if !self.tenants.is_empty() {
+            self.create_tenants(&client.shardmaster(), deadline).await?;
         }
         Ok(())
     }
 
-    /// Gives the clients other sessions than those of another value for the same cluster.
-    pub(super) fn reseed(&mut self, salt: u64) {
-        self.seed ^= salt << 24;
+    async fn create_tenants(&self, master: &Shardmaster, deadline: Instant) -> Result<(), Error> {
+        // A node counts as an old release until it has connected.
+        while let Err(error) = master.set_tenants(0, &self.tenants, false).await {
+            if Instant::now() > deadline {
+                return Err(error);
+            }
+            sleep(POLL).await;
+        }
+        while !master.tenants(false).await?.waiting.is_empty() && Instant::now() < deadline {
+            sleep(POLL).await;
+        }
+        Ok(())
     }
 
     fn nodes(&self) -> Vec<u32> {
@@ -142,10 +173,26 @@ impl Cluster {
     }
 
     pub(super) async fn client_within(&self, timeout: Duration) -> Result<Client, Error> {
-        let number = self.clients.fetch_add(1, Ordering::Relaxed) + 1;
+        let number = self.observer.next_client();
         let seed = Some(self.seed.wrapping_mul(1_000).wrapping_add(number));
         let (endpoints, access) = (self.endpoints.clone(), self.access.clone());
         Client::connect(ClientOptions { endpoints, timeout, access, seed, ..ClientOptions::default() }).await
+    }
+
+    /// Records a violation.
+    pub(super) fn violated(&self, property: &'static str, detail: String) {
+        self.observer.violated(Violation { property, detail });
+    }
+
+    /// Reads all keys with a prefix.
+    pub(super) async fn scan(&self, prefix: &str) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, Error> {
+        let mut scan =
+            self.client_within(READY_WITHIN).await?.scan(prefix.as_bytes(), ScanOptions::default());
+        let mut values = BTreeMap::new();
+        while let Some(page) = scan.next_page().await? {
+            values.extend(page.into_iter().map(|pair| (pair.key, pair.value)));
+        }
+        Ok(values)
     }
 
     /// Requests a change from the shardmaster, in the background. The shardmaster may refuse.

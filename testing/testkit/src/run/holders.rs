@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{ClaimOptions, Client, Error, Transaction};
+use client::{ClaimOptions, Client, Consistency, Error, Transaction};
 use parking_lot::Mutex;
 use paxos::invariants::Violation;
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::cluster::Cluster;
@@ -18,6 +19,12 @@ const TTL: Duration = Duration::from_secs(9);
 const WAIT: Duration = Duration::from_secs(120);
 /// Number of times that a paused client tries to write when it continues.
 const TRIES: u32 = 5;
+/// The lock that is deleted while it is held.
+const REMOVED_LOCK: &[u8] = b"lock-removed";
+/// Number of readers that compete with its holder.
+const READERS: usize = 32;
+/// Maximum time until its holder notices that.
+const NOTICED_WITHIN: Duration = Duration::from_secs(2);
 
 /// The last holder of each lock, as the holders see it.
 #[derive(Clone, Default)]
@@ -113,6 +120,28 @@ impl Holders {
                 Err(Error { .. }) => {}
             }
         }
+    }
+}
+
+/// Deletes a lock while readers use up the rate of its tenant. The holder must notice it soon.
+pub(super) async fn check_removal(cluster: &Cluster) {
+    let check = async {
+        let (holder, other) = (cluster.client_within(WAIT).await?, cluster.client_within(WAIT).await?);
+        let claim = holder.lock(REMOVED_LOCK, ClaimOptions { ttl: WAIT, wait: WAIT }).await?;
+        let mut readers = JoinSet::new();
+        for reader in std::iter::repeat_n(other.clone(), READERS) {
+            readers.spawn(async move { while reader.get(REMOVED_LOCK, Consistency::Lease).await.is_ok() {} });
+        }
+        sleep(NOTICED_WITHIN).await;
+        other.delete(REMOVED_LOCK).await?;
+        Ok::<_, Error>(timeout(NOTICED_WITHIN, claim.lost()).await.is_ok())
+    };
+    match check.await {
+        Ok(true) => {}
+        Ok(false) => {
+            cluster.violated("P13", "a throttled holder misses that its lock was deleted".to_owned())
+        }
+        Err(error) => cluster.violated("P13", format!("a throttled tenant can't use a lock: {error}")),
     }
 }
 

@@ -26,6 +26,7 @@ use testcluster::Supervisor;
 pub use panics::note as note_panics;
 
 use crate::checkers::{Canary, Checkers, P16};
+use crate::features::Pairs;
 use crate::figures::Figures;
 use crate::observation::Observation;
 use crate::observer::{RunObserver, Trace};
@@ -34,6 +35,9 @@ use clients::Clients;
 use cluster::Cluster;
 use faults::Faults;
 use snapshots::Backup;
+
+/// Maximum number of groups in a drawn plan, including those that join.
+const GROUPS_MAX: u64 = 5;
 
 /// Returns the command that repeats a run and prints its trace.
 pub fn replay(which: &str) -> String {
@@ -72,7 +76,9 @@ pub fn run(plan: &Plan, options: &Options) -> Report {
     if backup.is_some() && report.violation.is_none() {
         let mut plan = plan.clone();
         plan.clients.clear();
-        plan.has_tenants = false;
+        plan.is_mirrored = false;
+        // The backup has the sessions of the first cluster's clients.
+        plan.seed = !plan.seed;
         plan.shape.groups = plan.shape.shards.min(plan.shape.groups + 1);
         let (second, _) = run_cluster(&plan, options, backup);
         report.figures.add(&Figures { runs: 0, ..second.figures });
@@ -80,6 +86,7 @@ pub fn run(plan: &Plan, options: &Options) -> Report {
         report.violation = second.violation;
         report.hash ^= second.hash;
     }
+    report.figures.pairs = Pairs::of_run(|feature| report.figures.has(feature));
     report
 }
 
@@ -89,12 +96,11 @@ fn run_cluster(plan: &Plan, options: &Options, restored: Option<Backup>) -> (Rep
     let runtime = runtime.expect("a runtime without sockets needs nothing");
     let (observer, panicked) = panics::during(plan.seed, || {
         runtime.block_on(async {
+            if plan.is_mirrored {
+                return with_mirror(plan, options).await;
+            }
             let observer =
                 Arc::new(RunObserver::new(checkers(plan, options, restored.is_some()), options.trace));
-            if plan.is_mirrored {
-                with_mirror(plan, options, &observer).await;
-                return (observer, None);
-            }
             let backup = through(plan, &observer, restored).await;
             (observer, backup)
         })
@@ -111,20 +117,24 @@ fn run_cluster(plan: &Plan, options: &Options, restored: Option<Backup>) -> (Rep
     (Report { violation, figures, hash, trace }, backup)
 }
 
-/// Runs two clusters. The observer of the source also gets the violation and the figures of the target.
-async fn with_mirror(plan: &Plan, options: &Options, source: &Arc<RunObserver>) {
-    let target = Arc::new(
-        RunObserver::new(checkers(&mirror::target_plan(plan), options, false), options.trace)
-            .named("target: "),
-    );
+/// Runs two clusters. Returns the observer of the source, which also gets the violation and the figures of the target.
+async fn with_mirror(plan: &Plan, options: &Options) -> (Arc<RunObserver>, Option<Backup>) {
+    let [of_source, mut of_target] =
+        [plan, &mirror::target_plan(plan)].map(|plan| checkers(plan, options, false));
+    of_target.pair_with(&of_source);
+    let source = Arc::new(RunObserver::new(of_source, options.trace));
+    let target = Arc::new(RunObserver::new(of_target, options.trace).named("target: "));
     let result = Box::pin(mirror::through(plan, [source.clone(), target.clone()])).await;
     if let Some(Violation { property, detail }) = target.violation() {
         source.violated(Violation { property, detail: format!("in the target: {detail}") });
     }
-    if let Err(detail) = result {
+    let backup = result.unwrap_or_else(|detail| {
         source.violated(Violation { property: "P15", detail });
-    }
-    source.count(|figures| figures.add(&target.finish().0));
+        None
+    });
+    let of_target = target.finish().0;
+    source.count(|figures| figures.add(&of_target));
+    (source, backup)
 }
 
 fn checkers(plan: &Plan, options: &Options, awaits_backup: bool) -> Checkers {
@@ -132,9 +142,8 @@ fn checkers(plan: &Plan, options: &Options, awaits_backup: bool) -> Checkers {
     let genesis = Genesis::spread(Limits::default(), plan.shape.shards, &groups);
     let genesis = genesis.expect("a plan has at least one shard a group");
     let mut checkers = Checkers::new(if awaits_backup { genesis.awaiting_backup() } else { genesis });
-    checkers.is_mirrored = plan.is_mirrored;
-    if plan.has_tenants {
-        checkers.push(Box::<P16>::default());
+    if plan.keys_max.is_some() {
+        checkers.push(Box::new(P16::new(if plan.is_mirrored || awaits_backup { GROUPS_MAX } else { 0 })));
     }
     if options.canary {
         checkers.push(Box::new(Canary));
@@ -154,16 +163,11 @@ async fn through(plan: &Plan, observer: &Arc<RunObserver>, restored: Option<Back
         if let Some(restored) = restored {
             clients.restore(restored, cluster.clone());
         }
-        if plan.has_tenants {
-            clients.working.spawn(tenants::Tenants::run(
-                cluster.clone(),
-                clients.recorder.clone(),
-                plan.seed,
-            ));
-        }
         let snapshots = clients.snapshots.clone();
         let healed_us = Faults::new(plan, &world, &cluster, &mut supervisor).run().await;
         if observer.violation().is_none() {
+            clients.finish(ending::WORK).await;
+            clients::check_calm_guarantees(plan, &cluster).await;
             let ending = ending::reach(&cluster, clients, healed_us).await;
             observer.observe(&Observation::Ended(&ending));
             ending::count(&ending, observer);

@@ -29,6 +29,10 @@ const PAUSE: Duration = Duration::from_millis(100);
 pub(super) struct Backup {
     header: BackupHeader,
     parts: Vec<BackupPart>,
+    /// The wall-clock time of its restore, in seconds since 1970.
+    pub(super) restored_s: u64,
+    /// A version that the old cluster has assigned. The restored one must continue above it (P13).
+    pub(super) used_version: u64,
 }
 
 /// The snapshots of a run.
@@ -120,7 +124,8 @@ impl Backup {
         while let Some(part) = backup.next_part().await? {
             parts.push(part);
         }
-        Ok(Backup { header: snapshot.header(0), parts })
+        let header = snapshot.header(0);
+        Ok(Backup { used_version: header.revision, restored_s: 0, header, parts })
     }
 
     fn entries(&self) -> Vec<SnapshotEntry> {
@@ -133,7 +138,7 @@ impl Backup {
     pub(super) async fn restore(&self, cluster: &Cluster) {
         let pause = Duration::from_micros(cluster.calm_us / self.parts.len() as u64);
         retry(cluster, "restore", |client| async move {
-            let mut restore = client.restore(&self.header, 0).await?;
+            let mut restore = client.restore(&self.header, self.restored_s).await?;
             for part in &self.parts {
                 if restore.load(part.clone()).await? && cluster.now_us() < cluster.calm_us {
                     sleep(pause).await;
@@ -184,7 +189,7 @@ impl Backup {
         } else if sessions(self) != sessions(restored) {
             Some("has other sessions".to_string())
         } else {
-            (restored.header.revision <= self.header.revision).then(|| "repeats versions".to_string())
+            (restored.header.revision <= self.used_version).then(|| "repeats versions".to_string())
         }
     }
 }

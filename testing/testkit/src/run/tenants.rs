@@ -1,5 +1,5 @@
-//! Two tenants with small limits, whose clients keep writing and deleting during the faults. Their operations are part of
-//! the history. Afterwards, an emptied tenant must get exactly its limit (P16).
+//! Clients that keep writing and deleting in two tenants with small limits. Afterwards, an emptied tenant must get
+//! exactly its limit (P16).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +7,6 @@ use std::time::Duration;
 use client::v1::Tenant;
 use client::{Client, Error, Transaction};
 use history::prng::Prng;
-use paxos::invariants::Violation;
 use testcluster::{Recorded, Recorder};
 use tokio::time::{Instant, sleep};
 
@@ -15,132 +14,118 @@ use super::cluster::Cluster;
 
 /// Number of different keys of each tenant.
 const KEYS: u64 = 12;
-/// Timeout of the calls before and after the faults.
+/// Timeout of the calls after the faults.
 const TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-
-/// The tenants of a run.
-pub(super) struct Tenants {
-    cluster: Arc<Cluster>,
-    seed: u64,
-}
 
 fn key(tenant: &str, number: u64) -> Vec<u8> {
     format!("{tenant}/{number}").into()
 }
 
-fn tenant(name: &str) -> Tenant {
-    Tenant { name: name.into(), prefix: format!("{name}/").into(), ..Tenant::default() }
-}
-
-impl Tenants {
-    /// Creates the tenants before the first fault.
-    pub(super) async fn create(cluster: &Cluster, seed: u64) -> Result<(), Error> {
-        let master = cluster.client_within(TIMEOUT).await?.shardmaster();
-        let deadline = Instant::now() + TIMEOUT;
-        // A node counts as an old release until it has connected.
-        while let Err(error) = master.set_tenants(0, &table(seed), false).await {
-            if Instant::now() > deadline {
-                return Err(error);
-            }
-            sleep(POLL_INTERVAL).await;
-        }
-        while !master.tenants(false).await?.waiting.is_empty() && Instant::now() < deadline {
-            sleep(POLL_INTERVAL).await;
-        }
-        Ok(())
-    }
-
-    pub(super) async fn run(cluster: Arc<Cluster>, recorder: Recorder, seed: u64) {
-        let tenants = Tenants { cluster, seed };
-        let write = |name, number| tenants.write(&recorder, name, number);
-        tokio::join!(
-            write("keys", 1),
-            write("keys", 2),
-            write("keys", 3),
-            write("size", 4),
-            tenants.change_table()
-        );
-        let detail = match tenants.refill(&recorder).await {
-            Ok(keys) if keys == keys_max(seed) => return,
-            Ok(keys) => format!("an emptied tenant gets {keys} of its {} keys", keys_max(seed)),
-            Err(error) => format!("a tenant can't write after the faults: {error}"),
-        };
-        tenants.cluster.observer.violated(Violation { property: "P16", detail });
-    }
-
-    fn is_calm(&self) -> bool {
-        self.cluster.now_us() >= self.cluster.calm_us
-    }
-
-    async fn write(&self, recorder: &Recorder, name: &str, number: u64) {
-        let Ok(client) = self.cluster.client().await else { return };
-        let (client, mut rng) = (recorder.wrap(client), Prng::new(self.seed ^ number << 56));
-        for step in (0..).take_while(|_| !self.is_calm()) {
-            let [a, b] = [(); 2].map(|()| key(name, rng.below(KEYS)));
-            let value = format!("t{number}.{step};").into_bytes();
-            let result = match rng.below(8) {
-                0..=2 => client.put(&a, &value).await.map(drop),
-                3 | 4 => client.delete(&a).await.map(drop),
-                5 => client.transact(Transaction::new().get(a).put(b, value)).await.map(drop),
-                6 => client.transact(Transaction::new().delete(a).get(&b).put(b, value)).await.map(drop),
-                _ => client.get(&a).await.map(drop),
-            };
-            if result.is_err_and(|error| error.is_quota_exceeded()) {
-                self.cluster.observer.count(|figures| figures.quota_refusals += 1);
-            }
-            sleep(Duration::from_millis(rng.below(200))).await;
+/// Writes and changes the table until `end_ms`. The operations are part of the history.
+pub(super) async fn work(cluster: Arc<Cluster>, recorder: Recorder, seed: u64, end_ms: u64) {
+    let is_over = || cluster.now_us() >= end_ms * 1_000;
+    let write = async |name, number: u64| {
+        let Ok(client) = cluster.client().await else { return };
+        let (client, mut rng) = (recorder.wrap(client), Prng::new(seed ^ number << 56));
+        for step in (0..).take_while(|_| !is_over()) {
+            let _may_fail =
+                write_once(&cluster, &client, (name, &format!("t{number}.{step};")), &mut rng).await;
         }
         // No abandoned write may take effect during the refill.
         for number in 0..KEYS {
-            delete_for_good(&client, &key(name, number)).await;
-        }
-    }
-
-    /// Adds and removes a third tenant, which changes the indexes of the others.
-    async fn change_table(&self) {
-        let Ok(master) = self.cluster.client().await.as_ref().map(Client::shardmaster) else { return };
-        while !self.is_calm() {
-            sleep(Duration::from_millis(1500)).await;
-            let Ok(present) = master.tenants(false).await else { continue };
-            let mut tenants = table(self.seed);
-            tenants.extend((present.version % 2 == 1).then(|| tenant("extra")));
-            let _may_fail = master.set_tenants(present.version, &tenants, false).await;
-        }
-    }
-
-    /// Returns the number of keys that the emptied tenant accepts.
-    async fn refill(&self, recorder: &Recorder) -> Result<u64, Error> {
-        let client = recorder.wrap(self.cluster.client_within(TIMEOUT).await?);
-        let deadline = Instant::now() + TIMEOUT;
-        for number in 0..KEYS {
-            while let Err(error) = client.put(&key("keys", number), b"refill").await {
-                if !error.is_quota_exceeded() {
-                    return Err(error);
-                } else if number >= keys_max(self.seed) || Instant::now() > deadline {
-                    return Ok(number);
-                }
+            let deadline = Instant::now() + TIMEOUT;
+            while client.delete(&key(name, number)).await.is_err() && Instant::now() < deadline {
                 sleep(POLL_INTERVAL).await;
             }
         }
-        Ok(KEYS)
-    }
+    };
+    let change_table = change_table(&cluster, is_over);
+    tokio::join!(write("keys", 1), write("keys", 2), write("keys", 3), write("size", 4), change_table);
 }
 
-async fn delete_for_good(client: &Recorded, key: &[u8]) {
-    let deadline = Instant::now() + TIMEOUT;
-    while client.delete(key).await.is_err() && Instant::now() < deadline {
+/// Writes until it is dropped, with a new client after each failover. Only the checker of P16 judges the result.
+pub(super) async fn write_across_failovers(cluster: &Cluster, seed: u64) {
+    let mut rng = Prng::new(seed);
+    loop {
+        if let Ok(client) = cluster.client_within(10 * POLL_INTERVAL).await {
+            let client = Recorder::default().wrap(client);
+            while !write_once(cluster, &client, ("keys", "x"), &mut rng)
+                .await
+                .is_err_and(|error| error.is_another_cluster())
+            {}
+        }
         sleep(POLL_INTERVAL).await;
     }
 }
 
-fn keys_max(seed: u64) -> u64 {
-    1 + seed % 7
+/// Runs a random operation in a tenant, and waits for a moment.
+async fn write_once(
+    cluster: &Cluster,
+    client: &Recorded,
+    (name, value): (&str, &str),
+    rng: &mut Prng,
+) -> Result<(), Error> {
+    let [a, b] = [(); 2].map(|()| key(name, rng.below(KEYS)));
+    let result = match rng.below(8) {
+        0..=2 => client.put(&a, value.as_bytes()).await.map(drop),
+        3 | 4 => client.delete(&a).await.map(drop),
+        5 => client.transact(Transaction::new().get(a).put(b, value)).await.map(drop),
+        6 => client.transact(Transaction::new().delete(a).get(&b).put(b, value)).await.map(drop),
+        _ => client.get(&a).await.map(drop),
+    };
+    if result.as_ref().is_err_and(Error::is_quota_exceeded) {
+        cluster.observer.count(|figures| figures.quota_refusals += 1);
+    }
+    sleep(Duration::from_millis(rng.between(1, 200))).await;
+    result
 }
 
-fn table(seed: u64) -> Vec<Tenant> {
-    vec![
-        Tenant { max_keys: Some(keys_max(seed)), ..tenant("keys") },
-        Tenant { max_bytes: Some(20), write_rate: Some(8), read_rate: Some(2), ..tenant("size") },
-    ]
+/// Adds and removes a further tenant, which changes the indexes of the others.
+async fn change_table(cluster: &Cluster, is_over: impl Fn() -> bool) {
+    let Ok(master) = cluster.client().await.as_ref().map(Client::shardmaster) else { return };
+    while !is_over() {
+        sleep(Duration::from_millis(1500)).await;
+        let Ok(present) = master.tenants(false).await else { continue };
+        let mut tenants = cluster.tenants.clone();
+        let extra = Tenant { name: "extra".into(), prefix: "c/".into(), ..Tenant::default() };
+        tenants.extend((present.version % 2 == 1).then_some(extra));
+        let _may_fail = master.set_tenants(present.version, &tenants, false).await;
+    }
+}
+
+/// Checks that the tenant `keys` accepts exactly its limit, with the keys that it has and after they were deleted.
+pub(super) async fn check_refill(cluster: &Cluster, keys_max: u64) {
+    let refill = async {
+        let client = cluster.client_within(TIMEOUT).await?;
+        let first = fill(cluster, &client, keys_max).await?;
+        for number in 0..KEYS {
+            client.delete(&key("keys", number)).await?;
+        }
+        Ok::<_, Error>([first, fill(cluster, &client, keys_max).await?])
+    };
+    match refill.await {
+        Ok(keys) if keys == [keys_max; 2] => {}
+        Ok(keys) => {
+            cluster.violated("P16", format!("a tenant with a limit of {keys_max} keys gets {keys:?}"))
+        }
+        Err(error) => cluster.violated("P16", format!("a tenant can't write after the faults: {error}")),
+    }
+}
+
+/// Adds keys until the tenant is full, and returns their number.
+async fn fill(cluster: &Cluster, client: &Client, keys_max: u64) -> Result<u64, Error> {
+    let (mut keys, deadline) = (cluster.scan("keys/").await?, Instant::now() + TIMEOUT);
+    for key in (0..KEYS).map(|number| key("keys", number)) {
+        while let Err(error) = client.put(&key, b"refill").await {
+            if !error.is_quota_exceeded() {
+                return Err(error);
+            } else if keys.len() as u64 >= keys_max || Instant::now() > deadline {
+                return Ok(keys.len() as u64);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        keys.insert(key, Vec::new());
+    }
+    Ok(KEYS)
 }

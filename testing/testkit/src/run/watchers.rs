@@ -52,6 +52,11 @@ impl Watchers {
         cluster.observer.observe(&Observation::Watched { client: number, what: Watched::Stopped });
     }
 
+    /// Kills all watches.
+    pub(super) fn stop_all(&self) {
+        self.0.lock().clear();
+    }
+
     async fn follow(&self, cluster: &Cluster, number: u32, watching: &Watching) -> Result<Infallible, Error> {
         let report =
             |what: Watched<'_>| cluster.observer.observe(&Observation::Watched { client: number, what });

@@ -6,12 +6,12 @@
 
 mod failover;
 mod operator;
-mod watcher;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use client::{Access, Channel, Dial, Dialer, Timeouts};
+use kvmirror::Environment as _;
 use kvserver::config::Config;
 use kvstore::mirror::Side;
 use simulated::{Outside, World};
@@ -19,15 +19,15 @@ use testcluster::Supervisor;
 use tokio::time::Instant;
 use tonic::codegen::{BoxFuture, StdError};
 
-use super::clients::Clients;
+use super::clients::{self, Clients};
 use super::cluster::{self, Cluster};
 use super::faults::{Faults, REVIVES_AFTER};
+use super::snapshots::Backup;
 use super::{ending, world};
 use crate::observation::{Ending, Observation};
 use crate::observer::RunObserver;
-use crate::plan::{Action, Plan, Step, draw};
+use crate::plan::{Action, Plan, draw};
 use operator::Operator;
-use watcher::Watcher;
 
 /// The beginnings of the addresses in the source and in the target.
 const NETWORKS: [&str; 2] = ["10.0.0.", "10.0.1."];
@@ -54,15 +54,20 @@ impl Dial for Internet {
 
 /// The plan of the target. Its clocks don't jump, since the steps of the clients may not tolerate that.
 pub(super) fn target_plan(source: &Plan) -> Plan {
-    let mut plan = Plan { is_mirrored: true, ..draw(source.seed ^ 0x5555) };
+    let mut plan = Plan {
+        is_mirrored: true,
+        keys_max: source.keys_max,
+        rate: source.rate,
+        ..draw(source.seed ^ 0x5555)
+    };
     plan.shape.shards = source.shape.shards;
     plan.shape.groups = plan.shape.groups.min(source.shape.shards);
     plan.events.retain(|event| !matches!(event.action, Action::Jump(..)));
     plan
 }
 
-/// Runs the plan. Returns a violation of P15.
-pub(super) async fn through(plan: &Plan, observers: [Arc<RunObserver>; 2]) -> Result<(), String> {
+/// Runs the plan. Returns the last backup of its clients, or a violation of P15.
+pub(super) async fn through(plan: &Plan, observers: [Arc<RunObserver>; 2]) -> Result<Option<Backup>, String> {
     let [source, target] = observers.clone();
     let mut sites = [
         Site::start(Side::Source, plan.clone(), source).await,
@@ -76,30 +81,34 @@ pub(super) async fn through(plan: &Plan, observers: [Arc<RunObserver>; 2]) -> Re
     result
 }
 
-async fn check(sites: &mut [Site; 2]) -> Result<(), String> {
+async fn check(sites: &mut [Site; 2]) -> Result<Option<Backup>, String> {
     for site in sites.iter() {
         site.cluster().ready().await.ok_or("a cluster doesn't start")?;
     }
     let operator = Operator::new(sites);
     operator.pair().await?;
-    let primary = switch_under_load(sites, &operator).await?;
+    let (primary, mut backup) = switch_under_load(sites, &operator).await?;
     if sites[0].plan.seed % 2 == 1 && sites.iter().all(|site| site.observer.violation().is_none()) {
         for site in sites.iter_mut() {
             site.plan.events.retain(|event| {
                 !matches!(event.action, Action::Members(..) | Action::Replace { .. } | Action::Restore(_))
             });
         }
-        failover::check(sites, &operator, primary).await?;
+        let version = failover::check(sites, &operator, primary).await?;
+        if let Some(backup) = &mut backup {
+            backup.used_version = version;
+            backup.restored_s = operator.now_ms() / 1_000;
+        }
     }
-    Ok(())
+    Ok(backup)
 }
 
-/// Returns the last primary.
-async fn switch_under_load(sites: &mut [Site; 2], operator: &Operator) -> Result<Side, String> {
-    let mut watcher = Watcher::begin(&both(sites)).await?;
-    // The checker of P11 reads the logs of one cluster, so the watcher above replaces those of the plan.
-    let mut plan = sites[0].plan.clone();
-    plan.clients.retain(|_, steps| !steps.iter().any(|step| matches!(step, Step::Watch(_) | Step::Unwatch)));
+/// Returns the last primary, and the last backup.
+async fn switch_under_load(
+    sites: &mut [Site; 2],
+    operator: &Operator,
+) -> Result<(Side, Option<Backup>), String> {
+    let plan = sites[0].plan.clone();
     let pair = Arc::new(both(sites));
     let mut clients = Clients::begin(&plan, &pair).await;
     let clusters = tokio::select! {
@@ -111,10 +120,10 @@ async fn switch_under_load(sites: &mut [Site; 2], operator: &Operator) -> Result
     let healed_us = pair.now_us();
     let (switched, ()) = tokio::join!(operator.switch_over(primary.other()), clients.finish(ending::WORK));
     switched?;
+    clients::check_calm_guarantees(&plan, &pair).await;
     // This round also ends the transactions of the secondary, which would hold up its moves.
     operator.verify().await?;
     let contents = ending::contents(&pair, &clients).await;
-    watcher.finish(&pair).await?;
     for (side, cluster) in Side::BOTH.into_iter().zip(&clusters) {
         let mut ending = ending::reach(cluster, Clients::none(), 0).await;
         if side == Side::Source {
@@ -125,7 +134,8 @@ async fn switch_under_load(sites: &mut [Site; 2], operator: &Operator) -> Result
         cluster.observer.observe(&Observation::Ended(&ending));
         ending::count(&ending, &cluster.observer);
     }
-    Ok(primary.other())
+    clients.watchers.stop_all();
+    Ok((primary.other(), clients.snapshots.last_backup()))
 }
 
 /// Carries out the events of both plans.
@@ -147,7 +157,6 @@ fn both(sites: &[Site; 2]) -> Cluster {
     pair.endpoints.extend(target.endpoints);
     // A switchover that a kill has interrupted may outlast the faults.
     pair.calm_us = pair.calm_us.max(target.calm_us) + CHECK_TIMEOUT.as_micros() as u64;
-    pair.reseed(2 * sites[0].world.elapsed().as_millis() as u64 + 1);
     pair
 }
 
@@ -171,9 +180,7 @@ impl Site {
 
     /// The cluster, with a clock that begins now.
     fn cluster(&self) -> Cluster {
-        let mut cluster = Cluster::new(&self.plan, &self.world, &self.configs, self.observer.clone());
-        cluster.reseed(2 * self.world.elapsed().as_millis() as u64);
-        cluster
+        Cluster::new(&self.plan, &self.world, &self.configs, self.observer.clone())
     }
 }
 

@@ -1,0 +1,123 @@
+//! Gives a plan any subset of the features. Most faults of a store lie where two features meet.
+
+use std::collections::BTreeSet;
+
+use scripted::prng::Prng;
+
+use super::{Drawing, add_renewals, add_snapshots, add_watchers, holders, lender, step};
+use crate::features::Feature;
+use crate::plan::{Action, Plan, Step};
+
+/// Chooses the features, adds what the plan lacks of them, and removes all others.
+pub(super) fn combine(plan: &mut Plan, rng: &mut Prng) {
+    let per_mille = *rng.pick(&[250, 500, 500, 850]);
+    let chosen: BTreeSet<Feature> = Feature::ALL.into_iter().filter(|_| rng.chance(per_mille)).collect();
+    plan.events.retain(|event| match event.action {
+        Action::Move { .. } | Action::Join(_) | Action::Leave(_) => chosen.contains(&Feature::Moves),
+        Action::Members(..) | Action::Replace { .. } => chosen.contains(&Feature::MemberChanges),
+        _ => true,
+    });
+    for steps in plan.clients.values_mut() {
+        steps.retain(|step| match step {
+            Step::Transfer(..) | Step::Swap(..) | Step::Look(_) => chosen.contains(&Feature::Transactions),
+            Step::Lend(..) | Step::Hold(..) | Step::Nap(..) => false,
+            _ => true,
+        });
+    }
+    plan.clients.retain(|_, steps| !steps.is_empty());
+    for feature in chosen {
+        add(feature, plan, rng);
+    }
+}
+
+fn add(feature: Feature, plan: &mut Plan, rng: &mut Prng) {
+    match feature {
+        Feature::Mirror => plan.is_mirrored = true,
+        Feature::StorageLimits => plan.keys_max = Some(rng.between(1, 7)),
+        Feature::Rates => plan.rate = Some(*rng.pick(&[5, 20, 100])),
+        Feature::Expiry => {
+            until_added(plan, rng, |plan, rng| plan.clients.extend(lender(rng.below(u64::MAX))));
+            add_renewals(plan, rng);
+        }
+        Feature::Locks => {
+            until_added(plan, rng, |plan, rng| plan.clients.extend(holders(rng.below(u64::MAX))))
+        }
+        Feature::Watches => until_added(plan, rng, add_watchers),
+        Feature::Transactions => {
+            let pause_ms = plan.calm_ms / 10;
+            let steps = (0..20).flat_map(|_| [Step::Wait(rng.between(1, pause_ms)), step(rng, 2, 1000)]);
+            plan.clients.insert(7, steps.collect());
+        }
+        Feature::BulkRequests => add_batches(plan, rng),
+        Feature::Moves => {
+            let mut drawing = Drawing { rng, shape: plan.shape, calm_ms: plan.calm_ms, events: Vec::new() };
+            drawing.push(|it| Action::Join(u32::from(it.shape.groups) + 1));
+            plan.events.extend(drawing.events);
+            plan.events.sort_by_key(|event| event.at_ms);
+        }
+        // All later seeds have such events.
+        Feature::MemberChanges => {}
+        Feature::Restores => {
+            until_added(plan, rng, add_snapshots);
+            plan.clients.entry(30).or_default().push(Step::Backup);
+        }
+    }
+}
+
+/// Repeats a random choice until it adds a client.
+fn until_added(plan: &mut Plan, rng: &mut Prng, add_clients: impl Fn(&mut Plan, &mut Prng)) {
+    let before = plan.clients.len();
+    while plan.clients.len() == before {
+        add_clients(plan, rng);
+    }
+}
+
+/// Adds two clients that write and delete batches of keys in one shard each, and look for half batches.
+fn add_batches(plan: &mut Plan, rng: &mut Prng) {
+    for client in [40, 41] {
+        let (prefix, count) = (format!("{{k{client}}}"), *rng.pick(&[2, 16, 128]));
+        let ends = Step::Look(vec![format!("{prefix}0"), format!("{prefix}{}", count - 1)]);
+        let mut steps = Vec::new();
+        for _ in 0..rng.between(1, 4) {
+            let batch = if rng.chance(700) { Step::PutBatch } else { Step::DeleteBatch };
+            steps.extend([
+                Step::Wait(rng.between(1, plan.calm_ms / 3)),
+                batch(prefix.clone(), count),
+                ends.clone(),
+            ]);
+        }
+        plan.clients.insert(client, steps);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use crate::plan::{COMBINING, draw};
+
+    #[test]
+    fn each_feature_is_planned_with_and_without_each_other_one() {
+        let words = [
+            "\nmirror",
+            "\ntenants ",
+            "\nrate ",
+            " lend ",
+            " hold ",
+            " watch ",
+            " transfer ",
+            "-batch ",
+            " join ",
+            " members ",
+            " backup",
+        ];
+        let mut seen = BTreeSet::new();
+        for plan in (COMBINING..).take(200).map(draw) {
+            let text = plan.to_string();
+            let has = words.map(|word| (word, text.contains(word)));
+            seen.extend(has.into_iter().flat_map(|a| has.map(|b| (a, b))).filter(|(a, b)| a.0 < b.0));
+            assert_eq!(text.parse(), Ok(plan));
+        }
+        assert_eq!(seen.len(), 55 * 4);
+    }
+}
