@@ -237,7 +237,7 @@ fn over_tls_both_sides_are_who_they_should_be() {
     assert!(node.ok(&["--cacert", &ca, "config", "query"]).contains("config 1 of 1"));
     for command in [&["get", "k"][..], &["status"]] {
         let message = node.refused(&[&["--cacert", &strange_ca], command].concat());
-        assert!(message.contains("invalid peer certificate"), "{message}");
+        assert!(message.contains("doesn't fit the authority"), "{message}");
     }
     let plain = node.kvctl(&["--timeout", "500ms", "get", "k"]);
     assert_eq!(plain.status.code(), Some(5), "{}", stderr(&plain));
@@ -255,7 +255,7 @@ fn over_tls_both_sides_are_who_they_should_be() {
     for command in [&["get", "k"][..], &["status"]] {
         for shown in [&["--cacert", &ca][..], &strange] {
             let message = node.refused(&[shown, command].concat());
-            assert!(message.contains("certificate") || message.contains("fatal alert"), "{message}");
+            assert!(message.contains("client certificate"), "{message}");
         }
     }
 }

@@ -1,5 +1,8 @@
 //! Authentication and encryption: TLS and a token for every connection.
 
+mod renewal;
+mod tls_text;
+
 use std::error::Error as _;
 use std::fmt;
 use std::sync::Arc;
@@ -14,6 +17,7 @@ use tonic::{Code, Request, Status};
 use wire::channel::{Channel, Dial, Timeouts};
 
 use crate::error::{Error, ErrorKind};
+use tls_text::{aligned, explain};
 
 /// A connection that sends the client's token with each call.
 pub type Authorized = InterceptedService<Channel, Bearer>;
@@ -25,7 +29,7 @@ pub struct Access {
     pub tls: Option<Tls>,
     /// Sent with each call.
     pub token: Option<Token>,
-    /// Replaces TCP, for example with a simulated network. TLS isn't used then.
+    /// Replaces TCP, for example with a simulated network. TLS isn't used then. [`Access::renewed_by`] sets it, too.
     pub dialer: Option<Dialer>,
 }
 
@@ -41,7 +45,7 @@ impl fmt::Debug for Dialer {
 
 impl PartialEq for Dialer {
     fn eq(&self, other: &Dialer) -> bool {
-        Arc::ptr_eq(&self.0, &other.0)
+        Arc::ptr_eq(&self.0, &other.0) || self.renewal().and(other.renewal()).is_some()
     }
 }
 
@@ -122,7 +126,7 @@ impl Access {
         if !String::from_utf8_lossy(&tls.ca).contains("-----BEGIN CERTIFICATE") {
             return Err(invalid("the CA file contains no PEM certificate".to_string()));
         }
-        self.endpoint("localhost:1").map(drop).map_err(|e| invalid(describe(&e)))
+        self.endpoint("localhost:1").map(drop).map_err(|e| invalid(explain(describe(&e))))
     }
 
     /// Connects to a node. `tune` applies to TCP only, except for its connect timeout. `timeout` applies to
@@ -133,8 +137,10 @@ impl Access {
         timeout: Option<Duration>,
         tune: impl FnOnce(Endpoint) -> Endpoint,
     ) -> Result<Channel, NotConnected> {
-        let endpoint = tune(self.endpoint(address).map_err(NotConnected::NoAddress)?);
-        if let Some(Dialer(dialer)) = &self.dialer {
+        let renewed = self.renewed();
+        let access = renewed.as_ref().unwrap_or(self);
+        let endpoint = tune(access.endpoint(address).map_err(NotConnected::NoAddress)?);
+        if let Some(Dialer(dialer)) = &access.dialer {
             let timeouts = Timeouts { call: timeout, ..Timeouts::of(&endpoint) };
             return dialer.dial(address, timeouts).await.map_err(NotConnected::Otherwise);
         }
@@ -144,9 +150,9 @@ impl Access {
     /// The endpoint of a node, not connected yet.
     fn endpoint(&self, address: &str) -> Result<Endpoint, tonic::transport::Error> {
         let Some(tls) = &self.tls else { return Endpoint::from_shared(format!("http://{address}")) };
-        let mut config = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(&tls.ca));
+        let mut config = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(aligned(&tls.ca)));
         if let Some(Identity { cert, key }) = &tls.identity {
-            config = config.identity(tonic::transport::Identity::from_pem(cert, key));
+            config = config.identity(tonic::transport::Identity::from_pem(aligned(cert), aligned(key)));
         }
         Endpoint::from_shared(format!("https://{address}"))?.tls_config(config)
     }
@@ -158,12 +164,12 @@ impl Access {
 
     /// The interceptor that adds the token to each call.
     pub(crate) fn bearer(&self) -> Bearer {
-        Bearer(self.token.clone())
+        Bearer(self.renewed().map_or_else(|| self.token.clone(), |renewed| renewed.token))
     }
 
     /// The reason why a connection failed, if one side didn't trust the other.
     fn refused_connection(error: &tonic::transport::Error) -> Option<String> {
-        Some(describe(error)).filter(|text| is_tls(text))
+        Some(describe(error)).filter(|text| is_tls(text)).map(explain)
     }
 
     /// Converts a status to an error if it means that the node rejected this client's credentials. Returns
@@ -188,7 +194,7 @@ impl Access {
 
     /// The TLS alert with which the other side ended the connection. Nothing was executed.
     pub(crate) fn alert(status: &Status) -> Option<String> {
-        status.source().map(describe).filter(|text| is_tls(text))
+        status.source().map(describe).filter(|text| is_tls(text)).map(explain)
     }
 }
 
@@ -224,7 +230,7 @@ impl NotConnected {
     /// The error with its causes, as text.
     pub(crate) fn describe(&self) -> String {
         match self {
-            NotConnected::NoAddress(error) | NotConnected::Tcp(error) => describe(error),
+            NotConnected::NoAddress(error) | NotConnected::Tcp(error) => explain(describe(error)),
             NotConnected::Otherwise(error) => describe(&**error),
         }
     }

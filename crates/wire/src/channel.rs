@@ -4,6 +4,7 @@
 //! All clients therefore use a [`Channel`], which hides the kind of transport. For a real connection it costs
 //! only one branch.
 
+use std::any::Any;
 use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use tonic::codegen::{BoxFuture, Service, StdError, http};
 use tonic::transport;
 
 /// Creates connections in place of tonic.
-pub trait Dial: Send + Sync {
+pub trait Dial: Any + Send + Sync {
     /// Connects to `host:port`.
     fn dial(&self, address: &str, timeouts: Timeouts) -> BoxFuture<Channel, StdError>;
 }

@@ -1,0 +1,90 @@
+//! Credentials that are read again for each new connection, so that a program outlives its first certificate or token.
+
+use std::any::Any;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tonic::codegen::{BoxFuture, StdError};
+use wire::channel::{Channel, Dial, Timeouts};
+
+use super::{Access, Dialer};
+
+/// A dialer that connects over TCP with the newest credentials.
+pub(super) struct Renewal {
+    read: Box<dyn Fn() -> Option<Access> + Send + Sync>,
+    /// The last credentials that could be read.
+    last: Mutex<Access>,
+}
+
+impl Access {
+    /// Calls `read` whenever a client needs its credentials again, such as for a new connection. If it returns `None`,
+    /// as it should for a half-written file, the previous credentials stay. Open connections keep theirs until a node
+    /// closes them, which it does when they expire or are revoked.
+    ///
+    /// `read` runs on the client's tasks, so it must be quick. The result has its own [`Access::dialer`]; don't
+    /// replace it.
+    #[must_use]
+    pub fn renewed_by(self, read: impl Fn() -> Option<Access> + Send + Sync + 'static) -> Access {
+        let renewal = Renewal { read: Box::new(read), last: Mutex::new(self.clone()) };
+        Access { dialer: Some(Dialer(Arc::new(renewal))), ..self }
+    }
+
+    /// The newest credentials, if they can be renewed.
+    pub(super) fn renewed(&self) -> Option<Access> {
+        Some(self.dialer.as_ref()?.renewal()?.current())
+    }
+}
+
+impl Dialer {
+    pub(super) fn renewal(&self) -> Option<&Renewal> {
+        (&*self.0 as &dyn Any).downcast_ref()
+    }
+}
+
+impl Renewal {
+    fn current(&self) -> Access {
+        let newer = (self.read)();
+        let mut last = self.last.lock();
+        if let Some(newer) = newer.filter(|newer| *newer != *last && newer.check().is_ok()) {
+            *last = newer;
+        }
+        last.clone()
+    }
+}
+
+impl Dial for Renewal {
+    fn dial(&self, address: &str, timeouts: Timeouts) -> BoxFuture<Channel, StdError> {
+        let (access, address) = (self.current(), address.to_owned());
+        let timeout = timeouts.call.unwrap_or(std::time::Duration::MAX);
+        Box::pin(async move { Ok(access.channel(&address, timeout).await?) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Tls, Token};
+
+    #[test]
+    fn the_last_usable_credentials_count() {
+        let with_token = |text| Access { token: Token::new(text).ok(), ..Access::default() };
+        let source = Arc::new(Mutex::new(None));
+        let read = source.clone();
+        let access = with_token("first").renewed_by(move || read.lock().clone());
+        let damaged = Access { tls: Some(Tls { ca: Vec::new(), identity: None }), ..with_token("third") };
+        for (found, used) in [
+            (None, "first"),
+            (Some(with_token("second")), "second"),
+            (None, "second"),
+            (Some(damaged), "second"),
+        ] {
+            *source.lock() = found;
+            assert_eq!(access.bearer().0, with_token(used).token);
+        }
+        assert_eq!(
+            access,
+            with_token("first").renewed_by(|| None),
+            "programs compare them to keep their clients"
+        );
+    }
+}
