@@ -35,8 +35,7 @@ pub fn endpoints(demo: &Path) -> Result<Vec<String>, Failure> {
 
 /// Whether the client ports have no TLS. The directory may still have the certificates of an earlier run.
 pub(crate) fn is_plain(demo: &Path) -> bool {
-    let config =
-        files::text(&demo.join("n1/node.toml")).ok().and_then(|text| text.parse::<toml::Table>().ok());
+    let config = files::toml::<toml::Table>(&demo.join("n1/node.toml")).ok();
     config.is_some_and(|config| {
         config.get("tls").is_none_or(|tls| tls.get("clients").and_then(toml::Value::as_str) == Some("off"))
     })

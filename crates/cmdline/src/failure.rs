@@ -294,7 +294,9 @@ fn hint_of(kind: ErrorKind, outcome: Outcome) -> Option<&'static str> {
         (ErrorKind::NotAuthenticated, _) => {
             Some("check --token-file, --cacert, --cert and --key; see docs/how-to/secure.md")
         }
-        (ErrorKind::NotAllowed, _) => Some("docs/reference/security.md lists what each role allows"),
+        (ErrorKind::NotAllowed, _) => {
+            Some("`kvctl whoami` shows your roles, and docs/reference/security.md what each allows")
+        }
         (ErrorKind::Timeout | ErrorKind::NoLeader, _) => Some("`kvctl status` shows which replicas are up"),
         (ErrorKind::Busy, _) => Some("try again later, or with a longer --timeout"),
         (ErrorKind::DiskFull, _) => Some("the leader's disk is full: `kvctl status` shows which node"),

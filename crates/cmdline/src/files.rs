@@ -2,13 +2,20 @@
 
 use std::path::Path;
 
+use serde::de::DeserializeOwned;
 use textfile::NotText;
+pub use textfile::toml_file;
 
 use crate::failure::Failure;
 
 /// Reads a text file in UTF-8 or UTF-16.
 pub fn text(path: &Path) -> Result<String, Failure> {
     textfile::read(path).map_err(|why| refusal(&why, path))
+}
+
+/// Reads a TOML file.
+pub fn toml<T: DeserializeOwned>(path: &Path) -> Result<T, Failure> {
+    toml_file::parse(&text(path)?).map_err(|error| Failure::usage(error.to_string()).at(shown(path)))
 }
 
 /// Explains why a file can't be used, and names the command that converts it, if there is one.

@@ -6,3 +6,4 @@ pub mod failure;
 pub mod files;
 pub mod output;
 pub mod settings;
+pub mod variables;

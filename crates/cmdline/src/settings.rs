@@ -9,11 +9,12 @@ use std::time::Duration;
 
 use client::Access;
 use serde::Deserialize;
+use textfile::toml_file::{self, List};
 use textfile::units::{self, UnitError};
 
 use crate::failure::Failure;
-use crate::files;
 use crate::output::Format;
+use crate::{files, variables};
 pub use credentials::AccessFiles;
 
 /// Default endpoints: the ports that `kvctl demo` uses if they are free.
@@ -55,7 +56,7 @@ pub struct Flags {
     #[arg(long, global = true, value_name = "FILE")]
     pub cacert: Option<PathBuf>,
 
-    /// TLS: certificate of this client (PEM), if the nodes require one [env: KVCTL_CERT]
+    /// TLS: certificate of this client (PEM), which names its user [env: KVCTL_CERT]
     #[arg(long, global = true, value_name = "FILE")]
     pub cert: Option<PathBuf>,
 
@@ -140,28 +141,27 @@ pub struct File {
     endpoints: Option<Addresses>,
     output: Option<Format>,
     timeout: Option<String>,
+    #[serde(alias = "node-timeout")]
     node_timeout: Option<String>,
     consistency: Option<ReadConsistency>,
     cacert: Option<PathBuf>,
     cert: Option<PathBuf>,
     key: Option<PathBuf>,
+    #[serde(alias = "token-file")]
     token_file: Option<PathBuf>,
 }
 
-/// `endpoints` in the file: a list, or text with commas as in KVCTL_ENDPOINTS.
+/// `endpoints` in a file: a list, or text with commas as in KVCTL_ENDPOINTS.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(untagged, expecting = "expected addresses, such as [\"127.0.0.1:7101\", \"127.0.0.1:7102\"]")]
-enum Addresses {
-    List(Vec<String>),
-    Text(String),
+pub enum Addresses {
+    /// Each item has one or more addresses.
+    List(List),
 }
 
 impl From<Addresses> for Vec<String> {
-    fn from(addresses: Addresses) -> Vec<String> {
-        match addresses {
-            Addresses::List(list) => list,
-            Addresses::Text(text) => listed(&text),
-        }
+    fn from(Addresses::List(list): Addresses) -> Vec<String> {
+        list.0.iter().flat_map(|text| listed(text)).collect()
     }
 }
 
@@ -201,9 +201,7 @@ impl Settings {
     /// Loads the settings from flags, environment and file. `demo` is the directory of the demo cluster, if
     /// the command runs in its shell.
     pub fn load(flags: &Flags, demo: Option<&Path>) -> Result<Settings, Failure> {
-        let env = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
-        let file = read_file(&env)?;
-        Settings::resolve(flags, demo, &env, file)
+        Settings::resolve(flags, demo, &variables::get, read_file(&variables::get)?)
     }
 
     fn resolve(
@@ -259,7 +257,7 @@ impl Settings {
 
 /// Returns the format of errors, even if other settings can't be read.
 pub fn format(flags: &Flags) -> Format {
-    let env = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+    let env = variables::get;
     let file = read_file(&env).unwrap_or_default();
     pick(flags.output, env("KVCTL_OUTPUT"), "KVCTL_OUTPUT", file.output).unwrap_or_default()
 }
@@ -313,8 +311,11 @@ fn read_file(env: &dyn Fn(&str) -> Option<String>) -> Result<File, Failure> {
     if !is_named && is_absent() {
         return Ok(File::default());
     }
-    let text = files::text(&path)?;
-    toml::from_str(&text).map_err(|e| Failure::usage(e.to_string().trim_end()).at(files::shown(&path)))
+    let mut file: File = files::toml(&path)?;
+    for named in [&mut file.cacert, &mut file.cert, &mut file.key, &mut file.token_file] {
+        *named = named.take().filter(|it| it != Path::new("")).map(|it| toml_file::locate(&it, &path));
+    }
+    Ok(file)
 }
 
 /// Parses a duration, such as `500ms`, `1.5s` or `1h30m`.
@@ -389,6 +390,21 @@ mod tests {
 
         let with_flag = resolve(&flags, &env, file).unwrap();
         assert_eq!(with_flag.endpoints, Endpoints::Listed(vec!["g:1".into()]));
+    }
+
+    #[test]
+    fn the_file_has_the_forms_of_other_files() {
+        let directory = tempfile::tempdir().unwrap();
+        let (path, token) = (directory.path().join("kvctl.toml"), directory.path().join("token"));
+        std::fs::write(&token, "a-token").unwrap();
+        let read = |text: &str| {
+            std::fs::write(&path, text).unwrap();
+            read_file(&|name| (name == "KVCTL_CONFIG").then(|| path.display().to_string()))
+        };
+        let file = read("endpoints = ['a:1,b:1']\ntoken-file = 'token'\ncacert = ''").unwrap();
+        assert_eq!(Vec::from(file.endpoints.unwrap()), ["a:1", "b:1"]);
+        assert_eq!((file.token_file, file.cacert), (Some(token), None));
+        assert!(read("timeout = “1s”").unwrap_err().message().contains("plain quotes"));
     }
 
     #[test]

@@ -58,9 +58,8 @@ fn every_variable_has_an_entry() {
     let mut names = BTreeSet::new();
     for file in sources() {
         let is_own = |name: &str| name.starts_with("KVCTL_") || name.starts_with("SYNOD_");
-        names.extend(
-            source::capitals(&file).into_iter().filter(|name| is_own(name) || file.contains("env::var")),
-        );
+        let reads_variables = file.contains("env::var") || file.contains("variables::get");
+        names.extend(source::capitals(&file).into_iter().filter(|name| is_own(name) || reads_variables));
     }
     // The variables of flags are listed with the flags.
     let of_flags = definition().get_arguments().filter_map(|flag| Argument::of(flag).variable).collect();
@@ -98,7 +97,8 @@ fn every_key_of_the_settings_file_has_an_entry() {
     let mut keys = Vec::new();
     settings::File::deserialize(Fields(&mut keys)).unwrap_err();
     let kvctl = definition();
-    let rows = keys.iter().map(|key| {
+    // A key with a dash is another spelling.
+    let rows = keys.iter().filter(|key| !key.contains('-')).map(|key| {
         let long = key.replace('_', "-");
         let flag = kvctl.get_arguments().find(|flag| flag.get_long() == Some(&long));
         let Argument { default, variable, meaning, .. } = Argument::of(flag.expect("each key has a flag"));

@@ -36,6 +36,17 @@ pub enum Credentials {
     Relayed(String),
 }
 
+/// The credential that decided the user of a call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Proof {
+    /// The user is anonymous, or another node has authenticated it.
+    None,
+    /// A token.
+    Token,
+    /// A client certificate.
+    Certificate,
+}
+
 /// The user of one call.
 pub struct Caller {
     /// The user at the start of the call.
@@ -62,6 +73,21 @@ impl Caller {
             Denied::NotAuthenticated(reason)
         })?;
         Ok(Caller { user, security: security.clone(), credentials, checked_at })
+    }
+
+    /// The credential that decided the user.
+    pub fn proof(&self) -> Proof {
+        match &self.credentials {
+            Credentials::Direct(_, Some(_)) if self.security.loaded().controls_access() => Proof::Token,
+            Credentials::Direct(..) if !self.user.is_anonymous() => Proof::Certificate,
+            Credentials::Direct(..) | Credentials::Relayed(_) => Proof::None,
+        }
+    }
+
+    /// The time at which the client's certificate expires, in seconds since 1970.
+    pub fn certificate_expiry_s(&self) -> Option<u64> {
+        let Credentials::Direct(link, _) = &self.credentials else { return None };
+        link.chain.as_ref()?.expiry_s()
     }
 
     /// Checks a right that `operation` needs.

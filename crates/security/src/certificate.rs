@@ -7,6 +7,8 @@ use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use webpki::{EndEntityCert, KeyUsage};
 
+use crate::der::Fields;
+
 const DAY_S: u64 = 24 * 60 * 60;
 /// Number of days before a certificate expires from which the node warns.
 const WARNING_DAYS: u64 = 14;
@@ -53,7 +55,7 @@ impl Validity {
     }
 }
 
-fn date(unix_s: u64) -> String {
+pub(crate) fn date(unix_s: u64) -> String {
     httpdate::fmt_http_date(std::time::UNIX_EPOCH + Duration::from_secs(unix_s))
 }
 
@@ -74,6 +76,16 @@ impl Certificates {
     /// The DNS names of the first certificate, in lower case.
     pub fn names(&self) -> Vec<String> {
         self.first().iter().flat_map(|first| first.valid_dns_names()).map(str::to_ascii_lowercase).collect()
+    }
+
+    /// The DNS names and IP addresses of the first certificate, in its order.
+    pub fn hosts(&self) -> Vec<String> {
+        self.0.first().and_then(|first| Fields::of(first)).map(|fields| fields.hosts()).unwrap_or_default()
+    }
+
+    /// Each certificate by itself.
+    pub fn each(&self) -> impl Iterator<Item = Certificates> {
+        self.0.iter().map(|der| Certificates(vec![der.clone()]))
     }
 
     /// The subject's public key in the first certificate, as DER.
@@ -163,5 +175,6 @@ mod tests {
         let lacks =
             ["db1.example", "::1", "db2.example", "127.0.0.1"].map(|host| certificates.lacks_name(host));
         assert_eq!(lacks, [false, false, true, true]);
+        assert_eq!(certificates.hosts(), ["db1.example", "::1"]);
     }
 }

@@ -123,8 +123,9 @@ fn record(security: &Security, address: &str, operation: &str, error: &io::Error
         Some(Error::InvalidMessage(InvalidMessage::InvalidContentType)) => {
             "the other side doesn't use TLS".to_owned()
         }
-        _ if error.kind() == io::ErrorKind::InvalidData => error.to_string(),
-        _ => return,
+        Some(cause) => crate::refusal::explain(cause),
+        None if error.kind() == io::ErrorKind::InvalidData => error.to_string(),
+        None => return,
     };
     security.audit.refusal(None, address, operation, &reason);
 }

@@ -37,6 +37,11 @@ pub fn of_user(cluster: &str, user: &str) -> String {
     format!("{user}.users.{cluster}{DOMAIN}")
 }
 
+/// Whether a name in a certificate stands for a cluster, a node or a user, and not for a host.
+pub fn is_identity(name: &str) -> bool {
+    name.to_ascii_lowercase().ends_with(DOMAIN)
+}
+
 /// The cluster among the names of an authority's certificate.
 pub fn cluster_in(names: &[String]) -> Option<&str> {
     only_label(names, DOMAIN)

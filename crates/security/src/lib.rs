@@ -9,11 +9,13 @@ pub mod audit;
 pub mod caller;
 pub mod certificate;
 mod current;
+mod der;
 pub mod handshake;
 pub mod identity;
 pub mod link;
 pub mod loaded;
 pub mod policy;
+mod refusal;
 pub mod settings;
 #[cfg(test)]
 mod tests;

@@ -4,6 +4,7 @@ use crate::certificate::Certificates;
 use crate::identity::{self, fingerprint};
 use crate::link::{Link, Side};
 use crate::policy::{ANONYMOUS, Policy, Right};
+use crate::refusal;
 use crate::settings::{Invalid, Mode, Port, Sources, invalid, invalid_file};
 use crate::tls::{Acceptor, Dialer, Tls};
 
@@ -77,12 +78,31 @@ impl Loaded {
         self.date_problem(now_s).map_or(Ok(()), |problem| Err(invalid_file("tls.cert", path, problem)))
     }
 
-    /// Returns warnings about certificates that aren't valid, expire soon, or lack the node's host.
+    /// Checks that clients don't refuse the node's certificate for its kind. The node can run with such a certificate,
+    /// because the TLS libraries of other languages may accept it.
+    fn check_for_clients(&self) -> Result<(), Invalid> {
+        let Some(reason) = self.tls.as_ref().and_then(|tls| tls.client_refusal.as_ref()) else {
+            return Ok(());
+        };
+        let reason = format_args!("kvctl and the Rust client would refuse it: {reason}");
+        Err(invalid_file("tls.cert", &self.sources.settings.tls.cert, reason))
+    }
+
+    /// Returns warnings about certificates that others refuse or that expire soon, and about likely mistakes.
     pub fn warnings(&self, now_s: u64) -> Vec<String> {
         let mut warnings = Vec::new();
         for (key, certificates) in self.certificates() {
             warnings.extend(certificates.warnings(now_s).iter().map(|warning| format!("{key}: {warning}")));
+            if *key != "tls.cert" && !refusal::supports_keys(certificates) {
+                warnings.push(format!(
+                    "{key}: an authority is damaged or has a key that isn't supported, such as P-521, so its certificates are refused"
+                ));
+            }
         }
+        warnings.extend(self.check_for_clients().err().map(|(key, reason)| format!("{key}: {reason}")));
+        warnings.extend(self.policy.roles_with_star().map(|role| {
+            format!("auth.file: a prefix of the role {role:?} has a *, which is literal text and no wildcard")
+        }));
         let host = &self.sources.settings.host;
         if self.mode(Port::Client) != Mode::Off && self.tls.iter().any(|tls| tls.chain().lacks_name(host)) {
             warnings.push(format!(
@@ -91,6 +111,11 @@ impl Loaded {
         }
         let Sources { settings, access, ca, client_ca, .. } = &self.sources;
         let others = [
+            (
+                self.mode(Port::Client) != Mode::Off
+                    && self.tls.iter().any(|tls| refusal::is_ed25519(tls.chain())),
+                "tls.key: the Python client can't connect to a node with an Ed25519 key; use RSA or ECDSA for it",
+            ),
             (
                 access.is_some() && self.admits_everybody(),
                 "auth.file: the user anonymous is an admin, so everybody may do everything",
@@ -137,6 +162,9 @@ impl Loaded {
         let (before, after) = (&old.sources, &self.sources);
         if after.cert != before.cert || old.date_problem(now_s).is_none() {
             self.check_dates(now_s)?;
+        }
+        if old.check_for_clients().is_ok() {
+            self.check_for_clients()?;
         }
         for port in Port::ALL {
             if self.mode(port) == Mode::Off && old.mode(port) > Mode::Accept {
@@ -196,9 +224,10 @@ impl Loaded {
         };
         match link.side {
             Side::Dialed { node, .. } => self.dialer().ok_or("tls.peers is off")?.verify(chain, node, now_s),
-            Side::Accepted { .. } if port == Port::Peer && self.node_of(link).is_none() => {
-                Err(format!("the certificate doesn't name one node of this cluster, but {:?}", link.names))
-            }
+            Side::Accepted { .. } if port == Port::Peer && self.node_of(link).is_none() => Err(format!(
+                "the certificate doesn't name one node of this cluster, but {}",
+                link.names.join(", ")
+            )),
             // The client may have a certificate, which only a new handshake can show.
             Side::Accepted { was_asked: false, .. } if self.acceptor(port)?.asks() => {
                 Err("clients are now asked for a certificate".to_owned())

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use serde::Deserialize;
+use textfile::toml_file::{self, List};
 
 use crate::identity::{HASH_PREFIX, check_name, hash_of_token};
 
@@ -23,6 +24,8 @@ pub struct User {
     /// Its name in the access file.
     pub name: Arc<str>,
     pub(crate) roles: Vec<Arc<Role>>,
+    /// The names of `roles`, in the same order.
+    role_names: Vec<String>,
     tokens: Vec<String>,
 }
 
@@ -31,6 +34,17 @@ pub(crate) enum Role {
     Admin,
     Monitor,
     Keys { read: Prefixes, write: Prefixes },
+}
+
+/// A role of a user. The built-in roles have no prefixes.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Grant<'a> {
+    /// The name of the role.
+    pub name: &'a str,
+    /// The prefixes that it may read.
+    pub read: &'a [String],
+    /// The prefixes that it may read and write.
+    pub write: &'a [String],
 }
 
 /// Something that a user may be allowed to do.
@@ -50,7 +64,13 @@ pub enum Right<'a> {
 
 impl User {
     fn admin(name: &str) -> Arc<User> {
-        Arc::new(User { name: name.into(), roles: vec![Arc::new(Role::Admin)], tokens: Vec::new() })
+        let roles = vec![Arc::new(Role::Admin)];
+        Arc::new(User { name: name.into(), roles, role_names: vec![ADMIN.to_owned()], tokens: Vec::new() })
+    }
+
+    /// The user's roles.
+    pub fn grants(&self) -> impl Iterator<Item = Grant<'_>> {
+        self.role_names.iter().zip(&self.roles).map(|(name, role)| role.grant(name))
     }
 
     /// Whether one of the user's roles grants a right.
@@ -67,6 +87,15 @@ impl User {
     /// Whether this is the user of calls without credentials.
     pub fn is_anonymous(&self) -> bool {
         &*self.name == ANONYMOUS
+    }
+}
+
+impl Role {
+    fn grant<'a>(&'a self, name: &'a str) -> Grant<'a> {
+        match self {
+            Role::Admin | Role::Monitor => Grant { name, read: &[], write: &[] },
+            Role::Keys { read, write } => Grant { name, read: &read.0, write: &write.0 },
+        }
     }
 }
 
@@ -97,16 +126,16 @@ struct AccessFile {
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct RoleEntry {
-    read: Vec<String>,
-    write: Vec<String>,
+    read: List,
+    write: List,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct UserEntry {
-    roles: Vec<String>,
-    /// The parser's message about a wrong type would quote the value, which may be a token.
-    tokens: Option<toml::Value>,
+    roles: List,
+    #[serde(default)]
+    tokens: List,
 }
 
 /// All users of a node.
@@ -125,14 +154,7 @@ impl Policy {
 
     /// Parses an access file.
     pub(crate) fn parse(text: &str) -> Result<Policy, String> {
-        let file: AccessFile = toml::from_str(text).map_err(|error: toml::de::Error| {
-            let before = text.bytes().take(error.span().map_or(0, |span| span.start));
-            format!(
-                "line {}: {}",
-                before.filter(|byte| *byte == b'\n').count() + 1,
-                error.message().escape_debug()
-            )
-        })?;
+        let file: AccessFile = toml_file::parse(text).map_err(|error| error.to_string())?;
         if file.users.is_empty() {
             return Err("lists no user".to_owned());
         }
@@ -140,7 +162,7 @@ impl Policy {
         let roles = built_in.map(|(name, role)| (name.to_owned(), Arc::new(role))).into();
         let mut policy = Policy { roles, ..Policy::default() };
         for (name, RoleEntry { read, write }) in file.roles {
-            let role = Role::Keys { read: Prefixes::new(read), write: Prefixes::new(write) };
+            let role = Role::Keys { read: Prefixes::new(read.0), write: Prefixes::new(write.0) };
             if policy.roles.insert(name.clone(), Arc::new(role)).is_some() {
                 return Err(format!("the role {name} is built in, and can't be redefined"));
             }
@@ -154,11 +176,11 @@ impl Policy {
     fn add_user(&mut self, name: &str, entry: UserEntry) -> Result<(), String> {
         check_name(name)?;
         let role = |role: &String| self.roles.get(role).cloned().ok_or(format!("there is no role {role:?}"));
-        let roles = entry.roles.iter().map(role).collect::<Result<_, _>>()?;
-        let tokens = entry.tokens.as_ref().map_or(Some(Vec::new()), hashes);
+        let roles = entry.roles.0.iter().map(role).collect::<Result<_, _>>()?;
+        let tokens: Option<_> = entry.tokens.0.iter().map(|text| hash(text)).collect();
         let tokens =
             tokens.ok_or("tokens must be a list of hashes from `kvctl token create`: [\"sha256:…\"]")?;
-        let user = Arc::new(User { name: name.into(), roles, tokens });
+        let user = Arc::new(User { name: name.into(), roles, role_names: entry.roles.0, tokens });
         for hash in &user.tokens {
             if let Some(other) = self.by_token_hash.insert(hash.clone(), user.clone()) {
                 return Err(format!("one of its tokens is already listed for {}", other.name));
@@ -191,19 +213,24 @@ impl Policy {
         if self.by_token_hash.len() == known { Err("holds no token".to_owned()) } else { Ok(()) }
     }
 
+    /// The roles that have a prefix with `*`, which was probably meant as a wildcard.
+    pub(crate) fn roles_with_star(&self) -> impl Iterator<Item = &str> {
+        let grants = self.roles.iter().map(|(name, role)| role.grant(name));
+        grants
+            .filter(|it| it.read.iter().chain(it.write).any(|prefix| prefix.contains('*')))
+            .map(|it| it.name)
+    }
+
     /// Returns the users and the roles that differ between two policies.
     pub(crate) fn changes<'a>(&'a self, other: &'a Policy) -> [BTreeSet<&'a String>; 2] {
         [differing(&self.users, &other.users), differing(&self.roles, &other.roles)]
     }
 }
 
-fn hashes(list: &toml::Value) -> Option<Vec<String>> {
-    let hash = |value: &toml::Value| {
-        let hash = value.as_str()?.to_ascii_lowercase();
-        let digits = hash.strip_prefix(HASH_PREFIX)?;
-        (digits.len() == 64 && digits.bytes().all(|digit| digit.is_ascii_hexdigit())).then_some(hash)
-    };
-    list.as_array()?.iter().map(hash).collect()
+fn hash(text: &str) -> Option<String> {
+    let hash = text.to_ascii_lowercase();
+    let digits = hash.strip_prefix(HASH_PREFIX)?;
+    (digits.len() == 64 && digits.bytes().all(|digit| digit.is_ascii_hexdigit())).then_some(hash)
 }
 
 fn differing<'a, T: Eq>(a: &'a BTreeMap<String, T>, b: &'a BTreeMap<String, T>) -> BTreeSet<&'a String> {
@@ -239,6 +266,7 @@ mod tests {
             ("[users.a]\nroles = []\ntokens = [\"secret\"]", "list of hashes"),
             ("[users.a]\nroles = []\ntokens = \"secret\"", "list of hashes"),
             ("[users.a]\nroles = []\ntokens = [\"secret", "line 3"),
+            ("[users.a]\nroles = [“admin”]", "use plain quotes"),
             ("[roles.admin]\n[users.a]\nroles = []", "built in"),
             (&format!("[users.a]\n{listed}\n[users.b]\n{listed}"), "already listed for a"),
         ] {

@@ -199,5 +199,10 @@ pub fn is_set(path: &Path) -> bool {
 }
 
 fn read<T>(key: &str, path: &Path, reader: fn(&Path) -> Result<T, NotText>) -> Result<Option<T>, Invalid> {
-    is_set(path).then(|| reader(path)).transpose().map_err(|error| invalid_file(key, path, error))
+    is_set(path).then(|| reader(path)).transpose().map_err(|error| match std::env::current_dir() {
+        Ok(here) if path.is_relative() && !path.exists() => {
+            invalid_file(key, path, format_args!("{error}; the current directory is {}", here.display()))
+        }
+        Ok(_) | Err(_) => invalid_file(key, path, error),
+    })
 }

@@ -6,12 +6,14 @@ use std::{fs, io};
 
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use tokio::io::{AsyncReadExt as _, duplex};
+use tokio_rustls::rustls::pki_types::UnixTime;
 
 use crate::caller::{Caller, Credentials, Denied};
+use crate::certificate::Certificates;
 use crate::link::{Link, Served, Side, Stream};
 use crate::loaded::Loaded;
 use crate::settings::{Mode, Port, Settings};
-use crate::{Security, handshake, identity};
+use crate::{Security, handshake, identity, refusal};
 
 /// The certificates of these tests are valid from 1975 to 4096.
 const NOW_S: u64 = 1_800_000_000;
@@ -242,4 +244,75 @@ async fn any_token_of_the_file_is_good_and_nothing_else() {
     node.reload().await.unwrap();
     assert_eq!(kept.check_current(), Ok(()));
     assert!(matches!(Arc::new(removed).revoked().await, Denied::NotAuthenticated(_)));
+}
+
+#[tokio::test]
+async fn a_certificate_that_clients_refuse_is_explained_and_not_reloaded() {
+    let authority = authority();
+    let mut node = Node::new(1, &authority, Mode::Off);
+    let mut certify = |edit: fn(&mut CertificateParams), key: KeyPair| {
+        let mut params = CertificateParams::new([identity::of_node("prod", 1)]).unwrap();
+        edit(&mut params);
+        node.settings.tls.cert = node.write("cert", params.signed_by(&key, &authority).unwrap().pem());
+        node.settings.tls.key = node.write("key", key.serialize_pem());
+        node.security.reload(node.settings.clone().read(), NOW_S);
+        let started = Loaded::new(node.settings.clone().read().unwrap(), NOW_S).unwrap();
+        (node.security.reload_error().unwrap_or_default(), started.warnings(NOW_S).join("\n"))
+    };
+    let (error, warnings) =
+        certify(|it| it.is_ca = IsCa::Ca(BasicConstraints::Unconstrained), KeyPair::generate().unwrap());
+    assert!(error.contains("(CA:TRUE)") && warnings == error, "{error}\n{warnings}");
+    let (error, _) = certify(
+        |it| it.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ClientAuth],
+        KeyPair::generate().unwrap(),
+    );
+    assert!(error.ends_with("lacks serverAuth"), "{error}");
+    let (error, warnings) = certify(|_| (), KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap());
+    assert!(error.is_empty() && warnings.contains("Python"), "{error}\n{warnings}");
+    assert_eq!(certify(|_| (), KeyPair::generate().unwrap()), (String::new(), String::new()));
+}
+
+#[test]
+fn only_a_signature_that_clients_verify_needs_a_supported_algorithm() {
+    let authority = authority();
+    let mut params = CertificateParams::default();
+    params.distinguished_name.push(rcgen::DnType::CommonName, "node");
+    let own = params.signed_by(&KeyPair::generate().unwrap(), &authority).unwrap();
+    // Changes the object identifier of ECDSA with SHA-256 to that with SHA-512.
+    let with_sha512 = |der: &[u8]| {
+        let mut der = der.to_vec();
+        while let Some(at) = der.windows(8).position(|it| it == b"\x2a\x86\x48\xce\x3d\x04\x03\x02") {
+            der[at + 7] = 4;
+        }
+        der.into()
+    };
+    let now = UnixTime::since_unix_epoch(std::time::Duration::from_secs(NOW_S));
+    let refusal = |chain| refusal::by_clients(&Certificates(chain), None, now);
+    assert!(refusal(vec![with_sha512(own.der())]).unwrap().contains("SHA-512"));
+    assert_eq!(refusal(vec![own.der().clone(), with_sha512(authority.der())]), None);
+}
+
+#[test]
+fn an_unusable_key_or_chain_is_explained() {
+    let authority = authority();
+    let node = Node::new(1, &authority, Mode::Require);
+    let error = || Loaded::new(node.settings.clone().read().unwrap(), NOW_S).err().unwrap().1;
+    let key = KeyPair::generate().unwrap();
+    let mut params = CertificateParams::new([identity::of_node("prod", 1)]).unwrap();
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    node.write("cert", params.self_signed(&key).unwrap().pem());
+    assert!(error().contains("tls.key doesn't belong to the first certificate"), "{}", error());
+    node.write("key", key.serialize_pem());
+    assert!(error().contains("would refuse it: the certificate is that of an authority"), "{}", error());
+    node.write("key", "-----BEGIN RSA PRIVATE KEY-----\nAQID\n-----END RSA PRIVATE KEY-----\n");
+    assert!(error().contains("RSA with 2048 to 4096 bits"), "{}", error());
+}
+
+#[tokio::test]
+async fn a_star_in_a_prefix_gets_a_warning() {
+    let node = Node::new(1, &authority(), Mode::Off);
+    node.write("access", format!("{ACCESS}[roles.a]\nread = 'a/*'\n[roles.b]\nwrite = ['b/']\n"));
+    node.reload().await.unwrap();
+    let expected = "auth.file: a prefix of the role \"a\" has a *, which is literal text and no wildcard";
+    assert_eq!(node.security.loaded().warnings(NOW_S), [expected]);
 }

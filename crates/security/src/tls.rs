@@ -2,7 +2,6 @@
 //!
 //! Sessions aren't resumed. A resumed handshake doesn't verify the certificate, so it would outlast withdrawn trust.
 
-use std::fmt::Display;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,12 +14,17 @@ use tokio_rustls::rustls::pki_types::{PrivateKeyDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 use tokio_rustls::rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
-use tokio_rustls::rustls::{ClientConfig, Error, RootCertStore, ServerConfig};
+use tokio_rustls::rustls::{ClientConfig, Error, InconsistentKeys, RootCertStore, ServerConfig};
 
 use crate::certificate::Certificates;
 use crate::identity;
+use crate::refusal::{self, explain};
 use crate::settings::{Invalid, Mode, Port, Sources, invalid_file};
 
+const BAD_KEY: &str =
+    "the private key is damaged, or isn't RSA with 2048 to 4096 bits, ECDSA on P-256 or P-384, or Ed25519";
+const OTHER_KEY: &str =
+    "can't be used with its key: tls.key doesn't belong to the first certificate in the file";
 const HAS_VERSIONS: &str = "the provider supports the default versions of TLS";
 const HAS_ROOTS: &str = "there is an authority, and no revocation list";
 
@@ -28,6 +32,8 @@ const HAS_ROOTS: &str = "there is an authority, and no revocation list";
 pub(crate) struct Tls {
     /// The certificates of each file, by its configuration key. The node's own chain comes first.
     pub(crate) files: Vec<(&'static str, Certificates)>,
+    /// The reason why clients refuse the node's certificate, apart from its dates and names.
+    pub(crate) client_refusal: Option<String>,
     client: Acceptor,
     http: Acceptor,
     /// Both sides of connections between nodes; `None` while they are off.
@@ -53,11 +59,19 @@ impl Tls {
         let (settings, paths) = (&sources.settings, &sources.settings.tls);
         let bad_cert = |reason: String| invalid_file("tls.cert", &paths.cert, reason);
         let chain = Certificates::parse(cert).map_err(bad_cert)?;
-        let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| {
-            invalid_file("tls.key", &paths.key, "the private key is incomplete, damaged, or has a password")
+        let key = PrivateKeyDer::from_pem_slice(key).ok();
+        let key = key.and_then(|key| provider().key_provider.load_private_key(key).ok());
+        let own = CertifiedKey::new(
+            chain.0.clone(),
+            key.ok_or_else(|| invalid_file("tls.key", &paths.key, BAD_KEY))?,
+        );
+        own.keys_match().map_err(|error| match error {
+            Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => bad_cert(OTHER_KEY.to_owned()),
+            error => bad_cert(explain(&error)),
         })?;
-        let own = CertifiedKey::from_der(chain.0.clone(), key, &provider());
-        let own = Arc::new(SingleCertAndKey::from(own.map_err(|error| bad_cert(explained(error)))?));
+        let own = Arc::new(SingleCertAndKey::from(own));
+        // The dates have a check of their own.
+        let valid_s = chain.validity().map_or(now_s, |it| now_s.max(it.not_before_s).min(it.not_after_s));
 
         let mut files = vec![("tls.cert", chain)];
         let mut roots = |key, path: &Path, pem: &Option<Vec<u8>>| {
@@ -78,8 +92,12 @@ impl Tls {
             (acceptor, Dialer::new(&own, roots, &settings.cluster_name))
         });
         let client = Acceptor::new(&own, client, &["h2"]);
-        let tls = Tls { files, client, http: Acceptor::new(&own, http, &[]), peers };
-        tls.check_own(settings.node, now_s).map_err(bad_cert)?;
+        let serves_clients = [Port::Client, Port::Http].iter().any(|port| paths.mode(*port) != Mode::Off);
+        let trusted = files.iter().find(|(key, _)| *key == "tls.ca").map(|(_, certificates)| certificates);
+        let client_refusal =
+            refusal::by_clients(&files[0].1, trusted, time(valid_s)).filter(|_| serves_clients);
+        let tls = Tls { files, client_refusal, client, http: Acceptor::new(&own, http, &[]), peers };
+        tls.check_own(settings.node, valid_s).map_err(bad_cert)?;
         Ok(Some(tls))
     }
 
@@ -95,11 +113,10 @@ impl Tls {
         }
     }
 
-    /// Checks that nodes with the same authorities accept this one. The dates have a check of their own.
-    fn check_own(&self, node: u32, now_s: u64) -> Result<(), String> {
+    /// Checks that nodes with the same authorities accept this one.
+    fn check_own(&self, node: u32, time_s: u64) -> Result<(), String> {
         let Some((acceptor, dialer)) = &self.peers else { return Ok(()) };
         let chain = self.chain();
-        let time_s = chain.validity().map_or(now_s, |it| now_s.max(it.not_before_s).min(it.not_after_s));
         let verified = dialer.verify(chain, node, time_s).and_then(|()| acceptor.verify(chain, time_s));
         verified.map_err(|reason| format!("nodes that trust tls.ca would refuse it: {reason}"))
     }
@@ -130,7 +147,7 @@ impl Acceptor {
                 .verifier
                 .verify_client_cert(first, rest, time(now_s))
                 .map(drop)
-                .map_err(|e| e.to_string()),
+                .map_err(|error| explain(&error)),
         }
     }
 
@@ -162,12 +179,13 @@ impl Dialer {
         let is_named = identity::node_in(&names, &self.cluster) == Some(node);
         let Some((first, rest)) = chain.0.split_first().filter(|_| is_named) else {
             return Err(format!(
-                "the certificate must name {} and no other node, but has {names:?}",
-                name.to_str()
+                "the certificate must name {} and no other node, but has {}",
+                name.to_str(),
+                if names.is_empty() { "no DNS name".to_owned() } else { names.join(", ") }
             ));
         };
         let verified = self.verifier.verify_server_cert(first, rest, &name, &[], time(now_s));
-        verified.map(drop).map_err(|error| error.to_string())
+        verified.map(drop).map_err(|error| explain(&error))
     }
 }
 
@@ -194,31 +212,4 @@ fn verifier(roots: Option<Arc<RootCertStore>>, is_mandatory: bool) -> Arc<dyn Cl
     let Some(roots) = roots else { return WebPkiClientVerifier::no_client_auth() };
     let builder = WebPkiClientVerifier::builder_with_provider(roots, provider());
     if is_mandatory { builder } else { builder.allow_unauthenticated() }.build().expect(HAS_ROOTS)
-}
-
-/// Explains an error about the node's certificate and key. The library has no variants for these causes.
-fn explained(error: impl Display) -> String {
-    let error = error.to_string();
-    if error.contains("UnsupportedCertVersion") {
-        return "is a certificate of X.509 version 1; `openssl req -x509` makes one of version 3".to_string();
-    }
-    if error.contains("failed to parse private key") {
-        return "has a key of a kind that isn't supported; RSA, ECDSA on P-256 or P-384, and Ed25519 are"
-            .to_string();
-    }
-    format!("can't be used with its key: {error}")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn certificates_that_are_not_supported_are_explained() {
-        // The errors of rustls for a certificate of version 1, and for a key on P-521.
-        let version = explained("invalid peer certificate: Other(OtherError(UnsupportedCertVersion))");
-        assert!(version.contains("X.509 version 1"), "{version}");
-        let curve = explained("unexpected error: failed to parse private key as RSA, ECDSA, or EdDSA");
-        assert!(curve.contains("P-256 or P-384"), "{curve}");
-    }
 }

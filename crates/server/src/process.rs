@@ -20,7 +20,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 
 use crate::config::layers::{Layers, Origin};
 use crate::config::program::Program;
-use crate::config::{Config, ConfigError};
+use crate::config::{Config, ConfigError, addresses};
 use crate::exit::Exit;
 use crate::log_output::LogOutput;
 use crate::ports::connections::raise_descriptors;
@@ -107,7 +107,7 @@ fn warnings_of(program: Program, config: &Config) -> Result<Vec<String>, (String
     config.check_reachable()?;
     security.check_dates(now_s())?;
     config.consul.token().map_err(|error| ("consul.token_file".to_owned(), error.to_string()))?;
-    Ok([config.warnings_of(program), security.warnings(now_s())].concat())
+    Ok([addresses::warnings(config), config.warnings_of(program), security.warnings(now_s())].concat())
 }
 
 fn load_security(config: &Config) -> Result<Loaded, Invalid> {
@@ -217,13 +217,18 @@ fn log_filter(value: &str) -> Option<Targets> {
     Some(given.clone().with_targets(implied).with_targets(given.iter()))
 }
 
+/// Returns the value of an environment variable. An empty one counts as not set.
+fn set_variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
 /// Runs `serve` in a runtime with one thread, and logs to stderr.
 fn with_log(program: Program, serve: impl AsyncFnOnce(&LogOutput) -> Result<(), Box<dyn Error>>) -> ExitCode {
     let variable = program.variable("LOG");
-    let wanted = std::env::var(&variable).unwrap_or_else(|_| "info".to_string());
+    let wanted = set_variable(&variable).unwrap_or_else(|| "info".to_string());
     let filter = log_filter(&wanted);
     let is_valid = filter.is_some();
-    let colours = io::stderr().is_terminal();
+    let colours = io::stderr().is_terminal() && set_variable("NO_COLOR").is_none();
     let started = LogOutput::start(io::stderr())
         .and_then(|log| Ok((log, tokio::runtime::Builder::new_current_thread().enable_all().build()?)));
     let (mut log, runtime) = match started {
@@ -312,7 +317,9 @@ async fn serve_until_told<Stop: Future<Output = ()>, E: Error + 'static>(
     if let Err((key, reason)) = config.check_reachable() {
         tracing::warn!("{key}: {reason}");
     }
-    config.warnings_of(flags.program()).iter().for_each(|warning| tracing::warn!("{warning}"));
+    for warning in [addresses::warnings(&config), config.warnings_of(flags.program())].concat() {
+        tracing::warn!("{warning}");
+    }
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let triggers = Triggers { reread: reread(file, flags), signal: on_hangup()? };

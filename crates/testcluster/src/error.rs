@@ -135,10 +135,10 @@ impl Replay {
 /// Returns the seed in the environment, or else the requested one, or else a random one.
 pub(crate) fn seed(requested: Option<u64>) -> Result<u64, Error> {
     match std::env::var(SEED_VARIABLE) {
-        Ok(text) => {
+        Ok(text) if !text.is_empty() => {
             text.parse().map_err(|_| Error::Invalid(format!("{SEED_VARIABLE}={text}: that isn't a number")))
         }
-        Err(_) => Ok(requested.unwrap_or_else(rand::random)),
+        Ok(_) | Err(_) => Ok(requested.unwrap_or_else(rand::random)),
     }
 }
 

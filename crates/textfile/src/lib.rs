@@ -6,11 +6,15 @@
 //! file, a spreadsheet or a database), the error names the format and, if there is one, a command that
 //! converts it.
 //!
-//! [`Record`] is a key with its value, as it stands in files of JSON Lines. [`units`] parses durations and sizes.
+//! [`Record`] is a key with its value, as it stands in files of JSON Lines. [`units`] parses durations and sizes,
+//! [`read_pem`] certificates and keys, and `toml_file` configuration files.
 
 mod encoding;
+mod pem;
 mod reader;
 mod record;
+#[cfg(feature = "toml")]
+pub mod toml_file;
 pub mod units;
 
 use std::fmt;
@@ -19,6 +23,7 @@ use std::io::{self, Read as _};
 use std::path::Path;
 
 pub use encoding::{Encoding, recognise};
+pub use pem::read_pem;
 pub use reader::TextReader;
 pub use record::Record;
 
@@ -78,32 +83,14 @@ pub fn read_lossy(path: &Path) -> Result<String, NotText> {
     Ok(String::from_utf8_lossy(&decode(read_bytes(path)?)?).into_owned())
 }
 
-/// Reads a whole PEM file. Its comments can have any encoding, so the bytes are only changed as in
-/// [`decode`].
-///
-/// # Errors
-/// The same as [`read`], and if the file has no `what` block, such as `CERTIFICATE` or `PRIVATE KEY`.
-pub fn read_pem(path: &Path, what: &str) -> Result<Vec<u8>, NotText> {
-    let bytes = read_bytes(path)?;
-    // The beginning of a DER structure: a SEQUENCE with a length of two bytes.
-    if bytes.starts_with(&[0x30, 0x82]) {
-        let reason = format!("holds no {what} as PEM but DER or PKCS #12; `openssl` converts it");
-        return Err(NotText::new(reason, None));
-    }
-    let pem = decode(bytes)?;
-    let begins = |line: &[u8]| {
-        let line = String::from_utf8_lossy(line);
-        line.starts_with("-----BEGIN ") && line.contains(what)
-    };
-    if pem.split(|byte| matches!(byte, b'\n' | b'\r')).any(begins) {
-        return Ok(pem);
-    }
-    Err(NotText::new(format!("holds no {what} as PEM"), None))
-}
-
 fn read_bytes(path: &Path) -> Result<Vec<u8>, NotText> {
     let mut bytes = Vec::new();
-    File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    let file = File::open(path).map_err(|error| {
+        let advice =
+            if path.starts_with("~") { "; ~ isn't replaced here, so write the whole path" } else { "" };
+        NotText::new(format!("{error}{advice}"), None)
+    })?;
+    file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
         let reason = format!("has more than {} MiB, too much for this kind of file", FILE_BYTES_MAX >> 20);
         return Err(NotText::new(reason, None));
@@ -181,22 +168,6 @@ mod tests {
         let refusal = text(b"a\nZ\xfcrich\n".to_vec()).unwrap_err();
         assert_eq!(refusal.reason, "isn't UTF-8 in line 2, perhaps Windows-1252");
         assert!(refusal.to_string().ends_with("`iconv -f WINDOWS-1252 -t UTF-8 FILE` prints it as text"));
-    }
-
-    #[test]
-    fn a_pem_file_may_have_a_mark_and_comments_and_must_hold_what_is_wanted() {
-        let directory = tempfile::tempdir().unwrap();
-        let path = directory.path().join("ca.pem");
-        let read = |bytes: &[u8]| {
-            std::fs::write(&path, bytes).unwrap();
-            read_pem(&path, "CERTIFICATE").map_err(|error| error.reason)
-        };
-        let block = "-----BEGIN CERTIFICATE-----\r\nAA==\r\n-----END CERTIFICATE-----\r\n";
-        assert_eq!(read(format!("\u{feff}{block}").as_bytes()), Ok(block.as_bytes().to_vec()));
-        let commented = [b"CN = Z\xfcrich\n", block.as_bytes()].concat();
-        assert_eq!(read(&commented), Ok(commented.clone()));
-        assert_eq!(read(b"nothing"), Err("holds no CERTIFICATE as PEM".to_owned()));
-        assert!(read(&[0x30, 0x82, 1, 0]).unwrap_err().contains("DER"));
     }
 
     #[test]

@@ -16,13 +16,13 @@ mod run;
 mod tasks;
 mod traces;
 
-use std::io::{self, IsTerminal as _};
+use std::io;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use cmdline::failure::{Exit, Failure};
-use cmdline::output;
 use cmdline::settings::{self, Flags};
+use cmdline::{output, variables};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Monitors a Synod cluster from outside
@@ -55,8 +55,8 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    let cli = Cli::parse();
-    let has_color = io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
+    let cli: Cli = variables::parse_command_line();
+    let has_color = variables::log_has_color();
     tracing_subscriber::fmt()
         .with_writer(io::stderr)
         .with_ansi(has_color)

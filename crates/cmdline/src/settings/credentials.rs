@@ -54,8 +54,27 @@ impl AccessFiles {
         self.or(AccessFiles { cacert: Some(cacert), cert, key, token_file: None })
     }
 
-    /// Reads the files.
+    /// Reads the files. Clients read them again for each new connection, so they can be renewed while a program runs.
     pub fn read(&self) -> Result<Access, Failure> {
+        let access = self.read_once()?;
+        access.check().map_err(|error| {
+            let place = self.cert.iter().chain(&self.key).map(|path| files::shown(path)).collect::<Vec<_>>();
+            Failure::usage(error.message).at(if place.is_empty() {
+                "TLS".to_owned()
+            } else {
+                place.join(" and ")
+            })
+        })?;
+        // A pipe can be read only once.
+        let mut paths = [&self.cacert, &self.cert, &self.key, &self.token_file].into_iter().flatten();
+        if access == Access::default() || !paths.all(|path| path.is_file()) {
+            return Ok(access);
+        }
+        let files = self.clone();
+        Ok(access.renewed_by(move || files.read_once().ok()))
+    }
+
+    fn read_once(&self) -> Result<Access, Failure> {
         let identity = match (&self.cert, &self.key) {
             (Some(cert), Some(key)) => {
                 Some(Identity { cert: pem(cert, "CERTIFICATE")?, key: pem(key, "PRIVATE KEY")? })
@@ -72,9 +91,7 @@ impl AccessFiles {
             }
         };
         let token = self.token_file.as_deref().map(token).transpose()?;
-        let access = Access { tls, token, dialer: None };
-        access.check().map_err(|error| Failure::usage(error.message).at("TLS"))?;
-        Ok(access)
+        Ok(Access { tls, token, dialer: None })
     }
 }
 

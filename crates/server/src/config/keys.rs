@@ -241,12 +241,16 @@ impl<T> Key<T> {
                 let number = u64::try_from(*number).map_err(|_| format!("{number} is negative"))?;
                 self.bounded(number)
             }
+            (Kind::Count, toml::Value::String(text)) if let Ok(number) = text.trim().parse() => {
+                self.parse(&toml::Value::Integer(number))
+            }
             (Kind::Count, _) => Err(expected("a whole number")),
             (Kind::Size, toml::Value::String(text)) => self.bounded(parse_size(text)?),
             (Kind::Size, _) => Err(expected("a size in quotes with a unit, like \"64MiB\"")),
             (Kind::Time, toml::Value::String(text)) => self.bounded(parse_time(text)?),
             (Kind::Time, _) => Err(expected("a duration in quotes with a unit, like \"100ms\"")),
             (Kind::Flag, toml::Value::Boolean(flag)) => Ok(Value::Flag(*flag)),
+            (Kind::Flag, toml::Value::String(text)) if let Ok(flag) = text.parse() => Ok(Value::Flag(flag)),
             (Kind::Flag, _) => Err(expected("true or false")),
             (Kind::Path, toml::Value::String(text)) if text.is_empty() => Err("is empty".to_string()),
             (Kind::Path, toml::Value::String(text)) => Ok(Value::Text(text.clone())),
@@ -260,7 +264,10 @@ impl<T> Key<T> {
             }
             (Kind::Mode, _) => Err("expected \"off\", \"accept\", \"dial\" or \"require\"".to_string()),
             (Kind::Endpoint, toml::Value::String(text)) if text.is_empty() => Ok(Value::Text(String::new())),
-            (Kind::Address | Kind::Endpoint, toml::Value::String(text)) => address(text),
+            (Kind::Endpoint, toml::Value::String(text)) => {
+                address(text.strip_prefix("http://").map_or(text, |bare| bare.trim_end_matches('/')))
+            }
+            (Kind::Address, toml::Value::String(text)) => address(text),
             (Kind::Address | Kind::Endpoint, _) => {
                 Err(expected("an address in quotes, like \"127.0.0.1:7000\""))
             }
@@ -272,12 +279,7 @@ impl<T> Key<T> {
     /// # Errors
     /// Says what is wrong with the value.
     pub fn parse_word(&self, word: &str) -> Result<Value, String> {
-        let raw = match self.kind {
-            Kind::Count => word.parse().ok().map(toml::Value::Integer),
-            Kind::Flag => word.parse().ok().map(toml::Value::Boolean),
-            _ => None,
-        };
-        self.parse(&raw.unwrap_or_else(|| toml::Value::String(word.to_string())))
+        self.parse(&toml::Value::String(word.to_string()))
     }
 
     fn bounded(&self, number: u64) -> Result<Value, String> {

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::Path;
 
-use super::keys::{Key, NODE_KEYS, Value};
+use textfile::toml_file;
+
+use super::keys::{Key, Kind, NODE_KEYS, Value};
 use super::program::Program;
 use super::{Config, ConfigError, NodeEntry};
 
@@ -71,38 +73,48 @@ impl Layers {
     /// # Errors
     /// If it isn't TOML.
     pub fn text(&mut self, text: &str, origin: Origin) -> Result<(), ConfigError> {
-        let table: toml::Table = text
-            .parse()
-            .map_err(|e: toml::de::Error| ConfigError::new(origin.clone(), "", e.to_string().trim_end()))?;
-        self.flatten("", toml::Value::Table(table), &origin);
+        let table = toml_file::parse(text)
+            .map_err(|error| ConfigError::new(origin.clone(), "", error.to_string()))?;
+        let mut own = Layers::of(self.program);
+        own.flatten("", toml::Value::Table(table), &origin)?;
+        self.add(own);
         Ok(())
     }
 
-    fn flatten(&mut self, prefix: &str, value: toml::Value, origin: &Origin) {
+    fn flatten(&mut self, prefix: &str, value: toml::Value, origin: &Origin) -> Result<(), ConfigError> {
         let join = |name: &str| if prefix.is_empty() { name.to_string() } else { format!("{prefix}.{name}") };
         match value {
             toml::Value::Table(table) if prefix.is_empty() || !table.is_empty() => {
-                table.into_iter().for_each(|(name, value)| self.flatten(&join(&name), value, origin));
+                for (name, value) in table {
+                    let key = join(&name.replace('-', "_"));
+                    if name.contains('_') && self.settings.contains_key(&key) {
+                        return Err(ConfigError::new(origin.clone(), &key, "is set twice, once with dashes"));
+                    }
+                    self.flatten(&key, value, origin)?;
+                }
             }
             toml::Value::Array(entries) if prefix == "nodes" => {
-                let numbered = entries.into_iter().enumerate();
-                numbered.for_each(|(index, entry)| self.flatten(&join(&index.to_string()), entry, origin));
+                for (index, entry) in entries.into_iter().enumerate() {
+                    self.flatten(&join(&index.to_string()), entry, origin)?;
+                }
             }
             toml::Value::Table(_) if is_section(self.program, prefix) => {}
             value => {
                 self.settings.insert(prefix.to_string(), (origin.clone(), Raw::Toml(value)));
             }
         }
+        Ok(())
     }
 
     /// Adds the settings among environment variables: `KVSERVER_LIMITS__BATCH` is `limits.batch`. An unknown
-    /// name without `__` is ignored, since container platforms set such names for services.
+    /// name without `__` is ignored, since container platforms set such names for services. An empty
+    /// variable counts as not set.
     pub fn environment(&mut self, variables: impl IntoIterator<Item = (String, String)>) {
         let prefix = self.program.variable("");
         for (name, value) in variables {
             let Some(rest) = name.strip_prefix(&prefix) else { continue };
             let key = rest.to_lowercase().replace("__", ".");
-            if key.contains('.') || is_key(self.program, &key) {
+            if !value.is_empty() && (key.contains('.') || is_key(self.program, &key)) {
                 self.settings.insert(key, (Origin::Environment(name), Raw::Word(value)));
             }
         }
@@ -147,8 +159,8 @@ impl Layers {
         let mut nodes: BTreeMap<usize, NodeEntry> = BTreeMap::new();
         for (name, (origin, raw)) in self.settings {
             let result = match node_key(&name) {
-                Some((index, field)) => set(NODE_KEYS, field, nodes.entry(index).or_default(), &raw),
-                None => set(self.program.keys(), &name, &mut config, &raw),
+                Some((index, field)) => set(NODE_KEYS, field, nodes.entry(index).or_default(), &raw, &origin),
+                None => set(self.program.keys(), &name, &mut config, &raw, &origin),
             };
             let result = result.unwrap_or_else(|| Err(unknown(self.program, &name)));
             result.map_err(|reason| ConfigError::new(origin, &name, reason))?;
@@ -164,13 +176,20 @@ fn set<T: 'static>(
     field: &str,
     owner: &mut T,
     raw: &Raw,
+    origin: &Origin,
 ) -> Option<Result<(), String>> {
     let key = keys.into_iter().find(|key| key.name == field)?;
     let value: Result<Value, String> = match raw {
         Raw::Toml(value) => key.parse(value),
         Raw::Word(word) => key.parse_word(word),
     };
-    Some(value.map(|value| (key.set)(owner, value)))
+    let located = value.map(|value| match (value, origin) {
+        (Value::Text(path), Origin::File(file)) if key.kind == Kind::File => {
+            Value::Text(toml_file::locate(Path::new(&path), Path::new(file)).display().to_string())
+        }
+        (value, _) => value,
+    });
+    Some(located.map(|value| (key.set)(owner, value)))
 }
 
 /// Splits a name like `nodes.2.client` into its index and its field: (2, `client`).

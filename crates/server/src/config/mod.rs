@@ -1,6 +1,7 @@
 //! The configuration of a node: its settings, their sources, and their validation before the node starts.
 //! Flags override the environment, which overrides the file, which overrides the defaults.
 
+pub(crate) mod addresses;
 pub mod keys;
 pub mod layers;
 mod memory;
@@ -418,6 +419,8 @@ impl Config {
             "# A node of a Synod cluster. Every key but node, data_dir and [[nodes]] may be left out.\n",
         );
         let mut section = "";
+        let mut implied = Config { listen: Listen::default(), ..self.clone() };
+        implied.fill_listen();
         for key in program.keys() {
             let (of, name) = key.name.split_once('.').unwrap_or(("", key.name));
             if of != section {
@@ -426,9 +429,9 @@ impl Config {
                 section = of;
             }
             let value = (key.get)(self);
-            // An address that isn't set has no valid spelling.
-            let is_unset = key.kind == keys::Kind::Address && key.show(&value).is_empty();
-            let comment = if is_unset { "# " } else { "" };
+            // An address that follows from `node` stays a comment, so that a copy of the file serves another node.
+            let is_implied = key.kind == keys::Kind::Address && value == (key.get)(&implied);
+            let comment = if is_implied { "# " } else { "" };
             let _infallible =
                 writeln!(text, "{comment}{name} = {} # {}", key.show_toml(&value), program.describe(key));
         }

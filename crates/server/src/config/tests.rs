@@ -54,6 +54,45 @@ fn every_key_is_read_from_the_printed_default() {
 }
 
 #[test]
+fn a_copy_of_the_printed_default_serves_another_node() {
+    let config = read(&Config::example().to_toml().replace("\nnode = 1", "\nnode = 2")).unwrap();
+    let Listen { client, peer, http } = config.listen;
+    assert_eq!([client, peer, http], ["127.0.0.1:7102", "127.0.0.1:7202", "127.0.0.1:7302"]);
+    let mut open = Config::example();
+    open.listen.peer = "0.0.0.0:7201".to_string();
+    assert_eq!(read(&open.to_toml()), Ok(open));
+}
+
+#[test]
+fn the_file_has_the_forms_of_other_files() {
+    let config = read(&with("cluster-name = 'a'\nshards = '8'\nconsul.address = 'http://c:1/'")).unwrap();
+    assert_eq!((&*config.cluster_name, config.shards, &*config.consul.address), ("a", 8, "c:1"));
+    assert_eq!(refusal(&with("data-dir = 'b'")), "node.toml: data_dir: is set twice, once with dashes");
+    assert!(refusal(&with("zone = “a”")).ends_with("use plain quotes and spaces"));
+}
+
+#[test]
+fn only_the_paths_of_the_file_begin_at_the_file() {
+    let directory = tempfile::tempdir().unwrap();
+    let beside = |name: &str| directory.path().join(name);
+    fs::write(beside("users"), "").unwrap();
+    fs::write(beside("node.toml"), section("[auth]\nfile = 'users'")).unwrap();
+    let mut layers = Layers::default();
+    layers.file(&beside("node.toml")).unwrap();
+    layers.flags(["--auth.token-file=users".to_string()]).unwrap();
+    let config = Config::from_layers(layers, &origin()).unwrap();
+    assert_eq!(config.auth, Auth { file: beside("users"), token_file: "users".into() });
+    let (_, reason) = config.security().read().err().unwrap();
+    assert!(reason.contains("the current directory is /"), "{reason}");
+}
+
+#[test]
+fn an_empty_variable_counts_as_not_set() {
+    let empty = [("KVSERVER_LIMITS__PIPELINE", ""), ("KVSERVER_DATA_DIR", ""), ("KVSERVER_LISTEN__PEER", "")];
+    assert_eq!(layered(&empty, &[]).unwrap(), layered(&[], &[]).unwrap());
+}
+
+#[test]
 fn units_reach_the_limits() {
     let text = section(
         "[limits]\nbatch = \"2MiB\"\n[timing]\nheartbeat = \"20ms\"\nleases = false\n[faults]\nenabled = true",
@@ -174,7 +213,7 @@ fn what_is_missing_is_named() {
 #[test]
 fn broken_toml_is_refused_with_its_place() {
     let refusal = refusal("node = = 1");
-    assert!(refusal.starts_with("node.toml: TOML parse error at line 1"), "{refusal}");
+    assert!(refusal.starts_with("node.toml: line 1: "), "{refusal}");
     let mut layers = Layers::default();
     let missing = layers.file(std::path::Path::new("no/such/file.toml")).unwrap_err();
     assert_eq!(missing.origin, Origin::File("no/such/file.toml".to_string()));

@@ -250,17 +250,18 @@ pub fn simulated_configs(nodes: u32, groups: u16, shards: u16) -> Vec<Config> {
 pub(crate) fn mode(requested: Option<Mode>) -> Result<Mode, Error> {
     match (requested, std::env::var(MODE_VARIABLE)) {
         (Some(mode), _) => Ok(mode),
-        (None, Ok(name)) => {
+        (None, Ok(name)) if !name.is_empty() => {
             let unknown = || Error::Invalid(format!("{MODE_VARIABLE}={name}: live, process or sim"));
             Mode::named(&name).ok_or_else(unknown)
         }
-        (None, Err(_)) => Ok(Mode::default()),
+        (None, Ok(_) | Err(_)) => Ok(Mode::default()),
     }
 }
 
 /// Returns the requested `kvserver`, or else the one in the environment, or else the one next to this test.
 fn find_binary(named: Option<&Path>) -> Result<PathBuf, Error> {
-    let from_environment = || std::env::var_os(BINARY_VARIABLE).map(PathBuf::from);
+    let from_environment =
+        || std::env::var_os(BINARY_VARIABLE).filter(|it| !it.is_empty()).map(PathBuf::from);
     // If a program was named, no other one is used.
     let looked = match named.map(Path::to_path_buf).or_else(from_environment) {
         Some(named) => vec![named],

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use client::{Access, ClientOptions};
 use cmdline::failure::Failure;
-use cmdline::files;
-use cmdline::settings::{self, AccessFiles};
+use cmdline::files::{self, toml_file};
+use cmdline::settings::{self, AccessFiles, Addresses};
 use kvstore::mirror::Side;
 use monitoring::consul::{self, Agent};
 use serde::Deserialize;
@@ -28,10 +28,11 @@ struct File {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Section {
-    endpoints: Vec<String>,
+    endpoints: Addresses,
     cacert: Option<PathBuf>,
     cert: Option<PathBuf>,
     key: Option<PathBuf>,
+    #[serde(alias = "token-file")]
     token_file: Option<PathBuf>,
 }
 
@@ -39,7 +40,9 @@ struct Section {
 #[serde(deny_unknown_fields)]
 struct ConsulSection {
     address: String,
+    #[serde(alias = "cluster-name")]
     cluster_name: String,
+    #[serde(alias = "token-file")]
     token_file: Option<PathBuf>,
 }
 
@@ -57,8 +60,6 @@ pub(crate) struct Config {
 
 struct Cluster {
     endpoints: Vec<String>,
-    files: AccessFiles,
-    /// The contents of these files at the start.
     access: Access,
 }
 
@@ -68,8 +69,7 @@ impl Config {
     }
 
     fn parse(text: &str, path: &Path) -> Result<Config, Failure> {
-        let file: File =
-            toml::from_str(text).map_err(|error| Failure::usage(error.to_string().trim_end()))?;
+        let file: File = toml_file::parse(text).map_err(|error| Failure::usage(error.to_string()))?;
         let folder = path.parent().unwrap_or(Path::new(""));
         let source = file.source.read(folder).map_err(|failure| failure.at("[source]"))?;
         let target = file.target.read(folder).map_err(|failure| failure.at("[target]"))?;
@@ -89,13 +89,12 @@ impl Config {
         })
     }
 
-    /// The options for a new connection. Reads the credentials again, since they may have been rotated.
+    /// The options for a new connection.
     pub(crate) fn options(&self, side: Side) -> ClientOptions {
-        let Cluster { endpoints, files, access } = &self.clusters[side as usize];
-        let access = files.read().unwrap_or_else(|_| access.clone());
+        let Cluster { endpoints, access } = &self.clusters[side as usize];
         ClientOptions {
             endpoints: endpoints.clone(),
-            access,
+            access: access.clone(),
             timeout: self.timeout,
             ..ClientOptions::default()
         }
@@ -104,28 +103,32 @@ impl Config {
 
 impl Section {
     fn read(self, folder: &Path) -> Result<Cluster, Failure> {
-        if self.endpoints.is_empty() {
+        let endpoints = Vec::from(self.endpoints);
+        if endpoints.is_empty() {
             return Err(Failure::usage("`endpoints` is empty"));
         }
-        if self.cert.is_some() != self.key.is_some() || (self.cert.is_some() && self.cacert.is_none()) {
+        let paths = [self.cacert, self.cert, self.key, self.token_file];
+        let [cacert, cert, key, token_file] = paths.map(|path| beside(folder, path));
+        if cert.is_some() != key.is_some() || (cert.is_some() && cacert.is_none()) {
             return Err(Failure::usage("a client certificate needs `cert`, `key` and `cacert`"));
         }
-        let paths = [self.cacert, self.cert, self.key, self.token_file];
-        let [cacert, cert, key, token_file] = paths.map(|path| path.map(|path| folder.join(path)));
         let files = AccessFiles { cacert, cert, key, token_file };
-        let endpoints: Vec<String> =
-            self.endpoints.iter().flat_map(|text| text.split(',')).map(str::to_owned).collect();
-        Ok(Cluster { endpoints: settings::addresses(&endpoints)?, access: files.read()?, files })
+        Ok(Cluster { endpoints: settings::addresses(&endpoints)?, access: files.read()? })
     }
 }
 
 impl ConsulSection {
     fn read(self, folder: &Path) -> Result<(Agent, String), Failure> {
-        let token_file = self.token_file.map(|path| folder.join(path)).unwrap_or_default();
+        let token_file = beside(folder, self.token_file).unwrap_or_default();
         let name =
             consul::name(&self.cluster_name).map_err(|why| Failure::usage(why).at("consul.cluster_name"))?;
         Ok((Agent { address: address("consul.address", &self.address)?, token_file }, name))
     }
+}
+
+/// Makes a path relative to the folder of the file. An empty path counts as not set.
+fn beside(folder: &Path, path: Option<PathBuf>) -> Option<PathBuf> {
+    path.filter(|path| path != Path::new("")).map(|path| folder.join(path))
 }
 
 fn time(key: &str, text: &str) -> Result<Duration, Failure> {
@@ -147,7 +150,7 @@ mod tests {
     #[test]
     fn a_file_from_windows_is_read_with_paths_relative_to_it() {
         let folder = tempfile::tempdir().unwrap();
-        let text = format!("\u{feff}{CLUSTERS}token_file = 'token'\n").replace('\n', "\r\n");
+        let text = format!("\u{feff}{CLUSTERS}token-file = 'token'\ncacert = ''\n").replace('\n', "\r\n");
         std::fs::write(folder.path().join("token"), "a-token-for-this-test").unwrap();
         let path = folder.path().join("mirror.toml");
         for bytes in [text.as_bytes().to_vec(), text.encode_utf16().flat_map(u16::to_le_bytes).collect()] {
@@ -166,6 +169,8 @@ mod tests {
             (format!("{CLUSTERS}metrics = 'c:1'"), "unknown field `metrics`"),
             (format!("{CLUSTERS}cert = 'c'"), "[target]: a client certificate needs"),
             (format!("{CLUSTERS}[consul]\naddress = 'c:1'\ncluster_name = 'x'"), "needs `metrics`"),
+            (CLUSTERS.replace("['a:1']", "“a:1”"), "use plain quotes"),
+            (CLUSTERS.replace("['a:1']", "'c:1, b:1'"), "b:1 is an endpoint of both"),
             (CLUSTERS.replace("b:1", "a:1"), "a:1 is an endpoint of both"),
             (CLUSTERS.replace("'a:1'", ""), "[source]: `endpoints` is empty"),
         ] {

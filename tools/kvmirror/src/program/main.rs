@@ -14,7 +14,7 @@ mod reference;
 mod run;
 mod status;
 
-use std::io::{self, IsTerminal as _};
+use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -137,7 +137,7 @@ fn pause(text: &str) -> Result<Duration, String> {
 
 fn main() -> ExitCode {
     let cli = Cli::parse();
-    let has_color = io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
+    let has_color = cmdline::variables::log_has_color();
     let log = tracing_subscriber::fmt().with_writer(io::stderr).with_ansi(has_color);
     log.with_target(false).log_internal_errors(false).init();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
