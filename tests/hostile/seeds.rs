@@ -213,6 +213,7 @@ fn admin() -> Vec<Call> {
         ),
         call("/synod.v1.Admin/SetFaults", vec![faults.encode_to_vec()]),
         call("/synod.v1.Admin/GetFaults", vec![Vec::new()]),
+        call("/synod.v1.Admin/WhoAmI", vec![Vec::new()]),
     ]
 }
 

@@ -10,6 +10,7 @@ mod calls;
 mod check;
 mod cli;
 mod compatibility;
+mod credentials;
 mod embedded;
 mod forwarded_port;
 mod guarantees;

@@ -228,3 +228,37 @@ fn certs_adds_what_is_missing_and_never_replaces_a_key() {
         assert_eq!(dir.join(secret).metadata().unwrap().permissions().mode() & 0o777, 0o600);
     }
 }
+
+#[test]
+fn certs_serves_a_second_cluster_without_harming_the_first() {
+    let directory = tempfile::tempdir().unwrap();
+    let dir = directory.path();
+    for host in ["a.example", "10.0.0.2"] {
+        let node = format!("{{ id = 1, client = '{host}:1', peer = '{host}:2', http = '{host}:3' }}");
+        fs::write(dir.join(host), format!("cluster_name = 'prod'\nnodes = [{node}]")).unwrap();
+    }
+    let list = |certs: &str| {
+        let list: Value =
+            serde_json::from_str(&ok(dir, &format!("-o json certs list --dir {certs}"))).unwrap();
+        let [admin, ca, node] = list["certificates"].as_array().unwrap().clone().try_into().unwrap();
+        assert!(admin["expiry_unix_s"].as_u64().unwrap() < ca["expiry_unix_s"].as_u64().unwrap());
+        (
+            ca["fingerprint"].clone(),
+            ["a.example", "10.0.0.2"].map(|host| node["names"].to_string().contains(host)),
+        )
+    };
+    ok(dir, "certs create --config a.example");
+    let (authority, _) = list("certs");
+    assert!(
+        ok(dir, "-o json certs create --config 10.0.0.2").contains("another --dir with --authority certs")
+    );
+    ok(dir, "certs create --config 10.0.0.2 --dir second --authority certs");
+    assert_eq!(list("second"), (authority.clone(), [false, true]));
+    assert!(ok(dir, "-o json certs create --config 10.0.0.2 --renew").contains("still names a.example"));
+    assert_eq!(list("certs"), (authority, [true, true]));
+
+    ok(dir, "certs create --config a.example --dir third --days 3");
+    assert!(ok(dir, "-o json certs list --dir third").contains("n1.pem: the certificate expires on"));
+    let mixed = kvctl(dir, "certs create --config a.example --dir third --authority certs").output().unwrap();
+    assert!(stderr(&mixed).contains("has another authority"), "{}", stderr(&mixed));
+}

@@ -3,6 +3,7 @@
 //! A key is never overwritten, and is written before its certificate. So a run can be repeated after any failure.
 
 use std::fs::DirBuilder;
+use std::net::IpAddr;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -30,7 +31,7 @@ pub(crate) struct Terms {
     /// Number of days until new certificates expire
     #[arg(long, value_name = "N", default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650))]
     pub(crate) days: u32,
-    /// Replace existing certificates; their keys and the authority stay
+    /// Replace existing certificates; their keys, their hosts and the authority stay
     #[arg(long)]
     pub(crate) renew: bool,
 }
@@ -43,7 +44,7 @@ pub(crate) struct Issued {
     pub(crate) key: PathBuf,
     /// Whether this run has written the certificate.
     pub(crate) created: bool,
-    /// The problems of a certificate that was kept.
+    /// The problems of the certificate.
     pub(crate) warnings: Vec<String>,
 }
 
@@ -57,8 +58,7 @@ pub(crate) struct Authority {
 impl Authority {
     /// Opens the authority of a cluster, and creates it if the directory has none.
     pub(crate) fn create(directory: &Path, cluster: &str) -> Result<(Authority, Issued), Failure> {
-        let made = DirBuilder::new().recursive(true).mode(0o700).create(directory);
-        made.map_err(|error| Failure::local(files::shown(directory), &error))?;
+        create_directory(directory)?;
         let (cert, key) = paths(directory, AUTHORITY);
         let created = !cert.exists();
         if created {
@@ -71,10 +71,7 @@ impl Authority {
             write(&cert, authority_params(cluster, &pair)?.self_signed(&pair))?;
         }
         let authority = Authority::open(directory)?;
-        if authority.cluster != cluster {
-            let message = format!("is the authority of the cluster {}, not of {cluster}", authority.cluster);
-            return Err(Failure::usage(message).at(files::shown(&cert)).hint("choose another --dir"));
-        }
+        authority.check_cluster(cluster)?;
         let warnings = read_certificate(&cert)?.warnings(now().as_secs());
         Ok((authority, Issued { name: identity::of_cluster(cluster), cert, key, created, warnings }))
     }
@@ -93,6 +90,37 @@ impl Authority {
         }
         let issuer = Issuer::new(authority_params(&cluster, &pair)?, pair);
         Ok(Authority { directory: directory.to_owned(), cluster, issuer })
+    }
+
+    /// Copies the authority into the directory of a second cluster with the same name.
+    pub(crate) fn copy_to(&self, directory: &Path, cluster: &str) -> Result<(), Failure> {
+        self.check_cluster(cluster)?;
+        create_directory(directory)?;
+        let (cert, key) = paths(directory, AUTHORITY);
+        let own_key = self.issuer.key();
+        if !key.exists() && !cert.exists() {
+            let created = durable::create_private(&key, own_key.serialize_pem().as_bytes());
+            created.map_err(|error| Failure::local(files::shown(&key), &error))?;
+        }
+        if read_key(&key)?.subject_public_key_info() != own_key.subject_public_key_info() {
+            let failure =
+                Failure::usage("has another authority than --authority").at(files::shown(directory));
+            return Err(failure.hint("choose another --dir"));
+        }
+        if cert.exists() {
+            return Ok(());
+        }
+        let pem = read_pem(&paths(&self.directory, AUTHORITY).0, "CERTIFICATE")?;
+        durable::replace_public(&cert, &pem).map_err(|error| Failure::local(files::shown(&cert), &error))
+    }
+
+    fn check_cluster(&self, cluster: &str) -> Result<(), Failure> {
+        if self.cluster == cluster {
+            return Ok(());
+        }
+        let message = format!("is the authority of the cluster {}, not of {cluster}", self.cluster);
+        let hint = "choose another --dir; the clusters of a mirror need the same cluster_name";
+        Err(Failure::usage(message).at(files::shown(&paths(&self.directory, AUTHORITY).0)).hint(hint))
     }
 
     /// Issues the certificate of a node that clients reach at these hosts.
@@ -118,8 +146,21 @@ impl Authority {
         let (cert, key) = paths(&self.directory, file);
         let created = terms.renew || !cert.exists();
         let mut warnings = Vec::new();
+        // The old certificate may be in use in another cluster, so a renewal never drops a host.
+        let old_hosts = read_certificate(&cert).map(|old| old.hosts()).unwrap_or_default();
+        let others = Vec::from_iter(
+            old_hosts
+                .into_iter()
+                .filter(|old| !identity::is_identity(old) && !names.iter().any(|it| is_same_host(it, old))),
+        );
         if created {
-            let mut params = params(file, names, terms.days)?;
+            if !others.is_empty() {
+                warnings.push(format!(
+                    "the certificate still names {}; if that is outdated, delete the file and repeat the command",
+                    others.join(", ")
+                ));
+            }
+            let mut params = params(file, &[names, &others].concat(), terms.days)?;
             params.is_ca = IsCa::ExplicitNoCa;
             params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
             params.extended_key_usages = uses;
@@ -127,13 +168,32 @@ impl Authority {
             write(&cert, params.signed_by(&read_or_create_key(&key)?, &self.issuer))?;
         } else {
             let kept = read_certificate(&cert).map_err(|failure| failure.hint("--renew replaces it"))?;
-            let lacking = names.iter().filter(|name| kept.lacks_name(name));
-            let problems = lacking.map(|name| format!("the certificate lacks {name}"));
-            let problems = problems.chain(kept.warnings(now().as_secs()));
-            warnings.extend(problems.map(|problem| format!("{problem}; --renew replaces it")));
+            let lacking =
+                Vec::from_iter(names.iter().filter(|name| kept.lacks_name(name)).cloned()).join(", ");
+            if !lacking.is_empty() && others.is_empty() {
+                warnings.push(format!("the certificate lacks {lacking}; --renew replaces it"));
+            } else if !lacking.is_empty() {
+                warnings.push(format!(
+                    "the certificate lacks {lacking} and names {}; for a second cluster, use another --dir with \
+                     --authority {}; if the node has moved, --renew adds its new address",
+                    others.join(", "),
+                    files::shell_word(&self.directory)
+                ));
+            }
+            warnings
+                .extend(kept.warnings(now().as_secs()).iter().map(|it| format!("{it}; --renew replaces it")));
         }
         Ok(Issued { name: names[0].clone(), cert, key, created, warnings })
     }
+}
+
+fn is_same_host(a: &str, b: &str) -> bool {
+    a.eq_ignore_ascii_case(b) || a.parse::<IpAddr>().is_ok_and(|a| b.parse() == Ok(a))
+}
+
+fn create_directory(directory: &Path) -> Result<(), Failure> {
+    let made = DirBuilder::new().recursive(true).mode(0o700).create(directory);
+    made.map_err(|error| Failure::local(files::shown(directory), &error))
 }
 
 /// The subject depends only on the key. So it needn't be parsed, and two authorities of a cluster differ.
@@ -155,7 +215,7 @@ fn params(subject: &str, names: &[String], days: u32) -> Result<CertificateParam
     Ok(params)
 }
 
-fn now() -> Duration {
+pub(crate) fn now() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
@@ -164,14 +224,18 @@ fn write(path: &Path, certificate: Result<Certificate, rcgen::Error>) -> Result<
     durable::replace_public(path, pem.as_bytes()).map_err(|error| Failure::local(files::shown(path), &error))
 }
 
-fn read_certificate(path: &Path) -> Result<Certificates, Failure> {
-    let pem = textfile::read_pem(path, "CERTIFICATE").map_err(|why| files::refusal(&why, path))?;
-    Certificates::parse(&pem).map_err(|why| Failure::usage(why).at(files::shown(path)))
+pub(crate) fn read_certificate(path: &Path) -> Result<Certificates, Failure> {
+    Certificates::parse(&read_pem(path, "CERTIFICATE")?)
+        .map_err(|why| Failure::usage(why).at(files::shown(path)))
 }
 
 fn read_key(path: &Path) -> Result<KeyPair, Failure> {
     let damaged = |_| Failure::usage("isn't a private key in PKCS #8").at(files::shown(path));
-    KeyPair::from_pem(&files::text(path)?).map_err(damaged)
+    KeyPair::from_pem(&String::from_utf8_lossy(&read_pem(path, "PRIVATE KEY")?)).map_err(damaged)
+}
+
+fn read_pem(path: &Path, what: &str) -> Result<Vec<u8>, Failure> {
+    textfile::read_pem(path, what).map_err(|why| files::refusal(&why, path))
 }
 
 fn read_or_create_key(path: &Path) -> Result<KeyPair, Failure> {

@@ -241,12 +241,15 @@ pub(crate) enum Command {
     /// Inject faults into the processes and links of a demo cluster
     #[command(after_help = crate::commands::fault::HELP)]
     Fault(FaultArgs),
-    /// Create the certificates of nodes and users
+    /// Create and list the certificates of nodes and users
     #[command(subcommand)]
     Certs(CertsCommand),
     /// Create tokens for users
     #[command(subcommand)]
     Token(TokenCommand),
+    /// Show the user that the nodes take this client for, and its roles
+    #[command(after_help = "Example:\n  kvctl --token-file shop.token whoami")]
+    Whoami,
     /// Print the completion script for a shell
     #[command(after_help = "Example:\n  source <(kvctl completion bash)")]
     Completion {

@@ -12,7 +12,7 @@ pub(crate) fn of_call(path: &str) -> Rule {
         | ("synod.v1.Kv", "Get" | "GetChunks" | "Ttl" | "Scan" | "Watch" | "Txn")
         | ("synod.v1.Kv", "Put" | "Append" | "Delete" | "Cas" | "Incr" | "Expire")
         | ("synod.v1.Kv", "BorrowSession" | "ReturnSession") => Audience::Users,
-        ("synod.v1.Admin", "GetRouting")
+        ("synod.v1.Admin", "GetRouting" | "WhoAmI")
         | ("grpc.reflection.v1.ServerReflection", "ServerReflectionInfo")
         | ("grpc.reflection.v1alpha.ServerReflection", "ServerReflectionInfo") => Audience::Users,
         ("synod.v1.Admin", "Status" | "GetFaults" | "Spans" | "Usage")

@@ -9,7 +9,8 @@ use wire::v1::{
     ActivityRequest, ActivityResponse, ExplainRequest, ExplainResponse, Faults, FaultsRequest,
     LastWriteRequest, LastWriteResponse, LogRequest, LogResponse, ReplicaStatus, Routing, RoutingRequest,
     StatusRequest, StatusResponse, TraceLine, TraceRequest, TransactionsRequest, TransactionsResponse,
-    TransferLeaderRequest, TransferLeaderResponse, UsageRequest, UsageResponse,
+    TransferLeaderRequest, TransferLeaderResponse, UsageRequest, UsageResponse, WhoAmIRequest,
+    WhoAmIResponse,
 };
 
 use super::World;
@@ -91,6 +92,10 @@ impl Admin for Tables {
     }
 
     async fn set_faults(&self, _: Request<Faults>) -> Result<Response<Faults>, Status> {
+        no()
+    }
+
+    async fn who_am_i(&self, _: Request<WhoAmIRequest>) -> Result<Response<WhoAmIResponse>, Status> {
         no()
     }
 

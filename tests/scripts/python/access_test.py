@@ -44,7 +44,7 @@ AUDIENCES = [
     (USERS, "Client", "Connect"),
     ({"admin", "writer", "reader"}, "Kv", "BorrowSession"),
     (USERS, "Kv", "ReturnSession"),
-    (USERS, "Admin", "GetRouting"),
+    (USERS, "Admin", "GetRouting WhoAmI"),
     (MONITORS, "Admin", "Status GetFaults Spans Usage"),
     (MONITORS, "Shardmaster", "Query History Migrations Nodes Members Tenants"),
     ({"admin"}, "Admin", "Log Explain LastWrite Trace TransferLeader Transactions Activity SetFaults"),

@@ -13,7 +13,7 @@ pub(crate) const HEADINGS: [(&str, &[&str]); 10] = [
     ("Inspection commands", &["status", "health", "console", "locate", "log", "explain", "trace"]),
     ("Cluster commands", &["node", "member", "group", "shard", "config", "migration", "rebalance"]),
     ("Tenant commands", &["tenant", "usage"]),
-    ("Security commands", &["certs", "token"]),
+    ("Security commands", &["certs", "token", "whoami"]),
     ("Demo and test commands", &["demo", "fault", "check", "bench"]),
     ("Other commands", &["shell", "completion", "version"]),
 ];

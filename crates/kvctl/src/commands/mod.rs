@@ -26,6 +26,7 @@ pub(crate) mod txn;
 pub(crate) mod usage;
 pub(crate) mod values;
 pub(crate) mod watch;
+pub(crate) mod whoami;
 
 use clap::CommandFactory as _;
 use serde_json::json;
@@ -183,6 +184,7 @@ async fn run(command: &Command, context: &Context) -> Result<(), Failure> {
         Command::Console(args) => console::run(args, context).await,
         Command::Certs(command) => certs::run(command, context.settings.output),
         Command::Token(command) => token::run(command, context.settings.output),
+        Command::Whoami => whoami::run(context).await,
         Command::Completion { shell } => completion(*shell),
         Command::Version => version(context),
         Command::Demo(_) | Command::Shell => Err(Failure::usage("this is a shell already")),

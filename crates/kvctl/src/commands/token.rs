@@ -13,7 +13,10 @@ use crate::{durable, files, output};
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum TokenCommand {
     /// Print a random token for a client, and its hash for the access file
-    #[command(after_help = "Examples:\n  kvctl token create\n  kvctl token create shop.token")]
+    #[command(
+        after_help = "Examples:\n  kvctl token create\n  kvctl token create shop.token\n\nThe token has the roles of the \
+        user whose `tokens` in the access file list its hash; see docs/how-to/secure.md."
+    )]
     Create {
         /// Write the token to this new file, and print only the hash
         file: Option<PathBuf>,

@@ -12,7 +12,7 @@ use monitoring::process::memory_bytes;
 use paxos::ids::{GroupId, NodeId, Slot};
 use runtime::api::{LinkFaults, LogView, ReplicaStatus, SlotView};
 use server::config::Config;
-use server::ports::access::restricted_caller;
+use server::ports::access::{caller_of, restricted_caller};
 use server::refusal::transfer_response;
 use shardmaster::ids::SHARDMASTER;
 use tokio::sync::{Semaphore, mpsc};
@@ -430,6 +430,14 @@ impl Admin for Administration {
 
     async fn get_faults(&self, _: Request<v1::FaultsRequest>) -> Result<Response<v1::Faults>, Status> {
         Ok(Response::new(self.faults()))
+    }
+
+    async fn who_am_i(
+        &self,
+        request: Request<v1::WhoAmIRequest>,
+    ) -> Result<Response<v1::WhoAmIResponse>, Status> {
+        let caller = caller_of(request.extensions()).map(Arc::as_ref);
+        Ok(Response::new(security_status::user(&self.context, caller)))
     }
 }
 

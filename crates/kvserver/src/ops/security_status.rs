@@ -1,10 +1,34 @@
-//! Reports the security settings that a node uses, for `kvctl status`.
+//! Reports the security settings that a node uses, for `kvctl status` and `kvctl whoami`.
 
+use security::caller::{Caller, Proof};
+use security::policy::Grant;
 use security::settings::{Mode, Port};
 use server::config::peer_port_warning;
 use wire::v1;
 
 use crate::node::context::NodeContext;
+
+/// Describes the user of a call. Calls on a simulated machine have no caller.
+pub(crate) fn user(context: &NodeContext, caller: Option<&Caller>) -> v1::WhoAmIResponse {
+    let Some(caller) = caller else { return v1::WhoAmIResponse::default() };
+    let credential = match caller.proof() {
+        Proof::None => v1::Credential::None,
+        Proof::Token => v1::Credential::Token,
+        Proof::Certificate => v1::Credential::Certificate,
+    };
+    let role = |it: Grant<'_>| v1::UserRole {
+        name: it.name.to_owned(),
+        read: it.read.to_vec(),
+        write: it.write.to_vec(),
+    };
+    v1::WhoAmIResponse {
+        user: caller.user.name.to_string(),
+        credential: credential.into(),
+        access_control: context.security.loaded().controls_access(),
+        roles: caller.user.grants().map(role).collect(),
+        certificate_expiry_unix_s: caller.certificate_expiry_s(),
+    }
+}
 
 /// Returns `None` on a simulated machine, which has no such settings.
 pub(crate) fn report(context: &NodeContext, listen_peer: &str) -> Option<v1::SecurityStatus> {

@@ -687,6 +687,33 @@ pub struct Pair {
     pub omitted: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WhoAmIRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WhoAmIResponse {
+    #[prost(string, tag = "1")]
+    pub user: ::prost::alloc::string::String,
+    #[prost(enumeration = "Credential", tag = "2")]
+    pub credential: i32,
+    /// False if the node has neither an access file nor a token file. Every client is an administrator then.
+    #[prost(bool, tag = "3")]
+    pub access_control: bool,
+    #[prost(message, repeated, tag = "4")]
+    pub roles: ::prost::alloc::vec::Vec<UserRole>,
+    /// Only if the caller has shown a certificate.
+    #[prost(uint64, optional, tag = "5")]
+    pub certificate_expiry_unix_s: ::core::option::Option<u64>,
+}
+/// A role with its prefixes. The built-in roles `admin` and `monitor` have none.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UserRole {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2")]
+    pub read: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "3")]
+    pub write: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StatusRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StatusResponse {
@@ -721,9 +748,6 @@ pub struct StatusResponse {
     /// absent from releases before 0.3.0
     #[prost(message, optional, tag = "16")]
     pub security: ::core::option::Option<SecurityStatus>,
-    /// absent without a mirror, and from releases before 0.4.0
-    #[prost(message, optional, tag = "17")]
-    pub mirror: ::core::option::Option<MirrorRole>,
 }
 /// The security settings that a node uses now.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2358,6 +2382,36 @@ impl Relation {
             "NOT_EQUAL" => Some(Self::NotEqual),
             "LESS" => Some(Self::Less),
             "GREATER" => Some(Self::Greater),
+            _ => None,
+        }
+    }
+}
+/// The credential that decided the user.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Credential {
+    None = 0,
+    Token = 1,
+    Certificate = 2,
+}
+impl Credential {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::None => "CREDENTIAL_NONE",
+            Self::Token => "CREDENTIAL_TOKEN",
+            Self::Certificate => "CREDENTIAL_CERTIFICATE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "CREDENTIAL_NONE" => Some(Self::None),
+            "CREDENTIAL_TOKEN" => Some(Self::Token),
+            "CREDENTIAL_CERTIFICATE" => Some(Self::Certificate),
             _ => None,
         }
     }
@@ -4369,6 +4423,25 @@ pub mod admin_client {
             req.extensions_mut().insert(GrpcMethod::new("synod.v1.Admin", "GetFaults"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns the caller's user and roles at this node. Every user may call it.
+        pub async fn who_am_i(
+            &mut self,
+            request: impl tonic::IntoRequest<super::WhoAmIRequest>,
+        ) -> std::result::Result<tonic::Response<super::WhoAmIResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::StreamCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/synod.v1.Admin/WhoAmI");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("synod.v1.Admin", "WhoAmI"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -4471,6 +4544,11 @@ pub mod admin_server {
             &self,
             request: tonic::Request<super::FaultsRequest>,
         ) -> std::result::Result<tonic::Response<super::Faults>, tonic::Status>;
+        /// Returns the caller's user and roles at this node. Every user may call it.
+        async fn who_am_i(
+            &self,
+            request: tonic::Request<super::WhoAmIRequest>,
+        ) -> std::result::Result<tonic::Response<super::WhoAmIResponse>, tonic::Status>;
     }
     #[derive(Debug)]
     pub struct AdminServer<T> {
@@ -5102,6 +5180,49 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GetFaultsSvc(inner);
+                        let codec = crate::codec::StreamCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/synod.v1.Admin/WhoAmI" => {
+                    #[allow(non_camel_case_types)]
+                    struct WhoAmISvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::WhoAmIRequest>
+                    for WhoAmISvc<T> {
+                        type Response = super::WhoAmIResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::WhoAmIRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::who_am_i(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = WhoAmISvc(inner);
                         let codec = crate::codec::StreamCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -51,6 +51,12 @@ class Relation(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     LESS: _ClassVar[Relation]
     GREATER: _ClassVar[Relation]
 
+class Credential(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    CREDENTIAL_NONE: _ClassVar[Credential]
+    CREDENTIAL_TOKEN: _ClassVar[Credential]
+    CREDENTIAL_CERTIFICATE: _ClassVar[Credential]
+
 class TlsMode(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
     TLS_MODE_OFF: _ClassVar[TlsMode]
@@ -87,6 +93,9 @@ EQUAL: Relation
 NOT_EQUAL: Relation
 LESS: Relation
 GREATER: Relation
+CREDENTIAL_NONE: Credential
+CREDENTIAL_TOKEN: Credential
+CREDENTIAL_CERTIFICATE: Credential
 TLS_MODE_OFF: TlsMode
 TLS_MODE_ACCEPT: TlsMode
 TLS_MODE_DIAL: TlsMode
@@ -660,6 +669,34 @@ class Pair(_message.Message):
     version: int
     omitted: bool
     def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., version: _Optional[int] = ..., omitted: bool = ...) -> None: ...
+
+class WhoAmIRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class WhoAmIResponse(_message.Message):
+    __slots__ = ("user", "credential", "access_control", "roles", "certificate_expiry_unix_s")
+    USER_FIELD_NUMBER: _ClassVar[int]
+    CREDENTIAL_FIELD_NUMBER: _ClassVar[int]
+    ACCESS_CONTROL_FIELD_NUMBER: _ClassVar[int]
+    ROLES_FIELD_NUMBER: _ClassVar[int]
+    CERTIFICATE_EXPIRY_UNIX_S_FIELD_NUMBER: _ClassVar[int]
+    user: str
+    credential: Credential
+    access_control: bool
+    roles: _containers.RepeatedCompositeFieldContainer[UserRole]
+    certificate_expiry_unix_s: int
+    def __init__(self, user: _Optional[str] = ..., credential: _Optional[_Union[Credential, str]] = ..., access_control: bool = ..., roles: _Optional[_Iterable[_Union[UserRole, _Mapping]]] = ..., certificate_expiry_unix_s: _Optional[int] = ...) -> None: ...
+
+class UserRole(_message.Message):
+    __slots__ = ("name", "read", "write")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    READ_FIELD_NUMBER: _ClassVar[int]
+    WRITE_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    read: _containers.RepeatedScalarFieldContainer[str]
+    write: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, name: _Optional[str] = ..., read: _Optional[_Iterable[str]] = ..., write: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class StatusRequest(_message.Message):
     __slots__ = ()

@@ -104,8 +104,25 @@ const HINTS: &[Hint] = &[
     ("", "move-leader failover", "`kvctl member transfer-leader --group g1 --to n2` changes a leader"),
     (
         "",
-        "auth user role acl",
-        "nodes take their tokens from their configuration; pass yours with --token-file",
+        "auth user users role roles acl grant revoke policy passwd",
+        "users and roles are in the nodes' access file (docs/how-to/secure.md); `kvctl token create` and \
+         `kvctl certs user shop` make credentials, and `kvctl whoami` shows yours",
+    ),
+    ("", "login", "each command takes --token-file, or --cert and --key; `kvctl whoami` shows their user"),
+    (
+        "token",
+        "list ls revoke remove rm delete",
+        "the nodes' access file lists the hashes of tokens; remove one there to revoke it",
+    ),
+    (
+        "certs",
+        "revoke remove rm delete",
+        "remove the user from the nodes' access file; there are no revocation lists",
+    ),
+    (
+        "certs",
+        "renew",
+        "`kvctl certs create --config node.toml --renew` and `kvctl certs user shop --renew` renew certificates",
     ),
     ("check", "perf datascale", "`kvctl bench` measures throughput and latency"),
     ("", "drain", "`kvctl node drain n1` prepares a node for maintenance"),
@@ -146,7 +163,11 @@ const HINTS: &[Hint] = &[
         "`kvctl -o json status` prints JSON, as other commands do",
     ),
     ("*", "-p --host --port", "`kvctl -e HOST:PORT status` selects a cluster"),
-    ("*", "--user --password --token -token", "`kvctl --token-file FILE status` authenticates with a token"),
+    (
+        "*",
+        "--user --password --token -token",
+        "`kvctl --token-file FILE whoami` authenticates with a token; --cert and --key do so with a certificate",
+    ),
     ("*", "--command-timeout --dial-timeout", "`kvctl --timeout 10s status` sets the timeout"),
     ("*", "-stale", "`kvctl --consistency stale get KEY` reads from any replica"),
     // Surplus arguments

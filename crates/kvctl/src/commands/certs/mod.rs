@@ -1,4 +1,6 @@
-//! `certs`: creates the certificates of a cluster's nodes and users. It needs no running cluster.
+//! `certs`: creates and lists the certificates of a cluster's nodes and users. It needs no running cluster.
+
+mod list;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -10,7 +12,7 @@ use serde_json::json;
 
 use crate::authority::{ADMIN, AUTHORITY, Authority, Issued, Terms};
 use crate::failure::Failure;
-use crate::local::cluster::Peer;
+use crate::local::cluster::{Addresses, Peer};
 use crate::output::Format;
 use crate::{durable, files, output};
 
@@ -18,7 +20,8 @@ use crate::{durable, files, output};
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum CertsCommand {
     /// Create what is missing: an authority, and certificates for all nodes and for the user admin
-    #[command(after_help = "Example:\n  kvctl certs create --config node1.toml --dir certs")]
+    #[command(after_help = "Examples:\n  kvctl certs create --config node1.toml --dir certs\n  \
+        kvctl certs create --config secondary1.toml --dir certs-secondary --authority certs")]
     Create {
         /// Configuration of a node, with cluster_name and the list of nodes
         #[arg(long, value_name = "FILE")]
@@ -30,6 +33,9 @@ pub(crate) enum CertsCommand {
         /// remembered in DIR/hosts.txt
         #[arg(long, value_name = "HOST", value_parser = host)]
         host: Vec<String>,
+        /// Use the authority in this directory instead of a new one, as the second cluster of a mirror must
+        #[arg(long, value_name = "DIR")]
+        authority: Option<PathBuf>,
         #[command(flatten)]
         terms: Terms,
     },
@@ -45,23 +51,46 @@ pub(crate) enum CertsCommand {
         #[command(flatten)]
         terms: Terms,
     },
+    /// List the certificates in a directory, with their names and dates of expiry
+    #[command(after_help = "Example:\n  kvctl certs list --dir certs")]
+    List {
+        /// Directory with .pem or .crt files
+        #[arg(long, value_name = "DIR", default_value = "certs")]
+        dir: PathBuf,
+    },
 }
 
 /// The part of a node's configuration that certificates need.
 #[derive(Deserialize)]
 struct ClusterConfig {
-    #[serde(default)]
+    #[serde(default, alias = "cluster-name")]
     cluster_name: String,
-    nodes: Vec<Peer>,
+    nodes: Vec<NodeEntry>,
+}
+
+#[derive(Deserialize)]
+struct NodeEntry {
+    /// A number, which may be in quotes.
+    id: toml::Value,
+    #[serde(flatten)]
+    addresses: Addresses,
 }
 
 pub(crate) fn run(command: &CertsCommand, format: Format) -> Result<(), Failure> {
-    let issued = match command {
-        CertsCommand::Create { config, dir, host, terms } => {
-            let config = read_config(config)?;
-            create(dir, &config.cluster_name, &config.nodes, host, *terms)?
+    let (issued, next_step) = match command {
+        CertsCommand::Create { config, dir, host, authority, terms } => {
+            let (cluster, nodes) = read_config(config)?;
+            if let Some(source) = authority {
+                Authority::open(source)?.copy_to(dir, &cluster)?;
+            }
+            let next_step = "Give each node ca.pem and its own two files. Keep ca.key off the nodes.";
+            (create(dir, &cluster, &nodes, host, *terms)?, next_step)
         }
-        CertsCommand::User { name, dir, terms } => vec![Authority::open(dir)?.user(name, *terms)?],
+        CertsCommand::User { name, dir, terms } => {
+            let next_step = "The user has rights once the access file of the nodes lists it.";
+            (vec![Authority::open(dir)?.user(name, *terms)?], next_step)
+        }
+        CertsCommand::List { dir } => return list::run(dir, format),
     };
     if format == Format::Json {
         let file = |Issued { name, cert, key, created, warnings }: &Issued| {
@@ -79,12 +108,7 @@ pub(crate) fn run(command: &CertsCommand, format: Format) -> Result<(), Failure>
         }
     }
     output::line(table.to_string())?;
-    output::message(match command {
-        CertsCommand::Create { .. } => {
-            "Give each node ca.pem and its own two files. Keep ca.key off the nodes."
-        }
-        CertsCommand::User { .. } => "The user has rights once the access file of the nodes lists it.",
-    });
+    output::message(next_step);
     Ok(())
 }
 
@@ -123,15 +147,20 @@ fn remember_hosts(path: &Path, given: &[String]) -> Result<BTreeSet<String>, Fai
     Ok(hosts)
 }
 
-fn read_config(path: &Path) -> Result<ClusterConfig, Failure> {
-    let wrong = |why: &str| Failure::usage(why.trim_end()).at(files::shown(path));
-    let config: ClusterConfig = toml::from_str(&files::text(path)?).map_err(|e| wrong(&e.to_string()))?;
+/// Returns the name of the cluster, and its nodes.
+fn read_config(path: &Path) -> Result<(String, Vec<Peer>), Failure> {
+    let wrong = |why: &str| Failure::usage(why).at(files::shown(path));
+    let config: ClusterConfig = files::toml(path)?;
     if config.cluster_name.is_empty() {
         let hint = "add a line such as cluster_name = \"prod\" at the top of every node's file";
         return Err(wrong("cluster_name is missing").hint(hint));
     }
     check_name(&config.cluster_name).map_err(|rule| wrong(&format!("cluster_name: {rule}")))?;
-    Ok(config)
+    let peer = |NodeEntry { id, addresses }| {
+        let id = id.as_str().map_or_else(|| id.to_string(), |text| text.trim().to_owned());
+        Ok(Peer { id: id.parse().map_err(|_| wrong("the id of a node must be a whole number"))?, addresses })
+    };
+    Ok((config.cluster_name, config.nodes.into_iter().map(peer).collect::<Result<_, Failure>>()?))
 }
 
 fn host(text: &str) -> Result<String, String> {
