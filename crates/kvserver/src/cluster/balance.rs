@@ -244,8 +244,15 @@ impl Balancer {
             }
             encoded
         };
-        let encoded: Vec<_> = migrations.iter().map(encode).collect();
+        let mut encoded: Vec<_> = migrations.iter().map(encode).collect();
         let rates = copy_rates(&encoded, &loads);
+        for (migration, encoded) in migrations.iter().zip(&mut encoded) {
+            let lacks_memory = |rate: &v1::CopyRate| rate.group == encoded.to && rate.limited_by == "memory";
+            if is_copying(migration) && encoded.copied == 0 && rates.iter().any(lacks_memory) {
+                encoded.reason =
+                    format!("a node of group {} has no memory for it (limits.state)", encoded.to);
+            }
+        }
         (encoded, rates)
     }
 }

@@ -86,6 +86,7 @@ impl Moves {
     async fn try_pull(&self, own: GroupRef, duty: &Duty) -> Result<Duration, GroupClientError> {
         // Memory is checked only before the first chunk: a move that has begun is always completed.
         if duty.start && !self.has_room(own.group, duty).await {
+            self.groups.reporter.copy_speeds.of(own.group, |speed| speed.on_no_room(NO_ROOM));
             return Ok(NO_ROOM);
         }
         for message in duty.messages(own) {

@@ -33,16 +33,16 @@ impl CopySpeeds {
     /// Runs a function on the speed of a group.
     pub(crate) fn of<T>(&self, group: GroupId, change: impl FnOnce(&mut CopySpeed) -> T) -> T {
         let mut all = self.0.lock();
-        all.retain(|_, speed| speed.used.elapsed() < FORGET_AFTER);
+        all.retain(|_, speed| speed.is_current());
         let speed = all.entry(group).or_insert_with(CopySpeed::new);
         speed.used = Instant::now();
         change(speed)
     }
 
-    /// The rates of these groups, if they have copied recently.
+    /// The rates of these groups, if they have copied recently or wait for memory.
     pub(crate) fn rates(&self, groups: &[GroupId]) -> Vec<v1::CopyRate> {
         let mut all = self.0.lock();
-        all.retain(|group, speed| groups.contains(group) && speed.used.elapsed() < FORGET_AFTER);
+        all.retain(|group, speed| groups.contains(group) && speed.is_current());
         all.iter_mut().map(|(group, speed)| speed.rate(*group)).collect()
     }
 }
@@ -62,6 +62,9 @@ pub(crate) struct CopySpeed {
     lags_until: Instant,
     capped_until: Instant,
     paced_until: Instant,
+    /// Until when a shard counts as waiting for memory, and the group as copying other shards.
+    lacks_memory_until: Instant,
+    copies_until: Instant,
     /// Bytes and items copied, with exponentially decaying weights, and the time of these sums.
     copied: [f64; 2],
     summed: Instant,
@@ -82,9 +85,20 @@ impl CopySpeed {
             lags_until: now,
             capped_until: now,
             paced_until: now,
+            lacks_memory_until: now,
+            copies_until: now,
             copied: [0.0; 2],
             summed: now,
         }
+    }
+
+    fn is_current(&self) -> bool {
+        self.used.elapsed() < FORGET_AFTER || self.lacks_memory_until > Instant::now()
+    }
+
+    /// Records that a shard doesn't fit into the memory of a node, and is tried again after `retry`.
+    pub(crate) fn on_no_room(&mut self, retry: Duration) {
+        self.lacks_memory_until = Instant::now() + retry + RECENT;
     }
 
     /// Whether the members of this group and of a source should be polled now.
@@ -147,6 +161,7 @@ impl CopySpeed {
     /// Records a chunk that was submitted at `sent`, and is now applied.
     pub(crate) fn on_applied(&mut self, bytes: u64, items: usize, sent: Instant, jitter: f64) {
         self.decay();
+        self.copies_until = Instant::now() + RECENT;
         self.copied[0] += bytes as f64;
         self.copied[1] += items as f64;
         // While a follower lags, no reply lets the window grow.
@@ -166,6 +181,9 @@ impl CopySpeed {
             (1.0 - weight_after(self.began.elapsed())) * RECENT.as_secs_f64() / std::f64::consts::LN_2;
         let [bytes_per_s, items_per_s] = self.copied.map(|sum| (sum / seconds.max(0.01)).round() as u64);
         let now = Instant::now();
+        if self.lacks_memory_until > now && self.copies_until.max(self.capped_until) <= now {
+            return v1::CopyRate { group: group.0, limited_by: "memory".into(), ..v1::CopyRate::default() };
+        }
         let limited_by = if self.capped_until > now.max(self.paced_until) {
             "copy_rate"
         } else if self.lags_until > now {
@@ -224,5 +242,16 @@ mod tests {
         assert_eq!(copy(speed, LAG_SLOTS_MAX + 1, 0).await, (13, "follower_lag".into()));
         assert_eq!(copy(speed, 0, 0).await, (100, "round_trips".into()));
         assert_eq!(copy(speed, 0, 40).await, (20, "copy_rate".into()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_group_without_room_says_so_until_it_copies_again() {
+        let speeds = CopySpeeds::default();
+        let limits = || Vec::from_iter(speeds.rates(&GROUPS).into_iter().map(|rate| rate.limited_by));
+        speeds.of(GROUPS[0], |speed| speed.on_no_room(FORGET_AFTER));
+        sleep(FORGET_AFTER).await;
+        assert_eq!(limits(), ["memory"]);
+        speeds.of(GROUPS[0], |speed| speed.on_applied(1, 1, Instant::now(), 0.5));
+        assert_eq!(limits(), ["round_trips"]);
     }
 }

@@ -59,6 +59,9 @@ fn rate_line(rate: &CopyRate) -> String {
         .seconds_left
         .map(|seconds| format!(", {} left", output::human_duration(Duration::from_secs(seconds))));
     let limit = match &rate.limited_by[..] {
+        "memory" => {
+            return format!("to group {}: waiting until a node has memory (limits.state)", rate.group);
+        }
         "round_trips" => "at full speed".to_owned(),
         "copy_rate" => "limited by limits.copy_rate".to_owned(),
         other => format!("limited by {}", other.replace('_', " ")),

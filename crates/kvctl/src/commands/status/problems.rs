@@ -120,6 +120,12 @@ impl ClusterStatus {
                 }
             }
         }
+        let rates = self.migrations.iter().flat_map(|moving| &moving.copy_rates);
+        for rate in rates.filter(|rate| rate.limited_by == "memory") {
+            let group = group_name(rate.group);
+            warnings
+                .push(format!("shards can't move to {group}: a node has no memory for them (limits.state)"));
+        }
         for (node, faults) in self.nodes.iter().zip(&self.faults) {
             if let Some(injected) = faults.as_ref().and_then(injected) {
                 warnings.push(format!("{}: {injected} (undo with `kvctl fault heal`)", node.name()));
