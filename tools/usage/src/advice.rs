@@ -94,7 +94,7 @@ fn of_tenant(totals: &Totals, tenant: &Tenant, stored: [u64; 2]) -> Vec<Advice> 
             );
         }
     }
-    if let Some((_, evidence)) = observed.filter(|_| load.counts == [0; 6] && !is_secondary(totals)) {
+    if let Some((_, evidence)) = observed.filter(|_| load.counts == [0; 6] && totals.secondary == 0) {
         say("idle_tenant", format!("had no requests {evidence}, and stores {}", human_bytes(stored[1])));
     }
     advice
@@ -187,6 +187,10 @@ fn need_for(answer: &UsageResponse, totals: &Totals) -> Option<String> {
     };
     let needs = [
         (is_secondary(totals), "the secondary of a mirror must be able to take over".to_owned()),
+        (
+            totals.secondary > 0,
+            "the cluster was a secondary without clients for a part of that time".to_owned(),
+        ),
         (
             !totals.state.silent.is_empty() || totals.exact_ms != Some(totals.period.end_ms),
             "the last sample lacks a node or a shard".to_owned(),

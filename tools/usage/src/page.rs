@@ -21,6 +21,7 @@ pub fn render(report: &Report) -> String {
     let sections = [
         ("Advice", list("advice", report.advice.iter().map(|advice| &advice.text))),
         ("Tenants", tenants(report, &time)),
+        ("Limits", limits(totals)),
         ("Nodes", nodes(report, &time)),
         ("Groups", table(&report.groups, &report.groups.rows)),
         ("Shards", shards(report)),
@@ -47,14 +48,8 @@ pub fn render(report: &Report) -> String {
 fn figures(report: &Report) -> String {
     let totals = &report.totals;
     let rate = |kind: usize| {
-        Cell::Rate(
-            totals
-                .tenant_names()
-                .into_iter()
-                .map(|name| totals.load(|node| node.tenants.get(name)).rates[kind])
-                .sum(),
-        )
-        .readable()
+        let shards = totals.owners.keys().map(|id| totals.load(|node| node.shards.get(id)));
+        Cell::Rate(shards.map(|load| load.rates[kind]).sum()).readable()
     };
     let mut figures = vec![
         ("Period", dates::length(totals.period.length_ms())),
@@ -139,6 +134,29 @@ fn tenants(report: &Report, time: &Axis) -> String {
         chart::bar("Shares of the cost", &used.chain(rest).collect::<Vec<_>>())
     });
     table(&report.tenants, &report.tenants.rows) + &costs.unwrap_or_default() + &side_by_side(&charts)
+}
+
+/// The use of each limit: storage at the end of the period, and rates as their means.
+fn limits(totals: &Totals) -> String {
+    let stored = totals.state.stored();
+    let share = |used: f64, limit: Option<u64>, show: fn(u64) -> String| {
+        let Some(limit) = limit else { return Cell::Empty };
+        let share = if limit > 0 { format!(" ({})", percent(used / limit as f64)) } else { String::new() };
+        Cell::text(format!("{} of {}{share}", show(used.round() as u64), show(limit)))
+    };
+    let rows = totals.state.tenants.iter().map(|tenant| {
+        let [keys, bytes] = stored.get(&tenant.name[..]).copied().unwrap_or_default();
+        let [_, _, read_units, write_units, ..] = totals.load(|node| node.tenants.get(&tenant.name)).rates;
+        vec![
+            ("tenant", "Tenant", Cell::text(&tenant.name)),
+            ("keys", "Keys", share(keys as f64, tenant.max_keys, grouped)),
+            ("bytes", "Size", share(bytes as f64, tenant.max_bytes, human_bytes)),
+            ("write_rate", "Mean write units/s", share(write_units, tenant.write_rate, grouped)),
+            ("read_rate", "Mean read units/s", share(read_units, tenant.read_rate, grouped)),
+        ]
+    });
+    let limited = Table::of(rows.filter(|row| row[1..].iter().any(|(.., cell)| *cell != Cell::Empty)));
+    if limited.rows.is_empty() { String::new() } else { table(&limited, &limited.rows) }
 }
 
 fn nodes(report: &Report, time: &Axis) -> String {

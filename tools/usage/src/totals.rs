@@ -28,6 +28,8 @@ pub struct Totals {
     pub(crate) notes: Vec<String>,
     /// Number of samples whose collector had a wrong clock.
     misdated: u64,
+    /// Number of samples in which the cluster was the secondary of a mirror.
+    pub(crate) secondary: u64,
 }
 
 /// The storage of a tenant over time.
@@ -70,6 +72,7 @@ impl Totals {
     pub(crate) fn add(&mut self, ms: i64, sample: Sample) {
         self.samples += 1;
         self.misdated += u64::from((sample.taken_ms - ms).abs() > 2 * MINUTE_MS);
+        self.secondary += u64::from(sample.nodes.iter().any(|node| node.secondary));
         let owned = sample.owned();
         self.owners.extend(owned.iter().map(|(group, shard)| (shard.shard, *group)));
         let answers = sample.nodes.iter().map(|answer| (answer.node, Some(answer)));
@@ -110,6 +113,13 @@ impl Totals {
             notes.push(format!(
                 "the collector's clock differs from the nodes' uptimes in {}; the uptimes count",
                 plural(self.misdated, "sample")
+            ));
+        }
+        if self.secondary > 0 {
+            notes.push(format!(
+                "the cluster was the secondary of a mirror in {} of {}; the calls of that time went to the other cluster",
+                self.secondary,
+                plural(self.samples, "sample")
             ));
         }
         let mut events: BTreeMap<String, Vec<String>> = BTreeMap::new();

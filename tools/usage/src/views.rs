@@ -84,7 +84,8 @@ pub(crate) fn nodes(totals: &Totals, costs: Option<&Costs>) -> Table {
             ("busy_ratio", "Busy", node.busy().map_or(Empty, |[mean, _]| Share(mean))),
             ("busy_peak_ratio", "Peak busy", node.busy().map_or(Empty, |[_, peak]| Share(peak))),
         ];
-        let counts = sum(node.tenants.values().copied());
+        // A transaction counts for each of its tenants, but for only one shard.
+        let counts = sum(node.shards.values().copied());
         let rates = counts.map(|count| count as f64 * 1000.0 / node.measured_ms as f64);
         let tail =
             [("restarts", "", Count(node.restarts)), ("coverage_ratio", "Covered", Share(node.coverage()))];

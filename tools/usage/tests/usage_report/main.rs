@@ -252,6 +252,45 @@ fn only_one_node_is_removable_and_never_a_needed_one() {
 }
 
 #[test]
+fn the_time_as_a_secondary_is_named_and_is_no_evidence_of_low_load() {
+    let mut cluster = Cluster::new(5, 4);
+    let mut run = |is_secondary, steps| {
+        cluster.nodes.iter_mut().for_each(|node| node.secondary = is_secondary);
+        Vec::from_iter((0..steps).map(|_| cluster.pass(900, 0)))
+    };
+    let report = report(&[run(true, 96), run(false, 2)].concat());
+    assert_says(&report["notes"], "secondary of a mirror in 96 of 98 samples");
+    assert_eq!(column(&report["advice"], "rule"), ["underused_node"; 5]);
+}
+
+#[test]
+fn a_transaction_on_two_tenants_counts_once_for_nodes_and_groups() {
+    let mut cluster = Cluster::new(3, 4);
+    let first = cluster.pass(0, 0);
+    cluster.nodes[0].calls.iter_mut().for_each(|calls| (calls.reads, calls.writes) = (7, 20));
+    (cluster.nodes[0].shards[0].reads, cluster.nodes[0].shards[0].writes) = (7, 20);
+    let report = report(&[first, cluster.pass(60, 0)]);
+    for table in ["nodes", "groups", "shards"] {
+        assert_eq!([&report[table][0]["reads"], &report[table][0]["writes"]], [7, 20], "{table}");
+    }
+}
+
+#[test]
+fn the_page_shows_the_use_of_each_limit() {
+    let mut cluster = Cluster::new(3, 4);
+    let page = |cluster: &mut Cluster| {
+        usage::page::render(&Report::new(Totals::of(cluster.run(2, 60)).unwrap(), None).unwrap())
+    };
+    assert!(!page(&mut cluster).contains("Limits"));
+    for node in &mut cluster.nodes {
+        node.tenants[1].max_keys = Some(240);
+        node.tenants[1].write_rate = Some(100);
+    }
+    let page = page(&mut cluster);
+    assert!(page.contains("120 of 240 (50&nbsp;%)") && page.contains("30 of 100 (30&nbsp;%)"), "{page}");
+}
+
+#[test]
 fn a_peak_a_gap_or_a_short_period_prevents_advice_on_nodes() {
     for (steps, seconds, load) in [(96, 60, 50), (96, 20_000, 1), (90, 60, 1)] {
         let mut cluster = Cluster::new(4, 4);
