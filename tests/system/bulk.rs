@@ -119,6 +119,33 @@ fn bulk_work_stays_within_the_limits_of_transactions_and_tenants() {
     assert_eq!(json(&demo, &["import", &file])["records"], 5000 - stored);
 }
 
+#[test]
+#[ignore = "slow: waits for a tenant's rates"]
+fn every_bulk_command_outlasts_its_timeout_under_a_rate() {
+    let demo = Demo::start(&["--shards", "4", "--nodes", "1", "--groups", "1"]);
+    let file = input(&demo, 0..100, |number| format!("slow/{{one}}{number}\t1\n"));
+    let backup = demo.dir().join("backup").display().to_string();
+    json(&demo, &["import", &file]);
+    json(&demo, &["backup", "create", &backup]);
+    json(&demo, &["tenant", "set", "slow", "--prefix", "slow/", "--write-rate", "25", "--read-rate", "1"]);
+    // Each of these reads leaves a debt of three seconds.
+    let reads = ["mget", "slow/{one}0", "slow/{one}1", "slow/{one}2", "slow/{one}3"];
+    for command in [
+        &["backup", "restore", &backup, "--prefix", "slow/"][..],
+        &["scan", "slow/"],
+        &["lock", "list", "--prefix", "slow/"],
+        &["del", "--prefix", "slow/"],
+    ] {
+        json(&demo, &reads);
+        // On a busy machine, the short timeout may end a run for another reason.
+        assert!(["1s", "60s"].into_iter().any(|timeout| {
+            let output = demo.kvctl(&[command, &["--timeout", timeout]].concat());
+            assert!(!stderr(&output).contains("THROTTLED"), "{command:?}: {}", stderr(&output));
+            output.status.success()
+        }));
+    }
+}
+
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: simulates a move of 2 MB"]
 async fn a_move_keeps_its_configured_rate_and_predicts_its_end() {

@@ -55,6 +55,33 @@ fn a_wrong_file_overwrites_nothing() {
 }
 
 #[test]
+#[ignore = "slow: runs a dozen commands on two clusters"]
+fn an_import_continues_after_a_switchover_and_finds_what_a_failover_has_lost() {
+    let (source, target, dir) = (single(), single(), tempfile::tempdir().unwrap());
+    let (mirror, file) = (between(&source, &target), dir.path().join("in.tsv"));
+    // A malformed last line stops the import at a known place.
+    let import = |nodes: &Nodes, text: &str, flags: &[&str]| {
+        fs::write(&file, text).unwrap();
+        let line = ["-e", &nodes.endpoints().join(","), "--timeout", "60s", "import", file.to_str().unwrap()];
+        tests::stderr(&kvctl_alone(&[&line, flags].concat()))
+    };
+    assert!(import(&source, "a\t1\nstop\n", &[]).contains("imported 1 record"));
+    kvctl(&source.endpoints(), &["put", "a", "new"]);
+    drop(mirror.start());
+    mirror.switch_to("target");
+    let said = import(&target, "a\t1\nb\t2\nstop\n", &[]);
+    assert!(said.contains("continuing after 1 record") && said.contains("imported 1 record"), "{said}");
+
+    mirror.ok("failover --to source --accept-loss");
+    let whole = "a\t1\nb\t2\nc\t3\n";
+    until("the import notices the failover", TIMEOUT, || {
+        import(&source, whole, &[]).contains("error[CHANGED]: line 1").then_some(())
+    });
+    assert!(import(&source, whole, &["--changed", "keep"]).contains("imported 2 records"));
+    assert_eq!(kvctl(&source.endpoints(), &["scan"]), "a\tnew\nb\t2\nc\t3\n");
+}
+
+#[test]
 #[ignore = "slow: builds the previous release"]
 fn a_mirror_is_refused_until_the_last_node_is_upgraded() {
     let (mut mixed, new) = (Nodes::plan(Plan::new(3)), single());

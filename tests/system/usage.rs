@@ -52,6 +52,12 @@ fn concurrent_changes_all_count_and_a_file_restores_them() {
         ok(demo, "-o json tenant set a --keys 1 --dry-run").contains("2 of 1").then_some(())
     });
 
+    write(demo, "doubtful", "[tenants.c]\nprefix = 'c/*'\nsize = 10");
+    for line in ["tenant set c --prefix c/* --size 10", "tenant apply doubtful --prune"] {
+        let warnings = object(demo, &format!("{line} --dry-run"))["warnings"].to_string();
+        assert!(warnings.contains("not as a wildcard") && warnings.contains("has no unit"), "{warnings}");
+    }
+
     let saved = ok(demo, "tenant list --toml");
     assert!(saved.contains("keys = 9") && saved.contains("b64"), "{saved}");
     write(demo, "empty", "");

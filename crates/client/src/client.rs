@@ -613,6 +613,16 @@ impl Client {
         self.shared().with(|engine| engine.cluster.id)
     }
 
+    /// Binds the client to its timeline, as its first write would: after a failover, its calls fail. Returns the id that
+    /// both clusters of a mirror share, if there is one, and the number of the timeline.
+    #[doc(hidden)]
+    pub fn keep_timeline(&self) -> (Option<u128>, u64) {
+        self.shared().with(|engine| {
+            engine.cluster.pair.keep_timeline();
+            (engine.cluster.pair.id, engine.cluster.pair.timeline())
+        })
+    }
+
     /// Maximum duration of an operation, from [`ClientOptions::timeout`].
     pub fn timeout(&self) -> Duration {
         self.shared().with(|engine| engine.options.timeout)

@@ -42,7 +42,7 @@ pub struct Failure {
     message: String,
     hint: Option<String>,
     outcome: Option<Outcome>,
-    /// Exit code of a command that `kvctl` ran. It replaces `exit`.
+    /// Exit code of a command that `kvctl` ran, or of a signal. It replaces `exit`.
     command: Option<u8>,
     is_temporary: bool,
 }
@@ -107,6 +107,13 @@ impl Failure {
         }
     }
 
+    /// Replaces the exit code by the one that a shell reports for the signal with this number.
+    #[must_use]
+    pub fn by_signal(mut self, signal: i32) -> Failure {
+        self.command = u8::try_from(128 + signal).ok();
+        self
+    }
+
     /// Adds advice on what to do.
     #[must_use]
     pub fn hint(mut self, hint: impl Into<String>) -> Failure {
@@ -149,6 +156,13 @@ impl Failure {
             self.exit = Exit::Unknown;
         }
         self.unknown()
+    }
+
+    /// Corrects the claim that nothing was executed, because earlier steps have written something.
+    #[must_use]
+    pub fn after_writes(self) -> Failure {
+        let denies_writes = self.outcome == Some(Outcome::NotExecuted) || self.exit == Exit::Unavailable;
+        if denies_writes { self.partly() } else { self }
     }
 
     /// Whether the cluster has lost the snapshot that the command was reading.

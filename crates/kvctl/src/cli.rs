@@ -40,12 +40,8 @@ use crate::settings::Flags;
 pub(crate) use headings::Headings;
 
 const AFTER_HELP: &str = "\
-Examples:
-  kvctl demo                                 start three nodes on this machine, with a shell
-  kvctl put greeting hello                   write a key
-  kvctl get greeting                         read it
-  kvctl -o json status                       show the nodes and groups, for a script
-  kvctl export users/ > users.jsonl          export every key with this prefix
+Other programs:
+  kvserver is a node, kvmon monitors a cluster, and kvmirror mirrors it to a second one and switches over.
 
 Settings:
   A flag overrides its KVCTL_* variable, which overrides ~/.config/synod/kvctl.toml (or the file in KVCTL_CONFIG).
@@ -221,7 +217,7 @@ pub(crate) enum Command {
     /// Measure throughput and latency
     #[command(after_help = "Examples:\n  kvctl bench --workload put --clients 256 --seconds 20\n  \
         kvctl -o json bench --workload mixed --read-ratio 0.9\n  \
-        kvctl bench --workload txn --txn-keys 4 --across")]
+        kvctl bench --workload txn --txn-keys 4 --across\n\nIf any operation fails, the exit code is that of the first error.")]
     Bench(BenchArgs),
     /// Run operations on the cluster and check their results
     #[command(subcommand, after_help = crate::commands::check::HELP)]

@@ -14,6 +14,8 @@ use crate::failure::{Exit, Failure};
 use crate::local::cluster::{DemoDirectory, ParentDeathPipe};
 use crate::output::Format;
 use crate::settings::{Endpoints, ReadConsistency, Settings};
+use crate::shutdown::{self, ShutdownSignals};
+use crate::tally::Tally;
 
 /// A connection that later commands can reuse, with the endpoints, timeout and credentials that it was
 /// created with.
@@ -29,6 +31,7 @@ pub(crate) struct Context {
     pub(crate) stdin_is_free: bool,
     /// The endpoint that relays admin calls, once [`crate::admin::nodes::discover`] has found one.
     pub(crate) relay: Arc<Mutex<Option<Relay>>>,
+    pub(crate) tally: Tally,
     connected: RefCell<Connected>,
     /// Whether the process ends after a few writes.
     writes_briefly: bool,
@@ -48,6 +51,7 @@ impl Context {
             parent_pipe,
             stdin_is_free,
             relay: Arc::default(),
+            tally: Tally::default(),
             connected,
             writes_briefly: false,
             borrowed,
@@ -144,6 +148,21 @@ impl Context {
             access: self.settings.access.clone(),
             ..ClientOptions::default()
         })
+    }
+
+    /// Listens for the signals that stop a command with many steps. In a shell, that is only Ctrl-C: a handler can't be
+    /// removed, so it would keep the other signals from ever ending the shell.
+    pub(crate) fn stop_signals(&self) -> Result<ShutdownSignals, Failure> {
+        let signals = if self.stdin_is_free { ShutdownSignals::new() } else { ShutdownSignals::interrupts() };
+        signals.map_err(|error| Failure::local("cannot listen for signals", &error))
+    }
+
+    /// Waits for one of the [`Context::stop_signals`].
+    pub(crate) async fn stopped(&self) -> Failure {
+        match self.stop_signals() {
+            Ok(mut signals) => shutdown::stopped().by_signal(signals.next().await.as_raw()),
+            Err(failure) => failure,
+        }
     }
 
     pub(crate) fn consistency(&self) -> Consistency {

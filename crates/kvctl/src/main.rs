@@ -7,6 +7,7 @@ mod admin;
 mod authority;
 mod cli;
 mod commands;
+mod confirm;
 mod console;
 mod context;
 mod deadline;
@@ -22,6 +23,7 @@ mod shell;
 mod shutdown;
 mod spreadsheet;
 mod supervisor;
+mod tally;
 
 use std::process::ExitCode;
 

@@ -1,4 +1,5 @@
-//! Keeps the batches of `import` and `del --prefix` in flight, as many as the cluster takes without delaying others.
+//! Keeps the batches of `import`, `del --prefix` and `backup restore --prefix` in flight, as many as the cluster takes
+//! without delaying others.
 //!
 //! A batch is a transaction on keys of one shard. So it is one log entry with one stored reply, also while shards move, and
 //! locks, roles, quotas and watchers treat it like any other write.

@@ -50,7 +50,7 @@ fn every_command_and_flag_has_an_entry() {
 
 #[test]
 fn every_command_of_the_shell_has_an_entry() {
-    KVCTL.check_rows("shell", shell::EXIT_COMMANDS);
+    KVCTL.check_rows("shell", shell::EXIT_COMMANDS.into_iter().chain([shell::CLEAR_COMMAND]));
 }
 
 #[test]

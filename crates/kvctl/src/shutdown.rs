@@ -13,6 +13,8 @@ use std::{fs, io};
 use rustix::process::{Signal, getpid};
 use tokio::signal::unix::{self, SignalKind};
 
+use crate::failure::{Exit, Failure};
+
 /// The signals that ask a program to end.
 const SHUTDOWN: [Signal; 3] = [Signal::INT, Signal::TERM, Signal::HUP];
 
@@ -86,6 +88,11 @@ pub(crate) async fn interrupt() {
         // Without a handler, the signal ends the process.
         Err(_) => std::future::pending().await,
     }
+}
+
+/// The failure of a command that a signal has stopped.
+pub(crate) fn stopped() -> Failure {
+    Failure::new(Exit::Interrupted, "INTERRUPTED", "stopped by a signal")
 }
 
 /// Whether the signal was ignored when this process started.

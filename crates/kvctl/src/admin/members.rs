@@ -14,6 +14,7 @@ use crate::deadline::Deadline;
 use crate::failure::{Exit, Failure};
 use crate::output;
 use crate::settings::duration;
+use crate::tally::Work;
 
 const POLL: Duration = Duration::from_millis(200);
 /// Time after which a command without a progress bar prints the reason why it still waits.
@@ -81,6 +82,7 @@ pub(crate) async fn change(change: &Change, args: &MembersArgs, context: &Contex
         planned = request(false).await?.groups;
     }
     if args.wait {
+        context.tally.begin(Work::Waiting);
         wait(&planned, &deadline, &shardmaster).await?;
     }
     if context.is_json() {

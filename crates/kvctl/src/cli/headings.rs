@@ -1,4 +1,4 @@
-//! Lists the commands under headings in `kvctl --help`. The parser itself supports only one list.
+//! Lays out `kvctl --help`: examples, and then the commands under headings. The parser itself supports only one list.
 
 use std::fmt::Write as _;
 
@@ -18,6 +18,15 @@ pub(crate) const HEADINGS: [(&str, &[&str]); 10] = [
     ("Other commands", &["shell", "completion", "version"]),
 ];
 
+/// The examples with which the help begins: the command, the line, and its effect.
+const EXAMPLES: [(&str, &str, &str); 5] = [
+    ("demo", "demo", "start three nodes on this machine, with a shell"),
+    ("put", "put greeting hello", "write a key"),
+    ("get", "get greeting", "read it"),
+    ("status", "-o json status", "show the nodes and groups, for a script"),
+    ("export", "export users/", "print every key with this prefix as JSON"),
+];
+
 /// Extends the definition of the command line.
 pub(crate) trait Headings {
     /// Groups the commands that aren't hidden under headings.
@@ -29,6 +38,12 @@ impl Headings for Command {
     fn with_headings(self) -> Command {
         let (header, literal) = (self.get_styles().get_header(), self.get_styles().get_literal());
         let mut template = String::from("{about-with-newline}\n{usage-heading} {usage}\n");
+        let _ = writeln!(template, "\n{header}Examples:{header:#}");
+        for (name, line, effect) in EXAMPLES {
+            if self.find_subcommand(name).is_some_and(|command| !command.is_hide_set()) {
+                let _ = writeln!(template, "  kvctl {line:22}{effect}");
+            }
+        }
         let row = |name: &str, about: &str| format!("  {literal}{name:12}{literal:#}{about}\n");
         for (heading, names) in HEADINGS {
             let _ = writeln!(template, "\n{header}{heading}:{header:#}");
@@ -68,10 +83,12 @@ mod tests {
     }
 
     #[test]
-    fn the_help_begins_with_the_commands() {
+    fn the_help_begins_with_the_demo_and_names_the_other_programs() {
         let help = Cli::command().render_long_help().to_string();
         let lines: Vec<&str> = help.lines().collect();
-        assert_eq!(lines[4..6], ["Key commands:", "  get         Read a key"], "{help}");
+        assert!(lines[4] == "Examples:" && lines[5].starts_with("  kvctl demo "), "{help}");
+        assert_eq!(lines[11..13], ["Key commands:", "  get         Read a key"], "{help}");
+        assert!(help.contains("kvmirror") && help.contains("kvmon"), "{help}");
         assert!(help.contains("--endpoints") && help.contains("Exit codes:"), "{help}");
     }
 }

@@ -8,7 +8,6 @@ use indicatif::{ProgressBar, ProgressStyle};
 use textfile::Encoding;
 
 use crate::commands::listing::{Listing, Selection, SnapshotFlags, list};
-use crate::commands::throttled::patiently;
 use crate::commands::values::Key;
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
@@ -113,7 +112,7 @@ async fn print(mut scan: Listing<'_>, args: &ExportArgs) -> Result<(), Failure> 
     let mut lines = Vec::from(args.format.header());
     let mut is_first = true;
     let mut lost = 0;
-    while let Some(page) = patiently(async || scan.next_page().await).await? {
+    while let Some(page) = scan.next_page().await? {
         progress.inc(page.len() as u64);
         for SnapshotEntry { key, value, ttl_ms, .. } in page {
             lost += u64::from(ttl_ms.is_some() && args.format != Format::Jsonl);

@@ -6,11 +6,14 @@ use client::{TxnOp, TxnResult, Written};
 use serde_json::{Value as Json, json};
 
 use crate::commands::scan::{self, ScanFlags};
+use crate::commands::throttled::patiently;
 use crate::commands::values::{Key, KeyForm, Value};
-use crate::commands::{expiry, prefix};
+use crate::commands::{expiry, prefix, wildcard};
+use crate::confirm;
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output::{self, Format, json_bytes, plural, quoted};
+use crate::tally::Work;
 
 /// Arguments of `get`.
 #[derive(clap::Args, Debug)]
@@ -74,9 +77,12 @@ pub(crate) struct DelArgs {
     /// Delete all keys that begin with KEY
     #[arg(long)]
     prefix: bool,
-    /// Delete every key in the cluster, including those of held locks
+    /// Delete every key in the cluster, including those of held locks; on a terminal, it asks first
     #[arg(long, conflicts_with_all = ["keys", "prefix"])]
     all: bool,
+    /// Don't ask before deleting every key
+    #[arg(long)]
+    yes: bool,
     #[command(flatten)]
     form: KeyForm,
 }
@@ -191,7 +197,8 @@ pub(crate) async fn get(args: &GetArgs, context: &Context) -> Result<(), Failure
         if context.is_json() {
             output::object(json!({ "key": json_bytes(key), "found": false }))?;
         }
-        return Err(Failure::new(Exit::NotFound, "NOT_FOUND", format!("{} is absent", quoted(key))));
+        let absent = Failure::new(Exit::NotFound, "NOT_FOUND", format!("{} is absent", quoted(key)));
+        return Err(wildcard::warning(key).into_iter().fold(absent, Failure::hint));
     };
     match context.settings.output {
         Format::Raw => output::data(&found.value),
@@ -263,22 +270,19 @@ fn written(written: Written, context: &Context) -> Result<(), Failure> {
     }
 }
 
-impl DelArgs {
-    /// Whether the command deletes whatever a scan finds.
-    pub(crate) fn is_bulk(&self) -> bool {
-        self.all || self.prefix
-    }
-}
-
 pub(crate) async fn del(args: &DelArgs, context: &Context) -> Result<(), Failure> {
     if args.all {
+        if !args.yes {
+            confirm::ask(&format!("Delete every key of the cluster at {}?", context.endpoints()?.join(",")))
+                .await?;
+        }
         return prefix::remove(b"", context).await;
     }
     let keys = args.keys.iter().map(|key| args.form.read(key)).collect::<Result<Vec<_>, _>>()?;
     if args.prefix {
         if keys.iter().any(Vec::is_empty) {
             return Err(Failure::usage("an empty prefix means all keys")
-                .hint("to delete every key on purpose, run `kvctl del --all`"));
+                .hint("is a shell variable unset? Only `kvctl del --all` deletes every key"));
         }
         for prefix in &keys {
             prefix::remove(prefix, context).await?;
@@ -287,10 +291,20 @@ pub(crate) async fn del(args: &DelArgs, context: &Context) -> Result<(), Failure
     }
     let client = context.client().await?;
     let mut entries: Vec<Json> = Vec::new();
+    let is_bulk = keys.len() > 1;
+    if is_bulk {
+        context.tally.begin(Work::Removing);
+    }
     for key in &keys {
         // Each deleted key is printed immediately. If a later one fails, the output shows which keys are
         // deleted.
-        let existed = client.delete(key).await.map_err(|e| Failure::from(e).at(quoted(key)))?;
+        let delete = async || Ok(client.delete(key).await?);
+        let existed = if is_bulk { patiently(delete).await } else { delete().await };
+        let existed = existed.map_err(|failure| failure.at(quoted(key)))?;
+        context.tally.add(existed.into());
+        if !existed {
+            wildcard::warn(key);
+        }
         if context.is_json() {
             entries.push(json!({ "key": json_bytes(key), "existed": existed }));
         } else {

@@ -4,10 +4,12 @@ use std::path::PathBuf;
 
 use client::{Scan, ScanOptions, SnapshotEntry, SnapshotOptions, SnapshotScan};
 
-use crate::commands::watch;
+use crate::commands::throttled::patiently;
+use crate::commands::{watch, wildcard};
 use crate::context::Context;
-use crate::failure::{Exit, Failure};
-use crate::shutdown::ShutdownSignals;
+use crate::failure::Failure;
+use crate::shutdown::{self, ShutdownSignals};
+use crate::tally::{Tally, Work};
 use crate::{files, output};
 
 /// Flags for reading a snapshot.
@@ -38,7 +40,15 @@ pub(crate) struct Selection<'a> {
 }
 
 /// Pages of keys, in key order.
-pub(crate) enum Listing<'a> {
+pub(crate) struct Listing<'a> {
+    pages: Pages<'a>,
+    prefix: &'a [u8],
+    /// Numbers of the keys that were read, and of those among them that were written.
+    read: u64,
+    written: &'a Tally,
+}
+
+enum Pages<'a> {
     Live(Scan),
     Snapshot { scan: SnapshotScan<'a>, left: u64 },
 }
@@ -51,19 +61,25 @@ pub(crate) async fn list(
     print: impl AsyncFnOnce(Listing<'_>) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let Selection { prefix, limit, keys_only, ttls } = selection;
+    let written = &context.tally;
     if !flags.snapshot {
         let options =
             ScanOptions { limit, keys_only, consistency: context.consistency(), ..ScanOptions::default() };
         let scan = context.client().await?.scan(prefix, options);
-        return print(Listing::Live(if ttls { scan.with_ttls() } else { scan })).await;
+        let pages = Pages::Live(if ttls { scan.with_ttls() } else { scan });
+        written.begin(Work::Printing);
+        return print(Listing { pages, prefix, read: 0, written }).await;
     }
     let mut stops = ShutdownSignals::new().map_err(|e| Failure::local("cannot listen for signals", &e))?;
     let mut taken = None;
     let work = async {
         let options = SnapshotOptions { watch: flags.cursor.is_some() };
         let snapshot = taken.insert(context.client().await?.snapshot(options).await?);
-        print(Listing::Snapshot { scan: snapshot.scan(prefix, keys_only), left: limit.unwrap_or(u64::MAX) })
-            .await?;
+        let pages =
+            Pages::Snapshot { scan: snapshot.scan(prefix, keys_only), left: limit.unwrap_or(u64::MAX) };
+        written.begin(Work::Printing);
+        print(Listing { pages, prefix, read: 0, written }).await?;
+        written.finish();
         let Some(path) = &flags.cursor else { return Ok(()) };
         // After a crash, the cursor must not be ahead of the output.
         crate::durable::sync_stdout()?;
@@ -72,7 +88,7 @@ pub(crate) async fn list(
     };
     let printed = tokio::select! {
         printed = work => printed,
-        () = stops.any() => Err(Failure::silent(Exit::Interrupted)),
+        () = stops.any() => Err(shutdown::stopped()),
     };
     if let Some(snapshot) = taken {
         snapshot.release().await;
@@ -83,8 +99,33 @@ pub(crate) async fn list(
 impl Listing<'_> {
     /// Returns the next keys, or `None` at the end.
     pub(crate) async fn next_page(&mut self) -> Result<Option<Vec<SnapshotEntry>>, Failure> {
+        let page = patiently(async || self.pages.next().await).await?;
+        match &page {
+            Some(page) => self.read += page.len() as u64,
+            None if self.read == 0 => wildcard::warn(self.prefix),
+            None => {}
+        }
+        Ok(page)
+    }
+
+    /// Writes the keys that were read with `write`, and empties `page`. While a pager blocks the output, signals must be
+    /// handled, and a snapshot must be kept alive.
+    pub(crate) async fn write(
+        &self,
+        page: &mut Vec<u8>,
+        write: fn(&[u8]) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let page = std::mem::take(page);
+        output::write_in_background(move || write(&page)).await?;
+        self.written.set(self.read);
+        Ok(())
+    }
+}
+
+impl Pages<'_> {
+    async fn next(&mut self) -> Result<Option<Vec<SnapshotEntry>>, Failure> {
         match self {
-            Listing::Live(scan) => {
+            Pages::Live(scan) => {
                 let Some(pairs) = scan.next_page().await? else { return Ok(None) };
                 let entries = pairs.into_iter().map(|client::Pair { key, value, version }| {
                     // A key that is about to expire still does after an import.
@@ -94,26 +135,13 @@ impl Listing<'_> {
                 });
                 Ok(Some(entries.collect()))
             }
-            Listing::Snapshot { left: 0, .. } => Ok(None),
-            Listing::Snapshot { scan, left } => {
+            Pages::Snapshot { left: 0, .. } => Ok(None),
+            Pages::Snapshot { scan, left } => {
                 let Some(mut entries) = scan.next_page().await? else { return Ok(None) };
                 entries.truncate(usize::try_from(*left).unwrap_or(usize::MAX));
                 *left -= entries.len() as u64;
                 Ok(Some(entries))
             }
-        }
-    }
-
-    /// Writes a page with `write`, and empties it. A snapshot must be kept alive while a pager blocks the output.
-    pub(crate) async fn write(
-        &self,
-        page: &mut Vec<u8>,
-        write: fn(&[u8]) -> Result<(), Failure>,
-    ) -> Result<(), Failure> {
-        let page = std::mem::take(page);
-        match self {
-            Listing::Live(_) => write(&page),
-            Listing::Snapshot { .. } => output::write_in_background(move || write(&page)).await,
         }
     }
 }

@@ -27,6 +27,7 @@ pub(crate) mod usage;
 pub(crate) mod values;
 pub(crate) mod watch;
 pub(crate) mod whoami;
+pub(crate) mod wildcard;
 
 use clap::CommandFactory as _;
 use serde_json::json;
@@ -39,7 +40,7 @@ use crate::{console, import, shutdown};
 use backup::BackupCommand;
 use reshard::{config, group, migration, rebalance, shard};
 
-/// Runs a command until it is done or Ctrl-C is pressed.
+/// Runs a command until it is done or a signal stops it.
 async fn run_until_interrupted(command: &Command, context: &Context) -> Result<(), Failure> {
     let handles_signals = matches!(
         command,
@@ -57,15 +58,24 @@ async fn run_until_interrupted(command: &Command, context: &Context) -> Result<(
         // release locks and snapshots, and print their position.
         return run(command, context).await;
     }
+    // Before that, there is nothing to report, so SIGTERM and SIGHUP simply end the process.
+    let stopped_partway = async {
+        context.tally.begun().await;
+        context.stopped().await
+    };
     tokio::select! {
+        biased;
         done = run_or_say_why(command, context) => done,
+        failure = stopped_partway => Err(failure),
         () = shutdown::interrupt() => Err(interrupted(command)),
     }
 }
 
 /// Runs a command until it ends or is interrupted. With `trace`, it continues the trace in TRACEPARENT, or starts one.
 pub(crate) async fn run_traced(command: &Command, context: &Context, trace: bool) -> Result<(), Failure> {
-    let work = Box::pin(run_until_interrupted(command, context));
+    let work = Box::pin(async {
+        run_until_interrupted(command, context).await.map_err(|failure| context.tally.explain(failure))
+    });
     if !trace {
         return work.await;
     }
@@ -108,15 +118,6 @@ fn reads_snapshot(command: &Command) -> bool {
 }
 
 fn interrupted(command: &Command) -> Failure {
-    if let Command::Backup(BackupCommand::Restore(_)) = command {
-        return Failure::new(Exit::Interrupted, "INTERRUPTED", "the restore is incomplete")
-            .hint("the same command completes it");
-    }
-    if matches!(command, Command::Del(args) if args.is_bulk()) {
-        return Failure::new(Exit::Interrupted, "INTERRUPTED", "stopped before all keys were removed")
-            .unknown()
-            .hint("the same command removes the rest");
-    }
     if writes_briefly(command) { stopped() } else { Failure::silent(Exit::Interrupted) }
 }
 

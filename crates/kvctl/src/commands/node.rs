@@ -18,6 +18,7 @@ use crate::deadline::Deadline;
 use crate::failure::{Exit, Failure};
 use crate::output;
 use crate::settings::duration;
+use crate::tally::Work;
 
 const POLL: Duration = Duration::from_millis(250);
 /// Maximum number of slots that a replica may lag and still take over. The nodes use the same value.
@@ -140,6 +141,7 @@ async fn change(
         request(false).await?;
     }
     if wait {
+        context.tally.begin(Work::Waiting);
         await_change(node, drained, &deadline, context).await?;
     }
     if context.is_json() {

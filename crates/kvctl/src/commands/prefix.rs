@@ -3,18 +3,20 @@
 use std::collections::VecDeque;
 use std::pin::pin;
 
-use client::{Client, Outcome, ScanOptions, Transaction, TxnResult};
+use client::{Client, ScanOptions, Transaction, TxnResult};
 use futures_util::{StreamExt as _, future, stream};
 use indicatif::{ProgressBar, ProgressStyle};
 use kvstore::key::shard_of;
 use kvstore::query::SCAN_PAIRS_MAX;
 use serde_json::json;
 
-use crate::commands::throttled::patiently;
+use crate::commands::throttled::{patiently, should_repeat};
+use crate::commands::wildcard;
 use crate::context::Context;
-use crate::failure::Failure;
+use crate::failure::{Exit, Failure};
 use crate::output::{self, plural, quoted};
 use crate::pipeline::{BATCH_BYTES_MAX, Event, IN_FLIGHT_KEYS, Pipeline, Size};
+use crate::tally::{Tally, Work};
 
 /// Number of full batches at which the scan pauses.
 const READY_MAX: usize = 64;
@@ -23,7 +25,11 @@ const ADAPT_EVERY: u64 = 256;
 
 /// Deletes the keys and prints their number. Keys that other clients write in the meantime may remain.
 pub(crate) async fn remove(prefix: &[u8], context: &Context) -> Result<(), Failure> {
+    context.tally.begin(Work::Removing);
     let count = remove_quietly(prefix, context).await?;
+    if count == 0 {
+        wildcard::warn(prefix);
+    }
     if context.is_json() {
         return output::object(json!({ "prefix": output::json_bytes(prefix), "removed": count }));
     }
@@ -35,17 +41,29 @@ pub(crate) async fn remove(prefix: &[u8], context: &Context) -> Result<(), Failu
 /// Deletes the keys page by page, so that their number doesn't matter, and returns the number.
 pub(crate) async fn remove_quietly(prefix: &[u8], context: &Context) -> Result<u64, Failure> {
     let client = Client::connect(context.client_options()?).await?;
-    let progress = progress();
+    let progress = Progress { bar: progress_bar(), tally: context.tally.clone() };
     let removed = remove_pages(&client, prefix, &progress).await;
     // The stored replies take memory, and the store may be full.
     client.close().await;
-    progress.finish_and_clear();
-    let count = progress.position();
-    removed.map_err(|failure| failure.at(format!("after removing {}", plural(count, "key"))))?;
-    Ok(count)
+    progress.bar.finish_and_clear();
+    removed.map(|()| progress.bar.position())
 }
 
-async fn remove_pages(client: &Client, prefix: &[u8], progress: &ProgressBar) -> Result<(), Failure> {
+/// The numbers of removed keys: of this prefix, and of the whole command.
+#[derive(Clone)]
+struct Progress {
+    bar: ProgressBar,
+    tally: Tally,
+}
+
+impl Progress {
+    fn add(&self, keys: u64) {
+        self.bar.inc(keys);
+        self.tally.add(keys);
+    }
+}
+
+async fn remove_pages(client: &Client, prefix: &[u8], progress: &Progress) -> Result<(), Failure> {
     let options = ScanOptions { keys_only: true, page: SCAN_PAIRS_MAX, ..ScanOptions::default() };
     let mut pages = pin!(stream::unfold(client.scan(prefix, options), |mut scan| async move {
         let page = patiently(async || Ok(scan.next_page().await?)).await;
@@ -66,7 +84,7 @@ async fn remove_pages(client: &Client, prefix: &[u8], progress: &ProgressBar) ->
                     pipeline.send(batch.size(), batch.remove(client.clone(), progress.clone()));
                     sent += 1;
                     if sent.is_multiple_of(ADAPT_EVERY) {
-                        progress.set_message(pipeline.note());
+                        progress.bar.set_message(pipeline.note());
                         pipeline.adapt_batches();
                     }
                 }
@@ -123,19 +141,20 @@ impl Batch {
     }
 
     /// Deletes the keys, and counts those that existed.
-    async fn remove(self, client: Client, progress: ProgressBar) -> Result<(), Failure> {
+    async fn remove(self, client: Client, progress: Progress) -> Result<(), Failure> {
         if let [first, _, ..] = &self.keys[..] {
-            match client.transact(self.keys.iter().fold(Transaction::new(), Transaction::delete)).await {
+            let deletes = self.keys.iter().fold(Transaction::new(), Transaction::delete);
+            match client.transact(deletes).await.map_err(Failure::from) {
                 Ok(reply) => {
                     let existed = reply
                         .results
                         .iter()
                         .filter(|result| **result == TxnResult::Deleted { existed: true });
-                    progress.inc(existed.count() as u64);
+                    progress.add(existed.count() as u64);
                     return Ok(());
                 }
-                Err(error) if error.outcome == Outcome::Unknown => {
-                    return Err(Failure::from(error).at(quoted(first)));
+                Err(failure) if failure.exit() == Exit::Unknown && !should_repeat(&failure) => {
+                    return Err(failure.at(quoted(first)));
                 }
                 // The values may be too large for one transaction. Otherwise single deletes find the key that is refused.
                 Err(_) => {}
@@ -143,14 +162,14 @@ impl Batch {
         }
         let delete = async |key: &Vec<u8>| {
             let existed = patiently(async || Ok(client.delete(key).await?)).await;
-            progress.inc(existed.map_err(|failure| failure.at(quoted(key)))?.into());
+            progress.add(existed.map_err(|failure| failure.at(quoted(key)))?.into());
             Ok(())
         };
         future::join_all(self.keys.iter().map(delete)).await.into_iter().collect()
     }
 }
 
-fn progress() -> ProgressBar {
+fn progress_bar() -> ProgressBar {
     if !output::progress_is_seen() {
         return ProgressBar::hidden();
     }

@@ -3,20 +3,21 @@
 
 use std::sync::Once;
 
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::output;
 
-/// Whether a call was refused because of a rate, and had no effect. The client has already paused between its attempts.
+/// Whether a call has timed out under a rate. The client has already paused between its attempts. The last one may still be
+/// in flight, so the outcome may be unknown.
 pub(crate) fn should_repeat(failure: &Failure) -> bool {
     static NOTICE: Once = Once::new();
-    let is_throttled = failure.code() == "THROTTLED" && failure.exit() == Exit::Unavailable;
+    let is_throttled = failure.code() == "THROTTLED";
     if is_throttled && output::progress_is_seen() {
         NOTICE.call_once(|| output::message(format!("slowing down: {}", failure.message())));
     }
     is_throttled
 }
 
-/// Repeats a call until the rate lets it pass.
+/// Repeats a call until the rate lets it pass. It must be harmless to execute the call twice, like a read, a put or a delete.
 pub(crate) async fn patiently<T>(mut call: impl AsyncFnMut() -> Result<T, Failure>) -> Result<T, Failure> {
     loop {
         match call().await {
@@ -29,13 +30,15 @@ pub(crate) async fn patiently<T>(mut call: impl AsyncFnMut() -> Result<T, Failur
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::failure::Exit;
 
     #[tokio::test]
-    async fn a_throttled_call_is_repeated_until_it_may_have_had_an_effect() {
-        let mut exits = [Exit::Unavailable, Exit::Unavailable, Exit::Unknown].into_iter();
-        let result =
-            patiently(async || exits.next().map_or(Ok(()), |exit| Err(Failure::new(exit, "THROTTLED", ""))))
-                .await;
-        assert_eq!(result.unwrap_err().exit(), Exit::Unknown);
+    async fn a_throttled_call_is_repeated_whatever_its_outcome() {
+        let mut failures =
+            [(Exit::Unavailable, "THROTTLED"), (Exit::Unknown, "THROTTLED"), (Exit::Unknown, "TIMEOUT")]
+                .map(|(exit, code)| Failure::new(exit, code, ""))
+                .into_iter();
+        let result = patiently(async || failures.next().map_or(Ok(()), Err)).await;
+        assert_eq!(result.unwrap_err().code(), "TIMEOUT");
     }
 }

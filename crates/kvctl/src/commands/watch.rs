@@ -17,6 +17,7 @@ use tokio::net::unix::pipe;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use crate::commands::values::Key;
+use crate::commands::wildcard;
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output::{self, Format, json_bytes, message, quoted};
@@ -95,6 +96,7 @@ pub(crate) async fn run(args: &WatchArgs, context: &Context) -> Result<(), Failu
     if let Some(program) = args.command.first() {
         supervisor::check(program, context.settings.output)?;
     }
+    wildcard::warn(&prefix);
     let keys = if args.exact { WatchedKeys::Key(prefix) } else { WatchedKeys::Prefix(prefix) };
     let (from, file) = begin(&args.from)?;
     let options = WatchOptions { from, previous: args.previous };
@@ -155,7 +157,7 @@ impl Outage {
 
 /// Whether waiting helps. It doesn't for a watch that is too slow for its keys, or that exceeds the limit of watches.
 fn is_temporary(error: &client::Error) -> bool {
-    error.is_temporary() && error.kind != ErrorKind::Busy
+    error.is_throttled() || error.is_temporary() && error.kind != ErrorKind::Busy
 }
 
 /// Parses the start of the watch, and the file that keeps its cursor.

@@ -31,6 +31,7 @@ use crate::output::{has_terminal, message_in_background};
 use crate::settings::{Flags, Settings};
 use crate::shell::Shell;
 use crate::shutdown::ShutdownSignals;
+use crate::tally::Tally;
 use args::DemoArgs;
 use console::DemoConsole;
 use intro::Intro;
@@ -194,7 +195,8 @@ impl Demo {
                 access: Settings::load(&Flags::default(), Some(self.home.path()))?.access,
                 ..ClientOptions::default()
             };
-            backup::restore_all(path, &contents, None, &Client::connect(options).await?).await?;
+            backup::restore_all(path, &contents, None, &Client::connect(options).await?, &Tally::default())
+                .await?;
         }
         self.home.write(&DemoFile { v: 1, endpoints, nodes: self.nodes.clone() })
     }

@@ -8,6 +8,7 @@ use textfile::NotText;
 
 use super::consul::{self, Evidence};
 use super::format::{self, Format, Layout};
+use super::joined::MARK;
 use super::notes::{Notes, Topic};
 use super::options::ReadOptions;
 use super::pieces::Pieces;
@@ -16,17 +17,27 @@ use super::{foreign, header, wrong_file};
 use crate::failure::Failure;
 use crate::records::malformed;
 
-/// Returns the format and the layout, and skips what precedes the records. `name` is quoted for a shell.
+/// The beginning of a text.
+pub(super) struct Beginning {
+    pub(super) format: Format,
+    pub(super) layout: Layout,
+    /// The last line that `--skip` has left out.
+    pub(super) skipped: Option<Vec<u8>>,
+}
+
+/// Finds the format, and skips what precedes the records. `name` is quoted for a shell.
 pub(super) async fn detect(
     pieces: &mut Pieces,
     options: &ReadOptions,
     path: &Path,
     name: &str,
     notes: &mut Notes,
-) -> Result<(Format, Layout), Failure> {
+) -> Result<Beginning, Failure> {
     let not_text = |why: NotText| not_text(&why, name);
     pieces.text.first_line(HEAD_BYTES).await.map_err(not_text)?;
-    pieces.skip_lines(options.skip).await.map_err(|stop| stop.failure)?;
+    // An empty file may consist of its mark.
+    while pieces.text.is_marked() && pieces.skip(MARK).await.map_err(|stop| stop.failure)? {}
+    let skipped = pieces.skip_lines(options.skip).await.map_err(|stop| stop.failure)?;
     let first = pieces.text.first_line(HEAD_BYTES).await.map_err(not_text)?.to_vec();
     wrong_file::check_text(&first, name)?;
     let recognized = format::recognize(&first, options.format, Some(path), HEAD_BYTES);
@@ -49,7 +60,7 @@ pub(super) async fn detect(
     if format == Format::Jsonl && options.format.is_none() && first.trim_ascii().starts_with(b"[") {
         format = format_of_array(pieces.text.head(HEAD_BYTES).await.map_err(not_text)?, notes)?;
     }
-    Ok((format, layout))
+    Ok(Beginning { format, layout, skipped })
 }
 
 async fn skip_header(
@@ -63,12 +74,11 @@ async fn skip_header(
     let Some(header) = header::find(head, is_marked) else { return Ok(()) };
     let line = skipped + header.line;
     if !header.has_key_first {
-        let failure = malformed("the header puts the value before the key").at(format!("line {line}"));
-        return Err(failure.hint("--format csv finds the columns by their names"));
+        return Err(header::value_first().at(format!("line {line}")));
     }
     let titles = if header.line > 1 { " and the lines above it" } else { "" };
     notes.print(Topic::Header, format!("line {line}: skipped the header{titles}; --no-header imports it"));
-    pieces.skip_lines(header.line).await.map_err(|stop| stop.failure)
+    pieces.skip_lines(header.line).await.map(drop).map_err(|stop| stop.failure)
 }
 
 fn format_of_array(head: &[u8], notes: &mut Notes) -> Result<Format, Failure> {

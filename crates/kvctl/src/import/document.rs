@@ -92,6 +92,8 @@ impl Document {
             (Around::Nothing, b'[') => self.around = Around::Array,
             (Around::Array, b']') => self.around = Around::Nothing,
             (Around::Array | Around::EtcdPairs, b',') => {}
+            // Joined files repeat the byte order mark.
+            (Around::Nothing, 0xef | 0xbb | 0xbf) => {}
             (_, byte) => return byte.is_ascii_whitespace(),
         }
         true

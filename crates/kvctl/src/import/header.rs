@@ -3,7 +3,8 @@
 //! `export --format tsv` writes no header, but its first line can be the record with the key `key` and the
 //! value `value`. In this case it begins with a blank line, and the line isn't skipped.
 
-use crate::records::{LineFormat, Record};
+use crate::failure::Failure;
+use crate::records::{LineFormat, Record, malformed};
 
 /// Maximum number of lines above a header.
 const TITLES_MAX: usize = 20;
@@ -19,6 +20,12 @@ pub(super) fn is_named(field: &[u8], name: &str) -> bool {
 /// Whether a record consists of the names of the two columns, in any order.
 pub(super) fn names_columns(key: &[u8], value: &[u8]) -> bool {
     is_named(key, "key") && is_named(value, "value") || is_named(key, "value") && is_named(value, "key")
+}
+
+/// The failure for a tab-separated text whose header has the columns in the wrong order.
+pub(super) fn value_first() -> Failure {
+    malformed("the header puts the value before the key")
+        .hint("--format csv finds the columns by their names")
 }
 
 /// Whether a first record could be a header such as `name`, `email`, or a title.

@@ -3,6 +3,7 @@
 //!
 //! The input passes through `source` (bytes), `detect` (its format), `pieces` (lines, JSON values or rows),
 //! `parser` (records), `reader` (their positions), `block` (batches) and `writer` (the cluster and the progress file).
+//! `joined` finds the places where files were joined, and `recheck` the records that a failover or a restore has lost.
 
 mod block;
 mod consul;
@@ -13,12 +14,14 @@ mod etcd;
 mod foreign;
 mod format;
 pub(crate) mod header;
+mod joined;
 mod notes;
 mod options;
 mod parser;
 mod pieces;
 mod progress;
 mod reader;
+mod recheck;
 mod redis;
 mod source;
 mod speed;
@@ -30,23 +33,23 @@ mod wrong_file;
 
 use std::path::PathBuf;
 
+use client::Client;
 use indicatif::{ProgressBar, ProgressStyle};
+use serde_json::json;
 
 use crate::context::Context;
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::files;
-use crate::output::{self, message, plural};
-use crate::pipeline::IN_FLIGHT_KEYS;
-use crate::shutdown::ShutdownSignals;
-use options::ReadOptions;
-use progress::{Job, Progress};
+use crate::output::{self, human_bytes, message, plural};
+use options::{Changed, ReadOptions, WriteOptions};
+use progress::{Job, Progress, Timeline};
 use reader::{Reader, Records};
 use source::Input;
-use writer::Writer;
+use writer::{Writer, interrupted};
 
 pub(crate) const HELP: &str = r#"Examples:
   kvctl import users.jsonl
-  kvctl import sheet.csv
+  kvctl import sheet.csv --dry-run
   kvctl export | kvctl -e other:7101 import -
   etcdctl get '' --prefix -w json | kvctl import -
   consul kv export | kvctl import -
@@ -59,7 +62,8 @@ names the columns `key` and `value`. The Redis example copies strings, without t
 
 After an interruption or a malformed line, run the same command again. It continues where it stopped
 and applies each record once. The progress is in FILE.kvctl-import, which is removed at the end.
-After kill -9, continue within an hour, before the cluster forgets the session."#;
+After kill -9, continue within an hour, before the cluster forgets the session. After a failover
+or a restore, it checks the earlier records again, and writes those that are missing."#;
 
 /// Arguments of `import`.
 #[derive(clap::Args, Debug)]
@@ -68,9 +72,11 @@ pub(crate) struct ImportArgs {
     file: PathBuf,
     #[command(flatten)]
     reading: ReadOptions,
-    /// Maximum number of records in flight; fewer are sent if they would delay other clients
-    #[arg(long, value_name = "N", default_value_t = IN_FLIGHT_KEYS, value_parser = clap::value_parser!(u16).range(1..=i64::from(IN_FLIGHT_KEYS)))]
-    in_flight: u16,
+    #[command(flatten)]
+    writing: WriteOptions,
+    /// Check and count all records, and write nothing; needs no cluster
+    #[arg(long)]
+    dry_run: bool,
     /// File that stores the progress [default: FILE.kvctl-import; none for stdin and pipes]
     #[arg(long, value_name = "PATH")]
     progress: Option<PathBuf>,
@@ -90,34 +96,52 @@ impl ImportArgs {
 }
 
 pub(crate) async fn run(args: &ImportArgs, context: &Context) -> Result<(), Failure> {
-    let mut interrupts =
-        ShutdownSignals::interrupts().map_err(|e| Failure::local("cannot listen for signals", &e))?;
+    // Opening a named pipe blocks until it has a writer. Until then, a signal must end the process.
     let input = Input::open(&args.file)?;
+    let mut signals = context.stop_signals()?;
     if matches!(input, Input::Stdin) && !context.stdin_is_free {
         return Err(Failure::usage("the shell is reading stdin").hint("name a file"));
     }
-    let (progress, records) = tokio::select! {
+    if args.dry_run {
+        return tokio::select! {
+            counted = count(args, &input, context) => counted,
+            signal = signals.next() => Err(interrupted(signal)),
+        };
+    }
+    let (client, progress, records) = tokio::select! {
         prepared = prepare(args, &input, context) => prepared?,
-        () = interrupts.any() => return Err(Failure::silent(Exit::Interrupted)),
+        signal = signals.next() => return Err(interrupted(signal)),
     };
     let bar = progress_bar(&input);
-    Writer::connect(context, Reader::new(records), progress, args.in_flight, interrupts, bar)
-        .await?
-        .run()
-        .await
+    Writer::new(args.writing, context, client, Reader::new(records), progress, signals, bar).run().await
 }
 
-/// Returns the progress of earlier runs against this cluster, and the records after its position.
+/// Reads all records, and prints their number and their size.
+async fn count(args: &ImportArgs, input: &Input, context: &Context) -> Result<(), Failure> {
+    let mut all = Records::begin(input.text(), args.reading, &args.file).await?;
+    let (mut records, mut bytes) = (0, 0);
+    while let Some(entry) = all.next().await.map_err(|stop| stop.failure)? {
+        records += 1;
+        bytes += entry.bytes() as u64;
+    }
+    if context.is_json() {
+        return output::object(json!({ "records": records, "bytes": bytes, "dry_run": true }));
+    }
+    let (records, bytes) = (plural(records, "record"), human_bytes(bytes));
+    output::line(format!("would import {records} with {bytes} of keys and values; nothing was written"))
+}
+
+/// Returns a client that stays in its timeline, the progress of earlier runs, and the records after its position.
 async fn prepare(
     args: &ImportArgs,
     input: &Input,
     context: &Context,
-) -> Result<(Progress, Records), Failure> {
+) -> Result<(Client, Progress, Records), Failure> {
     let begin = || Records::begin(input.text(), args.reading, &args.file);
     let mut records = begin().await?;
-    let cluster = context.cluster().await?;
+    let (client, timeline) = connect(context).await?;
     let (format, selection) = (records.parser.format(), args.reading.selection());
-    let job = Job { cluster, mark: input.mark(), format, selection };
+    let job = Job { timeline, mark: input.mark(), format, selection };
     let (mut progress, mut mismatch) = Progress::open(args.progress_path(input)?, job)?;
     if !records.skip_to(progress.place).await {
         if input.path().is_none() {
@@ -130,9 +154,22 @@ async fn prepare(
         mismatch = Some("its progress file belongs to other records");
     }
     if let Some(why) = mismatch {
-        message(format!("{}: {why}; importing all records", files::shown(&args.file)));
+        let mut text = format!("{}: {why}; importing all records", files::shown(&args.file));
+        if progress.unsure > 0 && args.writing.changed != Some(Changed::Overwrite) {
+            text += &format!(", but of the first {} only those that are missing", progress.unsure);
+        }
+        message(text);
     }
-    Ok((progress, records))
+    Ok((client, progress, records))
+}
+
+/// Connects a client with a session of its own.
+async fn connect(context: &Context) -> Result<(Client, Timeline), Failure> {
+    // A cluster that starts for the first time doesn't have its id at once.
+    let first = context.cluster().await?;
+    let client = Client::connect(context.client_options()?).await?;
+    let (cluster, (pair, number)) = (client.cluster().unwrap_or(first), client.keep_timeline());
+    Ok((client, Timeline { cluster, origin: pair.unwrap_or(cluster), number }))
 }
 
 fn progress_bar(input: &Input) -> ProgressBar {

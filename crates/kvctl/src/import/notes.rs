@@ -11,6 +11,10 @@ pub(super) enum Topic {
     /// The line with this number.
     Line(u64),
     LateHeader,
+    RepeatedHeader,
+    RepeatedSkip,
+    DroppedMark,
+    KeptMark,
     Encoding,
     EmptyKey,
     BlankRow,

@@ -1,6 +1,7 @@
-//! The flags of `import` that decide which records a text contains.
+//! The flags of `import` that decide which records a text contains, and how they are written.
 
 use super::format::Format;
+use crate::pipeline::IN_FLIGHT_KEYS;
 
 /// Options for reading the input.
 #[derive(clap::Args, Clone, Copy, Debug, Default)]
@@ -20,6 +21,26 @@ pub(super) struct ReadOptions {
     /// Import an etcd dump even if it lacks keys or has no values
     #[arg(long)]
     pub(super) allow_incomplete: bool,
+}
+
+/// Options for writing the records.
+#[derive(clap::Args, Clone, Copy, Debug)]
+pub(super) struct WriteOptions {
+    /// Maximum number of records in flight; fewer are sent if they would delay other clients
+    #[arg(long, value_name = "N", default_value_t = IN_FLIGHT_KEYS, value_parser = clap::value_parser!(u16).range(1..=i64::from(IN_FLIGHT_KEYS)))]
+    pub(super) in_flight: u16,
+    /// After a failover or a restore: what to do with keys that were imported before, and have other values now [default: stop]
+    #[arg(long, value_enum, value_name = "ACTION")]
+    pub(super) changed: Option<Changed>,
+}
+
+/// The treatment of a key whose value differs from an unsure record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(super) enum Changed {
+    /// Keep the values in the cluster
+    Keep,
+    /// Write the values of the file
+    Overwrite,
 }
 
 /// The treatment of a key that would have expired in another store.

@@ -3,8 +3,9 @@
 use std::path::Path;
 
 use super::csv::{Field, Rows};
-use super::detect::detect;
+use super::detect::{Beginning, detect};
 use super::format::{Format, Layout};
+use super::joined::{self, KeyOrder, MARK, UTF16_MARKS};
 use super::notes::{Notes, Topic};
 use super::options::{Leased, ReadOptions};
 use super::pieces::{Pieces, Stop};
@@ -32,6 +33,11 @@ pub(super) struct Parser {
     may_be_redis: bool,
     /// Number of records so far.
     records: u64,
+    order: KeyOrder,
+    /// Whether a byte order mark precedes the current line or row, apart from rows without data.
+    follows_mark: bool,
+    /// The last line that `--skip` has left out, with its line feed.
+    skipped: Option<Vec<u8>>,
     /// The note to print if the first record remains the only one.
     if_alone: Option<String>,
     /// The name of the file, quoted for a shell, for use in hints.
@@ -46,7 +52,7 @@ impl Parser {
         let (mut pieces, mut notes) = (Pieces::new(text), Notes::default());
         let detected = detect(&mut pieces, &options, path, &name, &mut notes).await;
         let place = if is_stdin { "stdin".to_owned() } else { files::shown(path) };
-        let (format, layout) = detected.map_err(|failure| failure.at(place))?;
+        let Beginning { format, layout, skipped } = detected.map_err(|failure| failure.at(place))?;
         let head = if layout == Layout::Table { pieces.text.read_ahead() } else { &[] };
         let table = Table::new(head, pieces.text.is_marked(), !options.no_header);
         Ok(Parser {
@@ -62,6 +68,11 @@ impl Parser {
             dump: etcd::Dump::default(),
             scope: None,
             records: 0,
+            order: KeyOrder::default(),
+            follows_mark: false,
+            skipped: skipped
+                .filter(|line| !line.trim_ascii().is_empty())
+                .map(|line| [&line[..], b"\n"].concat()),
             if_alone: None,
             name,
         })
@@ -74,8 +85,9 @@ impl Parser {
     /// Returns the next record, or `None` at the end.
     pub(super) async fn next(&mut self) -> Result<Option<Record>, Stop> {
         loop {
+            self.note_repeated_skip().await?;
             let parsed = match self.layout {
-                Layout::Lines => self.pieces.next_line().await?.map(|line| self.parse(&line)),
+                Layout::Lines => self.pieces.next_line().await?.map(|line| self.parse_line(&line)),
                 Layout::Document => self.pieces.next_value().await?.map(|value| self.parse(&value)),
                 Layout::Table => self.next_row().await?.map(|row| self.parse_row(&row)),
             };
@@ -84,6 +96,7 @@ impl Parser {
             if let Some(record) = parsed.map_err(|failure| Stop::at(line, failure))? {
                 self.note_doubts(&record, line);
                 self.records += 1;
+                self.order.add(&record.key);
                 return Ok(Some(record));
             }
         }
@@ -99,6 +112,52 @@ impl Parser {
             self.notes.print(Topic::FirstRecord, text);
         }
         if self.options.allow_incomplete { Ok(()) } else { self.dump.finish() }
+    }
+
+    /// `--skip` applies only to the first of several joined files.
+    async fn note_repeated_skip(&mut self) -> Result<(), Stop> {
+        let Some(skipped) = &self.skipped else { return Ok(()) };
+        if self.pieces.continues_with(skipped).await?
+            || self.pieces.continues_with(MARK).await? && self.records > 0
+        {
+            let line = self.pieces.position().0 + 1;
+            let text =
+                format!("line {line} seems to begin another file, but --skip applies only to the first");
+            self.notes.print(Topic::RepeatedSkip, text);
+        }
+        Ok(())
+    }
+
+    /// Parses a line, which may be the first of a joined file.
+    fn parse_line(&mut self, mut line: &[u8]) -> Result<Option<Record>, Failure> {
+        // Nearly all lines begin with a byte that rules out a mark.
+        let could_be_export = line.first() >= MARK.first() && self.could_be_tsv_export(line);
+        if joined::is_utf16(line, could_be_export) {
+            return Err(joined::mixed_encodings());
+        }
+        self.follows_mark = line.starts_with(MARK) && !could_be_export;
+        if self.follows_mark {
+            while let Some(rest) = line.strip_prefix(MARK) {
+                line = rest;
+            }
+            let text = format!("line {}: dropped the byte order mark of a joined file", self.pieces.line());
+            self.notes.print(Topic::DroppedMark, text);
+        } else if line.starts_with(MARK) {
+            let text = format!(
+                "line {}: the key begins with a byte order mark, which stays because the text looks like an export; if \
+                files were joined, import each by itself",
+                self.pieces.line()
+            );
+            self.notes.print(Topic::KeptMark, text);
+        }
+        self.parse(line)
+    }
+
+    /// Whether `export --format tsv` could have written the text up to this line.
+    fn could_be_tsv_export(&self, line: &[u8]) -> bool {
+        let is_plain = self.format == Format::Tsv && !self.pieces.text.is_marked() && !self.has_header();
+        let Ok(Some(Record { key, value, .. })) = LineFormat::Tsv.read(line) else { return false };
+        is_plain && !line.ends_with(b"\r") && self.order.allows(&key) && !header::names_columns(&key, &value)
     }
 
     /// Parses a line or a JSON value. Returns `None` if it has no record.
@@ -198,6 +257,14 @@ impl Parser {
             self.notes.print(Topic::BlankRow, format!("line {}: skipped a blank row", self.pieces.line()));
             return Ok(None);
         }
+        let may_be_header = !self.options.no_header && (self.follows_mark || self.has_header());
+        if may_be_header && header::names_columns(&record.key, &record.value) {
+            if !header::is_named(&record.key, "key") {
+                return Err(header::value_first());
+            }
+            self.note_repeated_header();
+            return Ok(None);
+        }
         if self.options.format.is_some() {
             return Ok(Some(record));
         }
@@ -232,14 +299,31 @@ impl Parser {
     }
 
     async fn next_row(&mut self) -> Result<Option<Vec<Field>>, Stop> {
+        // `export` puts a key that begins with a mark in quotes, and writes only UTF-8.
+        while self.pieces.skip(MARK).await? {
+            self.follows_mark = true;
+        }
+        for mark in UTF16_MARKS {
+            if self.pieces.continues_with(mark).await? {
+                return Err(Stop::at(self.pieces.position().0 + 1, joined::mixed_encodings()));
+            }
+        }
         let row = self.pieces.next_row(&mut self.rows).await;
         row.map_err(|stop| Stop { failure: self.with_redis_hint(stop.failure), ..stop })
     }
 
     fn parse_row(&mut self, fields: &[Field]) -> Result<Option<Record>, Failure> {
-        let record = match self.table.read(fields).map_err(|why| self.with_skip_hint(why))? {
+        let could_be_export = self.pieces.text.is_marked() && self.order.allows(&fields[0].bytes);
+        let may_begin_file = self.follows_mark || self.table.has_header() && !could_be_export;
+        let row = self.table.read(fields, may_begin_file).map_err(|why| self.with_skip_hint(why))?;
+        self.follows_mark &= matches!(row, Row::Blank);
+        let record = match row {
             Row::Record(record) => record,
             Row::Blank => return Ok(None),
+            Row::RepeatedHeader => {
+                self.note_repeated_header();
+                return Ok(None);
+            }
             Row::Skipped(why) => {
                 let line = self.pieces.line();
                 self.notes.print(Topic::Line(line), format!("line {line}: {why}"));
@@ -255,6 +339,14 @@ impl Parser {
             return Err(self.with_redis_hint(malformed(why)));
         }
         Ok(Some(record))
+    }
+
+    fn note_repeated_header(&mut self) {
+        let text = format!(
+            "line {}: skipped the header of a joined file; --no-header imports it",
+            self.pieces.line()
+        );
+        self.notes.print(Topic::RepeatedHeader, text);
     }
 
     fn with_redis_hint(&self, failure: Failure) -> Failure {

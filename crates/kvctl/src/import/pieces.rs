@@ -67,14 +67,37 @@ impl Pieces {
         &self.document
     }
 
-    pub(super) async fn skip_lines(&mut self, lines: u64) -> Result<(), Stop> {
+    /// Returns the last of the skipped lines.
+    pub(super) async fn skip_lines(&mut self, lines: u64) -> Result<Option<Vec<u8>>, Stop> {
+        let mut last = None;
         for _ in 0..lines {
-            if self.next_line().await?.is_none() {
+            last = self.next_line().await?;
+            if last.is_none() {
                 return Err(Failure::usage(format!("has fewer than the {lines} lines of --skip")).into());
             }
         }
         self.may_be_cut = false;
-        Ok(())
+        Ok(last)
+    }
+
+    /// Whether the text continues with these bytes.
+    pub(super) async fn continues_with(&mut self, bytes: &[u8]) -> Result<bool, Stop> {
+        let unreadable = |why| unreadable(&why, self.lines + 1);
+        let ready = self.text.fill().await.map_err(unreadable)?;
+        // A pipe may be slow, so more is read only if it matters.
+        if ready.len() < bytes.len() && bytes.starts_with(ready) {
+            return Ok(self.text.head(bytes.len()).await.map_err(unreadable)? == bytes);
+        }
+        Ok(ready.starts_with(bytes))
+    }
+
+    /// Skips these bytes within a line, if the text continues with them. Returns whether it does.
+    pub(super) async fn skip(&mut self, bytes: &[u8]) -> Result<bool, Stop> {
+        let is_there = self.continues_with(bytes).await?;
+        if is_there {
+            self.consume(bytes.len(), 0);
+        }
+        Ok(is_there)
     }
 
     /// Returns the next line without its line feed, or `None` at the end.

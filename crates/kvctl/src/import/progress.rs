@@ -1,8 +1,8 @@
 //! The progress file of an import, by default next to its input.
 //!
-//! It is valid for one cluster and for the records before its position. If the input contains other records,
-//! all of them must be imported. The file is replaced atomically and durably, and has a checksum: a damaged
-//! file must not cause records to be skipped.
+//! It is valid for one timeline and for the records before its position. If the input contains other records, all of them
+//! must be imported. In another timeline, the records that were written are *unsure*, and `recheck` looks for them. The file
+//! is replaced atomically and durably, and has a checksum: a damaged file must not cause records to be skipped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -19,8 +19,10 @@ use crate::failure::Failure;
 use crate::{durable, files};
 
 /// Version of the file format. Version 1 didn't contain the cluster, version 2 had no checksum, and version 3
-/// gave each record a sequence.
-const VERSION: u32 = 4;
+/// gave each record a sequence. Version 4 had no timeline and no unsure records.
+const VERSION: u32 = 5;
+/// Maximum number of records that versions 2 and 3 may have written after their position.
+pub(super) const OLD_AHEAD_MAX: usize = 100_000;
 /// Maximum size of the file, in bytes.
 const FILE_BYTES_MAX: u64 = 8 << 20;
 
@@ -49,10 +51,22 @@ pub(super) struct Mark {
     pub(super) changed: (i64, i64),
 }
 
-/// The cluster, the input and the format of an import.
+/// A history of writes in which no acknowledged one is lost. A switchover continues it, and a failover or a restore begins
+/// another one.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Timeline {
+    /// The id of the cluster that answers.
+    pub(super) cluster: u128,
+    /// The id that both clusters of a mirror share, or else that of the cluster.
+    pub(super) origin: u128,
+    /// Grows with each failover.
+    pub(super) number: u64,
+}
+
+/// The timeline, the input and the format of an import.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Job {
-    pub(super) cluster: u128,
+    pub(super) timeline: Timeline,
     pub(super) mark: Option<Mark>,
     pub(super) format: Format,
     /// The flags that change the numbers of the records.
@@ -67,7 +81,9 @@ pub(super) struct Progress {
     job: Job,
     /// All records before this position are done.
     pub(super) place: FilePosition,
-    /// Numbers of later records that an earlier release has written.
+    /// Number of records at the beginning that may have been written in another timeline.
+    pub(super) unsure: u64,
+    /// Numbers of later records that need no write: an earlier release has written them, or `recheck` has left them out.
     pub(super) also_done: BTreeSet<u64>,
     /// The block that begins at `place`, if some of it may have been sent.
     pub(super) block: Option<OpenBlock>,
@@ -92,8 +108,12 @@ pub(super) struct OpenBlock {
 #[serde(deny_unknown_fields)]
 struct Written {
     v: u32,
-    /// The id of the cluster in hexadecimal.
+    /// The origin of the timeline in hexadecimal. Earlier releases wrote the id of the cluster that answered.
     cluster: String,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    timeline: u64,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    unsure: u64,
     input: Option<Mark>,
     format: Format,
     done: FilePosition,
@@ -108,7 +128,22 @@ struct Written {
     checksum: u64,
 }
 
+fn is_zero(number: &u64) -> bool {
+    *number == 0
+}
+
 impl Written {
+    /// Number of records at the beginning of which any may have been written.
+    fn reach(&self) -> u64 {
+        let ahead = match (&self.block, &self.session) {
+            (Some(block), _) => block.records,
+            (None, Some(_)) => OLD_AHEAD_MAX,
+            (None, None) => 0,
+        };
+        let listed = self.also_done.last().map_or(0, |last| last.saturating_add(1));
+        self.done.records.saturating_add(ahead as u64).max(listed).max(self.unsure)
+    }
+
     fn text(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("the fields are numbers and strings")
     }
@@ -131,10 +166,10 @@ impl Progress {
     /// Starts without progress. Without a path, nothing is saved.
     fn new(path: Option<PathBuf>, job: Job) -> Progress {
         let (place, also_done) = (FilePosition::default(), BTreeSet::new());
-        Progress { path, is_written: false, job, place, also_done, block: None, session: None }
+        Progress { path, is_written: false, job, place, unsure: 0, also_done, block: None, session: None }
     }
 
-    /// Reads the file at `path`. If it belongs to another job, starts over and returns the reason.
+    /// Reads the file at `path`. If its position isn't valid for this job, starts over and returns the reason.
     pub(super) fn open(path: Option<PathBuf>, job: Job) -> Result<(Progress, Option<&'static str>), Failure> {
         // `--progress /dev/null` saves nothing.
         let is_device =
@@ -149,7 +184,10 @@ impl Progress {
             return Ok((progress, Some("its progress file is empty")));
         }
         let unusable = |why: &str| {
-            let hint = format!("to import all records again: rm {}", files::shell_word(&path));
+            let hint = format!(
+                "to import all records again, also over newer values: rm {}",
+                files::shell_word(&path)
+            );
             Failure::usage(why).at(files::shown(&path)).hint(hint)
         };
         let found: serde_json::Value = serde_json::from_slice(&text).unwrap_or_default();
@@ -158,13 +196,13 @@ impl Progress {
             (Some(1), Some(_)) => {
                 return Ok((progress, Some("its progress file is from an earlier release")));
             }
-            (Some(2..=4), Some(_)) => {}
+            (Some(2..=5), Some(_)) => {}
             (Some(_), Some(_)) => return Err(unusable("the progress file is from a later release")),
             _ if text.get(6..).is_some_and(|rest| rest.starts_with(b",\"cluster\"")) => return Err(damaged()),
             // This may be a file that the user needs.
             _ => {
                 let failure = Failure::usage("isn't the progress file of an import").at(files::shown(&path));
-                return Err(failure.hint("remove it, or name another file with --progress"));
+                return Err(failure.hint("name another file with --progress"));
             }
         }
         let written: Written = serde_json::from_value(found).map_err(|_| damaged())?;
@@ -173,9 +211,17 @@ impl Progress {
             return Err(damaged());
         }
         let number = |text: &str| u128::from_str_radix(text, 16).map_err(|_| damaged());
-        if number(&written.cluster)? != job.cluster {
-            return Ok((progress, Some("its progress file belongs to another cluster")));
+        let is_related = [job.timeline.origin, job.timeline.cluster].contains(&number(&written.cluster)?);
+        if !is_related || written.timeline != job.timeline.number {
+            progress.unsure = written.reach();
+            let why = if is_related {
+                "its progress file may be from before a failover"
+            } else {
+                "its progress file belongs to another cluster, or is from before a restore"
+            };
+            return Ok((progress, Some(why)));
         }
+        progress.unsure = written.unsure;
         progress.place = written.done;
         // Earlier releases name the records after the position only by their numbers. If the input or the flags have changed,
         // these numbers may belong to other records, so the records are written again. Version 2 has no flags,
@@ -198,13 +244,14 @@ impl Progress {
 
     /// Forgets the progress, so that all records are imported.
     pub(super) fn start_over(&mut self) {
-        *self = Progress::new(self.path.take(), self.job);
+        *self = Progress { unsure: self.unsure, ..Progress::new(self.path.take(), self.job) };
     }
 
     /// Whether no record has been written.
     pub(super) fn is_empty(&self) -> bool {
         let has_batches = self.block.as_ref().is_some_and(|block| !block.done.is_empty());
-        self.place.records == 0 && self.also_done.is_empty() && self.session.is_none() && !has_batches
+        let has_records = self.place.records > 0 || self.unsure > 0 || !self.also_done.is_empty();
+        !has_records && !has_batches && self.session.is_none()
     }
 
     /// Whether the progress is currently stored in a file.
@@ -220,9 +267,13 @@ impl Progress {
             client: format!("{:032x}", client.0),
             sequence: sequence.0,
         };
+        let Timeline { origin, number: timeline, .. } = self.job.timeline;
         let written = Written {
-            v: VERSION,
-            cluster: format!("{:032x}", self.job.cluster),
+            // Release 0.3.0 can continue a file without the newer fields.
+            v: if timeline == 0 && self.unsure == 0 { 4 } else { VERSION },
+            cluster: format!("{origin:032x}"),
+            timeline,
+            unsure: self.unsure,
             input: self.job.mark,
             format: self.job.format,
             done: self.place,
@@ -268,7 +319,8 @@ mod tests {
 
     fn job() -> Job {
         let mark = Mark { bytes: 100, modified: (5, 0), changed: (5, 1) };
-        Job { cluster: 7, mark: Some(mark), format: Format::Jsonl, selection: (0, false, false) }
+        let timeline = Timeline { cluster: 7, origin: 7, number: 0 };
+        Job { timeline, mark: Some(mark), format: Format::Jsonl, selection: (0, false, false) }
     }
 
     /// Writes a file with records that are done, in flight, and done out of order.
@@ -297,12 +349,40 @@ mod tests {
         assert!(!path.unwrap().exists());
     }
 
+    fn open_in(path: Option<PathBuf>, cluster: u128, origin: u128, number: u64) -> Progress {
+        Progress::open(path, Job { timeline: Timeline { cluster, origin, number }, ..job() }).unwrap().0
+    }
+
     #[test]
-    fn another_cluster_starts_over() {
+    fn a_switchover_keeps_the_position_and_the_session() {
         let directory = tempfile::tempdir().unwrap();
-        let (progress, why) = Progress::open(saved(&directory), Job { cluster: 8, ..job() }).unwrap();
-        assert_eq!((progress.place, progress.session), (FilePosition::default(), None));
-        assert!(why.unwrap().contains("another cluster"));
+        // In the second case, release 0.3.0 has written the file at the target of a mirror.
+        for (cluster, origin) in [(8, 7), (7, 6)] {
+            let progress = open_in(saved(&directory), cluster, origin, 0);
+            assert_eq!((progress.place.records, progress.unsure), (3, 0));
+            assert!(progress.session.is_some());
+            fs::remove_file(progress.path.unwrap()).unwrap();
+        }
+    }
+
+    #[test]
+    fn in_another_timeline_all_that_may_have_been_written_is_unsure() {
+        // A failover, a failover and back, and a restore.
+        for (cluster, origin, number) in [(8, 7, 1), (7, 7, 2), (8, 8, 0)] {
+            let directory = tempfile::tempdir().unwrap();
+            let path = saved(&directory);
+            let mut progress = open_in(path.clone(), 7, 7, 0);
+            progress.block = Some(OpenBlock { records: 10, ..OpenBlock::default() });
+            progress.save().unwrap();
+            // The second run finds the file of the first.
+            for _run in 0..2 {
+                let mut progress = open_in(path.clone(), cluster, origin, number);
+                assert_eq!((progress.place.records, progress.unsure, progress.session), (0, 13, None));
+                assert!(!progress.is_empty());
+                progress.save().unwrap();
+            }
+            assert_eq!(open_in(path, 9, 9, 0).unsure, 13);
+        }
     }
 
     /// The position is verified by the records before it. Records after it can't be verified.

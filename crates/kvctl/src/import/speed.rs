@@ -30,17 +30,26 @@ impl ImportSpeed {
         self.records += records as u64;
     }
 
-    pub(super) fn print(&self, context: &Context) -> Result<(), Failure> {
+    pub(super) fn records(&self) -> u64 {
+        self.records
+    }
+
+    /// Prints the summary. `kept` is the number of keys that have kept another value.
+    pub(super) fn print(&self, kept: u64, context: &Context) -> Result<(), Failure> {
         let seconds = self.began.map_or(0.0, |began| began.elapsed().as_secs_f64());
         let rate = if seconds > 0.0 { (self.records as f64 / seconds).round() } else { 0.0 };
         let pause = self.longest_pause.as_millis();
         if context.is_json() {
             return output::object(json!({
                 "records": self.records,
+                "kept": kept,
                 "seconds": (seconds * 1e3).round() / 1e3,
                 "records_per_s": rate,
                 "longest_pause_ms": pause as u64,
             }));
+        }
+        if kept > 0 {
+            message(format!("kept the other values of {}", plural(kept, "key")));
         }
         let records = plural(self.records, "record");
         message(format!("imported {records} in {seconds:.3} s, {rate} records/s, longest pause {pause} ms"));

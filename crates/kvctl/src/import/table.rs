@@ -10,7 +10,6 @@ use crate::spreadsheet;
 
 /// Number of rows examined to find the delimiter.
 const SAMPLE_ROWS: usize = 20;
-const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 /// A table that is read row by row.
 pub(super) struct Table {
@@ -27,6 +26,8 @@ pub(super) struct Table {
 pub(super) enum Row {
     Record(Record),
     Blank,
+    /// The header of a joined file.
+    RepeatedHeader,
     /// The row has no record, for this reason.
     Skipped(String),
 }
@@ -63,13 +64,14 @@ impl Table {
         self.columns.is_some_and(|columns| columns.has_header)
     }
 
-    /// Interprets the next row.
-    pub(super) fn read(&mut self, fields: &[Field]) -> Result<Row, String> {
+    /// Interprets the next row. `may_begin_file` says whether the header of a joined file may stand there.
+    pub(super) fn read(&mut self, fields: &[Field], may_begin_file: bool) -> Result<Row, String> {
         if self.dialect.is_ambiguous {
             return Err("the delimiter is ambiguous; name it in a new first line, such as sep=;".to_owned());
         }
         self.rows += 1;
-        let names_delimiter = self.rows == 1 && self.dialect.is_named;
+        let names_delimiter =
+            self.dialect.is_named && (self.rows == 1 || fields[0].bytes == b"sep=" && used(fields) == 1);
         let is_blank = fields.iter().all(Field::is_blank);
         if names_delimiter || is_blank && !self.allows_empty_key {
             return Ok(Row::Blank);
@@ -82,9 +84,9 @@ impl Table {
             None if self.may_have_header && is_header(fields) => return self.read_header(fields),
             None => *self.columns.insert(Columns::unnamed(fields)?),
         };
-        // Files that were joined repeat the mark and the header.
-        if columns.has_header && fields[0].bytes.starts_with(BYTE_ORDER_MARK) && is_header(fields) {
-            return self.read_header(fields);
+        if may_begin_file && self.may_have_header && is_header(fields) {
+            self.read_header(fields)?;
+            return Ok(Row::RepeatedHeader);
         }
         let record = columns.record(fields)?;
         if !std::mem::take(&mut self.allows_empty_key) && fields[columns.key].bytes.is_empty() {

@@ -73,7 +73,7 @@ fn tables_as_programs_write_them() {
         ("key,value\ra,1\rb,@\r", ""),
         ("key,value\r\r\na,1\r\r\nb,@\r\r\n", ""),
         ("sep=;\r\nKey;Value\r\na;1\r\nb;@\r\n", ""),
-        ("\u{feff}key,value\r\na,1\r\n\u{feff}key,value\r\nb,@\r\n", ""),
+        ("\u{feff}key,value\r\na,1\r\n\u{feff}key,value\r\nb,@\r\n", "line 3: skipped the header"),
         ("a;1\nb;@", "the first record is \"a\" = \"1\""),
         ("a\t1\r\nb\t@\r\n", "--skip 1"),
         ("a,1,,\n\nb,@,,\n", "--skip 1"),
@@ -159,6 +159,73 @@ fn exported_records_are_not_taken_for_headers_or_blank_rows() {
             &[("", value), ("a", "2")],
             "key is empty",
         );
+    }
+}
+
+fn utf16(text: &str, unit: fn(u16) -> [u8; 2]) -> Vec<u8> {
+    text.encode_utf16().flat_map(unit).collect()
+}
+
+#[test]
+fn joined_files_lose_their_marks_and_headers_in_every_format() {
+    let expected = [Record::new("a", "1"), Record::new("b", "")];
+    for (arguments, first, second) in [
+        ("f.tsv", "a\t1\r\n", "b\t\r\n"),
+        ("f.tsv", "key\tvalue\na\t1\n", "key\tvalue\nb\t\n"),
+        ("f.csv", "a,1\n", "\"b\",\n"),
+        ("f.csv", "key,value\na,1\n", "\"Value\",\"Key\"\n,b\n"),
+        ("f.csv", "sep=;\nkey;value\na;1\n", "sep=;\nkey;value\nb;\n"),
+        ("-", "{\"key\":\"a\",\"value\":1}\n", "{\"key\":\"b\",\"value\":\"\"}\n"),
+        ("- --format jsonl", "[{\"key\":\"a\",\"value\":1}]\n", "[{\"key\":\"b\",\"value\":\"\"}]"),
+        ("- --format consul", "[{\"key\":\"a\",\"value\":\"MQ==\"}]", "[{\"key\":\"b\",\"value\":\"\"}]"),
+        ("-", &etcd(&[A], r#""count":1"#), &etcd(&[B], r#""count":1"#)),
+        ("-", "SET a 1\n", "SET b \"\"\n"),
+    ] {
+        let marked = format!("\u{feff}{first}\u{feff}{second}");
+        for text in [
+            format!("{first}{second}").into_bytes(),
+            format!("{first}\u{feff}{second}").into_bytes(),
+            // Empty files have only the mark.
+            format!("\u{feff}\u{feff}{first}\u{feff}\u{feff}{second}\u{feff}").into_bytes(),
+            utf16(&marked, u16::to_le_bytes),
+            marked.into_bytes(),
+        ] {
+            let Outcome { records, error, .. } = read(arguments, &text);
+            assert_eq!((&records[..], &error[..]), (&expected[..], ""), "{}", text.escape_ascii());
+        }
+    }
+    refuses("-", "key\tvalue\na\t1\nvalue\tkey\n2\tb\n", 1, "line 3: the header puts the value before");
+    let both = [("a", "1"), ("name", "mail")];
+    accepts("f.csv --skip 1", "name,mail\na,1\nname,mail\n", &both, "--skip applies only to the first");
+}
+
+#[test]
+fn a_mark_stays_in_a_key_only_where_export_could_have_written_it() {
+    accepts(
+        "-",
+        "a\t1\n\u{feff}b\t2\n",
+        &[("a", "1"), ("\u{feff}b", "2")],
+        "line 2: the key begins with a byte",
+    );
+    accepts("-", "b\t1\na\t1\n\u{feff}c\t2\n", &[("b", "1"), ("a", "1"), ("c", "2")], "line 3: dropped");
+    let records =
+        ["\u{feff}a".as_bytes(), "\u{feff}b".as_bytes(), b"\xff\xfe\x01\0"].map(|key| Record::new(key, "\0"));
+    assert_eq!(read("f.tsv", Format::Tsv.file_of(&records)).records, records);
+    assert_eq!(read("f.csv", Format::Csv.file_of(&records[..2])).records, records[..2]);
+}
+
+#[test]
+fn a_change_of_the_encoding_is_refused() {
+    for unit in [u16::to_le_bytes, u16::to_be_bytes] {
+        for (arguments, first, second) in [
+            ("- --format tsv", "a\t1\n", "\u{feff}b\t2\n"),
+            ("- --format tsv", "a\t1\n", "ü\t2\r\n"),
+            ("f.csv", "key,value\na,1\n", "\u{feff}b,2\n"),
+            ("-", "SET a 1\n", "\u{feff}SET b 2\n"),
+        ] {
+            refuses(arguments, [first.as_bytes(), &utf16(second, unit)].concat(), 1, "to UTF-16");
+        }
+        refuses("f.tsv", [&utf16("\u{feff}a\t1\n", unit)[..], b"bob\t2\n"].concat(), 1, "line 2");
     }
 }
 

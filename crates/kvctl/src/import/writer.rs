@@ -2,7 +2,7 @@
 //!
 //! Before a block is sent, the file gets its extent, the session, and the sequence of its first batch. After a run was
 //! killed, the next one sends the same batches with the same sequences, and the shards recognize those that they already
-//! have (P9). A run that ends by a failure or Ctrl-C waits for the batches in flight, and saves which ones are done. It ends
+//! have (P9). A run that ends by a failure or a signal waits for the batches in flight, and saves which ones are done. It ends
 //! the session only if it knows the outcome of all others.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,11 +12,14 @@ use std::time::Duration;
 use client::{Client, ClientId, ErrorKind, Outcome, Sequence};
 use indicatif::ProgressBar;
 use kvstore::limits::SESSION_WINDOW;
+use rustix::process::Signal;
 use tokio::time::timeout;
 
 use super::block::{Batch, Block};
-use super::progress::{OpenBlock, Progress};
-use super::reader::Reader;
+use super::options::WriteOptions;
+use super::progress::{OLD_AHEAD_MAX, OpenBlock, Progress};
+use super::reader::{Entry, Reader};
+use super::recheck::Recheck;
 use super::speed::ImportSpeed;
 use crate::commands::throttled::should_repeat;
 use crate::context::Context;
@@ -28,7 +31,7 @@ use crate::shutdown::ShutdownSignals;
 /// Maximum size of a new block.
 const BLOCK_MAX: Size = Size { keys: 100_000, bytes: 16 << 20 };
 /// Maximum size of a block that is continued. Earlier releases saved no blocks, but their position five times a second.
-const CONTINUED_MAX: Size = Size { keys: 100_000, bytes: 128 << 20 };
+const CONTINUED_MAX: Size = Size { keys: OLD_AHEAD_MAX, bytes: 128 << 20 };
 /// Maximum number of batches from the first one in flight to the last. A shard remembers more sequences than that per
 /// session, so a batch never waits for room there and takes its sequence at once.
 const BEGUN_MAX: usize = 1000;
@@ -50,33 +53,35 @@ pub(super) struct Writer<'a> {
     pipeline: Pipeline<(usize, Result<(), client::Error>)>,
     /// Whether the shards may have batches of the open block that aren't known to be done.
     is_in_doubt: bool,
-    interrupts: ShutdownSignals,
+    recheck: Recheck,
+    signals: ShutdownSignals,
     speed: ImportSpeed,
     bar: ProgressBar,
 }
 
 impl<'a> Writer<'a> {
-    pub(super) async fn connect(
+    pub(super) fn new(
+        options: WriteOptions,
         context: &'a Context,
+        client: Client,
         reader: Reader,
         progress: Progress,
-        in_flight_max: u16,
-        interrupts: ShutdownSignals,
+        signals: ShutdownSignals,
         bar: ProgressBar,
-    ) -> Result<Writer<'a>, Failure> {
-        let client = Client::connect(context.client_options()?).await?;
-        Ok(Writer {
+    ) -> Writer<'a> {
+        Writer {
             context,
             reader,
             is_in_doubt: progress.session.is_some(),
             progress,
             session: client.session(),
             client,
-            pipeline: Pipeline::new(in_flight_max),
-            interrupts,
+            pipeline: Pipeline::new(options.in_flight),
+            recheck: Recheck::new(options.changed),
+            signals,
             speed: ImportSpeed::default(),
             bar,
-        })
+        }
     }
 
     /// Writes all records, and prints their number.
@@ -85,8 +90,9 @@ impl<'a> Writer<'a> {
         let written = self.write_blocks().await;
         self.bar.finish_and_clear();
         let ended = self.end(written).await;
-        self.speed.print(self.context)?;
-        ended
+        self.speed.print(self.recheck.kept(), self.context)?;
+        let has_written = self.speed.records() > 0 || self.is_in_doubt;
+        ended.map_err(|failure| if has_written { failure.after_writes() } else { failure })
     }
 
     async fn write_blocks(&mut self) -> Result<(), Failure> {
@@ -129,11 +135,9 @@ impl<'a> Writer<'a> {
                     )
                 });
                 self.close_block();
-                let Some(block) = Block::new(block.into_entries(), shards, batch_keys, &BTreeSet::new())
-                else {
+                let Some(block) = self.new_block(block.into_entries(), shards, batch_keys).await? else {
                     return Ok(None);
                 };
-                let block = self.open_block(block, batch_keys);
                 // Unchanged batches stay done, unless their order matters.
                 if !saved.repeats_keys && !block.repeats_keys() {
                     let hashes: BTreeSet<u64> = saved.done.into_values().collect();
@@ -156,7 +160,24 @@ impl<'a> Writer<'a> {
         self.read(self.block_size(shards), FILL_TIME).await?;
         // An old node reports a batch that waits for a lock like one that it has written.
         let batch_keys = if self.client.contention().has_old_node { 1 } else { self.pipeline.batch_keys() };
-        let block = Block::new(self.reader.take(), shards, batch_keys, &BTreeSet::new());
+        let entries = self.reader.take();
+        self.new_block(entries, shards, batch_keys).await
+    }
+
+    /// Opens a block, without the unsure records that need no write.
+    async fn new_block(
+        &mut self,
+        entries: Vec<Entry>,
+        shards: u16,
+        batch_keys: usize,
+    ) -> Result<Option<Block>, Failure> {
+        let unsure = entries.partition_point(|entry| entry.end.records <= self.progress.unsure);
+        self.progress.also_done = tokio::select! {
+            biased;
+            signal = self.signals.next() => return Err(interrupted(signal)),
+            left_out = self.recheck.left_out(&entries[..unsure], &self.client) => left_out?,
+        };
+        let block = Block::new(entries, shards, batch_keys, &self.progress.also_done);
         Ok(block.map(|block| self.open_block(block, batch_keys)))
     }
 
@@ -169,7 +190,7 @@ impl<'a> Writer<'a> {
     async fn read(&mut self, limit: Size, time: Duration) -> Result<(), Failure> {
         tokio::select! {
             biased;
-            () = self.interrupts.any() => Err(Failure::silent(Exit::Interrupted)),
+            signal = self.signals.next() => Err(interrupted(signal)),
             _ = timeout(time, self.reader.fill(limit)) => Ok(()),
         }
     }
@@ -206,7 +227,7 @@ impl<'a> Writer<'a> {
         self.progress.save()?;
         while let Err(failure) = self.send_batches(&block, session, self.block_size(shards)).await {
             // A batch keeps its sequence, so it may be repeated even if its last attempt got no answer in time.
-            if !should_repeat(&failure) && failure.code() != "THROTTLED" {
+            if !should_repeat(&failure) {
                 for (index, hash) in self.done().range_mut(..block.batches.len()) {
                     *hash = block.hash_of(*index);
                 }
@@ -246,12 +267,12 @@ impl<'a> Writer<'a> {
             });
             let event = tokio::select! {
                 biased;
-                () = self.interrupts.any() => None,
-                event = self.pipeline.next(&self.client, batch.map(Batch::size)) => Some(event),
+                signal = self.signals.next() => Err(signal),
+                event = self.pipeline.next(&self.client, batch.map(Batch::size)) => Ok(event),
                 () = self.reader.fill(ahead), if self.reader.is_below(ahead) => continue,
             };
             match event {
-                Some(Event::Room) => {
+                Ok(Event::Room) => {
                     self.client.set_session(id, Sequence(first.0 + next as u64))?;
                     let (size, block, client) =
                         (block.batches[next].size(), block.clone(), self.client.clone());
@@ -260,17 +281,19 @@ impl<'a> Writer<'a> {
                     in_flight.insert(next);
                     next += 1;
                 }
-                Some(Event::Done((index, result))) => {
+                Ok(Event::Done((index, result))) => {
                     in_flight.remove(&index);
                     // Later failures are consequences of the first, or the same failure.
                     failure = failure.or(self.on_result(block, index, result).err());
                 }
-                // The second Ctrl-C doesn't wait.
-                None if failure.as_ref().is_some_and(|failure| failure.exit() == Exit::Interrupted) => {
+                // The second Ctrl-C doesn't wait. SIGTERM often comes twice, to the process and to its group.
+                Err(Signal::INT)
+                    if failure.as_ref().is_some_and(|failure| failure.exit() == Exit::Interrupted) =>
+                {
                     self.is_in_doubt = true;
                     in_flight.clear();
                 }
-                None => failure = Some(Failure::silent(Exit::Interrupted)),
+                Err(signal) => failure = Some(interrupted(signal)),
             }
         }
     }
@@ -323,8 +346,14 @@ impl<'a> Writer<'a> {
         }
         if self.progress.is_kept() {
             let fixed = broken_line.map(|line| format!(", once line {line} is fixed"));
-            message(format!("the same command continues from here{}", fixed.unwrap_or_default()));
+            let flag = (failure.code() == "CHANGED").then(|| ", with --changed".to_owned());
+            message(format!("the same command continues from here{}", fixed.or(flag).unwrap_or_default()));
         }
         Err(failure)
     }
+}
+
+/// Ends an import that a signal has stopped. Its summary says how far it got.
+pub(super) fn interrupted(signal: Signal) -> Failure {
+    Failure::silent(Exit::Interrupted).by_signal(signal.as_raw())
 }

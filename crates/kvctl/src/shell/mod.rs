@@ -26,8 +26,10 @@ use crate::settings::{self, Endpoints, Flags, Settings};
 use crate::{commands, console};
 use complete::Verbs;
 
-/// The commands that end the shell. All others are those of `kvctl`.
+/// The commands that end the shell.
 pub(crate) const EXIT_COMMANDS: [&str; 2] = ["exit", "quit"];
+/// The command that clears the screen. All others are those of `kvctl`.
+pub(crate) const CLEAR_COMMAND: &str = "clear";
 const PROMPT: &str = "synod> ";
 const HISTORY_LINES: usize = 1000;
 
@@ -161,6 +163,9 @@ impl Shell {
     }
 
     async fn run_words(&mut self, words: &[String]) -> u8 {
+        if words == [CLEAR_COMMAND] {
+            return clear_screen();
+        }
         let parsed = definition().try_get_matches_from(words).and_then(|found| Cli::from_arg_matches(&found));
         match parsed {
             Ok(cli) => {
@@ -198,6 +203,11 @@ fn definition() -> clap::Command {
     let command = Cli::command().no_binary_name(true).disable_version_flag(true);
     let hide = |command: clap::Command| command.hide(true);
     command.mut_subcommand("demo", hide).mut_subcommand("shell", hide).with_headings()
+}
+
+fn clear_screen() -> u8 {
+    let cleared = if output::has_terminal() { output::data(b"\x1b[2J\x1b[H") } else { Ok(()) };
+    cleared.map_or_else(|failure| failure.exit_code(), |()| 0)
 }
 
 fn ended_with(code: u8) -> Result<(), Failure> {

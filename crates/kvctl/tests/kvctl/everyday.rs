@@ -44,6 +44,31 @@ fn keys_are_read_and_removed_by_prefix() {
 }
 
 #[test]
+fn a_star_that_matches_nothing_is_explained() {
+    let cluster = Fake::start(1);
+    run(&cluster, &["mput", "a/1=x", "b*=y"]);
+    for command in ["scan", "export", "get", "get --prefix", "del", "del --prefix", "lock ls --prefix"] {
+        let (_, _, stderr) = run(&cluster, &Vec::from_iter(command.split(' ').chain(["a/*"])));
+        assert!(stderr.contains("not as a wildcard; the prefix \"a/\""), "{command}: {stderr}");
+    }
+    assert_eq!(run(&cluster, &["scan", "b*"]), (0, "b*\ty\n".to_owned(), String::new()));
+}
+
+#[test]
+fn words_of_other_programs_neither_lock_nor_lead_to_a_loss() {
+    let cluster = Fake::start(1);
+    assert_eq!(run_with(&cluster, &["shell"], b"clear\n"), (0, String::new(), String::new()));
+    for word in ["clear", "flush", "flushdb", "truncate"] {
+        assert!(!run(&cluster, &[word]).2.contains("--all"), "{word}");
+    }
+    for word in ["mirror", "switchover", "failover"] {
+        assert!(run(&cluster, &[word]).2.contains("`kvmirror`"), "{word}");
+    }
+    assert_eq!(run(&cluster, &["lock", "ls"]).2, "no lock is held\n");
+    assert!(cluster.writes().is_empty());
+}
+
+#[test]
 fn get_with_a_prefix_takes_the_flags_of_scan() {
     let cluster = Fake::start(2);
     run(&cluster, &["mput", "user/a=1", "user/b=2", "zone=3"]);

@@ -9,6 +9,7 @@ use std::process::{Child, Command, Stdio};
 
 use fakecluster::{Act, Fake, SHARDS};
 use kvstore::key::shard_of;
+use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::{GROWING_TIMEOUTS, kvctl, result_of, run, until};
@@ -142,6 +143,7 @@ fn after_a_refused_line_is_removed_the_others_are_not_written_again() {
     cluster.script(1, &[&[Act::Serve; 20][..], &[Act::Refuse(wire::v1::Code::NotAllowed)]].concat());
     let (_, _, stderr) = result_of(&job.command(&cluster).output().unwrap());
     assert!(stderr.contains("error[NOT_ALLOWED]: line 21: "), "{stderr}");
+    assert!(stderr.ends_with("outcome: unknown\n"), "other records were written: {stderr}");
     fs::write(job.file(), fs::read_to_string(job.file()).unwrap().replace("key-20\tvalue-20\n", "")).unwrap();
     assert_eq!(result_of(&job.command(&cluster).output().unwrap()).0, 0);
     assert_each_once(&cluster, 49);
@@ -149,8 +151,18 @@ fn after_a_refused_line_is_removed_the_others_are_not_written_again() {
 
 #[test]
 fn an_interrupt_waits_for_what_is_in_flight() {
+    assert_ends_in_order(Signal::INT, RECORDS);
+}
+
+#[test]
+fn other_signals_end_it_in_order_too() {
+    assert_ends_in_order(Signal::TERM, 500);
+    assert_ends_in_order(Signal::HUP, 500);
+}
+
+fn assert_ends_in_order(signal: Signal, records: usize) {
     let cluster = Fake::start(2);
-    let job = Job::new(RECORDS);
+    let job = Job::new(records);
     // The pipe stays open, so the import can't end before the signal.
     let mut command = kvctl(&cluster, &["import", "-", "--progress"]);
     let mut child = command.arg(job.note()).stdin(Stdio::piped()).spawn().unwrap();
@@ -158,9 +170,9 @@ fn an_interrupt_waits_for_what_is_in_flight() {
     let _feeder = std::thread::spawn(move || (pipe.write_all(&text), pipe));
     assert!(job.wait_for_more(0, &mut child));
     let pid = rustix::process::Pid::from_child(&child);
-    rustix::process::kill_process(pid, rustix::process::Signal::INT).unwrap();
+    rustix::process::kill_process(pid, signal).unwrap();
     let (code, _, stderr) = result_of(&child.wait_with_output().unwrap());
-    assert_eq!(code, 130, "{stderr}");
+    assert_eq!(code, 128 + signal.as_raw(), "{stderr}");
     assert!(
         stderr.contains("imported ") && stderr.contains("the same command continues from here"),
         "{stderr}"
@@ -170,7 +182,7 @@ fn an_interrupt_waits_for_what_is_in_flight() {
     assert_eq!(note["session"], Value::Null);
     let (code, _, stderr) = result_of(&job.command(&cluster).output().unwrap());
     assert_eq!(code, 0, "{stderr}");
-    assert_each_once(&cluster, RECORDS);
+    assert_each_once(&cluster, records);
 }
 
 #[test]
@@ -285,4 +297,37 @@ fn a_note_of_something_else_leaves_nothing_out() {
         assert!(code == 0 && stderr.contains(why) && stderr.contains("all records"), "{stderr}");
         assert_eq!(run(&cluster, &["scan"]).1, "a\t1\nb\t2\nc\t3\nd\t4\ne\t5\n");
     }
+}
+
+/// A restored cluster has another id, like the second one here.
+#[test]
+fn after_a_restore_it_writes_the_lost_records_and_asks_about_other_values() {
+    for (action, value) in [("keep", "new"), ("overwrite", "2")] {
+        let (old, restored, job) = (Fake::start(1), Fake::start(1), Job::new(0));
+        fs::write(job.file(), "a\t1\nb\t2\nc\t3\nd 4\n").unwrap();
+        assert_eq!(result_of(&job.command(&old).output().unwrap()).0, 2);
+        fs::write(job.file(), "a\t1\nb\t2\nc\t3\nd\t4\n").unwrap();
+        assert_eq!(run(&restored, &["mput", "a=1", "b=new", "d=old"]).0, 0);
+        for _again in 0..2 {
+            let (code, _, stderr) = result_of(&job.command(&restored).output().unwrap());
+            assert!(code == 4 && stderr.contains("error[CHANGED]: line 2: \"b\""), "{code} {stderr}");
+        }
+        let (code, _, stderr) =
+            result_of(&job.command(&restored).args(["--changed", action]).output().unwrap());
+        assert!(code == 0 && stderr.contains("values of 1 key") == (action == "keep"), "{code} {stderr}");
+        assert_eq!(run(&restored, &["scan"]).1, format!("a\t1\nb\t{value}\nc\t3\nd\t4\n"));
+        assert_noted(&job.note(), false);
+    }
+}
+
+#[test]
+fn a_dry_run_reads_everything_and_writes_nothing() {
+    let (cluster, job) = (Fake::start(1), Job::new(3));
+    let dry_run = || result_of(&job.command(&cluster).args(["--dry-run", "-o", "json"]).output().unwrap());
+    assert_eq!(dry_run().1, "{\"v\":1,\"bytes\":36,\"dry_run\":true,\"records\":3}\n");
+    fs::write(job.file(), "a\t1\nb 2\n").unwrap();
+    let (code, _, stderr) = dry_run();
+    assert!(code == 2 && stderr.contains("line 2"), "{code} {stderr}");
+    assert!(cluster.writes().is_empty());
+    assert_noted(&job.note(), false);
 }

@@ -8,6 +8,7 @@ mod everyday;
 mod files;
 mod import;
 mod lock;
+mod partway;
 mod reshard;
 mod transactions;
 

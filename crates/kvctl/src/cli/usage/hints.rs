@@ -16,7 +16,14 @@ const HINTS: &[Hint] = &[
     ("", "list", "`kvctl scan --keys-only` lists keys, and `kvctl node list` lists nodes"),
     ("", "kv", "leave out `kv`: `kvctl get KEY`, `kvctl put KEY VALUE`"),
     ("", "unlink remove", "`kvctl del KEY` deletes a key"),
-    ("", "flushall flushdb flush clear truncate", "`kvctl del --all` deletes every key"),
+    ("", "flushall", "`kvctl del --all` deletes every key of every application, and can't be undone"),
+    (
+        "",
+        "flushdb truncate",
+        "all applications share one key space; `kvctl del --help` explains how to delete keys",
+    ),
+    ("", "flush sync", "a write is on disk before it is acknowledged, so no command is needed"),
+    ("", "clear cls", "in `kvctl shell`, `clear` clears the screen"),
     ("", "setnx mk", "`kvctl cas --absent KEY VALUE` writes a key only if it is absent"),
     ("", "rename mv", "`kvctl txn -c 'present OLD; then: copy OLD NEW; del OLD'` renames a key"),
     ("", "renamenx", "`kvctl txn -c 'present OLD; absent NEW; then: copy OLD NEW; del OLD'` renames a key"),
@@ -76,7 +83,7 @@ const HINTS: &[Hint] = &[
     (
         "",
         "monitor",
-        "`kvctl watch` prints changes of keys, and `kvctl trace` prints the events of the replicas",
+        "`kvctl watch` prints changes of keys, `kvctl trace` the events of the replicas, and the program `kvmon` monitors a cluster",
     ),
     ("watch", "--rev", "`kvctl watch PREFIX --from CURSOR` resumes a watch"),
     // Backups
@@ -101,7 +108,22 @@ const HINTS: &[Hint] = &[
         "`kvctl status` shows the nodes, the groups and their problems",
     ),
     ("", "nodes", "`kvctl node list` lists the nodes"),
-    ("", "move-leader failover", "`kvctl member transfer-leader --group g1 --to n2` changes a leader"),
+    ("", "move-leader", "`kvctl member transfer-leader --group g1 --to n2` changes a leader"),
+    (
+        "",
+        "failover",
+        "the program `kvmirror` fails over to a second cluster; `kvctl member transfer-leader --group g1` changes a leader",
+    ),
+    (
+        "",
+        "mirror make-mirror kvmirror switchover rejoin replicate",
+        "the program `kvmirror` mirrors a cluster, and switches between the two; see docs/how-to/mirror.md",
+    ),
+    (
+        "",
+        "kvmon metrics alerts traces",
+        "the program `kvmon` monitors a cluster, and nodes serve /metrics; see docs/how-to/monitor.md",
+    ),
     (
         "",
         "auth user users role roles acl grant revoke policy passwd",
@@ -136,7 +158,7 @@ const HINTS: &[Hint] = &[
     (
         "",
         "partition isolate heal",
-        "`kvctl fault partition 'n1,n2|n3'` and `kvctl fault isolate n1` cut links; `kvctl fault heal` restores them",
+        "`kvctl fault partition 'n1,n2|n3'` and `kvctl fault isolate n1` cut the links of a demo; `kvctl fault heal` restores them",
     ),
     (
         "node",

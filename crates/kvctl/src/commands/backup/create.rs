@@ -14,7 +14,8 @@ use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::files::shown;
 use crate::output::{self, human_duration, message, plural};
-use crate::shutdown::ShutdownSignals;
+use crate::shutdown::{self, ShutdownSignals};
+use crate::tally::{Tally, Work};
 
 pub(super) const HELP: &str = "\
 Examples:
@@ -52,6 +53,7 @@ pub(super) async fn run(args: &CreateArgs, context: &Context) -> Result<(), Fail
         Some(Partial::open(&args.file)?)
     };
     let mut snapshot = None;
+    context.tally.begin(Work::BackingUp);
     let work = async {
         match &partial {
             Some(partial) => write(partial, &mut snapshot, args.rate, context).await,
@@ -60,7 +62,7 @@ pub(super) async fn run(args: &CreateArgs, context: &Context) -> Result<(), Fail
     };
     let written = tokio::select! {
         written = work => written,
-        () = stops.any() => Err(Failure::new(Exit::Interrupted, "INTERRUPTED", "the backup is incomplete")),
+        () = stops.any() => Err(shutdown::stopped()),
     };
     let may_continue = written.is_err() && partial.as_ref().is_some_and(Partial::leave);
     match snapshot {
@@ -69,6 +71,7 @@ pub(super) async fn run(args: &CreateArgs, context: &Context) -> Result<(), Fail
         None => {}
     }
     let contents = written?;
+    context.tally.finish();
     if let Some(partial) = &partial {
         partial.sync()?;
         // The target may have appeared in the meantime.
@@ -128,7 +131,7 @@ async fn write(
             let writer = partial.begin(&header)?;
             (snapshot, header, writer)
         };
-        match copy(snapshot, &mut writer, partial, rate).await {
+        match copy(snapshot, &mut writer, partial, rate, &context.tally).await {
             Ok(()) => {
                 let (keys, bytes) = (writer.position().keys(), writer.bytes());
                 return Ok(Contents { header, keys, bytes, copy: None });
@@ -162,6 +165,7 @@ async fn copy(
     writer: &mut BackupWriter<&File>,
     partial: &Partial,
     rate: Rate,
+    tally: &Tally,
 ) -> Result<(), Failure> {
     let progress = progress("writing", "{human_pos}/{human_len} keys", snapshot.keys());
     let progress = progress.with_position(writer.position().keys());
@@ -171,6 +175,7 @@ async fn copy(
         writer.write(&part).map_err(|e| partial.abandon(&e))?;
         partial.on_growth(before, writer.bytes())?;
         progress.set_position(writer.position().keys());
+        tally.set(writer.position().keys());
         pace.pay(writer.bytes() - before).await;
     }
     Ok(())

@@ -6,18 +6,21 @@ use std::time::Duration;
 
 use client::{Client, SnapshotEntry};
 use serde_json::json;
-use tokio::task::JoinSet;
 
 use crate::commands::backup::pace::{Pace, Rate};
 use crate::commands::backup::source::Source;
 use crate::commands::backup::{check, date, name, report};
+use crate::commands::throttled::patiently;
 use crate::commands::values::Key;
+use crate::commands::wildcard;
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output::{plural, quoted};
+use crate::pipeline::{Event, Pipeline, Size};
+use crate::tally::{Tally, Work};
 
 /// Maximum number of concurrent writes.
-const AT_ONCE: usize = 256;
+const AT_ONCE: u16 = 256;
 
 /// The keys to restore.
 #[derive(clap::Args, Debug)]
@@ -49,14 +52,19 @@ pub(super) async fn restore(
     let exact: BTreeSet<&[u8]> = selection.exact.iter().map(|key| &key.0[..]).collect();
     let is_selected =
         |key: &[u8]| exact.contains(key) || selection.prefix.iter().any(|prefix| key.starts_with(&prefix.0));
+    let mut unmatched = selection.prefix.clone();
     let (mut count, mut missing) = (0, exact.clone());
     let counted = check(path, |part| {
         for entry in part.entries.iter().filter(|entry| is_selected(&entry.key)) {
             count += 1;
             missing.remove(&entry.key[..]);
+            unmatched.retain(|prefix| !entry.key.starts_with(&prefix.0));
         }
     });
     let contents = counted.await?;
+    for selector in unmatched.iter().map(|prefix| &prefix.0[..]).chain(missing.iter().copied()) {
+        wildcard::warn(selector);
+    }
     if count == 0 || !missing.is_empty() {
         let what = missing.first().map_or("with this prefix".to_string(), |key| quoted(key));
         let text = format!("{} has no key {what}; nothing was written", name(path));
@@ -65,26 +73,46 @@ pub(super) async fn restore(
     if !selection.dry_run {
         let mut source = Source::reopen(path, &contents).await?;
         let (client, mut pace) = (context.client().await?, Pace::new(rate));
+        let mut pipeline = Pipeline::new(AT_ONCE);
+        context.tally.begin(Work::Restoring);
         while let Some((mut part, _)) = source.next_part().await? {
             part.entries.retain(|entry| is_selected(&entry.key));
             let bytes: usize = part.entries.iter().map(SnapshotEntry::bytes).sum();
-            write_all(&client, part.entries).await?;
+            write_all(&mut pipeline, &client, part.entries, &context.tally).await?;
             pace.pay(bytes as u64).await;
         }
     }
+    context.tally.finish();
     let verb = if selection.dry_run { "would restore" } else { "restored" };
     let text = format!("{verb} {} as of {}", plural(count, "key"), date(&contents.header));
     report(&contents, json!({ "keys": count, "dry_run": selection.dry_run }), &text, context)
 }
 
-async fn write_all(client: &Client, entries: Vec<SnapshotEntry>) -> Result<(), Failure> {
-    let (mut waiting, mut writes) = (entries.into_iter(), JoinSet::new());
+/// Writes the keys of a part, as fast as the cluster and the rates of their tenants allow.
+async fn write_all(
+    pipeline: &mut Pipeline<Result<(), Failure>>,
+    client: &Client,
+    entries: Vec<SnapshotEntry>,
+    tally: &Tally,
+) -> Result<(), Failure> {
+    let size = |entry: &SnapshotEntry| Size { keys: 1, bytes: entry.bytes() };
+    let (mut waiting, mut result) = (entries.into_iter().peekable(), Ok(()));
     loop {
-        for entry in waiting.by_ref().take(AT_ONCE - writes.len()) {
-            writes.spawn(write(client.clone(), entry));
+        // After a failure, the writes in flight still end, so that their keys are counted.
+        let wanted = waiting.peek().filter(|_| result.is_ok()).map(size);
+        if wanted.is_none() && pipeline.is_empty() {
+            return result;
         }
-        let Some(written) = writes.join_next().await else { return Ok(()) };
-        written.map_err(|error| Failure::new(Exit::Failed, "FAILED", error.to_string()))??;
+        match pipeline.next(client, wanted).await {
+            Event::Done(written) => {
+                tally.add(written.is_ok().into());
+                result = result.and(written);
+            }
+            Event::Room => {
+                let entry = waiting.next().expect("there is room only for a wanted write");
+                pipeline.send(size(&entry), write(client.clone(), entry));
+            }
+        }
     }
 }
 
@@ -92,16 +120,18 @@ async fn write(
     client: Client,
     SnapshotEntry { key, value, ttl_ms, .. }: SnapshotEntry,
 ) -> Result<(), Failure> {
-    let written = match ttl_ms {
-        Some(ttl_ms) => client.put_for(&key, &value, Duration::from_millis(ttl_ms)).await,
-        None => client.put(&key, &value).await,
-    };
-    written.map(drop).map_err(|error| {
-        let hint = if error.is_quota_exceeded() || error.is_throttled() {
-            "other keys may have been written; raise the limit with `kvctl tenant set`, and repeat the command"
+    let written = patiently(async || {
+        Ok(match ttl_ms {
+            Some(ttl_ms) => client.put_for(&key, &value, Duration::from_millis(ttl_ms)).await?,
+            None => client.put(&key, &value).await?,
+        })
+    });
+    written.await.map(drop).map_err(|failure| {
+        let hint = if failure.code() == "QUOTA_EXCEEDED" {
+            "raise the limit with `kvctl tenant set`, and repeat the command"
         } else {
-            "other keys may have been written; the same command writes all of them again"
+            "the same command writes all selected keys again"
         };
-        Failure::from(error).at(quoted(&key)).partly().hint(hint)
+        failure.at(quoted(&key)).hint(hint)
     })
 }

@@ -218,7 +218,8 @@ fn is_shared(file: &Metadata) -> bool {
 
 fn in_the_way(path: &Path) -> Failure {
     let text = format!("{} is in the way, and isn't an incomplete backup", shown(path));
-    Failure::new(Exit::Precondition, "EXISTS", text).hint("remove it, or choose another name for the backup")
+    Failure::new(Exit::Precondition, "EXISTS", text)
+        .hint("choose another name for the backup, or move that file away")
 }
 
 #[cfg(test)]

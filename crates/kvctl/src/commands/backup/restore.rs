@@ -15,6 +15,7 @@ use crate::commands::backup::{Contents, check, described, name, now_s, report};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{human_duration, plural};
+use crate::tally::{Tally, Work};
 
 pub(super) const HELP: &str = "\
 Examples:
@@ -29,7 +30,8 @@ run at the same time as the holders in the new one.
 A new cluster must be started with awaits_backup = true and the same number of shards. It may have
 any number of nodes and groups. If the command is interrupted, repeat it to continue.
 
---prefix and --exact overwrite the selected keys, and delete nothing.";
+--prefix and --exact overwrite the selected keys, and delete nothing. They slow down to the rate of
+a tenant.";
 
 /// Arguments of `backup restore`.
 #[derive(clap::Args, Debug)]
@@ -53,7 +55,7 @@ pub(super) async fn run(args: &RestoreArgs, context: &Context) -> Result<(), Fai
     let began = Instant::now();
     let contents = check(&args.file, |_| ()).await?;
     let client = context.client().await?;
-    let already = !restore_all(&args.file, &contents, Some(args.rate), &client).await?;
+    let already = !restore_all(&args.file, &contents, Some(args.rate), &client, &context.tally).await?;
     let took = began.elapsed();
     let mut text = if already {
         format!("the cluster was already restored from {}; nothing was changed", name(&args.file))
@@ -79,6 +81,7 @@ pub(crate) async fn restore_all(
     checked: &Contents,
     rate: Option<Rate>,
     client: &Client,
+    tally: &Tally,
 ) -> Result<bool, Failure> {
     let mut source = Source::reopen(path, checked).await?;
     let mut restore = client.restore(&checked.header, now_s()).await.map_err(|error| match error.kind {
@@ -92,15 +95,18 @@ pub(crate) async fn restore_all(
         return Ok(false);
     }
     let mut pace = rate.map(Pace::new);
+    tally.begin(Work::Restoring);
     while let Some((part, bytes)) = source.next_part().await? {
+        let keys = part.entries.len() as u64;
         let loaded = restore.load(part).await;
         let stopped = |error| Failure::from(error).partly().hint("the same command continues the restore");
-        if loaded.map_err(stopped)?
-            && let Some(pace) = &mut pace
-        {
+        let was_lacking = loaded.map_err(stopped)?;
+        tally.add(keys);
+        if was_lacking && let Some(pace) = &mut pace {
             pace.pay(bytes).await;
         }
     }
+    tally.finish();
     Ok(true)
 }
 

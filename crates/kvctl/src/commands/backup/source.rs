@@ -33,7 +33,11 @@ pub(crate) async fn check(path: &Path, visit: impl FnMut(&BackupPart)) -> Result
     let file = open(path).await?;
     let is_regular = !is_stdin(path) && file.metadata().is_ok_and(|file| file.is_file());
     let copy = (!is_regular).then(|| tempfile::tempfile().map(Arc::new)).transpose();
-    let copy = copy.map_err(|error| Failure::local(name(path), &copy_failed(&error)))?;
+    let copy = copy.map_err(|error| {
+        Failure::local(name(path), &copy_failed(&error)).hint(
+            "a backup is checked before it is restored; set TMPDIR to a writable directory with room for it",
+        )
+    })?;
     let source = Source::begin(path, Input { file, copy: copy.clone() }, "checking").await?;
     Ok(Contents { copy, ..source.read_all(visit).await? })
 }

@@ -35,7 +35,7 @@ pub(super) async fn write(
 ) -> Result<Contents, Failure> {
     let to = Arc::new(open(path).await?);
     // Unlike for other commands, a closed pipe is a failure: nobody has the backup.
-    let failed = |error| Failure::local("the backup is incomplete", &error);
+    let failed = |error| Failure::local("cannot write the backup", &error);
     let snapshot = held.insert(context.client().await?.snapshot(SnapshotOptions::default()).await?);
     let header = snapshot.header(now_s());
     let mut writer = BackupWriter::new(Vec::new(), &header).map_err(failed)?;
@@ -47,6 +47,7 @@ pub(super) async fn write(
         let length = bytes.len() as u64;
         in_background(move || (&*to).write_all(&bytes)).await.map_err(failed)?;
         progress.set_position(writer.position().keys());
+        context.tally.set(writer.position().keys());
         pace.pay(length).await;
     }
     if to.metadata().map_err(failed)?.is_file() {

@@ -24,7 +24,6 @@ use crate::commands::prefix;
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output::{self, message};
-use crate::shutdown;
 use transfers::Transfers;
 use watchers::Watchers;
 
@@ -117,8 +116,8 @@ fn ratio(text: &str) -> Result<f64, String> {
     }
 }
 
-/// Runs until the time is over or Ctrl-C is pressed, prints the results, and deletes the keys. A second Ctrl-C
-/// leaves them in the cluster.
+/// Runs until the time is over or a signal arrives, prints the results, and deletes the keys. A second signal
+/// leaves them in the cluster. Fails if any operation has failed.
 pub(crate) async fn run(args: &BenchArgs, context: &Context) -> Result<(), Failure> {
     if args.workload == Workload::Txn && (args.fill || args.ttl.is_some() || args.watchers > 0) {
         return Err(Failure::usage("--fill, --ttl and --watchers don't apply to the workload txn"));
@@ -133,10 +132,10 @@ pub(crate) async fn run(args: &BenchArgs, context: &Context) -> Result<(), Failu
     }
     let prefix = format!("bench/{:04x}/", args.id.unwrap_or_else(rand::random));
     let measured = tokio::select! {
-        // Once the callers run, `measure` handles Ctrl-C itself.
+        // Once the callers run, `measure` handles signals itself.
         biased;
         measured = measure(args, &prefix, clients, context) => measured,
-        () = shutdown::interrupt() => Err(Failure::silent(Exit::Interrupted)),
+        failure = context.stopped() => Err(failure),
     };
     if args.keep {
         message(format!("the keys begin with {prefix}"));
@@ -144,7 +143,7 @@ pub(crate) async fn run(args: &BenchArgs, context: &Context) -> Result<(), Failu
     }
     let removed = tokio::select! {
         removed = prefix::remove_quietly(prefix.as_bytes(), context) => removed,
-        () = shutdown::interrupt() => Err(Failure::silent(Exit::Interrupted)),
+        failure = context.stopped() => Err(failure),
     };
     let Err(failure) = removed else { return measured };
     message(format!("some keys remain; to delete them, run: kvctl del --prefix {prefix}"));
@@ -187,11 +186,16 @@ async fn measure(
     }
     let ended = tokio::select! {
         _ = callers.join_all() => Ok(()),
-        () = shutdown::interrupt() => Err(Failure::silent(Exit::Interrupted)),
+        failure = context.stopped() => Err(failure),
     };
     let seconds = began.elapsed().as_secs_f64();
     let stats = stats.lock();
-    ended.and(stats.print(seconds, (args.watchers > 0).then_some(watchers.finish()?), context))
+    stats.print(seconds, (args.watchers > 0).then_some(watchers.finish()?), context)?;
+    let verdict = stats.verdict();
+    if let (Err(_), Err(errors)) = (&ended, &verdict) {
+        message(errors.message());
+    }
+    ended.and(verdict)
 }
 
 /// Creates the transaction generator of the `txn` workload.
@@ -219,10 +223,18 @@ async fn fill(args: &BenchArgs, keys: Keys, clients: &[Client], value: &Arc<[u8]
         let mine = (first..last).step_by(usize::try_from(count).unwrap_or(usize::MAX));
         writers.spawn(async move {
             for number in mine {
-                match ttl {
-                    Some(ttl) => client.put_for(&keys.key(number), &value, ttl).await?,
-                    None => client.put(&keys.key(number), &value).await?,
-                };
+                let key = keys.key(number);
+                loop {
+                    let written = match ttl {
+                        Some(ttl) => client.put_for(&key, &value, ttl).await,
+                        None => client.put(&key, &value).await,
+                    };
+                    match written {
+                        Ok(_) => break,
+                        Err(error) if error.is_throttled() => {}
+                        Err(error) => return Err(error),
+                    }
+                }
             }
             Ok::<(), client::Error>(())
         });
@@ -338,13 +350,6 @@ impl Stats {
     }
 
     fn print(&self, seconds: f64, watch_events: Option<u64>, context: &Context) -> Result<(), Failure> {
-        if let Some(error) = &self.first {
-            message(format!(
-                "{} failed; first error: [{}] {error}",
-                output::plural(self.errors, "operation"),
-                error.code()
-            ));
-        }
         let ops = self.latency_us.len();
         let per_s = if seconds > 0.0 { (ops as f64 / seconds).round() } else { 0.0 };
         let at = |quantile| self.latency_us.value_at_quantile(quantile);
@@ -369,11 +374,15 @@ impl Stats {
                 self.errors
             ))?;
         }
-        match &self.first {
-            // No operation succeeded, so there is no measurement.
-            Some(error) if ops == 0 => Err(Failure::from(error.clone())),
-            _ => Ok(()),
-        }
+        Ok(())
+    }
+
+    /// Fails with the first error, if there was one.
+    fn verdict(&self) -> Result<(), Failure> {
+        let Some(error) = &self.first else { return Ok(()) };
+        let all = output::plural(self.errors + self.latency_us.len(), "operation");
+        let failure = Failure::from(error.clone()).at(format!("{} of {all} failed; the first", self.errors));
+        Err(if self.latency_us.is_empty() { failure } else { failure.after_writes() })
     }
 }
 
@@ -398,10 +407,11 @@ mod tests {
     }
 
     #[test]
-    fn errors_are_counted_apart() {
+    fn errors_are_counted_apart_and_one_fails_the_run() {
         let mut stats = Stats::new().unwrap();
         stats.count(Duration::from_micros(10), Ok(()));
         stats.count(Duration::from_secs(3600), Ok(()));
+        stats.verdict().unwrap();
         let error = client::Error {
             kind: client::ErrorKind::Timeout,
             outcome: client::Outcome::Unknown,
@@ -409,5 +419,10 @@ mod tests {
         };
         stats.count(Duration::from_secs(5), Err(error));
         assert_eq!((stats.latency_us.len(), stats.errors), (2, 1));
+        let failure = stats.verdict().unwrap_err();
+        assert_eq!(
+            (failure.exit_code(), failure.message()),
+            (6, "1 of 3 operations failed; the first: late")
+        );
     }
 }

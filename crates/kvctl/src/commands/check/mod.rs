@@ -17,11 +17,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use client::{Client, Consistency, Routing, ScanOptions, Transaction};
+use client::{Client, Consistency, Routing};
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 use tokio::task::JoinSet;
 
+use crate::commands::prefix;
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output::{self, message};
@@ -44,8 +45,6 @@ fault was never injected.";
 
 /// Maximum time for deleting the remaining keys at the end. After that, a message says that keys are left.
 const CLEAN_WITHIN: Duration = Duration::from_secs(10);
-/// Number of keys deleted per transaction.
-const CLEAN_AT_ONCE: u32 = 100;
 
 /// The property to check.
 #[derive(clap::Subcommand, Clone, Debug)]
@@ -235,23 +234,13 @@ impl<'a> Run<'a> {
         if let Some(mover) = &mut self.mover {
             mover.put_back().await;
         }
-        let is_clean = tokio::time::timeout(CLEAN_WITHIN, self.clean()).await;
-        if !matches!(is_clean, Ok(Ok(()))) {
+        let is_clean =
+            tokio::time::timeout(CLEAN_WITHIN, prefix::remove_quietly(self.prefix.as_bytes(), self.context))
+                .await;
+        if !matches!(is_clean, Ok(Ok(_))) {
             message(format!("some keys with the prefix {} remain", self.prefix));
         }
         mended
-    }
-
-    /// Deletes the remaining keys.
-    async fn clean(&self) -> Result<(), Failure> {
-        let client = self.context.client().await?;
-        let options = ScanOptions { keys_only: true, page: CLEAN_AT_ONCE, ..ScanOptions::default() };
-        let mut scan = client.scan(self.prefix.as_bytes(), options);
-        while let Some(pairs) = scan.next_page().await? {
-            let keys = pairs.iter().map(|pair| &pair.key);
-            client.transact(keys.fold(Transaction::new(), Transaction::delete)).await?;
-        }
-        Ok(())
     }
 }
 

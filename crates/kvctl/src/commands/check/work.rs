@@ -134,7 +134,14 @@ impl Caller {
         let names = closed.keys.names.clone();
         let look = Txn::from(names.iter().fold(Transaction::new(), Transaction::get));
         let invoked = self.shared.now();
-        let Ok(reply) = self.client.transact(look.clone()).await else { return Some(closed) };
+        let reply = loop {
+            match self.client.transact(look.clone()).await {
+                Ok(reply) => break reply,
+                // Without this read, the run would be inconclusive.
+                Err(error) if error.is_throttled() => {}
+                Err(_) => return Some(closed),
+            }
+        };
         let (returned, outcome) = (self.shared.now(), Outcome::Replied(reply));
         let operation = Operation { client: self.who, invoked, returned, txn: look, outcome };
         closed.history.operations.push(operation);

@@ -6,10 +6,24 @@
 use client::{Pair, ScanOptions};
 use serde_json::json;
 
+use crate::commands::throttled::patiently;
+use crate::commands::wildcard;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{self, json_bytes, message};
 use crate::records::escape;
+
+/// The names that list the locks, unless a command follows.
+pub(super) const NAMES: [&[u8]; 2] = [b"list", b"ls"];
+
+/// Explains that a name isn't a subcommand, if it looks like one.
+pub(super) fn explain_name(name: &[u8]) {
+    let verbs =
+        ["status", "show", "info", "get", "help", "release", "unlock", "rm", "del", "delete", "remove"];
+    if let Some(verb) = verbs.into_iter().find(|verb| name.eq_ignore_ascii_case(verb.as_bytes())) {
+        message(format!("note: `{verb}` is taken as the name of a lock; `kvctl lock list` shows the locks"));
+    }
+}
 
 /// Describes this process, as the value of its lock.
 pub(super) fn own_name() -> Vec<u8> {
@@ -22,7 +36,7 @@ pub(super) async fn run(prefix: &[u8], context: &Context) -> Result<(), Failure>
     let options = ScanOptions { consistency: context.consistency(), ..ScanOptions::default() };
     let mut scan = context.client().await?.scan(prefix, options).with_ttls();
     let (mut objects, mut lines) = (Vec::new(), Vec::new());
-    while let Some(page) = scan.next_page().await? {
+    while let Some(page) = patiently(async || Ok(scan.next_page().await?)).await? {
         for Pair { key, value, version } in page {
             let Some(ttl) = scan.take_ttl(&key).filter(|_| is_holder(&value)) else { continue };
             let (name, holder, ttl_ms) = (json_bytes(&key), json_bytes(&value), ttl.as_millis());
@@ -32,6 +46,9 @@ pub(super) async fn run(prefix: &[u8], context: &Context) -> Result<(), Failure>
             escape(&value, &mut lines);
             lines.push(b'\n');
         }
+    }
+    if objects.is_empty() {
+        wildcard::warn(prefix);
     }
     if context.is_json() {
         return output::object(json!({ "locks": objects }));

@@ -56,7 +56,7 @@ the next victory. SYNOD_TOKEN is a number that grows with each leader. The exit 
 /// Arguments of `lock`.
 #[derive(clap::Args, Debug)]
 pub(crate) struct LockArgs {
-    /// Name of the lock, which is a key; `list` without a command shows the locks that are held
+    /// Name of the lock, which is a key; `list` or `ls` without a command shows the locks that are held
     #[arg(allow_negative_numbers = true)]
     name: Key,
     /// Wait until the lock is free and the cluster available, but not longer than TIME, such as 30s or 10m
@@ -112,7 +112,7 @@ pub(crate) async fn lock(args: &LockArgs, context: &Context) -> Result<(), Failu
     if !has_command && std::env::args_os().next_back().is_some_and(|last| last == "--") {
         return Err(Failure::usage("the command after -- is missing: is a variable unset?"));
     }
-    if !has_command && args.name.0 == b"list" {
+    if !has_command && list::NAMES.contains(&&args.name.0[..]) {
         return tokio::select! {
             listed = list::run(args.prefix.as_ref().map_or(&[], |prefix| &prefix.0), context) => listed,
             () = shutdown::interrupt() => Err(Failure::silent(Exit::Interrupted)),
@@ -120,6 +120,9 @@ pub(crate) async fn lock(args: &LockArgs, context: &Context) -> Result<(), Failu
     }
     if args.prefix.is_some() {
         return Err(Failure::usage("--prefix belongs to `kvctl lock list`"));
+    }
+    if !has_command {
+        list::explain_name(&args.name.0);
     }
     let mut holder = Holder::new(&args.name, list::own_name(), &args.work, context)?;
     let claim = holder.claim(args.wait.map(|wait| wait.unwrap_or(Duration::MAX))).await?;

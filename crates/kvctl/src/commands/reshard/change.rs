@@ -13,6 +13,7 @@ use crate::deadline::Deadline;
 use crate::failure::{Exit, Failure};
 use crate::output;
 use crate::settings::duration;
+use crate::tally::Work;
 
 const POLL: Duration = Duration::from_millis(100);
 
@@ -64,6 +65,7 @@ pub(crate) async fn make(
     let shardmaster = deadline.retry(async || context.client().await).await?.shardmaster();
     let change = deadline.retry(async || Ok(request(&shardmaster).await?)).await?;
     if args.wait {
+        context.tally.begin(Work::Waiting);
         wait(&change, of, &deadline, &shardmaster).await?;
     }
     if context.is_json() {

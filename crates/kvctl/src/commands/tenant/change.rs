@@ -9,11 +9,13 @@ use tokio::time::sleep;
 use wire::v1::{Tenant, TenantsResponse};
 
 use super::limits::{self, KINDS};
+use crate::commands::wildcard;
 use crate::context::Context;
 use crate::deadline::Deadline;
 use crate::failure::{Exit, Failure};
 use crate::output::{self, quoted};
 use crate::settings::duration;
+use crate::tally::Work;
 
 const POLL: Duration = Duration::from_millis(50);
 
@@ -46,10 +48,11 @@ pub(super) async fn read(context: &Context, with_storage: bool) -> Result<Tenant
     })
 }
 
-/// Replaces the table by its edited form, and prints the changes, or else `unchanged`.
+/// Replaces the table by its edited form, and prints the changes, or else `unchanged`. `warnings` are those about the input.
 pub(super) async fn make(
     edit: impl Fn(Vec<Tenant>) -> Result<Vec<Tenant>, Failure>,
     unchanged: &str,
+    mut warnings: Vec<String>,
     args: &ChangeArgs,
     context: &Context,
 ) -> Result<(), Failure> {
@@ -65,9 +68,15 @@ pub(super) async fn make(
         })?;
     }
     if !args.dry_run {
+        context.tally.begin(Work::Waiting);
         wait(args.wait_timeout, context).await?;
     }
-    let warnings = warnings(&changes, context).await;
+    for tenant in changes.values().filter_map(|[_, after]| *after) {
+        warnings.extend(
+            wildcard::warning(&tenant.prefix).map(|text| format!("tenant {:?}: {text}", tenant.name)),
+        );
+    }
+    warnings.extend(exceeded_limits(&changes, context).await);
     if context.is_json() {
         let changes = changes.iter().map(|(name, [before, after])| json!({ "tenant": name, "before": before.map(limits::json), "after": after.map(limits::json) }));
         let changes = Vec::from_iter(changes);
@@ -167,7 +176,7 @@ fn describe(name: &str, [before, after]: [Option<&Tenant>; 2], dry_run: bool) ->
 }
 
 /// Names the changed tenants that are above a limit. The groups measure only the prefixes of the stored table.
-async fn warnings(changes: &Changes<'_>, context: &Context) -> Vec<String> {
+async fn exceeded_limits(changes: &Changes<'_>, context: &Context) -> Vec<String> {
     let limited: Vec<_> = changes
         .values()
         .filter_map(|[_, after]| after.filter(|it| it.max_keys.or(it.max_bytes).is_some()))

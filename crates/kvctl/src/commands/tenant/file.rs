@@ -72,6 +72,17 @@ pub(super) fn parse(text: &str) -> Result<Vec<Tenant>, FileError> {
     Ok(table)
 }
 
+/// Names the sizes without a unit in a valid file.
+pub(super) fn warnings(text: &str) -> Vec<String> {
+    let tenants = toml::from_str::<File>(text).map(|file| file.tenants).unwrap_or_default();
+    let warning = |(name, entry): (Spanned<String>, Entry)| {
+        let size = entry.size?.into_inner();
+        let warning = limits::missing_unit(&size.as_str().map_or_else(|| size.to_string(), str::to_owned))?;
+        Some(format!("tenant {:?}: {warning}", name.get_ref()))
+    };
+    tenants.into_iter().filter_map(warning).collect()
+}
+
 fn prefix(value: &Value) -> Option<Vec<u8>> {
     let encoded = || value.as_table().filter(|table| table.len() == 1)?.get("b64")?.as_str();
     value.as_str().map(Vec::from).or_else(|| STANDARD.decode(encoded()?).ok())

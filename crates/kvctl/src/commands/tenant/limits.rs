@@ -42,6 +42,12 @@ pub(super) fn size(text: &str) -> Result<Limit, String> {
         .or_else(|_| units::size(text).map(|bytes| Limit(Some(bytes))).map_err(|error| error.to_string()))
 }
 
+/// Returns the warning for a size that is a bare number.
+pub(super) fn missing_unit(text: &str) -> Option<String> {
+    let number = count(text).ok()?.0.filter(|number| *number > 0)?;
+    Some(format!("the size {number} has no unit, so it counts bytes; write {number}B, or a unit such as MiB"))
+}
+
 /// Formats a size without rounding.
 pub(super) fn exact_size(bytes: u64) -> String {
     let units = [

@@ -80,8 +80,8 @@ pub(crate) struct SetArgs {
     #[arg(long, value_name = "N", value_parser = limits::count)]
     keys: Option<Limit>,
     /// Maximum size of keys and values, such as 2GiB
-    #[arg(long, value_name = "SIZE", value_parser = limits::size)]
-    size: Option<Limit>,
+    #[arg(long, value_name = "SIZE", value_parser = size)]
+    size: Option<(Limit, Option<String>)>,
     /// Maximum read units per second
     #[arg(long, value_name = "N", value_parser = limits::count)]
     read_rate: Option<Limit>,
@@ -94,11 +94,17 @@ pub(crate) struct SetArgs {
     change: ChangeArgs,
 }
 
+/// Parses a size. Also returns the warning about it, if there is one.
+fn size(text: &str) -> Result<(Limit, Option<String>), String> {
+    Ok((limits::size(text)?, limits::missing_unit(text)))
+}
+
 pub(crate) async fn run(command: &TenantCommand, context: &Context) -> Result<(), Failure> {
     match command {
         TenantCommand::Set(args) => {
             let unchanged = format!("tenant {:?} has these settings", args.name);
-            change::make(|table| set(table, args), &unchanged, &args.change, context).await
+            let warnings = args.size.iter().filter_map(|(_, warning)| warning.clone()).collect();
+            change::make(|table| set(table, args), &unchanged, warnings, &args.change, context).await
         }
         TenantCommand::List { toml: false } => list(context).await,
         TenantCommand::List { toml: true } => {
@@ -108,13 +114,15 @@ pub(crate) async fn run(command: &TenantCommand, context: &Context) -> Result<()
         TenantCommand::Remove { name, change } => {
             let remove =
                 |table: Vec<Tenant>| Ok(table.into_iter().filter(|tenant| tenant.name != *name).collect());
-            change::make(remove, &format!("the table has no tenant {name:?}"), change, context).await
+            change::make(remove, &format!("the table has no tenant {name:?}"), Vec::new(), change, context)
+                .await
         }
         TenantCommand::Apply { file, prune, change } => {
-            let new = read_file(file, context).await?;
+            let (new, warnings) = read_file(file, context).await?;
             change::make(
                 |old| replace(&old, &new, *prune),
                 "the tenants are those of the file",
+                warnings,
                 change,
                 context,
             )
@@ -135,7 +143,7 @@ fn set(mut table: Vec<Tenant>, args: &SetArgs) -> Result<Vec<Tenant>, Failure> {
         name: args.name.clone(),
         prefix: prefix.map_or(old.prefix, Into::into),
         max_keys: args.keys.map_or(old.max_keys, |limit| limit.0),
-        max_bytes: args.size.map_or(old.max_bytes, |limit| limit.0),
+        max_bytes: args.size.as_ref().map_or(old.max_bytes, |(limit, _)| limit.0),
         read_rate: args.read_rate.map_or(old.read_rate, |limit| limit.0),
         write_rate: args.write_rate.map_or(old.write_rate, |limit| limit.0),
     });
@@ -155,7 +163,8 @@ fn replace(old: &[Tenant], new: &[Tenant], prune: bool) -> Result<Vec<Tenant>, F
         .not_executed())
 }
 
-async fn read_file(path: &Path, context: &Context) -> Result<Vec<Tenant>, Failure> {
+/// Returns the tenants of a file, and the warnings about it.
+async fn read_file(path: &Path, context: &Context) -> Result<(Vec<Tenant>, Vec<String>), Failure> {
     let (name, text) = if path != "-" {
         (files::shown(path), files::text(path)?)
     } else if context.stdin_is_free {
@@ -167,7 +176,7 @@ async fn read_file(path: &Path, context: &Context) -> Result<Vec<Tenant>, Failur
     } else {
         return Err(Failure::usage("the shell is reading stdin").hint("name a file"));
     };
-    file::parse(&text).map_err(|error| {
+    file::parse(&text).map(|table| (table, file::warnings(&text))).map_err(|error| {
         Failure::usage(error.to_string()).at(name).hint("`kvctl tenant apply --help` shows the format")
     })
 }

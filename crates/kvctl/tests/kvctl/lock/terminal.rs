@@ -107,6 +107,22 @@ fn a_command_has_the_terminal_and_its_keys() {
 }
 
 #[test]
+fn del_all_asks_on_a_terminal() {
+    let cluster = Fake::start(1);
+    let mut terminal = Terminal::open(&cluster, "");
+    run(&cluster, &["put", "a", "1"]);
+    for (answer, code, left) in [("no", "4", "a\t1\n"), ("yes", "0", "")] {
+        let prompts = terminal.file("screen").matches("Type yes").count();
+        terminal.press(&format!("TERM=dumb $KVCTL del --all; echo $? > {answer}\n"));
+        until("the prompt", || terminal.file("screen").matches("Type yes").count() > prompts);
+        terminal.press(&format!("{answer}\n"));
+        assert_eq!((&terminal.line(answer)[..], &run(&cluster, &["scan"]).1[..]), (code, left));
+    }
+    terminal.press("$KVCTL del --all --yes; echo $? > code\n");
+    assert_eq!(terminal.line("code"), "0");
+}
+
+#[test]
 fn ctrl_c_ends_the_calling_script_whether_or_not_the_command_has_used_the_terminal() {
     for (job, keys) in [(SLEEPS.to_owned(), ""), (format!("read answer; {SLEEPS}"), "yes\n")] {
         let cluster = Fake::start(1);
