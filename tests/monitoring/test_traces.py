@@ -6,6 +6,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import grpc
 import pytest
+from google.rpc.error_details_pb2 import RetryInfo
+from google.rpc.status_pb2 import Status
 from harness import ROOT, until
 from opentelemetry.proto.collector.trace.v1 import trace_service_pb2, trace_service_pb2_grpc
 
@@ -121,3 +123,38 @@ def test_the_export_outlasts_restarts_and_ends_without_a_collector(site, collect
     collector.server.stop(None).wait()
     traced(site, "put secret-key 1")
     assert site.stop("kvmon") == 0
+
+
+def test_a_collector_with_tls_gets_the_headers_and_a_retry_after_its_pause(site):
+    site.start_cluster()
+    site.kvctl("certs create --config n1.toml --dir certs")
+    cert, key, ca = ((site.directory / "certs" / name).read_bytes() for name in ("n1.pem", "n1.key", "ca.pem"))
+    exports = []
+
+    class Busy(trace_service_pb2_grpc.TraceServiceServicer):
+        def Export(self, request, context):
+            if request.resource_spans:
+                exports.append((request, dict(context.invocation_metadata())))
+                if len(exports) == 1:
+                    status = Status(code=grpc.StatusCode.RESOURCE_EXHAUSTED.value[0])
+                    status.details.add().Pack(RetryInfo(retry_delay={"seconds": 1}))
+                    context.set_trailing_metadata([("grpc-status-details-bin", status.SerializeToString())])
+                    context.abort(grpc.StatusCode.RESOURCE_EXHAUSTED, "")
+            return trace_service_pb2.ExportTraceServiceResponse(partial_success={"error_message": "mind the quota"})
+
+    server = grpc.server(ThreadPoolExecutor(1))
+    trace_service_pb2_grpc.add_TraceServiceServicer_to_server(Busy(), server)
+    server.add_secure_port("127.0.0.1:4317", grpc.ssl_server_credentials([(key, cert)], ca, require_client_auth=True))
+    server.start()
+    options = {"ENDPOINT": "http://127.0.0.1:4318", "TRACES_ENDPOINT": "https://127.0.0.1:4317", "HEADERS": "key=a%20b"}
+    options |= {"CERTIFICATE": "certs/ca.pem", "CLIENT_CERTIFICATE": "certs/n2.pem", "CLIENT_KEY": "certs/n2.key"}
+    site.environment |= {f"OTEL_EXPORTER_OTLP_{name}": value for name, value in options.items()}
+    site.environment["OTEL_RESOURCE_ATTRIBUTES"] = "team=shop"
+    site.start("kvmon", "kvmon traces")
+    until(lambda: site.log("kvmon").count("reading the spans of") >= 3)
+    traced(site, "put a 1")
+    until(lambda: len(exports) >= 2 and "mind the quota" in site.log("kvmon"))
+    server.stop(None).wait()
+    (refused, _), (request, headers) = exports[:2]
+    assert request == refused and attributes(request.resource_spans[0].resource)["team"] == "shop"
+    assert headers["key"] == "a b" and "kvmon" in headers["user-agent"]

@@ -25,7 +25,8 @@ fi
 [ -d "$tools/venv" ] || python3 -m venv "$tools/venv"
 export PATH=$tools/venv/bin:$tools/conda/bin:$tools/debian/usr/bin:$PATH PYTHONPYCACHEPREFIX=$tools/cache
 pip install --quiet --disable-pip-version-check --no-compile \
-  grafana-foundation-sdk==0.0.21 grpcio-tools opentelemetry-proto pytest pyyaml ruff==0.14.0 mypy==1.18.2
+  googleapis-common-protos grafana-foundation-sdk==0.0.21 grpcio-tools opentelemetry-proto pytest pyyaml \
+  ruff==0.14.0 mypy==1.18.2
 PATH=$(realpath -m "${BIN:-target/debug}"):$PATH
 work=$(mktemp -d)
 

@@ -1,6 +1,6 @@
 //! `kvmon` monitors a cluster from outside, as an ordinary client.
 //!
-//! `run`, `check` and `traces` are its commands. `cluster` finds the nodes, `probe` measures the network, and `canary`
+//! `run`, `check`, `traces` and `pods` are its commands. `cluster` finds the nodes, `probe` measures the network, and `canary`
 //! writes and reads keys, which `objectives` turns into metrics.
 
 mod canary;
@@ -9,6 +9,7 @@ mod cluster;
 mod metrics;
 mod objectives;
 mod otlp;
+mod pods;
 mod probe;
 #[cfg(test)]
 mod reference;
@@ -50,8 +51,13 @@ enum Command {
     #[command(after_help = "Example:\n  kvmon check -e n1:7101")]
     Check,
     /// Export the spans of traced calls to an OpenTelemetry collector
-    #[command(after_help = "Example:\n  kvmon traces -e n1:7101 --otlp collector:4317")]
-    Traces(traces::Args),
+    #[command(
+        after_help = "It reads OpenTelemetry's variables, such as OTEL_SERVICE_NAME,\nOTEL_EXPORTER_OTLP_CERTIFICATE and OTEL_EXPORTER_OTLP_HEADERS.\n\nExample:\n  kvmon traces -e n1:7101 --otlp collector:4317"
+    )]
+    Traces(otlp::settings::Args),
+    /// Replace the outdated pods of the Helm chart one at a time, while all others are ready
+    #[command(after_help = "Example:\n  kvmon update-pods prod-synod")]
+    UpdatePods(pods::Args),
 }
 
 fn main() -> ExitCode {
@@ -96,5 +102,9 @@ async fn execute(cli: &Cli) -> Result<(), Failure> {
             () = stop => Err(Failure::silent(Exit::Interrupted)),
         },
         Command::Traces(args) => traces::run(args, &cli.flags, stop).await,
+        Command::UpdatePods(args) => tokio::select! {
+            result = pods::run(args) => result,
+            () = stop => Ok(()),
+        },
     }
 }

@@ -62,6 +62,12 @@ pub(crate) async fn run(args: &Args, flags: &Flags) -> Result<(), Failure> {
     let listener = TcpListener::bind(&args.listen).await.map_err(port_failure)?;
     let bound = listener.local_addr().map_err(port_failure)?;
     tracing::info!("serving http://{bound}/metrics");
+    if !agent.address.is_empty() && bound.ip().is_loopback() {
+        let port = bound.port();
+        tracing::warn!(
+            "Consul gets the address {bound}, which only this machine can reach; if Prometheus runs elsewhere, use --listen 0.0.0.0:{port}"
+        );
+    }
 
     let mut registry = monitoring::process::registry();
     let metrics = Metrics::register(&mut registry);

@@ -1,5 +1,7 @@
 //! Converts the spans of nodes to OpenTelemetry's messages, with its conventions for databases.
 
+use std::collections::BTreeMap;
+
 use client::v1;
 use opentelemetry_proto::tonic::common::v1::any_value::Value;
 use opentelemetry_proto::tonic::common::v1::{AnyValue, InstrumentationScope, KeyValue};
@@ -8,8 +10,11 @@ use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
 use opentelemetry_proto::tonic::trace::v1::status::StatusCode;
 use opentelemetry_proto::tonic::trace::v1::{ResourceSpans, ScopeSpans, Span, Status};
 
-pub(crate) fn convert(service: &str, node: u32, spans: Vec<v1::Span>) -> ResourceSpans {
-    let attributes = vec![text("service.name", service), text("service.instance.id", &format!("n{node}"))];
+const INSTANCE: &str = "service.instance.id";
+
+pub(super) fn convert(resource: &BTreeMap<String, String>, node: u32, spans: Vec<v1::Span>) -> ResourceSpans {
+    let shared = resource.iter().filter(|(key, _)| *key != INSTANCE).map(|(key, value)| text(key, value));
+    let attributes = shared.chain([text(INSTANCE, &format!("n{node}"))]).collect();
     let scope = InstrumentationScope {
         name: "kvmon".to_owned(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
