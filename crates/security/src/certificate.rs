@@ -10,7 +10,7 @@ use webpki::{EndEntityCert, KeyUsage};
 use crate::der::Fields;
 
 const DAY_S: u64 = 24 * 60 * 60;
-/// Number of days before a certificate expires from which the node warns.
+/// Maximum number of days before a certificate expires from which the node warns.
 const WARNING_DAYS: u64 = 14;
 
 /// The period in which a certificate is valid, in seconds since 1970. Both ends belong to it.
@@ -48,9 +48,15 @@ impl Validity {
         }
     }
 
+    fn lifetime_s(self) -> u64 {
+        self.not_after_s.saturating_sub(self.not_before_s)
+    }
+
     /// Like [`Validity::problem`], but also if the certificate expires soon.
     fn warning(self, now_s: u64) -> Option<String> {
-        let is_soon = self.not_after_s.saturating_sub(now_s) < WARNING_DAYS * DAY_S;
+        // Issuers renew short-lived certificates when a third of their lifetime is left.
+        let warning_s = (WARNING_DAYS * DAY_S).min(self.lifetime_s() / 4);
+        let is_soon = self.not_after_s.saturating_sub(now_s) < warning_s;
         self.problem(now_s).or_else(|| is_soon.then(|| format!("expires on {}", date(self.not_after_s))))
     }
 }
@@ -96,6 +102,11 @@ impl Certificates {
     /// The earliest time at which one of the certificates expires, in seconds since 1970.
     pub fn expiry_s(&self) -> Option<u64> {
         self.0.iter().filter_map(Validity::of).map(|validity| validity.not_after_s).min()
+    }
+
+    /// The lifetime of the certificate that expires first, in seconds.
+    pub fn lifetime_s(&self) -> Option<u64> {
+        self.0.iter().filter_map(Validity::of).min_by_key(|it| it.not_after_s).map(Validity::lifetime_s)
     }
 
     /// A short hash of all certificates. For a single one, it begins its usual SHA-256 fingerprint.
@@ -167,6 +178,13 @@ mod tests {
         assert_eq!(chain.warnings(YEAR_2021 - 14 * DAY_S), [""; 0]);
         let warning = "certificate 2 of the file expires on Fri, 01 Jan 2021 00:00:00 GMT";
         assert_eq!(chain.warnings(YEAR_2021 - 13 * DAY_S), [warning]);
+        assert_eq!(chain.lifetime_s(), Some(YEAR_2021 - YEAR_2020));
+    }
+
+    #[test]
+    fn a_short_lived_certificate_gets_a_warning_only_in_its_last_quarter() {
+        let day = Validity { not_before_s: 0, not_after_s: DAY_S };
+        assert_eq!([17, 19].map(|hour| day.warning(hour * 3600).is_some()), [false, true]);
     }
 
     #[test]

@@ -24,6 +24,15 @@ pub(super) fn write(page: &mut Page<'_>, security: &Security) -> fmt::Result {
         .filter_map(|(key, certificates)| Some((vec![label("file", key)], Gauge(certificates.expiry_s()?))));
     let help = "Time at which the first certificate of a file expires";
     page.family("certificate_expiry_timestamp_seconds", help, expiries)?;
+    let files = loaded.certificates().iter();
+    let lifetimes = files.filter_map(|(key, certificates)| {
+        Some((vec![label("file", key)], Gauge(certificates.lifetime_s()?)))
+    });
+    page.family(
+        "certificate_lifetime_seconds",
+        "Lifetime of the certificate of a file that expires first",
+        lifetimes,
+    )?;
     let file =
         loaded.access_fingerprint().map(|fingerprint| (vec![label("fingerprint", fingerprint)], Gauge(true)));
     page.family("access_file_info", "Always 1; the label identifies the access file in use", file)
