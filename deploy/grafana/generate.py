@@ -4,7 +4,7 @@ import re
 import sys
 from pathlib import Path
 
-from grafana_foundation_sdk.builders import dashboard, prometheus, stat, table, timeseries
+from grafana_foundation_sdk.builders import common, dashboard, prometheus, stat, table, timeseries
 from grafana_foundation_sdk.cog.encoder import JSONEncoder
 from grafana_foundation_sdk.models import dashboard as model
 from grafana_foundation_sdk.models.prometheus import PromQueryFormat
@@ -32,16 +32,20 @@ def quantile(share: float, histogram: str, by: str) -> str:
     return f"histogram_quantile({share}, {rate(f'{histogram}_bucket', f'{by}, le')}) >= 0"
 
 
+def lines(title: str, unit: str, target: prometheus.Dataquery) -> Panel:
+    """The SDK hides legends by default."""
+    legend = common.VizLegendOptions().show_legend(True)
+    return timeseries.Panel().title(title).unit(unit).min(0).span(8).legend(legend).with_target(target)
+
+
 def graph(title: str, unit: str, legend: str, expression: str) -> Panel:
-    return (
-        timeseries.Panel().title(title).unit(unit).min(0).span(8).with_target(query(expression).legend_format(legend))
-    )
+    return lines(title, unit, query(expression).legend_format(legend))
 
 
 def mirror_graph(title: str, unit: str, expression: str, legend: str = "{{cluster}}") -> Panel:
     """Shows all clusters, because a mirror spans two."""
     target = prometheus.Dataquery().datasource(SOURCE).ref_id("A").expr(expression).legend_format(legend)
-    return timeseries.Panel().title(title).unit(unit).min(0).span(8).with_target(target)
+    return lines(title, unit, target)
 
 
 def number(title: str, unit: str, legend: str, expression: str) -> Panel:

@@ -1,4 +1,5 @@
 # A Prometheus that finds nodes, monitors and mirrors in Consul. Don't drop unhealthy targets: their alerts would resolve.
+# If Consul has ACLs, enable the three lines with consul.token. Without a token, Prometheus finds no targets.
 global:
   # The rules need an interval of at most 20 s.
   scrape_interval: 15s
@@ -19,6 +20,7 @@ scrape_configs:
     # authorization: {credentials_file: prometheus.token}
     consul_sd_configs:
       - server: 127.0.0.1:8500
+        # authorization: {credentials_file: consul.token}
         services: [synod]
     relabel_configs:
       - action: labelmap
@@ -30,6 +32,7 @@ scrape_configs:
   - job_name: synod-monitor
     consul_sd_configs:
       - server: 127.0.0.1:8500
+        # authorization: {credentials_file: consul.token}
         services: [synod-monitor]
     relabel_configs:
       - action: labelmap
@@ -38,6 +41,7 @@ scrape_configs:
   - job_name: synod-mirror
     consul_sd_configs:
       - server: 127.0.0.1:8500
+        # authorization: {credentials_file: consul.token}
         services: [synod-mirror]
     relabel_configs:
       - action: labelmap

@@ -1,12 +1,13 @@
 """Uses `kvmon check` and `kvmon run` together with faults, roles and a restore."""
 
 import json
+import re
 import shutil
 import time
 from signal import SIGHUP, SIGKILL, SIGSTOP
 
 import pytest
-from harness import DEPLOY, get, query, total, until
+from harness import DEPLOY, ROOT, get, query, total, until
 
 MONITOR = "127.0.0.1:7401"
 
@@ -113,7 +114,11 @@ def test_tls_roles_and_tokens_that_are_replaced(site):
         .read_text()
         .replace("# tls_config: {ca_file: ", "tls_config: {ca_file: certs/")
     )
-    site.write("prometheus.yml", config.replace("8500", "8500\n        token: right"))
+    site.write("policy.hcl", re.search(r"(?s)```hcl\n(.*?)```", (ROOT / "docs/how-to/monitor.md").read_text())[1])
+    site.run("consul acl policy create -token right -name prometheus -rules @policy.hcl")
+    created = site.run("consul acl token create -token right -policy-name prometheus -format json")
+    site.write("discovery.token", json.loads(created.stdout)["SecretID"] + "\n")
+    site.write("prometheus.yml", re.sub(r"# (authorization: .*)consul.token", r"\1discovery.token", config))
     site.start_prometheus("prometheus.yml")
     until(lambda: len(query("synod_ready == 1")) == 3)
 
@@ -130,6 +135,11 @@ def test_tls_roles_and_tokens_that_are_replaced(site):
     site.run("kvmon run --timeout 120s --listen 127.0.0.1:0 --token-file kvmon.token", 7)
     (site.directory / "new.token").rename(site.directory / "kvmon.token")
     await_rounds("good")
+
+
+def test_a_loopback_address_in_consul_gets_a_warning(site):
+    site.start("kvmon", "kvmon run --consul 127.0.0.1:8500 --cluster-name prod")
+    until(lambda: "use --listen 0.0.0.0:7401" in site.log("kvmon"))
 
 
 @pytest.mark.parametrize(

@@ -1,5 +1,6 @@
 """Checks the rules, their runbook and the dashboards, without a server."""
 
+import json
 import re
 import subprocess
 import sys
@@ -33,6 +34,12 @@ def test_the_rules_use_only_metrics_that_exist():
 def test_the_dashboards_are_those_of_the_generator(tmp_path):
     subprocess.run([sys.executable, DEPLOY / "grafana/generate.py", tmp_path], check=True)
     subprocess.run(["diff", "-r", tmp_path, DEPLOY / "grafana/dashboards"], check=True)
+
+
+def test_every_graph_has_a_legend():
+    boards = [json.loads(path.read_text()) for path in DEPLOY.glob("grafana/dashboards/*.json")]
+    graphs = [panel for board in boards for panel in board["panels"] if panel["type"] == "timeseries"]
+    assert {graph["options"]["legend"]["showLegend"] for graph in graphs} == {True}
 
 
 def test_the_static_configuration_is_valid():

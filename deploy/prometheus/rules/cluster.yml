@@ -144,11 +144,14 @@ groups:
           summary: "A transaction in group {{ $labels.group }} has been open for {{ $value | humanizeDuration }}."
           runbook: docs/reference/alerts.md#synodtransactionstuck
 
+      # Issuers renew short-lived certificates when a third of their lifetime is left.
       - alert: SynodCertificateExpiring
-        expr: synod_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        expr: |
+          synod_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+          unless synod_certificate_expiry_timestamp_seconds - time() >= synod_certificate_lifetime_seconds / 4
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.file }} of node {{ $labels.node }} expires within 14 days, or has expired."
+          summary: "{{ $labels.file }} of node {{ $labels.node }} expires soon, or has expired."
           runbook: docs/reference/alerts.md#synodcertificateexpiring
 
       # A node without an access file counts as one with an empty fingerprint.
@@ -170,10 +173,23 @@ groups:
           summary: "Node {{ $labels.node }} can't load its new certificates or users."
           runbook: docs/reference/alerts.md#synodreloadfailed
 
+      # A monitor may vanish from discovery. Only its zone is remembered, because a new pod has another address.
       - alert: SynodMonitorDown
-        expr: up{job="synod-monitor"} == 0
+        expr: |
+          up{job="synod-monitor"} == 0
+          or group by (cluster, zone) (last_over_time(up{job="synod-monitor"}[1d]))
+            unless on (cluster, zone) up{job="synod-monitor"}
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "kvmon at {{ $labels.instance }} doesn't answer scrapes."
+          summary: "kvmon {{ with $labels.instance }}at {{ . }}{{ else }}in zone {{ $labels.zone }}{{ end }} doesn't answer scrapes."
           runbook: docs/reference/alerts.md#synodmonitordown
+
+      # SynodClusterInvisible knows only the clusters of the last day.
+      - alert: SynodNoTargets
+        expr: absent_over_time(up{job="synod"}[1d])
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Prometheus finds no node to scrape."
+          runbook: docs/reference/alerts.md#synodnotargets

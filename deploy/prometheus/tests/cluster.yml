@@ -309,6 +309,22 @@ tests:
       - {series: 'synod_certificate_expiry_timestamp_seconds', values: 1296000+0x20}
     alert_rule_test: [{alertname: SynodCertificateExpiring, eval_time: 15m, exp_alerts: []}]
 
+  - name: SynodCertificateExpiring fires only in the last quarter of a short lifetime
+    interval: 1m
+    input_series:
+      - {series: 'synod_certificate_expiry_timestamp_seconds{file="tls.cert"}', values: 3600+0x70}
+      - {series: 'synod_certificate_lifetime_seconds{file="tls.cert"}', values: 3600+0x70}
+      - {series: 'synod_certificate_expiry_timestamp_seconds{file="tls.ca"}', values: 1296000+0x70}
+      - {series: 'synod_certificate_lifetime_seconds{file="tls.ca"}', values: 31536000+0x70}
+    alert_rule_test: [{alertname: SynodCertificateExpiring, eval_time: 41m, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count by (file) (ALERTS{alertname="SynodCertificateExpiring", alertstate="firing"})
+        eval_time: 47m
+        exp_samples: [{labels: '{file="tls.cert"}', value: 1}]
+      - expr: count by (file) (ALERTS{alertname="SynodCertificateExpiring", alertstate="firing"})
+        eval_time: 65m
+        exp_samples: [{labels: '{file="tls.cert"}', value: 1}]
+
   - name: SynodAccessFilesDiffer fires if one node has none
     interval: 1m
     input_series:
@@ -356,3 +372,33 @@ tests:
     input_series:
       - {series: 'up{job="synod-monitor"}', values: 1+0x10 0+0x10}
     alert_rule_test: [{alertname: SynodMonitorDown, eval_time: 15m, exp_alerts: []}]
+
+  - name: SynodMonitorDown fires for a monitor that has vanished, but not for one that has moved
+    interval: 1m
+    input_series:
+      - {series: 'up{job="synod-monitor", cluster="c", zone="a", instance="gone"}', values: 1x10 stale}
+      - {series: 'up{job="synod-monitor", cluster="c", zone="b", instance="old"}', values: 1x10 stale}
+      - {series: 'up{job="synod-monitor", cluster="c", zone="b", instance="new"}', values: _x12 1x40}
+    alert_rule_test:
+      - alertname: SynodMonitorDown
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {cluster: c, zone: a, severity: warning}
+            exp_annotations:
+              summary: "kvmon in zone a doesn't answer scrapes."
+              runbook: docs/reference/alerts.md#synodmonitordown
+
+  - name: SynodNoTargets fires if discovery has never found a node
+    interval: 1m
+    input_series:
+      - {series: 'up{job="other"}', values: 1+0x20}
+    promql_expr_test:
+      - expr: count by () (ALERTS{alertname="SynodNoTargets", alertstate="firing"})
+        eval_time: 15m
+        exp_samples: [{labels: '{}', value: 1}]
+
+  - name: SynodNoTargets stays quiet if a node is down
+    interval: 1m
+    input_series:
+      - {series: 'up{job="synod"}', values: 0+0x20}
+    alert_rule_test: [{alertname: SynodNoTargets, eval_time: 15m, exp_alerts: []}]
