@@ -45,8 +45,9 @@ export class Page {
   async spawn(program, options, stdio, arrange = async () => {}) {
     this.profile = await mkdtemp(join(tmpdir(), "synod-page-"));
     await arrange(this.profile);
-    // The page shows local times.
-    this.process = spawn(program, options(this.profile), { stdio, env: { ...process.env, TZ: "UTC" } });
+    // The page shows local times. Firefox refuses to run as root if another user owns the home directory.
+    const env = { ...process.env, TZ: "UTC", HOME: this.profile };
+    this.process = spawn(program, options(this.profile), { stdio, env });
     const kill = () => this.process.kill();
     process.once("exit", kill);
     this.#ended = new Promise((done) => {
