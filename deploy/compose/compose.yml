@@ -5,6 +5,7 @@ x-synod: &synod
   build: { context: ../.., dockerfile: deploy/container/Dockerfile }
   environment: { KVCTL_ENDPOINTS: "n1:7101,n2:7101,n3:7101" }
   read_only: true
+  tmpfs: [/tmp]
   cap_drop: [ALL]
 
 services:

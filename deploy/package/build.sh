@@ -26,6 +26,9 @@ root=$work/debian/synod
 install -D -t "$root/usr/bin" "$work/$name"/bin/*
 install -D -t "$root/DEBIAN" deploy/package/{postinst,prerm,postrm}
 install -D -m 644 -t "$root/lib/systemd/system" deploy/systemd/*.service
+needrestart=/etc/needrestart/conf.d/synod.conf
+install -D -m 644 deploy/systemd/needrestart.conf "$root$needrestart"
+echo "$needrestart" >"$root/DEBIAN/conffiles"
 install -D -m 644 -t "$root/usr/share/doc/synod" CHANGELOG.md "$work/$name/COMMIT"
 cat LICENSE-* >"$root/usr/share/doc/synod/copyright"
 mkdir -p "$root"/{etc,usr/share}/synod

@@ -1,4 +1,4 @@
-"""Fixtures: background processes, private hosts and the image. tests/scripts/deployment.sh runs the tests."""
+"""Fixtures: background processes, private hosts, the image and Kubernetes. tests/scripts/deployment.sh runs the tests."""
 
 import json
 import os
@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from support import BIN, ROOT, run
+from support import BIN, ROOT, run, wait
 
 assert len(run("ip", "-oneline", "link", "show", "up").splitlines()) == 1, "run tests/scripts/deployment.sh"
 os.environ.update(KVCTL_TIMEOUT="2m", no_proxy="*")
@@ -25,6 +25,11 @@ install "$0" /usr/local/sbin/systemctl
 echo ready
 exec sleep infinity
 """
+API_SERVER = """kube-apiserver --etcd-servers=http://127.0.0.1:2379 --cert-dir=. --token-auth-file=tokens
+  --bind-address=127.0.0.1 --advertise-address=127.0.0.1 --endpoint-reconciler-type=none --authorization-mode=RBAC
+  --service-account-issuer=test --service-account-key-file=key --service-account-signing-key-file=key"""
+CONTROLLERS = """kube-controller-manager --kubeconfig=kubeconfig --leader-elect=false --secure-port=0
+  --controllers=statefulset,deployment,replicaset,serviceaccount,disruption"""
 
 
 @pytest.fixture
@@ -93,3 +98,22 @@ def container(image, tmp_path):
         return ["env", "-i", *variables, shutil.which("chroot"), f"--userspec={user}", root]
 
     return container
+
+
+@pytest.fixture
+def kubernetes(start, tmp_path, monkeypatch):
+    """Starts the control plane that is first in PATH."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("KUBECONFIG", str(tmp_path / "kubeconfig"))
+    run("openssl", "genrsa", "-out", "key")
+    (tmp_path / "tokens").write_text("test,test,1,system:masters\n")
+    start("etcd", stderr=subprocess.DEVNULL)
+    wait(lambda: run("etcdctl", "put", "ready", "yes"))
+    start(*API_SERVER.split(), stderr=subprocess.DEVNULL)
+    run(*"kubectl config set-cluster t --server=https://127.0.0.1:6443 --certificate-authority=apiserver.crt".split())
+    run(*"kubectl config set-credentials t --token=test".split())
+    run(*"kubectl config set-context t --cluster=t --user=t".split())
+    run(*"kubectl config use-context t".split())
+    wait(lambda: run("kubectl", "get", "--raw=/readyz"))
+    wait(lambda: run("kubectl", "label", "namespace", "default", "pod-security.kubernetes.io/enforce=restricted"))
+    start(*CONTROLLERS.split(), stderr=subprocess.DEVNULL)

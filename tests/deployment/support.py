@@ -1,5 +1,6 @@
 """Paths, commands and waits that all deployment tests use."""
 
+import json
 import os
 import subprocess
 import time
@@ -10,6 +11,7 @@ ROOT = Path(__file__).resolve().parents[2]
 BIN = Path(os.environ["BIN"])
 PACKAGES = Path(os.environ["PACKAGES"])
 VERSION = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
+CHART = PACKAGES / f"synod-{VERSION}.tgz"
 
 
 def run(*command, fails=False, **options):
@@ -32,7 +34,23 @@ def wait(condition):
     raise TimeoutError(value)
 
 
+def get(*name: str) -> dict:
+    """Returns an object of Kubernetes."""
+    return json.loads(run("kubectl", "get", "--output=json", *name))
+
+
 def write_and_read(*kvctl):
     run(*kvctl, "health", "--wait")
     run(*kvctl, "put", "greeting", "hello")
     assert run(*kvctl, "get", "greeting") == "hello"
+
+
+def needrestart_may_restart(host: list[str]) -> list[str]:
+    """Evaluates Synod's file as needrestart does, and returns those of three units that it may restart."""
+    script = r"""
+        my %nrconf = (override_rc => {qr(^dbus) => 0});
+        eval `cat /etc/needrestart/conf.d/synod.conf`; die $@ if $@;
+        for my $unit (@ARGV) {
+            print "$unit\n" unless grep { $unit =~ /$_/ && !$nrconf{override_rc}{$_} } keys %{$nrconf{override_rc}};
+        }"""
+    return run(*host, "perl", "-e", script, "dbus.service", "kvserver.service", "kvmon.service").split()

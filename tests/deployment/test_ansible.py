@@ -9,7 +9,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from support import BIN, PACKAGES, VERSION, run, wait, write_and_read
+from support import BIN, PACKAGES, VERSION, needrestart_may_restart, run, wait, write_and_read
 
 KVCTL = [BIN / "kvctl", "--endpoints=127.0.2.1:7101,127.0.2.2:7101,127.0.2.3:7101"]
 (ARCHIVE,) = PACKAGES.glob("*.tar.gz")
@@ -56,8 +56,10 @@ def cluster(tmp_path, new_host):
 
 def test_the_role_installs_repeats_refuses_and_adds_a_node(cluster):
     cluster.settings["synod_data_dir"] = '/var/lib/a "quoted" ü'
+    run(*cluster.hosts[2], "groupadd", "synod")
     cluster.play("--check")
     cluster.play()
+    assert needrestart_may_restart(cluster.hosts[2]) == ["kvmon.service"]
     write_and_read(*KVCTL)
     before = cluster.state()
     assert re.findall(r"changed=(\d+)", cluster.play()) == ["0"] * 3
@@ -81,7 +83,7 @@ def test_the_role_upgrades_under_load_but_never_risks_the_majority(cluster, star
     # Without the previous release, today's programs stand in for it.
     run("install", "-Dt", tmp_path / "old/bin", *Path(os.getenv("PREVIOUS_BIN", tmp_path / "bin")).glob("kv*"))
     run("tar", "-cf", "old.tar", "old", cwd=tmp_path)
-    cluster.play(synod_version="0.2.0", synod_archive=str(tmp_path / "old.tar"))
+    cluster.play(synod_version="0.3.0", synod_archive=str(tmp_path / "old.tar"))
     before = cluster.state()
     paused = cluster.pids()[0]
     os.kill(paused, signal.SIGSTOP)

@@ -2,41 +2,11 @@
 
 import json
 import shutil
-from subprocess import DEVNULL
 from urllib.request import urlopen
 
 import pytest
 import yaml
-from support import PACKAGES, ROOT, VERSION, run, wait, write_and_read
-
-CHART = PACKAGES / f"synod-{VERSION}.tgz"
-API_SERVER = """kube-apiserver --etcd-servers=http://127.0.0.1:2379 --cert-dir=. --token-auth-file=tokens
-  --bind-address=127.0.0.1 --advertise-address=127.0.0.1 --endpoint-reconciler-type=none
-  --service-account-issuer=test --service-account-key-file=key --service-account-signing-key-file=key"""
-CONTROLLERS = """kube-controller-manager --kubeconfig=kubeconfig --leader-elect=false --secure-port=0
-  --controllers=statefulset,deployment,replicaset,serviceaccount"""
-
-
-@pytest.fixture
-def kubernetes(start, tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.setenv("KUBECONFIG", str(tmp_path / "kubeconfig"))
-    run("openssl", "genrsa", "-out", "key")
-    (tmp_path / "tokens").write_text("test,test,1,system:masters\n")
-    start("etcd", stderr=DEVNULL)
-    wait(lambda: run("etcdctl", "put", "ready", "yes"))
-    start(*API_SERVER.split(), stderr=DEVNULL)
-    run(*"kubectl config set-cluster t --server=https://127.0.0.1:6443 --certificate-authority=apiserver.crt".split())
-    run(*"kubectl config set-credentials t --token=test".split())
-    run(*"kubectl config set-context t --cluster=t --user=t".split())
-    run(*"kubectl config use-context t".split())
-    wait(lambda: run("kubectl", "get", "--raw=/readyz"))
-    wait(lambda: run("kubectl", "label", "namespace", "default", "pod-security.kubernetes.io/enforce=restricted"))
-    start(*CONTROLLERS.split(), stderr=DEVNULL)
-
-
-def get(*name):
-    return json.loads(run("kubectl", "get", "--output=json", *name))
+from support import CHART, ROOT, VERSION, get, run, wait, write_and_read
 
 
 @pytest.mark.parametrize("founders", [1, 3])
@@ -50,6 +20,7 @@ def test_the_pods_form_a_cluster_grow_restart_and_replace_a_volume(founders, kub
     def start_pod(number):
         pod = wait(lambda: get("pod", f"{name}-{number}"))
         (spec,) = pod["spec"]["containers"]
+        assert {"/tmp", "/etc/secret", "/etc/secrets/n2.tls"} < {mount["mountPath"] for mount in spec["volumeMounts"]}
         index = pod["metadata"]["labels"]["apps.kubernetes.io/pod-index"]
         configs = {f"/etc/synod/{file}": text for file, text in get("configmap", name)["data"].items()}
         # The pods share one network, so each listens on an address of its own.
@@ -64,6 +35,7 @@ def test_the_pods_form_a_cluster_grow_restart_and_replace_a_volume(founders, kub
 
     values = {"replicas": founders, "founders": founders, "config": {"limits": {"queue_requests": 1000000}}}
     values |= {"secret": "keys", "monitor": {"zones": ["a", "b"], "secret": "keys"}, "prometheus": {"dashboards": True}}
+    values["secrets"] = values["monitor"]["secrets"] = ["n1.tls", "n2.tls"]
     run("helm", "install", release, CHART, "--values=-", input=json.dumps(values))
     pods = {number: start_pod(number) for number in range(1, founders + 1)}
     write_and_read(*kvctl)

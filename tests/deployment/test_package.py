@@ -4,7 +4,7 @@ import json
 from pathlib import Path
 from urllib.request import urlopen
 
-from support import PACKAGES, ROOT, VERSION, run, wait, write_and_read
+from support import PACKAGES, ROOT, VERSION, needrestart_may_restart, run, wait, write_and_read
 
 NODE = """node = 1
 data_dir = "/var/lib/synod"
@@ -47,6 +47,14 @@ def test_the_package_serves_and_neither_restarts_a_node_nor_deletes_its_data(new
     assert wait(lambda: run(*host, "kvctl", "get", "greeting")) == "hello"
 
 
+def test_the_package_uses_an_existing_group_and_restrains_needrestart(new_host):
+    host = new_host()
+    run(*host, "groupadd", "synod")
+    run(*host, "dpkg", "--install", *PACKAGES.glob("*.deb"))
+    assert run(*host, "id", "--group", "--name", "synod") == "synod"
+    assert needrestart_may_restart(host) == ["kvmon.service"]
+
+
 def test_the_image_runs_the_compose_services_without_root_or_a_shell(image, container, start, new_host):
     assert {path.name for path in image.glob("rootfs/**/*bin/*")} == {"kvserver", "kvctl", "kvmon", "kvmirror"}
     compose = run("docker-compose", "--file", ROOT / "deploy/compose/compose.yml", "config", "--format=json")
@@ -63,6 +71,12 @@ def test_the_image_runs_the_compose_services_without_root_or_a_shell(image, cont
             processes.append(start(*inside, *service["command"]))
     write_and_read(*inside, "kvctl")
     wait(lambda: run(*inside, "kvmon", "check"))
+    assert all(service["tmpfs"] == ["/tmp"] for service in services.values() if service.get("read_only"))
+    run(*inside, "kvctl", "backup", "create", "/tmp/backup")
+    run(*inside, "kvctl", "del", "greeting")
+    restore = [*inside, "kvctl", "backup", "restore", "-", "--prefix=greeting"]
+    run("sh", "-c", 'cat "$0" | "$@"', inside[-1] / "tmp/backup", *restore)
+    assert run(*inside, "kvctl", "get", "greeting") == "hello"
     assert run(*inside, "kvmirror", "--version") == f"kvmirror {VERSION}"
     assert [Path(f"/proc/{process.pid}").stat().st_uid for process in processes] == [65532] * 4
 

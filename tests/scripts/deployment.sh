@@ -3,7 +3,7 @@
 # Python 3.11, and installs all other tools. Arguments go to pytest, such as `-k helm`.
 #
 # BIN is the directory of kvserver, kvctl, kvmon and kvmirror [default: target/debug].
-# PREVIOUS_BIN, if set, has kvserver and kvctl of release 0.2.0, from which Ansible then upgrades.
+# PREVIOUS_BIN, if set, has the programs of release 0.3.0, from which Ansible then upgrades.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 [ "$(id -u)" = 0 ] || { echo "run this script as root: the tests create namespaces" >&2; exit 1; }
@@ -13,6 +13,12 @@ if ! ls "$tools"/bin/{helm,kubectl,kube-apiserver,etcd,buildah,docker-compose,pr
   micromamba create -y -q -p "$tools" -c conda-forge \
     kubernetes-helm kubernetes-client kubernetes-server etcd buildah docker-compose prometheus
 fi
+# Upgrades of the chart are tested with each of these, because they differ in how they update pods and apply changes.
+export PLATFORMS=$PWD/target/operations/platforms
+for platform in 1.33-3 1.33-4 1.34-4; do
+  [ -x "$PLATFORMS/$platform/bin/helm" ] || micromamba create -y -q -p "$PLATFORMS/$platform" -c conda-forge \
+    "kubernetes-server=${platform%-*}" "kubernetes-helm=${platform#*-}"
+done
 if ! ls "$venv"/bin/{ansible-lint,pytest,ruff} &>/dev/null; then
   python3 -m venv "$venv"
   "$venv/bin/pip" install --quiet 'ansible-core==2.19.*' ansible-lint pytest ruff==0.14.0

@@ -17,14 +17,21 @@ config:
   listen: { client: "0.0.0.0:7101", peer: "0.0.0.0:7201", http: "0.0.0.0:7301" }
 # The name of a Secret with certificates and the access file. It is mounted at /etc/secret.
 secret: ""
+# The names of further Secrets, such as one of cert-manager for each node. Each is mounted at /etc/secrets/NAME.
+secrets: []
 
 storage: { size: 10Gi, className: "" }
 # A node holds data up to a quarter of its memory limit.
 resources:
   requests: { cpu: 500m, memory: 2Gi }
   limits: { memory: 2Gi }
-# Time for a ready pod to catch up before a rolling update stops the next one.
+# Time for a ready pod to catch up before the updater stops the next one.
 minReadySeconds: 30
+updater:
+  # Without the updater, a pod gets a new image or configuration only when you delete it.
+  enabled: true
+  # Default: the nodes' image. Set it if they run release 0.3.0, whose kvmon can't update pods.
+  image: ""
 # No two nodes share a value of this label. If it is empty, they may share a machine.
 antiAffinityKey: kubernetes.io/hostname
 nodeSelector: {}
@@ -42,9 +49,10 @@ monitor:
   # One kvmon runs in each of these zones. If zoneKey is empty, it may run on any machine.
   zones: []
   zoneKey: topology.kubernetes.io/zone
-  # Further variables such as KVCTL_CACERT, and a Secret for /etc/secret.
+  # Further variables such as KVCTL_CACERT, and Secrets as for the nodes.
   env: {}
   secret: ""
+  secrets: []
   resources:
     requests: { cpu: 50m, memory: 64Mi }
 

@@ -15,6 +15,7 @@ spec:
     metadata: { labels: {{ $labels }}, annotations: { zone: {{ quote $zone }} } }
     spec:
       {{- include "synod.pod" $ | nindent 6 }}
+      automountServiceAccountToken: false
       hostname: monitor-{{ $index }}
       subdomain: {{ $name }}-pods
       {{- $allowPing := dict "name" "net.ipv4.ping_group_range" "value" "0 2147483647" }}
@@ -24,6 +25,7 @@ spec:
       {{- end }}
       containers:
         - name: kvmon
+          image: {{ include "synod.image" $ | quote }}
           {{- include "synod.container" $ | nindent 10 }}
           command:
             - kvmon
@@ -45,8 +47,8 @@ spec:
             {{- end }}
           ports: [{ name: http, containerPort: 7401 }]
           resources: {{ toJson $monitor.resources }}
-      {{- with $monitor.secret }}
-          volumeMounts: [{ name: secret, mountPath: /etc/secret }]
-      volumes: [{ name: secret, secret: { secretName: {{ quote . }}, defaultMode: 0440 } }]
+      {{- if or $monitor.secret $monitor.secrets }}
+          volumeMounts: {{- include "synod.secretMounts" $monitor | nindent 12 }}
+      volumes: {{- include "synod.secretVolumes" $monitor | nindent 8 }}
       {{- end }}
 {{- end }}

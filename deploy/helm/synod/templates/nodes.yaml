@@ -1,63 +1,26 @@
 # The nodes, their services and their disruption budget. No hook changes the cluster's members.
 {{- $name := include "synod.name" . }}
 {{- $labels := printf "{ %s, app.kubernetes.io/component: node }" (include "synod.labels" .) }}
-apiVersion: apps/v1
-kind: StatefulSet
-metadata: { name: {{ $name }}, labels: {{ $labels }} }
-spec:
-  serviceName: {{ $name }}-pods
-  replicas: {{ int .Values.replicas }}
-  ordinals: { start: 1 }
-  # With OrderedReady, Kubernetes would wait for the first pod, which waits for a majority.
-  podManagementPolicy: Parallel
-  minReadySeconds: {{ int .Values.minReadySeconds }}
-  selector: { matchLabels: {{ $labels }} }
-  template:
-    metadata:
-      labels: {{ $labels }}
-      # Leaves out replicas and ids, so that adding or replacing a node restarts no other.
-      annotations: { checksum/config: {{ pick .Values "config" "zones" "clusterDomain" | toJson | sha256sum | quote }} }
-    spec:
-      {{- include "synod.pod" . | nindent 6 }}
-      securityContext: {{ toJson .Values.podSecurityContext }}
-      nodeSelector: {{ toJson .Values.nodeSelector }}
-      {{- with .Values.antiAffinityKey }}
-      affinity:
-        podAntiAffinity:
-          requiredDuringSchedulingIgnoredDuringExecution:
-            - { topologyKey: {{ quote . }}, labelSelector: { matchLabels: {{ $labels }} } }
-      {{- end }}
-      containers:
-        - name: kvserver
-          {{- include "synod.container" . | nindent 10 }}
-          command: [kvserver, --config, /etc/synod/pod-$(POD_INDEX).toml]
-          env:
-            - name: POD_INDEX
-              valueFrom: { fieldRef: { fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']" } }
-          ports:
-            - { name: client, containerPort: 7101 }
-            - { name: peer, containerPort: 7201 }
-            - { name: http, containerPort: 7301 }
-          resources: {{ toJson .Values.resources }}
-          volumeMounts:
-            - { name: data, mountPath: /var/lib/synod }
-            - { name: config, mountPath: /etc/synod }
-            {{- if .Values.secret }}
-            - { name: secret, mountPath: /etc/secret }
-            {{- end }}
-      volumes:
-        - { name: config, configMap: { name: {{ $name }} } }
-        {{- with .Values.secret }}
-        - { name: secret, secret: { secretName: {{ quote . }}, defaultMode: 0440 } }
-        {{- end }}
-  volumeClaimTemplates:
-    - metadata: { name: data }
-      spec:
-        accessModes: [ReadWriteOnce]
-        resources: { requests: { storage: {{ quote .Values.storage.size }} } }
-        {{- with .Values.storage.className }}
-        storageClassName: {{ quote . }}
-        {{- end }}
+{{- $context := pick . "Values" "Release" "Chart" }}
+{{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- include "synod.checkShrinking" (merge (dict "live" $live) $context) }}
+
+{{- /*
+The chart 0.3.0 left the strategy to Kubernetes. Server-side apply can't remove the default rollingUpdate, which OnDelete
+forbids, until Helm owns it. So this one upgrade first applies a rollingUpdate that replaces no pod.
+*/}}
+{{- $isApplied := false }}
+{{- range dig "metadata" "managedFields" list $live }}
+{{- $isApplied = or $isApplied (eq .operation "Apply") }}
+{{- end }}
+{{- if and $isApplied $live.spec.updateStrategy.rollingUpdate }}
+{{- $paused := dict "type" "RollingUpdate" "rollingUpdate" (dict "partition" 1000000) }}
+{{- include "synod.statefulSet" (merge (dict "strategy" $paused) $context) }}
+---
+{{- end }}
+
+{{- /* A rolling update would stop a pod while another is down. The updater replaces the pods instead. */}}
+{{- include "synod.statefulSet" (merge (dict "strategy" (dict "type" "OnDelete" "rollingUpdate" nil)) $context) }}
 ---
 apiVersion: v1
 kind: Service

@@ -14,9 +14,13 @@
   register: synod_archive_file
   failed_when: not synod_archive_file.stat.exists
 
+- name: Create the group
+  ansible.builtin.group: { name: synod, system: true }
+
 - name: Create the user
   ansible.builtin.user:
     name: synod
+    group: synod
     system: true
     home: /var/lib/synod
     create_home: false
@@ -24,7 +28,10 @@
 
 - name: Create the directories
   ansible.builtin.file: { path: "{{ item }}", state: directory, mode: "0755" }
-  loop: ["{{ synod_release }}", "{{ synod_staged }}", /etc/synod]
+  loop: ["{{ synod_release }}", "{{ synod_staged }}", /etc/synod, /etc/needrestart/conf.d]
+
+- name: Keep needrestart from restarting the node
+  ansible.builtin.copy: { src: systemd/needrestart.conf, dest: /etc/needrestart/conf.d/synod.conf, mode: "0644" }
 
 - name: Unpack the archive
   ansible.builtin.unarchive:
