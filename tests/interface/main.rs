@@ -1,7 +1,7 @@
-//! The public interface of `client`, `testcluster` and `paxos::rsm` as earlier releases had it: programs written against
-//! them must go on compiling and working.
+//! The public interface of `client`, `testcluster`, `service` and `paxos::rsm` as earlier releases had it: programs written
+//! against them must go on compiling and working.
 //!
-//! These files use every public item of 0.1.0, and `since_0_2` uses those that 0.2.0 added.
+//! These files use every public item of 0.1.0, and `since_0_2`, `since_0_3` and `own_service` use those added later.
 //! Structs are built and taken apart field by field, enums are matched
 //! without a wildcard, and traits are implemented with the required methods only, so a change that would break a user's
 //! program breaks this build. Add to these files what is new in a release; never change what is here to make it compile.
@@ -10,7 +10,9 @@
 #![allow(deprecated, reason = "old names must go on working")]
 
 mod client_library;
+mod own_service;
 mod since_0_2;
+mod since_0_3;
 mod state_machine;
 mod test_cluster;
 

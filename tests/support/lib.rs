@@ -60,6 +60,8 @@ pub fn binaries() -> &'static Path {
             "kvserver",
             "--bin",
             "kvmirror",
+            "--bin",
+            "job-queue",
             "--test",
             "tidy",
         ];

@@ -1,6 +1,7 @@
 //! Runs `kvmirror` on two clusters.
 
 use std::fs::{self, File};
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use serde_json::Value;
@@ -12,6 +13,7 @@ use crate::{binaries, stderr};
 /// A directory with a `mirror.toml`, in which the commands run.
 pub struct Mirror {
     dir: TempDir,
+    programs: PathBuf,
     /// The endpoints of both clusters.
     pub endpoints: Vec<String>,
 }
@@ -36,7 +38,7 @@ impl Mirror {
         let text =
             format!("timeout = '30s'\n[source]\nendpoints = {source:?}\n[target]\nendpoints = {target:?}\n");
         fs::write(dir.path().join("mirror.toml"), text).expect("the directory is writable");
-        Mirror { dir, endpoints: [source, target].concat() }
+        Mirror { dir, programs: binaries().to_path_buf(), endpoints: [source, target].concat() }
     }
 
     /// Shortens the timeout, for commands that are expected to wait for all of it.
@@ -47,9 +49,15 @@ impl Mirror {
         self
     }
 
+    /// Uses the `kvmirror` in this directory instead of that of this build.
+    #[must_use]
+    pub fn with_programs(self, programs: &Path) -> Mirror {
+        Mirror { programs: programs.to_path_buf(), ..self }
+    }
+
     /// Returns a command with the words of this line, and with JSON output.
     pub fn command(&self, line: &str) -> Command {
-        let mut command = Command::new(binaries().join("kvmirror"));
+        let mut command = Command::new(self.programs.join("kvmirror"));
         command.args(line.split(' ')).args(["mirror.toml", "-o", "json"]).current_dir(&self.dir);
         command
     }

@@ -26,14 +26,17 @@ pub struct Release {
 pub const V0_1: Release = Release { version: "0.1.0", commit: "2e1952b" };
 /// The release that added expiry, locks, watches, backups and changes of members.
 pub const V0_2: Release = Release { version: "0.2.0", commit: "091a5f5" };
+/// The release that added mirrors, tenants, roles, `kvmon`, the crate `service` and the Python package.
+pub const V0_3: Release = Release { version: "0.3.0", commit: "653577e" };
 /// All releases, oldest first.
-pub const ALL: [Release; 2] = [V0_1, V0_2];
+pub const ALL: [Release; 3] = [V0_1, V0_2, V0_3];
 /// The release whose nodes can be in one cluster with those of this build.
-pub const PREVIOUS: Release = V0_2;
+pub const PREVIOUS: Release = V0_3;
 
 /// The data directories of a cluster of three nodes after `kill -9`.
 pub struct Data {
     /// Contains the directories of the nodes and, from 0.2.0 on, `all.backup`, `w.cursor` and `recording.jsonl`.
+    /// From 0.3.0 on, it also has usage samples in `samples`, and a `mirror.toml` whose secondary is the node in `m1`.
     pub dir: TempDir,
     /// The directories of the nodes, in order. Each has a `node.toml` whose `data_dir` is relative, so start
     /// each node in its own directory.
@@ -52,8 +55,8 @@ impl Release {
     }
 
     /// Unpacks its data directories. They have checkpoints, recycled log segments, a group that joined and one
-    /// that left, a long value, and the empty key. Those of 0.2.0 also have keys that expire, a watched prefix,
-    /// a replaced node and a drained one.
+    /// that left, a long value, and the empty key. From 0.2.0 on, they also have keys that expire, a watched
+    /// prefix, a replaced node and a drained one, and from 0.3.0 on a full tenant.
     ///
     /// # Panics
     /// If the archive is damaged, or the temporary directory can't be written.
@@ -65,18 +68,27 @@ impl Release {
         let [_, history @ .., _, export_sha256] = &lines[..] else {
             panic!("the file of the release has other lines")
         };
-        let packed = File::open(self.file("data.tar.xz")).expect("the release is in the tree");
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        let archive = tar::Archive::new(XzReader::new(BufReader::new(packed), true)).unpack(dir.path());
-        archive.expect("the archive of the release can be unpacked");
+        let dir = self.unpack("data.tar.xz");
         let nodes =
             (1..10).map(|id| dir.path().join(format!("n{id}"))).filter(|path| path.is_dir()).collect();
         Data { dir, nodes, history: history.to_vec(), export_sha256: export_sha256.clone() }
     }
+
+    /// Unpacks one of its archives into a temporary directory.
+    ///
+    /// # Panics
+    /// If the archive is damaged, or the directory can't be written.
+    pub fn unpack(self, name: &str) -> TempDir {
+        let packed = File::open(self.file(name)).expect("the release is in the tree");
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let archive = tar::Archive::new(XzReader::new(BufReader::new(packed), true)).unpack(dir.path());
+        archive.expect("the archive of the release can be unpacked");
+        dir
+    }
 }
 
-/// Returns the directory with the `kvctl` and `kvserver` of [`PREVIOUS`]. Builds them from its commit with this
-/// profile, unless `SYNOD_RELEASED_PROGRAMS` names a directory.
+/// Returns the directory with the `kvctl`, `kvserver` and, for tests, `kvmirror` of [`PREVIOUS`]. Builds them from its
+/// commit with this profile, unless `SYNOD_RELEASED_PROGRAMS` names a directory.
 ///
 /// # Panics
 /// If the clone lacks the commit, or the build fails.
@@ -108,9 +120,9 @@ fn build(profile: Profile) -> PathBuf {
         check_out(&source);
     }
     let (selection, folder): (&[&str], _) = match profile {
-        // Selects the features of a run of all tests, so that its dependencies are reused.
+        // Any test selects the features of `cargo test`, so that its dependencies are reused. This one builds quickly.
         Profile::Dev => {
-            (&["--workspace", "--bin", "kvctl", "--bin", "kvserver", "--test", "commands"], "debug")
+            (&["--bin", "kvctl", "--bin", "kvserver", "--bin", "kvmirror", "--test", "history"], "debug")
         }
         Profile::Dist => (&["--profile", "dist", "-p", "kvctl", "-p", "kvserver"], "dist"),
     };

@@ -6,18 +6,20 @@
 
 mod data;
 mod protocol;
+mod recorded;
 mod shape;
+mod tools;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 use std::process::{Child, Command};
 
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use tests::Demo;
 use tests::nodes::{TIMEOUT, until};
-use tests::released::{self, Profile, Release};
+use tests::released;
+
+use self::recorded::{Answer, Recorded, metrics_of, pages_of, stdout_of, words_in_help};
 
 /// Calls of `kvctl`, which run in this order on a new demo cluster of three nodes. Words with spaces are in
 /// single quotes.
@@ -149,33 +151,51 @@ backup restore all.backup --prefix e --dry-run
 backup restore all.backup
 backup verify absent
 backup verify /dev/null
+health --wait 30s
+incr n --ttl 1h
+mput p=1 q=2 --ttl 1h
+lock list
+import records.tsv --no-header
+--trace get n
+tenant list
+tenant set shop --prefix shop/ --keys 5 --dry-run
+tenant set shop --prefix shop/ --keys 5 --size 1MiB
+tenant set other
+tenant apply tenants.toml
+put shop/a 1
+tenant list
+usage --seconds 1 --prices prices.toml
+usage collect samples
+usage collect samples
+usage --from samples
+usage --from nowhere
+certs create --config node.toml
+certs user alice
+certs user Alice
+token create
+token create alice.token
+tenant remove absent
 ";
 
-/// The recorded answers of a release.
-#[derive(Serialize, Deserialize)]
-struct Recorded {
-    /// Answers of `kvctl`, by call.
-    calls: BTreeMap<String, Answer>,
-    /// Answers of the HTTP port, by path.
-    pages: BTreeMap<String, Answer>,
-    /// Names of the metrics in `/metrics`.
-    metrics: BTreeSet<String>,
-    /// Flags and subcommands, by command.
-    words: BTreeMap<String, BTreeSet<String>>,
-    /// The output of `kvserver config default`.
-    configuration: String,
-}
-
-#[derive(Serialize, Deserialize)]
-struct Answer {
-    /// Exit code or HTTP status.
-    code: i32,
-    /// The shape of the JSON, see `shape.rs`.
-    json: Value,
-    /// The shape of the JSON on stderr. Release 0.1.0 printed none.
-    #[serde(default, skip_serializing_if = "Value::is_null")]
-    error: Value,
-}
+/// The files that [`CALLS`] read. They have every key of their kind.
+const FILES: [(&str, &str); 4] = [
+    (
+        "tenants.toml",
+        "[tenants.shop]\nprefix = 'shop/'\nkeys = 1\nsize = '1MiB'\nread_rate = 9000\nwrite_rate = 9000",
+    ),
+    ("prices.toml", "currency = 'EUR'\nhourly = 0.5\n[nodes]\n1 = 0.7"),
+    (
+        "access.toml",
+        "[roles.shop]\nread = ['a']\nwrite = ['b']\n[users.admin]\nroles = ['admin', 'monitor', 'shop']\ntokens = ['sha256:5b430c1b6d8ecd7cf3157121ee546c5efde56c68bd6fb358d96235ef89ff3674']",
+    ),
+    ("records.tsv", "imported\t1\n"),
+];
+/// The configuration of a node, for which `kvctl certs` creates certificates.
+const NODE: &str = "node = 1
+data_dir = 'data'
+cluster_name = 'shop'
+nodes = [{ id = 1, client = '127.0.0.1:7101', peer = '127.0.0.1:7201', http = '127.0.0.1:7301' }]
+";
 
 fn arguments_of(call: &str) -> Vec<&str> {
     let quoted = call.split('\'').enumerate();
@@ -193,21 +213,6 @@ fn calls() -> impl Iterator<Item = (String, Vec<&'static str>)> {
         }
         (format!("{number:02} {line}"), arguments)
     })
-}
-
-/// Returns the last line that is JSON. Some commands print their progress before it.
-fn json_in(stdout: &[u8]) -> Value {
-    let text = String::from_utf8_lossy(stdout);
-    let whole = serde_json::from_str(&text);
-    let last = || serde_json::from_str(text.lines().last().unwrap_or_default());
-    whole.or_else(|_| last()).map_or(Value::Null, |json| shape::of(&json))
-}
-
-/// Returns the status and the body.
-fn page(address: &str, path: &str) -> (i32, String) {
-    let answer = tests::page(address, path, "");
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap();
-    (head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_string())
 }
 
 /// Returns the words that a completion script offers, by command.
@@ -237,15 +242,9 @@ fn call(demo: &Demo, arguments: &[&str]) -> Answer {
     let mut command = demo.command(arguments);
     command.current_dir(demo.dir()).env("KVCTL_TIMEOUT", "30s");
     if arguments.ends_with(&["--from", "start"]) {
-        let line = first_line_with("\"key\"", &mut command);
-        return Answer { code: 0, json: json_in(line.as_bytes()), error: Value::Null };
+        return Answer::of_json(&first_line_with("\"key\"", &mut command));
     }
-    let output = command.output().unwrap();
-    Answer {
-        code: output.status.code().unwrap(),
-        json: json_in(&output.stdout),
-        error: json_in(&output.stderr),
-    }
+    Answer::of(&mut command)
 }
 
 /// Processes that are killed when this is dropped.
@@ -273,75 +272,40 @@ fn first_line_with(part: &str, command: &mut Command) -> String {
 /// Records the answers of these programs.
 fn ask(programs: &Path) -> Recorded {
     let home = tempfile::tempdir().unwrap();
+    for (name, text) in FILES.into_iter().chain([("node.toml", NODE)]) {
+        fs::write(home.path().join(name), text).unwrap();
+    }
     let demo = Demo::start_with(programs, home.path(), &[]);
-    let calls = calls().map(|(name, arguments)| (name, call(&demo, &arguments))).collect();
+    let mut calls: BTreeMap<_, _> =
+        calls().map(|(name, arguments)| (name, call(&demo, &arguments))).collect();
+    let secure = "[tls]\ncert = 'certs/n1.pem'\nkey = 'certs/n1.key'\nca = 'certs/ca.pem'\n[auth]\nfile = 'access.toml'";
+    fs::write(home.path().join("node.toml"), [NODE, secure].concat()).unwrap();
+    let mut check = Command::new(programs.join("kvserver"));
+    check.args(["config", "check", "node.toml"]).current_dir(&home);
+    calls.insert("kvserver config check with users".to_owned(), Answer::of(&mut check));
+
     let http = demo.port(1, "http");
-    let get = |path: &str| {
-        let (code, body) = page(&http, path);
-        (path.to_string(), Answer { code, json: json_in(body.as_bytes()), error: Value::Null })
-    };
-    let mut pages = BTreeMap::from(["/livez", "/readyz", "/metrics", "/api/v1/state", "/nowhere"].map(get));
-    pages.insert(
-        "demo.json".to_string(),
-        Answer { code: 0, json: shape::of(&demo.json()), error: Value::Null },
-    );
-    let (_, metrics) = page(&http, "/metrics");
+    let mut pages =
+        pages_of(&http, &["/livez", "/readyz", "/metrics", "/api/v1/state", "/nowhere", "/primary"]);
+    pages.insert("demo.json".to_string(), Answer::of_json(&demo.json().to_string()));
+    // Some metrics exist only on leaders, or on the nodes that clients have called.
+    let mut metrics: BTreeSet<String> =
+        (1..=3).flat_map(|node| metrics_of(&demo.port(node, "http"))).collect();
     // These two metrics may be removed, because Prometheus expects times in seconds.
-    let is_kept = |name: &String| !["synod_uptime_ms", "synod_replica_log_time_ms"].contains(&name.as_str());
-    let names = metrics.lines().filter(|line| !line.starts_with('#') && !line.is_empty());
-    let metrics =
-        names.map(|line| line.split(['{', ' ']).next().unwrap().to_string()).filter(is_kept).collect();
-    let run = |program: &str, arguments: &[&str]| {
-        let output = Command::new(programs.join(program)).args(arguments).output().unwrap();
-        assert!(output.status.success(), "{program} {arguments:?}");
-        String::from_utf8(output.stdout).unwrap()
-    };
-    let words = words_in(&run("kvctl", &["completion", "bash"]));
-    Recorded { calls, pages, metrics, words, configuration: run("kvserver", &["config", "default"]) }
+    metrics.retain(|name| {
+        !name.starts_with("synod_uptime_ms") && !name.starts_with("synod_replica_log_time_ms")
+    });
+    let mut words = words_in(&stdout_of(&programs.join("kvctl"), "completion bash"));
+    words.extend(words_in_help(&programs.join("kvserver"), &["", "salvage"]));
+    let configuration = stdout_of(&programs.join("kvserver"), "config default");
+    Recorded { calls, pages, metrics, words, configuration }
 }
 
 #[test]
 #[ignore = "slow: runs over a hundred commands, and some wait for timeouts"]
 fn scripts_get_what_they_got() {
-    if std::env::var_os("RECORD_RELEASE").is_some() {
-        let text = serde_json::to_string_pretty(&ask(released::binaries(Profile::Dev))).unwrap();
-        return fs::write(released::PREVIOUS.file("commands.json"), text + "\n").unwrap();
-    }
-    let now = ask(tests::binaries());
+    recorded::check(&released::ALL, "commands.json", ask);
     for release in released::ALL {
-        assert_nothing_is_lost(release, &now);
+        Recorded::read(release, "commands.json").assert_configuration_is_valid("kvserver");
     }
-    let recorded = recorded_by(released::PREVIOUS).calls;
-    assert!(now.calls.keys().eq(recorded.keys()), "record the new calls");
-}
-
-fn recorded_by(release: Release) -> Recorded {
-    serde_json::from_str(&fs::read_to_string(release.file("commands.json")).unwrap()).unwrap()
-}
-
-fn assert_nothing_is_lost(release: Release, now: &Recorded) {
-    let before = recorded_by(release);
-    let mut lost = Vec::new();
-    for (name, was) in before.calls.iter().chain(&before.pages) {
-        match now.calls.get(name).or_else(|| now.pages.get(name)) {
-            None => lost.push(format!("{name}: isn't in CALLS any more")),
-            Some(is) if is.code != was.code => lost.push(format!("{name}: was {}, is {}", was.code, is.code)),
-            Some(is) => {
-                shape::compare(&was.json, &is.json, name, &mut lost);
-                shape::compare(&was.error, &is.error, name, &mut lost);
-            }
-        }
-    }
-    lost.extend(before.metrics.difference(&now.metrics).map(|name| format!("/metrics: no {name}")));
-    for (command, words) in &before.words {
-        let offered = now.words.get(command).cloned().unwrap_or_default();
-        lost.extend(words.difference(&offered).map(|word| format!("{command}: no {word}")));
-    }
-    assert!(lost.is_empty(), "gone since {}:\n{}", release.version, lost.join("\n"));
-    let dir = tempfile::tempdir().unwrap();
-    let configuration = dir.path().join("node.toml");
-    fs::write(&configuration, before.configuration).unwrap();
-    let mut check = Command::new(tests::binaries().join("kvserver"));
-    let checked = check.args(["config", "check"]).arg(configuration).output().unwrap();
-    assert!(checked.status.success(), "{}", String::from_utf8_lossy(&checked.stderr));
 }

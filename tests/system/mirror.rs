@@ -9,7 +9,6 @@ use std::{fs, thread};
 use client::{Client, ClientOptions, Consistency, SnapshotOptions, Ttl};
 use tests::mirror::Mirror;
 use tests::nodes::{Nodes, Plan, TIMEOUT, until};
-use tests::released::{self, Profile};
 use tests::work::{connect, runtime};
 use tests::{Demo, kvctl, kvctl_alone, manual};
 
@@ -79,29 +78,6 @@ fn an_import_continues_after_a_switchover_and_finds_what_a_failover_has_lost() {
     });
     assert!(import(&source, whole, &["--changed", "keep"]).contains("imported 2 records"));
     assert_eq!(kvctl(&source.endpoints(), &["scan"]), "a\tnew\nb\t2\nc\t3\n");
-}
-
-#[test]
-#[ignore = "slow: builds the previous release"]
-fn a_mirror_is_refused_until_the_last_node_is_upgraded() {
-    let (mut mixed, new) = (Nodes::plan(Plan::new(3)), single());
-    mixed.node_mut(2).program = Some(released::binaries(Profile::Dev).join("kvserver"));
-    mixed.start_all();
-    mixed.await_serving(TIMEOUT);
-    for mirror in [between(&mixed, &new), between(&new, &mixed)] {
-        let message = mirror.with_timeout("3s").refused("run", "OLD_RELEASE");
-        assert!(message.contains("n2") || message.contains("node 2"), "{message}");
-    }
-    kvctl(&mixed.endpoints(), &["put", "a", "1"]);
-    mixed.stop(2);
-    mixed.node_mut(2).program = None;
-    mixed.start_node(2);
-    let mirror = between(&mixed, &new);
-    until("the upgrade is known", TIMEOUT, || (mirror.roles() == ["unpaired"; 2]).then_some(()));
-    mixed.await_agreement(&[1, 2, 3]);
-    let _run = mirror.start();
-    mirror.switch_to("target");
-    assert_eq!(get(&new, "a"), "1");
 }
 
 #[test]

@@ -1,8 +1,8 @@
-//! Upgrades a cluster of the previous release node by node while clients work. No operation may fail, replicas of
-//! both releases must have the same state, and a downgrade must be possible until the last node is upgraded.
+//! Upgrades a cluster and a mirror of the previous release node by node while clients work. No operation may fail,
+//! replicas of both releases must have the same state, and a downgrade must be possible until the last node is upgraded.
 
 use std::io::Read as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use lzma_rust2::XzReader;
 use paxos::codec;
 use paxos::ids::{Generation, GroupId, Incarnation, NodeId, Slot};
 use paxos::rsm::state_machine::StateMachine as _;
+use tests::mirror::Mirror;
 use tests::nodes::{Nodes, Plan, TIMEOUT, until};
 use tests::released::{self, Profile};
 use tests::work::{Load, connect, runtime};
@@ -23,8 +24,9 @@ use tests::{kvctl, kvctl_alone};
 /// The log of a group: its id, its generation, and all entries with the state hash after each one.
 type Log = (u32, u64, Vec<(Vec<u8>, u128)>);
 
-/// The logs come from scripts about shards, which ran with the build of each release: random scripts with moves
-/// and transactions, and for 0.2.0 also the golden scripts, with expiry, watches and snapshots.
+/// The logs of 0.1.0 and 0.2.0 come from scripts about shards, with moves, transactions, expiry, watches and snapshots.
+/// Those of 0.3.0 come from a mirror with full tenants, which switched over, failed over, rejoined and was removed, and
+/// from a node that trimmed its changelogs.
 #[test]
 fn released_log_entries_give_the_same_state() {
     let founders: Vec<_> = (1..=3).map(|node| (NodeId(node), Incarnation(u64::from(node)))).collect();
@@ -32,15 +34,15 @@ fn released_log_entries_give_the_same_state() {
         let packed = std::fs::read(release.file("entries.bin.xz")).unwrap();
         let mut bytes = Vec::new();
         XzReader::new(&packed[..], true).read_to_end(&mut bytes).unwrap();
-        let scripts: Vec<(Vec<u8>, Vec<Log>)> = codec::decode(&bytes).unwrap();
+        let clusters: Vec<(Vec<u8>, Vec<Log>)> = codec::decode(&bytes).unwrap();
         let mut entries = 0;
-        for (script, (genesis, logs)) in scripts.iter().enumerate() {
+        for (cluster, (genesis, logs)) in clusters.iter().enumerate() {
             let genesis = Genesis::decode(genesis).unwrap();
             for (group, generation, log) in logs {
                 let mut machine = genesis.machine(GroupId(*group), Generation(*generation), &founders);
                 for (number, (batch, hash)) in (1..).zip(log) {
                     machine.apply(Slot(number), batch, &mut Vec::new());
-                    let place = format_args!("script {script}, group {group}, entry {number}");
+                    let place = format_args!("cluster {cluster}, group {group}, entry {number}");
                     assert_eq!(machine.state_hash(), *hash, "{}, {place}", release.version);
                     entries += 1;
                 }
@@ -50,11 +52,38 @@ fn released_log_entries_give_the_same_state() {
     }
 }
 
+/// Starts nodes of the previous release, without waiting for them.
+fn released_cluster(plan: Plan) -> Nodes {
+    let mut nodes = Nodes::plan(plan);
+    for id in nodes.ids() {
+        nodes.node_mut(id).program = Some(released::binaries(Profile::Dev).join("kvserver"));
+    }
+    nodes.start_all();
+    nodes
+}
+
+/// Restarts a node with this `kvserver`, or with that of this build.
+fn restart(nodes: &mut Nodes, id: u32, program: Option<PathBuf>) {
+    nodes.stop(id);
+    nodes.node_mut(id).program = program;
+    nodes.start_node(id);
+    nodes.await_condition(id, "ok");
+}
+
+/// Creates a tenant, so that the groups count the keys of its prefix. This waits until all nodes have connected.
+fn limit_tenant(endpoints: &[String]) {
+    let list = endpoints.join(",");
+    let set =
+        ["-e", &list, "tenant", "set", "tenant", "--prefix", "tenant/", "--keys", "1000", "--size", "1MiB"];
+    until("the tenant exists", TIMEOUT, || kvctl_alone(&set).status.success().then_some(()));
+}
+
 /// Sends each kind of write that clients of the release know, to both groups.
 async fn write_everything(client: &Client, round: u32) {
     let key = |name: &str| format!("{name}-{round}").into_bytes();
     let (a, b, n) = (key("a"), key("b"), key("n"));
     client.put(&a, b"1").await.unwrap();
+    client.put(&key("tenant/a"), b"1").await.unwrap();
     client.put(&b, &vec![7; 300_000]).await.unwrap();
     client.append(&a, b"2").await.unwrap();
     client.cas(&a, Some(b"12"), b"3").await.unwrap();
@@ -106,6 +135,7 @@ fn use_kvctl(programs: &Path, endpoints: &[String]) {
     assert_eq!(run(&["get", "typed"]), "by hand\n");
     assert_eq!(run(&["lock", "job", "--", "echo", "alone"]), "alone\n");
     assert_eq!(run(&["export", "typed", "--snapshot", "--format", "tsv"]), "typed\tby hand\n");
+    run(&["tenant", "list"]);
     run(&["status"]);
 }
 
@@ -123,12 +153,9 @@ fn join_group_3(endpoints: &[String]) {
 fn a_released_cluster_is_upgraded_node_by_node_under_load() {
     let programs = released::binaries(Profile::Dev);
     let old = programs.join("kvserver");
-    let mut nodes = Nodes::plan(Plan::new(3));
-    for id in nodes.ids() {
-        nodes.node_mut(id).program = Some(old.clone());
-    }
-    nodes.start_all();
+    let mut nodes = released_cluster(Plan::new(3));
     nodes.await_serving(TIMEOUT);
+    limit_tenant(&nodes.endpoints());
     let runtime = runtime();
     let client = runtime.block_on(connect(nodes.endpoints()));
     let load = Load { clients: 4, keys: 8, pause: Duration::from_millis(5), lost_percent: 0 };
@@ -140,10 +167,7 @@ fn a_released_cluster_is_upgraded_node_by_node_under_load() {
     // lead groups.
     let steps = [(1, None), (2, None), (1, Some(old)), (1, None), (3, None)];
     for (round, (id, program)) in (1..).zip(steps) {
-        nodes.stop(id);
-        nodes.node_mut(id).program = program;
-        nodes.start_node(id);
-        nodes.await_condition(id, "ok");
+        restart(&mut nodes, id, program);
         runtime.block_on(write_everything(&client, round));
         runtime.block_on(assert_next_change_arrives(&client, &mut watch, round));
         use_kvctl(programs, &nodes.endpoints());
@@ -172,18 +196,10 @@ async fn assert_next_change_arrives(client: &Client, watch: &mut Watch, round: u
 #[test]
 #[ignore = "slow: builds the previous release"]
 fn a_node_of_the_release_hands_over_leaderships_and_gets_some() {
-    let programs = released::binaries(Profile::Dev);
-    let mut nodes = Nodes::plan(Plan { groups: 4, ..Plan::new(3) });
-    for id in nodes.ids() {
-        nodes.node_mut(id).program = Some(programs.join("kvserver"));
-    }
-    nodes.start_all();
+    let mut nodes = released_cluster(Plan { groups: 4, ..Plan::new(3) });
     nodes.await_serving(TIMEOUT);
     for id in [2, 3] {
-        nodes.stop(id);
-        nodes.node_mut(id).program = None;
-        nodes.start_node(id);
-        nodes.await_condition(id, "ok");
+        restart(&mut nodes, id, None);
     }
     kvctl(&nodes.endpoints(), &["node", "drain", "1", "--wait"]);
     assert_eq!(nodes.led_by(1), Some(Vec::new()));
@@ -191,32 +207,39 @@ fn a_node_of_the_release_hands_over_leaderships_and_gets_some() {
     nodes.await_even_leaders(2 * TIMEOUT);
 }
 
+/// Both clusters are upgraded node by node. A switchover follows each node, with `kvmirror` of both releases.
 #[test]
 #[ignore = "slow: builds the previous release"]
-fn histories_that_fill_a_released_cluster_are_trimmed_once_the_last_node_is_upgraded() {
-    let mut nodes = Nodes::plan(Plan::new(2).with("--limits.state=4MiB"));
-    nodes.node_mut(1).program = Some(released::binaries(Profile::Dev).join("kvserver"));
-    nodes.start_all();
-    nodes.await_serving(TIMEOUT);
+fn a_released_mirror_switches_over_while_its_clusters_are_upgraded() {
+    let programs = released::binaries(Profile::Dev);
+    let mut clusters = [3, 1].map(|nodes| released_cluster(Plan::new(nodes).with_long_leases()));
+    let [source, target] = clusters.each_ref().map(Nodes::endpoints);
+    for endpoints in [&source, &target] {
+        kvctl(endpoints, &["scan", ""]);
+        limit_tenant(endpoints);
+    }
+    let mirrors = [Mirror::new(&source, &target).with_programs(programs), Mirror::new(&source, &target)];
+    let [old, new] = &mirrors;
+    drop(old.start());
     let runtime = runtime();
-    let client = runtime.block_on(connect(nodes.endpoints()));
-    let _watch =
-        runtime.block_on(client.watch(WatchedKeys::Key(b"k".to_vec()), WatchOptions::default())).unwrap();
-    let overwrite = || runtime.block_on(client.put(b"k", &vec![7; 256 << 10]));
+    let client = runtime.block_on(connect(new.endpoints.clone()));
+    let load = Load { clients: 4, keys: 8, pause: Duration::from_millis(20), lost_percent: 0 };
+    let running = load.start(new.endpoints.clone());
 
-    let error =
-        (0..100).find_map(|_| overwrite().err()).expect("nothing is trimmed while a node can't do it");
-    assert_eq!(error.kind, ErrorKind::TooLarge, "{error}");
-    nodes.await_agreement(&nodes.ids());
-
-    nodes.stop(1);
-    nodes.node_mut(1).program = None;
-    nodes.start_node(1);
-    until("room for a write", TIMEOUT, || overwrite().ok());
-    assert_eq!((0..20).find_map(|_| overwrite().err()), None);
-    until("trimmed histories", TIMEOUT, || {
-        (nodes.status(1)?.replicas.iter().map(|replica| replica.state_bytes).sum::<u64>() < 3 << 20)
-            .then_some(())
-    });
-    nodes.await_agreement(&nodes.ids());
+    // The index of a cluster, the node to upgrade, the program that runs the rounds, and the one that switches over.
+    let steps = [(0, 1, old, new), (1, 1, new, old), (0, 2, new, new), (0, 3, old, old)];
+    for (round, (cluster, id, rounds, switching)) in (1..).zip(steps) {
+        let _run = rounds.start();
+        restart(&mut clusters[cluster], id, None);
+        runtime.block_on(write_everything(&client, round));
+        switching.switch_to(if round % 2 == 1 { "target" } else { "source" });
+        assert_eq!(runtime.block_on(client.incr(b"tenant/switchovers", 1)).unwrap().value, i64::from(round));
+    }
+    let seen = running.finish();
+    println!("{}", seen.summary());
+    seen.assert_right();
+    for mirror in &mirrors {
+        mirror.ok("verify");
+    }
+    clusters[0].await_agreement(&[1, 2, 3]);
 }

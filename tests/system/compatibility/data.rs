@@ -1,31 +1,34 @@
-//! Opens what earlier releases stored: data directories, a backup, a watch cursor and a recording.
+//! Opens what earlier releases stored: data directories, backups, watch cursors, recordings, usage samples, and the
+//! progress of an import.
 
 use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use tests::nodes::{TIMEOUT, until};
 use tests::released::{self, Data, Release};
 
 use super::{Running, first_line_with};
 
+/// The releases whose data has a backup and a recording.
+const WITH_BACKUPS: [Release; 2] = [released::V0_2, released::V0_3];
+
 /// The nodes of a release's data, started with the programs of this build.
 struct Cluster {
     _nodes: Running,
     data: Data,
-    /// The data contains the addresses of its cluster, so only one such cluster can run on a machine at a time.
     _lock: fs::File,
 }
 
 impl Cluster {
     fn start(release: Release) -> Cluster {
         let data = release.data();
-        let lock = fs::File::create(std::env::temp_dir().join("synod-released-data.lock")).unwrap();
-        lock.lock().unwrap();
+        let lock = lock_addresses("data");
         let mut nodes = Running(Vec::new());
-        for home in &data.nodes {
+        let secondary = Some(data.dir.path().join("m1")).filter(|home| home.exists());
+        for home in data.nodes.iter().chain(&secondary) {
             let mut command = Command::new(tests::binaries().join("kvserver"));
             command.args(["--config", "node.toml"]).current_dir(home).stdin(Stdio::null());
             nodes.0.push(command.env("KVSERVER_LOG", "error").spawn().unwrap());
@@ -55,6 +58,38 @@ impl Cluster {
         assert_eq!(changes, self.data.history);
         assert_eq!(self.json(&["incr", "n", "1"])["value"], 8);
     }
+
+    /// Checks the times to live, the members and the watch cursor, which the data has from 0.2.0 on.
+    fn assert_cursor_continues(&self) {
+        assert!(self.json(&["ttl", "expires2"])["ttl_ms"].as_u64().unwrap() > 10_000_000);
+        let members = String::from_utf8(stdout(self.command(&["member", "list"]))).unwrap();
+        assert!(members.contains("n1 n2 n4") && !members.contains("n3 "), "{members}");
+
+        stdout(self.command(&["put", "w/3", "three"]));
+        let mut watch = self.command(&["-o", "json", "watch", "w/", "--from", "@w.cursor"]);
+        // A resync would report the key as `exists`.
+        let event: Value = serde_json::from_str(&first_line_with("w/3", &mut watch)).unwrap();
+        assert_eq!((&event["kind"], &event["value"]), (&"put".into(), &"three".into()), "{event}");
+    }
+
+    /// Continues an import that had written 1,120 records and six batches of 16. They aren't in this data, so each
+    /// one that is written again shows.
+    fn assert_import_continues(&self, release: Release) {
+        let records: String = (0..3000).map(|number| format!("import/{number:04}\t{number}\n")).collect();
+        let dir = self.data.dir.path();
+        fs::write(dir.join("records.tsv"), records).unwrap();
+        fs::copy(release.file("import-progress.json"), dir.join("records.tsv.kvctl-import")).unwrap();
+        stdout(self.command(&["import", "records.tsv"]));
+        let keys = String::from_utf8(stdout(self.command(&["scan", "import/", "--keys-only"]))).unwrap();
+        assert_eq!((keys.lines().count(), keys.lines().next()), (1784, Some("import/1126")));
+    }
+}
+
+/// The data contains the addresses of its cluster, so only one such cluster can run on a machine at a time.
+fn lock_addresses(name: &str) -> fs::File {
+    let lock = fs::File::create(std::env::temp_dir().join(format!("synod-released-{name}.lock"))).unwrap();
+    lock.lock().unwrap();
+    lock
 }
 
 fn kvctl(dir: &Path, arguments: &[&str]) -> Command {
@@ -83,32 +118,79 @@ fn data_of_0_1_opens_whole() {
 fn data_of_0_2_opens_whole_and_its_cursor_continues() {
     let cluster = Cluster::start(released::V0_2);
     cluster.assert_whole();
-    assert!(cluster.json(&["ttl", "expires2"])["ttl_ms"].as_u64().unwrap() > 10_000_000);
-    let members = String::from_utf8(stdout(cluster.command(&["member", "list"]))).unwrap();
-    assert!(members.contains("n1 n2 n4") && !members.contains("n3 "), "{members}");
-
-    stdout(cluster.command(&["put", "w/3", "three"]));
-    let mut watch = cluster.command(&["-o", "json", "watch", "w/", "--from", "@w.cursor"]);
-    // A resync would report the key as `exists`.
-    let event: Value = serde_json::from_str(&first_line_with("w/3", &mut watch)).unwrap();
-    assert_eq!((&event["kind"], &event["value"]), (&"put".into(), &"three".into()), "{event}");
+    cluster.assert_cursor_continues();
 }
 
 #[test]
-fn a_backup_of_0_2_restores_the_same_records() {
-    let data = released::V0_2.data();
-    stdout(kvctl(data.dir.path(), &["backup", "verify", "all.backup"]));
-    let demo = ["demo", "--nodes", "1", "--base-port", "0", "--no-console", "--restore", "all.backup"];
-    let export = stdout(kvctl(data.dir.path(), &[&demo[..], &["--exec", "export --format tsv"]].concat()));
-    assert_eq!(sha256(&export), data.export_sha256);
+fn data_of_0_3_opens_whole_with_its_tenant_its_import_and_its_mirror() {
+    let cluster = Cluster::start(released::V0_3);
+    cluster.assert_whole();
+    cluster.assert_cursor_continues();
+    assert_eq!(cluster.command(&["put", "shop/c", "3"]).output().unwrap().status.code(), Some(8));
+    let shop = &cluster.json(&["tenant", "list"])["tenants"][0];
+    let settings = ["tenant", "prefix", "max_keys", "max_bytes", "write_rate"].map(|key| &shop[key]);
+    assert_eq!(json!(settings), json!(["shop", "shop/", 2, 1 << 30, 5000]));
+    cluster.assert_import_continues(released::V0_3);
+
+    let dir = cluster.data.dir.path();
+    let records = stdout(cluster.command(&["export", "--format", "tsv"]));
+    let file = dir.join("mirror.toml");
+    fs::write(&file, format!("timeout = '30s'\n{}", fs::read_to_string(&file).unwrap())).unwrap();
+    let mut switchover = Command::new(tests::binaries().join("kvmirror"));
+    switchover.args(["switchover", "--to", "target", "--max-pause", "40s"]).arg(file);
+    stdout(switchover);
+    assert!(stdout(kvctl(dir, &["--endpoints", "127.0.0.1:27451", "export", "--format", "tsv"])) == records);
 }
 
 #[test]
-fn a_recording_of_0_2_opens_with_all_its_events() {
-    let data = released::V0_2.data();
-    let text = fs::read_to_string(data.dir.path().join("recording.jsonl")).unwrap();
-    let (_head, events) = views::recording::read(text.as_bytes()).unwrap();
-    assert_eq!(events.len(), text.lines().count() - 1);
-    let mut console = kvctl(data.dir.path(), &["-o", "json", "console", "recording.jsonl", "--port", "0"]);
-    first_line_with("http://", &mut console);
+fn usage_samples_of_0_3_give_the_same_report() {
+    let data = released::V0_3.data();
+    let report = stdout(kvctl(data.dir.path(), &["-o", "json", "usage", "--from", "samples"]));
+    let report: Value = serde_json::from_slice(&report).unwrap();
+    let places = ["/samples", "/groups/0/keys", "/groups/1/bytes", "/nodes/2/node", "/advice/0/subject"];
+    let figures = places.map(|place| report.pointer(place));
+    assert_eq!(json!(figures), json!([2, 1519, 1_044_467, 4, "shop"]));
+}
+
+#[test]
+fn a_service_of_0_3_has_all_its_jobs() {
+    let dir = released::V0_3.unpack("service-data.tar.xz");
+    let _lock = lock_addresses("service");
+    let job_queue = |line: &str| {
+        let mut command = Command::new(tests::binaries().join("job-queue"));
+        command.args(line.split(' ')).current_dir(&dir).stdin(Stdio::null());
+        command
+    };
+    let _node =
+        Running(vec![job_queue("run --config node.toml").env("JOB_QUEUE_LOG", "error").spawn().unwrap()]);
+    let pop = || -> Option<String> {
+        serde_json::from_slice(&stdout(job_queue("execute pop -e 127.0.0.1:27501 --timeout 60s"))).unwrap()
+    };
+    for number in 11..=60 {
+        assert!(pop().unwrap().starts_with(&format!("job {number} x")), "job {number}");
+    }
+    assert_eq!(pop(), None);
+}
+
+#[test]
+fn released_backups_restore_the_same_records() {
+    for data in WITH_BACKUPS.map(Release::data) {
+        stdout(kvctl(data.dir.path(), &["backup", "verify", "all.backup"]));
+        let demo = ["demo", "--nodes", "1", "--base-port", "0", "--no-console", "--restore", "all.backup"];
+        let export =
+            stdout(kvctl(data.dir.path(), &[&demo[..], &["--exec", "export --format tsv"]].concat()));
+        assert_eq!(sha256(&export), data.export_sha256);
+    }
+}
+
+#[test]
+fn released_recordings_open_with_all_their_events() {
+    for data in WITH_BACKUPS.map(Release::data) {
+        let text = fs::read_to_string(data.dir.path().join("recording.jsonl")).unwrap();
+        let (_head, events) = views::recording::read(text.as_bytes()).unwrap();
+        assert_eq!(events.len(), text.lines().count() - 1);
+        let mut console =
+            kvctl(data.dir.path(), &["-o", "json", "console", "recording.jsonl", "--port", "0"]);
+        first_line_with("http://", &mut console);
+    }
 }

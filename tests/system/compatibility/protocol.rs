@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use prost::Message as _;
 use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorSet};
+use tests::released::{self, Release};
 
 /// All services, messages and fields by full name, with the properties that mustn't change.
 #[derive(Default)]
@@ -57,15 +58,19 @@ fn kind(kind: Type) -> String {
     format!("{kind:?}").to_lowercase()
 }
 
+fn assert_unchanged(release: Release, file: &str, descriptors: &[u8]) {
+    let (before, now) = (Names::of(&std::fs::read(release.file(file)).unwrap()), Names::of(descriptors));
+    assert!(before.0.len() > 20);
+    let lost = before.0.iter().filter(|&(name, was)| now.0.get(name) != Some(was));
+    let lost: Vec<String> =
+        lost.map(|(name, was)| format!("{name}: was {was}, is {:?}", now.0.get(name))).collect();
+    assert!(lost.is_empty(), "changed since {}:\n{}", release.version, lost.join("\n"));
+}
+
 #[test]
 fn messages_and_services_are_as_they_were() {
-    let now = Names::of(wire::DESCRIPTORS);
-    for release in tests::released::ALL {
-        let before = Names::of(&std::fs::read(release.file("protocol.bin")).unwrap());
-        assert!(before.0.len() > 100);
-        let lost = before.0.iter().filter(|&(name, was)| now.0.get(name) != Some(was));
-        let lost: Vec<String> =
-            lost.map(|(name, was)| format!("{name}: was {was}, is {:?}", now.0.get(name))).collect();
-        assert!(lost.is_empty(), "changed since {}:\n{}", release.version, lost.join("\n"));
+    for release in released::ALL {
+        assert_unchanged(release, "protocol.bin", wire::DESCRIPTORS);
     }
+    assert_unchanged(released::V0_3, "service-protocol.bin", wire::service::DESCRIPTORS);
 }
