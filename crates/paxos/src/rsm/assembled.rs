@@ -230,6 +230,10 @@ impl<S: StateMachine> StateMachine for BatchedStateMachine<S> {
         self.machine.discarded()
     }
 
+    fn check_pages(&self) -> Result<(), String> {
+        self.machine.check_pages()
+    }
+
     fn pages(&self) -> Box<dyn Iterator<Item = Page> + '_> {
         Box::new(self.own_page().into_iter().chain(self.machine.pages()))
     }

@@ -166,6 +166,15 @@ pub trait StateMachine: Clone + Send + Sync + 'static {
         None
     }
 
+    /// Checks that [`StateMachine::restore`] would accept the pages of this state. Called for a clone, on another
+    /// thread, before each checkpoint and snapshot. Only a state that may hold values of any shape needs this.
+    ///
+    /// # Errors
+    /// The reason why it wouldn't. The node then keeps its log and its previous checkpoint, and sends no snapshot.
+    fn check_pages(&self) -> Result<(), String> {
+        Ok(())
+    }
+
     /// The state as pages in ascending key order. Called for a clone, on another thread.
     fn pages(&self) -> Box<dyn Iterator<Item = Page> + '_>;
 

@@ -1,5 +1,8 @@
 //! The states of the replicas on their way to the disk and to other nodes: checkpoints, which let the log be
 //! trimmed, and snapshots.
+//!
+//! A state replaces entries of a log only if it is whole and can be read again (P5, P6). So a node that has stopped
+//! voting saves, sends and installs none: its state may lack an entry, or differ from that of the others.
 
 use std::collections::BTreeMap;
 
@@ -72,6 +75,9 @@ impl<S: StateMachine> Node<S> {
     /// Starts a checkpoint. If one is already being written, another one follows, because the current one may
     /// contain data that has been removed since.
     pub(crate) fn begin_checkpoint(&mut self) {
+        if self.stop_reason.is_some() {
+            return;
+        }
         self.checkpoints.again = self.checkpoints.is_writing;
         if std::mem::replace(&mut self.checkpoints.is_writing, true) {
             return;
@@ -103,7 +109,9 @@ impl<S: StateMachine> Node<S> {
             // Keeps the directory locked even if the node ends in the meantime and another one is about to
             // start there.
             let _held = lock;
-            let outcome = env.write_checkpoint(&dir, states, pace).map_err(|e| e.to_string());
+            let checked = states.iter().try_for_each(|group| group.state.check_pages());
+            let outcome =
+                checked.and_then(|()| env.write_checkpoint(&dir, states, pace).map_err(|e| e.to_string()));
             inbox.run(move |node| node.on_checkpointed(&ends, segment, outcome));
         };
         if let Err(error) = self.env().spawn_background_thread("checkpoint", work) {
@@ -207,7 +215,8 @@ impl<S: StateMachine> Node<S> {
     ) -> Option<(Slot, BatchedStateMachine<S>)> {
         let hosted = &self.hosted[self.index_of_instance(instance)?];
         let end = hosted.replica.applied_end();
-        (end >= at_least && !hosted.replica.state_lost()).then(|| (end, hosted.machine.clone()))
+        let is_whole = self.stop_reason.is_none() && !hosted.replica.state_lost();
+        (is_whole && end >= at_least).then(|| (end, hosted.machine.clone()))
     }
 
     pub(crate) fn fetch_snapshot(&mut self, index: usize, from: NodeId, at_least: Slot) {
@@ -246,7 +255,7 @@ impl<S: StateMachine> Node<S> {
         outcome: Result<(Slot, BatchedStateMachine<S>), String>,
     ) {
         // A large state takes long to drop, so this happens on another thread.
-        let Some(index) = self.index_of_instance(instance) else {
+        let Some(index) = self.index_of_instance(instance).filter(|_| self.stop_reason.is_none()) else {
             return self.env().drop_in_background(outcome);
         };
         let (group, now) = (instance.0, self.env().now());

@@ -193,6 +193,10 @@ impl<S: StateMachine> GroupReplica<S> {
                 }
                 Entry::Batch(payload) => {
                     self.machine.apply(*slot, &payload.0, &mut replies);
+                    // No caller may get an answer from a state that lacks an entry (P7).
+                    if self.machine.trouble().is_some() {
+                        break;
+                    }
                     self.hand_out(*slot, &mut replies, now);
                     reads += if self.blocked.is_empty() { 0 } else { self.ask_again() };
                 }

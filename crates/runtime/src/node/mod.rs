@@ -296,11 +296,12 @@ impl<S: StateMachine> Node<S> {
             if let Some(discarded) = self.hosted[index].machine.discarded() {
                 self.env().drop_in_background(discarded);
             }
-            self.hand_on_due(index);
-            self.serve_confirmed(index);
-            self.send_digest(index, chosen.len() as u64);
             if let Some(trouble) = self.hosted[index].machine.trouble() {
                 self.stop_voting(format!("{group}: {trouble}"));
+            } else {
+                self.hand_on_due(index);
+                self.serve_confirmed(index);
+                self.send_digest(index, chosen.len() as u64);
             }
         }
         for reply in replies {

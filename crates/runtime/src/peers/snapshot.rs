@@ -47,13 +47,13 @@ pub(crate) fn send_state<S: StateMachine>(
         let (send, chunks) = mpsc::channel(made.len());
         // The channel has capacity for all of them.
         for chunk in made {
-            drop(send.try_send(Ok(chunk)));
+            drop(send.try_send(chunk));
         }
         return chunks;
     }
     let (send, chunks) = mpsc::channel(CHUNKS_AHEAD);
     // If the receiver is gone, no more chunks are needed.
-    let work = move || make_chunks(state, applied_end, |chunk| send.blocking_send(Ok(chunk)).is_ok());
+    let work = move || make_chunks(state, applied_end, |chunk| send.blocking_send(chunk).is_ok());
     if let Err(error) = env.spawn_thread("snapshot", work) {
         tracing::error!(%error, "failed to start a thread for a snapshot");
     }
@@ -64,8 +64,12 @@ pub(crate) fn send_state<S: StateMachine>(
 fn make_chunks<S: StateMachine>(
     state: S,
     applied_end: Slot,
-    mut take: impl FnMut(v1::SnapshotChunk) -> bool,
+    mut take: impl FnMut(Result<v1::SnapshotChunk, Status>) -> bool,
 ) {
+    if let Err(reason) = state.check_pages() {
+        take(Err(Status::failed_precondition(reason)));
+        return;
+    }
     let header = v1::SnapshotChunk {
         applied_end: applied_end.0,
         state_hash: state.state_hash().to_be_bytes().to_vec().into(),
@@ -80,13 +84,13 @@ fn make_chunks<S: StateMachine>(
         chunk.pages.push(v1::Page { key: page.key.into(), body: page.body.into() });
         if bytes >= CHUNK_BYTES {
             bytes = 0;
-            is_wanted = take(std::mem::replace(&mut chunk, header.clone()));
+            is_wanted = take(Ok(std::mem::replace(&mut chunk, header.clone())));
         }
         if is_wanted { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     });
     if is_wanted {
         chunk.last = true;
-        take(chunk);
+        take(Ok(chunk));
     }
 }
 
@@ -111,6 +115,10 @@ pub(crate) async fn fetch<S: StateMachine>(
     let restored = restored.map_err(|e| e.to_string())?;
     if restored.state_hash() != hash {
         return Err("the snapshot's hash doesn't match its state".to_string());
+    }
+    // Nodes of release 0.3.0 send such a state.
+    if let Some(trouble) = restored.trouble() {
+        return Err(format!("the snapshot's state isn't whole: {trouble}"));
     }
     Ok((applied_end, restored))
 }

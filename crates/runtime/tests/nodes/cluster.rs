@@ -106,9 +106,10 @@ impl Cluster {
             formats: self.formats,
             env: self.machine(id).map_or_else(Env::default, |machine| machine.boot()),
         };
-        let machine = |birth: &GroupInit<'_>| {
+        let formats = self.formats;
+        let machine = move |birth: &GroupInit<'_>| {
             assert_eq!((birth.config, birth.founders.len()), (&b"config"[..], FOUNDERS as usize));
-            Journal::default()
+            Journal::reading(formats)
         };
         // A stopped node's port may stay in use for a moment. A checkpoint that is being written has low
         // priority, and keeps the directory locked until it is complete.

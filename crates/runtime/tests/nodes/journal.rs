@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use paxos::codec;
 use paxos::ids::{ClientId, LogTime, Sequence, Slot};
 use paxos::rsm::batch::BatchView;
+use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::{Page, RequestId, RequestSummary, RestoreError, StateMachine};
 use runtime::api::{Call, ReadConsistency, WriteFlags};
 
@@ -16,12 +17,24 @@ pub(crate) struct Journal {
     time: u64,
     held: VecDeque<u64>,
     due: Vec<u64>,
+    /// Whether it skips the requests marked [`NEW`], and whether it has skipped one.
+    is_old: bool,
+    has_skipped: bool,
+}
+
+impl Journal {
+    /// An empty journal of a release that reads these formats.
+    pub(crate) fn reading(formats: Formats) -> Journal {
+        Journal { is_old: formats < Formats::NEWEST, ..Journal::default() }
+    }
 }
 
 /// Marks a request whose reply is held back until it is released.
 pub(crate) const HOLD: u8 = 1;
 /// Marks a request that releases the oldest one that is held back.
 pub(crate) const RELEASE: u8 = 2;
+/// Marks a request that older releases can't read.
+pub(crate) const NEW: u8 = 3;
 
 /// A request to store a number. `rest` may begin with a mark.
 pub(crate) fn write(number: u64, rest: &[u8]) -> Call<Journal> {
@@ -45,7 +58,9 @@ impl StateMachine for Journal {
         for request in view {
             let (number, rest) = request.unwrap().split_at(8);
             let number = u64::from_le_bytes(number.try_into().unwrap());
-            if !self.entries.contains(&number) {
+            if self.is_old && rest.first() == Some(&NEW) {
+                self.has_skipped = true;
+            } else if !self.entries.contains(&number) {
                 self.entries.push(number);
             }
             if rest.first() == Some(&HOLD) {
@@ -95,6 +110,10 @@ impl StateMachine for Journal {
             .fold(u128::from(self.time), |h, n| h.wrapping_mul(31).wrapping_add(u128::from(*n)))
     }
 
+    fn trouble(&self) -> Option<String> {
+        self.has_skipped.then(|| "an entry can't be read".to_owned())
+    }
+
     fn state_bytes(&self) -> u64 {
         8 * self.entries.len() as u64
     }
@@ -107,7 +126,7 @@ impl StateMachine for Journal {
     fn restore(self, pages: &mut dyn Iterator<Item = Page>) -> Result<Self, RestoreError> {
         let page = pages.next().ok_or(RestoreError("no page".into()))?;
         let (entries, time, held) = codec::decode(&page.body).map_err(|e| RestoreError(e.to_string()))?;
-        Ok(Journal { entries, time, held, due: Vec::new() })
+        Ok(Journal { entries, time, held, ..self })
     }
 }
 

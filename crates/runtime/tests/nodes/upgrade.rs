@@ -1,13 +1,17 @@
 //! Tests of a cluster with nodes of two releases: an entry of a new kind is proposed only when every node can
-//! read it. In virtual time.
+//! read it, and a node that meets one anyway passes its state to nobody.
+
+use std::time::Duration;
 
 use paxos::ids::{NodeId, Slot};
 use paxos::rsm::formats::Formats;
 use runtime::api::{Call, CallResult, RefusedReason, WriteFlags};
 use runtime::options::Bounds;
+use wire::v1::peer_client::PeerClient;
+use wire::v1::{IdentifyRequest, SnapshotRequest};
 
 use crate::cluster::{Cluster, GROUP, ask};
-use crate::journal::id_of;
+use crate::journal::{NEW, id_of, write};
 
 /// Writes a request that releases with the oldest formats can't read.
 async fn write_new(cluster: &Cluster, number: u64) -> Result<(), RefusedReason> {
@@ -54,5 +58,70 @@ async fn a_new_kind_of_entry_waits_for_the_last_node_of_an_old_release() {
     let versions = batch_versions(&cluster).await;
     assert!(versions.ends_with(&[3, 1]), "only the batch that holds it is new: {versions:?}");
     cluster.settle().await;
+    cluster.finish().await;
+}
+
+/// Restarts a node with an old release, and writes a request that it can't read. Returns when it has stopped voting.
+async fn stop_at_new_entry(cluster: &mut Cluster, old: u32, bytes: usize) {
+    cluster.write(1, 10).await;
+    cluster.formats = Formats::BASE;
+    cluster.stop_node(old).await;
+    cluster.start_node(old).await;
+    cluster.settle().await;
+    let has_stopped = async || {
+        let condition = cluster.handle(old).status().await.unwrap().condition;
+        let has_stopped = condition.contains("an entry can't be read");
+        if !has_stopped {
+            ask(cluster.handle(cluster.leader().await), GROUP, write(2, &vec![NEW; bytes])).await;
+        }
+        has_stopped
+    };
+    cluster.until("the old node doesn't stop", has_stopped).await;
+}
+
+#[tokio::test]
+async fn a_node_that_cant_read_an_entry_keeps_its_log_for_a_newer_release() {
+    let mut cluster =
+        Cluster::simulated(Bounds { checkpoint_log_bytes: 128 << 10, ..Bounds::default() }).await;
+    let old = cluster.leader().await % 3 + 1;
+    // The entry makes a checkpoint due.
+    stop_at_new_entry(&mut cluster, old, 200 << 10).await;
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    let stopped = cluster.replica(old, GROUP).await.unwrap();
+    assert!(stopped.checkpoint_end < stopped.applied_end, "the checkpoint lacks the entry: {stopped:?}");
+
+    cluster.formats = Formats::NEWEST;
+    cluster.stop_node(old).await;
+    cluster.start_node(old).await;
+    cluster.write(3, 10).await;
+    cluster.settle().await;
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn a_leader_that_cant_read_an_entry_doesnt_answer_it() {
+    let mut cluster = Cluster::simulated(Bounds::default()).await;
+    cluster.formats = Formats::BASE;
+    cluster.restart_all().await;
+    cluster.write(1, 10).await;
+    let result = ask(cluster.handle(cluster.leader().await), GROUP, write(2, &[NEW])).await;
+    assert!(matches!(result, CallResult::Refused(refused) if refused.outcome_unknown));
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn a_node_that_cant_read_an_entry_sends_no_snapshot() {
+    let mut cluster = Cluster::start(Bounds::default()).await;
+    stop_at_new_entry(&mut cluster, 1, 10).await;
+    let peer = |node: usize| {
+        let endpoint =
+            tonic::transport::Endpoint::from_shared(format!("http://{}", cluster.nodes[node - 1].peer));
+        PeerClient::new(endpoint.unwrap().connect_lazy())
+    };
+    let hello = peer(3).identify(IdentifyRequest {}).await.unwrap().into_inner();
+    let request = SnapshotRequest { hello: Some(hello), group: GROUP.0, generation: 1, at_least: 0 };
+    peer(2).snapshot(request.clone()).await.unwrap();
+    let refusal = peer(1).snapshot(request).await.unwrap_err();
+    assert!(refusal.message().starts_with("no state of g1"), "{refusal}");
     cluster.finish().await;
 }
