@@ -35,6 +35,7 @@ const MAY: &[&str] = &[
     "crates/server/src/ports/mod.rs",
     "crates/server/src/ports/startup.rs",
     "crates/server/src/process.rs",
+    "crates/service/src/cli/mod.rs",
 ];
 /// Files in which the branches of a `select!` may be polled in random order.
 const MAY_SELECT: &[&str] = &["crates/server/src/ports/http.rs", "crates/server/src/process.rs"];

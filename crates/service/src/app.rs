@@ -2,6 +2,7 @@
 //! them. The state is MessagePack with field names, which allows any map keys.
 
 use std::io::{Read, Write};
+use std::ops::{Deref, DerefMut};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,6 +10,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::error::{Error, ErrorKind, Outcome};
+use crate::nesting::{ShallowJson, USED_BYTES_MAX, limited, on_large_stack};
 use crate::strict;
 
 /// Maximum size of a command, reply, query or answer as JSON, in bytes.
@@ -18,6 +20,8 @@ pub(crate) const JSON_BYTES_MAX: usize = 8 << 20;
 ///
 /// A node clones the state for checkpoints and to measure it, and serves nothing meanwhile. So keep large data in
 /// collections whose clones are cheap, such as those of the crate `imbl`. A clone must not change with the original.
+///
+/// A node reads the state back before each checkpoint. While that fails, it keeps its log and reports the problem.
 pub trait App: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 'static {
     /// The name of the service, of lowercase letters, digits and dashes. It is stored with the data, and can't change.
     const NAME: &'static str;
@@ -78,13 +82,13 @@ pub(crate) trait AnyApp: Send + Sync {
 impl<A: App> AnyApp for A {
     fn apply_json(&mut self, command: &[u8]) -> Result<JsonResult, String> {
         let reply = self.apply(from_json(command)?);
-        Ok(to_json("reply", &reply, ErrorKind::Failed).map_err(|error| error.with_outcome(Outcome::Executed)))
+        Ok(result_json("reply", &reply).map_err(|error| error.with_outcome(Outcome::Executed)))
     }
 
     fn query_json(&self, query: &[u8]) -> JsonResult {
         let query = from_json(query)
             .map_err(|reason| Error::new(ErrorKind::Invalid, format!("invalid query: {reason}")))?;
-        to_json("answer", &self.query(query), ErrorKind::Failed)
+        result_json("answer", &self.query(query))
     }
 
     fn advance(&mut self, now: Duration) {
@@ -109,9 +113,38 @@ impl<A: App> AnyApp for A {
     }
 }
 
-impl Clone for Box<dyn AnyApp> {
-    fn clone(&self) -> Self {
-        self.clone_box()
+/// Owns an [`App`], and clones and drops it on a large stack. The box is absent only during the drop.
+pub(crate) struct OwnedApp(Option<Box<dyn AnyApp>>);
+
+impl OwnedApp {
+    pub(crate) fn new(app: impl App) -> OwnedApp {
+        OwnedApp(Some(Box::new(app)))
+    }
+}
+
+impl Deref for OwnedApp {
+    type Target = dyn AnyApp;
+
+    fn deref(&self) -> &Self::Target {
+        self.0.as_deref().expect("only the drop takes the box")
+    }
+}
+
+impl DerefMut for OwnedApp {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        self.0.as_deref_mut().expect("only the drop takes the box")
+    }
+}
+
+impl Clone for OwnedApp {
+    fn clone(&self) -> OwnedApp {
+        OwnedApp(Some(on_large_stack(|| self.clone_box())))
+    }
+}
+
+impl Drop for OwnedApp {
+    fn drop(&mut self) {
+        on_large_stack(|| self.0 = None);
     }
 }
 
@@ -120,7 +153,7 @@ impl Clone for Box<dyn AnyApp> {
 pub(crate) struct Definition {
     pub(crate) name: &'static str,
     pub(crate) version: u32,
-    pub(crate) create: fn() -> Box<dyn AnyApp>,
+    pub(crate) create: fn() -> OwnedApp,
     /// Reads a command before it is proposed, so that the log has only valid ones.
     pub(crate) inspect: fn(&[u8]) -> Result<CommandFlags, String>,
 }
@@ -142,7 +175,8 @@ impl Definition {
             let command = from_json(json)?;
             Ok(CommandFlags { version: A::version_of(&command).max(1), grows: !A::frees_space(&command) })
         };
-        Definition { name: A::NAME, version: A::VERSION, create: || Box::new(A::default()), inspect }
+        let create = || OwnedApp::new(A::default());
+        Definition { name: A::NAME, version: A::VERSION, create, inspect }
     }
 }
 
@@ -154,10 +188,33 @@ const fn is_name(name: &str) -> bool {
     bytes.is_empty() && !name.is_empty()
 }
 
-/// Encodes a value. `what` names it in the error, which has this kind unless the value is too large.
-pub(crate) fn to_json(what: &str, value: &impl Serialize, kind: ErrorKind) -> JsonResult {
-    let json = serde_json::to_vec(value)
-        .map_err(|error| Error::new(kind, format!("the {what} can't be written as JSON: {error}")))?;
+/// Encodes a command or query. `what` names it in the error.
+pub(crate) fn request_json(what: &str, value: &impl Serialize) -> JsonResult {
+    checked_json(what, shallow_json(value), ErrorKind::Invalid)
+}
+
+/// Encodes a reply or answer. It may nest more deeply than a request, because other clients than ours can read that.
+fn result_json(what: &str, value: &impl Serialize) -> JsonResult {
+    let json = shallow_json(value).or_else(|_| {
+        let mut json = Vec::new();
+        limited(&mut json, USED_BYTES_MAX, |output| {
+            serde_json::to_writer(output, value).map_err(|error| error.to_string())
+        })?;
+        Ok(json)
+    });
+    checked_json(what, json, ErrorKind::Failed)
+}
+
+fn shallow_json(value: &impl Serialize) -> Result<Vec<u8>, String> {
+    let mut output = serde_json::Serializer::with_formatter(Vec::with_capacity(128), ShallowJson::default());
+    value.serialize(&mut output).map_err(|error| error.to_string())?;
+    Ok(output.into_inner())
+}
+
+/// The error has this kind, unless the value is too large.
+fn checked_json(what: &str, json: Result<Vec<u8>, String>, kind: ErrorKind) -> JsonResult {
+    let json =
+        json.map_err(|reason| Error::new(kind, format!("the {what} can't be written as JSON: {reason}")))?;
     check_size(what, &json)?;
     Ok(json.into())
 }
@@ -178,7 +235,7 @@ pub(crate) fn check_size(what: &str, json: &[u8]) -> Result<(), Error> {
 }
 
 /// Refuses unknown fields: they are typos, or come from a version that would execute the command differently.
-pub(crate) fn from_json<T: DeserializeOwned>(json: &[u8]) -> Result<T, String> {
+pub fn from_json<T: DeserializeOwned>(json: &[u8]) -> Result<T, String> {
     let mut input = serde_json::Deserializer::from_slice(json);
     let value = deserialize(&mut input, true)?;
     input.end().map_err(|error| error.to_string())?;
@@ -193,14 +250,20 @@ pub(crate) fn parse<T: DeserializeOwned>(json: &[u8]) -> Result<T, Error> {
 
 /// Writes a state as checkpoints store it.
 pub fn save(state: &impl Serialize, output: &mut dyn Write) -> Result<(), String> {
-    // Flattened and untagged types can read only the human-readable forms.
-    let mut output = rmp_serde::Serializer::new(output).with_struct_map().with_human_readable();
-    state.serialize(&mut output).map_err(|error| error.to_string())
+    limited(output, USED_BYTES_MAX, |output| {
+        // Flattened and untagged types can read only the human-readable forms.
+        let mut output = rmp_serde::Serializer::new(output).with_struct_map().with_human_readable();
+        state.serialize(&mut output).map_err(|error| error.to_string())
+    })
 }
 
 /// Reads a state. If `is_strict`, an unknown field is an error, because its data would be lost.
 pub fn load<T: DeserializeOwned>(input: &mut dyn Read, is_strict: bool) -> Result<T, String> {
-    deserialize(&mut rmp_serde::Deserializer::new(input).with_human_readable(), is_strict)
+    limited(input, USED_BYTES_MAX, |input| {
+        let mut input = rmp_serde::Deserializer::new(input).with_human_readable();
+        input.set_max_depth(u16::MAX.into());
+        deserialize(&mut input, is_strict)
+    })
 }
 
 fn deserialize<'de, T: DeserializeOwned>(
@@ -218,6 +281,7 @@ mod tests {
     use std::net::IpAddr;
 
     use serde::Deserialize;
+    use serde_json::Value;
 
     use super::*;
 
@@ -264,6 +328,36 @@ mod tests {
         let others =
             (f64::INFINITY, 0.1_f32, serde_json::json!({ "a": [null, 1.5, {}] }), std::time::UNIX_EPOCH);
         assert_eq!(reloaded(&others), Ok(others));
+    }
+
+    #[test]
+    fn a_request_nests_only_as_deeply_as_a_node_reads_and_a_result_more() {
+        let nested = |levels| (0..levels).fold(Value::Null, |inner, _| Value::Array(vec![inner]));
+        assert_eq!(from_json(&request_json("command", &nested(127)).unwrap()), Ok(nested(127)));
+        let json = result_json("reply", &nested(128)).unwrap();
+        assert!(from_json::<Value>(&json).is_err());
+
+        let deep = nested(100_000);
+        let error = request_json("command", &deep).unwrap_err();
+        assert_eq!((error.kind, error.outcome), (ErrorKind::Invalid, Outcome::NotExecuted));
+        assert!(error.message.ends_with("it nests more than 127 levels deep"), "{error}");
+        assert_eq!(result_json("reply", &deep).unwrap().len(), 200_004);
+        on_large_stack(|| drop(deep));
+    }
+
+    #[test]
+    fn a_value_that_would_overflow_the_stack_is_an_error() {
+        /// Recurses without end, in large frames.
+        struct Endless;
+
+        impl Serialize for Endless {
+            fn serialize<S: serde::Serializer>(&self, output: S) -> Result<S::Ok, S::Error> {
+                let frame = std::hint::black_box([0_u8; 1 << 11]);
+                (&Endless, frame[0]).serialize(output)
+            }
+        }
+        assert_eq!(save(&Endless, &mut Vec::new()), Err("it nests too deeply".to_owned()));
+        assert!(result_json("reply", &Endless).unwrap_err().message.ends_with("it nests too deeply"));
     }
 
     #[test]

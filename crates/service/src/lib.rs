@@ -39,12 +39,13 @@
 //! | `state` | the replicated state: your type, the sessions, and the list of nodes |
 //! | `retry` | numbers commands, and repeats calls |
 //! | `app` | your type behind an interface of bytes, so that the other code isn't generic |
-//! | `error`, `panics`, `status`, `strict` | failures, reports, and the refusal of unknown fields |
+//! | `error`, `nesting`, `panics`, `status`, `strict` | failures, deeply nested values, reports, and the refusal of unknown fields |
 
 mod app;
 mod cli;
 mod client;
 mod error;
+mod nesting;
 mod node;
 mod panics;
 mod retry;
@@ -65,7 +66,8 @@ pub use crate::status::{NodeStatus, Role, Status};
 /// Parts that `testcluster` needs. They may change in any release.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::app::{load, save};
+    pub use crate::app::{from_json, load, save};
+    pub use crate::nesting::on_large_stack;
     pub use crate::node::serve_in;
     pub use crate::panics::guarded;
 }

@@ -1,4 +1,4 @@
-//! Three builds of a counter, for the tests of the crate `service`.
+//! Three builds of a counter, and a linked list, for the tests of the crate `service`.
 
 use std::time::Duration;
 
@@ -106,5 +106,62 @@ impl App for CounterV2 {
         if version == 2 {
             self.mark = self.sum;
         }
+    }
+}
+
+/// A linked list, which nests as deeply as it is long, and a value that serde can't read back.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct List {
+    head: Option<Box<Link>>,
+    wide: Option<Wide>,
+}
+
+/// An element of a [`List`], with all later ones.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Link {
+    next: Option<Box<Link>>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(tag = "type")]
+enum Wide {
+    Id { id: u128 },
+}
+
+/// The commands of a [`List`].
+#[derive(Serialize, Deserialize)]
+pub enum ListCommand {
+    /// Adds this number of elements.
+    Push(u32),
+    /// Returns a copy of the list.
+    Copy,
+    /// Stores or removes the value that can't be read back.
+    SetWide(bool),
+    /// Only fills the log.
+    Pad(String),
+}
+
+impl App for List {
+    const NAME: &str = "list";
+    type Command = ListCommand;
+    type Reply = Option<Box<Link>>;
+    type Query = ();
+    /// The length of the list.
+    type Answer = usize;
+
+    fn apply(&mut self, command: ListCommand) -> Option<Box<Link>> {
+        match command {
+            ListCommand::Push(count) => {
+                self.head = (0..count).fold(self.head.take(), |next, _| Some(Box::new(Link { next })));
+            }
+            ListCommand::Copy => return self.head.clone(),
+            ListCommand::SetWide(is_set) => self.wide = is_set.then_some(Wide::Id { id: 1 }),
+            ListCommand::Pad(_) => {}
+        }
+        None
+    }
+
+    fn query(&self, (): ()) -> usize {
+        std::iter::successors(self.head.as_deref(), |link| link.next.as_deref()).count()
     }
 }

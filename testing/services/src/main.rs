@@ -16,6 +16,7 @@ fn main() -> Result<ExitCode, Error> {
         "queue" => service::main::<job_queue::Queue>(),
         "fixed" => service::main::<Counter<true>>(),
         "v2" => service::main::<CounterV2>(),
+        "list" => service::main::<services::List>(),
         "load" => return load().map(|()| ExitCode::SUCCESS),
         _ => service::main::<Counter>(),
     })

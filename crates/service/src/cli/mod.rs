@@ -17,6 +17,7 @@ use server::process::{self, Launch};
 use crate::app::{App, Definition};
 use crate::cli::calls::ClientCommand;
 use crate::cli::dev::DevArgs;
+use crate::nesting::STACK_BYTES;
 use crate::node::{Running, start};
 use crate::panics;
 
@@ -79,14 +80,25 @@ fn run(definition: Definition) -> ExitCode {
     match Command::from_arg_matches(&parser.get_matches_from(words)).unwrap_or_else(|error| error.exit()) {
         Command::Dev(args) => block_on(Format::Text, dev::run(definition, args)),
         Command::Run { config, exit_with_stdin } => {
-            process::run(Launch { file: config, flags, exit_with_stdin }, async |config, triggers| {
-                panics::own_process();
-                start(definition, Env::default(), config, triggers).await.map(Running::stop)
-            })
+            run_node(definition, Launch { file: config, flags, exit_with_stdin })
         }
         Command::Client(command) => block_on(command.flags().output, calls::run(definition, &command)),
         Command::Config(ConfigCommand::Check { file }) => process::check(program, &file),
         Command::Config(ConfigCommand::Default) => process::print(&dev::example().toml_of(program)),
+    }
+}
+
+/// The node gets a large stack, because `apply` and `query` may recurse through a deeply nested state.
+fn run_node(definition: Definition, launch: Launch) -> ExitCode {
+    let node = move || {
+        process::run(launch, async |config, triggers| {
+            panics::own_process();
+            start(definition, Env::default(), config, triggers).await.map(Running::stop)
+        })
+    };
+    match std::thread::Builder::new().name("node".to_owned()).stack_size(STACK_BYTES).spawn(node) {
+        Ok(thread) => thread.join().unwrap_or(ExitCode::FAILURE),
+        Err(error) => output::failure(&Failure::from(error).at("the node's thread"), Format::Text).into(),
     }
 }
 

@@ -12,9 +12,9 @@ use std::time::Duration;
 use client::Access;
 use wire::service::Kind;
 
-use crate::app::{App, parse, to_json};
+use crate::app::{App, parse, request_json};
 use crate::client::untyped::UntypedClient;
-use crate::error::{Error, ErrorKind, Outcome};
+use crate::error::{Error, Outcome};
 use crate::status::Status;
 
 /// A client of the service `A`. It finds the leader, and retries calls until their timeout. Clones share their
@@ -71,7 +71,7 @@ impl<A: App> Client<A> {
     /// # Errors
     /// [`Error::outcome`] says whether the command took effect.
     pub async fn execute(&self, command: A::Command) -> Result<A::Reply, Error> {
-        let json = to_json("command", &command, ErrorKind::Invalid)?;
+        let json = request_json("command", &command)?;
         parse(&self.untyped.call(Kind::Command, json).await?)
             .map_err(|error| error.with_outcome(Outcome::Executed))
     }
@@ -81,7 +81,7 @@ impl<A: App> Client<A> {
     /// # Errors
     /// If no leader answers in time, or the query is refused.
     pub async fn query(&self, query: A::Query) -> Result<A::Answer, Error> {
-        let json = to_json("query", &query, ErrorKind::Invalid)?;
+        let json = request_json("query", &query)?;
         parse(&self.untyped.call(Kind::Query, json).await?)
     }
 
@@ -97,7 +97,7 @@ impl<A: App> Client<A> {
     /// A later change may undo this one, so check [`Status::removed`] before you delete the data of a node.
     ///
     /// # Errors
-    /// [`ErrorKind::Precondition`] if a node is unknown, or the cluster can't have these members.
+    /// [`ErrorKind::Precondition`](crate::ErrorKind::Precondition) if a node is unknown, or the cluster can't have these members.
     pub async fn change_members(&self, add: &[u32], remove: &[u32]) -> Result<u64, Error> {
         self.untyped.change_members(add, remove).await
     }

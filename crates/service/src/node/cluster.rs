@@ -48,6 +48,8 @@ pub(super) struct Knowledge {
     pub(super) progress: String,
     /// Number of checksums of the local replica that differed from the leader's.
     pub(super) mismatches: u64,
+    /// Why the state of the local replica can't be saved.
+    pub(super) unreadable: Option<String>,
     /// The last status of each other node, and its arrival.
     peers: BTreeMap<u32, (Instant, NodeStatus)>,
 }
@@ -205,6 +207,7 @@ impl Cluster {
         let problem = known.roster.admit(&self.own).err();
         let problem = problem.or((status.health == Health::MemoryFull).then(|| STATE_FULL.to_owned()));
         let problem = problem.or((status.health != Health::Ok).then_some(status.condition));
+        let problem = problem.or(known.unreadable.clone());
         let problem = problem.or((known.mismatches > 0).then(|| MISMATCH.to_owned()));
         let mut own = NodeStatus { role: Role::Spare, problem, ..down(&self.own) };
         let is_member = |replica: &&api::ReplicaStatus| {

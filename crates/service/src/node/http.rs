@@ -155,6 +155,9 @@ async fn metrics_page(State(router): Node, headers: HeaderMap) -> Response {
         let sessions =
             status.and_then(|status| status.replicas.first()).map_or(0, |replica| replica.counts.sessions);
         page.metric("service_sessions", "Stored sessions and idempotency keys", Gauge(sessions))?;
+        let is_unreadable = cluster.known.lock().unreadable.is_some();
+        let help = "Whether the state can't be read back, so that no checkpoint is written";
+        page.metric("service_unreadable", help, Gauge(u64::from(is_unreadable)))?;
         let help = "Periods in which the replies of this replica differed from the leader's";
         page.metric("service_mismatches", help, Counter(cluster.known.lock().mismatches))
     });

@@ -35,6 +35,7 @@ pub(super) async fn run(router: &Arc<Router>) {
         every(GOSSIP_INTERVAL, || gossip(router)),
         every(CHECK_INTERVAL, || compare_replies(router)),
         every(POLL_INTERVAL, || measure(&router.cluster)),
+        every(CHECK_INTERVAL, || report_unreadable(&router.cluster)),
     );
 }
 
@@ -59,6 +60,7 @@ async fn follow(router: &Router) -> Option<()> {
         router.retrier.raise_time(replica.log_time);
         cluster.learn_roster(cluster.replica.inspect(Machine::roster).await?);
         if cluster.roster().pending().is_some_and(|goal| goal.nodes() == *replica.membership.voters().nodes())
+            && cluster.known.lock().unreadable.is_none()
         {
             handle.save_members(GROUP);
         }
@@ -154,6 +156,19 @@ async fn compare_replies(router: &Router) -> Option<()> {
     }
     if checksums.is_due() && cluster.leader() == Some(cluster.own.id) {
         submit(router, Control::Compare(checksums.previous)).await;
+    }
+    Some(())
+}
+
+/// Reports a state that can't be saved in the status and the metrics, and logs when that begins and ends.
+async fn report_unreadable(cluster: &Cluster) -> Option<()> {
+    cluster.replica.handle.hosted().first()?;
+    let unreadable = cluster.replica.inspect(Machine::unreadable).await?;
+    let before = std::mem::replace(&mut cluster.known.lock().unreadable, unreadable.clone());
+    match (before, unreadable) {
+        (None, Some(problem)) => tracing::error!("{problem}"),
+        (Some(_), None) => tracing::info!("the state can be saved again"),
+        (None, None) | (Some(_), Some(_)) => {}
     }
     Some(())
 }

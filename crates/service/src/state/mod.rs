@@ -1,7 +1,7 @@
 //! The state machine of a service: the user's type, the sessions that execute each command once, and the roster.
 //!
 //! A snapshot consists of MessagePack values: the format, the version of the service that wrote it, [`Bookkeeping`], and
-//! the user's type.
+//! the user's type. Serde writes values that it can't read, so a snapshot is read back before anything relies on it.
 
 pub(crate) mod checksums;
 pub(crate) mod entry;
@@ -11,13 +11,14 @@ mod sessions;
 #[cfg(test)]
 mod tests;
 
-use std::io::{BufWriter, Write};
+use std::io::{BufWriter, Read, Write};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use paxos::codec;
 use paxos::ids::{Incarnation, LogTime, NodeId, Slot};
 use paxos::rsm::batch::BatchView;
@@ -27,8 +28,9 @@ use serde::{Deserialize, Serialize};
 use wire::service::Kind;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::app::{AnyApp, Definition, JsonResult, from_json, load, own_json, save};
-use crate::error::{Error, ErrorKind};
+use crate::app::{Definition, JsonResult, OwnedApp, from_json, load, own_json, save};
+use crate::error::{Error, ErrorKind, printable};
+use crate::nesting::{TRIAL_BYTES_MAX, limited};
 use crate::panics::{RECOVERY, fatal, guarded};
 use crate::retry::KEYED;
 use crate::state::checksums::{Checksum, Checksums};
@@ -43,17 +45,22 @@ const FORMAT: u32 = 1;
 const TICK_MS: u64 = 1000;
 /// The next step if a build can't read the data.
 const OTHER_BUILD: &str = "no data is lost: start a build that can read it";
+/// Maximum size of a state that is read back whenever it is measured, in bytes. A larger one waits for a checkpoint,
+/// because the trial needs memory for a second copy.
+const SMALL_STATE_BYTES: u64 = 4 << 20;
 
 #[derive(Clone)]
 pub(crate) struct Machine {
     definition: Definition,
-    app: Box<dyn AnyApp>,
+    app: OwnedApp,
     time: LedTime,
     books: Bookkeeping,
     /// Size of the commands that this replica has applied, in bytes.
     command_bytes: u64,
     /// The last measured size of `app`, minus `command_bytes` at that time. Clones share it, and it may wrap around.
     size_offset: Arc<AtomicU64>,
+    /// Why the last trial couldn't read the state back. Clones share it.
+    unreadable: Arc<Mutex<Option<String>>>,
     expired: Option<Generation>,
 }
 
@@ -91,6 +98,7 @@ impl Machine {
             books: Bookkeeping { roster: Arc::new(Roster::new(founders)), ..Bookkeeping::default() },
             command_bytes: 0,
             size_offset: Arc::default(),
+            unreadable: Arc::default(),
             expired: None,
         }
     }
@@ -103,12 +111,22 @@ impl Machine {
         self.books.checksums
     }
 
+    /// Why this state, or a recent clone, can't be saved.
+    pub(crate) fn unreadable(&self) -> Option<String> {
+        self.unreadable.lock().clone()
+    }
+
     /// Corrects the size of this state and of the one that it is a clone of, and returns it. Between two measurements,
-    /// each command counts as if it were added to the state.
+    /// each command counts as if it were added to the state. Also finds out early whether the state can be saved.
     pub(crate) fn measure(&self) -> u64 {
         let mut counter = ByteCounter(0);
-        self.app.save(&mut counter).unwrap_or_else(|reason| unwritable(&reason));
-        self.size_offset.store(counter.0.wrapping_sub(self.command_bytes), Ordering::Relaxed);
+        let is_written = guarded("serialize", b"the state", || self.app.save(&mut counter)).flatten().is_ok();
+        if is_written {
+            self.size_offset.store(counter.0.wrapping_sub(self.command_bytes), Ordering::Relaxed);
+        }
+        if !is_written || counter.0 <= SMALL_STATE_BYTES || self.unreadable().is_some() {
+            let _remembered = self.check_pages();
+        }
         self.state_bytes()
     }
 
@@ -201,6 +219,28 @@ impl Machine {
         Ok(())
     }
 
+    /// Writes a snapshot into memory, and reads it.
+    fn read_back(&self) -> Result<(), String> {
+        let mut pages = Vec::new();
+        let mut put = |page| {
+            pages.push(page);
+            ControlFlow::Continue(())
+        };
+        let written = guarded("serialize", b"the state", || self.write_pages(&mut put)).flatten();
+        written.map_err(|reason| format!("it can't be serialized: {reason}"))?;
+        let input = PageReader { pages: &mut pages.into_iter(), body: Default::default(), bytes: 0 };
+        let mut copy = Machine::new(self.definition, &[]);
+        guarded("deserialize", b"the state", || limited(input, TRIAL_BYTES_MAX, |input| copy.read(input)))
+            .flatten()
+    }
+
+    /// It is no error if `put` wants no more pages.
+    fn write_pages(&self, put: &mut dyn FnMut(Page) -> ControlFlow<()>) -> Result<(), String> {
+        let mut output = BufWriter::with_capacity(PAGE_BYTES, PageWriter { put, pages: 0, is_closed: false });
+        let written = self.write(&mut output);
+        if output.get_ref().is_closed { Ok(()) } else { written }
+    }
+
     fn write(&self, output: &mut dyn Write) -> Result<(), String> {
         save(&FORMAT, output)?;
         save(&(self.definition.version, codec::encode(&self.time), &self.books), output)?;
@@ -208,7 +248,7 @@ impl Machine {
         output.flush().map_err(|error| error.to_string())
     }
 
-    fn read(&mut self, input: &mut PageReader<'_>) -> Result<(), String> {
+    fn read(&mut self, input: &mut dyn Read) -> Result<(), String> {
         if load::<u32>(input, true)? != FORMAT {
             return Err("it comes from a newer release of Synod".to_owned());
         }
@@ -218,9 +258,7 @@ impl Machine {
         self.check_version()?;
         let Definition { name, version, .. } = self.definition;
         // A newer version that isn't active yet has no data in its new fields.
-        let loaded = self.app.load(input, writer <= version);
-        self.size_offset.store(input.bytes, Ordering::Relaxed);
-        loaded.map_err(|reason| {
+        self.app.load(input, writer <= version).map_err(|reason| {
             format!("version {version} of {name} can't read the state that version {writer} wrote: {reason}")
         })
     }
@@ -229,10 +267,6 @@ impl Machine {
 /// Runs one of the user's functions that change the state. After a panic, the state is unusable.
 fn replicated<T>(function: &'static str, input: &[u8], run: impl FnOnce() -> T) -> T {
     guarded(function, input, run).unwrap_or_else(|message| fatal(&message, RECOVERY))
-}
-
-fn unwritable(reason: &str) -> ! {
-    fatal(&format!("the state can't be serialized: {reason}"), RECOVERY)
 }
 
 impl StateMachine for Machine {
@@ -292,6 +326,15 @@ impl StateMachine for Machine {
         Some(Box::new(self.expired.take()?))
     }
 
+    fn check_pages(&self) -> Result<(), String> {
+        let result = self.read_back().map_err(|reason| {
+            let problem = "the state can't be saved, so the log grows until you change the state or the code";
+            printable(&format!("{problem}: {reason}"))
+        });
+        *self.unreadable.lock() = result.clone().err();
+        result
+    }
+
     fn pages(&self) -> Box<dyn Iterator<Item = Page> + '_> {
         let mut pages = Vec::new();
         self.clone().into_pages(&mut |page| {
@@ -302,18 +345,18 @@ impl StateMachine for Machine {
     }
 
     fn into_pages(self, put: &mut dyn FnMut(Page) -> ControlFlow<()>) {
-        let mut output = BufWriter::with_capacity(PAGE_BYTES, PageWriter { put, pages: 0, is_closed: false });
-        if let Err(reason) = self.write(&mut output)
-            && !output.get_ref().is_closed
-        {
-            unwritable(&reason);
+        if let Err(reason) = self.write_pages(put) {
+            fatal(&format!("the state can't be serialized: {reason}"), RECOVERY);
         }
     }
 
     fn restore(mut self, pages: &mut dyn Iterator<Item = Page>) -> Result<Machine, RestoreError> {
         let mut input = PageReader { pages, body: Default::default(), bytes: 0 };
         match self.read(&mut input) {
-            Ok(()) => Ok(self),
+            Ok(()) => {
+                self.size_offset.store(input.bytes, Ordering::Relaxed);
+                Ok(self)
+            }
             Err(_) if input.body.get_ref().is_empty() => {
                 Err(RestoreError("the pages end too early".to_owned()))
             }

@@ -119,3 +119,91 @@ fn format_1_of_entries_and_snapshots_is_read() {
     );
     assert_eq!(apply(&mut read, &entry(9, 2, "5")).unwrap(), "0");
 }
+
+/// Makes a state with this value, which no command could carry.
+fn holding<T: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 'static>(value: T) -> Machine {
+    Machine { app: OwnedApp::new(Cell(value)), ..started::<Cell<T>>() }
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Link {
+    next: Option<Box<Link>>,
+}
+
+/// rmp-serde doesn't count the levels of this type.
+#[derive(Clone, Default, Serialize, Deserialize)]
+enum Chain {
+    #[default]
+    End,
+    Next(Box<Chain>),
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Trie(BTreeMap<char, Trie>);
+
+fn links(levels: usize) -> Machine {
+    holding((0..levels).fold(Link::default(), |next, _| Link { next: Some(next.into()) }))
+}
+
+fn chain(levels: usize) -> Machine {
+    holding((0..levels).fold(Chain::End, |next, _| Chain::Next(next.into())))
+}
+
+#[test]
+fn a_state_of_10_000_levels_is_restored() {
+    let trie = holding((0..10_000).fold(Trie::default(), |next, _| Trie([('a', next)].into())));
+    for machine in [links(10_000), chain(10_000), trie] {
+        assert_eq!(machine.check_pages(), Ok(()));
+        let restored = Machine::new(machine.definition, &[]).restore(&mut machine.pages()).unwrap();
+        assert!(restored.pages().eq(machine.pages()));
+    }
+}
+
+#[test]
+fn a_state_that_nests_too_deeply_is_reported_without_a_crash() {
+    for machine in [links(200_000), chain(200_000)] {
+        machine.clone().measure();
+        let problem = machine.unreadable().unwrap();
+        assert!(
+            problem.ends_with("it nests too deeply") || problem.ends_with("depth limit exceeded"),
+            "{problem}"
+        );
+    }
+}
+
+#[test]
+fn each_kind_of_state_that_serde_writes_but_cant_read_is_reported() {
+    macro_rules! types {
+        ($($item:item)*) => { $(#[derive(Clone, Default, Serialize, Deserialize)] $item)* };
+    }
+    fn refuse<S: serde::Serializer>((): &(), _: S) -> Result<S::Ok, S::Error> {
+        Err(serde::ser::Error::custom("poisoned"))
+    }
+    fn panic<'de, D: serde::Deserializer<'de>>(_: D) -> Result<(), D::Error> {
+        panic!("this panic is part of the test")
+    }
+    types! {
+        struct Wide { id: u128 }
+        struct Flat { #[serde(flatten)] wide: Wide }
+        #[serde(tag = "type")] enum Tagged { #[default] Empty, Wide(Wide) }
+        #[serde(untagged)] enum Untagged { #[default] Empty, Wide(i128) }
+        struct Omitted { #[serde(skip_serializing_if = "Vec::is_empty")] jobs: Vec<u8> }
+        struct Ignored { #[serde(skip_deserializing)] cache: u8 }
+        struct Refused { #[serde(serialize_with = "refuse")] field: () }
+        struct Panicking { #[serde(deserialize_with = "panic")] field: () }
+    }
+    for (machine, reason) in [
+        (holding(Flat::default()), "u128 is not supported"),
+        (holding(Tagged::Wide(Wide::default())), "u128 is not supported"),
+        (holding(Untagged::Wide(1)), "did not match any variant"),
+        (holding(Omitted::default()), "missing field `jobs`"),
+        (holding(Ignored::default()), "unknown field `cache`"),
+        (holding(Refused::default()), "can't be serialized: poisoned"),
+        (holding(Panicking::default()), "deserialize panicked"),
+    ] {
+        machine.clone().measure();
+        let problem = machine.unreadable().unwrap_or_default();
+        assert!(problem.contains(reason), "{reason:?} isn't in {problem:?}");
+        assert_eq!(machine.check_pages(), Err(problem));
+    }
+}

@@ -41,7 +41,14 @@ impl<A: App> Audited<A> {
         let effect = step.run(&mut self.app);
         let reply = effect.as_ref().map(|effect| effect.reply.clone()).unwrap_or_default();
         AUDIT.with_borrow_mut(|audit| {
-            if let Err(violation) = effect.and_then(|effect| audit.add(self.steps, id, step, effect)) {
+            let checked = effect.and_then(|effect| {
+                // The other replicas are compared with the first one.
+                if audit.steps.len() == self.steps {
+                    step.check_readable::<A>(&effect)?;
+                }
+                audit.add(self.steps, id, step, effect)
+            });
+            if let Err(violation) = checked {
                 audit.violation.get_or_insert(violation);
             }
         });

@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use scripted::prng::Prng;
+use service::internal::on_large_stack;
 use service::{App, Client, Outcome};
 use tokio::time::{sleep, timeout};
 
@@ -77,6 +78,10 @@ impl<A: App> ServiceCheck<A> {
     /// # Errors
     /// The first violation.
     pub fn run(&self) -> Result<ServiceReport, Violation> {
+        on_large_stack(|| self.run_seeds())
+    }
+
+    fn run_seeds(&self) -> Result<ServiceReport, Violation> {
         let only = std::env::var(SEED_VARIABLE).ok().and_then(|text| text.parse().ok());
         let seeds = self.seeds.clone().take_while(|_| only.is_none()).chain(only);
         let mut report = ServiceReport::default();

@@ -3,15 +3,22 @@
 use std::time::Duration;
 
 use rmpv::Value;
+use rmpv::decode::read_value_with_max_depth;
 use serde::Serialize;
 use service::App;
-use service::internal::{guarded, load, save};
+use service::internal::{from_json, guarded, load, save};
 
 /// Maximum number of characters of a value in a message.
 const SHOWN_CHARS_MAX: usize = 300;
 /// The usual causes of a difference between two runs.
 pub(super) const CAUSES: &str =
     "look for clocks, random numbers, global variables, and the order of a HashMap or HashSet";
+/// The usual causes of a state that is written, but can't be read.
+const STATE_CAUSES: &str = "look for a u128 or i128 inside flatten, tag or untagged, for fields that serde skips in \
+    one direction only, and for very deep nesting";
+/// The same for a command or reply.
+const JSON_CAUSES: &str = "look for a u128 or i128 inside flatten, tag or untagged, for floats that aren't finite, \
+    and for more than 127 levels of nesting";
 
 /// A call of a function that changes the state.
 pub(super) enum Step {
@@ -44,16 +51,34 @@ impl Step {
             match self {
                 Step::Upgrade(version) => app.upgrade(*version),
                 Step::Tick(now) => app.tick(*now),
-                Step::Apply(command) => {
-                    return serde_json::to_string(&app.apply(serde_json::from_str(command)?));
-                }
+                Step::Apply(command) => return apply(app, command),
             }
             Ok(String::new())
         })?;
-        let reply =
-            reply.map_err(|error| format!("JSON can't carry the command {input} or its reply: {error}"))?;
-        Ok(Effect { reply, state: encode(app)? })
+        Ok(Effect {
+            reply: reply.map_err(|problem| format!("the command {input} {problem}"))?,
+            state: encode(app)?,
+        })
     }
+
+    /// Checks that a node could restart from the state after this step.
+    pub(super) fn check_readable<A: App>(&self, effect: &Effect) -> Result<(), String> {
+        let (function, input) = self.describe();
+        decode::<A>(&effect.state)
+            .map(drop)
+            .map_err(|problem| format!("after {function} of {input}, {problem}"))
+    }
+}
+
+/// Passes a command and its reply through JSON, as a node and a client do.
+fn apply<A: App>(app: &mut A, command: &str) -> Result<String, String> {
+    let command = from_json(command.as_bytes())
+        .map_err(|reason| format!("is written, but can't be read: {reason}; {JSON_CAUSES}"))?;
+    let reply = serde_json::to_string(&app.apply(command))
+        .map_err(|error| format!("has a reply that can't be written as JSON: {error}"))?;
+    serde_json::from_str::<A::Reply>(&reply)
+        .map_err(|error| format!("has a reply that is written, but can't be read: {error}; {JSON_CAUSES}"))?;
+    Ok(reply)
 }
 
 impl Effect {
@@ -91,8 +116,7 @@ pub(super) fn check_checkpoints<A: App>(steps: &[Step], first: &[Effect]) -> Res
     let mut saved = encode(&A::default())?;
     for (step, first) in steps.iter().zip(first) {
         let (function, input) = step.describe();
-        let mut app: A =
-            load(&mut &saved[..], true).map_err(|reason| format!("a saved state can't be read: {reason}"))?;
+        let mut app: A = decode(&saved)?;
         let clone = app.clone();
         let second = step.run(&mut app)?;
         if let Some(difference) = first.difference(&second) {
@@ -106,6 +130,7 @@ pub(super) fn check_checkpoints<A: App>(steps: &[Step], first: &[Effect]) -> Res
                 "{function} of {input} also changed a clone of the state; look for an Arc<Mutex>"
             ));
         }
+        step.check_readable::<A>(&second)?;
         saved = second.state;
     }
     Ok(())
@@ -117,12 +142,20 @@ fn encode(app: &impl Serialize) -> Result<Vec<u8>, String> {
     Ok(bytes)
 }
 
+fn decode<A: App>(mut bytes: &[u8]) -> Result<A, String> {
+    load(&mut bytes, true)
+        .map_err(|reason| format!("the saved state can't be read: {reason}; {STATE_CAUSES}"))
+}
+
 fn state_difference(first: &[u8], second: &[u8]) -> Option<String> {
     if first == second {
         return None;
     }
-    let [first, second] = [first, second]
-        .map(|mut bytes| sorted(rmpv::decode::read_value(&mut bytes).unwrap_or(Value::Nil)).to_string());
+    let [first, second] =
+        [first, second].map(|bytes| match read_value_with_max_depth(&mut &*bytes, usize::MAX) {
+            Ok(value) => sorted(value).to_string(),
+            Err(error) => format!("of {} bytes ({error})", bytes.len()),
+        });
     let equal_chars = first.chars().zip(second.chars()).take_while(|(a, b)| a == b).count();
     let excerpt = |text: &str| {
         shorten(&text.chars().skip(equal_chars.saturating_sub(SHOWN_CHARS_MAX / 2)).collect::<String>())
@@ -144,4 +177,19 @@ fn sorted(value: Value) -> Value {
 
 fn shorten(text: &str) -> String {
     text.chars().take(SHOWN_CHARS_MAX).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use service::internal::on_large_stack;
+
+    use super::*;
+
+    #[test]
+    fn states_are_compared_at_any_depth() {
+        // Arrays of one element, around a number.
+        let nested = |number| [vec![0x91; 10_000], vec![number]].concat();
+        let difference = on_large_stack(|| state_difference(&nested(1), &nested(2))).unwrap();
+        assert!(difference.contains("[1]") && difference.contains("[2]"), "{difference}");
+    }
 }

@@ -8,3 +8,4 @@ mod durability;
 mod ports;
 mod processes;
 mod simulated;
+mod unreadable;

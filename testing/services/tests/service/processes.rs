@@ -15,6 +15,7 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(300);
 pub(crate) fn program(sample: &str) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_sample-service"));
     command.env("SAMPLE", sample).env("COUNTER_TIMEOUT", "300s").env("JOB_QUEUE_TIMEOUT", "300s");
+    command.env("LIST_TIMEOUT", "300s");
     command
 }
 
