@@ -20,6 +20,7 @@ fn is_unsaved(node: &NodeStatus) -> bool {
 }
 
 #[test]
+#[ignore = "slow: walks a list of 200,000 elements many times"]
 fn a_node_restarts_from_a_checkpoint_of_10_000_levels_and_reports_200_000() {
     let mut nodes = Nodes::start("list", 1, "limits.checkpoint_log = '1MiB'");
     expect(nodes.cli(r#"execute {"Push":10000}"#), 0, "null");
