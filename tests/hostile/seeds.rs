@@ -65,7 +65,13 @@ fn frame() -> Vec<u8> {
         Kind::Read(codec::encode(&get).into()),
         Kind::Read(codec::encode(&Query::Txns).into()),
     ];
-    let call = |(id, kind)| v1::Call { id, group: 1 + id as u32 % 2, kind: Some(kind), consistency: 1 };
+    let call = |(id, kind)| v1::Call {
+        id,
+        group: 1 + id as u32 % 2,
+        kind: Some(kind),
+        consistency: 1,
+        lock_token: 0,
+    };
     let traced = vec![v1::TracedCall { id: 1, traceparent: client::TraceParent::sampled(1, 2).to_string() }];
     v1::ClientFrame { calls: (1..).zip(kinds).map(call).collect(), traced }.encode_to_vec()
 }
@@ -326,7 +332,7 @@ fn peers(cluster: &Bytes) -> Vec<Call> {
     let writes = group_calls();
     let many = v1::GroupCalls { group: 1, generation: 1, from: 2, writes, cluster: cluster.clone() };
     let put = v1::call::Kind::Write(request(Op::Put { key: key().to_vec(), value: b"value".to_vec() }));
-    let put = v1::Call { id: 1, group: 1, kind: Some(put), consistency: 0 };
+    let put = v1::Call { id: 1, group: 1, kind: Some(put), consistency: 0, lock_token: 0 };
     let forwarded = v1::ForwardedCall { call: Some(put), generation: 1, from: 2, cluster: cluster.clone() };
     let load = v1::LoadRequest { cluster: cluster.clone(), from: 2, ..Default::default() };
     let transfer =

@@ -72,7 +72,13 @@ impl Streams {
         let call = |_| {
             let id = self.next.fetch_add(1, Ordering::Relaxed);
             self.callers.lock().insert(id, (request.sequence.0, caller.clone()));
-            v1::Call { id, group, kind: Some(v1::call::Kind::Write(bytes.clone())), consistency: 0 }
+            v1::Call {
+                id,
+                group,
+                kind: Some(v1::call::Kind::Write(bytes.clone())),
+                consistency: 0,
+                lock_token: 0,
+            }
         };
         v1::ClientFrame { calls: (0..copies).map(call).collect(), traced: Vec::new() }
     }

@@ -61,7 +61,13 @@ impl Stream {
     }
 
     async fn call(&mut self, id: u64, kind: Kind) -> Answered {
-        let call = v1::Call { id, group: 1, kind: Some(kind), consistency: v1::Consistency::Stale.into() };
+        let call = v1::Call {
+            id,
+            group: 1,
+            kind: Some(kind),
+            consistency: v1::Consistency::Stale.into(),
+            lock_token: 0,
+        };
         self.0.send(v1::ClientFrame { calls: vec![call], traced: Vec::new() }).await.unwrap();
         loop {
             if let Some(answer) = self.1.message().await.unwrap().unwrap().answers.pop() {

@@ -252,3 +252,37 @@ async fn a_full_store_says_that_a_lock_is_held_and_a_candidate_waits_for_room() 
     let (elected, ()) = tokio::join!(client.campaign(b"chief", &value, waiting), make_room);
     assert!(elected.unwrap().is_held());
 }
+
+#[tokio::test]
+async fn a_full_store_keeps_its_locks_reads_watches_and_expiry_and_a_refused_write_has_no_effect() {
+    let cluster = simulated(small).replicas(1).groups(1).start().await.unwrap();
+    let client = cluster.client().await.unwrap();
+    let options = ClaimOptions { ttl: Duration::from_secs(9), wait: Duration::ZERO };
+    let kept = client.lock(b"kept", options).await.unwrap();
+    let removed = client.lock(b"removed", options).await.unwrap();
+    let version = client.put(b"short", b"x").await.unwrap().version;
+    let mut watch = client.watch(prefix("short"), WatchOptions::default()).await.unwrap();
+    let mut written = 0;
+    for value_bytes in [LARGE, 8 * KIB, KIB / 2, 0] {
+        while client.put(&key(written), &vec![7; value_bytes]).await.is_ok() {
+            written += 1;
+        }
+    }
+
+    let error = client.append(b"short", &[7; KIB]).await.unwrap_err();
+    assert!(error.is_state_full() && error.outcome == client::Outcome::NotExecuted, "{error}");
+    let found = client.get(b"short", client::Consistency::Linearizable).await.unwrap().unwrap();
+    assert_eq!((found.value, found.version), (b"x".to_vec(), version));
+    assert!(tokio::time::timeout(options.ttl, kept.at_risk()).await.is_err());
+    client.delete(removed.name()).await.unwrap();
+    tokio::time::timeout(Duration::from_millis(500), removed.lost()).await.unwrap();
+    assert_eq!(kept.release().await, Ok(true));
+    client.expire(b"short", Duration::from_secs(1)).await.unwrap();
+    // A full node keeps no changes, so the watch may report the new state instead.
+    let mut exists = true;
+    while exists {
+        exists = !matches!(watch.next().await.unwrap().kind, WatchKind::Expired | WatchKind::Synced);
+    }
+    sleep(Duration::from_secs(2)).await;
+    assert_eq!(client.get(b"short", client::Consistency::Linearizable).await, Ok(None));
+}

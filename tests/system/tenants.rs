@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use client::{ClaimOptions, Client, ClientOptions, Consistency, Error, Outcome, ScanOptions, Transaction};
+use client::{WatchKind, WatchOptions, WatchedKeys};
 use testcluster::TestCluster;
 use tests::cluster::{assert_virtual_time, connect, lead, on_processes, simulated, until};
 use tests::mirror::Mirror;
@@ -12,7 +13,7 @@ use tests::nodes::{Nodes, Plan, TIMEOUT};
 use tests::work::{self, env_or, runtime};
 use tests::{Demo, kvctl, manual};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::Code;
 use wire::v1::kv_client::KvClient;
 use wire::v1::{GetRequest, PutRequest, Tenant};
@@ -222,6 +223,95 @@ async fn a_tenant_gets_its_rates_wherever_its_keys_are_and_keeps_its_lock() {
     let began = Instant::now();
     assert!(lock.release().await.unwrap());
     assert_virtual_time(&cluster, "a write after the removal", began.elapsed(), 2 * SECOND);
+}
+
+/// Makes the tenant full, and leaves it a debt of a minute for reads and for writes of the keys with the tag `{a}`.
+async fn exhaust(client: &Client) {
+    let large = [0; 240 << 10];
+    client.put(b"shop/{a}large", &large).await.unwrap();
+    set(client, &[Tenant { max_keys: Some(0), read_rate: Some(1), write_rate: Some(1), ..shop() }]).await;
+    client.put(b"shop/{a}large", &large).await.unwrap();
+    client.get(b"shop/{a}large", Consistency::Lease).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_full_and_throttled_tenant_checks_renews_and_releases_its_locks() {
+    let (cluster, client) = start(shop()).await;
+    let options = ClaimOptions { ttl: 9 * SECOND, wait: Duration::ZERO };
+    let holder = connect(&cluster, SECOND).await;
+    let kept = holder.lock(b"shop/{a}kept", options).await.unwrap();
+    let long = ClaimOptions { ttl: 600 * SECOND, ..options };
+    let removed = holder.lock(b"shop/{a}removed", long).await.unwrap();
+    // A node doesn't check such a value for free.
+    let large = holder.campaign(b"shop/{a}leader", &[0; 80 << 10], long).await.unwrap();
+    exhaust(&client).await;
+
+    for lock in [removed, large] {
+        assert_eq!((lock.confirm().await, lock.error()), (Ok(true), None));
+        client.expire(lock.name(), Duration::from_millis(1)).await.unwrap();
+        timeout(SECOND, lock.lost()).await.unwrap();
+    }
+    assert!(timeout(5 * SECOND, kept.at_risk()).await.is_err());
+    assert!(holder.get(kept.name(), Consistency::Linearizable).await.unwrap_err().is_throttled());
+    let like_a_release = kept.guard(Transaction::new().delete(kept.name()));
+    assert!(holder.transact(like_a_release).await.unwrap_err().is_throttled());
+    assert_eq!(kept.release().await, Ok(true));
+}
+
+#[tokio::test]
+async fn the_token_of_a_lock_reads_and_writes_no_data_above_the_rate_at_any_node() {
+    fn marked<T>(message: T, token: u64) -> tonic::Request<T> {
+        let mut request = tonic::Request::new(message);
+        request.metadata_mut().insert(wire::LOCK_TOKEN_KEY, token.into());
+        request
+    }
+    let (cluster, client) = start(shop()).await;
+    let token = client.put(b"shop/{a}small", b"data").await.unwrap().version;
+    exhaust(&client).await;
+    for endpoint in cluster.endpoints() {
+        let mut node = KvClient::new(cluster.access().channel(&endpoint, TIMEOUT).await.unwrap());
+        let get = |key: &'static str| GetRequest { key: key.into(), ..GetRequest::default() };
+        for (token, is_found) in [(token, true), (token + 1, false)] {
+            let response = node.get(marked(get("shop/{a}small"), token)).await.unwrap().into_inner();
+            assert_eq!((response.found, response.value.len()), (is_found, 0));
+        }
+        let put = PutRequest { key: "shop/{a}small".into(), ..PutRequest::default() };
+        let write = node.put(marked(put, token)).await.unwrap_err();
+        let read = node.get(marked(get("shop/{a}large"), token)).await.unwrap_err();
+        for status in [write, read] {
+            assert_eq!(status.metadata().get("synod-code").unwrap(), "THROTTLED");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_full_and_throttled_tenant_counts_once_reads_the_latest_and_sees_changes_and_expiry() {
+    let (cluster, client) = start(shop()).await;
+    client.put(b"shop/{a}count", b"0").await.unwrap();
+    client.put(b"shop/{a}short", b"").await.unwrap();
+    set(&client, &[Tenant { max_keys: Some(0), read_rate: Some(8), write_rate: Some(8), ..shop() }]).await;
+    let mut watch =
+        client.watch(WatchedKeys::Prefix("shop/{a}".into()), WatchOptions::default()).await.unwrap();
+    let count = |client: Client| async move {
+        let sum = client.incr(b"shop/{a}count", 1).await.unwrap();
+        let read = client.get(b"shop/{a}count", Consistency::Linearizable).await.unwrap().unwrap();
+        assert!(read.version >= sum.version, "P7");
+        sum.value
+    };
+    let callers: JoinSet<i64> = (0..24).map(|_| count(client.clone())).collect();
+    until("calls are throttled", || client.contention().throttled > 0).await;
+    let group = client.routing().await.locate(b"shop/{a}").unwrap().group.0;
+    let _crash = cluster.crash(cluster.wait().leader(group).await.unwrap()).await.unwrap();
+    let mut sums = callers.join_all().await;
+    sums.sort_unstable();
+    assert_eq!(sums, Vec::from_iter(1..=24), "P9");
+    for sum in sums {
+        assert_eq!(watch.next().await.unwrap().value, sum.to_string().into_bytes(), "P11");
+    }
+    let began = Instant::now();
+    client.expire(b"shop/{a}short", SECOND).await.unwrap();
+    assert_eq!(watch.next().await.unwrap().kind, WatchKind::Expired);
+    assert!((SECOND..2 * SECOND).contains(&began.elapsed()), "P12: {:?}", began.elapsed());
 }
 
 #[tokio::test]

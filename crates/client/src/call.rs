@@ -9,14 +9,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use kvstore::command::{Op, Reply, ShardId};
 use kvstore::query::{Answer, Query, ShardPage, Ttl};
-use kvstore::txn::{Compare, Condition, Txn};
+use kvstore::txn::Txn;
 use parking_lot::Mutex;
 use paxos::codec;
 use paxos::ids::GroupId;
 use shardmaster::ids::Owner;
 use tokio::time::Instant;
 
-use crate::engine::{Engine, Event, Key, Kind, RequestStamp, Response, Signal, Target, URGENT};
+use crate::engine::{Engine, Event, Key, Kind, LockCall, RequestStamp, Response, Signal, Target};
 use crate::error::{Error, ErrorKind, Outcome};
 use crate::options::Consistency;
 use crate::trace;
@@ -69,11 +69,12 @@ impl<'a, E: FnMut(Option<RequestStamp>) -> Bytes> Calling<'a, E> {
         target: Target,
         kind: Kind,
         cost: usize,
+        lock: Option<Box<LockCall>>,
         encode: E,
     ) -> Result<Calling<'a, E>, Error> {
         let now = Instant::now();
         let (key, event) = shared.with(|engine| {
-            let key = engine.begin(target, kind, cost, now)?;
+            let key = engine.begin(target, kind, cost, lock, now)?;
             if let Some(parent) = trace::current() {
                 engine.trace(key, parent);
             }
@@ -118,7 +119,21 @@ impl<E> Drop for Calling<'_, E> {
 }
 
 /// Executes a write. Refusals become errors, so the reply is never one.
-pub(crate) async fn write(shared: &Shared, shard: ShardId, op: &Op<&[u8]>) -> Result<Reply, Error> {
+pub(crate) fn write(
+    shared: &Shared,
+    shard: ShardId,
+    op: &Op<&[u8]>,
+) -> impl Future<Output = Result<Reply, Error>> {
+    write_for(None, shared, shard, op)
+}
+
+/// Like [`write()`], optionally for a lock.
+pub(crate) async fn write_for(
+    lock: Option<Box<LockCall>>,
+    shared: &Shared,
+    shard: ShardId,
+    op: &Op<&[u8]>,
+) -> Result<Reply, Error> {
     let cost = OVERHEAD_BYTES + op_bytes(op);
     let mut acknowledged = None;
     let encode = move |stamp: Option<RequestStamp>| match stamp {
@@ -130,33 +145,12 @@ pub(crate) async fn write(shared: &Shared, shard: ShardId, op: &Op<&[u8]>) -> Re
         }
         None => Bytes::new(),
     };
-    // The renewal of a lock mustn't wait behind throttled writes.
-    let is_renewal = matches!(op, Op::Txn(txn) if is_renewal(txn));
-    match Calling::begin(
-        shared,
-        Target::Shard(shard),
-        Kind::Write,
-        if is_renewal { URGENT } else { cost },
-        encode,
-    )?
-    .await?
-    {
+    match Calling::begin(shared, Target::Shard(shard), Kind::Write, cost, lock, encode)?.await? {
         Response::Reply(reply) => Ok(reply),
         Response::Found(_) | Response::Refused(_) | Response::Elsewhere | Response::Malformed => {
             Err(Error { outcome: Outcome::Unknown, ..unexpected() })
         }
     }
-}
-
-fn is_renewal(txn: &Txn) -> bool {
-    let is_part = |compare: &Compare| {
-        matches!(compare.condition, Condition::Version(..) | Condition::ThenExpires { .. })
-    };
-    txn.then.is_empty()
-        && txn.otherwise.is_empty()
-        && txn.compares.len() == 2
-        && txn.compares.iter().all(is_part)
-        && !txn.is_read_only()
 }
 
 fn encode_request(stamp: &RequestStamp, shard: ShardId, op: &Op<&[u8]>, cost: usize) -> Vec<u8> {
@@ -173,10 +167,11 @@ fn ask<'a>(
     target: Target,
     query: &Query,
     consistency: Consistency,
+    lock: Option<Box<LockCall>>,
 ) -> Result<impl Future<Output = Result<Response, Error>> + use<'a>, Error> {
     let mut body = Bytes::from(codec::encode(query));
     let cost = body.len();
-    Calling::begin(shared, target, Kind::Read(consistency), cost, move |_| std::mem::take(&mut body))
+    Calling::begin(shared, target, Kind::Read(consistency), cost, lock, move |_| std::mem::take(&mut body))
 }
 
 /// Reads a key. Returns its value and version, or `None` if it is absent.
@@ -185,8 +180,10 @@ pub(crate) async fn get(
     shard: ShardId,
     key: &[u8],
     consistency: Consistency,
+    lock: Option<Box<LockCall>>,
 ) -> Result<Option<(Vec<u8>, u64)>, Error> {
-    let asked = ask(shared, Target::Shard(shard), &Query::Get { shard, key: key.to_vec() }, consistency)?;
+    let asked =
+        ask(shared, Target::Shard(shard), &Query::Get { shard, key: key.to_vec() }, consistency, lock)?;
     match asked.await? {
         Response::Found(Answer::Value(found)) => Ok(found),
         other => Err(misfit(&other)),
@@ -200,7 +197,8 @@ pub(crate) async fn ttl(
     key: &[u8],
     consistency: Consistency,
 ) -> Result<Ttl, Error> {
-    let asked = ask(shared, Target::Shard(shard), &Query::Ttl { shard, key: key.to_vec() }, consistency)?;
+    let asked =
+        ask(shared, Target::Shard(shard), &Query::Ttl { shard, key: key.to_vec() }, consistency, None)?;
     match asked.await? {
         Response::Found(Answer::Ttl(found)) => Ok(found),
         other => Err(misfit(&other)),
@@ -225,7 +223,7 @@ pub(crate) async fn page(
     query: &Query,
     consistency: Consistency,
 ) -> Result<Paged, Error> {
-    match ask(shared, Target::Group(group), query, consistency)?.await? {
+    match ask(shared, Target::Group(group), query, consistency, None)?.await? {
         Response::Found(Answer::Page(pages)) => Ok(Paged::Pages(pages, Vec::new())),
         Response::Found(Answer::PageWithTtls { pages, ttls }) => Ok(Paged::Pages(pages, ttls)),
         Response::Found(Answer::WrongGroup { shard, owner }) => Ok(Paged::Moved(shard, owner)),

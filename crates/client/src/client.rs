@@ -2,6 +2,7 @@
 //! share.
 
 mod claim;
+mod lock_key;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -131,7 +132,7 @@ impl Client {
     /// See [`Error`]. The outcome is always [`Outcome::NotExecuted`], since a read has no effect.
     pub async fn get(&self, key: &[u8], consistency: Consistency) -> Result<Option<Versioned>, Error> {
         let shard = self.shard(key, &[])?;
-        let found = call::get(self.shared(), shard, key, consistency).await?;
+        let found = call::get(self.shared(), shard, key, consistency, None).await?;
         Ok(found.map(|(value, version)| Versioned { value, version }))
     }
 
@@ -321,19 +322,6 @@ impl Client {
     /// The same as [`Client::lock`].
     pub async fn campaign(&self, name: &[u8], value: &[u8], options: ClaimOptions) -> Result<Claim, Error> {
         claim::obtain(self, name, value, options).await
-    }
-
-    /// Sets an absent key that expires after `ttl`.
-    async fn claim_for(&self, key: &[u8], value: &[u8], ttl: Duration) -> Result<Written, Error> {
-        let shard = self.shard(key, value)?;
-        let op = Op::Claim { key, value, ttl_ms: millis(ttl)? };
-        match call::write(self.shared(), shard, &op).await? {
-            Reply::Mismatch { version } => {
-                let message = format!("another client holds the lock, version {version}");
-                Err(Error { kind: ErrorKind::Mismatch { version }, outcome: Outcome::Executed, message })
-            }
-            reply => written(reply),
-        }
     }
 
     /// Runs a task that goes on if its caller no longer waits.

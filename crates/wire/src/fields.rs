@@ -147,6 +147,7 @@ mod tests {
             group: 3,
             kind: Some(v1::call::Kind::Read("query".into())),
             consistency: 1,
+            lock_token: 0,
         };
         let frame = |calls: usize| {
             v1::ClientFrame { calls: vec![call.clone(); calls], traced: Vec::new() }.encode_to_vec()

@@ -46,3 +46,6 @@ pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
 /// Metadata key of the timeline of a mirror, in requests and responses of the `Kv` service.
 pub const TIMELINE_KEY: &str = "synod-timeline";
+
+/// Metadata key with which the holder of a lock marks its calls of the `Kv` service.
+pub const LOCK_TOKEN_KEY: &str = "synod-lock-token";

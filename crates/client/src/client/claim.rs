@@ -6,19 +6,22 @@
 //! It also polls the key, because another client may delete or overwrite it.
 
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use kvstore::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use kvstore::query::WatchedKeys;
+use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Client;
+use super::lock_key::LockKey;
 use crate::backoff;
 use crate::boot_time::BootTime;
 use crate::error::{Error, ErrorKind, Outcome};
-use crate::expiry::{KeyExpiry, Ttl};
+use crate::expiry::Ttl;
 use crate::options::Consistency;
 use crate::transaction::Transaction;
 use crate::watch::WatchOptions;
@@ -53,36 +56,49 @@ impl Default for ClaimOptions {
 /// does that.
 ///
 /// If another client deletes or overwrites the key, both return as soon as the holder sees the change. It reads the key
-/// at least every 400 ms.
+/// at least every 400 ms. No rate of a tenant delays that, nor a renewal or the release.
 ///
 /// A dropped claim is no longer renewed, and ends when its time to live is over. [`Claim::release`] ends it at once.
 pub struct Claim {
-    client: Client,
-    name: Vec<u8>,
-    token: u64,
-    ttl: Duration,
-    /// The time at which the last answered renewal was first sent. `None` if the claim is lost.
-    renewed: watch::Sender<Option<BootTime>>,
+    held: Arc<Held>,
     renewing: JoinSet<()>,
 }
 
+/// The state that a claim shares with its tasks.
+struct Held {
+    key: LockKey,
+    token: u64,
+    /// The time at which the last answered renewal was first sent. `None` if the claim is lost.
+    renewed: watch::Sender<Option<BootTime>>,
+    /// The errors of the last renewal and of the last check, if they failed.
+    renewal_error: Mutex<Option<Error>>,
+    check_error: Mutex<Option<Error>>,
+}
+
 impl Claim {
-    fn new(client: Client, name: Vec<u8>, token: u64, ttl: Duration, since: BootTime) -> Claim {
+    fn new(key: LockKey, token: u64, since: BootTime) -> Claim {
         let renewed = watch::Sender::new(Some(since));
+        let held = Arc::new(Held {
+            key,
+            token,
+            renewed,
+            renewal_error: Mutex::default(),
+            check_error: Mutex::default(),
+        });
         let mut renewing = JoinSet::new();
-        renewing.spawn(renew(client.clone(), name.clone(), token, ttl, renewed.clone()));
-        renewing.spawn(notice_removal(client.clone(), name.clone(), token, renewed.clone()));
-        Claim { client, name, token, ttl, renewed, renewing }
+        renewing.spawn(renew(held.clone()));
+        renewing.spawn(notice_removal(held.clone()));
+        Claim { held, renewing }
     }
 
     /// The key of the lock or election.
     pub fn name(&self) -> &[u8] {
-        &self.name
+        &self.held.key.name
     }
 
     /// The fencing token. Each later holder has a higher one. It is the version of the key.
     pub fn token(&self) -> u64 {
-        self.token
+        self.held.token
     }
 
     /// Whether no other client can be the holder yet. Once this is `false`, it stays `false`.
@@ -92,9 +108,17 @@ impl Claim {
 
     /// The time until the claim is [lost](Claim::lost), unless it is renewed before.
     pub fn time_left(&self) -> Duration {
-        self.renewed
+        self.held
+            .renewed
             .borrow()
-            .map_or(Duration::ZERO, |since| lost_after(self.ttl).saturating_sub(since.elapsed()))
+            .map_or(Duration::ZERO, |since| lost_after(self.held.key.ttl).saturating_sub(since.elapsed()))
+    }
+
+    /// The error of the last renewal or the last check of the key, until the next one succeeds. Meanwhile the holder may
+    /// not notice that another client has removed the key.
+    pub fn error(&self) -> Option<Error> {
+        let renewal_error = self.held.renewal_error.lock().clone();
+        renewal_error.or_else(|| self.held.check_error.lock().clone())
     }
 
     /// Asks the cluster whether this program still is the holder. After a pause, [`Claim::is_held`] doesn't know yet
@@ -103,8 +127,8 @@ impl Claim {
     /// # Errors
     /// The same as [`Client::get`].
     pub async fn confirm(&self) -> Result<bool, Error> {
-        if !is_current(&self.client, &self.name, self.token).await? {
-            self.renewed.send_replace(None);
+        if !self.held.key.check(self.token()).await? {
+            self.held.renewed.send_replace(None);
         }
         Ok(self.is_held())
     }
@@ -112,13 +136,13 @@ impl Claim {
     /// Waits until half of the time to live has passed without a renewal, or until the claim is lost. The holder should
     /// then finish its work, and has a quarter of the time to live for it.
     pub async fn at_risk(&self) {
-        self.unrenewed_for(self.ttl / 2).await;
+        self.unrenewed_for(self.held.key.ttl / 2).await;
     }
 
     /// Waits until the claim is lost: three quarters of the time to live have passed without a renewal, or another client
     /// is the holder. The holder must have stopped by now.
     pub async fn lost(&self) {
-        self.unrenewed_for(lost_after(self.ttl)).await;
+        self.unrenewed_for(lost_after(self.held.key.ttl)).await;
     }
 
     /// Adds the condition that this program still is the holder. The cluster checks it together with the operations,
@@ -135,7 +159,7 @@ impl Claim {
     /// ```
     #[must_use]
     pub fn guard(&self, transaction: Transaction) -> Transaction {
-        transaction.when_version(&self.name, self.token)
+        transaction.when_version(self.name(), self.token())
     }
 
     /// Releases the lock, or resigns. Returns `false` if the claim was lost before.
@@ -144,13 +168,12 @@ impl Claim {
     /// See [`Error`]. The claim isn't renewed any more, so it ends by itself if it still exists.
     pub async fn release(mut self) -> Result<bool, Error> {
         self.renewing.abort_all();
-        let free = self.guard(Transaction::new().delete(&self.name));
-        Ok(self.client.transact(free).await?.held)
+        self.held.key.release(self.token()).await
     }
 
     /// Waits until the last renewal is older than `age`, or until the claim is lost.
     async fn unrenewed_for(&self, age: Duration) {
-        let mut renewed = self.renewed.subscribe();
+        let mut renewed = self.held.renewed.subscribe();
         loop {
             let Some(since) = *renewed.borrow_and_update() else { return };
             tokio::select! {
@@ -164,8 +187,8 @@ impl Claim {
 
 impl fmt::Debug for Claim {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name = self.name.escape_ascii().to_string();
-        f.debug_struct("Claim").field("name", &name).field("token", &self.token).finish_non_exhaustive()
+        let name = self.name().escape_ascii().to_string();
+        f.debug_struct("Claim").field("name", &name).field("token", &self.token()).finish_non_exhaustive()
     }
 }
 
@@ -186,7 +209,7 @@ pub(super) async fn obtain(
             Ok(claim) => return Ok(claim),
             Err(error) => error,
         };
-        // A request within the limits is too large only while a node has no memory left.
+        // A request within the limits is too large only while a node has no memory left, or the tenant is full.
         let is_full = error.kind == ErrorKind::TooLarge
             && name.len() <= KEY_BYTES_MAX
             && value.len() <= VALUE_BYTES_MAX;
@@ -233,11 +256,12 @@ async fn attempt(client: &Client, name: &[u8], value: &[u8], ttl: Duration) -> R
 
 async fn take(client: Client, name: Vec<u8>, value: &[u8], ttl: Duration) -> Result<Claim, Error> {
     let mut since = BootTime::now();
-    let token = client.claim_for(&name, value, ttl).await?.version;
+    let key = LockKey::new(client, name, ttl)?;
+    let token = key.take(value).await?;
     // The answer may have taken longer than the claim lives. So the holder begins with a fresh one.
     while since.elapsed() > ttl / 4 {
         let sent = BootTime::now();
-        if !extend(&client, &name, token, ttl).await? {
+        if !key.renew(token).await? {
             let message = "the lock ended before the answer arrived".to_string();
             return Err(Error {
                 kind: ErrorKind::Mismatch { version: 0 },
@@ -247,7 +271,7 @@ async fn take(client: Client, name: Vec<u8>, value: &[u8], ttl: Duration) -> Res
         }
         since = sent;
     }
-    Ok(Claim::new(client, name, token, ttl, since))
+    Ok(Claim::new(key, token, since))
 }
 
 /// Waits until the key seems to be free. It is polled only as long as no node accepts a watch.
@@ -282,49 +306,39 @@ async fn poll_until(client: &Client, name: &[u8], is_awaited: fn(Ttl) -> bool) -
 }
 
 /// Marks a claim as lost when its key is deleted or overwritten.
-async fn notice_removal(client: Client, name: Vec<u8>, token: u64, renewed: watch::Sender<Option<BootTime>>) {
-    let mut seen = renewed.subscribe();
+async fn notice_removal(held: Arc<Held>) {
+    let mut seen = held.renewed.subscribe();
     tokio::select! {
         biased;
         _ = seen.wait_for(Option::is_none) => return,
-        () = poll_until_removed(&client, &name, token) => {}
+        () = poll_until_removed(&held) => {}
     }
-    renewed.send_replace(None);
+    held.renewed.send_replace(None);
 }
 
-/// Waits until the key has another version than `token`. A watch would make the shard keep the changes of all its keys,
+/// Waits until the key has another version than the token. A watch would make the shard keep the changes of all its keys,
 /// which slows down writes, and counts as data while a node of release 0.2.0 is in the cluster.
-async fn poll_until_removed(client: &Client, name: &[u8], token: u64) {
+async fn poll_until_removed(held: &Held) {
     loop {
-        sleep(client.pause(backoff::HELD)).await;
-        if is_current(client, name, token).await == Ok(false) {
+        sleep(held.key.client.pause(backoff::HELD)).await;
+        let is_current = held.key.check(held.token).await;
+        if is_current == Ok(false) {
             return;
         }
-    }
-}
-
-/// Whether the key still has the version `token`. A cluster that has replaced this client's doesn't know the claim.
-async fn is_current(client: &Client, name: &[u8], token: u64) -> Result<bool, Error> {
-    match client.get(name, Consistency::Linearizable).await {
-        Ok(found) => Ok(found.is_some_and(|found| found.version == token)),
-        Err(error) if error.is_another_cluster() => Ok(false),
-        Err(error) => Err(error),
+        *held.check_error.lock() = is_current.err();
     }
 }
 
 /// Renews a claim until it is lost.
-async fn renew(
-    client: Client,
-    name: Vec<u8>,
-    token: u64,
-    ttl: Duration,
-    renewed: watch::Sender<Option<BootTime>>,
-) {
+async fn renew(held: Arc<Held>) {
+    let Held { key, token, renewed, renewal_error, .. } = &*held;
+    let ttl = key.ttl;
     loop {
         let Some(since) = *renewed.borrow() else { return };
         since.reaches_age(ttl / 4).await;
         let sent = BootTime::now();
-        let answer = extend(&client, &name, token, ttl).await;
+        let answer = key.renew(*token).await;
+        *renewal_error.lock() = answer.clone().err();
         // After that time, the holder has been told that the claim is lost.
         let is_late = since.elapsed() >= lost_after(ttl);
         match answer {
@@ -336,12 +350,6 @@ async fn renew(
             }
         }
     }
-}
-
-/// Lets the key live for `ttl` from now on. Returns `false` if the claim is over.
-async fn extend(client: &Client, name: &[u8], token: u64, ttl: Duration) -> Result<bool, Error> {
-    let still_held = Transaction::new().when_version(name, token);
-    Ok(client.transact_with([], [KeyExpiry::new(name, Some(ttl))], still_held).await?.held)
 }
 
 /// The age of the last renewal at which the holder must have stopped.

@@ -566,7 +566,7 @@ impl Cluster {
     }
 
     /// Returns the next frame of a stream. `more_to_come` means that callers are about to submit more calls.
-    /// `send` returns a queued call with its id, unless it isn't queued at this link any more.
+    /// `send` returns a queued call with its id and its lock's token, unless it isn't queued at this link any more.
     pub(super) fn take(
         &mut self,
         id: LinkId,
@@ -574,7 +574,7 @@ impl Cluster {
         more_to_come: bool,
         now: Instant,
         context: &mut Context<'_>,
-        mut send: impl FnMut(Key) -> Option<(u64, GroupIndex, Consistency, v1::call::Kind)>,
+        mut send: impl FnMut(Key) -> Option<(u64, GroupIndex, Consistency, v1::call::Kind, u64)>,
     ) -> NextFrame {
         let link = &mut self.links[id.0];
         if link.epoch != epoch {
@@ -595,10 +595,10 @@ impl Cluster {
         let mut bytes = 0;
         while bytes < FRAME_BYTES && calls.len() < FRAME_CALLS {
             let Some(item) = link.outbox.pop_front() else { break };
-            let (id, group, consistency, kind) = match item {
+            let (id, group, consistency, kind, lock_token) = match item {
                 Item::Probe(group) => {
                     let Some(kind) = probe(&self.router, group) else { continue };
-                    (PROBE_BIT | group.0 as u64, group, Consistency::Linearizable, kind)
+                    (PROBE_BIT | group.0 as u64, group, Consistency::Linearizable, kind, 0)
                 }
                 Item::Call(key) => {
                     let Some(call) = send(key) else { continue };
@@ -609,7 +609,13 @@ impl Cluster {
             let (v1::call::Kind::Write(body) | v1::call::Kind::Read(body)) = &kind;
             bytes += body.len() + 16;
             let group = self.router.group(group).id.0;
-            calls.push(v1::Call { id, group, consistency: on_wire(consistency).into(), kind: Some(kind) });
+            calls.push(v1::Call {
+                id,
+                group,
+                consistency: on_wire(consistency).into(),
+                kind: Some(kind),
+                lock_token,
+            });
         }
         NextFrame::Frame(v1::ClientFrame { calls, traced: Vec::new() })
     }

@@ -50,8 +50,6 @@ use timers::{Due, Retries, Setback, TickRate, Ticker};
 
 /// Maximum number of consecutive redirects that are followed without a pause.
 const REDIRECTS: u32 = 4;
-/// The cost of a small call that bypasses the limits on calls in flight.
-pub(crate) const URGENT: usize = 0;
 
 /// The destination of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,6 +67,16 @@ pub(crate) enum Kind {
     Write,
     /// A query.
     Read(Consistency),
+}
+
+/// What a call for a lock or an election has in addition.
+#[derive(Debug)]
+pub(crate) struct LockCall {
+    /// The token of the holder, or 0 for the call that takes the lock. No limit of this client and no rate of a tenant
+    /// delays the calls of a holder (P13).
+    pub(crate) token: u64,
+    /// For a write: the lock's own session, and the sequence number in it.
+    pub(crate) write: Option<(ClientId, Sequence)>,
 }
 
 /// The answer to one attempt.
@@ -173,6 +181,7 @@ struct Call {
     /// Rarely needed, so boxed to keep this struct small.
     retries: Option<Box<Retries>>,
     trace: Option<Box<TraceParent>>,
+    lock: Option<Box<LockCall>>,
 }
 
 /// The resources that a call occupies until it ends.
@@ -185,12 +194,24 @@ struct Share {
 }
 
 impl Call {
-    /// For a write, the shard that keeps the reply.
+    /// For a write in the client's session, the shard that keeps the reply.
     fn home(&self) -> Option<ShardId> {
         match (self.kind, self.target) {
-            (Kind::Write, Target::Shard(shard)) => Some(shard),
-            (Kind::Write, Target::Group(_)) | (Kind::Read(_), _) => None,
+            (Kind::Write, Target::Shard(shard)) if self.lock.is_none() => Some(shard),
+            (Kind::Write | Kind::Read(_), _) => None,
         }
+    }
+
+    fn lock_token(&self) -> u64 {
+        self.lock.as_ref().map_or(0, |lock| lock.token)
+    }
+
+    fn is_of_holder(&self) -> bool {
+        self.lock_token() != 0
+    }
+
+    fn lock_write(&self) -> Option<(ClientId, Sequence)> {
+        self.lock.as_ref()?.write
     }
 
     /// The outcome if the call ends now. A read has no effect.
@@ -263,7 +284,7 @@ impl Engine {
         let cluster = Cluster::new(&options.endpoints, SmallRng::seed_from_u64(random.random()), now);
         Engine {
             options,
-            session: Session::new(session.0, session.1),
+            session: Session::new(session.0, session.1, seed),
             cluster,
             ticker: Ticker::new(now),
             reports: AttemptReports::default(),
@@ -310,6 +331,7 @@ impl Engine {
         target: Target,
         kind: Kind,
         cost: usize,
+        lock: Option<Box<LockCall>>,
         now: Instant,
     ) -> Result<Key, Error> {
         if self.closed {
@@ -330,13 +352,15 @@ impl Engine {
             tried: now,
             retries: None,
             trace: None,
+            lock,
         };
+        let is_urgent = call.is_of_holder();
         let busy = || Error::not_executed(ErrorKind::Busy, "too many operations at once");
         let key = self.calls.insert(call).ok_or_else(busy)?;
         if self.calls.len() == 1 {
             self.ticker.hurry_from(TickRate::Parked, &mut self.wakers);
         }
-        if cost == URGENT {
+        if is_urgent {
             self.waiting.push_front(key)
         } else {
             self.waiting.push_back(key)
@@ -355,7 +379,7 @@ impl Engine {
             let bytes = self.in_flight_bytes + call.cost;
             let fits =
                 self.in_flight < self.options.in_flight_max && bytes <= self.options.in_flight_bytes_max;
-            if self.in_flight > 0 && !fits && call.cost != URGENT {
+            if self.in_flight > 0 && !fits && !call.is_of_holder() {
                 return;
             }
             self.waiting.pop_front();
@@ -419,6 +443,9 @@ impl Engine {
     pub(crate) fn event(&mut self, key: Key) -> Option<Event> {
         let call = self.calls.get_mut(key)?;
         match call.phase {
+            Phase::Granted if let Some(write) = call.lock_write() => {
+                Some(Event::Granted(Some(self.session.lock_ticket(write))))
+            }
             Phase::Granted => {
                 let stamp = |(home, sequence)| self.session.ticket(home, sequence);
                 Some(Event::Granted(call.home().zip(call.sequence).map(stamp)))
@@ -598,14 +625,16 @@ impl Engine {
                 Kind::Read(consistency) => (consistency, v1::call::Kind::Read(body)),
             };
             let number = call.attempts.send(link);
-            if let Some(sequence) = call.sequence {
+            if let Some((client, sequence)) =
+                call.sequence.map(|number| (client, number)).or(call.lock_write())
+            {
                 reports.record(client, sequence, node, number);
                 has_write = true;
             }
             if let Some(parent) = &call.trace {
                 traced.push(v1::TracedCall { id: key.wire(number), traceparent: parent.to_string() });
             }
-            Some((key.wire(number), call.group, consistency, kind))
+            Some((key.wire(number), call.group, consistency, kind, call.lock_token()))
         });
         if has_write && !self.cluster.pair.is_passive() {
             // A retry in a newer timeline would execute the write in both clusters.
@@ -824,6 +853,10 @@ impl Engine {
                 return self.dispatch(key, now);
             }
             Code::Awaiting => Setback::Awaiting,
+            // The holder has another way to check its lock.
+            Code::Busy if refused.retry_after_ms > 0 && call.is_of_holder() && call.kind != Kind::Write => {
+                return self.fail_with(key, Cause::Throttled, &refused.message);
+            }
             Code::Busy if refused.retry_after_ms > 0 => {
                 self.contention.throttled += 1;
                 Setback::Throttled(refused.message, Duration::from_millis(refused.retry_after_ms.into()))

@@ -5,6 +5,9 @@
 //! stuck shard doesn't fill the session tables of the others. An abandoned write counts as answered.
 //! Otherwise `ack_through` could never advance past it.
 //!
+//! A lock has a session of its own, with one write at a time. So its renewals never wait for room in a window, and the
+//! shard knows the session from the write that took the lock.
+//!
 //! [`Attempts`] tells whether a request took effect, over all its attempts. Only a refusal proves that an
 //! attempt wasn't executed. An attempt without an answer may be in a log and be chosen later, so the outcome
 //! of the request stays *unknown* until the session table answers it.
@@ -39,6 +42,8 @@ pub(crate) struct Session {
     pub(crate) is_manual: bool,
     log_time: LogTime,
     shards: Vec<ShardWrites>,
+    /// The id of the newest session for locks.
+    lock_client: ClientId,
 }
 
 /// The writes of one home shard, from the lowest unanswered one on.
@@ -48,12 +53,23 @@ struct ShardWrites {
     writes: VecDeque<(u64, bool)>,
     // Whether the shard keeps replies for this session.
     kept: bool,
+    // Sessions for locks that are free, each with its next sequence number. A shard has room for only so many.
+    idle_lock_sessions: Vec<(ClientId, Sequence)>,
 }
 
 impl Session {
-    /// Creates a session that continues at `next`.
-    pub(crate) fn new(client: ClientId, next: Sequence) -> Session {
-        Session { client, next: next.0.max(1), is_manual: false, log_time: LogTime(0), shards: Vec::new() }
+    /// Creates a session that continues at `next`. The random `seed` makes its sessions for locks differ from those of
+    /// earlier clients with the same id.
+    pub(crate) fn new(client: ClientId, next: Sequence, seed: u64) -> Session {
+        let lock_client = ClientId(client.0 ^ (u128::from(seed) << 64));
+        Session {
+            client,
+            next: next.0.max(1),
+            is_manual: false,
+            log_time: LogTime(0),
+            shards: Vec::new(),
+            lock_client,
+        }
     }
 
     /// The session's id and its next sequence number.
@@ -97,6 +113,24 @@ impl Session {
         let lowest = self.home(shard).writes.front().map_or(sequence.0, |(lowest, _)| *lowest);
         let ack_through = Sequence(lowest - 1);
         RequestStamp { client: self.client, sequence, ack_through, sent_at: self.log_time }
+    }
+
+    /// Lends a session for a lock in this shard. Returns its id and its next sequence number.
+    pub(crate) fn borrow_for_lock(&mut self, shard: ShardId) -> (ClientId, Sequence) {
+        self.home(shard).idle_lock_sessions.pop().unwrap_or_else(|| {
+            self.lock_client.0 = self.lock_client.0.wrapping_add(1);
+            (self.lock_client, Sequence(1))
+        })
+    }
+
+    /// Takes back the session of a lock that has ended.
+    pub(crate) fn return_from_lock(&mut self, shard: ShardId, session: (ClientId, Sequence)) {
+        self.home(shard).idle_lock_sessions.push(session);
+    }
+
+    /// The stamp of a write in the session of a lock.
+    pub(crate) fn lock_ticket(&self, (client, sequence): (ClientId, Sequence)) -> RequestStamp {
+        RequestStamp { client, sequence, ack_through: Sequence(sequence.0 - 1), sent_at: self.log_time }
     }
 
     /// Number of writes that can be opened with this home shard now. The shard limits the number of replies
@@ -208,7 +242,7 @@ mod tests {
     const HOME: ShardId = ShardId(3);
 
     fn session() -> Session {
-        Session::new(ClientId(7), Sequence(1))
+        Session::new(ClientId(7), Sequence(1), 1)
     }
 
     fn write(session: &mut Session, shard: ShardId) -> Option<RequestStamp> {
@@ -240,6 +274,15 @@ mod tests {
         assert_eq!((session.room(HOME), write(&mut session, HOME)), (0, None));
         assert!(session.close(HOME, tickets[0].sequence));
         assert_eq!(session.room(HOME), 2);
+    }
+
+    #[test]
+    fn each_lock_has_its_own_session_and_a_later_lock_continues_it() {
+        let mut session = session();
+        let [one, other] = [(); 2].map(|()| session.borrow_for_lock(HOME).0);
+        assert!(one != other && ![one, other].contains(&session.position().0));
+        session.return_from_lock(HOME, (one, Sequence(5)));
+        assert_eq!(session.borrow_for_lock(HOME), (one, Sequence(5)));
     }
 
     #[test]

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use wire::v1;
 
 use super::{Engine, Kind, LinkId, NextFrame, Path, Target};
-use super::{Event, Refused, Response};
+use super::{Event, LockCall, Refused, Response};
 use crate::error::{Error, ErrorKind};
 use crate::options::{ClientOptions, Consistency};
 use crate::routing::Routing;
@@ -105,7 +105,7 @@ fn attempts_are_recorded_only_for_receivers() {
     led.groups[0].leader = 1;
     engine.learn(&Routing::from_wire(led).unwrap(), now);
     let send = |engine: &mut Engine| {
-        let key = engine.begin(Target::Shard(ShardId(0)), Kind::Write, 1, now).unwrap();
+        let key = engine.begin(Target::Shard(ShardId(0)), Kind::Write, 1, None, now).unwrap();
         engine.submit(key, Bytes::from_static(b"w"), now);
         let mut context = Context::from_waker(Waker::noop());
         let NextFrame::Frame(frame) = engine.take(LinkId(0), 1, now, &mut context) else {
@@ -125,6 +125,21 @@ fn attempts_are_recorded_only_for_receivers() {
     engine.reports.take().unwrap().send();
     send(&mut engine);
     assert!(engine.reports.take().is_none(), "the receiver is gone");
+}
+
+#[test]
+fn a_full_window_and_the_limit_on_calls_in_flight_dont_delay_the_holder_of_a_lock() {
+    let (mut engine, now) = (engine(), Instant::now());
+    let is_granted = |engine: &mut Engine, kind, lock: Option<LockCall>| {
+        let key = engine.begin(Target::Shard(ShardId(0)), kind, 1, lock.map(Box::new), now).unwrap();
+        engine.event(key).is_some()
+    };
+    while is_granted(&mut engine, Kind::Write, None) {}
+    engine.options.in_flight_max = 1;
+    let (read, write) = (Kind::Read(Consistency::Linearizable), Some((ClientId(8), Sequence(1))));
+    assert!(!is_granted(&mut engine, read, None));
+    assert!(is_granted(&mut engine, read, Some(LockCall { token: 5, write: None })));
+    assert!(is_granted(&mut engine, Kind::Write, Some(LockCall { token: 5, write })));
 }
 
 fn error_of_put_with_ttl(engine: &mut Engine, answer: impl FnOnce(u64) -> Vec<(u64, Response)>) -> Error {
@@ -150,7 +165,7 @@ fn error_of(
     let mut led = table(2, ["n1:1", "n2:1", "n3:1"]);
     led.groups[0].leader = 1;
     engine.learn(&Routing::from_wire(led).unwrap(), now);
-    let key = engine.begin(Target::Shard(ShardId(0)), kind, 1, now).unwrap();
+    let key = engine.begin(Target::Shard(ShardId(0)), kind, 1, None, now).unwrap();
     engine.submit(key, body.into(), now);
     let mut context = Context::from_waker(Waker::noop());
     let NextFrame::Frame(frame) = engine.take(LinkId(0), 1, now, &mut context) else { panic!("no frame") };

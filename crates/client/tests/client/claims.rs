@@ -108,6 +108,19 @@ async fn a_renewal_after_an_outage_keeps_the_lock() {
     assert!(held.is_held());
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_holder_learns_that_its_checks_fail_long_before_its_next_renewal() {
+    let fake = Fake::in_memory(1);
+    let client = fake.client().await;
+    let held = client.lock(NAME, ClaimOptions { ttl: seconds(600), ..ONCE }).await.unwrap();
+    fake.elect(0);
+    sleep(client.timeout() + seconds(1)).await;
+    assert_eq!(held.error().map(|error| error.kind), Some(ErrorKind::NoLeader));
+    fake.elect(1);
+    sleep(seconds(1)).await;
+    assert_eq!((held.error(), held.is_held()), (None, true));
+}
+
 /// The lock is counted from the first attempt, since the others are answered from the session table.
 #[tokio::test(start_paused = true)]
 async fn a_lock_whose_answer_comes_late_is_renewed_before_it_is_used() {

@@ -274,6 +274,20 @@ fn without_a_majority_the_command_is_told_to_end_and_then_killed() {
 }
 
 #[test]
+#[ignore = "slow: waits for two timeouts"]
+fn a_failed_check_and_a_failed_release_are_reported() {
+    let cluster = Fake::start(1);
+    let (mut holder, ..) =
+        Holder::start(&cluster, &["lock", "a", "--ttl", "10m", "--timeout", "5s"], "sleep 300");
+    cluster.elect(0);
+    let mut lines = BufReader::new(holder.child.stderr.take().unwrap()).lines().map(Result::unwrap);
+    assert!(lines.any(|line| line.contains("can't be confirmed")));
+    holder.signal(Signal::TERM);
+    assert!(lines.any(|line| line.contains("can't be released")));
+    assert_eq!(holder.end().0, 143);
+}
+
+#[test]
 fn a_leader_that_lost_its_election_stands_again() {
     let cluster = Fake::start(1);
     let (mut leader, pid, token) =

@@ -17,6 +17,7 @@ use wire::v1;
 use crate::stats::calls::Operation;
 use crate::stats::counters::Loads;
 use crate::tenants::cost::Cost;
+use crate::tenants::lock_call::LockCall;
 
 /// Maximum size of an encoded request, in bytes: two values, a key, and the numbers around them. The keys and
 /// values of a transaction together may be as large as one value.
@@ -34,6 +35,14 @@ pub(crate) struct Admitted {
     pub(crate) op: Operation,
     pub(crate) about: TargetShards,
     pub(crate) cost: Cost,
+}
+
+impl Admitted {
+    /// Applies the token with which the holder of a lock has marked the call. 0 stands for none.
+    pub(crate) fn with_lock_token(mut self, token: u64) -> Admitted {
+        self.cost.lock = LockCall::of(&self.call, token);
+        self
+    }
 }
 
 /// The shards that a call reads or writes.
@@ -57,11 +66,12 @@ impl TargetShards {
 /// Validates a call. Whether the group serves the shard is checked later, by the group's state machine.
 pub(crate) fn admit(shards: u16, call: v1::Call) -> Result<Admitted, Rejected> {
     let consistency = consistency(call.consistency)?;
-    match call.kind {
+    let admitted = match call.kind {
         Some(v1::call::Kind::Write(request)) => admit_write(shards, request),
         Some(v1::call::Kind::Read(query)) => admit_read(shards, &query, consistency),
         None => Err(Rejected::Invalid("neither a write nor a read")),
-    }
+    };
+    Ok(admitted?.with_lock_token(call.lock_token))
 }
 
 /// Decodes the consistency of a read.
@@ -260,7 +270,7 @@ mod tests {
 
     fn write(request: &Request) -> Result<Admitted, Rejected> {
         let kind = Some(v1::call::Kind::Write(codec::encode(request).into()));
-        admit(SHARDS, v1::Call { id: 1, group: 1, kind, consistency: 0 })
+        admit(SHARDS, v1::Call { id: 1, group: 1, kind, consistency: 0, lock_token: 0 })
     }
 
     #[test]
@@ -276,7 +286,7 @@ mod tests {
 
     fn read(query: &Query) -> Result<Admitted, Rejected> {
         let kind = Some(v1::call::Kind::Read(codec::encode(query).into()));
-        admit(SHARDS, v1::Call { id: 1, group: 1, kind, consistency: 1 })
+        admit(SHARDS, v1::Call { id: 1, group: 1, kind, consistency: 1, lock_token: 0 })
     }
 
     fn error(result: Result<Admitted, Rejected>) -> Rejected {
@@ -308,10 +318,10 @@ mod tests {
         assert!(matches!(error(write(&request(4, put(1, 1)))), Rejected::Invalid(_)));
         let zero = Request { sequence: Sequence(0), ..request(0, put(1, 1)) };
         assert!(matches!(error(write(&zero)), Rejected::Invalid(_)));
-        let empty = v1::Call { id: 1, group: 1, kind: None, consistency: 0 };
+        let empty = v1::Call { id: 1, group: 1, kind: None, consistency: 0, lock_token: 0 };
         assert!(matches!(error(admit(SHARDS, empty)), Rejected::Invalid(_)));
         let garbage = Some(v1::call::Kind::Write(Bytes::from_static(&[255; 40])));
-        let call = v1::Call { id: 1, group: 1, kind: garbage, consistency: 0 };
+        let call = v1::Call { id: 1, group: 1, kind: garbage, consistency: 0, lock_token: 0 };
         assert!(matches!(error(admit(SHARDS, call)), Rejected::Invalid(_)));
         assert!(matches!(consistency(9), Err(Rejected::Invalid(_))));
     }

@@ -32,6 +32,7 @@ use crate::groups::client::GroupClient;
 use crate::node::context::{NodeContext, cluster_bytes};
 use crate::node::mirror_role::not_primary;
 use crate::stats::spans::CallSpan;
+use crate::tenants::lock_call::LockCall;
 
 /// Maximum duration of a call. An earlier deadline of the caller takes precedence.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -77,6 +78,8 @@ pub(crate) struct CallBudget {
     unsure: bool,
     /// Whether the caller's library sent the same call before, with an unknown outcome.
     sent_before: bool,
+    /// The token with which the holder of a lock has marked the call, or 0.
+    pub(crate) lock_token: u64,
 }
 
 /// The result of a try.
@@ -90,7 +93,7 @@ enum Tried {
 }
 
 impl CallBudget {
-    /// Reads the time limit and the number of earlier tries from the headers of a call.
+    /// Reads the time limit, the number of earlier tries and the token of a lock from the headers of a call.
     pub(crate) fn new(headers: &MetadataMap) -> CallBudget {
         let text = |key| headers.get(key).and_then(|value| value.to_str().ok());
         // The caller should receive the outcome before its own timeout.
@@ -99,6 +102,7 @@ impl CallBudget {
             until: Instant::now() + waits.min(CALL_TIMEOUT),
             unsure: false,
             sent_before: text(ATTEMPTS_KEY).is_some_and(|attempts| attempts != "0"),
+            lock_token: text(wire::LOCK_TOKEN_KEY).and_then(|token| token.parse().ok()).unwrap_or(0),
         }
     }
 
@@ -201,7 +205,7 @@ impl Forwarder {
             let tried = if node == here {
                 self.try_here(group, admitted, budget).await
             } else {
-                self.try_at(node, group, call, time_limit, budget).await
+                self.try_at(node, group, admitted, time_limit, budget).await
             };
             let (refused, answer) = match tried {
                 Tried::Answered(answer) if answer.is_elsewhere() && self.context.mirror_role.is_passive() => {
@@ -303,7 +307,7 @@ impl Forwarder {
         &self,
         node: NodeId,
         group: GroupId,
-        call: &Call<Machine>,
+        admitted: &Admitted,
         time_limit: Duration,
         budget: &CallBudget,
     ) -> Tried {
@@ -311,12 +315,12 @@ impl Forwarder {
         let unreachable = || Tried::Refused(self.context.directory.led_by(node));
         let generation =
             self.context.directory.table().groups.get(&group).map_or(0, |group| group.generation.0);
-        let bytes = match call {
+        let bytes = match &admitted.call {
             Call::Write { request, .. } => request.len() as u64,
             Call::Read { .. } => 0,
         };
         let forwarded = v1::ForwardedCall {
-            call: Some(on_the_wire(call, group)),
+            call: Some(on_the_wire(admitted, group)),
             generation,
             from: self.context.directory.node.0,
             cluster: cluster_bytes(self.context.node.cluster()),
@@ -385,8 +389,8 @@ fn is_new_kind(call: &Call<Machine>) -> bool {
 }
 
 /// Encodes a call in the format of the client protocol.
-fn on_the_wire(call: &Call<Machine>, group: GroupId) -> v1::Call {
-    let (kind, consistency) = match call {
+fn on_the_wire(admitted: &Admitted, group: GroupId) -> v1::Call {
+    let (kind, consistency) = match &admitted.call {
         Call::Write { request, .. } => {
             (v1::call::Kind::Write(request.clone()), v1::Consistency::Linearizable)
         }
@@ -403,7 +407,8 @@ fn on_the_wire(call: &Call<Machine>, group: GroupId) -> v1::Call {
             (v1::call::Kind::Read(query.into()), consistency)
         }
     };
-    v1::Call { id: 0, group: group.0, kind: Some(kind), consistency: consistency.into() }
+    let lock_token = admitted.cost.lock.map_or(0, LockCall::token);
+    v1::Call { id: 0, group: group.0, kind: Some(kind), consistency: consistency.into(), lock_token }
 }
 
 /// Whether another node may be able to answer the call, or this one a little later.

@@ -600,7 +600,7 @@ mod tests {
             op: Op::<Vec<u8>>::Ack,
         };
         let kind = Some(v1::call::Kind::Write(codec::encode(&request).into()));
-        v1::Call { id, group, kind, consistency: 0 }
+        v1::Call { id, group, kind, consistency: 0, lock_token: 0 }
     }
 
     /// Returns the ids and refusal codes of the queued answers. Code 0 stands for an answer that isn't a

@@ -124,7 +124,8 @@ impl Unary {
         let shards = self.context.directory.shards();
         let admitted =
             consistency(consistency_number).and_then(|consistency| admit_query(shards, query, consistency));
-        let admitted = admitted.map_err(|rejected| self.rejected(&rejected))?;
+        let admitted =
+            admitted.map_err(|rejected| self.rejected(&rejected))?.with_lock_token(budget.lock_token);
         admitted.about.count(&self.stats.loads);
         let mut held = None;
         let (answer, held) = loop {
@@ -263,7 +264,8 @@ impl Unary {
     async fn execute(&self, request: &Write, budget: &mut CallBudget) -> Result<Reply, Status> {
         let is_txn = matches!(request.op, Op::Txn(_));
         let admitted = admit_write(self.context.directory.shards(), Bytes::from(codec::encode(request)));
-        let admitted = admitted.map_err(|rejected| self.rejected(&rejected))?;
+        let admitted =
+            admitted.map_err(|rejected| self.rejected(&rejected))?.with_lock_token(budget.lock_token);
         admitted.about.count(&self.stats.loads);
         let began = tokio::time::Instant::now();
         let mut pause = PAUSE_MIN;

@@ -6,6 +6,8 @@ use kvstore::query::{Answer, Query};
 use kvstore::txn::{AnyCondition as _, Txn, TxnOp, TxnResult};
 use runtime::api::{Call, CallResult};
 
+use crate::tenants::lock_call::LockCall;
+
 /// Size of a unit, in bytes.
 const UNIT_BYTES: usize = 4 << 10;
 
@@ -18,6 +20,8 @@ pub(crate) struct Cost {
     pub(super) shard: Option<ShardId>,
     /// The units of all its keys. Acknowledgements and renewals are free, or a bulk load would cost a tenant its locks.
     pub(super) units: u32,
+    /// Set for a call of the holder of a lock.
+    pub(crate) lock: Option<LockCall>,
 }
 
 impl Cost {
@@ -25,15 +29,15 @@ impl Cost {
         let mut units = 0;
         visit_op(&request.op, |_, more| units += more);
         let writes = !matches!(&request.op, Op::Txn(txn) | Op::TxnSince(_, txn) if txn.is_read_only());
-        Cost { writes, shard: Some(request.shard), units }
+        Cost { writes, shard: Some(request.shard), units, lock: None }
     }
 
     pub(crate) fn of_read(shard: Option<ShardId>) -> Cost {
-        Cost { writes: false, shard, units: 1 }
+        Cost { writes: false, shard, units: 1, lock: None }
     }
 
     /// For the calls with which clients look for a leader.
-    pub(crate) const FREE: Cost = Cost { writes: false, shard: None, units: 0 };
+    pub(crate) const FREE: Cost = Cost { writes: false, shard: None, units: 0, lock: None };
 }
 
 /// Passes on each key of a call with its units. The key of a scan is its prefix.

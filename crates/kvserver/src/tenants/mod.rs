@@ -3,6 +3,7 @@
 
 mod bucket;
 pub(crate) mod cost;
+pub(crate) mod lock_call;
 pub(crate) mod messages;
 pub(crate) mod ticket;
 
@@ -33,6 +34,8 @@ const INTERVAL: Duration = Duration::from_millis(50);
 const UNUSED_INTERVAL: Duration = Duration::from_millis(500);
 /// The lane of the keys of no tenant. Messages between groups have lane 0, and tenants those after this one.
 const DEFAULT_LANE: u16 = 1;
+/// Added to a lane for the renewals and releases of locks, so that a tenant's other writes can't crowd them out.
+const LOCK_LANES: u16 = 1 << 15;
 
 /// The rate limiter of a node.
 pub(crate) struct Limiter {
@@ -147,6 +150,11 @@ impl Limiter {
             && let Some(group) = self.groups.lock().get(&group)
         {
             ticket.tenants = group.classify(call);
+            if cost.lock.is_some()
+                && let Call::Write { flags, .. } = call
+            {
+                flags.lane += LOCK_LANES;
+            }
             // A follower only redirects the call, so that the leader charges it.
             if group.leads || matches!(call, Call::Read { consistency: ReadConsistency::Stale, .. }) {
                 ticket.pay()?;

@@ -15,6 +15,7 @@ use crate::stats::counters::count;
 use crate::stats::usage::{SampledKey, TenantCounters, UsageStats};
 use crate::tenants::bucket::Bucket;
 use crate::tenants::cost::{self, Cost};
+use crate::tenants::lock_call::{self, LockCall};
 
 /// An admitted call.
 pub(crate) struct Ticket {
@@ -45,7 +46,11 @@ impl Ticket {
 
     /// Takes the units from the buckets of all tenants, or of none.
     pub(super) fn pay(&mut self) -> Result<(), Box<QuotaRefusal>> {
-        self.check()?;
+        match self.cost.lock {
+            None => self.check()?,
+            Some(LockCall::Write { .. }) => {}
+            Some(LockCall::Check { .. }) => return Ok(()),
+        }
         for (_, bucket, units) in self.buckets() {
             bucket.lock().take(units);
         }
@@ -55,6 +60,11 @@ impl Ticket {
 
     /// Counts the call if it was executed, and refunds it if the cluster wasn't ready for it. Returns the kind of its result.
     pub(crate) fn settle(&self, result: &mut CallResult<Machine>, stats: &UsageStats) -> ResultCode {
+        if let Some(LockCall::Check { token }) = self.cost.lock
+            && lock_call::reduce_check(result, token)
+        {
+            return ResultCode::of_result(result);
+        }
         let further = cost::further_units(result);
         // Many reads may have passed before the first one showed its size.
         if further > 0

@@ -2,6 +2,7 @@
 
 mod list;
 
+use std::convert::Infallible;
 use std::ffi::OsString;
 use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};
@@ -17,7 +18,7 @@ use crate::commands::expiry;
 use crate::commands::values::Key;
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
-use crate::output::{self, json_bytes, message, progress_is_seen, quoted};
+use crate::output::{self, json_bytes, message, message_in_background, progress_is_seen, quoted};
 use crate::shutdown::{self, ShutdownSignals};
 use crate::supervisor::{self, Ended, Job};
 
@@ -29,6 +30,8 @@ const RELEASE_WITHIN: Duration = Duration::from_secs(10);
 const CONNECT_RETRY: Duration = Duration::from_millis(500);
 /// How long `kvctl` waits for the cluster when it has been interrupted or has lost its claim.
 const SETTLE: Duration = Duration::from_secs(1);
+/// Pause between two looks at the errors of a claim.
+const REPORT_EVERY: Duration = Duration::from_millis(200);
 
 pub(crate) const LOCK_HELP: &str = "\
 Examples:
@@ -215,9 +218,14 @@ impl<'a> Holder<'a> {
     /// Runs the command until it ends, until `kvctl` is told to end, or until the claim is at risk. Then releases the
     /// claim.
     async fn work(&mut self, claim: Claim) -> Result<Ended, Failure> {
-        let ended = self.run_job(&claim).await;
+        let context = self.context;
+        let ended = tokio::select! {
+            biased;
+            ended = self.run_job(&claim) => ended,
+            never = report_errors(&claim, context) => match never {},
+        };
         let was_held = claim.is_held() && !ended.as_ref().is_ok_and(|ended| ended.is_lost);
-        let was_gone = release(claim, was_held).await;
+        let was_gone = release(claim, was_held, context).await;
         let mut ended = ended?;
         ended.is_lost = !was_held || was_gone;
         ended.interrupt_caller();
@@ -258,17 +266,50 @@ impl<'a> Holder<'a> {
                 biased;
                 () = claim.lost() => Failure::new(Exit::Failed, "LOCK_LOST", format!("the lock {name} was lost")),
                 () = self.stops.any() => Failure::silent(Exit::Interrupted),
+                never = report_errors(&claim, self.context) => match never {},
             },
         };
         let is_held = claim.is_held();
-        release(claim, is_held).await;
+        release(claim, is_held, self.context).await;
         Err(failure)
     }
 }
 
 /// Releases a claim, and returns whether it was already gone. If the cluster doesn't answer, the claim ends by itself.
-async fn release(claim: Claim, is_held: bool) -> bool {
-    matches!(timeout(if is_held { RELEASE_WITHIN } else { SETTLE }, claim.release()).await, Ok(Ok(false)))
+async fn release(claim: Claim, is_held: bool, context: &Context) -> bool {
+    let name = quoted(claim.name());
+    let why = match timeout(if is_held { RELEASE_WITHIN } else { SETTLE }, claim.release()).await {
+        Ok(Ok(was_held)) => return !was_held,
+        Ok(Err(error)) => error.message,
+        Err(_) => "the cluster didn't answer in time".to_owned(),
+    };
+    if is_held && !context.is_json() {
+        message_in_background(format!(
+            "{name} can't be released, so others may wait until it expires: {why}"
+        ))
+        .await;
+    }
+    false
+}
+
+/// Reports once for each outage that the claim can't be checked or renewed.
+async fn report_errors(claim: &Claim, context: &Context) -> Infallible {
+    let mut is_reported = false;
+    loop {
+        sleep(REPORT_EVERY).await;
+        let error = claim.error();
+        if let Some(error) = &error
+            && !is_reported
+            && !context.is_json()
+        {
+            message_in_background(format!(
+                "{} can't be confirmed: {error}; trying again",
+                quoted(claim.name())
+            ))
+            .await;
+        }
+        is_reported = error.is_some();
+    }
 }
 
 /// The wait for a claim.
