@@ -155,6 +155,29 @@ async fn an_open_stream_doesnt_delay_a_restart() {
 }
 
 #[tokio::test]
+async fn a_request_that_the_grpc_library_refuses_has_a_code_and_an_outcome() {
+    let cluster = builder().replicas(1).start().await.unwrap();
+    let mut node = tonic::client::Grpc::new(channel(&cluster, 1).await);
+    let large = put(&Bytes::from("key"), vec![0; 19 << 20]);
+    // The value takes the place of a number.
+    let misfit = put(&Bytes::from("key"), "value");
+    for (path, request, code, name) in [
+        ("/synod.v1.Kv/Put", large, Code::InvalidArgument, "TOO_LARGE"),
+        ("/synod.v1.Kv/Incr", misfit.clone(), Code::InvalidArgument, "INVALID"),
+        ("/synod.v1.Kv/Unknown", misfit.clone(), Code::Unimplemented, "UNIMPLEMENTED"),
+        ("/unknown.Service/Put", misfit, Code::Unimplemented, "UNIMPLEMENTED"),
+    ] {
+        node.ready().await.unwrap();
+        let codec = wire::codec::PlainCodec::<v1::PutRequest, v1::WriteResponse>::default();
+        let status =
+            node.unary(tonic::Request::new(request), path.parse().unwrap(), codec).await.unwrap_err();
+        let metadata =
+            ["synod-code", "synod-outcome"].map(|key| status.metadata().get(key).unwrap().to_str().unwrap());
+        assert_eq!((status.code(), metadata), (code, [name, "not executed"]), "{path}");
+    }
+}
+
+#[tokio::test]
 async fn a_large_value_is_read_whole_and_a_frame_of_too_many_calls_is_refused() {
     let (cluster, key) = (start().await, key_of(1, 0));
     let value: Bytes = (0..2_000_000_u32).map(|n| (n % 251) as u8).collect::<Vec<_>>().into();

@@ -85,6 +85,11 @@ impl Client {
             }
             Ok(Err(why)) => Err(Error::not_executed(ErrorKind::NotAuthenticated, why)),
             Err(_) => {
+                if let Some(why) = client.shared().with(|engine| {
+                    engine.cluster.rejection().filter(|_| engine.cluster.connected().is_empty())
+                }) {
+                    return Err(Error::not_executed(ErrorKind::NotAuthenticated, why));
+                }
                 let why = client.shared().with(|engine| engine.cluster.why_turned_away().map(str::to_string));
                 let message = why.unwrap_or_else(|| format!("no node answered at {}", endpoints.join(", ")));
                 Err(Error::not_executed(ErrorKind::Unavailable, message))

@@ -295,11 +295,21 @@ impl Watch {
                 Some(Err(_)) | None => Error::not_executed(ErrorKind::Cancelled, "the client was closed"),
             };
             let is_over = self.closed.is_none_or(|since| since.elapsed() >= time_limit);
-            if is_over || error.kind != ErrorKind::Unavailable {
+            let may_pass = match error.kind {
+                ErrorKind::NotAuthenticated => self.has_untried_node(),
+                kind => kind == ErrorKind::Unavailable,
+            };
+            if is_over || !may_pass {
                 self.closed = None;
                 return Err(error);
             }
         }
+    }
+
+    /// Whether a node that accepts this client hasn't had its turn. New credentials reach the nodes one by one.
+    fn has_untried_node(&self) -> bool {
+        let connected = self.connection.shared.with(|engine| engine.cluster.connected());
+        connected.iter().any(|node| !self.tried.contains(node))
     }
 
     /// Begins to open the watch at the next node.

@@ -35,6 +35,7 @@ use super::pair::{Pair, number};
 use super::router::{GroupIndex, Router};
 use super::{Key, Response, Signal};
 use crate::backoff;
+use crate::error::ErrorKind;
 use crate::options::Consistency;
 use crate::routing::Routing;
 use link::Link;
@@ -521,7 +522,7 @@ impl Cluster {
     }
 
     /// The reason why some node has rejected this client's credentials, or the client its certificate.
-    pub(super) fn rejection(&self) -> Option<String> {
+    pub(crate) fn rejection(&self) -> Option<String> {
         self.links.iter().filter(|link| link.is_trusted()).find_map(|link| link.refused.clone())
     }
 
@@ -541,6 +542,18 @@ impl Cluster {
     /// The reason why a node turned the client away for now, if one did.
     pub(crate) fn why_turned_away(&self) -> Option<&str> {
         self.links.iter().filter(|link| link.is_trusted()).find_map(|link| link.busy.as_deref())
+    }
+
+    /// The error of a call for this node, if the node answered the last connection with a refusal.
+    pub(super) fn refusal_by(&self, node: NodeId) -> Option<(ErrorKind, &str)> {
+        self.refusal_at(self.link_to(node)?)
+    }
+
+    /// The same for a link.
+    pub(super) fn refusal_at(&self, link: LinkId) -> Option<(ErrorKind, &str)> {
+        let link = &self.links[link.0];
+        let rejected = link.refused.as_deref().map(|why| (ErrorKind::NotAuthenticated, why));
+        rejected.or(link.busy.as_deref().map(|why| (ErrorKind::Unavailable, why)))
     }
 
     /// An address at which another cluster answers, if no node of this client's cluster does.

@@ -209,6 +209,24 @@ fn a_leader_that_cannot_be_reached_is_not_reported_as_missing() {
 }
 
 #[test]
+fn a_leader_that_refuses_the_client_is_not_reported_as_unreachable() {
+    let reason = || Some("n2:1: the reason".to_string());
+    for (rejected, busy, kind) in
+        [(reason(), None, ErrorKind::NotAuthenticated), (None, reason(), ErrorKind::Unavailable)]
+    {
+        let mut engine = engine();
+        engine.cluster.turned_away(LinkId(1), busy);
+        engine.down(LinkId(1), rejected, Instant::now());
+        let redirect = |id| vec![(id, refusal(v1::Code::NotLeader, Some((NodeId(2), "n2:1".to_string()))))];
+        let error = error_of_put_with_ttl(&mut engine, redirect);
+        assert_eq!(
+            error,
+            Error::not_executed(kind, "n2 leads group 1, but this client can't use it: n2:1: the reason")
+        );
+    }
+}
+
+#[test]
 fn a_scan_that_an_old_node_cannot_decode_stays_invalid_so_that_it_falls_back() {
     let query = Query::ScanTtls { shards: Vec::new(), prefix: Vec::new(), limit: 1 };
     let invalid = |id| vec![(id, refusal(v1::Code::Invalid, None))];

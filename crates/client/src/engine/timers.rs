@@ -214,6 +214,9 @@ pub(super) fn deadline_error(call: &Call, cluster: &Cluster) -> (ErrorKind, Stri
             (ErrorKind::Busy, "this client has too many operations in flight".to_string())
         }
         (Phase::Leaderless, _) => leaderless_error(call.group, cluster),
+        (Phase::Queued(link), _) if let Some((kind, why)) = cluster.refusal_at(*link) => {
+            (kind, why.to_string())
+        }
         (Phase::Queued(link), _) => {
             (ErrorKind::Unavailable, format!("{} can't be reached", cluster.address(*link)))
         }
@@ -238,6 +241,7 @@ pub(super) fn deadline_error(call: &Call, cluster: &Cluster) -> (ErrorKind, Stri
         (_, Setback::Unspecified(message)) if !message.is_empty() => {
             (ErrorKind::Unavailable, message.clone())
         }
+        (_, Setback::Unrouted) if let Some(why) = cluster.rejection() => (ErrorKind::NotAuthenticated, why),
         (_, Setback::Unrouted | Setback::WrongGroup | Setback::Unspecified(_)) => {
             (ErrorKind::Unavailable, "no node that serves the shard could be reached".to_string())
         }
@@ -252,6 +256,12 @@ fn leaderless_error(index: GroupIndex, cluster: &Cluster) -> (ErrorKind, String)
     let (reachable, members) = cluster.responding(index);
     let missing: Vec<String> = cluster.missing(index).iter().map(ToString::to_string).collect();
     if reachable == 0 {
+        if let Some(why) = cluster.rejection() {
+            return (
+                ErrorKind::NotAuthenticated,
+                format!("this client can't use any replica of group {group}: {why}"),
+            );
+        }
         let why = cluster.why_turned_away().map(|why| format!(": {why}")).unwrap_or_default();
         return (ErrorKind::Unavailable, format!("no replica of group {group} can be reached{why}"));
     }
@@ -259,14 +269,19 @@ fn leaderless_error(index: GroupIndex, cluster: &Cluster) -> (ErrorKind, String)
         return (ErrorKind::NoLeader, format!("waiting for the first start of {}", missing.join(", ")));
     }
     if let Some(leader) = cluster.unreachable_leader(index) {
+        if let Some((kind, why)) = cluster.refusal_by(leader) {
+            return (kind, format!("{leader} leads group {group}, but this client can't use it: {why}"));
+        }
         let address = cluster.router.address(leader);
         return (
             ErrorKind::Unavailable,
             format!("{leader} leads group {group}, but can't be reached at {address}"),
         );
     }
+    let refusal = cluster.missing(index).into_iter().find_map(|node| cluster.refusal_by(node));
+    let why = refusal.map(|(_, why)| format!("; {why}")).unwrap_or_default();
     (
         ErrorKind::NoLeader,
-        format!("group {group} has no leader ({reachable} of {members} replicas reachable)"),
+        format!("group {group} has no leader ({reachable} of {members} replicas reachable){why}"),
     )
 }

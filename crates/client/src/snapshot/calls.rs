@@ -164,16 +164,14 @@ impl Calls {
                     }
                 };
             *self.node.lock() = None;
-            if matches!(
-                error.kind,
-                ErrorKind::Invalid
-                    | ErrorKind::TooLarge
-                    | ErrorKind::NotAuthenticated
-                    | ErrorKind::NotAllowed
-            ) {
+            untried = untried.filter(|other| *other != address).collect::<Vec<_>>().into_iter();
+            // New credentials reach the nodes one by one.
+            let is_locked_out = error.kind == ErrorKind::NotAuthenticated && untried.len() == 0;
+            if is_locked_out
+                || matches!(error.kind, ErrorKind::Invalid | ErrorKind::TooLarge | ErrorKind::NotAllowed)
+            {
                 return Err(error);
             }
-            untried = untried.filter(|other| *other != address).collect::<Vec<_>>().into_iter();
             let pause = self.shared.with(|engine| engine.pause(backoff::SNAPSHOT));
             if Instant::now() + pause >= end {
                 return Err(reason.unwrap_or(error));

@@ -22,7 +22,7 @@ use server::lifecycle::Phase;
 use server::ports::access::restricted_caller;
 use server::ports::backlog::BacklogPermit;
 use server::ports::connections::Connection;
-use server::refusal::{Rejected, refusal_of};
+use server::refusal::{Rejected, refusal_of, status_of};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use tonic::{Request, Response, Status, Streaming};
@@ -97,7 +97,7 @@ impl Client for Streams {
     ) -> Result<Response<Outgoing>, Status> {
         let context = &self.groups.context;
         if context.lifecycle.phase() > Phase::Serving {
-            return Err(Status::unavailable("the node is stopping"));
+            return Err(status_of(&refusal_of(&Rejected::Stopping)));
         }
         let hello = hello(context).await?;
         let answers = Arc::new(Answers::new(self.answer_bytes));

@@ -18,7 +18,7 @@ use crate::ports::backlog::keep_room;
 use crate::ports::call_queue::Turn;
 use crate::ports::connections::{Connection, UnderWay};
 use crate::ports::middleware::{GrpcService, ResponseFuture};
-use crate::refusal::{status, status_denied};
+use crate::refusal::{CODE_KEY, status, status_denied, status_invalid};
 
 /// Maximum number of characters in the message of an error. Each may take 12 bytes in a header, and gRPC libraries
 /// accept 8 KiB of headers.
@@ -55,6 +55,8 @@ pub(crate) struct Answering {
     _turn: Option<Turn>,
     /// Whether the response is a stream of answers, each of which may be large.
     is_stream: bool,
+    /// Whether the call is one of the unary service, which gives a code to each of its own errors.
+    is_unary: bool,
 }
 
 impl Future for Answering {
@@ -62,9 +64,37 @@ impl Future for Answering {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let mut response = ready!(self.answer.as_mut().poll(cx))?;
+        name_library_error(&mut response, self.is_unary);
         shorten_error(&mut response);
         Poll::Ready(Ok(keep_room(response, self.connection.take(), self.is_stream)))
     }
+}
+
+/// Gives a code and an outcome to the error with which the gRPC library refuses a request before any service sees it.
+fn name_library_error(response: &mut Response<Body>, is_unary: bool) {
+    let headers = response.headers();
+    let Some(bare) = Status::from_header_map(headers).filter(|_| !headers.contains_key(CODE_KEY)) else {
+        return;
+    };
+    let not_executed = v1::Outcome::NotExecuted;
+    let named = match bare.code() {
+        Code::OutOfRange => {
+            let message = format!("the request exceeds the size limit: {}", bare.message());
+            status(Code::InvalidArgument, &message, "TOO_LARGE", not_executed)
+        }
+        Code::Internal if is_unary => status_invalid(bare.message()),
+        Code::Unimplemented => {
+            let message = Some(bare.message()).filter(|message| !message.is_empty());
+            status(
+                bare.code(),
+                message.unwrap_or("this node doesn't know the call"),
+                "UNIMPLEMENTED",
+                not_executed,
+            )
+        }
+        _ => return,
+    };
+    *response = named.into_http();
 }
 
 /// Cuts off the message of an error if it is too long. It may quote a part of the request.
@@ -99,6 +129,7 @@ impl<U: GrpcService> Service<Request<Body>> for ClientPortService<U> {
         let connection = request.extensions().get::<Arc<Connection>>().cloned();
         let over = connection.as_ref().and_then(|connection| connection.over());
         let is_stream = (self.services.is_stream)(request.uri().path());
+        let is_unary = service_of(request.uri().path()) == U::NAME;
         let (answer, turn) = match over {
             Some(max) => {
                 if let Some(connection) = &connection {
@@ -109,7 +140,7 @@ impl<U: GrpcService> Service<Request<Body>> for ClientPortService<U> {
             None => self.admit(request, connection.as_ref().filter(|_| !is_stream)),
         };
         let under_way = connection.clone().map(UnderWay::new);
-        Answering { answer, _under_way: under_way, _turn: turn, connection, is_stream }
+        Answering { answer, _under_way: under_way, _turn: turn, connection, is_stream, is_unary }
     }
 }
 
