@@ -4,6 +4,7 @@ import json
 import os
 import signal
 import tempfile
+import textwrap
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -77,3 +78,49 @@ def test_malformed_credentials_are_refused_at_once(dead_address: str) -> None:
         Client(dead_address, tls=Tls(os.devnull))
     with pytest.raises(ValueError, match="one line"):
         Client(dead_address, token="two\nlines")
+
+
+def test_pem_files_may_have_a_byte_order_mark_indentation_and_missing_line_breaks(
+    secure: Cluster, tmp_path: Path
+) -> None:
+    ca, cert, key = ((secure.directory / "certs" / name).read_text() for name in ("ca.pem", "shop.pem", "shop.key"))
+    (tmp_path / "ca").write_text("\ufeff" + cert.rstrip() + ca, encoding="utf-8")
+    (tmp_path / "both").write_text("\ufeff" + textwrap.indent(key + cert, "  "), encoding="utf-8", newline="\r\n")
+    tls = Tls(tmp_path / "ca", tmp_path / "both", tmp_path / "both")
+    with Client(secure.endpoints, tls=tls, timeout=TIMEOUT_S) as client:
+        assert client.incr("cart/lenient") == 1
+
+
+def test_a_pem_file_that_cannot_work_is_named_at_once(secure: Cluster, tmp_path: Path) -> None:
+    ca, cert, key, other = (
+        secure.directory / "certs" / name for name in ("ca.pem", "shop.pem", "shop.key", "admin.key")
+    )
+    lines = cert.read_text().splitlines(keepends=True)
+    texts = {
+        "locked": key.read_text().replace("PRIVATE KEY", "ENCRYPTED PRIVATE KEY"),
+        "request": "".join(lines).replace("CERTIFICATE", "CERTIFICATE REQUEST"),
+        "cut": "".join(lines[:-1]),
+        "short": "".join(lines[:2] + lines[3:]),
+    }
+    for name, text in texts.items():
+        (tmp_path / name).write_text(text)
+    for tls, message in [
+        (Tls(ca, key, cert), "shop.key has no CERTIFICATE, only PRIVATE KEY"),
+        (Tls(ca, cert, other), "admin.key doesn't belong to the certificate in"),
+        (Tls(ca, cert, tmp_path / "locked"), "locked has a password"),
+        (Tls(tmp_path / "request"), "request has no CERTIFICATE, only CERTIFICATE REQUEST"),
+        (Tls(tmp_path / "cut"), "cut has a PEM block without an end"),
+        (Tls(tmp_path / "short"), "short is damaged"),
+        (Tls(ca.read_text()), "not their text"),
+    ]:
+        with pytest.raises(ValueError, match=message):
+            Client(secure.endpoints, tls=tls)
+
+
+def test_a_path_stands_for_the_authority(secure: Cluster) -> None:
+    ca = secure.directory / "certs/ca.pem"
+    for path in (ca, str(ca)):
+        with Client(secure.endpoints, tls=path, timeout=TIMEOUT_S) as client:
+            assert not is_admitted(client)
+    with pytest.raises(TypeError, match="tls is a"):
+        Client(secure.endpoints, tls=True)  # type: ignore[arg-type]

@@ -5,11 +5,13 @@ import os
 import signal
 
 import pytest
+from grpc import StatusCode
 from support import TIMEOUT_S, Fault, Relay, program, until
 
 import synod
 from synod import Client
 from synod._clock import now
+from synod.generated import synod_pb2 as pb
 from synod.testing import Cluster
 
 TTL_S = 4000
@@ -84,3 +86,33 @@ def test_a_waiter_gets_the_lock_of_a_vanished_holder(client: Client, shared: Clu
     client.expire(key, 0.2)
     with client.lock(key, ttl=TTL_S, wait=TIMEOUT_S) as lock:
         assert lock.token > abandoned.token
+
+
+def test_a_holder_whose_checks_are_throttled_renews_instead(relay: Relay, client: Client, key: bytes) -> None:
+    with Client(relay.address, timeout=TIMEOUT_S) as holder:
+        lock = holder.lock(key, ttl=TTL_S)
+        relay.broken["Get"] = Fault(code="THROTTLED")
+        client.delete(key)
+        assert lock.wait_lost(TIMEOUT_S)
+
+
+def test_failed_checks_and_releases_are_reported(relay: Relay, key: bytes, caplog: pytest.LogCaptureFixture) -> None:
+    with Client(relay.address, timeout=TIMEOUT_S) as holder:
+        lock = holder.lock(key, ttl=TTL_S)
+        relay.broken["Get"] = relay.broken["Txn"] = Fault(StatusCode.PERMISSION_DENIED, "NOT_ALLOWED")
+        until(lambda: lock.error and lock.error.code == "NOT_ALLOWED")
+        del relay.broken["Get"]
+        until(lambda: lock.error is None)
+        assert lock.release() and lock.error
+    assert f"the check of the lock {key!r} has failed" in caplog.text
+    assert f"the release of the lock {key!r} has failed: NOT_ALLOWED" in caplog.text
+
+
+def test_a_lock_keeps_the_session_that_took_it(relay: Relay, key: bytes) -> None:
+    with Client(relay.address, timeout=TIMEOUT_S) as holder, holder.lock(key, ttl=TTL_S):
+        holder.incr(key + b"count")
+    # Retries repeat the same bytes.
+    take, increment, release = dict.fromkeys(relay.writes)
+    session = pb.CasRequest.FromString(take).session.client
+    assert pb.TxnRequest.FromString(release).session.client == session
+    assert pb.IncrRequest.FromString(increment).session.client != session

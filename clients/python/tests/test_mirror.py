@@ -1,63 +1,25 @@
 """Switchovers and failovers between two clusters."""
 
-import os
-import shutil
-import subprocess
-import tempfile
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
-from pathlib import Path
 
 import pytest
 from grpc import StatusCode
-from support import TIMEOUT_S, Fault, Relay, next_event, run, until
+from mirrors import Mirror, start_mirror
+from support import TIMEOUT_S, Fault, Relay, next_event, until
 
 import synod
 from synod import Client, EventKind, Outcome
-from synod.testing import Cluster
 
-KVMIRROR = Path(shutil.which(os.environ.get("SYNOD_KVCTL") or "kvctl") or "kvctl").with_name("kvmirror")
 # No lock expires during a test.
 TTL_S = 3600
 
 
-@dataclass
-class Mirror:
-    file: Path
-    source: list[str]
-    target: list[str]
-
-    def connect(self) -> Client:
-        """The first endpoints are those of the initial secondary."""
-        return Client(self.target + self.source, timeout=TIMEOUT_S)
-
-    def has_copy(self) -> bool:
-        return subprocess.run([KVMIRROR, "status", self.file, "--max-lag", "10m"], capture_output=True).returncode == 0
-
-    def switch_over(self, to: str) -> None:
-        run(KVMIRROR, "switchover", self.file, "--to", to, "--max-pause", "1m")
-
-
 @pytest.fixture
 def mirror() -> Iterator[Mirror]:
-    size = ("--nodes", "1", "--shards", "4")
-    with (
-        tempfile.TemporaryDirectory() as directory,
-        Cluster(Path(directory, "source"), *size) as source,
-        Cluster(Path(directory, "target"), *size) as target,
-    ):
-        mirror = Mirror(Path(directory, "mirror.toml"), source.endpoints, target.endpoints)
-        mirror.file.write_text(
-            f"timeout = '1m'\n[source]\nendpoints = {mirror.source}\n[target]\nendpoints = {mirror.target}\n"
-        )
-        with subprocess.Popen([KVMIRROR, "run", mirror.file]) as process:
-            try:
-                until(mirror.has_copy)
-                yield mirror
-            finally:
-                process.kill()
+    with start_mirror() as mirror:
+        yield mirror
 
 
 @pytest.mark.slow
@@ -107,7 +69,7 @@ def test_a_failover_ends_old_clients(mirror: Mirror) -> None:
         writer.put("old", "1")
         watch = watcher.watch("quiet")
         lock = holder.lock("lock", ttl=TTL_S)
-        run(KVMIRROR, "failover", mirror.file, "--to", "target", "--accept-loss")
+        mirror.fail_over()
         with pytest.raises(synod.PreconditionError, match="ANOTHER_CLUSTER"):
             next_event(watch)
         assert lock.wait_lost(TIMEOUT_S)

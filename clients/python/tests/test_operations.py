@@ -3,10 +3,11 @@
 import math
 import os
 import pickle
+from datetime import timedelta
 from typing import Any
 
 import pytest
-from support import next_event, until
+from support import TIMEOUT_S, next_event, until
 
 import synod
 from synod import Client, Entry, EventKind, Outcome, Txn
@@ -110,3 +111,41 @@ def test_bad_arguments_write_nothing(client: Client, shared: Cluster, key: bytes
         with pytest.raises(ValueError, match="timeout"):
             Client(shared.endpoints, timeout=seconds)
     assert client.get(key) is None
+
+
+def test_mget_reads_several_keys(client: Client, key: bytes) -> None:
+    client.put(key, "a")
+    assert client.mget([key, key + b"absent", key]) == client.mget(key, key + b"absent", key) == [b"a", None, b"a"]
+    assert (client.mget(key), client.mget([])) == ([b"a"], [])
+
+
+def test_a_scan_ends_at_its_limit(client: Client, key: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("synod._client._PAGE_ENTRIES_MAX", 2)
+    keys = [key + bytes([letter]) for letter in b"abcde"]
+    for name in keys:
+        client.put(name, "")
+    for limit in (0, 1, 3, 9):
+        assert [entry.key for entry in client.scan(key, limit=limit)] == keys[:limit]
+    with pytest.raises(ValueError, match="limit"):
+        list(client.scan(key, limit=-1))
+
+
+def test_every_time_may_be_a_timedelta(shared: Cluster, key: bytes) -> None:
+    day, zero = timedelta(days=1), timedelta(0)
+    with Client(shared.endpoints, timeout=timedelta(seconds=TIMEOUT_S)) as client:
+        client.put(key, "a", ttl=day)
+        assert client.ttl(key) == pytest.approx(86400, abs=600)
+        assert client.cas(key, "a", "b", ttl=day) and client.expire(key, day)
+        with client.lock(key + b"lock", ttl=day, wait=zero) as lock, client.watch(key + b"quiet") as watch:
+            assert (lock.wait_lost(zero), watch.poll(zero)) == (False, None)
+        with pytest.raises(TypeError, match="ttl is a number of seconds or a timedelta, not str"):
+            client.put(key, "a", ttl="10s")  # type: ignore[arg-type]
+
+
+def test_transactions_and_results_can_be_pickled_but_no_client(client: Client, key: bytes) -> None:
+    txn = pickle.loads(pickle.dumps(Txn().when_present(key).otherwise().put(key, "a")))
+    result = client.txn(txn.get(key))
+    assert pickle.loads(pickle.dumps(result)) == result
+    assert (result.held, len(result.results), client.get(key)) == (False, 2, b"a")
+    with pytest.raises(TypeError, match="create a Client in each process"):
+        pickle.dumps(client)

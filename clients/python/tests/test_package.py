@@ -1,5 +1,6 @@
 """Installation, test clusters, and the code in the manual."""
 
+import importlib.metadata
 import re
 import shutil
 import sys
@@ -8,11 +9,17 @@ from pathlib import Path
 import pytest
 from support import PACKAGE, TIMEOUT_S, program, run, until
 
+import synod
 from synod.testing import Cluster
 
 
 def processes_in(directory: Path) -> list[str]:
     return [line for line in run("ps", "-Aww", "-o", "args").splitlines() if str(directory) in line]
+
+
+def test_the_version_is_that_of_the_programs(shared: Cluster) -> None:
+    assert synod.__version__ == importlib.metadata.version("synod-client")
+    assert synod.__version__ in shared.kvctl("--version").split()
 
 
 @pytest.mark.slow
@@ -21,7 +28,7 @@ def test_the_package_installs(source: str, tmp_path: Path, shared: Cluster, key:
     pip, offline = [sys.executable, "-m", "pip"], ["--no-index", "--no-deps", "--no-build-isolation"]
     if source == "wheel":
         run(*pip, "wheel", *offline, "--wheel-dir", tmp_path, PACKAGE)
-        requirement = str(next(tmp_path.glob("synod-*-py3-none-any.whl")))
+        requirement = str(next(tmp_path.glob("synod_client-*-py3-none-any.whl")))
     else:
         shutil.copytree(PACKAGE, tmp_path / "clients/python")
         for command in ("init", "add .", "-c user.name=test -c user.email=test commit --no-gpg-sign -m test"):

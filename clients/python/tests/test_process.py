@@ -1,6 +1,7 @@
 """Signals, forks, exits and environment variables."""
 
 import signal
+import sys
 
 import pytest
 from support import TIMEOUT_S, Fault, Relay, program, until
@@ -59,6 +60,22 @@ def test_a_later_fork_gets_an_error_and_leaves_the_parent_alone(shared: Cluster,
     """
     with program(shared.endpoints, code) as process:
         assert process.communicate(timeout=TIMEOUT_S)[0] == "FORKED False None None\nb'1' True\n"
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+def test_grpc_starts_no_thread_that_could_crash_a_forked_child(
+    shared: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delenv("GRPC_ENABLE_FORK_SUPPORT", raising=False)
+    code = """
+        client.get("k")
+        if not os.fork():
+            print(len(os.listdir("/proc/self/task")), os.environ.get("GRPC_ENABLE_FORK_SUPPORT"))
+            os._exit(0)
+        print(os.wait()[1])
+    """
+    with program(shared.endpoints, code) as process:
+        assert process.communicate(timeout=TIMEOUT_S)[0] == "1 None\n0\n"
 
 
 def test_proxy_variables_are_ignored(

@@ -9,6 +9,7 @@ from support import TIMEOUT_S, Fault, Relay, until
 import synod
 from synod import Client, Outcome
 from synod._clock import now
+from synod._retries import Retries
 from synod.testing import Cluster
 
 
@@ -19,6 +20,7 @@ from synod.testing import Cluster
         pytest.param(Fault(executes=True, hangs=True), marks=pytest.mark.slow),
         Fault(StatusCode.FAILED_PRECONDITION, "SESSION_EXPIRED"),
         Fault(StatusCode.RESOURCE_EXHAUSTED, "BUSY"),
+        Fault(StatusCode.RESOURCE_EXHAUSTED, "DISK_FULL"),
         Fault(StatusCode.ABORTED, "CONFLICT"),
     ],
 )
@@ -54,6 +56,38 @@ def test_a_write_that_reached_no_node_was_not_executed(dead_address: str) -> Non
 def test_a_dead_endpoint_is_skipped(dead_address: str, shared: Cluster, key: bytes) -> None:
     with Client(f"{dead_address}, {shared.endpoints[0]}", timeout=TIMEOUT_S) as client:
         assert client.incr(key) == 1
+
+
+@pytest.mark.parametrize(
+    ("status", "code"),
+    [(StatusCode.UNAUTHENTICATED, "NOT_AUTHENTICATED"), (StatusCode.PERMISSION_DENIED, "NOT_ALLOWED")],
+)
+def test_a_rejection_is_final_only_if_no_endpoint_serves_the_client(
+    relay: Relay,
+    shared: Cluster,
+    dead_address: str,
+    key: bytes,
+    status: StatusCode,
+    code: str,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("synod._calls.ATTEMPT_S", TIMEOUT_S)
+    relay.broken["Incr"] = Fault(status, code)
+    with Client([relay.address, dead_address, *shared.endpoints], timeout=TIMEOUT_S) as client:
+        assert client.incr(key) == 1
+    with (
+        Client([relay.address, dead_address], timeout=TIMEOUT_S) as client,
+        pytest.raises(synod.AccessError, match=code),
+    ):
+        client.incr(key)
+    assert len(relay.writes) == 2
+
+
+def test_a_dead_endpoint_does_not_hide_the_reason_that_a_node_gave() -> None:
+    retries = Retries(endpoint_count=2)
+    for code in ("NO_LEADER", "UNAVAILABLE", "TIMEOUT"):
+        assert retries.choose_pause(synod.UnavailableError(code, ""))
+    assert retries.reason.code == "NO_LEADER"
 
 
 def test_retries_pause_during_an_outage(relay: Relay, key: bytes) -> None:

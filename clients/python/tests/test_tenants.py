@@ -52,7 +52,7 @@ def test_a_full_tenant_fails_at_once(
     assert (raised.value.tenant, raised.value.outcome) == ("full", Outcome.NOT_EXECUTED)
     pauses = skip_pauses(client, monkeypatch)
     with pytest.raises(synod.LimitError):
-        client.lock(key)
+        client.lock(key, wait=0)
     assert pauses == []
 
 
@@ -86,7 +86,7 @@ def test_a_lock_stays_held_in_a_full_and_throttled_tenant(
     set_tenants(shared, pb.Tenant(name="slow", prefix=key, max_keys=0, max_bytes=0, read_rate=1, write_rate=1))
     client.put(key + b"{a}large", large)
     client.get(key + b"{a}large")
-    monkeypatch.setattr(client._caller, "_retries_throttled", False)
+    monkeypatch.setattr(client._caller, "retries_throttled", False)
     for call in (client.get, client.delete):
         with pytest.raises(synod.UnavailableError, match=r"THROTTLED.*outcome: not executed") as raised:
             call(key + b"{a}large")
@@ -95,4 +95,4 @@ def test_a_lock_stays_held_in_a_full_and_throttled_tenant(
         time = now() + step * 0.3 * TTL_S
         monkeypatch.setattr("synod._lock.now", lambda time=time: time)
         until(lambda: lock._renewed == time)  # noqa: B023
-    assert lock.is_held
+    assert lock.release() and lock.error is None

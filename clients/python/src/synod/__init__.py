@@ -14,10 +14,12 @@ from ._errors import (
     UnavailableError,
 )
 from ._lock import Lock
-from ._transport import Tls
+from ._tls import Tls
 from ._txn import Txn, TxnResult
 from ._values import Entry
 from ._watch import Event, EventKind, Watch
+
+__version__ = "0.4.0"
 
 __all__ = [
     "AccessError",

@@ -1,13 +1,16 @@
 """Retries unary calls, and tracks the outcome of a write over all its attempts."""
 
+from contextlib import nullcontext
+from dataclasses import dataclass
 from typing import TypeVar
 
 import grpc
 from google.protobuf.message import Message
 
 from . import _sessions
-from ._clock import backoff, now
-from ._errors import Error, LimitError, Outcome, UnavailableError
+from ._clock import now
+from ._errors import Error, LimitError, Outcome
+from ._retries import Retries
 from ._transport import MESSAGE_BYTES_MAX, Transport
 from .generated import synod_pb2 as pb
 
@@ -15,22 +18,31 @@ from .generated import synod_pb2 as pb
 TIMEOUT_S_MAX = 1800
 # Timeout of the first attempt. It doubles each time that it is exceeded.
 ATTEMPT_S = 2.0
-# Minimum time left for the retry of a throttled call, unless that is over a quarter of the timeout.
+# Minimum time left for the retry of a throttled call, and of any other refused one, unless that is over a quarter of
+# the timeout.
 _THROTTLED_ATTEMPT_S_MIN = 1.0
+_REFUSED_ATTEMPT_S_MIN = 0.05
 
 Response = TypeVar("Response", bound=Message)
 Write = pb.PutRequest | pb.AppendRequest | pb.DeleteRequest | pb.CasRequest | pb.IncrRequest | pb.ExpireRequest
 
 
+@dataclass
 class Caller:
-    """Makes calls of the service `Kv`, each within `timeout` seconds."""
+    """Makes calls of the service `Kv`, each within `timeout` seconds.
 
-    def __init__(self, transport: Transport, timeout: float, *, retries_throttled: bool = True) -> None:
-        if not 0 < timeout <= TIMEOUT_S_MAX:
-            raise ValueError(f"timeout must be above 0 and at most {TIMEOUT_S_MAX} seconds, not {timeout}")
-        self.transport = transport
-        self.timeout = timeout
-        self._retries_throttled = retries_throttled
+    The calls for a lock have their own `session`. Those of its holder carry `lock_token`, so that no rate refuses them.
+    """
+
+    transport: Transport
+    timeout: float
+    session: _sessions.Session | None = None
+    lock_token: int | None = None
+    retries_throttled: bool = True
+
+    def __post_init__(self) -> None:
+        if not 0 < self.timeout <= TIMEOUT_S_MAX:
+            raise ValueError(f"timeout must be above 0 and at most {TIMEOUT_S_MAX} seconds, not {self.timeout}")
 
     def read(self, method: str, request: Message, response: type[Response]) -> Response:
         try:
@@ -40,8 +52,8 @@ class Caller:
             raise
 
     def write(self, method: str, request: Write | pb.TxnRequest, response: type[Response]) -> Response:
-        with _sessions.borrow() as session:
-            request.session.CopyFrom(session)
+        with nullcontext(self.session) if self.session else _sessions.borrow() as session:
+            request.session.CopyFrom(session.begin_write())
             return response.FromString(self._call(method, request.SerializeToString()))
 
     def _call(self, method: str, request: bytes) -> bytes:
@@ -49,36 +61,35 @@ class Caller:
             raise LimitError("TOO_LARGE", f"the request has {len(request)} bytes, but a value may have only 8 MiB")
         deadline = now() + self.timeout
         attempt_s = min(ATTEMPT_S + len(request) / 2e6, self.timeout / 2)
-        pauses = backoff()
+        retries = Retries(self.transport.endpoint_count)
         may_be_executed = False
-        not_primary_message = None
         while True:
             try:
                 return self._attempt(method, request, attempt_s, deadline)
-            except Error as error:
-                # A refusal says nothing about earlier attempts. Only the result of the execution does.
-                may_be_executed |= error.outcome is Outcome.UNKNOWN
-                if may_be_executed and error.outcome is Outcome.NOT_EXECUTED:
-                    error.outcome = Outcome.UNKNOWN
-                is_throttled = error.code == "THROTTLED"
-                if not isinstance(error, UnavailableError) or (is_throttled and not self._retries_throttled):
-                    raise
-                self.transport.closed.wait(min(self.transport.choose_pause(error, pauses), deadline - now()))
-                # An attempt that the deadline cuts off would make the outcome unknown.
-                if is_throttled and deadline - now() < min(_THROTTLED_ATTEMPT_S_MIN, self.timeout / 4):
-                    raise
-                if now() >= deadline:
-                    # A last attempt that had little time must not hide the reason.
-                    if error.code == "TIMEOUT" and not_primary_message:
-                        raise UnavailableError("NOT_PRIMARY", not_primary_message, error.outcome) from None
-                    raise
-                not_primary_message = error.message if error.code == "NOT_PRIMARY" else None
-                if error.code == "TIMEOUT":
-                    attempt_s *= 2
+            except Error as failure:
+                error = failure
+            # A refusal says nothing about earlier attempts. Only the result of the execution does.
+            may_be_executed |= error.outcome is Outcome.UNKNOWN
+            is_throttled = error.code == "THROTTLED"
+            pause = retries.choose_pause(error)
+            if pause is None or (is_throttled and not self.retries_throttled):
+                break
+            self.transport.closed.wait(min(pause, deadline - now()))
+            # An attempt that the deadline cuts off would make the outcome unknown.
+            needed_s = _THROTTLED_ATTEMPT_S_MIN if is_throttled else _REFUSED_ATTEMPT_S_MIN
+            if deadline - now() <= (0 if may_be_executed else min(needed_s, self.timeout / 4)):
+                break
+            if error.code == "TIMEOUT":
+                attempt_s *= 2
+        reason = retries.reason
+        if may_be_executed and reason.outcome is Outcome.NOT_EXECUTED:
+            reason.outcome = Outcome.UNKNOWN
+        raise reason
 
     def _attempt(self, method: str, request: bytes, timeout: float, deadline: float) -> bytes:
+        mark = (("synod-lock-token", str(self.lock_token)),) if self.lock_token else ()
         with self.transport.attempt(min(timeout, deadline - now())) as channel:
             call: grpc.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary(f"/synod.v1.Kv/{method}")
-            response, finished = call.with_call(request, min(timeout, deadline - now()), self.transport.metadata)
+            response, finished = call.with_call(request, min(timeout, deadline - now()), self.transport.metadata + mark)
             self.transport.adopt_timeline(finished)
             return response

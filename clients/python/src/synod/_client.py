@@ -3,29 +3,41 @@
 from __future__ import annotations
 
 import math
+import sys
 from collections.abc import Iterable, Iterator
+from pathlib import Path
 
 from ._calls import Caller
 from ._errors import PreconditionError
 from ._lock import Lock, acquire
-from ._transport import MESSAGE_BYTES_MAX, Tls, Transport
+from ._tls import Tls
+from ._transport import MESSAGE_BYTES_MAX, Transport
 from ._txn import Txn, TxnResult, execute
-from ._values import Data, Entry, encode, to_ms
+from ._values import Data, Entry, Seconds, encode, to_ms, to_seconds
 from ._watch import Watch
 from .generated import synod_pb2 as pb
+
+# Maximum number of entries that a node returns at once.
+_PAGE_ENTRIES_MAX = 1000
 
 
 class Client:
     """A client that threads can share. Reads are linearizable, and a write takes effect at most once.
 
     `endpoints` has the nodes' `HOST:PORT`, as a list or separated by commas. Each call is retried for up to `timeout`,
-    and then raises an `Error`. Times are in seconds, and text is encoded as UTF-8.
+    and then raises an `Error`. A time is a number of seconds or a `timedelta`, and text is encoded as UTF-8. `tls` may
+    be just the path of the authority's PEM file.
     """
 
     def __init__(
-        self, endpoints: str | Iterable[str], *, timeout: float = 10, tls: Tls | None = None, token: str | None = None
+        self,
+        endpoints: str | Iterable[str],
+        *,
+        timeout: Seconds = 10,
+        tls: Tls | str | Path | None = None,
+        token: str | None = None,
     ) -> None:
-        self._caller = Caller(Transport(endpoints, tls, token), timeout)
+        self._caller = Caller(Transport(endpoints, tls, token), to_seconds(timeout, "timeout"))
 
     def get(self, key: Data) -> bytes | None:
         """Returns the value, or `None` if the key is absent."""
@@ -37,7 +49,16 @@ class Client:
         response = self._caller.read("Get", pb.GetRequest(key=encode(key)), pb.GetResponse)
         return Entry(encode(key), response.value, response.version) if response.found else None
 
-    def put(self, key: Data, value: Data, *, ttl: float | None = None) -> int:
+    def mget(self, keys: Data | Iterable[Data], /, *more: Data) -> list[bytes | None]:
+        """Reads up to 128 keys atomically, given as a list or one by one. An absent key has `None` as its value."""
+        txn = Txn()
+        names = [encode(keys), *more] if isinstance(keys, str | bytes | bytearray) else [*keys, *more]
+        for key in names:
+            txn.get(key)
+        results = self.txn(txn).results if names else []
+        return [found.value if isinstance(found, Entry) else None for found in results]
+
+    def put(self, key: Data, value: Data, *, ttl: Seconds | None = None) -> int:
         """Sets a key, and returns its version. Without `ttl`, the key becomes permanent."""
         request = pb.PutRequest(key=encode(key), value=encode(value), ttl_ms=to_ms(ttl))
         return self._caller.write("Put", request, pb.WriteResponse).version
@@ -55,7 +76,7 @@ class Client:
         """Removes a key, and returns whether it existed."""
         return self._caller.write("Delete", pb.DeleteRequest(key=encode(key)), pb.DeleteResponse).existed
 
-    def cas(self, key: Data, expected: Data | None, value: Data, *, ttl: float | None = None) -> bool:
+    def cas(self, key: Data, expected: Data | None, value: Data, *, ttl: Seconds | None = None) -> bool:
         """Sets a key if it has the value `expected`, where `None` means absent. Returns whether it did."""
         if expected is not None and ttl is not None:
             return self.txn(Txn().when_value(key, "==", expected).put(key, value).expire(key, ttl)).held
@@ -69,7 +90,7 @@ class Client:
             return False
         return True
 
-    def expire(self, key: Data, ttl: float | None) -> bool:
+    def expire(self, key: Data, ttl: Seconds | None) -> bool:
         """Lets a key expire after `ttl`, or never if that is `None`. Returns whether the key exists."""
         request = pb.ExpireRequest(key=encode(key), ttl_ms=to_ms(ttl))
         return self._caller.write("Expire", request, pb.ExpireResponse).exists
@@ -85,16 +106,21 @@ class Client:
         """Executes a transaction atomically."""
         return execute(self._caller, txn)
 
-    def scan(self, prefix: Data = "", *, after: Data = "", keys_only: bool = False) -> Iterator[Entry]:
-        """Yields the entries with a prefix in key order. It reads page by page, so the result isn't a snapshot."""
+    def scan(
+        self, prefix: Data = "", *, after: Data = "", keys_only: bool = False, limit: int | None = None
+    ) -> Iterator[Entry]:
+        """Yields the entries with a prefix in key order, at most `limit`. It reads page by page, not a snapshot."""
+        if limit is not None and (not isinstance(limit, int) or limit < 0):
+            raise ValueError(f"limit is a whole number of at least 0, not {limit!r}")
         request = pb.ScanRequest(prefix=encode(prefix), after=encode(after), keys_only=keys_only)
-        while True:
+        left = sys.maxsize if limit is None else limit
+        while left > 0:
+            request.limit = min(left, _PAGE_ENTRIES_MAX)
             page = self._caller.read("Scan", request, pb.ScanResponse)
-            for pair in page.pairs:
+            for pair in page.pairs[:left]:
                 yield Entry(pair.key, pair.value, pair.version)
                 request.after = pair.key
-            if page.done:
-                return
+            left = 0 if page.done else left - len(page.pairs)
 
     def watch(
         self,
@@ -119,12 +145,13 @@ class Client:
             request.prefix = encode(prefix)
         return Watch(self._caller, request)
 
-    def lock(self, name: Data, *, ttl: float = 12, wait: float = math.inf) -> Lock:
+    def lock(self, name: Data, *, ttl: Seconds = 12, wait: Seconds = math.inf) -> Lock:
         """Acquires a lock, and renews it in the background. It isn't reentrant.
 
-        No attempt begins later than `wait`. If the holder vanishes, others have to wait for `ttl`.
+        It waits while another client has it, and while the cluster is unavailable or full. No attempt begins later
+        than `wait`. If the holder vanishes, others have to wait for `ttl`.
         """
-        return acquire(self._caller, encode(name), ttl, wait)
+        return acquire(self._caller, encode(name), to_seconds(ttl, "ttl"), to_seconds(wait, "wait"))
 
     def close(self) -> None:
         """Cancels all calls, and ends all watches. Locks that weren't released are lost, and expire."""

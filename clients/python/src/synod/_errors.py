@@ -85,7 +85,7 @@ _BY_STATUS: dict[grpc.StatusCode, type[Error]] = {
 
 
 def translate(failure: grpc.RpcError, address: str) -> Error:
-    """Returns the error of one attempt. Only an `UnavailableError` is worth a retry."""
+    """Returns the error of one attempt."""
     status = failure.code()
     metadata = {item.key: str(item.value) for item in failure.trailing_metadata() or ()}
     code = metadata.get("synod-code", "TIMEOUT" if status is grpc.StatusCode.DEADLINE_EXCEEDED else status.name)

@@ -6,23 +6,31 @@ later, so the holder gives up before the key expires.
 
 from __future__ import annotations
 
+import logging
 import math
 import os
 import socket
 import threading
+import weakref
 from contextlib import suppress
+from dataclasses import replace
 
+from . import _sessions
 from ._calls import ATTEMPT_S, Caller
 from ._clock import backoff, now
-from ._errors import Error, LockHeldError, LockLostError, Outcome, UnavailableError
+from ._errors import ClosedError, Error, LockHeldError, LockLostError, Outcome, UnavailableError
 from ._txn import Txn, execute
-from ._values import to_ms
+from ._values import Seconds, to_ms, to_seconds
 from .generated import synod_pb2 as pb
 
 # Minimum time to live. Its last quarter covers errors of the clocks.
 TTL_S_MIN = 9
 # Pause between two checks whether another client has removed the key.
-_CHECK_S = 0.4
+_CHECK_S = 0.25
+# The codes of errors that can end while a client waits for a lock, apart from those of an `UnavailableError`.
+_TEMPORARY = ("DISK_FULL", "OLD_RELEASE", "QUOTA_EXCEEDED", "STATE_FULL")
+
+_log = logging.getLogger("synod")
 
 
 class Lock:
@@ -37,6 +45,7 @@ class Lock:
         self._ended = threading.Event()
         self._entered = threading.Lock()
         self._was_held: bool | None = None
+        self._errors: dict[str, Error] = {}
         threading.Thread(target=self._keep, name="synod-lock", daemon=True).start()
 
     @property
@@ -49,9 +58,14 @@ class Lock:
             self._ended.set()
         return not self._ended.is_set()
 
-    def wait_lost(self, timeout: float = math.inf) -> bool:
+    @property
+    def error(self) -> Error | None:
+        """The error of the last check, renewal or release, until the next one succeeds. It is also logged."""
+        return next(iter(self._errors.copy().values()), None)
+
+    def wait_lost(self, timeout: Seconds = math.inf) -> bool:
         """Waits until the lock is lost or released. Returns false if it is still held after `timeout` seconds."""
-        deadline = now() + timeout
+        deadline = now() + to_seconds(timeout, "timeout")
         while self.is_held and now() < deadline:
             self._ended.wait(min(0.1, deadline - now()))
         return not self.is_held
@@ -65,8 +79,11 @@ class Lock:
         if self._was_held is None:
             self._was_held = self.is_held
             self._ended.set()
-            with suppress(Error):
+            try:
                 self._was_held &= execute(self._caller, self.guard().delete(self.name)).held
+                self._errors.clear()
+            except Error as error:
+                self._report("release", error)
         return self._was_held
 
     def __enter__(self) -> Lock:
@@ -79,18 +96,40 @@ class Lock:
             raise LockLostError("LOCK_LOST", f"the lock {self.name!r} was lost before its release", Outcome.UNKNOWN)
 
     def _keep(self) -> None:
-        # Short calls keep a slow check from delaying the renewal. Only checks can be throttled.
-        caller = Caller(self._caller.transport, min(self._ttl / 4, 10), retries_throttled=False)
+        # Short calls keep a slow check from delaying the renewal.
+        caller = replace(self._caller, timeout=min(self._ttl / 4, 10), retries_throttled=False)
         while not self.wait_lost(_CHECK_S):
-            sent = now()
-            with suppress(Error):
-                if sent - self._renewed < self._ttl / 4:
-                    if _read(caller, self.name).version != self.token:
-                        self._ended.set()
-                elif execute(caller, self.guard().expire(self.name, self._ttl)) and self.is_held:
-                    self._renewed = sent
-                else:
+            request = "check" if now() - self._renewed < self._ttl / 4 else "renewal"
+            try:
+                if not (self._check(caller) if request == "check" else self._renew(caller)):
                     self._ended.set()
+                self._errors.pop(request, None)
+            except Error as error:
+                # A release cancels the renewal that is in flight.
+                if self._was_held is None:
+                    self._report(request, error)
+
+    def _check(self, caller: Caller) -> bool:
+        try:
+            return _read(caller, self.name).version == self.token
+        except UnavailableError as error:
+            # Release 0.3.0 throttles checks, and every release throttles large values. None throttles a renewal.
+            if error.code != "THROTTLED":
+                raise
+        return self._renew(caller)
+
+    def _renew(self, caller: Caller) -> bool:
+        sent = now()
+        if not (execute(caller, self.guard().expire(self.name, self._ttl)) and self.is_held):
+            return False
+        self._renewed = sent
+        self._errors.clear()
+        return True
+
+    def _report(self, request: str, error: Error) -> None:
+        if request not in self._errors and not isinstance(error, ClosedError):
+            _log.warning("the %s of the lock %r has failed: %s", request, self.name, error)
+        self._errors[request] = error
 
 
 def acquire(caller: Caller, name: bytes, ttl: float, wait: float) -> Lock:
@@ -100,13 +139,18 @@ def acquire(caller: Caller, name: bytes, ttl: float, wait: float) -> Lock:
     holder = f"process {os.getpid()} on {socket.gethostname()} ({os.urandom(8).hex()})".encode()
     deadline = now() + wait
     pauses = backoff()
+    is_reported = False
     try:
         while True:
             try:
                 return _claim(caller, name, holder, ttl)
-            except (LockHeldError, UnavailableError):
-                if now() >= deadline:
+            except Error as error:
+                is_temporary = isinstance(error, LockHeldError | UnavailableError) or error.code in _TEMPORARY
+                if not is_temporary or now() >= deadline:
                     raise
+                if error.code in _TEMPORARY and not is_reported:
+                    _log.warning("waiting for the lock %r: %s", name, error)
+                    is_reported = True
             caller.transport.closed.wait(min(next(pauses), deadline - now()))
     except (UnavailableError, KeyboardInterrupt, SystemExit):
         # A claim that succeeded unnoticed would block others until it expires.
@@ -117,6 +161,21 @@ def acquire(caller: Caller, name: bytes, ttl: float, wait: float) -> Lock:
 
 
 def _claim(caller: Caller, name: bytes, holder: bytes, ttl: float) -> Lock:
+    # The lock keeps the session that took it, because the shard may have no room for another one later.
+    session = _sessions.take()
+    caller = replace(caller, session=session)
+    try:
+        token, since = _take(caller, name, holder, ttl)
+    except BaseException:
+        _sessions.give_back(session)
+        raise
+    lock = Lock(replace(caller, lock_token=token), name, token, ttl, since)
+    weakref.finalize(lock, _sessions.give_back, session)
+    return lock
+
+
+def _take(caller: Caller, name: bytes, holder: bytes, ttl: float) -> tuple[int, float]:
+    """Returns the token, and the time from which the key lives for `ttl`."""
     taken = LockHeldError("LOCK_HELD", f"another client holds the lock {name!r}")
     found = _read(caller, name)
     token = found.version
@@ -134,9 +193,9 @@ def _claim(caller: Caller, name: bytes, holder: bytes, ttl: float) -> Lock:
     # After a late or lost response, the key may be about to expire.
     while now() - since > ttl / 4:
         since = now()
-        if not execute(caller, Txn().when_version(name, "==", token).expire(name, ttl)):
+        if not execute(replace(caller, lock_token=token), Txn().when_version(name, "==", token).expire(name, ttl)):
             raise taken
-    return Lock(caller, name, token, ttl, since)
+    return token, since
 
 
 def _read(caller: Caller, name: bytes) -> pb.GetResponse:

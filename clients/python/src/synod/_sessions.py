@@ -4,6 +4,7 @@ A session carries one write at a time, so a stuck write delays no other. All cli
 because a shard has room for only 100,000 sessions an hour.
 """
 
+import itertools
 import os
 from collections import deque
 from collections.abc import Iterator
@@ -11,20 +12,41 @@ from contextlib import contextmanager
 
 from .generated import synod_pb2 as pb
 
-# The id and next sequence number of each idle session. A deque's append and pop are atomic.
-_idle: deque[tuple[bytes, int]] = deque()
+
+class Session:
+    """A random id, and the sequence numbers of its writes."""
+
+    def __init__(self) -> None:
+        self._client = os.urandom(16)
+        self._sequences = itertools.count(1)
+
+    def begin_write(self) -> pb.Session:
+        """Uses up a number for all attempts of one write, which acknowledges the earlier writes."""
+        sequence = next(self._sequences)
+        return pb.Session(client=self._client, sequence=sequence, ack_through=sequence - 1)
+
+
+# A deque's append and pop are atomic.
+_idle: deque[Session] = deque()
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_idle.clear)
 
 
-@contextmanager
-def borrow() -> Iterator[pb.Session]:
-    """Lends a session for all attempts of one write. The number is used up even if the write is interrupted."""
+def take() -> Session:
     try:
-        client, sequence = _idle.pop()
+        return _idle.pop()
     except IndexError:
-        client, sequence = os.urandom(16), 1
+        return Session()
+
+
+def give_back(session: Session) -> None:
+    _idle.append(session)
+
+
+@contextmanager
+def borrow() -> Iterator[Session]:
+    session = take()
     try:
-        yield pb.Session(client=client, sequence=sequence, ack_through=sequence - 1)
+        yield session
     finally:
-        _idle.append((client, sequence + 1))
+        give_back(session)

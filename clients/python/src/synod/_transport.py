@@ -5,16 +5,18 @@ import re
 import threading
 import weakref
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
-from dataclasses import dataclass
+from contextlib import contextmanager, nullcontext
 from pathlib import Path
+from typing import NoReturn
 
 import grpc
 
-from ._errors import ClosedError, Error, Outcome, PreconditionError, UnavailableError, translate
+from ._errors import AccessError, ClosedError, Error, Outcome, PreconditionError, UnavailableError, translate
+from ._tls import Tls, read_pems
 
 # Maximum size of a message, as in the nodes. Every valid request and response fits.
 MESSAGE_BYTES_MAX = 18 << 20
+_FORK_VARIABLE = "GRPC_ENABLE_FORK_SUPPORT"
 _TIMELINE_KEY = "synod-timeline"
 _FAILED_OVER = "the mirror has failed over, and may lack writes that this client has seen: create a new client"
 _OPTIONS = [
@@ -27,28 +29,22 @@ _OPTIONS = [
 ]
 
 
-@dataclass(frozen=True)
-class Tls:
-    """Paths of PEM files: the authority (by default gRPC's public ones), and the client's certificate and key."""
-
-    ca: str | Path | None = None
-    cert: str | Path | None = None
-    key: str | Path | None = None
-
-    def __post_init__(self) -> None:
-        if (self.cert is None) != (self.key is None):
-            raise ValueError("a client certificate needs both cert and key")
-
-
 class Transport:
     """Uses one node until it fails, and then the next one. It connects at the first attempt."""
 
     # The process that has started gRPC. A forked child that uses gRPC can crash both itself and its parent.
     _grpc_pid: int | None = None
 
-    def __init__(self, endpoints: str | Iterable[str], tls: Tls | None, token: str | None) -> None:
+    def __init__(self, endpoints: str | Iterable[str], tls: Tls | str | Path | None, token: str | None) -> None:
         self._addresses = _parse(endpoints)
-        self._pems = [_read_pem(path) for path in (tls.ca, tls.key, tls.cert)] if tls else None
+        self.endpoint_count = len(self._addresses)
+        if tls and not isinstance(tls, Tls | str | os.PathLike):
+            raise TypeError(f"tls is a synod.Tls, or the path of the authority's PEM file, not {type(tls).__name__}")
+        if tls == "":
+            raise ValueError("tls is an empty path: is a variable unset?")
+        self._pems = read_pems(tls if isinstance(tls, Tls) else Tls(tls)) if tls else None
+        if not isinstance(token, str | None):
+            raise TypeError(f"token is the text of a token as str, not {type(token).__name__}")
         if token is not None and not re.fullmatch(r"[ -~]+", token.strip()):
             raise ValueError("a token is one line of ASCII text")
         self._authorization = (("authorization", f"Bearer {token.strip()}"),) if token else ()
@@ -62,6 +58,9 @@ class Transport:
         self._current: grpc.Channel | None = None
         # A replaced channel lives until its last call ends.
         self._channels: weakref.WeakSet[grpc.Channel] = weakref.WeakSet()
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError("a client, lock or watch can't be pickled: create a Client in each process")
 
     @property
     def metadata(self) -> tuple[tuple[str, str | bytes], ...]:
@@ -78,14 +77,6 @@ class Transport:
             elif timeline not in (None, self._timeline):
                 self.has_failed_over = True
                 raise PreconditionError("ANOTHER_CLUSTER", _FAILED_OVER, Outcome.UNKNOWN)
-
-    def choose_pause(self, error: Error | None, pauses: Iterator[float]) -> float:
-        """Returns the pause before a retry. In the search for a primary, all endpoints share one pause."""
-        if error and error.retry_after:
-            return error.retry_after
-        if error and error.code == "NOT_PRIMARY":
-            return next(pauses) / len(self._addresses)
-        return next(pauses)
 
     def check_open(self) -> None:
         if self.is_forked():
@@ -126,8 +117,9 @@ class Transport:
             if error.code == "ANOTHER_CLUSTER":
                 self.has_failed_over = True
             with self._mutex:
-                # A tenant's rate is the same through every node.
-                if isinstance(error, UnavailableError) and error.code != "THROTTLED" and turn == self._turn:
+                # A tenant's rate is the same through every node, but new credentials reach the nodes one by one.
+                may_pass_elsewhere = isinstance(error, UnavailableError | AccessError) and error.code != "THROTTLED"
+                if may_pass_elsewhere and turn == self._turn:
                     self._turn += 1
                     self._current = None
             raise error from None
@@ -147,7 +139,7 @@ class Transport:
             channel.close()
 
     def _open(self, address: str) -> grpc.Channel:
-        with self._mutex:
+        with self._mutex, nullcontext() if Transport._grpc_pid else _without_fork_handlers():
             self.check_open()
             Transport._grpc_pid = os.getpid()
             if self._pems:
@@ -159,7 +151,8 @@ class Transport:
 
 
 def _parse(endpoints: str | Iterable[str]) -> list[str]:
-    addresses = [part.strip() for part in (endpoints.split(",") if isinstance(endpoints, str) else endpoints)]
+    parts = endpoints.split(",") if isinstance(endpoints, str) else endpoints
+    addresses = [str(part).strip() for part in parts]
     for address in addresses or [""]:
         match = re.fullmatch(r"(?:[\w.-]+|\[[\w:.%]+\]):(\d+)", address)
         if not match or not 0 < int(match[1]) < 65536:
@@ -167,8 +160,17 @@ def _parse(endpoints: str | Iterable[str]) -> list[str]:
     return addresses
 
 
-def _read_pem(path: str | Path | None) -> bytes | None:
-    pem = None if path is None else Path(path).read_bytes()
-    if pem is not None and b"-----BEGIN " not in pem:
-        raise ValueError(f"{path} isn't a PEM file")
-    return pem
+@contextmanager
+def _without_fork_handlers() -> Iterator[None]:
+    """Keeps gRPC from starting threads in forked children, which can crash them before they make any call.
+
+    gRPC reads the variable when it starts. Other programs that this one runs don't inherit it.
+    """
+    if _FORK_VARIABLE in os.environ:
+        yield
+        return
+    os.environ[_FORK_VARIABLE] = "0"
+    try:
+        yield
+    finally:
+        os.environ.pop(_FORK_VARIABLE, None)

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Literal
+from typing import Any, Literal
 
 from ._calls import Caller
-from ._values import Data, Entry, encode, to_ms
+from ._errors import Error, Outcome
+from ._values import Data, Entry, Seconds, encode, to_ms
 from .generated import synod_pb2 as pb
 
 Relation = Literal["==", "!=", "<", ">"]
@@ -30,6 +31,13 @@ class Txn:
     def __init__(self) -> None:
         self._request = pb.TxnRequest()
         self._is_otherwise = False
+
+    # pickle can't find the generated classes by their names.
+    def __getstate__(self) -> dict[str, Any]:
+        return self.__dict__ | {"_request": self._request.SerializeToString()}
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        self.__dict__ = state | {"_request": pb.TxnRequest.FromString(state["_request"])}
 
     def when_present(self, key: Data) -> Txn:
         """Requires that the key exists."""
@@ -83,7 +91,7 @@ class Txn:
         setattr(copy, "from", encode(source))
         return self._add(pb.TxnOp(copy=copy))
 
-    def expire(self, key: Data, ttl: float | None) -> Txn:
+    def expire(self, key: Data, ttl: Seconds | None) -> Txn:
         """Like `Client.expire`. It runs after all operations of its branch, and has no result."""
         self._request.expiries.add(key=encode(key), ttl_ms=to_ms(ttl), otherwise=self._is_otherwise)
         return self
@@ -101,7 +109,13 @@ def execute(caller: Caller, txn: Txn) -> TxnResult:
     # Each execution has its own session, and threads may share a transaction.
     request = pb.TxnRequest()
     request.CopyFrom(txn._request)
-    response = caller.write("Txn", request, pb.TxnResponse)
+    try:
+        response = caller.write("Txn", request, pb.TxnResponse)
+    except Error as error:
+        only_reads = not request.expiries and all(op.HasField("get") for op in (*request.then, *request.otherwise))
+        if only_reads and error.outcome is Outcome.UNKNOWN:
+            error.outcome = Outcome.NOT_EXECUTED
+        raise
     operations = request.then if response.held else request.otherwise
     return TxnResult(response.held, list(map(_decode, operations, response.results)))
 

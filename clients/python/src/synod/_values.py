@@ -1,9 +1,11 @@
 """Keys, values and times to live."""
 
 import math
+from datetime import timedelta
 from typing import NamedTuple
 
 Data = str | bytes
+Seconds = float | timedelta
 
 
 class Entry(NamedTuple):
@@ -23,9 +25,18 @@ def encode(data: Data) -> bytes:
     return bytes(data)
 
 
-def to_ms(ttl: float | None) -> int | None:
+def to_seconds(time: Seconds, name: str) -> float:
+    if isinstance(time, timedelta):
+        return time.total_seconds()
+    if not hasattr(time, "__float__"):
+        raise TypeError(f"{name} is a number of seconds or a timedelta, not {type(time).__name__}")
+    return float(time)
+
+
+def to_ms(ttl: Seconds | None) -> int | None:
     if ttl is None:
         return None
+    ttl = to_seconds(ttl, "ttl")
     if not 0 < ttl < math.inf:
         raise ValueError(f"ttl is a positive number of seconds, not {ttl}")
     return math.ceil(ttl * 1000)

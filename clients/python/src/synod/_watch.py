@@ -15,9 +15,11 @@ from dataclasses import dataclass
 import grpc
 
 from ._calls import ATTEMPT_S, Caller
-from ._clock import backoff, now
+from ._clock import now
 from ._errors import ClosedError, Error, Outcome, UnavailableError
+from ._retries import Retries
 from ._transport import Transport
+from ._values import Seconds, to_seconds
 from .generated import synod_pb2 as pb
 
 # Maximum time without a response. A node sends one about every five seconds.
@@ -72,9 +74,9 @@ class Watch:
         """The last failure while the watch is interrupted. It becomes `None` within seconds of the recovery."""
         return self._reader.error
 
-    def poll(self, timeout: float = 0) -> Event | None:
+    def poll(self, timeout: Seconds = 0) -> Event | None:
         """Returns the next event, or `None` after `timeout` seconds. Raises `ClosedError` if the watch is closed."""
-        deadline = now() + timeout
+        deadline = now() + to_seconds(timeout, "timeout")
         self._reader.check_open()
         while not self._events:
             if not self._receive(deadline):
@@ -131,7 +133,7 @@ class _Reader(threading.Thread):
         self._call: grpc.Call | None = None
         self._silent_since = math.inf
         self._is_closed = False
-        self._pauses = backoff()
+        self._retries = Retries(transport.endpoint_count)
 
     def check_open(self) -> None:
         self._transport.check_open()
@@ -159,16 +161,18 @@ class _Reader(threading.Thread):
 
     def run(self) -> None:
         while not self._is_closed:
+            pause: float | None = _TICK_S
             try:
                 with self._transport.attempt(ATTEMPT_S, probe=True) as channel:
                     self._follow(channel)
             except Error as error:
                 error.outcome = Outcome.NOT_EXECUTED
-                self.error = error
-                if not isinstance(error, UnavailableError):
+                pause = self._retries.choose_pause(error)
+                self.error = self._retries.reason
+                if pause is None:
                     return
                 logging.getLogger("synod").info("a watch was interrupted: %s", error)
-            self._transport.closed.wait(self._transport.choose_pause(self.error, self._pauses))
+            self._transport.closed.wait(pause)
 
     def _follow(self, channel: grpc.Channel) -> None:
         watch = channel.unary_stream(
@@ -184,7 +188,7 @@ class _Reader(threading.Thread):
                 # Even a node without a leader confirms a cursor, so that response doesn't end an outage.
                 if number or response.events or not self._request.cursor:
                     self.error = None
-                    self._pauses = backoff()
+                    self._retries = Retries(self._transport.endpoint_count)
                 self._request.cursor = response.cursor
                 # It counts only without a cursor, which release 0.2.0 leaves out during a resync.
                 self._request.with_state = True
