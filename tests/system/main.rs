@@ -29,6 +29,7 @@ mod rotation;
 mod salvage;
 mod security;
 mod short_terms;
+mod situations;
 mod small_limits;
 mod strangers;
 mod tenants;

@@ -1,0 +1,199 @@
+"""Tests this client with `tests/fixtures/situations.txt`, the table that also tests the Rust client."""
+
+import json
+import os
+import signal
+import tempfile
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import ExitStack
+
+import pytest
+from mirrors import start_mirror
+from support import PACKAGE, TIMEOUT_S, next_event, until
+
+import synod
+from synod import Client
+from synod.testing import Cluster
+
+LINES = (PACKAGE / "../../tests/fixtures/situations.txt").read_text().splitlines()
+ROWS = [[cell.strip() for cell in line.split("|")] for line in LINES if line and not line.startswith("#")]
+# No lock needs a renewal during a test.
+TTL_S = 3600
+# Timeout of the clients. No action may take as long.
+LONG_S = 1800
+# An action that hasn't ended after this time counts as waiting.
+PATIENCE_S = 0.5
+
+
+def describe(call: Callable[[], object]) -> str:
+    """Returns the reaction to a call, which returns `False` if it finds the lock lost."""
+    try:
+        return "finds the lock lost" if call() is False else "succeeds"
+    except synod.LockHeldError:
+        return "finds the lock held"
+    except synod.Error as error:
+        return f"fails with {error.code}, {error.outcome.value}"
+
+
+def with_short_timeout(endpoints: list[str], expected: str, call: Callable[[Client], object]) -> str:
+    """Makes a call with a new client. On a slow machine, it takes a longer timeout to get the expected error."""
+    for timeout in (0.3, 3, 30):
+        with Client(endpoints, timeout=timeout) as client:
+            reaction = describe(lambda: call(client))
+        if reaction == "succeeds" or expected in reaction:
+            break
+    return reaction
+
+
+class User:
+    """The client of one row."""
+
+    def __init__(self, endpoints: list[str], row: int) -> None:
+        self.endpoints = endpoints
+        self.key, self.new = f"shop/{row}/key", f"shop/{row}/new"
+        self.client = Client(endpoints, timeout=LONG_S)
+        self.client.put(self.key, "1")
+        self.watch = self.client.watch(self.key, exact=True)
+        self.lock = self.client.lock(f"shop/{row}/held", ttl=TTL_S, wait=0)
+
+    def react(self, action: str, expected: str) -> str:
+        if action == "put with a short timeout":
+            return with_short_timeout(self.endpoints, expected, lambda client: client.put(self.new, ""))
+        return describe(lambda: self.act(action))
+
+    def act(self, action: str) -> bool:
+        client, lock = self.client, self.lock
+        match action:
+            case "get":
+                assert client.get(self.key) == b"1"
+            case "put":
+                client.put(self.new, "")
+            case "put with a new client":
+                with Client(self.endpoints, timeout=TIMEOUT_S) as new:
+                    new.put(self.new, "")
+            case "increment":
+                assert client.incr(self.key) == 2
+            case "watch":
+                client.watch(self.new, exact=True)
+            case "await an expiry":
+                client.expire(self.key, 0.001)
+                assert next_event(self.watch).kind is synod.EventKind.EXPIRED
+            case "lock":
+                client.lock(self.new, ttl=TTL_S)
+            case "try a free lock":
+                client.lock(self.new, ttl=TTL_S, wait=0)
+            case "try a held lock":
+                client.lock(lock.name, ttl=TTL_S, wait=0)
+            case "write under the lock":
+                return client.txn(lock.guard().put(self.key, "2")).held
+            case "release":
+                was_held = lock.release()
+                if lock.error:
+                    raise lock.error
+                return was_held
+            case "await the loss of the lock":
+                assert lock.wait_lost(TIMEOUT_S)
+            case "await the loss of a removed lock":
+                client.expire(lock.name, 0.001)
+                assert lock.wait_lost(TIMEOUT_S)
+            case _:
+                raise AssertionError(f"unknown action: {action}")
+        return True
+
+
+class World:
+    """The clusters of one situation."""
+
+    def __init__(self, situation: str, stack: ExitStack) -> None:
+        if situation.startswith("the mirror"):
+            self.mirror = stack.enter_context(start_mirror())
+            self.endpoints = self.mirror.source + self.mirror.target
+        else:
+            size = ("--nodes", "3" if situation.startswith("a node") else "1", "--groups", "1", "--shards", "4")
+            self.cluster = stack.enter_context(Cluster(stack.enter_context(tempfile.TemporaryDirectory()), *size))
+            self.endpoints = self.cluster.endpoints
+
+    def begin(self, situation: str, users: list[User]) -> None:
+        match situation:
+            case "a node rejects the client":
+                self.kvctl("node drain n1 --wait")
+                self.restrict_first_node("admin", "NOT_AUTHENTICATED")
+            case "all nodes reject the client":
+                self.restrict_first_node("admin", "NOT_AUTHENTICATED")
+            case "the user has no role":
+                self.restrict_first_node("anonymous", "NOT_ALLOWED")
+            case "a node is down" | "all nodes are down":
+                self.cluster.kill(1)
+            case "the tenant is full":
+                self.kvctl("tenant set shop --prefix shop/ --keys 0")
+            case "the tenant is throttled":
+                self.throttle()
+            case "the mirror has switched over":
+                self.mirror.switch_over("target")
+            case "the mirror has failed over":
+                self.mirror.fail_over()
+            case "the lock is overwritten":
+                for user in users:
+                    self.kvctl(f"put {user.lock.name.decode()} other")
+            case _:
+                raise AssertionError(f"unknown situation: {situation}")
+
+    def end(self, situation: str) -> None:
+        match situation:
+            case "all nodes are down":
+                self.cluster.restart(1)
+            case "the tenant is full" | "the tenant is throttled":
+                self.kvctl("tenant remove shop")
+            case _:
+                raise AssertionError(f"unknown end of the situation: {situation}")
+
+    def kvctl(self, line: str) -> None:
+        self.cluster.kvctl(*line.split())
+
+    def restrict_first_node(self, user: str, code: str) -> None:
+        """Gives node 1 an access file with one user, who has no role. Waits until a read there fails with `code`."""
+        directory = self.cluster.directory
+        (directory / "access.toml").write_text(f"[users.{user}]\nroles = []\n")
+        with (directory / "n1/node.toml").open("a") as config:
+            config.write(f"[auth]\nfile = '{directory}/access.toml'\n")
+        os.kill(json.loads((directory / "demo.json").read_text())["nodes"][0]["pid"], signal.SIGHUP)
+        await_error(code, self.endpoints[:1], lambda client: client.get("key"))
+
+    def throttle(self) -> None:
+        """Leaves the tenant a debt of several minutes for reads and for writes."""
+        large = bytes(2 << 20)
+        with Client(self.endpoints, timeout=TIMEOUT_S) as client:
+            client.put("shop/large", large)
+        self.kvctl("tenant set shop --prefix shop/ --read-rate 1 --write-rate 1")
+        await_error("THROTTLED", self.endpoints, lambda client: client.put("shop/large", large))
+        await_error("THROTTLED", self.endpoints, lambda client: client.get("shop/large"))
+
+
+def await_error(code: str, endpoints: list[str], call: Callable[[Client], object]) -> None:
+    until(lambda: code in with_short_timeout(endpoints, code, call))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("situation", dict.fromkeys(row[0] for row in ROWS))
+def test_the_client_reacts_as_the_table_says(situation: str) -> None:
+    rows = [row for row in ROWS if row[0] == situation]
+    with ThreadPoolExecutor(len(rows)) as pool, ExitStack() as stack:
+        world = World(situation, stack)
+        users = [User(world.endpoints, row) for row in range(len(rows))]
+        for user in users:
+            stack.enter_context(user.client)
+        world.begin(situation, users)
+        waiting = []
+        for user, (_, action, expected) in zip(users, rows, strict=True):
+            future = pool.submit(user.react, action, expected)
+            if expected == "waits":
+                assert not wait([future], PATIENCE_S).done, f"{action}: {future.result()}"
+                waiting.append((action, future))
+            else:
+                reaction = future.result(TIMEOUT_S)
+                assert expected in (reaction, reaction.partition(",")[0]), action
+        if waiting:
+            world.end(situation)
+        for action, future in waiting:
+            assert future.result(TIMEOUT_S) == "succeeds", action

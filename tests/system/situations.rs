@@ -1,0 +1,247 @@
+//! Tests the Rust client with `tests/fixtures/situations.txt`, the table that also tests the Python client.
+
+use std::fs;
+use std::time::Duration;
+
+use client::{Claim, ClaimOptions, Client, ClientOptions, Consistency, Error, ErrorKind, Transaction};
+use client::{Watch, WatchKind, WatchOptions, WatchedKeys};
+use tests::Demo;
+use tests::mirror::{Mirror, Process};
+use tests::nodes::{TIMEOUT, until};
+use tests::work::runtime;
+use tokio::runtime::Runtime;
+use tokio::time::timeout;
+
+const TABLE: &str = include_str!("../fixtures/situations.txt");
+const SUCCEEDS: &str = "succeeds";
+/// No lock needs a renewal during the test.
+const WAITING: ClaimOptions = ClaimOptions { ttl: Duration::from_secs(3600), wait: Duration::MAX };
+const ONCE: ClaimOptions = ClaimOptions { wait: Duration::ZERO, ..WAITING };
+/// Timeout of the clients. No action may take as long.
+const LONG: Duration = Duration::from_secs(1800);
+/// An action that hasn't ended after this time counts as waiting.
+const PATIENCE: Duration = Duration::from_millis(500);
+
+/// The clusters of one situation.
+struct World {
+    _mirroring: Option<Process>,
+    mirror: Option<Mirror>,
+    _secondary: Option<Demo>,
+    demo: Demo,
+    endpoints: Vec<String>,
+    runtime: Runtime,
+}
+
+impl World {
+    fn start(situation: &str) -> World {
+        let start = |nodes| Demo::start(&["--nodes", nodes, "--groups", "1", "--shards", "4"]);
+        let demo = start(if situation.starts_with("a node") { "3" } else { "1" });
+        let secondary = situation.starts_with("the mirror").then(|| start("1"));
+        let mirror =
+            secondary.as_ref().map(|secondary| Mirror::new(&demo.endpoints(), &secondary.endpoints()));
+        let endpoints = mirror.as_ref().map_or_else(|| demo.endpoints(), |mirror| mirror.endpoints.clone());
+        let mirroring = mirror.as_ref().map(Mirror::start);
+        World { _mirroring: mirroring, mirror, _secondary: secondary, demo, endpoints, runtime: runtime() }
+    }
+
+    fn begin(&self, situation: &str, users: &[User]) {
+        match situation {
+            "a node rejects the client" => {
+                self.kvctl("node drain n1 --wait");
+                self.restrict_first_node("admin", "NOT_AUTHENTICATED");
+            }
+            "all nodes reject the client" => self.restrict_first_node("admin", "NOT_AUTHENTICATED"),
+            "the user has no role" => self.restrict_first_node("anonymous", "NOT_ALLOWED"),
+            "a node is down" | "all nodes are down" => self.kvctl("fault kill 1"),
+            "the tenant is full" => self.kvctl("tenant set shop --prefix shop/ --keys 0"),
+            "the tenant is throttled" => self.throttle(),
+            "the mirror has switched over" => drop(self.mirror.as_ref().unwrap().switch_to("target")),
+            "the mirror has failed over" => {
+                drop(self.mirror.as_ref().unwrap().ok("failover --to target --accept-loss"))
+            }
+            "the lock is overwritten" => {
+                for user in users {
+                    self.kvctl(&format!("put {}held other", user.prefix));
+                }
+            }
+            _ => panic!("unknown situation: {situation}"),
+        }
+    }
+
+    fn end(&self, situation: &str) {
+        match situation {
+            "all nodes are down" => self.kvctl("fault start 1"),
+            "the tenant is full" | "the tenant is throttled" => self.kvctl("tenant remove shop"),
+            _ => panic!("unknown end of the situation: {situation}"),
+        }
+    }
+
+    fn kvctl(&self, line: &str) {
+        self.demo.ok(&Vec::from_iter(["--timeout", "60s"].into_iter().chain(line.split(' '))));
+    }
+
+    /// Gives node 1 an access file with one user, who has no role. Waits until a read there fails with this code.
+    fn restrict_first_node(&self, user: &str, code: &str) {
+        let (access, config) = (self.demo.dir().join("access.toml"), self.demo.dir().join("n1/node.toml"));
+        fs::write(&access, format!("[users.{user}]\nroles = []\n")).unwrap();
+        fs::write(&config, format!("{}[auth]\nfile = {access:?}\n", fs::read_to_string(&config).unwrap()))
+            .unwrap();
+        self.demo.reload(1);
+        self.await_error(code, &self.endpoints[..1], async |client| {
+            client.get(b"key", Consistency::Stale).await.map(drop)
+        });
+    }
+
+    /// Leaves the tenant a debt of several minutes for reads and for writes.
+    fn throttle(&self) {
+        let large = vec![0; 2 << 20];
+        let put = async |client: Client| client.put(b"shop/large", &large).await.map(drop);
+        self.runtime.block_on(async { put(connect(&self.endpoints, LONG).await?).await }).unwrap();
+        self.kvctl("tenant set shop --prefix shop/ --read-rate 1 --write-rate 1");
+        self.await_error("THROTTLED", &self.endpoints, put);
+        self.await_error("THROTTLED", &self.endpoints, async |client| {
+            client.get(b"shop/large", Consistency::Lease).await.map(drop)
+        });
+    }
+
+    fn await_error(&self, code: &str, endpoints: &[String], call: impl AsyncFn(Client) -> Result<(), Error>) {
+        until(code, TIMEOUT, || {
+            self.runtime
+                .block_on(with_short_timeout(endpoints, code, &call))
+                .err()
+                .filter(|error| error.code() == code)
+        });
+    }
+}
+
+async fn connect(endpoints: &[String], timeout: Duration) -> Result<Client, Error> {
+    Client::connect(ClientOptions { endpoints: endpoints.to_vec(), timeout, ..ClientOptions::default() })
+        .await
+}
+
+/// Makes a call with a new client. On a slow machine, it takes a longer timeout to get the expected error.
+async fn with_short_timeout(
+    endpoints: &[String],
+    expected: &str,
+    call: impl AsyncFn(Client) -> Result<(), Error>,
+) -> Result<(), Error> {
+    let mut result = Ok(());
+    for ms in [300, 3_000, 30_000] {
+        result = async { call(connect(endpoints, Duration::from_millis(ms)).await?).await }.await;
+        if result.as_ref().err().is_none_or(|error| describe(error).contains(expected)) {
+            break;
+        }
+    }
+    result
+}
+
+fn describe(error: &Error) -> String {
+    match error.kind {
+        ErrorKind::Mismatch { .. } => "finds the lock held".to_owned(),
+        _ => format!("fails with {}, {}", error.code(), error.outcome),
+    }
+}
+
+/// The client of one row.
+struct User {
+    endpoints: Vec<String>,
+    prefix: String,
+    client: Client,
+    watch: Watch,
+    lock: Claim,
+}
+
+impl User {
+    async fn prepare(endpoints: &[String], row: usize) -> Result<User, Error> {
+        let (client, prefix) = (connect(endpoints, LONG).await?, format!("shop/{row}/"));
+        let key = format!("{prefix}key").into_bytes();
+        client.put(&key, b"1").await?;
+        let watch = client.watch(WatchedKeys::Key(key), WatchOptions::default()).await?;
+        let lock = client.lock(format!("{prefix}held").as_bytes(), ONCE).await?;
+        Ok(User { endpoints: endpoints.to_vec(), prefix, client, watch, lock })
+    }
+
+    /// Returns the reaction to an action.
+    async fn react(self, action: &str, expected: &str) -> String {
+        match timeout(2 * TIMEOUT, self.act(action, expected)).await {
+            Ok(Ok(true)) => SUCCEEDS.to_owned(),
+            Ok(Ok(false)) => "finds the lock lost".to_owned(),
+            Ok(Err(error)) => describe(&error),
+            Err(_) => "hangs".to_owned(),
+        }
+    }
+
+    /// Returns `false` if the action finds the lock lost.
+    async fn act(self, action: &str, expected: &str) -> Result<bool, Error> {
+        let User { endpoints, prefix, client, mut watch, lock } = self;
+        let [key, new] = ["key", "new"].map(|name| format!("{prefix}{name}").into_bytes());
+        let soon = Duration::from_millis(1);
+        match action {
+            "get" => assert_eq!(client.get(&key, Consistency::Linearizable).await?.unwrap().value, b"1"),
+            "put" => drop(client.put(&new, b"").await?),
+            "put with a new client" => drop(connect(&endpoints, LONG).await?.put(&new, b"").await?),
+            "put with a short timeout" => {
+                let put = async move |client: Client| client.put(&new, b"").await.map(drop);
+                with_short_timeout(&endpoints, expected, put).await?;
+            }
+            "increment" => assert_eq!(client.incr(&key, 1).await?.value, 2),
+            "watch" => drop(client.watch(WatchedKeys::Key(new), WatchOptions::default()).await?),
+            "await an expiry" => {
+                client.expire(&key, soon).await?;
+                assert_eq!(watch.next().await?.kind, WatchKind::Expired);
+            }
+            "lock" => drop(client.lock(&new, WAITING).await?),
+            "try a free lock" => drop(client.lock(&new, ONCE).await?),
+            "try a held lock" => drop(client.lock(lock.name(), ONCE).await?),
+            "write under the lock" => {
+                return Ok(client.transact(lock.guard(Transaction::new().put(key, "2"))).await?.held);
+            }
+            "release" => return lock.release().await,
+            "await the loss of the lock" => lock.lost().await,
+            "await the loss of a removed lock" => {
+                client.expire(lock.name(), soon).await?;
+                lock.lost().await;
+            }
+            _ => panic!("unknown action: {action}"),
+        }
+        Ok(true)
+    }
+}
+
+fn check(situation: &str, rows: &[[&'static str; 3]]) {
+    let world = World::start(situation);
+    let prepare = |row| world.runtime.block_on(User::prepare(&world.endpoints, row)).unwrap();
+    let users: Vec<User> = (0..rows.len()).map(prepare).collect();
+    world.begin(situation, &users);
+    let mut waiting = Vec::new();
+    for (user, &[_, action, expected]) in users.into_iter().zip(rows) {
+        let mut reaction = Box::pin(user.react(action, expected));
+        if expected == "waits" {
+            let early = world.runtime.block_on(async { timeout(PATIENCE, &mut reaction).await });
+            assert_eq!(early.ok(), None, "{situation}: {action}");
+            waiting.push((action, reaction));
+        } else {
+            let reaction = world.runtime.block_on(reaction);
+            let without_outcome = reaction.split(',').next().unwrap();
+            assert!([&reaction, without_outcome].contains(&expected), "{situation}: {action}: {reaction}");
+        }
+    }
+    if !waiting.is_empty() {
+        world.end(situation);
+    }
+    for (action, reaction) in waiting {
+        assert_eq!(world.runtime.block_on(reaction), SUCCEEDS, "after {situation}: {action}");
+    }
+}
+
+#[test]
+#[ignore = "slow: starts a cluster for each situation"]
+fn the_rust_client_reacts_as_the_table_says() {
+    let lines = TABLE.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let rows: Vec<[&str; 3]> =
+        lines.map(|line| Vec::from_iter(line.split('|').map(str::trim)).try_into().unwrap()).collect();
+    assert!(!rows.is_empty());
+    for rows in rows.chunk_by(|one, next| one[0] == next[0]) {
+        check(rows[0][0], rows);
+    }
+}
