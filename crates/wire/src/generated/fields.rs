@@ -54,7 +54,7 @@ message!(WhoAmIRequest, 16_384, []);
 message!(WhoAmIResponse, usize::MAX, [4 => UserRole]);
 message!(UserRole, usize::MAX, []);
 message!(StatusRequest, 16_384, []);
-message!(StatusResponse, usize::MAX, [6 => ReplicaStatus, 10 => ShardLoad, 16 => SecurityStatus]);
+message!(StatusResponse, usize::MAX, [6 => ReplicaStatus, 10 => ShardLoad, 16 => SecurityStatus, 17 => MirrorRole]);
 message!(SecurityStatus, usize::MAX, [1 => PortSecurity, 2 => PortSecurity, 3 => PortSecurity, 4 => CertificateFile]);
 message!(PortSecurity, usize::MAX, []);
 message!(CertificateFile, usize::MAX, []);

@@ -26,6 +26,9 @@ pub struct Call {
     /// for reads
     #[prost(enumeration = "Consistency", tag = "5")]
     pub consistency: i32,
+    /// as the metadata `synod-lock-token` of Kv; 0 for other calls
+    #[prost(uint64, tag = "6")]
+    pub lock_token: u64,
     #[prost(oneof = "call::Kind", tags = "3, 4")]
     pub kind: ::core::option::Option<call::Kind>,
 }
@@ -748,6 +751,9 @@ pub struct StatusResponse {
     /// absent from releases before 0.3.0
     #[prost(message, optional, tag = "16")]
     pub security: ::core::option::Option<SecurityStatus>,
+    /// absent without a mirror, and from releases before 0.4.0
+    #[prost(message, optional, tag = "17")]
+    pub mirror: ::core::option::Option<MirrorRole>,
 }
 /// The security settings that a node uses now.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1317,7 +1323,7 @@ pub struct CopyRate {
     pub bytes_per_s: u64,
     #[prost(uint64, tag = "3")]
     pub items_per_s: u64,
-    /// round_trips | copy_rate | commit_latency | follower_lag
+    /// round_trips | copy_rate | commit_latency | follower_lag | memory
     #[prost(string, tag = "4")]
     pub limited_by: ::prost::alloc::string::String,
     /// Estimated time until all shards for the group have arrived. Only in a MigrationsResponse.
@@ -2801,6 +2807,12 @@ pub mod kv_client {
     ///             pieces, see LARGE. Only clients whose user agent is tonic get it whole, because the Rust client of
     ///             release 0.2.0 needs that.
     ///
+    /// The holder of a lock sends its token in the metadata `synod-lock-token`. No rate of a tenant then refuses these calls:
+    ///   Get  of the lock's key. The value is left out, and the key counts as absent if its version isn't the token. A
+    ///        value above 64 KiB is read and limited as usual.
+    ///   Txn  that requires the token as the key's version, and either renews or deletes only that key.
+    /// Other calls ignore the metadata, and so do releases before 0.4.0.
+    ///
     /// A node answers UNAVAILABLE only if it didn't execute the call. But gRPC libraries also report UNAVAILABLE
     /// when a connection breaks. A retry policy for UNAVAILABLE then repeats the call, although it may have been
     /// executed. Use a Session for every write that must not take effect twice.
@@ -3343,6 +3355,12 @@ pub mod kv_server {
     ///   Watch     sends no response above 4 MiB, since the client could never get past it. A larger event comes in
     ///             pieces, see LARGE. Only clients whose user agent is tonic get it whole, because the Rust client of
     ///             release 0.2.0 needs that.
+    ///
+    /// The holder of a lock sends its token in the metadata `synod-lock-token`. No rate of a tenant then refuses these calls:
+    ///   Get  of the lock's key. The value is left out, and the key counts as absent if its version isn't the token. A
+    ///        value above 64 KiB is read and limited as usual.
+    ///   Txn  that requires the token as the key's version, and either renews or deletes only that key.
+    /// Other calls ignore the metadata, and so do releases before 0.4.0.
     ///
     /// A node answers UNAVAILABLE only if it didn't execute the call. But gRPC libraries also report UNAVAILABLE
     /// when a connection breaks. A retry policy for UNAVAILABLE then repeats the call, although it may have been

@@ -74,7 +74,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Tenant>, FileError> {
 
 /// Names the sizes without a unit in a valid file.
 pub(super) fn warnings(text: &str) -> Vec<String> {
-    let tenants = toml::from_str::<File>(text).map(|file| file.tenants).unwrap_or_default();
+    let tenants = toml_file::parse::<File>(text).map(|file| file.tenants).unwrap_or_default();
     let warning = |(name, entry): (Spanned<String>, Entry)| {
         let size = entry.size?.into_inner();
         let warning = limits::missing_unit(&size.as_str().map_or_else(|| size.to_string(), str::to_owned))?;
