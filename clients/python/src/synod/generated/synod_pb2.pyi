@@ -118,18 +118,20 @@ class TracedCall(_message.Message):
     def __init__(self, id: _Optional[int] = ..., traceparent: _Optional[str] = ...) -> None: ...
 
 class Call(_message.Message):
-    __slots__ = ("id", "group", "write", "read", "consistency")
+    __slots__ = ("id", "group", "write", "read", "consistency", "lock_token")
     ID_FIELD_NUMBER: _ClassVar[int]
     GROUP_FIELD_NUMBER: _ClassVar[int]
     WRITE_FIELD_NUMBER: _ClassVar[int]
     READ_FIELD_NUMBER: _ClassVar[int]
     CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
+    LOCK_TOKEN_FIELD_NUMBER: _ClassVar[int]
     id: int
     group: int
     write: bytes
     read: bytes
     consistency: Consistency
-    def __init__(self, id: _Optional[int] = ..., group: _Optional[int] = ..., write: _Optional[bytes] = ..., read: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ...) -> None: ...
+    lock_token: int
+    def __init__(self, id: _Optional[int] = ..., group: _Optional[int] = ..., write: _Optional[bytes] = ..., read: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., lock_token: _Optional[int] = ...) -> None: ...
 
 class ServerFrame(_message.Message):
     __slots__ = ("answers", "log_time", "hello", "routing", "other_calls")
@@ -703,7 +705,7 @@ class StatusRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class StatusResponse(_message.Message):
-    __slots__ = ("node", "cluster", "boot", "version", "uptime_ms", "replicas", "memory_bytes", "log_disk_bytes", "awaiting_backup", "condition", "shard_loads", "zone", "security")
+    __slots__ = ("node", "cluster", "boot", "version", "uptime_ms", "replicas", "memory_bytes", "log_disk_bytes", "awaiting_backup", "condition", "shard_loads", "zone", "security", "mirror")
     NODE_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
     BOOT_FIELD_NUMBER: _ClassVar[int]
@@ -717,6 +719,7 @@ class StatusResponse(_message.Message):
     SHARD_LOADS_FIELD_NUMBER: _ClassVar[int]
     ZONE_FIELD_NUMBER: _ClassVar[int]
     SECURITY_FIELD_NUMBER: _ClassVar[int]
+    MIRROR_FIELD_NUMBER: _ClassVar[int]
     node: int
     cluster: bytes
     boot: int
@@ -730,7 +733,8 @@ class StatusResponse(_message.Message):
     shard_loads: _containers.RepeatedCompositeFieldContainer[ShardLoad]
     zone: str
     security: SecurityStatus
-    def __init__(self, node: _Optional[int] = ..., cluster: _Optional[bytes] = ..., boot: _Optional[int] = ..., version: _Optional[str] = ..., uptime_ms: _Optional[int] = ..., replicas: _Optional[_Iterable[_Union[ReplicaStatus, _Mapping]]] = ..., memory_bytes: _Optional[int] = ..., log_disk_bytes: _Optional[int] = ..., awaiting_backup: _Optional[int] = ..., condition: _Optional[str] = ..., shard_loads: _Optional[_Iterable[_Union[ShardLoad, _Mapping]]] = ..., zone: _Optional[str] = ..., security: _Optional[_Union[SecurityStatus, _Mapping]] = ...) -> None: ...
+    mirror: MirrorRole
+    def __init__(self, node: _Optional[int] = ..., cluster: _Optional[bytes] = ..., boot: _Optional[int] = ..., version: _Optional[str] = ..., uptime_ms: _Optional[int] = ..., replicas: _Optional[_Iterable[_Union[ReplicaStatus, _Mapping]]] = ..., memory_bytes: _Optional[int] = ..., log_disk_bytes: _Optional[int] = ..., awaiting_backup: _Optional[int] = ..., condition: _Optional[str] = ..., shard_loads: _Optional[_Iterable[_Union[ShardLoad, _Mapping]]] = ..., zone: _Optional[str] = ..., security: _Optional[_Union[SecurityStatus, _Mapping]] = ..., mirror: _Optional[_Union[MirrorRole, _Mapping]] = ...) -> None: ...
 
 class SecurityStatus(_message.Message):
     __slots__ = ("peers", "clients", "http", "certificates", "access_fingerprint", "reload_error", "warnings")
