@@ -29,7 +29,7 @@ pub(super) fn all() -> Vec<Named> {
             "quota-join",
             "two rival coordinators, while a group joins and gets a shard",
             Bounds { rounds: &[1, 1], joins: true, ..BASE },
-            370_353,
+            373_558,
         ),
         named(
             "quota-large",
