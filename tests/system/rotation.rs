@@ -258,7 +258,8 @@ fn certs_serves_a_second_cluster_without_harming_the_first() {
     assert_eq!(list("certs"), (authority, [true, true]));
 
     ok(dir, "certs create --config a.example --dir third --days 3");
-    assert!(ok(dir, "-o json certs list --dir third").contains("n1.pem: the certificate expires on"));
+    // A short-lived certificate gets a warning only in the last quarter of its lifetime.
+    assert!(!ok(dir, "-o json certs list --dir third").contains("the certificate expires on"));
     let mixed = kvctl(dir, "certs create --config a.example --dir third --authority certs").output().unwrap();
     assert!(stderr(&mixed).contains("has another authority"), "{}", stderr(&mixed));
 }

@@ -430,7 +430,8 @@ impl Config {
             }
             let value = (key.get)(self);
             // An address that follows from `node` stays a comment, so that a copy of the file serves another node.
-            let is_implied = key.kind == keys::Kind::Address && value == (key.get)(&implied);
+            let is_implied = key.kind == keys::Kind::Address
+                && (key.show(&value).is_empty() || value == (key.get)(&implied));
             let comment = if is_implied { "# " } else { "" };
             let _infallible =
                 writeln!(text, "{comment}{name} = {} # {}", key.show_toml(&value), program.describe(key));

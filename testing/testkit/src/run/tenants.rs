@@ -8,6 +8,7 @@ use client::v1::Tenant;
 use client::{Client, Error, Transaction};
 use history::prng::Prng;
 use testcluster::{Recorded, Recorder};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::cluster::Cluster;
@@ -99,9 +100,7 @@ pub(super) async fn check_refill(cluster: &Cluster, keys_max: u64) {
     let refill = async {
         let client = cluster.client_within(TIMEOUT).await?;
         let first = fill(cluster, &client, keys_max).await?;
-        for number in 0..KEYS {
-            client.delete(&key("keys", number)).await?;
-        }
+        empty(&client).await?;
         Ok::<_, Error>([first, fill(cluster, &client, keys_max).await?])
     };
     match refill.await {
@@ -113,8 +112,30 @@ pub(super) async fn check_refill(cluster: &Cluster, keys_max: u64) {
     }
 }
 
+/// Deletes the keys of the tenant `keys`.
+pub(super) async fn empty(client: &Client) -> Result<(), Error> {
+    for number in 0..KEYS {
+        client.delete(&key("keys", number)).await?;
+    }
+    Ok(())
+}
+
+/// Tries to add each of the last keys again and again, until it is dropped.
+pub(super) async fn keep_pushing(client: &Client, keys_max: u64) {
+    let mut writers = JoinSet::new();
+    for (client, key) in (keys_max..KEYS).map(|number| (client.clone(), key("keys", number))) {
+        writers.spawn(async move {
+            loop {
+                let _refused = client.put(&key, b"").await;
+                sleep(POLL_INTERVAL / 10).await;
+            }
+        });
+    }
+    writers.join_next().await;
+}
+
 /// Adds keys until the tenant is full, and returns their number.
-async fn fill(cluster: &Cluster, client: &Client, keys_max: u64) -> Result<u64, Error> {
+pub(super) async fn fill(cluster: &Cluster, client: &Client, keys_max: u64) -> Result<u64, Error> {
     let (mut keys, deadline) = (cluster.scan("keys/").await?, Instant::now() + TIMEOUT);
     for key in (0..KEYS).map(|number| key("keys", number)) {
         while let Err(error) = client.put(&key, b"refill").await {

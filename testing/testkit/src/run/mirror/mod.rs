@@ -16,14 +16,14 @@ use kvserver::config::Config;
 use kvstore::mirror::Side;
 use simulated::{Outside, World};
 use testcluster::Supervisor;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 use tonic::codegen::{BoxFuture, StdError};
 
 use super::clients::{self, Clients};
 use super::cluster::{self, Cluster};
 use super::faults::{Faults, REVIVES_AFTER};
 use super::snapshots::Backup;
-use super::{ending, world};
+use super::{ending, tenants, world};
 use crate::observation::{Ending, Observation};
 use crate::observer::RunObserver;
 use crate::plan::{Action, Plan, draw};
@@ -33,6 +33,8 @@ use operator::Operator;
 const NETWORKS: [&str; 2] = ["10.0.0.", "10.0.1."];
 /// Timeout of the calls with which a run is checked.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
+/// Time in which a cluster grants the free room of its tenants.
+const GRANT_TIME: Duration = Duration::from_millis(1200);
 
 /// One of the clusters.
 struct Site {
@@ -121,6 +123,11 @@ async fn switch_under_load(
     let (switched, ()) = tokio::join!(operator.switch_over(primary.other()), clients.finish(ending::WORK));
     switched?;
     clients::check_calm_guarantees(&plan, &pair).await;
+    let mut primary = primary.other();
+    if let Some(keys_max) = plan.keys_max {
+        primary = primary.other();
+        switch_with_full_tenant(&pair, operator, primary, keys_max).await?;
+    }
     // This round also ends the transactions of the secondary, which would hold up its moves.
     operator.verify().await?;
     let contents = ending::contents(&pair, &clients).await;
@@ -135,7 +142,33 @@ async fn switch_under_load(
         ending::count(&ending, &cluster.observer);
     }
     clients.watchers.stop_all();
-    Ok((primary.other(), clients.snapshots.last_backup()))
+    Ok((primary, clients.snapshots.last_backup()))
+}
+
+/// Fills a tenant after the last round, so that the secondary still has allowances for all its room. Then switches over
+/// while clients try to add more.
+async fn switch_with_full_tenant(
+    pair: &Cluster,
+    operator: &Operator,
+    to: Side,
+    keys_max: u64,
+) -> Result<(), String> {
+    let failed = |error: client::Error| format!("a tenant's call fails without a fault: {error}");
+    let client = pair.client_within(CHECK_TIMEOUT).await.map_err(failed)?;
+    tenants::empty(&client).await.map_err(failed)?;
+    operator.verify().await?;
+    sleep(GRANT_TIME).await;
+    tenants::fill(pair, &client, keys_max).await.map_err(failed)?;
+    let switch = async {
+        operator.switch_over(to).await?;
+        sleep(GRANT_TIME / 4).await;
+        Ok(())
+    };
+    tokio::select! {
+        biased;
+        switched = switch => switched,
+        () = tenants::keep_pushing(&client, keys_max) => Err("a writer has stopped".to_owned()),
+    }
 }
 
 /// Carries out the events of both plans.
