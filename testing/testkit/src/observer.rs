@@ -40,6 +40,7 @@ struct State {
     began: Instant,
     checkers: Checkers,
     violation: Option<Violation>,
+    violated_at: Option<Instant>,
     figures: Figures,
     leading: BTreeMap<At, Ballot>,
     /// For each message, the number of times it was sent minus the number of times it arrived.
@@ -61,6 +62,7 @@ impl RunObserver {
             began: Instant::now(),
             checkers,
             violation: None,
+            violated_at: None,
             figures: Figures::default(),
             leading: BTreeMap::new(),
             under_way: BTreeMap::new(),
@@ -98,6 +100,16 @@ impl RunObserver {
     /// Records a violation that was found elsewhere.
     pub fn violated(&self, violation: Violation) {
         self.state.lock().violated(violation);
+    }
+
+    /// Takes the violation of the target of a mirror, unless this cluster had an earlier one.
+    pub fn adopt_violation(&self, target: &RunObserver) {
+        let (mut own, target) = (self.state.lock(), target.state.lock());
+        if let Some(Violation { property, detail }) = &target.violation
+            && own.violated_at.is_none_or(|own| Some(own) > target.violated_at)
+        {
+            own.violation = Some(Violation { property, detail: format!("in the target: {detail}") });
+        }
     }
 
     /// Returns the number of a new client. It decides the client's session.
@@ -164,6 +176,7 @@ impl State {
         if self.violation.is_none() {
             self.trace_line(|| format!("---- {violation}"));
             self.violation = Some(violation);
+            self.violated_at = Some(Instant::now());
         }
     }
 

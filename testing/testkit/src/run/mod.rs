@@ -125,9 +125,7 @@ async fn with_mirror(plan: &Plan, options: &Options) -> (Arc<RunObserver>, Optio
     let source = Arc::new(RunObserver::new(of_source, options.trace));
     let target = Arc::new(RunObserver::new(of_target, options.trace).named("target: "));
     let result = Box::pin(mirror::through(plan, [source.clone(), target.clone()])).await;
-    if let Some(Violation { property, detail }) = target.violation() {
-        source.violated(Violation { property, detail: format!("in the target: {detail}") });
-    }
+    source.adopt_violation(&target);
     let backup = result.unwrap_or_else(|detail| {
         source.violated(Violation { property: "P15", detail });
         None
