@@ -68,10 +68,11 @@ impl Program {
 
     /// The old client and its lock end, and a new client takes their place.
     fn restart(&mut self, endpoints: &[String]) {
-        until("the old client ends", TIMEOUT, || {
-            self.runtime.block_on(self.client.get(b"app/a", READ)).err().filter(Error::is_another_cluster)
+        until("the old client and its lock end", TIMEOUT, || {
+            let both = async { tokio::join!(self.client.get(b"app/a", READ), self.claim.confirm()) };
+            let (read, is_held) = self.runtime.block_on(both);
+            (read.is_err_and(|error| error.is_another_cluster()) && is_held == Ok(false)).then_some(())
         });
-        assert_eq!(self.runtime.block_on(self.claim.confirm()), Ok(false));
         self.client = self.runtime.block_on(connect(endpoints.to_vec()));
     }
 
