@@ -69,7 +69,7 @@ pub(crate) enum Kind {
     Read(Consistency),
 }
 
-/// What a call for a lock or an election has in addition.
+/// The additional fields of a call for a lock or an election.
 #[derive(Debug)]
 pub(crate) struct LockCall {
     /// The token of the holder, or 0 for the call that takes the lock. No limit of this client and no rate of a tenant

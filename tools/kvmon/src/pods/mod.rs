@@ -81,7 +81,7 @@ fn pages(is_done: Arc<AtomicBool>) -> Router {
 struct Updater {
     api: Api,
     stateful_set: String,
-    /// When each period of readiness was first seen. The clocks of other machines may be wrong.
+    /// The local time at which each pod was first seen ready. The clocks of other machines may be wrong.
     ready_since: BTreeMap<String, Instant>,
 }
 
