@@ -6,10 +6,9 @@ use std::time::Duration;
 
 use kvstore::mirror::{MirrorAnswer, MirrorQuery};
 use kvstore::query::{Answer, Query};
-use paxos::rsm::formats::Formats;
 use server::ports::middleware::{GrpcService, Middleware, ResponseFuture};
 use server::refusal::status;
-use shardmaster::ids::ShardId;
+use shardmaster::ids::{GroupRef, ShardId};
 use tokio::time::sleep;
 use tonic::body::Body;
 use tonic::codegen::http::Request;
@@ -51,19 +50,16 @@ pub(crate) async fn follow_role(feeds: Arc<Feeds>) {
 
 /// Updates the cluster's role from the group of the first shard. Returns false if the role may be out of date.
 pub(crate) async fn read_role_at_leader(feeds: &Feeds) -> bool {
-    let context = &feeds.context;
-    let owner = context.directory.table().owner(ShardId(0));
-    if context.too_old_for(Formats::MIRRORS, None).is_some() {
-        return true;
-    }
-    if let Some(owner) = owner
-        && let Some(Answer::Mirror(MirrorAnswer::Newest(Some(state)))) =
-            feeds.read_at_leader(owner.group, Query::Mirror(Box::new(MirrorQuery::Newest))).await
-    {
-        context.mirror_role.learn(&state);
-        return true;
-    }
-    false
+    let Some(owner) = feeds.context.directory.table().owner(ShardId(0)) else { return false };
+    read_role_in_group(feeds, owner.group).await
+}
+
+/// Updates the cluster's role from the leader of a group. Returns false if that doesn't answer, or has no shard.
+pub(crate) async fn read_role_in_group(feeds: &Feeds, group: GroupRef) -> bool {
+    let answer = feeds.read_at_leader(group, Query::Mirror(Box::new(MirrorQuery::Newest))).await;
+    let Some(Answer::Mirror(MirrorAnswer::Newest(Some(state)))) = answer else { return false };
+    feeds.context.mirror_role.learn(&state);
+    true
 }
 
 /// A middleware of the unary service. It also names the timeline in each response of a primary.

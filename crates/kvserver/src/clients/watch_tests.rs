@@ -1,10 +1,12 @@
 //! Tests watches on a fake node whose replicas are real stores.
 
 use kvstore::command::{Op, Request};
+use kvstore::entry::{GroupCommand, GroupRequest};
 use kvstore::genesis::Genesis;
 use kvstore::key::shard_of;
 use kvstore::limits::Limits;
 use kvstore::machine::{self, Machine};
+use kvstore::mirror::{self, Action, Era, MirrorCommand, RoleChange, Side};
 use kvstore::query::Query;
 use kvstore::store::Store;
 use parking_lot::Mutex;
@@ -135,6 +137,24 @@ impl Known {
             self.resyncs > 0 && !self.is_synced
         );
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn p15_a_cursor_names_the_mirror_although_the_node_has_not_seen_the_pairing() {
+    let world = World::new();
+    let pair = mirror::Pair { id: CLUSTER + 1, peer: CLUSTER + 1, side: Side::Source };
+    let action = Action::Change(0, RoleChange::Pair(pair, Era::default().next()));
+    let actions = (0..SHARDS).map(|shard| (ShardId(shard), action.clone())).collect();
+    let command = MirrorCommand { peer: pair.peer, ballot: 1, log_time: LogTime(1), actions };
+    let entry =
+        GroupRequest { client: ClientId(1), sequence: Sequence(1), command: GroupCommand::Mirror(command) }
+            .encode();
+    for store in world.stores.lock().values_mut() {
+        apply(store, &entry);
+    }
+    assert_eq!(world.feeds.context.mirror_role.pair(), None);
+    let first = next(&mut world.watch(prefix("a/")).await).await;
+    assert_eq!(Cursor::decode(&first.cursor).unwrap().cluster, pair.id);
 }
 
 #[tokio::test]

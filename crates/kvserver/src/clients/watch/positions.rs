@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
 use crate::clients::feeds::{Feeds, LEADERLESS, OLD_RELEASE, RETRY_MAX, RETRY_MIN, STUCK, no_leader};
+use crate::clients::primary::read_role_in_group;
 
 /// How long to wait for transactions that have locked watched keys. It takes longer only if a coordinator is down.
 const TXN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -131,15 +132,19 @@ impl Locator {
         let Answer::Changes(by_shard) = self.ask(owner, query).await? else {
             return Err(Failure::Refused(not_ready()));
         };
+        // A cursor must name the mirror, or the other cluster would take it for a foreign one. The replicas of a node that
+        // has just restarted may be older than the pairing.
+        let knows_mirror =
+            self.feeds.context.mirror_role.pair().is_some() || read_role_in_group(&self.feeds, owner).await;
         let mut unwatched = None;
         for (shard, shard_changes) in by_shard {
             match shard_changes {
-                ShardChanges::Changes { through, .. } => {
+                ShardChanges::Changes { through, .. } if knows_mirror => {
                     versions.insert(shard, through);
                 }
                 ShardChanges::Unwatched => unwatched = Some(shard),
                 ShardChanges::Elsewhere(owner) => self.feeds.note_owner(shard, owner),
-                ShardChanges::Gap | ShardChanges::Behind => {}
+                ShardChanges::Changes { .. } | ShardChanges::Gap | ShardChanges::Behind => {}
             }
         }
         Ok(unwatched)
