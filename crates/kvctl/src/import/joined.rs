@@ -48,3 +48,8 @@ pub(super) fn mixed_encodings() -> Failure {
     malformed("the text changes from UTF-8 to UTF-16, as if files were joined")
         .hint("import each file by itself")
 }
+
+pub(super) fn record_or_header() -> Failure {
+    malformed("this row may be a record, or the header of a joined file with other columns")
+        .hint("import each file by itself; if it is a record, use --skip 1 --no-header")
+}

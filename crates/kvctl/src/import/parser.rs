@@ -315,6 +315,10 @@ impl Parser {
     fn parse_row(&mut self, fields: &[Field]) -> Result<Option<Record>, Failure> {
         let could_be_export = self.pieces.text.is_marked() && self.order.allows(&fields[0].bytes);
         let may_begin_file = self.follows_mark || self.table.has_header() && !could_be_export;
+        // A wrong guess would swap the key and the value of all later records.
+        if may_begin_file && !self.follows_mark && self.table.would_move_columns(fields) {
+            return Err(joined::record_or_header());
+        }
         let row = self.table.read(fields, may_begin_file).map_err(|why| self.with_skip_hint(why))?;
         self.follows_mark &= matches!(row, Row::Blank);
         let record = match row {
@@ -343,7 +347,7 @@ impl Parser {
 
     fn note_repeated_header(&mut self) {
         let text = format!(
-            "line {}: skipped the header of a joined file; --no-header imports it",
+            "line {}: skipped the header of a joined file; if it is a record, use --skip 1 --no-header",
             self.pieces.line()
         );
         self.notes.print(Topic::RepeatedHeader, text);

@@ -247,6 +247,18 @@ impl Progress {
         *self = Progress { unsure: self.unsure, ..Progress::new(self.path.take(), self.job) };
     }
 
+    /// Goes back to the first record if an earlier run stopped among the unsure ones. Its findings are out of date, and
+    /// only that run knew which keys it had written. Returns whether it did stop there.
+    pub(super) fn restart_recheck(&mut self) -> bool {
+        let is_unfinished = self.place.records < self.unsure;
+        if is_unfinished {
+            let begun = self.block.as_ref().map_or(0, |block| block.records as u64);
+            self.unsure = self.unsure.max(self.place.records.saturating_add(begun));
+            self.start_over();
+        }
+        is_unfinished
+    }
+
     /// Whether no record has been written.
     pub(super) fn is_empty(&self) -> bool {
         let has_batches = self.block.as_ref().is_some_and(|block| !block.done.is_empty());
@@ -321,6 +333,20 @@ mod tests {
         let mark = Mark { bytes: 100, modified: (5, 0), changed: (5, 1) };
         let timeline = Timeline { cluster: 7, origin: 7, number: 0 };
         Job { timeline, mark: Some(mark), format: Format::Jsonl, selection: (0, false, false) }
+    }
+
+    #[test]
+    fn an_interrupted_recheck_begins_again_and_includes_its_last_block() {
+        let after = |records| {
+            let mut progress = Progress { unsure: 10, ..Progress::new(None, job()) };
+            progress.place.records = records;
+            progress.block = Some(OpenBlock { records: 4, ..OpenBlock::default() });
+            (progress.restart_recheck(), progress.place.records, progress.unsure, progress.block.is_some())
+        };
+        assert_eq!(
+            [0, 8, 10].map(after),
+            [(true, 0, 10, false), (true, 0, 12, false), (false, 10, 10, true)]
+        );
     }
 
     /// Writes a file with records that are done, in flight, and done out of order.

@@ -64,6 +64,12 @@ impl Table {
         self.columns.is_some_and(|columns| columns.has_header)
     }
 
+    /// Whether a row would assign other columns to key and value if it were a header.
+    pub(super) fn would_move_columns(&self, fields: &[Field]) -> bool {
+        let Some(old) = self.columns.filter(|_| is_header(fields)) else { return false };
+        Columns::named(fields).is_ok_and(|new| (new.key, new.value) != (old.key, old.value))
+    }
+
     /// Interprets the next row. `may_begin_file` says whether the header of a joined file may stand there.
     pub(super) fn read(&mut self, fields: &[Field], may_begin_file: bool) -> Result<Row, String> {
         if self.dialect.is_ambiguous {

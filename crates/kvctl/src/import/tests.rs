@@ -173,7 +173,7 @@ fn joined_files_lose_their_marks_and_headers_in_every_format() {
         ("f.tsv", "a\t1\r\n", "b\t\r\n"),
         ("f.tsv", "key\tvalue\na\t1\n", "key\tvalue\nb\t\n"),
         ("f.csv", "a,1\n", "\"b\",\n"),
-        ("f.csv", "key,value\na,1\n", "\"Value\",\"Key\"\n,b\n"),
+        ("f.csv", "key,value\na,1\n", "\"Key\",\"Value\"\nb,\n"),
         ("f.csv", "sep=;\nkey;value\na;1\n", "sep=;\nkey;value\nb;\n"),
         ("-", "{\"key\":\"a\",\"value\":1}\n", "{\"key\":\"b\",\"value\":\"\"}\n"),
         ("- --format jsonl", "[{\"key\":\"a\",\"value\":1}]\n", "[{\"key\":\"b\",\"value\":\"\"}]"),
@@ -197,6 +197,20 @@ fn joined_files_lose_their_marks_and_headers_in_every_format() {
     refuses("-", "key\tvalue\na\t1\nvalue\tkey\n2\tb\n", 1, "line 3: the header puts the value before");
     let both = [("a", "1"), ("name", "mail")];
     accepts("f.csv --skip 1", "name,mail\na,1\nname,mail\n", &both, "--skip applies only to the first");
+}
+
+#[test]
+fn only_a_header_after_a_mark_moves_the_columns() {
+    accepts(
+        "f.csv",
+        "key,value\na,1\n\u{feff}value,key\n2,b\n",
+        &[("a", "1"), ("b", "2")],
+        "skipped the header",
+    );
+    let ambiguous = "key,value\na,1\nvalue,key\nb,2\n";
+    refuses("f.csv", ambiguous, 1, "line 3: this row may be a record");
+    let records = [("a", "1"), ("value", "key"), ("b", "2")].map(|(key, value)| Record::new(key, value));
+    assert_eq!(read("f.csv --skip 1 --no-header", ambiguous).records, records);
 }
 
 #[test]
