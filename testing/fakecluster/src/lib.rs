@@ -60,6 +60,8 @@ pub enum Act {
     AnswerAfter(Duration),
     /// Refuses it.
     Refuse(v1::Code),
+    /// Refuses it after a delay, because its tenant is above a rate.
+    ThrottleAfter(Duration),
     /// Reports a conflict for this attempt of a transaction.
     GiveWay(Conflict),
     /// Reports a conflict after a delay.
@@ -365,6 +367,13 @@ impl World {
                             self.send_after(delay, node, answers, refused);
                         }
                         Act::Refuse(code) => out.push(self.refuse(node, call.group, call.id, code, false)),
+                        Act::ThrottleAfter(delay) => {
+                            let mut answer = self.refuse(node, call.group, call.id, v1::Code::Busy, false);
+                            if let Some(v1::answer::Result::Refusal(refusal)) = &mut answer.result {
+                                refusal.retry_after_ms = 10;
+                            }
+                            self.send_after(delay, node, answers, answer);
+                        }
                         Act::GiveWay(conflict) => {
                             out.push(reply(call.id, &Reply::Refused(Refusal::Conflict(conflict))));
                         }

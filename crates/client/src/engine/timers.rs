@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::cluster::Cluster;
 use super::router::GroupIndex;
-use super::{Call, Phase, Signal};
+use super::{Call, Kind, Phase, Signal};
 use crate::backoff;
 use crate::error::{Cause, Error, ErrorKind, Outcome};
 use crate::options::ClientOptions;
@@ -182,8 +182,15 @@ pub(super) fn due(call: &Call, options: &ClientOptions, now: Instant) -> Option<
         Phase::Done(_) => None,
         _ if call.deadline <= now => Some(Due::Deadline),
         Phase::Backoff(until) if until <= now => {
-            // The next attempt of a transaction may take as long as the last one.
-            let lasted = retries.map_or(Duration::ZERO, |retries| retries.lasted);
+            let lasted = match retries {
+                // Only if the last attempt is answered can the caller repeat the write safely.
+                Some(Retries { last: Some(Setback::Throttled(..)), .. }) if call.kind == Kind::Write => {
+                    options.attempt_timeout
+                }
+                // The next attempt of a transaction may take as long as the last one.
+                Some(retries) => retries.lasted,
+                None => Duration::ZERO,
+            };
             let takes = LAST_TRY.min(options.timeout / 8).max(lasted.min(options.timeout / 2));
             let too_late = call.deadline <= now + takes && call.outcome() == Outcome::NotExecuted;
             Some(if too_late { Due::Deadline } else { Due::Retry })

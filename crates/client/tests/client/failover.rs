@@ -165,6 +165,19 @@ async fn refusals_until_the_deadline_are_not_executed_and_named() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_throttled_write_ends_with_a_known_outcome_although_the_node_answers_slowly() {
+    for delay_ms in [130, 370, 900] {
+        let fake = Fake::in_memory(1);
+        let (timeout, attempt_timeout) = (Duration::from_secs(5), Duration::from_secs(1));
+        let client =
+            Client::connect(ClientOptions { timeout, attempt_timeout, ..short(&fake) }).await.unwrap();
+        fake.script(1, &[Act::ThrottleAfter(Duration::from_millis(delay_ms)); 100]);
+        let error = client.put(b"k", b"v").await.unwrap_err();
+        assert_eq!((error.code(), error.outcome), ("THROTTLED", Outcome::NotExecuted), "{delay_ms} ms");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_refusal_that_may_have_run_leaves_the_outcome_unknown() {
     let fake = Fake::in_memory(1);
     let client = Client::connect(short(&fake)).await.unwrap();

@@ -10,7 +10,7 @@ use kvstore::key::shard_of;
 use kvstore::query::SCAN_PAIRS_MAX;
 use serde_json::json;
 
-use crate::commands::throttled::{patiently, should_repeat};
+use crate::commands::throttled::patiently;
 use crate::commands::wildcard;
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
@@ -153,7 +153,7 @@ impl Batch {
                     progress.add(existed.count() as u64);
                     return Ok(());
                 }
-                Err(failure) if failure.exit() == Exit::Unknown && !should_repeat(&failure) => {
+                Err(failure) if failure.exit() == Exit::Unknown => {
                     return Err(failure.at(quoted(first)));
                 }
                 // The values may be too large for one transaction. Otherwise single deletes find the key that is refused.

@@ -3,7 +3,7 @@
 
 use std::sync::Once;
 
-use crate::failure::Failure;
+use crate::failure::{Exit, Failure};
 use crate::output;
 
 /// Whether a call has timed out under a rate. The client has already paused between its attempts. The last one may still be
@@ -17,11 +17,12 @@ pub(crate) fn should_repeat(failure: &Failure) -> bool {
     is_throttled
 }
 
-/// Repeats a call until the rate lets it pass. It must be harmless to execute the call twice, like a read, a put or a delete.
+/// Repeats a call until the rate lets it pass. A write that may have been executed isn't repeated: it would get a new
+/// sequence, and could undo the write of another client (P9).
 pub(crate) async fn patiently<T>(mut call: impl AsyncFnMut() -> Result<T, Failure>) -> Result<T, Failure> {
     loop {
         match call().await {
-            Err(failure) if should_repeat(&failure) => {}
+            Err(failure) if failure.exit() != Exit::Unknown && should_repeat(&failure) => {}
             result => return result,
         }
     }
@@ -30,15 +31,13 @@ pub(crate) async fn patiently<T>(mut call: impl AsyncFnMut() -> Result<T, Failur
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::failure::Exit;
 
     #[tokio::test]
-    async fn a_throttled_call_is_repeated_whatever_its_outcome() {
-        let mut failures =
-            [(Exit::Unavailable, "THROTTLED"), (Exit::Unknown, "THROTTLED"), (Exit::Unknown, "TIMEOUT")]
-                .map(|(exit, code)| Failure::new(exit, code, ""))
-                .into_iter();
+    async fn a_throttled_call_is_repeated_unless_it_may_have_been_executed() {
+        let mut failures = [(Exit::Unavailable, "THROTTLED"), (Exit::Unknown, "THROTTLED")]
+            .map(|(exit, code)| Failure::new(exit, code, ""))
+            .into_iter();
         let result = patiently(async || failures.next().map_or(Ok(()), Err)).await;
-        assert_eq!(result.unwrap_err().code(), "TIMEOUT");
+        assert_eq!(result.unwrap_err().exit(), Exit::Unknown);
     }
 }
