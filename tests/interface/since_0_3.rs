@@ -48,6 +48,13 @@ impl Dial for Broken {
     }
 }
 
+/// A dialer may borrow.
+impl Dial for &Broken {
+    fn dial(&self, address: &str, timeouts: Timeouts) -> BoxFuture<Channel, StdError> {
+        Broken::dial(self, address, timeouts)
+    }
+}
+
 impl Carry for Broken {
     fn carry(&self, _: http::Request<Body>) -> BoxFuture<http::Response<Body>, StdError> {
         Box::pin(async { Err(io::Error::other("broken").into()) })

@@ -16,9 +16,15 @@ use tonic::codegen::{BoxFuture, Service, StdError, http};
 use tonic::transport;
 
 /// Creates connections in place of tonic.
-pub trait Dial: Any + Send + Sync {
+pub trait Dial: Send + Sync {
     /// Connects to `host:port`.
     fn dial(&self, address: &str, timeouts: Timeouts) -> BoxFuture<Channel, StdError>;
+
+    /// Lets the client recognize its own dialers. As a supertrait, `Any` would exclude types that borrow.
+    #[doc(hidden)]
+    fn as_any(&self) -> Option<&dyn Any> {
+        None
+    }
 }
 
 /// Timeouts of a connection. `None` means no limit.

@@ -37,7 +37,7 @@ impl Access {
 
 impl Dialer {
     pub(super) fn renewal(&self) -> Option<&Renewal> {
-        (&*self.0 as &dyn Any).downcast_ref()
+        self.0.as_any()?.downcast_ref()
     }
 }
 
@@ -57,6 +57,10 @@ impl Dial for Renewal {
         let (access, address) = (self.current(), address.to_owned());
         let timeout = timeouts.call.unwrap_or(std::time::Duration::MAX);
         Box::pin(async move { Ok(access.channel(&address, timeout).await?) })
+    }
+
+    fn as_any(&self) -> Option<&dyn Any> {
+        Some(self)
     }
 }
 

@@ -108,13 +108,14 @@ impl Layers {
 
     /// Adds the settings among environment variables: `KVSERVER_LIMITS__BATCH` is `limits.batch`. An unknown
     /// name without `__` is ignored, since container platforms set such names for services. An empty
-    /// variable counts as not set.
+    /// variable clears a key that may be empty, and otherwise counts as not set.
     pub fn environment(&mut self, variables: impl IntoIterator<Item = (String, String)>) {
         let prefix = self.program.variable("");
         for (name, value) in variables {
             let Some(rest) = name.strip_prefix(&prefix) else { continue };
             let key = rest.to_lowercase().replace("__", ".");
-            if !value.is_empty() && (key.contains('.') || is_key(self.program, &key)) {
+            let is_set = !value.is_empty() || may_be_empty(self.program, &key);
+            if is_set && (key.contains('.') || is_key(self.program, &key)) {
                 self.settings.insert(key, (Origin::Environment(name), Raw::Word(value)));
             }
         }
@@ -200,6 +201,13 @@ fn node_key(name: &str) -> Option<(usize, &str)> {
 
 fn is_key(program: Program, name: &str) -> bool {
     program.keys().any(|key| key.name == name)
+}
+
+fn may_be_empty(program: Program, name: &str) -> bool {
+    match node_key(name) {
+        Some((_, field)) => NODE_KEYS.iter().any(|key| key.name == field && key.parse_word("").is_ok()),
+        None => program.keys().any(|key| key.name == name && key.parse_word("").is_ok()),
+    }
 }
 
 fn is_section(program: Program, name: &str) -> bool {

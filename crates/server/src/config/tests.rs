@@ -93,6 +93,14 @@ fn an_empty_variable_counts_as_not_set() {
 }
 
 #[test]
+fn an_empty_variable_clears_a_key_that_may_be_empty() {
+    let mut layers = Layers::default();
+    layers.text(&section("[auth]\ntoken_file = \"tokens\""), origin()).unwrap();
+    layers.environment([("KVSERVER_AUTH__TOKEN_FILE".to_owned(), String::new())]);
+    assert_eq!(Config::from_layers(layers, &origin()).unwrap(), read(&section("")).unwrap());
+}
+
+#[test]
 fn units_reach_the_limits() {
     let text = section(
         "[limits]\nbatch = \"2MiB\"\n[timing]\nheartbeat = \"20ms\"\nleases = false\n[faults]\nenabled = true",
