@@ -117,8 +117,10 @@ def test_an_upgrade_from_0_3_0_waits_for_pods_that_are_down(kubernetes: None, st
     upgrade("image.tag=broken")
     current = await_replacement(current, 3)
     report(3, ready=False)
+    wait(lambda: not updaters[0].is_ready())
     run("helm", "rollback", "a")
     await_replacement(current, 3)
+    assert not updaters[0].is_ready(), "`helm rollback --wait` would end too early"
     assert pods()[3]["spec"]["containers"][0]["image"] == "synod:next"
 
 

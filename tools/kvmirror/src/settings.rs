@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use client::v1::{SecurityStatus, StatusRequest, Tenant, TlsMode};
+use client::v1::{SecurityStatus, StatusRequest, Tenant, TlsMode, WhoAmIRequest};
 use client::{Client, ClientOptions};
 use kvstore::mirror::Side;
 
@@ -12,6 +12,8 @@ pub(crate) struct Settings {
     tenants: Vec<Tenant>,
     /// The settings of the first node that answers. `kvctl status` compares the nodes of a cluster.
     security: SecurityStatus,
+    /// Whether that node has an access file or a token file. Nodes before 0.4.0 don't say.
+    controls_access: Option<bool>,
 }
 
 /// A setting in which the two clusters differ.
@@ -28,6 +30,8 @@ pub enum SettingDifference {
     ChangedTenant(String),
     #[error("{0} lacks the users of {other}: its nodes have no access file", other = .0.other())]
     MissingUsers(Side),
+    #[error("{0} lacks the tokens of {other}: its nodes let every client do everything", other = .0.other())]
+    MissingTokens(Side),
     #[error("the clusters have different access files, so users may have other rights after a switchover")]
     ChangedUsers,
     #[error("{0} has no TLS for clients, and {other} requires it, so no client can use both", other = .0.other())]
@@ -40,16 +44,18 @@ impl Settings {
         let tenants = client.shardmaster().tenants(false).await?.tenants;
         let read = async |endpoint: &String| {
             let mut node = client::admin(endpoint, options.timeout, &options.access).await.ok()?;
-            node.status(StatusRequest {}).await.ok()
+            let status = node.status(StatusRequest {}).await.ok()?.into_inner();
+            let user = node.who_am_i(WhoAmIRequest {}).await.ok();
+            Some((status.security.unwrap_or_default(), user.map(|user| user.get_ref().access_control)))
         };
         let routing = client.routing().await;
         let members = routing.groups.iter().flat_map(|group| &group.members).map(|member| &member.address);
         let addresses: BTreeSet<&String> = options.endpoints.iter().chain(members).collect();
         let reads = addresses.into_iter().map(|address| Box::pin(async { read(address).await.ok_or(()) }));
-        let Ok((status, _)) = futures_util::future::select_ok(reads).await else {
+        let Ok(((security, controls_access), _)) = futures_util::future::select_ok(reads).await else {
             return Err(crate::cluster::no_answer("no node reports its status"));
         };
-        Ok(Settings { tenants, security: status.into_inner().security.unwrap_or_default() })
+        Ok(Settings { tenants, security, controls_access })
     }
 
     fn tenant(&self, name: &str) -> Option<&Tenant> {
@@ -77,6 +83,8 @@ pub(crate) fn compare(both: &[Settings; 2]) -> Vec<SettingDifference> {
         }
         if own.security.access_fingerprint.is_empty() && !other.security.access_fingerprint.is_empty() {
             differences.push(SettingDifference::MissingUsers(side));
+        } else if own.controls_access == Some(false) && other.controls_access == Some(true) {
+            differences.push(SettingDifference::MissingTokens(side));
         }
         if own.tls() == TlsMode::Off && other.tls() == TlsMode::Require {
             differences.push(SettingDifference::MissingTls(side));
@@ -105,7 +113,21 @@ mod tests {
         let clients = Some(PortSecurity { mode: tls.into(), plain_connections: 0 });
         let security =
             SecurityStatus { access_fingerprint: access.into(), clients, ..SecurityStatus::default() };
-        Settings { tenants: tenants.iter().map(tenant).collect(), security }
+        Settings {
+            tenants: tenants.iter().map(tenant).collect(),
+            security,
+            controls_access: Some(!access.is_empty()),
+        }
+    }
+
+    #[test]
+    fn a_cluster_without_the_token_file_of_the_other_is_named() {
+        let with = |both: [_; 2]| {
+            compare(&both.map(|controls_access| Settings { controls_access, ..Settings::default() }))
+        };
+        assert_eq!(with([Some(true), Some(false)]), [MissingTokens(Side::Target)]);
+        assert_eq!(with([Some(true), Some(true)]), []);
+        assert_eq!(with([Some(true), None]), []);
     }
 
     #[test]

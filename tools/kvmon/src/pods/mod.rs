@@ -34,7 +34,7 @@ pub(crate) struct Args {
     /// The StatefulSet of the nodes
     #[arg(value_name = "NAME", value_parser = name)]
     stateful_set: String,
-    /// Address for /livez, and for /readyz, which succeeds once all pods are up to date [default: port 7401]
+    /// Address for /livez, and for /readyz, which succeeds while all pods are up to date and ready [default: port 7401]
     #[arg(long, value_name = "HOST:PORT", value_parser = plain_address)]
     listen: Option<String>,
     /// Directory with the files of a service account
@@ -92,7 +92,10 @@ impl Updater {
         loop {
             timer.tick().await;
             let result = self.advance().await;
-            is_done.fetch_or(matches!(result, Ok(Step::Done)), Ordering::Relaxed);
+            // A rollback returns to the updater of the earlier revision, so that one must not stay ready.
+            if let Ok(step) = &result {
+                is_done.store(*step == Step::Done, Ordering::Relaxed);
+            }
             let result = result.map_err(|error| error.to_string());
             match &result {
                 _ if logged.as_ref() == Some(&result) => {}
