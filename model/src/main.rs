@@ -87,6 +87,9 @@ enum Format {
     Json,
 }
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> ExitCode {
     let done = match Arguments::parse().command {
         Command::List => list(),
@@ -122,7 +125,7 @@ fn check(which: &Check) -> Result<u8> {
         return no_script(name);
     }
     if which.mutant.is_some() && cfg!(not(feature = "mutants")) {
-        return scripted::mutants::instead("model", "bin", "model").context("starting cargo");
+        return scripted::mutants::instead("model", "bin", "model", "sim").context("starting cargo");
     }
     #[cfg(feature = "mutants")]
     let _on = which.mutant.map(paxos::mutants::switch_on);
@@ -262,7 +265,7 @@ fn mutants(which: &Mutants) -> Result<u8> {
 
 #[cfg(not(feature = "mutants"))]
 fn mutants(_: &Mutants) -> Result<u8> {
-    scripted::mutants::instead("model", "bin", "model").context("starting cargo")
+    scripted::mutants::instead("model", "bin", "model", "sim").context("starting cargo")
 }
 
 fn no_script(name: &str) -> Result<u8> {

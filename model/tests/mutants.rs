@@ -1,6 +1,5 @@
 //! Every seeded bug is caught, as the table in `model/mutants.md` says. `UPDATE_MUTANTS=1` records the table
 //! again. The counterexamples of the models of consensus become scripts that violate a property, too.
-#![cfg(feature = "mutants")]
 
 use std::path::Path;
 use std::process::Command;

@@ -2,6 +2,7 @@
 //!
 //! It has no dependencies, so that `cargo demo` builds it in a second in a new checkout.
 
+mod install;
 mod package;
 
 use std::env;
@@ -76,6 +77,13 @@ const VERBS: &[Verb] = &[
         about: "writes the course, the manual and the laboratory as a static website",
         help: None,
         run: |args| run_tool("site", args),
+    },
+    Verb {
+        name: "install",
+        arguments: "[--root DIR]",
+        about: "builds and installs kvserver, kvctl, kvmon and kvmirror",
+        help: Some(install::HELP),
+        run: install::install,
     },
     Verb {
         name: "package",
@@ -173,10 +181,8 @@ fn lint() -> Result<(), u8> {
     let mut doc = in_root(cargo_path(), &["doc", "--no-deps", "--workspace"]);
     doc.env("RUSTDOCFLAGS", "-D warnings");
     run(&mut doc)?;
-    // Checks each package separately, because features that other packages enable could hide an impure
-    // dependency.
-    cargo(&["check", "-p", "paxos"])?;
-    cargo(&["check", "-p", "kvstore"])?;
+    // Features that other packages enable could hide an impure dependency. This package imports only pure ones, among
+    // them `paxos` and `kvstore`.
     cargo(&["check", "-p", "scripted"])
 }
 
@@ -224,7 +230,7 @@ fn replay(args: &[OsString]) -> Result<(), u8> {
 }
 
 fn demo(args: &[OsString]) -> Result<(), u8> {
-    cargo(&["build", "-p", "kvserver", "-p", "kvctl"])?;
+    cargo(&["build", "-p", "kvserver", "-p", "kvctl", "-p", "test-features"])?;
     // Runs in the user's directory, so that a relative --data-dir refers to it.
     let mut kvctl = Command::new(target_dir().join("debug").join("kvctl"));
     kvctl.arg("demo").args(args);

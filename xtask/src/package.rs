@@ -6,15 +6,14 @@ use std::ffi::OsString;
 use std::io;
 use std::path::{self, PathBuf};
 
-use crate::{cargo, in_root, run, say_to, target_dir, usage_error};
+use crate::install::{PROGRAMS, build};
+use crate::{in_root, run, say_to, target_dir, usage_error};
 
 pub(crate) const HELP: &str = concat!(
     "  --programs DIR   takes kvserver, kvctl, kvmon and kvmirror from DIR instead of building them\n",
     "  --out DIR        writes to DIR [default: target/package]\n\n",
     "Needs Linux, Helm, and the Debian packages binutils and dpkg-dev. See docs/how-to/deploy.md."
 );
-
-const PROGRAMS: [&str; 4] = ["kvserver", "kvctl", "kvmon", "kvmirror"];
 
 /// The tools that the script runs, each with the software that provides it.
 const TOOLS: &[(&str, &str)] = &[
@@ -60,14 +59,6 @@ fn parse(args: &[OsString]) -> Option<Options> {
         }
     }
     Some(options)
-}
-
-/// Builds the programs, and returns their directory.
-fn build() -> Result<PathBuf, u8> {
-    let mut args = vec!["build", "--locked", "--profile", "dist"];
-    args.extend(PROGRAMS.iter().flat_map(|name| ["-p", name]));
-    cargo(&args)?;
-    Ok(target_dir().join("dist"))
 }
 
 fn is_installed(tool: &str) -> bool {

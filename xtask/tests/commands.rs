@@ -1,10 +1,17 @@
 //! Tests which commands `cargo x` runs. A program that does nothing replaces cargo.
 
+use std::collections::BTreeSet;
+use std::fs;
 use std::process::{Command, Output};
 
-fn x(args: &[&str]) -> Output {
+fn command(args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_xtask"));
-    command.args(args).env("CARGO", "true").output().expect("xtask starts")
+    command.args(args).env("CARGO", "true");
+    command
+}
+
+fn x(args: &[&str]) -> Output {
+    command(args).output().expect("xtask starts")
 }
 
 /// Returns the command lines that were run.
@@ -17,7 +24,7 @@ fn ran(args: &[&str]) -> String {
 #[test]
 fn every_command_has_help_and_runs_nothing_for_it() {
     let overview = String::from_utf8(x(&["--help"]).stdout).expect("text");
-    for name in ["quick", "lint", "check", "fix", "replay", "ci"] {
+    for name in ["quick", "lint", "check", "fix", "replay", "install", "ci"] {
         assert!(overview.contains(&format!("  {name} ")), "{overview}");
         let output = x(&[name, "--help"]);
         assert!(output.status.success() && output.stderr.is_empty(), "{name}: {output:?}");
@@ -68,4 +75,52 @@ fn the_laboratory_and_the_site_are_built_in_their_own_workspace() {
         assert!(command.contains("tools/lab/Cargo.toml --target-dir "), "{command}");
         assert!(command.ends_with("/lab -- a --help\n"), "{command}");
     }
+}
+
+#[test]
+fn install_builds_once_and_replaces_older_programs() {
+    let dir = tempfile::tempdir().unwrap();
+    let programs = ["kvctl", "kvmirror", "kvmon", "kvserver"];
+    fs::create_dir(dir.path().join("dist")).unwrap();
+    for version in ["old", "new"] {
+        for name in programs {
+            fs::write(dir.path().join("dist").join(name), format!("{version} {name}")).unwrap();
+        }
+        let mut install = command(&["install"]);
+        install.env("CARGO_TARGET_DIR", dir.path()).env("CARGO_INSTALL_ROOT", dir.path().join("a b"));
+        let output = install.output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        assert_eq!(String::from_utf8_lossy(&output.stderr).matches(" build ").count(), 1);
+    }
+    let files = fs::read_dir(dir.path().join("a b/bin")).unwrap();
+    let texts: BTreeSet<_> = files.map(|file| fs::read_to_string(file.unwrap().path()).unwrap()).collect();
+    assert_eq!(texts, programs.map(|name| format!("new {name}")).into());
+}
+
+#[test]
+fn install_refuses_an_unusable_directory_before_it_builds() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let output = x(&["install", "--root", file.path().to_str().unwrap()]);
+    assert_eq!(output.status.code(), Some(1));
+    assert!(output.stderr.starts_with(b"xtask: cannot install into "), "{output:?}");
+}
+
+/// Returns the packages that cargo builds for a selection, each with its features.
+fn packages(selection: &str) -> BTreeSet<String> {
+    let mut tree = Command::new(env!("CARGO"));
+    tree.args(["tree", "--offline", "--prefix", "none", "--format", "{p} [{f}]"]).args(selection.split(' '));
+    let output = tree.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/..")).output().expect("cargo starts");
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8_lossy(&output.stdout).lines().map(|line| line.replace(" (*)", "")).collect()
+}
+
+#[test]
+fn the_tests_reuse_the_whole_build_of_the_demo() {
+    let output = command(&["demo"]).env("CARGO", "false").output().unwrap();
+    let build = String::from_utf8(output.stderr).unwrap();
+    let selection = build.trim_end().strip_prefix("+ false build ").unwrap();
+    let of_demo = packages(&format!("{selection} --edges normal,build"));
+    let of_tests = packages("--edges normal,build,dev");
+    let built_twice: Vec<_> = of_demo.difference(&of_tests).collect();
+    assert!(built_twice.is_empty(), "testing/test-features lacks features of {built_twice:#?}");
 }

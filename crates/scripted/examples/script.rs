@@ -20,7 +20,8 @@ fn main() -> ExitCode {
         arguments.drain(..2);
     }
     if mutant.is_some() && cfg!(not(feature = "mutants")) {
-        return mutants::instead("scripted", "example", "script").map_or(ExitCode::FAILURE, ExitCode::from);
+        return mutants::instead("scripted", "example", "script", "dev")
+            .map_or(ExitCode::FAILURE, ExitCode::from);
     }
     #[cfg(feature = "mutants")]
     let _on = mutant.map(paxos::mutants::switch_on);

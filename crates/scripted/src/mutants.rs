@@ -19,16 +19,16 @@ pub fn named(name: &str) -> Result<Mutant, String> {
 }
 
 /// Runs this command line again in a build of the same program with seeded bugs, and returns its exit code.
-/// `kind` is `bin` or `example`. Cargo builds the program if necessary.
+/// `kind` is `bin` or `example`. Cargo builds the program if necessary, with this profile.
 ///
 /// # Errors
 /// If cargo can't be started.
-pub fn instead(package: &str, kind: &str, program: &str) -> io::Result<u8> {
+pub fn instead(package: &str, kind: &str, program: &str, profile: &str) -> io::Result<u8> {
     writeln!(io::stderr(), "{program}: this build has no seeded bugs; making the one that has them")?;
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| OsString::from("cargo"));
     let workspace = concat!(env!("CARGO_MANIFEST_DIR"), "/../../Cargo.toml");
     let status = Command::new(cargo)
-        .args(["run", "--profile", "sim", "--manifest-path", workspace])
+        .args(["run", "--profile", profile, "--manifest-path", workspace])
         .args(["-p", package, &format!("--{kind}"), program, "--features", "mutants", "--"])
         .args(std::env::args_os().skip(1))
         .status()?;

@@ -123,7 +123,7 @@ fn with_bug(arguments: &Arguments) -> Result<u8> {
 fn with_bug(arguments: &Arguments) -> Result<u8> {
     match arguments.mutant {
         None => act(arguments),
-        Some(_) => scripted::mutants::instead("testkit", "bin", "sim").context("starting cargo"),
+        Some(_) => scripted::mutants::instead("testkit", "bin", "sim", "sim").context("starting cargo"),
     }
 }
 
