@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use crate::engine::{Engine, Event, Key, Kind, LockCall, RequestStamp, Response, Signal, Target};
 use crate::error::{Error, ErrorKind, Outcome};
 use crate::options::Consistency;
-use crate::trace;
+use crate::{overtime, trace};
 
 /// Maximum size of an encoded request without its key and value, in bytes.
 const OVERHEAD_BYTES: usize = 96;
@@ -38,14 +38,14 @@ impl Shared {
         Shared(Mutex::new(engine))
     }
 
-    /// Calls `think` under the lock, then wakes the tasks that can continue.
-    pub(crate) fn with<T>(&self, think: impl FnOnce(&mut Engine) -> T) -> T {
+    /// Calls `update` under the lock, then wakes the tasks that can continue.
+    pub(crate) fn with<T>(&self, update: impl FnOnce(&mut Engine) -> T) -> T {
         let mut engine = self.0.lock();
-        let thought = think(&mut engine);
+        let result = update(&mut engine);
         let wakers = engine.take_wakers();
         drop(engine);
         wakers.for_each(Waker::wake);
-        thought
+        result
     }
 
     /// Waits until a signal of the engine is raised.
@@ -77,6 +77,9 @@ impl<'a, E: FnMut(Option<RequestStamp>) -> Bytes> Calling<'a, E> {
             let key = engine.begin(target, kind, cost, lock, now)?;
             if let Some(parent) = trace::current() {
                 engine.trace(key, parent);
+            }
+            if kind == Kind::Write && overtime::is_allowed() {
+                engine.allow_overtime(key);
             }
             Ok((key, engine.event(key)))
         })?;

@@ -587,9 +587,19 @@ impl Engine {
     fn retry(&mut self, key: Key, setback: Setback, now: Instant) {
         let Some(call) = self.calls.get_mut(key) else { return };
         let took = now.saturating_duration_since(call.tried);
+        if let (Setback::Throttled(_, pause), Some(end)) = (&setback, &mut call.retries().overtime_end) {
+            *end = now + *pause + self.options.timeout;
+        }
         let pause = call.retries().pause(setback, took, &mut self.random);
         call.phase = Phase::Backoff(now + pause);
         self.ticker.hurry_from(TickRate::Calm, &mut self.wakers);
+    }
+
+    /// Lets a write outlast its deadline while it is throttled and its outcome is unknown.
+    pub(crate) fn allow_overtime(&mut self, key: Key) {
+        if let Some(call) = self.calls.get_mut(key) {
+            call.retries().overtime_end = Some(call.deadline);
+        }
     }
 
     /// Makes each attempt of a call part of a trace.

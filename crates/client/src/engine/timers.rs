@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::cluster::Cluster;
 use super::router::GroupIndex;
-use super::{Call, Kind, Phase, Signal};
+use super::{Call, Phase, Signal};
 use crate::backoff;
 use crate::error::{Cause, Error, ErrorKind, Outcome};
 use crate::options::ClientOptions;
@@ -125,6 +125,8 @@ pub(super) struct Retries {
     conflicts: u32,
     /// The first stamp was too old, and the write got a new one.
     pub(super) stamped_again: bool,
+    /// Replaces the deadline while the outcome is unknown. See [`crate::resolve_throttled_writes`].
+    pub(super) overtime_end: Option<Instant>,
     /// Duration of the last attempt that ended with [`Conflict::TimedOut`].
     lasted: Duration,
     last: Option<Setback>,
@@ -178,19 +180,13 @@ pub(super) enum Due {
 /// The work that is due for this call.
 pub(super) fn due(call: &Call, options: &ClientOptions, now: Instant) -> Option<Due> {
     let retries = call.retries.as_deref();
+    let overtime_end = retries.and_then(|it| it.overtime_end).filter(|_| call.outcome() == Outcome::Unknown);
     match call.phase {
         Phase::Done(_) => None,
-        _ if call.deadline <= now => Some(Due::Deadline),
+        _ if overtime_end.unwrap_or(call.deadline) <= now => Some(Due::Deadline),
         Phase::Backoff(until) if until <= now => {
-            let lasted = match retries {
-                // Only if the last attempt is answered can the caller repeat the write safely.
-                Some(Retries { last: Some(Setback::Throttled(..)), .. }) if call.kind == Kind::Write => {
-                    options.attempt_timeout
-                }
-                // The next attempt of a transaction may take as long as the last one.
-                Some(retries) => retries.lasted,
-                None => Duration::ZERO,
-            };
+            // The next attempt of a transaction may take as long as the last one.
+            let lasted = retries.map_or(Duration::ZERO, |retries| retries.lasted);
             let takes = LAST_TRY.min(options.timeout / 8).max(lasted.min(options.timeout / 2));
             let too_late = call.deadline <= now + takes && call.outcome() == Outcome::NotExecuted;
             Some(if too_late { Due::Deadline } else { Due::Retry })

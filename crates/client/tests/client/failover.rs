@@ -165,16 +165,19 @@ async fn refusals_until_the_deadline_are_not_executed_and_named() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_throttled_write_ends_with_a_known_outcome_although_the_node_answers_slowly() {
-    for delay_ms in [130, 370, 900] {
+async fn p9_a_throttled_write_outlasts_its_timeout_only_while_its_outcome_is_unknown() {
+    let increment = async |first: Act, last: &[Act]| {
         let fake = Fake::in_memory(1);
-        let (timeout, attempt_timeout) = (Duration::from_secs(5), Duration::from_secs(1));
+        let (timeout, attempt_timeout) = (Duration::from_secs(1), Duration::from_millis(200));
         let client =
             Client::connect(ClientOptions { timeout, attempt_timeout, ..short(&fake) }).await.unwrap();
-        fake.script(1, &[Act::ThrottleAfter(Duration::from_millis(delay_ms)); 100]);
-        let error = client.put(b"k", b"v").await.unwrap_err();
-        assert_eq!((error.code(), error.outcome), ("THROTTLED", Outcome::NotExecuted), "{delay_ms} ms");
-    }
+        fake.script(1, &[&[first][..], &[Act::ThrottleAfter(Duration::from_millis(170)); 30], last].concat());
+        let result = client::resolve_throttled_writes(client.incr(b"k", 1)).await;
+        result.map(|number| number.value).map_err(|error| error.outcome)
+    };
+    assert_eq!(increment(Act::Refuse(Code::Busy), &[]).await, Err(Outcome::NotExecuted));
+    assert_eq!(increment(Act::ExecuteOnly, &[]).await, Ok(1));
+    assert_eq!(increment(Act::ExecuteOnly, &[Act::Lose; 100]).await, Err(Outcome::Unknown));
 }
 
 #[tokio::test(start_paused = true)]

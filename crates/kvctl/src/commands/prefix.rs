@@ -144,7 +144,7 @@ impl Batch {
     async fn remove(self, client: Client, progress: Progress) -> Result<(), Failure> {
         if let [first, _, ..] = &self.keys[..] {
             let deletes = self.keys.iter().fold(Transaction::new(), Transaction::delete);
-            match client.transact(deletes).await.map_err(Failure::from) {
+            match client::resolve_throttled_writes(client.transact(deletes)).await.map_err(Failure::from) {
                 Ok(reply) => {
                     let existed = reply
                         .results

@@ -21,7 +21,7 @@ pub(crate) fn should_repeat(failure: &Failure) -> bool {
 /// sequence, and could undo the write of another client (P9).
 pub(crate) async fn patiently<T>(mut call: impl AsyncFnMut() -> Result<T, Failure>) -> Result<T, Failure> {
     loop {
-        match call().await {
+        match client::resolve_throttled_writes(call()).await {
             Err(failure) if failure.exit() != Exit::Unknown && should_repeat(&failure) => {}
             result => return result,
         }
