@@ -37,9 +37,7 @@ jobs:
           - name: laboratory
             steps: lab site lab-page
           - name: searches
-            steps: models schedules simulations
-          - name: seeded bugs
-            steps: mutants
+            steps: mutants models schedules simulations
     steps:
       - uses: actions/checkout@v4
         with:
@@ -48,6 +46,13 @@ jobs:
           persist-credentials: false
       - name: Let git use the checkout, which belongs to another user
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      # Keeps the compiled dependencies until a lock file or the toolchain changes.
+      - uses: Swatinem/rust-cache@v2
+        with:
+          key: ${{ matrix.name }}
+          workspaces: |
+            . -> target
+            tools/lab -> ../../target/lab
       - if: matrix.name == 'lint' || matrix.name == 'laboratory'
         uses: mamba-org/setup-micromamba@v2
       - run: .ci/run ${{ matrix.steps }}

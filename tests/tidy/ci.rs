@@ -35,6 +35,52 @@ fn an_ignored_test_without_tier_is_noticed() {
     assert_eq!(found("#[ignore]\n#[ignore = \"takes long\"]\n#[ignore = \"slowly\"]"), 3);
 }
 
+/// Finds tests in the targets that a manifest excludes from `cargo test`, to save their build.
+fn tests_that_never_run(tree: &Tree) -> Vec<&str> {
+    let mut found = Vec::new();
+    for (manifest, text) in tree.ending("/Cargo.toml") {
+        let folder = manifest.trim_end_matches("Cargo.toml");
+        for section in text.split("\n[") {
+            let root = section.lines().find_map(|line| line.strip_prefix("path = \"")?.strip_suffix('"'));
+            let sources = match root.unwrap_or("src/") {
+                root if section.starts_with("lib]") => root.trim_end_matches("lib.rs"),
+                "src/" if tree.has(&format!("{folder}src/lib.rs")) => "src/main.rs",
+                root => root,
+            };
+            let sources = format!("{folder}{sources}");
+            let is_lost = |code: &str| {
+                (section.contains("\ntest = false") && code.contains("#[cfg(test)]"))
+                    || (section.contains("\ndoctest = false") && has_doc_test(code))
+            };
+            let files = tree.ending(".rs").filter(|(path, code)| path.starts_with(&sources) && is_lost(code));
+            found.extend(files.map(|(path, _)| path));
+        }
+    }
+    found
+}
+
+fn has_doc_test(code: &str) -> bool {
+    let comments = code.lines().filter_map(|line| line.trim_start().strip_prefix("//"));
+    let fences = comments.filter_map(|line| line.trim_start_matches(['/', '!', ' ']).strip_prefix("```"));
+    fences.step_by(2).any(|language| language != "text")
+}
+
+#[test]
+fn no_manifest_switches_a_test_off() {
+    assert_eq!(tests_that_never_run(&the_tree()), [""; 0]);
+}
+
+#[test]
+fn a_test_that_a_manifest_switches_off_is_noticed() {
+    let found = |manifest, code| {
+        tests_that_never_run(&Tree::of(&[("a/Cargo.toml", manifest), ("a/src/lib.rs", code)])).len()
+    };
+    assert_eq!(found("\n[lib]\ntest = false", "#[cfg(test)]"), 1);
+    assert_eq!(found("\n[[bin]]\ntest = false", "#[cfg(test)]"), 0);
+    assert_eq!(found("\n[lib]\ndoctest = false", "/// ```\n/// ```"), 1);
+    assert_eq!(found("\n[lib]\ndoctest = false", "//! ```text\n//! ```\n#[cfg(test)]"), 0);
+}
+
 /// Returns the words that follow one of these beginnings of lines.
 fn words_after<'a>(text: &'a str, beginnings: &[&str]) -> BTreeSet<&'a str> {
     let rest = |line: &'a str| beginnings.iter().find_map(|word| line.trim_start().strip_prefix(word));

@@ -18,7 +18,7 @@ fn leaks(tree: &Tree) -> Vec<String> {
         let (mut section, mut name) = ("", "");
         for line in text.lines().map(str::trim).filter(|line| !line.starts_with('#')) {
             if let Some(header) = line.strip_prefix('[').filter(|header| header.ends_with(']')) {
-                (section, name) = (header.trim_end_matches(']'), "");
+                (section, name) = (header.trim_matches(['[', ']']), "");
                 continue;
             }
             if let Some((key, _)) = line.split_once('=') {
@@ -26,7 +26,8 @@ fn leaks(tree: &Tree) -> Vec<String> {
             }
             let is_forwarded = section == "features" && name == FEATURE;
             let names_it = line.split('"').any(|word| word == FEATURE || word.ends_with("/mutants"));
-            if names_it && !is_forwarded {
+            // A test target may require the feature, which doesn't turn it on.
+            if names_it && !is_forwarded && section != "test" {
                 found.push(format!("{path}: [{section}] {name} turns {FEATURE} on"));
             }
         }
@@ -40,12 +41,9 @@ fn leaks(tree: &Tree) -> Vec<String> {
             found.push(format!("{path} turns all features on"));
         }
         let mut lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
-        if lines.any(|line| {
-            line.contains(&format!("{FLAG} {FEATURE}")) && !line.contains("cargo test --profile sim")
-        }) {
-            found.push(format!(
-                "{path} makes a build with {FEATURE} other than for a test, in a profile that doesn't ship"
-            ));
+        if lines.any(|line| line.contains(FLAG) && line.contains(FEATURE) && !line.contains("--profile sim"))
+        {
+            found.push(format!("{path} makes a build with {FEATURE} in another profile than sim"));
         }
     }
     let code = tree.ending(".rs").filter(|(path, _)| *path != MAKER && !path.starts_with("tests/tidy"));
@@ -99,7 +97,7 @@ fn a_command_that_makes_a_build_with_seeded_bugs_is_noticed() {
     let leaks = |path, text| leaks(&Tree::of(&[(path, text)])).len();
     assert_eq!(leaks(".ci/run", "cargo test --profile sim -p model --features mutants"), 0);
     assert_eq!(leaks(".ci/run", "cargo build --release --features mutants"), 1);
-    assert_eq!(leaks(".ci/run", "cargo test --features mutants"), 1);
+    assert_eq!(leaks(".ci/run", "cargo test --features model/mutants"), 1);
     let code = "Command::new(cargo).args([\"build\", \"--features\", \"x\"])";
     assert_eq!((leaks("crates/x/src/main.rs", code), leaks(MAKER, code)), (1, 0));
 }

@@ -96,7 +96,7 @@ fn generated_files_fit_the_protocol() {
         }
         assert!(
             fs::read(&path).unwrap() == new,
-            "{} doesn't fit the protocol. To write it: UPDATE_GENERATED=1 cargo test -p wire --test generated",
+            "{} doesn't fit the protocol. To write it: UPDATE_GENERATED=1 cargo test --test generated",
             path.display()
         );
     }
