@@ -95,7 +95,7 @@ impl Modules {
 }
 
 /// The `use` declarations in a text, without `use`, and the rest. Comments are left out.
-fn split(text: &str) -> (Vec<String>, String) {
+pub(super) fn split(text: &str) -> (Vec<String>, String) {
     let (mut declarations, mut code) = (Vec::new(), String::new());
     let mut is_open = false;
     for line in text.lines().map(|line| line.split("//").next().unwrap_or_default().trim()) {
@@ -113,7 +113,7 @@ fn split(text: &str) -> (Vec<String>, String) {
 }
 
 /// Expands `a::{b, c::{d, e}};` to `a::b`, `a::c::d` and `a::c::e`.
-fn expand(prefix: &str, tree: &str, found: &mut Vec<String>) {
+pub(super) fn expand(prefix: &str, tree: &str, found: &mut Vec<String>) {
     let tree = tree.trim().trim_end_matches(';');
     let Some((head, list)) = tree.split_once('{') else {
         let path = format!("{prefix}{tree}");
@@ -165,6 +165,8 @@ fn circles_of(tree: &Tree, name: &str, unit: fn(&str) -> &str) -> Vec<String> {
     let mut imports: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for module in modules.paths.keys() {
         let others = modules.imports(module).into_iter().map(unit).filter(|other| *other != unit(module));
+        // The folder of extensions is no layer: it uses the core, and each layer calls its hooks.
+        let others = others.filter(|other| *other != unit("crate::extensions::any"));
         imports.entry(unit(module)).or_default().extend(others);
     }
     let mut found = Vec::new();

@@ -7,6 +7,7 @@
 mod arrows;
 mod ci;
 mod excerpts;
+mod extensions;
 mod imports;
 mod laboratory;
 mod logs;

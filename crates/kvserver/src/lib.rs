@@ -11,18 +11,19 @@
 //! | `parts` | creates the parts of a node, and gives each service those that it needs |
 //! | `ops`, `peer_service` | status, metrics, readiness and HTTP pages; the calls of other nodes |
 //! | `clients` | the calls of clients |
-//! | `cluster` | the shardmaster's service, rebalancing, placement and quotas |
+//! | `cluster` | the shardmaster's service, rebalancing and placement |
 //! | `groups` | calls between groups: transactions and moves |
 //! | `load` | the report of this node's load and health |
-//! | `tenants` | the rates of tenants, and their lanes in the queues |
 //! | `node` | the replicas of this node and its routing table |
 //! | `stats` | counters, and the spans of traced calls |
 //! | `rules` | the users who may make each call |
 //!
+//! The optional features are in `extensions`. The modules above use only the hooks that `extensions/mod.rs` lists.
 //! `salvage` reads the data of stopped nodes. Configuration, ports and signals come from the crate `server`.
 
 mod clients;
 mod cluster;
+mod extensions;
 #[cfg(test)]
 mod fake;
 mod groups;
@@ -35,7 +36,6 @@ pub mod process;
 mod rules;
 mod salvage;
 mod stats;
-mod tenants;
 
 use std::io;
 use std::net::SocketAddr;
@@ -63,12 +63,12 @@ use shardmaster::group::NodeInfo;
 use tonic::service::Routes;
 use wire::v1::groups_server::GroupsServer;
 
-use crate::clients::changelogs::ChangelogTrimmer;
 use crate::clients::relay::RelayedCalls;
 use crate::cluster::hosting::GroupHosting;
 use crate::cluster::leaders::LeaderBalancer;
 use crate::cluster::members::MemberChanges;
 use crate::cluster::placement::ReplicaPlacer;
+use crate::extensions::ChangelogTrimmer;
 use crate::groups::duties::Duties;
 use crate::ops::pages;
 use crate::ops::readiness::ReadinessProbe;
@@ -180,7 +180,7 @@ async fn start(env: Env, config: Config, triggers: Triggers) -> Result<Running, 
     };
     let mut host = starting.serve(&config, triggers, &parts.ports, interface).await?;
     if env.platform().is_none() {
-        host.spawn(parts.stamps.clone().run());
+        host.spawn(parts.gate.stamps.clone().run());
     }
     spawn_background_work(&mut host, parts, &config, &handle);
     Ok(Running { client_addr, http_addr, handle, host })
@@ -192,14 +192,14 @@ fn spawn_background_work(host: &mut Host, parts: Parts, config: &Config, handle:
     let duties = Duties::new(groups.clone(), crash, &config.serving);
     host.spawn(duties.clone().send_new());
     host.spawn(duties.run());
-    host.spawn(clients::primary::follow_role(feeds.clone()));
+    host.spawn(extensions::follow_mirror_role(feeds.clone()));
     host.spawn(feeds.run());
     host.spawn(LeaderBalancer::new(groups.clone(), balancer.clone(), config.spread_leaders).run());
     host.spawn(
         ReplicaPlacer::new(groups.clone(), balancer.clone(), reporter.pending_changes.clone(), config).run(),
     );
     host.spawn(balancer.run());
-    host.spawn(cluster::quotas::run(groups.clone()));
+    host.spawn(extensions::coordinate_quotas(groups.clone()));
     host.spawn(groups.limiter().clone().run());
     host.spawn(ChangelogTrimmer::new(groups.clone()).run());
     host.spawn(MemberChanges::new(groups.clone()).run());

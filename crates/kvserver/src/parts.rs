@@ -21,18 +21,16 @@ use wire::v1::shardmaster_server::ShardmasterServer;
 use wire::v1::snapshots_server::SnapshotsServer;
 
 use crate::clients::executor::Executor;
-use crate::clients::feeds::{Feeds, WATCHERS_MAX};
 use crate::clients::forward::Forwarder;
 use crate::clients::large::LargeAnswers;
 use crate::clients::metering::Metering;
-use crate::clients::primary::PrimaryCheck;
 use crate::clients::relay::{Relay, RelayedCalls};
-use crate::clients::snapshots::SnapshotService;
-use crate::clients::stamps::StampLimit;
 use crate::clients::stream::Streams;
+use crate::clients::ticket::Gate;
 use crate::clients::unary::Unary;
 use crate::cluster::balance::Balancer;
 use crate::cluster::shardmaster::ShardmasterService;
+use crate::extensions::{Feeds, Limiter, PrimaryCheck, SnapshotService, StampLimit, WATCHERS_MAX};
 use crate::groups::answer::Responder;
 use crate::groups::client::GroupClient;
 use crate::groups::failpoints::Crash;
@@ -45,7 +43,6 @@ use crate::ops::metrics::Metrics;
 use crate::peer_service::Handlers;
 use crate::rules;
 use crate::stats::Stats;
-use crate::tenants::Limiter;
 
 /// Maximum size of a message about nodes, groups and shards, in bytes. All shards of a cluster fit.
 const ORDER_BYTES_MAX: usize = 256 << 10;
@@ -75,7 +72,7 @@ pub(crate) struct Parts {
     pub(crate) executor: Arc<Executor>,
     pub(crate) large: Arc<LargeAnswers>,
     pub(crate) feeds: Arc<Feeds>,
-    pub(crate) stamps: Arc<StampLimit>,
+    pub(crate) gate: Gate,
 }
 
 impl Parts {
@@ -96,8 +93,9 @@ impl Parts {
         };
         let groups = GroupClient::new(responder.clone(), reporter.clone());
         let balancer = Balancer::new(groups.clone());
-        let stamps = StampLimit::new(groups.clone());
-        let executor = Arc::new(Executor::new(groups.clone(), stats.clone(), stamps.clone()));
+        let gate =
+            Gate { groups: groups.clone(), stats: stats.clone(), stamps: StampLimit::new(groups.clone()) };
+        let executor = Arc::new(Executor::new(gate.clone()));
         let backlog = Backlog::new(answer_bytes, ports.connections.clone());
         let large = Arc::new(LargeAnswers::new(context.clone(), stats.clone(), backlog));
         let feeds = Feeds::new(groups.clone());
@@ -113,7 +111,7 @@ impl Parts {
             executor,
             large,
             feeds,
-            stamps,
+            gate,
         }
     }
 
@@ -142,8 +140,7 @@ impl Parts {
             .max_encoding_message_size(max);
         let unary = PrimaryCheck(context.clone()).around(unary);
         let unary = Metering { context: context.clone(), stats: stats.clone() }.around(unary);
-        let streams =
-            Streams::new(groups.clone(), stats.clone(), large.clone(), self.stamps.clone(), &config.serving);
+        let streams = Streams::new(self.gate.clone(), large.clone(), &config.serving);
         let streams = ClientServer::new(streams)
             .max_decoding_message_size(CALL_BYTES_MAX)
             .max_encoding_message_size(max);

@@ -231,7 +231,7 @@ mod tests {
             let id = RequestId { client: ClientId(1), sequence: Sequence(1) };
             let mut call =
                 Call::Write { id, request: "".into(), sent_at: 900_000, flags: Default::default() };
-            behind.stamps.apply(&mut call);
+            crate::extensions::limit_stamp(&behind.gate.stamps, &mut call);
             let Call::Write { sent_at, .. } = call else { unreachable!() };
             sent_at
         };
@@ -241,7 +241,7 @@ mod tests {
         settings.auth.file = file.path().to_owned();
         assert!(behind.context.security.reload(settings.read(), 0));
         assert_eq!(believed(), 0);
-        tokio::spawn(behind.stamps.clone().run());
+        tokio::spawn(behind.gate.stamps.clone().run());
         let confirmed = async {
             while believed() != 600_000 {
                 tokio::time::sleep(Duration::from_millis(10)).await;

@@ -7,7 +7,7 @@ pub(crate) fn of_call(path: &str) -> Rule {
     let call = path.strip_prefix('/').and_then(|path| path.split_once('/')).unwrap_or_default();
     let audience = match call {
         ("grpc.health.v1.Health", "Check" | "Watch") => Audience::Public,
-        // `clients::permission` checks the keys of these calls.
+        // `extensions::roles` checks the keys of these calls.
         ("synod.v1.Client", "Connect")
         | ("synod.v1.Kv", "Get" | "GetChunks" | "Ttl" | "Scan" | "Watch" | "Txn")
         | ("synod.v1.Kv", "Put" | "Append" | "Delete" | "Cas" | "Incr" | "Expire")

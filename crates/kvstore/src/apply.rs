@@ -5,7 +5,6 @@
 //! (P9). A refused request leaves no trace.
 
 use std::ops::ControlFlow;
-use std::sync::Arc;
 
 use paxos::ids::{LogTime, Slot};
 use paxos::mutants::{self, Mutant};
@@ -16,15 +15,14 @@ use shardmaster::ids::ShardId;
 
 use crate::command::{BusyReason, NOBODY, Op, Refusal, Reply, Request, is_group_request};
 use crate::entry::{GroupCommand, GroupRequest};
+use crate::extensions::{self, MirrorQuery};
 use crate::handoff::NotServing;
 use crate::limits::CHANGELOG_BYTES_MAX;
-use crate::mirror::MirrorQuery;
 use crate::query::{Answer, LARGE_BYTES, Query, ShardChanges};
-use crate::quota;
 use crate::session::{Context, Head};
 use crate::store::Store;
 use crate::txn::{Parked, Step, TxnDuty};
-use crate::{backup, cluster_snapshot, expiry, handoff, mirror, scan, snapshot, txn, watch};
+use crate::{handoff, scan, snapshot, txn};
 
 /// Interval between checks for requests that have waited too long for a lock, in ms of log time.
 const EXPIRE_EVERY_MS: u64 = 100;
@@ -66,7 +64,7 @@ impl Store {
             self.led_time.ms = self.log_time.0;
         }
         if mutants::is_on(Mutant::ExpiresBeforeRequests) {
-            expiry::remove_expired(self);
+            extensions::remove_expired(self);
         }
         if before.0 / EXPIRE_EVERY_MS != self.log_time.0 / EXPIRE_EVERY_MS && !self.is_idle() {
             expire_waiters(self, &mut Step::new(&mut reply));
@@ -86,11 +84,9 @@ impl Store {
         }
         if view.tick.is_some() {
             let mut step = Step::new(&mut reply);
-            mirror::end_pauses(self, &mut step);
+            extensions::end_mirror_pauses(self, &mut step);
             settle(self, &mut step);
-            expiry::remove_expired(self);
-            watch::end_changelogs(self, led_ms_before);
-            cluster_snapshot::end_overdue(self);
+            extensions::on_tick(self, led_ms_before);
         }
     }
 }
@@ -106,7 +102,7 @@ fn apply_entry(store: &mut Store, bytes: &[u8], formats: Formats, reply: &mut dy
     }
     settle(store, &mut step);
     if store.changelog_bytes() > CHANGELOG_BYTES_MAX {
-        watch::free_memory(store);
+        extensions::shrink_changelogs(store);
     }
 }
 
@@ -123,22 +119,22 @@ fn apply_group_request(store: &mut Store, bytes: &[u8], formats: Formats, step: 
             None => Reply::Refused(Refusal::Invalid),
         },
         GroupCommand::Watch { shards, previous } => {
-            watch::begin(store, &shards, previous);
+            extensions::begin_changelogs(store, &shards, previous);
             Reply::Acked
         }
         GroupCommand::TrimChangelogs(through) => {
-            watch::trim(store, &through);
+            extensions::trim_changelogs(store, &through);
             Reply::Acked
         }
         GroupCommand::ClusterSnapshot(command) => {
-            Reply::ClusterSnapshot(cluster_snapshot::apply(store, command))
+            Reply::ClusterSnapshot(extensions::apply_cluster_snapshot(store, command))
         }
         GroupCommand::Quota(command) => {
-            Arc::make_mut(&mut store.quotas).apply(command, &mut store.granted_round);
+            extensions::apply_quota(store, command);
             Reply::Acked
         }
-        GroupCommand::Restore(command) => Reply::Restore(Box::new(backup::apply(store, command))),
-        GroupCommand::Mirror(command) => match mirror::apply(store, command, step) {
+        GroupCommand::Restore(command) => Reply::Restore(Box::new(extensions::apply_restore(store, command))),
+        GroupCommand::Mirror(command) => match extensions::apply_mirror(store, command, step) {
             Some(reply) => Reply::Mirror(Box::new(reply)),
             None => Reply::Refused(Refusal::Invalid),
         },
@@ -162,13 +158,28 @@ fn apply_request(store: &mut Store, bytes: &[u8], formats: Formats, step: &mut S
         op if op.key().is_some_and(|key| is_locked(store, request.shard, key)) => {
             apply_to_locked(store, &request, bytes, &head, step)
         }
-        _ => quota::apply_single(store, &request, &head).map(Some),
+        _ => apply_unlocked(store, &request, &head).map(Some),
     };
     match reply {
         Ok(Some(reply)) => step.reply(id, reply),
         Ok(None) => {}
         Err(not_serving) => step.reply(id, Reply::Refused(not_serving.refusal())),
     }
+}
+
+/// Executes a request that needn't wait for a lock, unless its tenant has no room for it.
+fn apply_unlocked(store: &mut Store, request: &Request<&[u8]>, head: &Head) -> Result<Reply, NotServing> {
+    let charge = match extensions::check_quota(store, request, head) {
+        Ok(charge) => charge,
+        Err(refusal) => return Ok(Reply::Refused(refusal)),
+    };
+    let reply = store.apply_single(request, head)?;
+    if let Some(charge) = charge
+        && !matches!(reply, Reply::Refused(_))
+    {
+        extensions::spend_quota(store, charge);
+    }
+    Ok(reply)
 }
 
 fn is_locked(store: &Store, shard: ShardId, key: &[u8]) -> bool {
@@ -313,22 +324,23 @@ impl StateMachine for Store {
                     Answer::Pulled(handoff::pull(slot, *shard, *epoch, at, self.limits(), self.led_time.ms))
                 })
             }
-            Query::QuotaCounters => Answer::QuotaCounters(Box::new(quota::counters(self))),
-            Query::QuotaCountersAndRounds => {
-                Answer::QuotaCountersAndRounds(Box::new(quota::counters(self)), quota::rounds(self))
-            }
-            Query::Usage(pending) => Answer::Usage(Box::new(quota::usage(self, pending))),
+            Query::QuotaCounters => Answer::QuotaCounters(Box::new(extensions::quota_counters(self))),
+            Query::QuotaCountersAndRounds => Answer::QuotaCountersAndRounds(
+                Box::new(extensions::quota_counters(self)),
+                extensions::quota_rounds(self),
+            ),
+            Query::Usage(pending) => Answer::Usage(Box::new(extensions::tenant_usage(self, pending))),
             Query::Accounts => Answer::Accounts(Box::new(self.quotas.as_ref().clone())),
             Query::Duties => Answer::Duties(self.duties()),
             Query::Activity => Answer::Activity {
-                expiring: expiry::sample(self),
+                expiring: extensions::sample_expiring(self),
                 cluster_snapshots: self.cluster_snapshots.ids().collect(),
             },
             Query::Copies => Answer::Copies(self.copies()),
             Query::TxnDuties => Answer::TxnDuties(self.txn_duties()),
             Query::Txns => Answer::Txns(self.txns()),
             Query::Changes { shards, keys, previous, keys_only } => match self.visible() {
-                Some(state) => watch::changes(state, shards, keys, *previous, keys_only.as_ref()),
+                Some(state) => extensions::read_changes(state, shards, keys, *previous, keys_only.as_ref()),
                 None => {
                     Answer::Changes(shards.iter().map(|(shard, _)| (*shard, ShardChanges::Behind)).collect())
                 }
@@ -338,10 +350,11 @@ impl StateMachine for Store {
                 None => Answer::Awaiting { shard: *shard },
             },
             Query::ClusterSnapshotCount => Answer::ClusterSnapshotCount(self.cluster_snapshots.count()),
-            Query::Mirror(query) => mirror::read_live(self, query).map_or(Answer::Invalid, Answer::Mirror),
-            Query::InClusterSnapshot(id, query) => {
-                cluster_snapshot::read(self, *id, query).map_or(Answer::Invalid, Answer::InClusterSnapshot)
+            Query::Mirror(query) => {
+                extensions::read_mirror(self, query).map_or(Answer::Invalid, Answer::Mirror)
             }
+            Query::InClusterSnapshot(id, query) => extensions::read_cluster_snapshot(self, *id, query)
+                .map_or(Answer::Invalid, Answer::InClusterSnapshot),
         }
     }
 
@@ -376,11 +389,7 @@ impl StateMachine for Store {
     }
 
     fn wakes_in_ms(&self) -> Option<u64> {
-        let snapshot_ends = self
-            .cluster_snapshots
-            .next_deadline()
-            .map(|(deadline, _)| deadline.saturating_sub(self.led_time.ms));
-        expiry::wakes_in_ms(self).into_iter().chain(snapshot_ends).min()
+        extensions::wakes_in_ms(self)
     }
 
     fn counts_time(&self) -> bool {

@@ -15,11 +15,9 @@ use paxos::rsm::state_machine::RequestId;
 use shardmaster::ids::Owner;
 use shardmaster::orders::Report;
 
-use crate::cluster_snapshot::ClusterSnapshotReply;
+use crate::extensions::{ClusterSnapshotReply, MirrorReply, QuotaRefusal};
 use crate::key::shard_of;
 use crate::limits::{Limits, TTL_MS_MAX};
-use crate::mirror::MirrorReply;
-use crate::quota::QuotaRefusal;
 use crate::txn::{Conflict, Txn, TxnAnswer, TxnError, TxnReply};
 
 pub use shardmaster::ids::ShardId;

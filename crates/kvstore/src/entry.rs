@@ -11,12 +11,9 @@ use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::RequestId;
 use shardmaster::ids::ShardId;
 
-use crate::backup::RestoreCommand;
-use crate::cluster_snapshot::ClusterSnapshotCommand;
 use crate::command::MARK;
+use crate::extensions::{ClusterSnapshotCommand, MirrorCommand, QuotaCommand, RestoreCommand};
 use crate::handoff::HandoffCommand;
-use crate::mirror::MirrorCommand;
-use crate::quota::QuotaCommand;
 use crate::txn::TxnCommand;
 
 /// A request between groups, as it is written to the log of a shard group.

@@ -10,13 +10,10 @@ use shardmaster::command::Command;
 use shardmaster::ids::SHARDMASTER;
 use shardmaster::tenants::TenantCommand;
 
-use crate::backup::RestoreCommand;
-use crate::cluster_snapshot::ClusterSnapshotCommand;
 use crate::command::{NOBODY, Op, Request, is_group_request};
 use crate::entry::{GroupCommand, GroupRequest};
+use crate::extensions::{ClusterSnapshotCommand, MirrorCommand, QuotaCommand, RestoreCommand};
 use crate::handoff::{HandoffCommand, Item};
-use crate::mirror::MirrorCommand;
-use crate::quota::QuotaCommand;
 use crate::txn::{Decision, Txn, TxnCommand, TxnOp};
 
 /// Maximum number of bytes shown of a key or value.

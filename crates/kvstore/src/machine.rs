@@ -13,7 +13,7 @@ use shardmaster::master::Master;
 use crate::entry::GroupRequest;
 use crate::store::Store;
 use crate::txn::{Attempt, TxnDuty};
-use crate::{command, explain, query, txn, watch};
+use crate::{command, explain, extensions, query, txn};
 
 /// The replicated state of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -258,7 +258,9 @@ impl StateMachine for Machine {
             (Machine::Store(store), Query::ReadSoFar(attempt)) => {
                 Answer::ReadSoFar(store.read_so_far(attempt))
             }
-            (Machine::Store(store), Query::Changelogs) => Answer::Changelogs(watch::spans(store)),
+            (Machine::Store(store), Query::Changelogs) => {
+                Answer::Changelogs(extensions::changelog_spans(store))
+            }
             // A query names its group, so the following combinations don't occur.
             (
                 Machine::Master(_),

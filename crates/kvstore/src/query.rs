@@ -3,12 +3,13 @@
 use bincode::{Decode, Encode};
 use shardmaster::ids::{Epoch, GroupRef, Owner, ShardId};
 
-pub use crate::changelog::{Change, ChangeKind, KeyFilter};
-use crate::cluster_snapshot::{ClusterSnapshotAnswer, ClusterSnapshotId, ClusterSnapshotQuery};
+use crate::extensions::{
+    Accounts, ClusterSnapshotAnswer, ClusterSnapshotId, ClusterSnapshotQuery, Counters, GroupUsage,
+    MirrorAnswer, MirrorQuery, PendingWrite, Rounds,
+};
+pub use crate::extensions::{Change, ChangeKind, KeyFilter};
 use crate::handoff::{HandoffCommand, Position, Pulled};
 use crate::key::{has_prefix, shard_of, shard_of_prefix};
-use crate::mirror::{MirrorAnswer, MirrorQuery};
-use crate::quota::{Accounts, Counters, GroupUsage, PendingWrite, Rounds};
 use crate::txn::{TxnDuty, TxnStatus};
 
 /// Maximum number of pairs in one page of a scan.

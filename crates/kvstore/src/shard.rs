@@ -11,9 +11,9 @@ use paxos::mutants::{self, Mutant};
 use shardmaster::ids::ShardId;
 
 use crate::btree::{Pairs, Slot, Value};
-use crate::changelog::{Change, ChangeKind, Changelog, Previous, Recorded};
 use crate::command::{Op, Reply, Request, number};
 use crate::digest::{StateDigest, Table, halves, hash_numbers, hash_pair, pair_bytes};
+use crate::extensions::{Change, ChangeKind, Changelog, Previous, Recorded};
 use crate::handoff::Item;
 use crate::session::{Context, Head, Row, SWEEP_STEPS, Sessions, Sweep};
 use crate::txn::{Expiry, Txns};

@@ -45,12 +45,12 @@ use paxos::rsm::state_machine::{Page, RestoreError};
 use shardmaster::ids::ShardId;
 
 use crate::btree::{Pairs, are_parts};
-use crate::changelog::{Change, Changelog};
-use crate::cluster_snapshot::ClusterSnapshots;
+use crate::extensions::{
+    Change, Changelog, ClusterSnapshots, MirrorState, Mirrored, Progress, Staged, staged_items,
+};
 use crate::handoff::{Copy, Dirty, DirtyItem, DirtyRecord, Item, ShardSlot, SlotRecord, is_valid};
 use crate::key::shard_of;
 use crate::limits::{KEY_BYTES_MAX, Limits, VALUE_BYTES_MAX};
-use crate::mirror::{MirrorState, Mirrored, Progress, Staged, staged_items};
 use crate::session::{Row, SessionRow, Sessions, Sweep};
 use crate::shard::{COUNT_MAX, Data, Shard};
 use crate::store::Store;

@@ -15,16 +15,15 @@ use paxos::mutants::{self, Mutant};
 use paxos::rsm::led_time::LedTime;
 use shardmaster::ids::{Epoch, ShardId};
 
-use crate::backup::Origin;
 use crate::btree::Pairs;
-use crate::changelog::Changelog;
-use crate::cluster_snapshot::{ClusterSnapshotId, ClusterSnapshotTable, ClusterSnapshots};
 use crate::command::{Reply, Request};
 use crate::digest::{StateDigest, Table, hash_bytes, hash_numbers};
+use crate::extensions::{
+    Accounts, Changelog, ClusterSnapshotId, ClusterSnapshotTable, ClusterSnapshots, GrantNumber, Origin,
+};
 use crate::handoff::{Copy, Discarded, NotServing, Open, ShardSlot};
 use crate::limits::Limits;
 use crate::query::{CopyStatus, Duty, Pair, TXNS_MAX};
-use crate::quota::{Accounts, GrantNumber};
 use crate::session::{Context, Head, SessionRow};
 use crate::shard::Shard;
 use crate::txn::{

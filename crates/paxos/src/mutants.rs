@@ -144,7 +144,7 @@ seeded! {
         "A shard that moves gets the time of its new group." against "P12: the time of a shard goes on when it moves";
     45 ExpiresBeforeRequests "expires-before-requests" in "crates/kvstore/src/apply.rs":
         "A batch removes expired keys before it executes its requests." against "P12: a renewal that waited for the disk is in time";
-    46 LockedKeysExpire "locked-keys-expire" in "crates/kvstore/src/expiry.rs":
+    46 LockedKeysExpire "locked-keys-expire" in "crates/kvstore/src/extensions/expiry.rs":
         "Keys expire while a transaction has locked them." against "P7: a transaction is decided on what it has read";
     47 RenewalIsWrite "renewal-is-write" in "crates/kvstore/src/shard.rs":
         "A renewal gives the value a new version." against "P13: the version identifies the holder of a lock";
@@ -154,47 +154,47 @@ seeded! {
         "A release deletes the lock whatever its token is." against "P13: only the holder releases a lock";
     50 HistoryNotMoved "history-not-moved" in "crates/kvstore/src/handoff/pull.rs":
         "A watched shard moves without its recent changes." against "P11: a watch goes on after a move";
-    51 ThroughTooFar "through-too-far" in "crates/kvstore/src/watch.rs":
+    51 ThroughTooFar "through-too-far" in "crates/kvstore/src/extensions/watch/mod.rs":
         "An answer claims to cover changes that are newer than those in it." against "P11: an answer says exactly what it covers";
-    52 GapPassedOver "gap-passed-over" in "crates/kvstore/src/watch.rs":
+    52 GapPassedOver "gap-passed-over" in "crates/kvstore/src/extensions/watch/mod.rs":
         "A watcher whose next changes are gone gets the oldest ones that are kept." against "P11: a watcher is told when changes are missing";
-    53 ResyncFromNewestPage "resync-from-newest-page" in "crates/kvstore/src/resync.rs":
+    53 ResyncFromNewestPage "resync-from-newest-page" in "crates/kvstore/src/extensions/watch/resync.rs":
         "After a resync, a watcher gets only the changes after its newest page." against "P11: each page is brought up to date";
     54 RepliesWhileClosed "replies-while-closed" in "crates/kvstore/src/apply.rs":
         "A group that is closed for a cluster snapshot answers writes." against "P14: no client learns of a write after the snapshot until all groups are closed";
     55 DutiesWhileClosed "duties-while-closed" in "crates/kvstore/src/store.rs":
         "A group that is closed for a cluster snapshot sends messages to other groups." against "P14: no group learns of a step after the snapshot until all groups are closed";
-    56 NoSecondLook "no-second-look" in "crates/kvstore/src/cluster_snapshot/coordinator.rs":
+    56 NoSecondLook "no-second-look" in "crates/kvstore/src/extensions/cluster_snapshot/coordinator.rs":
         "A cluster snapshot counts although a group has joined meanwhile." against "P14: a cluster snapshot includes every group that may serve a shard";
-    57 ReopenedCounts "reopened-counts" in "crates/kvstore/src/cluster_snapshot/apply.rs":
+    57 ReopenedCounts "reopened-counts" in "crates/kvstore/src/extensions/cluster_snapshot/apply.rs":
         "A cluster snapshot counts although a group has opened by itself." against "P14: all groups were closed at one moment";
-    58 HalvesLeftOut "halves-left-out" in "crates/kvstore/src/cluster_snapshot/manifest.rs":
+    58 HalvesLeftOut "halves-left-out" in "crates/kvstore/src/extensions/cluster_snapshot/manifest.rs":
         "A cluster snapshot lacks the writes that were decided but not installed yet." against "P14: a cluster snapshot has all of a transaction or nothing";
-    59 RevisionRestored "revision-restored" in "crates/kvstore/src/backup/content.rs":
+    59 RevisionRestored "revision-restored" in "crates/kvstore/src/extensions/backup/content.rs":
         "A restored shard goes on at the revision in the backup." against "P13: versions and tokens are never used twice";
     60 DroppedUnsettled "dropped-unsettled" in "crates/kvserver/src/cluster/hosting.rs":
         "A former member drops its replica before the next voters have a checkpoint." against "P6: nobody leaves before a majority has the state on disk";
-    61 MirrorBallotIgnored "mirror-ballot-ignored" in "crates/kvstore/src/mirror/apply.rs":
+    61 MirrorBallotIgnored "mirror-ballot-ignored" in "crates/kvstore/src/extensions/mirror/apply.rs":
         "A shard obeys a mirror process with an older ballot." against "P15: a process decides only about shards that it has claimed";
-    62 InstalledWhenStaged "installed-when-staged" in "crates/kvstore/src/mirror/apply.rs":
+    62 InstalledWhenStaged "installed-when-staged" in "crates/kvstore/src/extensions/mirror/apply.rs":
         "A shard installs a round before the others have staged it." against "P15: a secondary can always complete one moment of the primary";
     63 RoundNotFinished "round-not-finished" in "tools/kvmirror/src/plan.rs":
         "A failover promotes a cluster in the middle of a round." against "P15: a failover continues from one moment";
-    64 RoleVersionIgnored "role-version-ignored" in "crates/kvstore/src/mirror/apply.rs":
+    64 RoleVersionIgnored "role-version-ignored" in "crates/kvstore/src/extensions/mirror/apply.rs":
         "A shard is demoted although it has served since the last round." against "P15: a switchover loses no write";
     65 PromotedWhilePaused "promoted-while-paused" in "tools/kvmirror/src/plan.rs":
         "A switchover promotes the secondary before it demotes the primary." against "P15: a shard has one primary in each timeline";
     66 SameTimelines "same-timelines" in "tools/kvmirror/src/plan.rs":
         "Opposite failovers choose the same timeline." against "P15: a shard has one primary in each timeline";
-    67 NoDeposedRole "no-deposed-role" in "crates/kvstore/src/mirror/roles.rs":
+    67 NoDeposedRole "no-deposed-role" in "crates/kvstore/src/extensions/mirror/roles.rs":
         "The old primary accepts rounds right after a failover." against "P15: lost writes are saved before they are overwritten";
     68 ReportBeforeDepose "report-before-depose" in "tools/kvmirror/src/plan.rs":
         "A rejoin saves the lost writes while some shards still serve." against "P15: lost writes are saved before they are overwritten";
     69 PendingWritesNotMirrored "pending-writes-not-mirrored" in "tools/kvmirror/src/round.rs":
         "A round lacks the writes that were decided but not installed yet." against "P15: a secondary has all of a transaction or nothing";
-    70 LogTimeNotMirrored "log-time-not-mirrored" in "crates/kvstore/src/mirror/apply.rs":
+    70 LogTimeNotMirrored "log-time-not-mirrored" in "crates/kvstore/src/extensions/mirror/apply.rs":
         "A secondary keeps its own log time." against "P15: both clusters agree on which retries have expired";
-    71 ShardTimeNotMirrored "shard-time-not-mirrored" in "crates/kvstore/src/mirror/roles.rs":
+    71 ShardTimeNotMirrored "shard-time-not-mirrored" in "crates/kvstore/src/extensions/mirror/roles.rs":
         "A promoted shard keeps its own shard time." against "P15: times to live continue after a switchover";
     72 RoleLeftBehind "role-left-behind" in "crates/kvstore/src/handoff/pull.rs":
         "A shard moves without its role." against "P15: a shard has one primary in each timeline";
@@ -204,31 +204,31 @@ seeded! {
         "A paused shard serves." against "P15: a switchover loses no write";
     75 SecondaryServes "secondary-serves" in "crates/kvstore/src/handoff/slot/copy.rs":
         "A secondary serves, and expires keys." against "P15: a shard has one primary in each timeline";
-    76 NoRevisionJump "no-revision-jump" in "crates/kvstore/src/mirror/roles.rs":
+    76 NoRevisionJump "no-revision-jump" in "crates/kvstore/src/extensions/mirror/roles.rs":
         "Versions continue without a gap after a failover." against "P15: the versions of lost writes never come again";
-    77 UsageReadFirst "usage-read-first" in "crates/kvstore/src/quota/coordinator.rs":
+    77 UsageReadFirst "usage-read-first" in "crates/kvstore/src/extensions/quota/coordinator.rs":
         "The usage is read before the counters." against "P16: a tenant exceeds a limit by at most one request per group";
-    78 MovingShardMissed "moving-shard-missed" in "crates/kvstore/src/quota/coordinator.rs":
+    78 MovingShardMissed "moving-shard-missed" in "crates/kvstore/src/extensions/quota/coordinator.rs":
         "Room is granted although a shard moved during the reads." against "P16: a tenant exceeds a limit by at most one request per group";
-    79 LoweredGrantedAtOnce "lowered-granted-at-once" in "crates/kvstore/src/quota/shares.rs":
+    79 LoweredGrantedAtOnce "lowered-granted-at-once" in "crates/kvstore/src/extensions/quota/shares.rs":
         "A lowered allowance is handed out in the same round." against "P16: a tenant exceeds a limit by at most one request per group";
-    80 LateGrantAccepted "late-grant-accepted" in "crates/kvstore/src/quota/accounts.rs":
+    80 LateGrantAccepted "late-grant-accepted" in "crates/kvstore/src/extensions/quota/accounts.rs":
         "A group accepts a grant with a lower number." against "P16: a tenant exceeds a limit by at most one request per group";
-    81 UninstalledNotCounted "uninstalled-not-counted" in "crates/kvstore/src/quota/coordinator.rs":
+    81 UninstalledNotCounted "uninstalled-not-counted" in "crates/kvstore/src/extensions/quota/coordinator.rs":
         "Committed writes that aren't installed yet count as free room." against "P16: a tenant exceeds a limit by at most one request per group";
     82 ActiveWithoutTenants "active-without-tenants" in "crates/shardmaster/src/tenants.rs":
         "A joining group gets shards before it has the tenants." against "P16: a tenant exceeds a limit by at most one request per group";
-    83 QuotaBeforeSessions "quota-before-sessions" in "crates/kvstore/src/quota/charge.rs":
+    83 QuotaBeforeSessions "quota-before-sessions" in "crates/kvstore/src/extensions/quota/charge.rs":
         "The quota is checked before the session table." against "P9: a retry gets the reply of the first execution";
-    84 QuotaRefusalRecorded "quota-refusal-recorded" in "crates/kvstore/src/quota/charge.rs":
+    84 QuotaRefusalRecorded "quota-refusal-recorded" in "crates/kvstore/src/extensions/quota/charge.rs":
         "A refusal by a quota is stored as the reply." against "P9: a refused request leaves no trace";
     85 ParticipantChecksQuota "participant-checks-quota" in "crates/kvstore/src/txn/commit.rs":
         "A participant without an allowance drops committed writes." against "P7: a transaction takes effect in all shards or in none";
-    86 AllowanceOutlivesRound "allowance-outlives-round" in "crates/kvstore/src/quota/charge.rs":
+    86 AllowanceOutlivesRound "allowance-outlives-round" in "crates/kvstore/src/extensions/quota/charge.rs":
         "A new primary spends allowances that were granted before its last round." against "P16 with a mirror: a limit holds through a switchover";
     87 LostExpiryIgnored "lost-expiry-ignored" in "tools/kvmirror/src/lost.rs":
         "A rejoin erases a key whose lost `persist` let it expire in the new primary." against "P15 with expiry: lost writes are saved before they are overwritten";
-    88 FailoverAheadOfRestore "failover-ahead-of-restore" in "crates/kvstore/src/backup/content.rs":
+    88 FailoverAheadOfRestore "failover-ahead-of-restore" in "crates/kvstore/src/extensions/backup/content.rs":
         "A restore begins at the present time, although a failover jumps ahead of it." against "P13 with a mirror: tokens grow through a failover and a restore";
     0 Canary "canary" in "crates/paxos/src/replica.rs":
         "Every step of a replica fails." against "whoever runs the suite notices failures";

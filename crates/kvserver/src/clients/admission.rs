@@ -14,10 +14,10 @@ use runtime::api::{Call, ReadConsistency, WriteFlags};
 use server::refusal::Rejected;
 use wire::v1;
 
+use crate::extensions::LockCall;
 use crate::stats::calls::Operation;
+use crate::stats::cost::Cost;
 use crate::stats::counters::Loads;
-use crate::tenants::cost::Cost;
-use crate::tenants::lock_call::LockCall;
 
 /// Maximum size of an encoded request, in bytes: two values, a key, and the numbers around them. The keys and
 /// values of a transaction together may be as large as one value.
@@ -28,6 +28,9 @@ const QUERY_BYTES_MAX: usize = 32 << 20;
 /// Variant indexes of `Query::Scan` and `Query::ScanTtls` in an encoded query.
 const SCANS: [u32; 2] = [1, 8];
 const TOO_MANY_CURSORS: Rejected = Rejected::Invalid("the scan has more cursors than there are shards");
+/// To find a leader, clients read this key in a call whose id has this bit. They ignore the value.
+const PROBE_KEY: [u8; 1] = [0];
+const PROBE_BIT: u64 = 1 << 63;
 
 /// A validated call.
 pub(crate) struct Admitted {
@@ -40,7 +43,7 @@ pub(crate) struct Admitted {
 impl Admitted {
     /// Applies the token with which the holder of a lock has marked the call. 0 stands for none.
     pub(crate) fn with_lock_token(mut self, token: u64) -> Admitted {
-        self.cost.lock = LockCall::of(&self.call, token);
+        self.cost.lock = if token == 0 { None } else { LockCall::of(&self.call, token) };
         self
     }
 }
@@ -72,6 +75,12 @@ pub(crate) fn admit(shards: u16, call: v1::Call) -> Result<Admitted, Rejected> {
         None => Err(Rejected::Invalid("neither a write nor a read")),
     };
     Ok(admitted?.with_lock_token(call.lock_token))
+}
+
+/// Whether the call with this id on a stream only looks for a leader.
+pub(crate) fn is_probe(id: u64, call: &Call<Machine>) -> bool {
+    id & PROBE_BIT != 0
+        && matches!(call, Call::Read { query: machine::Query::SizeLimited(Query::Get { key, .. }), .. } if *key == PROBE_KEY)
 }
 
 /// Decodes the consistency of a read.

@@ -1,31 +1,25 @@
 //! Executes unary calls on the replicas of this node. They come from its own clients, or another node has
 //! forwarded them.
 
-use std::sync::Arc;
-
 use kvstore::command::Reply;
 use kvstore::machine::{self, Machine};
 use paxos::ids::GroupId;
 use runtime::api::{Call, CallResult, Refused, RefusedReason};
 
 use crate::clients::sessions::Dates;
-use crate::clients::stamps::StampLimit;
-use crate::groups::client::GroupClient;
-use crate::stats::Stats;
-use crate::tenants::cost::Cost;
-use crate::tenants::ticket::refused;
+use crate::clients::ticket::Gate;
+use crate::extensions;
+use crate::stats::cost::Cost;
 
 /// Executes unary calls, and dates their transactions.
 pub(crate) struct Executor {
-    groups: Arc<GroupClient>,
-    stats: Arc<Stats>,
-    stamps: Arc<StampLimit>,
+    gate: Gate,
     pub(super) dates: Dates,
 }
 
 impl Executor {
-    pub(crate) fn new(groups: Arc<GroupClient>, stats: Arc<Stats>, stamps: Arc<StampLimit>) -> Executor {
-        Executor { groups, stats, stamps, dates: Dates::default() }
+    pub(crate) fn new(gate: Gate) -> Executor {
+        Executor { gate, dates: Dates::default() }
     }
 
     /// Executes a client's call on the local replica. Returns `None` if the node stops first.
@@ -37,22 +31,22 @@ impl Executor {
         mut call: Call<Machine>,
         cost: Cost,
     ) -> Option<CallResult<Machine>> {
-        if let Some(silent) = self.groups.unreachable(&call) {
+        if let Some(silent) = self.gate.groups.unreachable(&call) {
             let reason = RefusedReason::Unreachable(silent);
             return Some(CallResult::Refused(Refused { reason, leader: None, outcome_unknown: false }));
         }
-        self.stamps.apply(&mut call);
-        let ticket = match self.groups.limiter().admit(group, &mut call, cost) {
+        extensions::limit_stamp(&self.gate.stamps, &mut call);
+        let ticket = match self.gate.issue(group, &mut call, cost) {
             Ok(ticket) => ticket,
-            Err(refusal) => return Some(refused(refusal)),
+            Err(refusal) => return Some(extensions::throttled(refusal)),
         };
         let mut result = self.ask_dated(group, call).await?;
-        ticket.settle(&mut result, &self.stats.usage);
+        ticket.settle(&mut result, &self.gate.stats.usage);
         Some(result)
     }
 
     async fn ask_dated(&self, group: GroupId, call: Call<Machine>) -> Option<CallResult<Machine>> {
-        let context = &self.groups.context;
+        let context = &self.gate.groups.context;
         let Some(dated) = self.dates.date(&call, context.log_time()) else {
             return context.ask(group, call).await;
         };

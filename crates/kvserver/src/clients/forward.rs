@@ -28,11 +28,10 @@ use wire::v1::group_answer::Result as Answered;
 
 use crate::clients::admission::Admitted;
 use crate::clients::executor::Executor;
+use crate::extensions::{LockCall, not_primary};
 use crate::groups::client::GroupClient;
 use crate::node::context::{NodeContext, cluster_bytes};
-use crate::node::mirror_role::not_primary;
 use crate::stats::spans::CallSpan;
-use crate::tenants::lock_call::LockCall;
 
 /// Maximum duration of a call. An earlier deadline of the caller takes precedence.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);

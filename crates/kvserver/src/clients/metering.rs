@@ -12,11 +12,11 @@ use tonic::body::Body;
 use tonic::codegen::http::{HeaderMap, Request};
 use wire::traceparent;
 
+use crate::clients::ticket::Ticket;
 use crate::node::context::NodeContext;
 use crate::stats::Stats;
 use crate::stats::calls::{Operation, ResultCode};
 use crate::stats::spans::CallSpan;
-use crate::tenants::ticket::Ticket;
 
 /// Receives the answers to calls of a stream that were submitted together. The number of a call is its index here, so
 /// an answer finds its operation and its start without a lock.

@@ -1,6 +1,6 @@
 //! Encodes the failures of the store's state machine as the gRPC status of a unary call.
 
-use crate::tenants::messages::quota_refusal;
+use crate::extensions::quota_refusal;
 use kvstore::command::{BusyReason, Refusal, Reply};
 use kvstore::txn::TxnError;
 use server::refusal::{insert_text, status, status_of};

@@ -431,7 +431,7 @@ mod tests {
             context.raise_log_time(log_time);
             *says.lock() = answers;
             executor
-                .execute(GroupId(1), call(sequence, sent_at), crate::tenants::cost::Cost::FREE)
+                .execute(GroupId(1), call(sequence, sent_at), crate::stats::cost::Cost::FREE)
                 .await
                 .unwrap();
             std::mem::take(&mut *seen.lock())

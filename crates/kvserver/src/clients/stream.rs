@@ -33,19 +33,15 @@ use crate::clients::admission::{Admitted, admit};
 use crate::clients::answers::{Answers, Kind, Outgoing};
 use crate::clients::large::{COPIES, LargeAnswers, bytes_of, connection_of, large_read};
 use crate::clients::metering::MeteredSink;
-use crate::clients::permission::{check_call, is_probe};
 use crate::clients::rate_limit::Large;
-use crate::clients::stamps::StampLimit;
-use crate::groups::client::GroupClient;
+use crate::clients::ticket::{Denial, Gate, Ticket};
+use crate::extensions::quota_refusal;
 use crate::node::Numbered;
 use crate::node::context::{NodeContext, cluster_bytes};
 use crate::stats::Stats;
 use crate::stats::calls::{Operation, ResultCode};
 use crate::stats::counters::count;
 use crate::stats::spans::CallSpan;
-use crate::tenants::cost::Cost;
-use crate::tenants::messages::quota_refusal;
-use crate::tenants::ticket::Ticket;
 
 /// How often the log time is sent on an idle stream.
 const KEEPALIVE: Duration = Duration::from_secs(2);
@@ -58,10 +54,8 @@ const CALLS_PER_SINK: usize = 256;
 /// The streaming service for clients.
 #[derive(Clone)]
 pub(crate) struct Streams {
-    groups: Arc<GroupClient>,
-    stats: Arc<Stats>,
+    gate: Gate,
     large: Arc<LargeAnswers>,
-    stamps: Arc<StampLimit>,
     /// Maximum number of calls in flight per stream and group.
     calls_max: u32,
     /// Maximum size of the queued answers of a stream, in bytes.
@@ -69,21 +63,8 @@ pub(crate) struct Streams {
 }
 
 impl Streams {
-    pub(crate) fn new(
-        groups: Arc<GroupClient>,
-        stats: Arc<Stats>,
-        large: Arc<LargeAnswers>,
-        stamps: Arc<StampLimit>,
-        serving: &Serving,
-    ) -> Streams {
-        Streams {
-            groups,
-            stats,
-            large,
-            stamps,
-            calls_max: serving.stream_calls,
-            answer_bytes: serving.answer_bytes,
-        }
+    pub(crate) fn new(gate: Gate, large: Arc<LargeAnswers>, serving: &Serving) -> Streams {
+        Streams { gate, large, calls_max: serving.stream_calls, answer_bytes: serving.answer_bytes }
     }
 }
 
@@ -95,7 +76,7 @@ impl Client for Streams {
         &self,
         request: Request<Streaming<v1::ClientFrame>>,
     ) -> Result<Response<Outgoing>, Status> {
-        let context = &self.groups.context;
+        let context = &self.gate.groups.context;
         if context.lifecycle.phase() > Phase::Serving {
             return Err(status_of(&refusal_of(&Rejected::Stopping)));
         }
@@ -103,7 +84,7 @@ impl Client for Streams {
         let answers = Arc::new(Answers::new(self.answer_bytes));
         let sent = (!hello.cluster.is_empty(), hello.mirror.clone());
         answers.hello(hello, context.log_time());
-        let outgoing = Outgoing::new(answers.clone(), self.stats.clone());
+        let outgoing = Outgoing::new(answers.clone(), self.gate.stats.clone());
         let connection = connection_of(&request);
         let restricted = restricted_caller(request.extensions()).cloned();
         let incoming = Incoming { connection, restricted, ..Incoming::new(self.clone(), answers) };
@@ -176,7 +157,7 @@ async fn read(
 
 /// The reading half of a stream.
 struct Incoming {
-    groups: Arc<GroupClient>,
+    gate: Gate,
     context: Arc<NodeContext>,
     stats: Arc<Stats>,
     large: Arc<LargeAnswers>,
@@ -185,7 +166,6 @@ struct Incoming {
     connection: Option<Arc<Connection>>,
     /// The user, unless it may do everything.
     restricted: Option<Arc<Caller>>,
-    stamps: Arc<StampLimit>,
     /// The calls to each group that the stream has called so far.
     by_group: Vec<GroupCalls>,
 }
@@ -202,17 +182,16 @@ struct GroupCalls {
 
 impl Incoming {
     fn new(service: Streams, answers: Arc<Answers>) -> Incoming {
-        let Streams { groups, stats, large, stamps, calls_max, .. } = service;
+        let Streams { gate, large, calls_max, .. } = service;
         Incoming {
-            context: groups.context.clone(),
-            groups,
-            stats,
+            context: gate.groups.context.clone(),
+            stats: gate.stats.clone(),
+            gate,
             large,
             calls_max,
             answers,
             connection: None,
             restricted: None,
-            stamps,
             by_group: Vec::new(),
         }
     }
@@ -271,15 +250,9 @@ impl Incoming {
             let trace = traced.next_if(|trace| trace.id == id);
             let span =
                 trace.and_then(|trace| self.stats.spans.begin(&self.context.env, op, &trace.traceparent));
-            if let Err(rejected) = admitted.and_then(|admitted| self.take(id, group, admitted, span.as_ref()))
-            {
-                self.reject(
-                    id,
-                    op,
-                    span.as_ref(),
-                    ResultCode::of_rejection(&rejected),
-                    refusal_of(&rejected),
-                );
+            let admitted = admitted.map_err(Denial::Rejected);
+            if let Err(denial) = admitted.and_then(|admitted| self.take(id, group, admitted, span.as_ref())) {
+                self.reject(id, op, span.as_ref(), &denial);
             }
         }
         for group in &mut self.by_group {
@@ -291,29 +264,15 @@ impl Incoming {
         &mut self,
         id: u64,
         group: GroupId,
-        admitted: Admitted,
+        mut admitted: Admitted,
         span: Option<&Arc<CallSpan>>,
-    ) -> Result<(), Rejected> {
-        let Admitted { mut call, op, about, cost } = admitted;
-        let cost = if is_probe(id, &call) { Cost::FREE } else { cost };
-        if let Some(caller) = &self.restricted {
-            check_call(caller, id, &mut call).map_err(|denied| Rejected::NotAllowed(denied.to_string()))?;
-        }
-        self.stamps.apply(&mut call);
-        if let Some(group) = self.groups.unreachable(&call) {
-            return Err(Rejected::Unreachable(group));
-        }
-        let ticket = match self.groups.limiter().admit(group, &mut call, cost) {
-            Ok(ticket) => ticket,
-            Err(refusal) => {
-                self.reject(id, op, span, ResultCode::Throttled, quota_refusal(&refusal));
-                return Ok(());
-            }
-        };
+    ) -> Result<(), Denial> {
+        let ticket = self.gate.check(self.restricted.as_deref(), id, group, &mut admitted)?;
+        let Admitted { call, op, about, .. } = admitted;
         let calls_max = self.calls_max;
-        let of = self.calls_to(group).ok_or(Rejected::UnknownGroup)?;
+        let of = self.calls_to(group).ok_or(Denial::Rejected(Rejected::UnknownGroup))?;
         if of.sink.in_flight.load(Ordering::Relaxed) >= calls_max {
-            return Err(Rejected::Busy);
+            return Err(Denial::Rejected(Rejected::Busy));
         }
         of.sink.in_flight.fetch_add(1, Ordering::Relaxed);
         if matches!(call, Call::Write { .. }) {
@@ -324,14 +283,11 @@ impl Incoming {
         Ok(())
     }
 
-    fn reject(
-        &self,
-        id: u64,
-        op: Operation,
-        span: Option<&Arc<CallSpan>>,
-        code: ResultCode,
-        refusal: v1::Refusal,
-    ) {
+    fn reject(&self, id: u64, op: Operation, span: Option<&Arc<CallSpan>>, denial: &Denial) {
+        let (code, refusal) = match denial {
+            Denial::Rejected(rejected) => (ResultCode::of_rejection(rejected), refusal_of(rejected)),
+            Denial::Throttled(refusal) => (ResultCode::Throttled, quota_refusal(refusal)),
+        };
         self.stats.calls.record(op, code, Duration::ZERO);
         if let Some(span) = span {
             span.end(code);
@@ -577,14 +533,8 @@ mod tests {
 
     fn rig(stream_calls: u32) -> Rig {
         let node = Arc::new(FakeNode::default());
-        let Parts { context, groups, stats, large, stamps, .. } = FakeNode::parts(&node, |_| {});
-        let service = Streams::new(
-            groups,
-            stats,
-            large,
-            stamps,
-            &Serving { stream_calls, ..Config::example().serving },
-        );
+        let Parts { context, gate, large, .. } = FakeNode::parts(&node, |_| {});
+        let service = Streams::new(gate, large, &Serving { stream_calls, ..Config::example().serving });
         let answers = Arc::new(Answers::new(1 << 20));
         let incoming = Incoming::new(service, answers.clone());
         Rig { node, context, answers, incoming }

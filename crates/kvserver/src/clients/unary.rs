@@ -10,7 +10,6 @@ use kvstore::command::{BusyReason, Op, Refusal, Reply, Request as Write, ShardId
 use kvstore::key::shard_of;
 use kvstore::machine;
 use kvstore::query::{Answer, LARGE_BYTES, Pair, Query, SCAN_BYTES_MAX, SCAN_PAIRS_MAX, ShardCursor, Ttl};
-use kvstore::quota::RefusalReason;
 use kvstore::routing::SHARDS_MAX;
 use kvstore::txn::{Conflict, Txn, TxnReply};
 use paxos::codec;
@@ -31,18 +30,18 @@ use wire::v1;
 use wire::v1::kv_server::Kv;
 
 use crate::clients::admission::{admit_query, admit_write, consistency};
-use crate::clients::feeds::Feeds;
 use crate::clients::forward::{CallBudget, Destination, Forwarder, GroupAnswer};
 use crate::clients::large::{LargeAnswers, bytes_of, connection_of, with_room};
 use crate::clients::page::{Merge, fit_page, scan_response};
-use crate::clients::permission::{check_write, require};
 use crate::clients::rate_limit::Large;
 use crate::clients::reply_status::{status_of_reply, status_of_session};
 use crate::clients::sessions::{
     LENT_FOR, Lender, Lent, PendingRequest, Sessions, other_stamps, random_client, stamp,
 };
 use crate::clients::unary_txn::{TxnOptions, response_of, txn_of};
-use crate::clients::watch::{self, Responses};
+use crate::extensions::{
+    Feeds, RefusalReason, Responses, begin_watch, check_watch_cursor, check_write, require,
+};
 use crate::node::context::NodeContext;
 use crate::stats::Stats;
 use crate::stats::counters::count;
@@ -621,8 +620,8 @@ impl Kv for Unary {
         if self.context.lifecycle.phase() > Phase::Serving {
             return Err(self.rejected(&Rejected::Stopping));
         }
-        watch::check_cluster_of(&request.get_ref().cursor, &self.feeds).await?;
-        watch::begin(&self.feeds, &self.large.backlog, request).map(Response::new)
+        check_watch_cursor(&request.get_ref().cursor, &self.feeds).await?;
+        begin_watch(&self.feeds, &self.large.backlog, request).map(Response::new)
     }
 
     async fn borrow_session(

@@ -1,5 +1,5 @@
 //! The cluster as a whole: the replicas that this node hosts, the shardmaster's service, rebalancing, the
-//! distribution of leaders and replicas, changes of members, quotas, and cluster snapshots.
+//! distribution of leaders and replicas, and changes of members.
 
 pub(crate) mod balance;
 pub(crate) mod hosting;
@@ -7,6 +7,4 @@ pub(crate) mod leaders;
 mod member_requests;
 pub(crate) mod members;
 pub(crate) mod placement;
-pub(crate) mod quotas;
 pub(crate) mod shardmaster;
-pub(crate) mod snapshots;

@@ -25,9 +25,8 @@ use crate::cluster::balance::{Balancer, change_of};
 use crate::cluster::member_requests::MemberRequest;
 use crate::cluster::members::progress;
 use crate::cluster::placement::survey;
-use crate::cluster::quotas;
+use crate::extensions::{describe_tenants, tenant_from};
 use crate::groups::client::{GroupClient, GroupClientError};
-use crate::tenants::messages::tenant_from;
 
 /// How long to look for the shardmaster's leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(4);
@@ -486,7 +485,7 @@ impl Shardmaster for ShardmasterService {
             self.groups.query(Query::Tenants, time_limit).await.map_err(|error| unanswered(&error))?;
         let Answer::Tenants(tenancy, groups) = answer else { return Err(mismatched()) };
         Ok(Response::new(
-            quotas::describe(&self.groups, &tenancy, &groups, request.get_ref().with_storage).await,
+            describe_tenants(&self.groups, &tenancy, &groups, request.get_ref().with_storage).await,
         ))
     }
 

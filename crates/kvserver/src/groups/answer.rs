@@ -18,11 +18,11 @@ use wire::v1;
 use wire::v1::group_answer::Result as Answered;
 use wire::v1::group_call::Kind;
 
+use crate::extensions::Limiter;
 use crate::groups::failpoints::{Crash, Point};
 use crate::groups::votes::Granted;
 use crate::node::context::NodeContext;
 use crate::stats::Stats;
-use crate::tenants::Limiter;
 
 /// Answers the calls of groups.
 #[derive(Clone)]

@@ -16,7 +16,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvstore::cluster_snapshot::{ClusterSnapshotAnswer, ClusterSnapshotId, ClusterSnapshotQuery};
 use kvstore::command::{Op, Reply, Request, ShardId};
 use kvstore::entry::{GroupCommand, GroupRequest};
 use kvstore::handoff::{HandoffCommand, HandoffReply};
@@ -43,6 +42,7 @@ use wire::v1::group_answer::Result as Answered;
 use wire::v1::group_call::Kind;
 use wire::v1::groups_client::GroupsClient;
 
+use crate::extensions::{ClusterSnapshotAnswer, ClusterSnapshotId, ClusterSnapshotQuery, Limiter};
 use crate::groups::answer::Responder;
 use crate::groups::failpoints::{Crash, Point};
 use crate::groups::search::LeaderSearch;
@@ -51,7 +51,6 @@ use crate::node::context::{NodeContext, cluster_bytes};
 use crate::node::directory::MASTER;
 use crate::stats::Stats;
 use crate::stats::counters::count;
-use crate::tenants::Limiter;
 
 /// How long the client waits for the answer of a node.
 const TRY_TIMEOUT: Duration = Duration::from_millis(1000);

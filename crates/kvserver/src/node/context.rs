@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvstore::machine::{self, Machine};
-use kvstore::mirror::{MirrorAnswer, MirrorQuery, MirrorState};
 use kvstore::query::{Answer, Query};
 use paxos::ids::{GroupId, NodeId};
 use paxos::rsm::formats::Formats;
@@ -18,9 +17,9 @@ use server::lifecycle::Lifecycle;
 use shardmaster::ids::SHARDMASTER;
 use tonic::Status;
 
+use crate::extensions::{KnownRole, MirrorAnswer, MirrorQuery, MirrorState};
 use crate::node::Node;
 use crate::node::directory::Directory;
-use crate::node::mirror_role::KnownRole;
 
 /// How long to wait for the status of the node.
 const ASK_TIMEOUT: Duration = Duration::from_millis(1500);

@@ -3,7 +3,6 @@
 
 pub(crate) mod context;
 pub(crate) mod directory;
-pub(crate) mod mirror_role;
 #[cfg(test)]
 mod refusal_tests;
 

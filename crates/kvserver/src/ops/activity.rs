@@ -8,7 +8,7 @@ use shardmaster::ids::SHARDMASTER;
 use tonic::Status;
 use wire::v1;
 
-use crate::clients::feeds::Feeds;
+use crate::extensions::Feeds;
 
 /// Maximum number of watched keys and prefixes in an answer.
 const WATCHED_MAX: usize = 8;

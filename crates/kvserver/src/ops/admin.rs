@@ -24,7 +24,7 @@ use wire::v1;
 use wire::v1::admin_server::Admin;
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::clients::feeds::Feeds;
+use crate::extensions::Feeds;
 use crate::groups::failpoints::{Crash, Point};
 use crate::load::{LoadReporter, is_serving, phase_of};
 use crate::node::context::{NodeContext, cluster_bytes};

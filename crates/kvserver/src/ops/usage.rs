@@ -6,16 +6,15 @@ use std::time::Duration;
 use kvstore::command::ShardId;
 use kvstore::machine;
 use kvstore::query::{Answer, Query};
-use kvstore::quota::GroupUsage;
 use paxos::ids::GroupId;
 use shardmaster::tenants::TenantTable;
 use tonic::Status;
 use wire::v1;
 
+use crate::extensions::{GroupUsage, storage_of, tenants_of};
 use crate::node::context::{NodeContext, cluster_bytes};
 use crate::stats::counters::count;
 use crate::stats::usage::UsageStats;
-use crate::tenants::messages::{storage_of, tenants_of};
 
 /// Maximum time for which one request turns on the sampling of keys.
 const SAMPLING_MAX: Duration = Duration::from_secs(3600);

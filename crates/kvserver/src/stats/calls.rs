@@ -6,11 +6,11 @@ use std::time::Duration;
 use kvstore::command::{Op, Refusal, Reply};
 use kvstore::machine::{self, Machine};
 use kvstore::query::Answer;
-use kvstore::quota::RefusalReason;
 use runtime::api::{CallResult, RefusedReason};
 use runtime::histogram::Histogram;
 use server::refusal::Rejected;
 
+use crate::extensions::RefusalReason;
 use crate::stats::counters::count;
 
 /// Defines an enum whose variants are the values of a label.

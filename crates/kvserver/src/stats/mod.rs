@@ -1,6 +1,7 @@
 //! Statistics of the calls to this node, for metrics, traces and for rebalancing.
 
 pub(crate) mod calls;
+pub(crate) mod cost;
 pub(crate) mod counters;
 mod latency;
 pub(crate) mod spans;

@@ -11,7 +11,7 @@ use shardmaster::tenants::DEFAULT;
 use tokio::time::Instant;
 use wire::v1;
 
-use crate::stats::counters::Loads;
+use crate::stats::counters::{Loads, count};
 
 /// One call in this many is sampled.
 const SAMPLED_ONE_IN: u64 = 64;
@@ -41,6 +41,13 @@ pub(crate) struct TenantCounters {
     pub(crate) units: [AtomicU64; 2],
     pub(crate) quota_exceeded: AtomicU64,
     pub(crate) throttled: AtomicU64,
+}
+
+impl TenantCounters {
+    pub(crate) fn add_call(&self, writes: bool, units: u32) {
+        count(&self.calls[usize::from(writes)], 1);
+        count(&self.units[usize::from(writes)], units.into());
+    }
 }
 
 impl UsageStats {

@@ -10,7 +10,7 @@ use paxos::mutants::{self, Mutant};
 use shardmaster::ids::{Epoch, ShardId};
 
 use crate::btree::Value;
-use crate::changelog::Changelog;
+use crate::extensions::Changelog;
 use crate::handoff::slot::{Phase, ShardSlot};
 use crate::handoff::{Chunk, CopyPosition, Dirty, DirtyItem, Item, Position, Pulled};
 use crate::limits::Limits;

@@ -18,13 +18,12 @@ use shardmaster::ids::{Epoch, GroupRef, Owner, SHARDMASTER, ShardId};
 use shardmaster::orders::Report;
 
 use crate::btree::are_parts;
-use crate::changelog::Changelog;
 use crate::command::{BusyReason, HandoffReply, Refusal, Reply, Request};
 use crate::digest::{StateDigest, Table, hash_bytes, hash_numbers};
+use crate::extensions::{Changelog, Mirrored};
 use crate::handoff::{Chunk, CopyPosition, Dirty, DirtyItem, Item, MISMATCHES_MAX, Position, Seal};
 use crate::key::{Key, shard_of};
 use crate::limits::{CHANGELOG_KEEP_MS, Limits};
-use crate::mirror::Mirrored;
 use crate::query::{Answer, CopyPhase, CopyStatus, Duty};
 use crate::session::{Context, Head, SessionRow, Sweep};
 use crate::shard::{CHANGES_MAX, COUNT_MAX, Shard};

@@ -14,10 +14,10 @@ use paxos::mutants::{self, Mutant};
 use shardmaster::ids::ShardId;
 
 use crate::command::{BusyReason, Refusal, Reply, Request};
+use crate::extensions;
 use crate::handoff::{NotServing, Open};
 use crate::key::shard_of;
 use crate::limits::KEY_BYTES_MAX;
-use crate::quota;
 use crate::session::{Context, Head};
 use crate::store::Store;
 use crate::txn::evaluate::{Bounds, Evaluated, Writes, evaluate};
@@ -158,7 +158,7 @@ fn run_here(store: &mut Store, txn: &Txn, parts: &Parts, head: &Head) -> Result<
     let (reply, changes) = match evaluate(txn, &bounds(store), found) {
         Ok(Evaluated { reply, writes, expiries }) => {
             let home = parts.keys().next().copied().unwrap_or_default();
-            if let Err(refusal) = quota::charge_writes(store, home, borrowed(&writes), |_| None) {
+            if let Err(refusal) = extensions::charge_writes(store, home, borrowed(&writes), |_| None) {
                 return Ok(Some(Reply::Refused(refusal)));
             }
             (Reply::Txn(Box::new(reply)), by_shard(writes, expiries, shards))
@@ -342,7 +342,7 @@ fn decide(store: &mut Store, record: &Record, step: &mut Step<'_>) {
                 Some(if access.reads { value.len() } else { usize::try_from(*number).ok()? })
             };
             if let Err(refusal) =
-                quota::charge_writes(store, attempt.home, borrowed(&evaluated.writes), length)
+                extensions::charge_writes(store, attempt.home, borrowed(&evaluated.writes), length)
             {
                 let aborts = undecided.votes.keys().map(|shard| (*shard, Decision::Abort)).collect();
                 return end(store, attempt, aborts, &Reply::Refused(refusal), step);
@@ -499,7 +499,7 @@ pub(crate) fn apply_between(
         TxnCommand::Decide { attempt, shard, decision } => {
             let is_refused = mutants::is_on(Mutant::ParticipantChecksQuota)
                 && decision.clone().committed().is_some_and(|(_, changes)| {
-                    quota::charge_writes(
+                    extensions::charge_writes(
                         store,
                         shard,
                         changes.writes().map(|(key, value, _)| (key, value)),

@@ -6,8 +6,6 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvstore::mirror::{MirrorState, Role};
-use kvstore::quota::GroupUsage;
 use kvstore::{machine, query};
 use monitoring::page::{Gauge, Page, label};
 use parking_lot::Mutex;
@@ -18,9 +16,9 @@ use shardmaster::members::Layout;
 use shardmaster::query::{Answer, MigrationState, Query};
 use tokio::time::Instant;
 
+use crate::extensions::{GroupUsage, MirrorState, Role, write_tenant_storage};
 use crate::node::context::NodeContext;
 use crate::node::directory::Table;
-use crate::ops::metrics::tenants;
 use crate::ops::usage;
 
 /// The time at which each running move was first seen. The shardmaster's state has no times.
@@ -108,7 +106,7 @@ impl ClusterView {
             let help = "Time since a scrape first saw the oldest running shard move";
             page.metric("oldest_move_seconds", help, Gauge(age.as_secs_f64()))?;
         }
-        tenants::write_storage(page, &self.usage)?;
+        write_tenant_storage(page, &self.usage)?;
         let roles = self.mirrored.iter().map(|(group, state)| {
             let pair = label("pair", format!("{:032x}", state.pair.id));
             (vec![label("group", group.0), label("role", state.role.name()), pair], Gauge(true))

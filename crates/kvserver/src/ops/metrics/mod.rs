@@ -2,7 +2,6 @@
 
 mod cluster;
 mod counters;
-mod tenants;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +12,7 @@ use runtime::api::NodeStatus;
 use server::ports::context::PortContext;
 use tokio::time::timeout;
 
-use crate::clients::feeds::Feeds;
+use crate::extensions::{Feeds, write_tenant_calls};
 use crate::ops::metrics::cluster::{ClusterView, MoveAges};
 use crate::stats::Stats;
 
@@ -47,7 +46,7 @@ impl Metrics {
             server::metrics::write(page, feeds.context.node.counters(), &ports, status.as_ref(), is_ready)?;
             page.metric("watchers", "Open watches", Gauge(feeds.watcher_count() as u64))?;
             counters::write(page, &stats)?;
-            tenants::write_calls(page, &stats.usage)?;
+            write_tenant_calls(page, &stats.usage)?;
             cluster.as_ref().map_or(Ok(()), |cluster| cluster.write(page))
         })
     }

@@ -1,0 +1,99 @@
+//! Sends clients to the primary of a mirror: keeps the node's knowledge of the cluster's role up to date, and refuses
+//! unary calls that belong with the other cluster or with another timeline.
+
+pub(super) mod role;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kvstore::mirror::{MirrorAnswer, MirrorQuery};
+use kvstore::query::{Answer, Query};
+use server::ports::middleware::{GrpcService, Middleware, ResponseFuture};
+use server::refusal::status;
+use shardmaster::ids::{GroupRef, ShardId};
+use tokio::time::sleep;
+use tonic::body::Body;
+use tonic::codegen::http::Request;
+use tonic::{Code, Status};
+use wire::{TIMELINE_KEY, v1};
+
+use crate::extensions::mirror::role::{MirrorRole, not_primary};
+use crate::extensions::watch::feeds::Feeds;
+use crate::node::context::NodeContext;
+
+/// Minimum interval between two reads of the replicas on this node, in a mirrored cluster.
+const INTERVAL: Duration = Duration::from_millis(20);
+/// Interval between two reads of a node without shards, which asks another node.
+const REMOTE_INTERVAL: Duration = Duration::from_millis(200);
+/// Interval between two reads in a cluster that was never mirrored.
+const UNPAIRED_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Follows the cluster's role as long as the node runs.
+pub(crate) async fn follow_role(feeds: Arc<Feeds>) {
+    let context = &feeds.context;
+    let mut updates = context.node.updates();
+    loop {
+        updates.mark_unchanged();
+        let is_local = context.read_mirror_role().await;
+        if !is_local {
+            read_role_at_leader(&feeds).await;
+        }
+        sleep(match context.mirror_role.get() {
+            Some(MirrorRole { pair: None, .. }) => UNPAIRED_INTERVAL,
+            _ if is_local => INTERVAL,
+            _ => REMOTE_INTERVAL,
+        })
+        .await;
+        if is_local && updates.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Updates the cluster's role from the group of the first shard. Returns false if the role may be out of date.
+pub(crate) async fn read_role_at_leader(feeds: &Feeds) -> bool {
+    let Some(owner) = feeds.context.directory.table().owner(ShardId(0)) else { return false };
+    read_role_in_group(feeds, owner.group).await
+}
+
+/// Updates the cluster's role from the leader of a group. Returns false if that doesn't answer, or has no shard.
+pub(crate) async fn read_role_in_group(feeds: &Feeds, group: GroupRef) -> bool {
+    let answer = feeds.read_at_leader(group, Query::Mirror(Box::new(MirrorQuery::Newest))).await;
+    let Some(Answer::Mirror(MirrorAnswer::Newest(Some(state)))) = answer else { return false };
+    feeds.context.mirror_role.learn(&state);
+    true
+}
+
+/// A middleware of the unary service. It also names the timeline in each response of a primary.
+#[derive(Clone)]
+pub(crate) struct PrimaryCheck(pub(crate) Arc<NodeContext>);
+
+impl Middleware for PrimaryCheck {
+    fn call(&self, service: &mut impl GrpcService, request: Request<Body>) -> ResponseFuture {
+        let Some(role) = self.0.mirror_role.get() else { return service.call(request) };
+        let timeline =
+            request.headers().get(TIMELINE_KEY).and_then(|value| value.to_str().ok()?.parse().ok());
+        // A borrowed session is valid in both clusters.
+        if let Some(status) = refusal(role, timeline).filter(|_| !request.uri().path().ends_with("Session")) {
+            return Box::pin(std::future::ready(Ok(status.into_http())));
+        }
+        let response = service.call(request);
+        Box::pin(async move {
+            let mut response = response.await?;
+            response.headers_mut().insert(TIMELINE_KEY, role.era.timeline.into());
+            Ok(response)
+        })
+    }
+}
+
+/// The status for a call of a client that has seen this timeline, unless the cluster may answer it.
+fn refusal(role: MirrorRole, timeline: Option<u64>) -> Option<Status> {
+    match timeline {
+        Some(timeline) if timeline < role.era.timeline => {
+            let message = "the mirror has failed over, and may lack writes that this client has seen: create a new client";
+            Some(status(Code::FailedPrecondition, message, "ANOTHER_CLUSTER", v1::Outcome::NotExecuted))
+        }
+        Some(timeline) if timeline > role.era.timeline && role.pair.is_some() => Some(not_primary()),
+        _ => role.is_passive.then(not_primary),
+    }
+}

@@ -1,0 +1,70 @@
+//! Checks the keys of a call against its user's roles, before anything is read, queued or forwarded. So a refusal
+//! reveals nothing about the data. `apply` never checks: replicas with different access files would diverge (P5).
+
+pub(super) mod stamps;
+
+use kvstore::command::{Op, Request};
+use kvstore::machine::{self, Machine};
+use kvstore::query::{Query, ShardCursor};
+use runtime::api::Call;
+use security::caller::{Caller, Denied};
+use security::policy::Right;
+use server::ports::access::restricted_caller;
+use server::refusal::status_denied;
+use tonic::{Extensions, Status};
+
+use crate::clients::admission::is_probe;
+
+/// Checks a right of the user of a unary call.
+pub(crate) fn require(call: &Extensions, right: Right<'_>, operation: &str) -> Result<(), Status> {
+    restricted_caller(call).map_or(Ok(()), |caller| caller.require(right, operation).map_err(status_denied))
+}
+
+/// Checks a write. A transaction needs the rights for its comparisons and for both of its branches.
+pub(crate) fn check_write<B: AsRef<[u8]>>(caller: &Caller, op: &Op<B>) -> Result<(), Denied> {
+    let (operation, key) = match op {
+        Op::Put { key, .. } | Op::PutFor { key, .. } => ("put", key),
+        Op::Append { key, .. } => ("append", key),
+        Op::Delete { key } => ("delete", key),
+        Op::Cas { key, .. } => ("cas", key),
+        Op::Incr { key, .. } => ("incr", key),
+        Op::Expire { key, .. } => ("expire", key),
+        Op::Claim { key, .. } => ("claim", key),
+        Op::Ack => return caller.require(Right::SomeKeys, "ack"),
+        Op::Txn(txn) | Op::TxnSince(_, txn) => {
+            return txn.accesses().into_iter().try_for_each(|(key, access)| {
+                caller.require(if access.writes { Right::Write(key) } else { Right::Read(key) }, "txn")
+            });
+        }
+    };
+    caller.require(Right::Write(key.as_ref()), operation)
+}
+
+/// Checks the validated call with this id on a stream.
+pub(crate) fn check_call(caller: &Caller, id: u64, call: &mut Call<Machine>) -> Result<(), Denied> {
+    let unknown = || caller.require(Right::Admin, "call");
+    let is_probe = is_probe(id, call);
+    let query = match call {
+        Call::Write { request, .. } => {
+            return Request::read(request).map_or_else(|_| unknown(), |write| check_write(caller, &write.op));
+        }
+        Call::Read { query, .. } => query,
+    };
+    let (machine::Query::SizeLimited(read) | machine::Query::Store(read)) = &*query else { return unknown() };
+    match read {
+        // Every user must find leaders. So a probe becomes a scan that begins after the end of its prefix.
+        Query::Get { shard, .. } if is_probe => {
+            let shards = vec![ShardCursor { shard: *shard, after: Some(vec![1]) }];
+            *query =
+                machine::Query::Store(Query::Scan { shards, prefix: vec![0], limit: 1, keys_only: true });
+            Ok(())
+        }
+        Query::Get { key, .. } => caller.require(Right::Read(key), "get"),
+        Query::Ttl { key, .. } => caller.require(Right::Read(key), "ttl"),
+        // A cursor can't lead outside the prefix.
+        Query::Scan { prefix, .. } | Query::ScanTtls { prefix, .. } => {
+            caller.require(Right::Read(prefix), "scan")
+        }
+        _ => unknown(),
+    }
+}

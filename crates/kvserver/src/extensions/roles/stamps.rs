@@ -1,0 +1,63 @@
+//! Keeps users from moving log time.
+//!
+//! A leader advances its group's log time to the timestamps of requests, so that a group catches up after a pause. With
+//! false timestamps, one user could make a group forget the sessions of all others. So a node with roles believes no
+//! timestamp above the log times that nodes have reported. If one is far ahead, it asks the other nodes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kvstore::machine::Machine;
+use runtime::api::Call;
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+use wire::v1;
+
+use crate::groups::client::GroupClient;
+use crate::node::context::cluster_bytes;
+
+/// Lead of a timestamp at which the other nodes are asked, in ms. Groups accept a lead of a minute.
+const LEAD_MS: u64 = 30_000;
+/// Maximum wait for another node, and pause between two rounds.
+const INTERVAL: Duration = Duration::from_millis(500);
+
+/// Limits the timestamps of writes.
+pub(crate) struct StampLimit {
+    pub(in crate::extensions) groups: Arc<GroupClient>,
+    lags: Notify,
+}
+
+impl StampLimit {
+    pub(crate) fn new(groups: Arc<GroupClient>) -> Arc<StampLimit> {
+        Arc::new(StampLimit { groups, lags: Notify::new() })
+    }
+
+    /// Limits the log time that a call asks of its batch. The request itself stays the same.
+    pub(in crate::extensions) fn apply(&self, call: &mut Call<Machine>) {
+        if let Call::Write { sent_at, .. } = call {
+            let known = self.groups.context.log_time();
+            if sent_at.saturating_sub(known) > LEAD_MS {
+                self.lags.notify_one();
+            }
+            *sent_at = known.min(*sent_at);
+        }
+    }
+
+    /// Asks the other nodes for their log time whenever this one seems to lag.
+    pub(crate) async fn run(self: Arc<StampLimit>) {
+        let context = &self.groups.context;
+        let own = context.directory.node;
+        loop {
+            self.lags.notified().await;
+            for node in context.directory.table().nodes.keys().filter(|node| **node != own) {
+                let request =
+                    v1::LogTimeRequest { from: own.0, cluster: cluster_bytes(context.node.cluster()) };
+                let ask = async { self.groups.reach(*node).await?.log_time(request).await.ok() };
+                if let Ok(Some(response)) = timeout(INTERVAL, ask).await {
+                    context.raise_log_time(response.get_ref().log_time);
+                }
+            }
+            sleep(INTERVAL).await;
+        }
+    }
+}

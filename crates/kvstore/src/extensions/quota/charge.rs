@@ -1,0 +1,133 @@
+//! Charges the growth of writes to the allowances of their tenants. Writes that don't grow always pass.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use paxos::mutants::{self, Mutant};
+use shardmaster::ids::ShardId;
+
+use super::accounts::Allowance;
+use super::messages::{QuotaRefusal, RefusalReason};
+use crate::command::{Op, Refusal, Reply, Request, number};
+use crate::handoff::NotServing;
+use crate::key::shard_of;
+use crate::session::{Context, Head};
+use crate::store::Store;
+use crate::usage::Usage;
+
+/// The growth that a write adds to the tenant with this index.
+pub(crate) struct Charge {
+    tenant: usize,
+    growth: Usage,
+}
+
+/// Refuses a request on one key if its tenant has no room for it. Otherwise returns its charge, if it has one.
+pub(crate) fn check_request(
+    store: &mut Store,
+    request: &Request<&[u8]>,
+    head: &Head,
+) -> Result<Option<Charge>, Refusal> {
+    let Some((key, tenant)) = request.op.key().and_then(|key| Some((key, store.quotas.limited(key)?))) else {
+        return Ok(None);
+    };
+    let limits = store.limits.clone();
+    let context = Context { limits: &limits, log_time: store.log_time, led_ms: store.led_time.ms };
+    let shard = store.shard(request.shard).map_err(NotServing::refusal)?;
+    // The retry of the write that filled the quota must get its stored reply (P9).
+    if shard.sessions().check(head, true, &context).is_some() && !mutants::is_on(Mutant::QuotaBeforeSessions)
+    {
+        return Ok(None);
+    }
+    let present = shard.data().pairs.get(key).map(|value| value.as_bytes());
+    let length =
+        written_length(&request.op, present).filter(|length| *length as u64 <= limits.value_bytes_max);
+    let growth = Usage::of(key, length) - Usage::of(key, present.map(<[u8]>::len));
+    if let Err(refusal) = check(store, request.shard, tenant, growth) {
+        if mutants::is_on(Mutant::QuotaRefusalRecorded) {
+            let reply = Reply::Refused(refusal.clone());
+            let recorded = store.open(request.shard, |open| open.record(head, &context, Some(&reply)));
+            recorded.map_err(NotServing::refusal)?;
+        }
+        return Err(refusal);
+    }
+    Ok(Some(Charge { tenant, growth }))
+}
+
+/// The length of the value that an operation writes, if it writes one.
+fn written_length(op: &Op<&[u8]>, present: Option<&[u8]>) -> Option<usize> {
+    match *op {
+        Op::Put { value, .. } | Op::PutFor { value, .. } => Some(value.len()),
+        Op::Append { value, .. } => Some(present.map_or(0, <[u8]>::len) + value.len()),
+        Op::Cas { expected, value, .. } => (present == expected).then_some(value.len()),
+        Op::Claim { value, .. } => present.is_none().then_some(value.len()),
+        Op::Incr { by, .. } => Some(present.map_or(Some(0), number)?.checked_add(by)?.to_string().len()),
+        Op::Delete { .. } | Op::Expire { .. } | Op::Ack | Op::Txn(_) | Op::TxnSince(..) => None,
+    }
+}
+
+/// Charges all writes of a transaction, or none. `home` is the shard that decides it, and `voted` returns the length of a
+/// value in another group.
+pub(crate) fn charge_writes<'a>(
+    store: &mut Store,
+    home: ShardId,
+    writes: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)>,
+    voted: impl Fn(&[u8]) -> Option<usize>,
+) -> Result<(), Refusal> {
+    // Shards install their writes at different times, so a delete makes room only in its own shard.
+    let mut changes: BTreeMap<_, (Usage, Usage)> = BTreeMap::new();
+    for (key, value) in writes {
+        let Some(tenant) = store.quotas.limited(key) else { continue };
+        let shard = shard_of(key, store.shard_count());
+        let present = match store.shard(shard) {
+            Ok(here) => here.data().pairs.get(key).map(|value| value.as_bytes().len()),
+            Err(_) => voted(key),
+        };
+        let (before, after) = changes.entry((tenant, shard)).or_default();
+        *before += Usage::of(key, present);
+        *after += Usage::of(key, value.map(<[u8]>::len));
+    }
+    for (&(tenant, _), &(before, after)) in &changes {
+        check(store, home, tenant, after - before)?;
+    }
+    for ((tenant, _), (before, after)) in changes {
+        spend(store, Charge { tenant, growth: after - before });
+    }
+    Ok(())
+}
+
+/// Refuses growth under a limit whose allowance is spent. The last request may overdraw it, or a large one would starve.
+fn check(store: &mut Store, home: ShardId, index: usize, growth: Usage) -> Result<(), Refusal> {
+    let is_outdated = has_uncounted_round(store, home);
+    let mut refused = None;
+    for (limit, full) in [RefusalReason::Keys, RefusalReason::Bytes].into_iter().enumerate() {
+        let Some(max) = store.quotas.table.tenants[index].storage[limit] else { continue };
+        let allowance =
+            if is_outdated { Allowance::default() } else { store.quotas.accounts[index].allowances[limit] };
+        if growth.amounts()[limit] == 0 || allowance.left() > 0 {
+            continue;
+        } else if allowance.is_full {
+            refused = Some(full(max));
+            break;
+        }
+        Arc::make_mut(&mut store.quotas).accounts[index].allowances[limit].is_starved = true;
+        refused = Some(RefusalReason::AllowanceSpent);
+    }
+    let Some(reason) = refused else { return Ok(()) };
+    Err(Refusal::Quota(Box::new(QuotaRefusal {
+        tenant: store.quotas.table.tenants[index].name.clone(),
+        reason,
+    })))
+}
+
+/// Whether a mirror has brought data since the usage was measured for the last grant (P16).
+fn has_uncounted_round(store: &Store, shard: ShardId) -> bool {
+    store.granted_round.zip(store.owned_copy(shard)).is_some_and(|(granted, copy)| copy.rounds() > granted)
+        && !mutants::is_on(Mutant::AllowanceOutlivesRound)
+}
+
+pub(crate) fn spend(store: &mut Store, Charge { tenant, growth }: Charge) {
+    let allowances = &mut Arc::make_mut(&mut store.quotas).accounts[tenant].allowances;
+    for (allowance, amount) in allowances.iter_mut().zip(growth.amounts()) {
+        allowance.spent = allowance.spent.saturating_add(amount);
+    }
+}
