@@ -15,7 +15,7 @@ const OTHER_CRATES: &[&str] = &[
     "crates/runtime",
     "crates/kvserver",
     "crates/security",
-    "crates/server",
+    "crates/daemon",
     "crates/service",
     "crates/wire",
     "tools/kvmirror",
@@ -27,7 +27,7 @@ const OTHER_CRATES: &[&str] = &[
 ];
 
 /// The crates whose folders form layers, too.
-const LAYERED_CRATES: &[&str] = &["crates/kvserver", "crates/runtime", "crates/server", "crates/service"];
+const LAYERED_CRATES: &[&str] = &["crates/kvserver", "crates/runtime", "crates/daemon", "crates/service"];
 
 /// The modules of a crate and their imports. All paths begin with `crate`.
 #[derive(Default)]

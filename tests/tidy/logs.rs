@@ -1,9 +1,10 @@
 //! Checks that the server's log has no `Debug` output. Operators read `ballot=b1.1`, as everywhere else.
+//! Their filters also rely on the target `server` for the events of `daemon`.
 
 use super::{Tree, assert_none, shipped, the_tree};
 
 const ROOTS: &[&str] =
-    &["crates/runtime/src/", "crates/server/src/", "crates/service/src/", "crates/kvserver/src/"];
+    &["crates/runtime/src/", "crates/daemon/src/", "crates/service/src/", "crates/kvserver/src/"];
 const MACROS: &[&str] = &["error!(", "warn!(", "info!(", "debug!(", "trace!("];
 /// The ways to log a value with `Debug`, and a value that prints the name of its field again.
 const FORBIDDEN: &[&str] = &["(?", ", ?", "= ?", "?}", "field::debug", "%formats"];
@@ -18,22 +19,28 @@ fn call_at(text: &str) -> String {
     text[..end.unwrap_or(text.len())].split_whitespace().collect::<Vec<_>>().join(" ").replace("( ", "(")
 }
 
-fn debug_output(tree: &Tree) -> Vec<String> {
+fn wrong_events(tree: &Tree) -> Vec<String> {
     let mut found = Vec::new();
     for (path, text) in tree.ending(".rs").filter(|(path, _)| ROOTS.iter().any(|root| path.starts_with(root)))
     {
         let text = shipped(text);
         let calls =
             MACROS.iter().flat_map(|name| text.match_indices(name)).map(|(at, _)| call_at(&text[at..]));
-        let wrong = calls.filter(|call| FORBIDDEN.iter().any(|part| call.contains(part)));
-        found.extend(wrong.map(|call| format!("{path}: {call}) must log its values with Display")));
+        for call in calls {
+            if FORBIDDEN.iter().any(|part| call.contains(part)) {
+                found.push(format!("{path}: {call}) must log its values with Display"));
+            }
+            if path.starts_with("crates/daemon/") && !call.contains("target: \"server::") {
+                found.push(format!("{path}: {call}) must name a target below `server`"));
+            }
+        }
     }
     found
 }
 
 #[test]
 fn the_servers_log_has_no_debug_output() {
-    assert_none(&debug_output(&the_tree()));
+    assert_none(&wrong_events(&the_tree()));
 }
 
 #[test]
@@ -43,6 +50,7 @@ fn debug_output_in_a_log_is_noticed() {
         ("crates/runtime/src/b.rs", "tracing::warn!(group = %id(), ballot = ?leading, \"leading\");"),
         ("crates/kvserver/src/c.rs", "tracing::debug!(\"order {order:?}\");"),
         ("crates/kvserver/src/d.rs", "tracing::info!(%ballot, \"leading\"); format!(\"{ballot:?}\");"),
+        ("crates/daemon/src/e.rs", "tracing::info!(\"stopped\");"),
     ]);
-    assert_eq!(debug_output(&tree).len(), 3);
+    assert_eq!(wrong_events(&tree).len(), 4);
 }

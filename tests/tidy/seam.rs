@@ -7,7 +7,7 @@ use super::{Tree, assert_none, shipped, the_tree};
 /// Directories with the code of nodes and of the client library.
 const ROOTS: &[&str] = &[
     "crates/runtime/src/",
-    "crates/server/src/",
+    "crates/daemon/src/",
     "crates/service/src/",
     "crates/kvserver/src/",
     "crates/client/src/",
@@ -30,15 +30,15 @@ const MAY: &[&str] = &[
     "crates/runtime/src/env.rs",
     "crates/runtime/src/checkpoint/",
     "crates/runtime/src/log/",
-    "crates/server/src/log_output.rs",
-    "crates/server/src/ports/http.rs",
-    "crates/server/src/ports/mod.rs",
-    "crates/server/src/ports/startup.rs",
-    "crates/server/src/process.rs",
+    "crates/daemon/src/log_output.rs",
+    "crates/daemon/src/ports/http.rs",
+    "crates/daemon/src/ports/mod.rs",
+    "crates/daemon/src/ports/startup.rs",
+    "crates/daemon/src/process.rs",
     "crates/service/src/cli/mod.rs",
 ];
 /// Files in which the branches of a `select!` may be polled in random order.
-const MAY_SELECT: &[&str] = &["crates/server/src/ports/http.rs", "crates/server/src/process.rs"];
+const MAY_SELECT: &[&str] = &["crates/daemon/src/ports/http.rs", "crates/daemon/src/process.rs"];
 
 fn begins_with_any(path: &str, with: &[&str]) -> bool {
     with.iter().any(|prefix| path.starts_with(prefix))

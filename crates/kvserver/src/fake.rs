@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use daemon::config::Config;
 use kvstore::machine::Machine;
 use kvstore::txn::TxnDuty;
 use parking_lot::Mutex;
@@ -17,7 +18,6 @@ use runtime::api::{
 };
 use runtime::env::Env;
 use runtime::hosting::TransferError;
-use server::config::Config;
 use tokio::sync::watch;
 
 use crate::node::{Node, Numbered};

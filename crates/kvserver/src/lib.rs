@@ -19,7 +19,7 @@
 //! | `rules` | the users who may make each call |
 //!
 //! The optional features are in `extensions`. The modules above use only the hooks that `extensions/mod.rs` lists.
-//! `salvage` reads the data of stopped nodes. Configuration, ports and signals come from the crate `server`.
+//! `salvage` reads the data of stopped nodes. Configuration, ports and signals come from the crate `daemon`.
 
 mod clients;
 mod cluster;
@@ -41,6 +41,15 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use daemon::config::Config;
+use daemon::config::program::Program;
+use daemon::host::{Host, HostError, Interface, Starting};
+use daemon::ports::PortError;
+use daemon::ports::backlog::KeepRoom;
+use daemon::ports::hosts::AllowedHosts;
+use daemon::ports::middleware::Middleware as _;
+use daemon::reload::Triggers;
+pub use daemon::{config, exit};
 use kvstore::genesis::{Genesis, GenesisError};
 use kvstore::limits::Limits;
 use kvstore::machine::Machine;
@@ -50,15 +59,6 @@ use runtime::api::Handle;
 use runtime::env::Env;
 use runtime::hosting::GroupInit;
 use runtime::options::NodeOptions;
-use server::config::Config;
-use server::config::program::Program;
-use server::host::{Host, HostError, Interface, Starting};
-use server::ports::PortError;
-use server::ports::backlog::KeepRoom;
-use server::ports::hosts::AllowedHosts;
-use server::ports::middleware::Middleware as _;
-use server::reload::Triggers;
-pub use server::{config, exit};
 use shardmaster::group::NodeInfo;
 use tonic::service::Routes;
 use wire::v1::groups_server::GroupsServer;
@@ -74,6 +74,10 @@ use crate::ops::pages;
 use crate::ops::readiness::ReadinessProbe;
 use crate::parts::{Parts, SERVICE_NAMES};
 use crate::peer_service::InterGroupService;
+
+// The configuration accepts exactly the numbers that the store supports.
+const _: () = assert!(config::keys::SHARDS_MAX == routing::SHARDS_MAX);
+const _: () = assert!(config::keys::GROUPS_MAX == routing::GROUPS_MAX);
 
 /// The reason why a node didn't start.
 #[derive(Debug, thiserror::Error)]

@@ -3,15 +3,15 @@
 
 use std::sync::Arc;
 
+use daemon::config::{Config, Serving};
+use daemon::lifecycle::Lifecycle;
+use daemon::ports::backlog::Backlog;
+use daemon::ports::call_queue::CALL_BYTES_MAX;
+use daemon::ports::client_port::{Services, service_of};
+use daemon::ports::context::PortContext;
+use daemon::ports::middleware::{Middleware as _, Wrapped};
 use runtime::env::Env;
 use security::Security;
-use server::config::{Config, Serving};
-use server::lifecycle::Lifecycle;
-use server::ports::backlog::Backlog;
-use server::ports::call_queue::CALL_BYTES_MAX;
-use server::ports::client_port::{Services, service_of};
-use server::ports::context::PortContext;
-use server::ports::middleware::{Middleware as _, Wrapped};
 use tonic::service::Routes;
 use wire::v1;
 use wire::v1::admin_server::AdminServer;

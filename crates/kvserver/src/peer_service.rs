@@ -2,11 +2,11 @@
 
 use std::sync::{Arc, OnceLock};
 
+use daemon::refusal::{Rejected, leader_in, refusal_of, transfer_response};
 use kvstore::machine;
 use paxos::ids::{Generation, GroupId, NodeId};
 use runtime::api::CallResult;
 use runtime::transport::Sender;
-use server::refusal::{Rejected, leader_in, refusal_of, transfer_response};
 use shardmaster::ids::SHARDMASTER;
 use tonic::{Request, Response, Status};
 use wire::v1;
@@ -205,10 +205,10 @@ fn admit(
 mod tests {
     use std::time::Duration;
 
+    use daemon::config::Config;
     use paxos::ids::{ClientId, Sequence};
     use paxos::rsm::state_machine::RequestId;
     use runtime::api::Call;
-    use server::config::Config;
     use tonic::transport::Server;
     use tonic::transport::server::TcpIncoming;
     use wire::v1::groups_server::GroupsServer;

@@ -4,11 +4,11 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use daemon::config::Config;
+use daemon::config::layers::Layers;
+use daemon::config::program::Program;
+use daemon::process::{Launch, check, print, refuse, run};
 use runtime::env::Env;
-use server::config::Config;
-use server::config::layers::Layers;
-use server::config::program::Program;
-use server::process::{Launch, check, print, refuse, run};
 
 use crate::Running;
 use crate::salvage::{self, SalvageArgs};

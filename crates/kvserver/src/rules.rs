@@ -1,6 +1,6 @@
 //! The access rule of every gRPC call and HTTP page. Whatever isn't listed is for administrators only.
 
-use server::ports::access::{Audience, Rule};
+use daemon::ports::access::{Audience, Rule};
 
 /// Returns the rule for a call on the client port.
 pub(crate) fn of_call(path: &str) -> Rule {

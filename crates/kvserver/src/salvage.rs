@@ -12,13 +12,13 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use daemon::exit::Exit;
 use indicatif::ProgressBar;
 use kvstore::genesis::Genesis;
 use kvstore::machine::Machine;
 use kvstore::salvage::{LostShard, Salvage};
 use paxos::ids::{GroupId, NodeId, Slot};
 use runtime::salvage::{SalvageError, SalvagedGroup, Survivors};
-use server::exit::Exit;
 use shardmaster::ids::{GroupRef, SHARDMASTER};
 use textfile::Record;
 

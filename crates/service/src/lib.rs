@@ -54,7 +54,7 @@ mod status;
 mod strict;
 
 pub use ::client::{Access, Identity, Tls, Token};
-pub use server::config::{Config, Listen, NodeEntry};
+pub use daemon::config::{Config, Listen, NodeEntry};
 
 pub use crate::app::App;
 pub use crate::cli::main;

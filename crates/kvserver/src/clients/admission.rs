@@ -2,6 +2,7 @@
 //! request isn't copied; the received bytes are passed on.
 
 use bytes::Bytes;
+use daemon::refusal::Rejected;
 use kvstore::command::{Op, Request, ShardId, is_group_request};
 use kvstore::key::shard_of;
 use kvstore::limits::{KEY_BYTES_MAX, TTL_MS_MAX, TXN_BYTES_MAX, TXN_KEYS_MAX, VALUE_BYTES_MAX};
@@ -11,7 +12,6 @@ use kvstore::txn::{InvalidTxn, Txn};
 use paxos::codec;
 use paxos::ids::Sequence;
 use runtime::api::{Call, ReadConsistency, WriteFlags};
-use server::refusal::Rejected;
 use wire::v1;
 
 use crate::extensions::LockCall;

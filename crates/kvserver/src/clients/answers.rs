@@ -15,9 +15,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context as TaskContext, Poll, Waker};
 
 use bytes::Bytes;
+use daemon::ports::backlog::BacklogPermit;
+use daemon::refusal::{Rejected, refusal_of};
 use parking_lot::Mutex;
-use server::ports::backlog::BacklogPermit;
-use server::refusal::{Rejected, refusal_of};
 use tokio_stream::Stream;
 use tonic::Status;
 use wire::v1;

@@ -8,6 +8,11 @@ use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
+use daemon::lifecycle::Phase;
+use daemon::refusal::{
+    Rejected, insert_text, leader_in, may_be_executed, old_release, refusal_of, status_of, status_of_timeout,
+    unsure,
+};
 use kvstore::command::{Refusal, Reply, ShardId};
 use kvstore::machine::{self, Machine};
 use kvstore::query::{Answer, Query};
@@ -15,11 +20,6 @@ use paxos::codec;
 use paxos::ids::{GroupId, NodeId};
 use paxos::rsm::formats::Formats;
 use runtime::api::{Call, CallResult, FIRST_START, ReadConsistency};
-use server::lifecycle::Phase;
-use server::refusal::{
-    Rejected, insert_text, leader_in, may_be_executed, old_release, refusal_of, status_of, status_of_timeout,
-    unsure,
-};
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};

@@ -8,14 +8,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use daemon::ports::backlog::{Backlog, BacklogPermit};
+use daemon::ports::connections::Connection;
+use daemon::refusal::status;
 use kvstore::machine::{self, Machine};
 use kvstore::query::Query;
 use kvstore::txn::{TxnReply, TxnResult};
 use paxos::ids::GroupId;
 use runtime::api::{Call, CallResult, ReadConsistency};
-use server::ports::backlog::{Backlog, BacklogPermit};
-use server::ports::connections::Connection;
-use server::refusal::status;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Request, Response, Status};
 use wire::v1;

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use daemon::ports::middleware::{GrpcService, Middleware, ResponseFuture};
+use daemon::refusal::CODE_KEY;
 use kvstore::machine::Machine;
 use runtime::api::{CallResult, Sink};
-use server::ports::middleware::{GrpcService, Middleware, ResponseFuture};
-use server::refusal::CODE_KEY;
 use tokio::time::Instant;
 use tonic::Code;
 use tonic::body::Body;
@@ -129,13 +129,13 @@ fn code_of(headers: &HeaderMap) -> ResultCode {
 
 #[cfg(test)]
 mod tests {
+    use daemon::config::Config;
+    use daemon::refusal::status_of;
     use kvstore::command::{BusyReason, Refusal, Reply};
     use kvstore::machine;
     use kvstore::txn::Conflict;
     use paxos::ids::{GroupId, NodeId};
     use runtime::api::{Refused, RefusedReason};
-    use server::config::Config;
-    use server::refusal::status_of;
 
     use super::*;
     use crate::clients::reply_status::status_of_reply;

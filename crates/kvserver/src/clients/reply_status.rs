@@ -1,9 +1,9 @@
 //! Encodes the failures of the store's state machine as the gRPC status of a unary call.
 
 use crate::extensions::quota_refusal;
+use daemon::refusal::{insert_text, status, status_of};
 use kvstore::command::{BusyReason, Refusal, Reply};
 use kvstore::txn::TxnError;
-use server::refusal::{insert_text, status, status_of};
 use tonic::{Code, Status};
 use wire::v1;
 
@@ -87,7 +87,7 @@ pub(crate) fn status_of_session(refusal: &Refusal, only_try: bool) -> Status {
 
 #[cfg(test)]
 mod tests {
-    use server::refusal::{CODE_KEY, OUTCOME_KEY};
+    use daemon::refusal::{CODE_KEY, OUTCOME_KEY};
 
     use super::*;
     use crate::fake::meta;

@@ -8,6 +8,12 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use daemon::config::Serving;
+use daemon::lifecycle::Phase;
+use daemon::ports::access::restricted_caller;
+use daemon::ports::backlog::BacklogPermit;
+use daemon::ports::connections::Connection;
+use daemon::refusal::{Rejected, refusal_of, status_of};
 use kvstore::command::{Refusal, Reply};
 use kvstore::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use kvstore::machine::{self, Machine};
@@ -17,12 +23,6 @@ use paxos::codec;
 use paxos::ids::GroupId;
 use runtime::api::{Call, CallResult, Sink};
 use security::caller::Caller;
-use server::config::Serving;
-use server::lifecycle::Phase;
-use server::ports::access::restricted_caller;
-use server::ports::backlog::BacklogPermit;
-use server::ports::connections::Connection;
-use server::refusal::{Rejected, refusal_of, status_of};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use tonic::{Request, Response, Status, Streaming};
@@ -515,10 +515,10 @@ fn size_of_answer(answer: &Answer) -> usize {
 mod tests {
     use std::task::{Context as TaskContext, Poll, Waker};
 
+    use daemon::config::Config;
     use kvstore::command::{Op, Request as Write, ShardId};
     use paxos::ids::{ClientId, LogTime, NodeId, Sequence};
     use runtime::api::{Refused, RefusedReason};
-    use server::config::Config;
 
     use super::*;
     use crate::fake::FakeNode;

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
+use daemon::refusal::Rejected;
 use kvstore::command::{Refusal, Reply};
 use kvstore::machine::{self, Machine};
 use paxos::ids::GroupId;
 use runtime::api::{Call, CallResult};
 use security::caller::Caller;
-use server::refusal::Rejected;
 
 use crate::clients::admission::{Admitted, is_probe};
 use crate::extensions::{self, LockCall, Payment, QuotaRefusal, StampLimit};

@@ -1,11 +1,11 @@
 //! Tests the requests, answers and refusals of the unary service.
 
+use daemon::config::Config;
 use kvstore::machine::Machine;
 use kvstore::query::ShardPage;
 use parking_lot::Mutex;
 use paxos::ids::{GroupId, NodeId};
 use runtime::api::{Call, Refused, RefusedReason};
-use server::config::Config;
 
 use super::*;
 use crate::fake::{FakeNode, run};

@@ -1,8 +1,8 @@
 //! Converts transactions from and to the messages of the unary service.
 
 use bytes::Bytes;
+use daemon::refusal::status_invalid;
 use kvstore::txn::{Compare, Condition, Relation, Txn, TxnOp, TxnReply, TxnResult};
-use server::refusal::status_invalid;
 use tonic::Status;
 use wire::codec::size::{message_bytes, requested_limit};
 use wire::v1;

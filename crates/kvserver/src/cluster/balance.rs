@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use daemon::lifecycle::Phase;
 use kvstore::handoff::CopyPhase;
 use parking_lot::Mutex;
 use paxos::ids::{GroupId, NodeId};
-use server::lifecycle::Phase;
 use shardmaster::command::{Measure, Policy, Reply, ShardChange};
 use shardmaster::ids::{SHARDMASTER, ShardId};
 use shardmaster::query::{Answer, Migration, MigrationState, Query};

@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use daemon::lifecycle::Phase;
 use kvstore::machine::{self, Machine};
 use paxos::ids::{GroupId, Incarnation, Slot};
 use paxos::mutants::{self, Mutant};
 use runtime::api::Handle;
 use runtime::hosting::{Dismissal, HostError, HostSpec, JoinSpec, Peer};
-use server::lifecycle::Phase;
 use shardmaster::command::Command;
 use shardmaster::group::NodeInfo;
 use shardmaster::ids::{GroupRef, SHARDMASTER};

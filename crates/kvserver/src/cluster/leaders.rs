@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use daemon::lifecycle::Phase;
 use kvstore::machine;
 use paxos::ids::{GroupId, NodeId};
-use server::lifecycle::Phase;
 use shardmaster::ids::{GroupRef, SHARDMASTER};
 use shardmaster::leaders::{GroupLeadership, LeaderTransfer, plan};
 use shardmaster::query::{Answer, Query};

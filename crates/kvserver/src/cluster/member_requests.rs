@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
+use daemon::refusal::status;
 use paxos::ids::{GroupId, Incarnation, NodeId};
-use server::refusal::status;
 use shardmaster::command::Command;
 use shardmaster::group::Member;
 use shardmaster::members::{GroupMembers, Layout};

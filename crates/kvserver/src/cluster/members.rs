@@ -7,10 +7,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use daemon::lifecycle::Phase;
 use kvstore::machine;
 use paxos::io::MembersProgress;
 use paxos::quorum::{Membership, NodeSet};
-use server::lifecycle::Phase;
 use shardmaster::command::Command;
 use shardmaster::ids::SHARDMASTER;
 use shardmaster::members::GroupMembers;

@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use daemon::config::Config;
+use daemon::lifecycle::Phase;
 use paxos::ids::{Incarnation, NodeId};
 use paxos::rsm::formats::Formats;
-use server::config::Config;
-use server::lifecycle::Phase;
 use shardmaster::command::{Command, Reply};
 use shardmaster::ids::SHARDMASTER;
 use shardmaster::members::{GroupMembers, Layout};

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use daemon::refusal::{old_release, status, status_of};
 use paxos::ids::{GroupId, NodeId};
 use paxos::rsm::formats::Formats;
-use server::refusal::{old_release, status, status_of};
 use shardmaster::command::{Command, Measure, Policy, Reply};
 use shardmaster::history::{MapChange, ShardMap};
 use shardmaster::ids::{ConfigNum, SHARDMASTER, ShardId};

@@ -4,6 +4,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use daemon::lifecycle::Phase;
+use daemon::refusal::{Rejected, refusal, refusal_of};
 use kvstore::entry::{GroupCommand, GroupRequest};
 use kvstore::machine::{self, Machine};
 use kvstore::query::{Answer, Query};
@@ -11,8 +13,6 @@ use kvstore::txn::TxnCommand;
 use paxos::ids::{Generation, GroupId, NodeId};
 use paxos::rsm::formats::Formats;
 use runtime::api::{Call, CallResult, ReadConsistency, WriteFlags};
-use server::lifecycle::Phase;
-use server::refusal::{Rejected, refusal, refusal_of};
 use shardmaster::ids::SHARDMASTER;
 use wire::v1;
 use wire::v1::group_answer::Result as Answered;

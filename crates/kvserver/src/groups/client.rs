@@ -16,6 +16,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use daemon::lifecycle::Phase;
+use daemon::refusal::{leader_in, may_be_executed, old_release};
 use kvstore::command::{Op, Reply, Request, ShardId};
 use kvstore::entry::{GroupCommand, GroupRequest};
 use kvstore::handoff::{HandoffCommand, HandoffReply};
@@ -29,8 +31,6 @@ use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::RequestId;
 use rand::RngExt;
 use runtime::api::{Call, CallResult, Sink, WriteFlags};
-use server::lifecycle::Phase;
-use server::refusal::{leader_in, may_be_executed, old_release};
 use shardmaster::ids::{GroupRef, SHARDMASTER};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Endpoint;

@@ -15,14 +15,14 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use daemon::config::Serving;
+use daemon::lifecycle::Phase;
 use kvstore::machine::{self, Machine};
 use kvstore::query::{Answer, Query};
 use kvstore::txn::{TxnAnswer, TxnCommand, TxnDuty};
 use parking_lot::Mutex;
 use paxos::ids::GroupId;
 use runtime::api::{Call, CallResult, ReadConsistency, Sink};
-use server::config::Serving;
-use server::lifecycle::Phase;
 use shardmaster::ids::{Epoch, GroupRef, SHARDMASTER, ShardId};
 use shardmaster::orders::Order;
 use tokio::sync::Notify;

@@ -1,6 +1,7 @@
 //! Tests which messages are sent for duties, when they are sent again, and what their answers cause. This
 //! node leads all groups, so the fake node receives all calls.
 
+use daemon::config::Config;
 use kvstore::command::{Op, Reply, Request};
 use kvstore::entry::{GroupCommand, GroupRequest};
 use kvstore::key::shard_of;
@@ -8,7 +9,6 @@ use kvstore::txn::{Age, Attempt, Conflict, Decision, PreparedVote, Txn, TxnOp};
 use paxos::codec;
 use paxos::ids::{ClientId, LogTime, NodeId, Sequence};
 use runtime::api::{Refused, RefusedReason};
-use server::config::Config;
 
 use super::*;
 use crate::clients::admission::admit_write;

@@ -4,12 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use daemon::refusal::refusal_of;
 use paxos::codec;
 use paxos::ids::{Ballot, Generation, GroupId, Incarnation, NodeId, Slot};
 use paxos::io::MembersProgress;
 use paxos::quorum::{DesiredMembers, Membership};
 use runtime::hosting::{MembersError, MembersReport};
-use server::refusal::refusal_of;
 use shardmaster::ids::GroupRef;
 use shardmaster::members::GroupMembers;
 use tokio::time::timeout;

@@ -8,12 +8,12 @@ pub(crate) mod placed_leaders;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use daemon::lifecycle::Phase;
 use kvstore::handoff::{CopyPhase, CopyStatus};
 use kvstore::machine;
 use kvstore::query::{Answer, Query};
 use paxos::ids::GroupId;
 use runtime::api::Health;
-use server::lifecycle::Phase;
 use shardmaster::ids::SHARDMASTER;
 use tokio::time::Instant;
 use wire::v1;

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use daemon::lifecycle::Lifecycle;
 use kvstore::machine::{self, Machine};
 use kvstore::query::{Answer, Query};
 use paxos::ids::{GroupId, NodeId};
@@ -13,7 +14,6 @@ use rand::RngExt as _;
 use runtime::api::{Call, CallResult, NodeStatus, ReadConsistency};
 use runtime::env::Env;
 use security::Security;
-use server::lifecycle::Lifecycle;
 use shardmaster::ids::SHARDMASTER;
 use tonic::Status;
 

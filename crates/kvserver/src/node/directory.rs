@@ -6,13 +6,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
 
+use daemon::config::{self, Config};
+use daemon::refusal::{Rejected, STATE_FULL, group_unreachable, old_release, refusal, refusal_of};
 use kvstore::command::ShardId;
 use kvstore::routing;
 use parking_lot::RwLock;
 use paxos::ids::{Generation, GroupId, Incarnation, NodeId};
 use runtime::api::{Refused, RefusedReason};
-use server::config::{self, Config};
-use server::refusal::{Rejected, STATE_FULL, group_unreachable, old_release, refusal, refusal_of};
 use shardmaster::ids::{Epoch, GroupRef, Owner, SHARDMASTER};
 use shardmaster::members::GroupMembers;
 use tokio::sync::Notify;

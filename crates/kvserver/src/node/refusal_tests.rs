@@ -1,9 +1,9 @@
 //! Tests the way from a replica's refusal to a gRPC status.
 
+use daemon::refusal::*;
 use paxos::ids::{GroupId, NodeId};
 use runtime::api::{Refused, RefusedReason};
 use runtime::hosting::TransferError;
-use server::refusal::*;
 use tonic::Code;
 use wire::v1;
 

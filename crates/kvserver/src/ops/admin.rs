@@ -4,6 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use daemon::config::Config;
+use daemon::ports::access::{caller_of, restricted_caller};
+use daemon::refusal::transfer_response;
 use kvstore::handoff::CopyPhase;
 use kvstore::query::{Answer, Query};
 use kvstore::txn::TxnStatus;
@@ -11,9 +14,6 @@ use kvstore::{explain, machine};
 use monitoring::process::memory_bytes;
 use paxos::ids::{GroupId, NodeId, Slot};
 use runtime::api::{LinkFaults, LogView, ReplicaStatus, SlotView};
-use server::config::Config;
-use server::ports::access::{caller_of, restricted_caller};
-use server::refusal::transfer_response;
 use shardmaster::ids::SHARDMASTER;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Instant;

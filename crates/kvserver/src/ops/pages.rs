@@ -10,11 +10,11 @@ use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Router, middleware};
+use daemon::ports::access::{PageAccess, admit_page};
+use daemon::ports::hosts::{AllowedHosts, admit_host};
 use monitoring::process::memory_bytes;
 use runtime::api::{NodeStatus, ReplicaStatus};
 use serde_json::{Value, json};
-use server::ports::access::{PageAccess, admit_page};
-use server::ports::hosts::{AllowedHosts, admit_host};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -185,8 +185,8 @@ async fn send_events(
 mod tests {
     use std::time::Duration;
 
-    use server::config::Config;
-    use server::ports::http::serve;
+    use daemon::config::Config;
+    use daemon::ports::http::serve;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::{TcpListener, TcpStream};
 

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use daemon::config::Config;
+use daemon::host::ClusterView;
+use daemon::readiness::{Process, Readiness, replica_problem};
 use runtime::api::NodeStatus;
-use server::config::Config;
-use server::host::ClusterView;
-use server::readiness::{Process, Readiness, replica_problem};
 
 use crate::node::context::NodeContext;
 use crate::node::directory::GroupEntry;
@@ -68,9 +68,9 @@ impl ClusterView for ReadinessProbe {
 
 #[cfg(test)]
 mod tests {
+    use daemon::lifecycle::Phase;
     use runtime::api::{FIRST_START, Health};
     use runtime::env::Env;
-    use server::lifecycle::Phase;
 
     use super::*;
     use crate::fake::{FakeNode, run};

@@ -1,9 +1,9 @@
 //! Reports the security settings that a node uses, for `kvctl status` and `kvctl whoami`.
 
+use daemon::config::peer_port_warning;
 use security::caller::{Caller, Proof};
 use security::policy::Grant;
 use security::settings::{Mode, Port};
-use server::config::peer_port_warning;
 use wire::v1;
 
 use crate::node::context::NodeContext;

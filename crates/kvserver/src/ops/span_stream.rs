@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use server::lifecycle::Phase;
+use daemon::lifecycle::Phase;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::mpsc;
 use tokio::time::timeout;

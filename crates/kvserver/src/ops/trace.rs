@@ -3,11 +3,11 @@
 
 use std::sync::Arc;
 
+use daemon::lifecycle::Phase;
 use paxos::ids::{Ballot, GroupId, Slot};
 use paxos::rsm::state_machine::RequestSummary;
 use paxos::trace::{Detail, Event, Topic};
 use runtime::api::{TraceLine, TraceReader};
-use server::lifecycle::Phase;
 use tokio::sync::broadcast::error::RecvError;
 use wire::v1;
 

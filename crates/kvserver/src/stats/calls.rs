@@ -3,12 +3,12 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use daemon::refusal::Rejected;
 use kvstore::command::{Op, Refusal, Reply};
 use kvstore::machine::{self, Machine};
 use kvstore::query::Answer;
 use runtime::api::{CallResult, RefusedReason};
 use runtime::histogram::Histogram;
-use server::refusal::Rejected;
 
 use crate::extensions::RefusalReason;
 use crate::stats::counters::count;

@@ -28,7 +28,7 @@ const METRICS: Page = Page("metrics.md");
 
 /// The source files of the program.
 fn sources() -> Vec<String> {
-    [source::files("crates/kvserver/src"), source::files("crates/server/src")].concat()
+    [source::files("crates/kvserver/src"), source::files("crates/daemon/src")].concat()
 }
 
 /// Returns the row of a key.

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use cmdline::failure::{Exit, Failure};
 use cmdline::{files, output};
-use server::config::program::Program;
-use server::config::{Config, NodeEntry};
+use daemon::config::program::Program;
+use daemon::config::{Config, NodeEntry};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::sleep;
 

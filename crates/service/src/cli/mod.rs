@@ -9,10 +9,10 @@ use std::process::ExitCode;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use cmdline::failure::Failure;
 use cmdline::output::{self, Format};
+use daemon::config::layers::Layers;
+use daemon::config::program::Program;
+use daemon::process::{self, Launch};
 use runtime::env::Env;
-use server::config::layers::Layers;
-use server::config::program::Program;
-use server::process::{self, Launch};
 
 use crate::app::{App, Definition};
 use crate::cli::calls::ClientCommand;

@@ -5,6 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use daemon::config::{Config, NodeEntry};
+use daemon::host::ClusterView;
+use daemon::ports::context::PortContext;
+use daemon::readiness::{Process, Readiness, replica_problem};
 use parking_lot::Mutex;
 use paxos::codec;
 use paxos::ids::{Incarnation, NodeId};
@@ -13,10 +17,6 @@ use runtime::api::{self, Health};
 use runtime::env::Env;
 use runtime::hosting::Peer;
 use serde::{Deserialize, Serialize};
-use server::config::{Config, NodeEntry};
-use server::host::ClusterView;
-use server::ports::context::PortContext;
-use server::readiness::{Process, Readiness, replica_problem};
 use tokio::time::{Instant, timeout};
 
 use crate::node::replica::{Replica, STATE_FULL};

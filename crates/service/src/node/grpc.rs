@@ -2,12 +2,12 @@
 
 use std::sync::{Arc, OnceLock};
 
+use daemon::ports::access::{Audience, Rule, caller_of};
+use daemon::ports::call_queue::CALL_BYTES_MAX;
+use daemon::ports::client_port::{Services, service_of};
+use daemon::ports::middleware::GrpcService;
+use daemon::refusal::{CODE_KEY, OUTCOME_KEY, insert_text};
 use runtime::transport::Sender;
-use server::ports::access::{Audience, Rule, caller_of};
-use server::ports::call_queue::CALL_BYTES_MAX;
-use server::ports::client_port::{Services, service_of};
-use server::ports::middleware::GrpcService;
-use server::refusal::{CODE_KEY, OUTCOME_KEY, insert_text};
 use tokio::time::Instant;
 use tonic::service::Routes;
 use tonic::{Code, Request, Response, Status};

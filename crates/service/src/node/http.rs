@@ -11,13 +11,13 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::{get, post};
 use bytes::Bytes;
 use cmdline::output::versioned;
+use daemon::host::ClusterView as _;
+use daemon::metrics;
+use daemon::ports::access::{Audience, PageAccess, Rule, admit_page, caller_of};
+use daemon::ports::connections::Connection;
+use daemon::ports::hosts::{AllowedHosts, admit_host};
 use monitoring::page::{Counter, Gauge, label};
 use serde_json::json;
-use server::host::ClusterView as _;
-use server::metrics;
-use server::ports::access::{Audience, PageAccess, Rule, admit_page, caller_of};
-use server::ports::connections::Connection;
-use server::ports::hosts::{AllowedHosts, admit_host};
 use tokio::time::timeout;
 use wire::service::Kind;
 

@@ -11,17 +11,17 @@ mod upkeep;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use daemon::config::Config;
+use daemon::config::program::Program;
+use daemon::host::{Host, HostError, Interface, Starting};
+use daemon::ports::context::PortContext;
+use daemon::ports::hosts::AllowedHosts;
+use daemon::reload::Triggers;
 use runtime::api::Handle;
 use runtime::env::Env;
 use runtime::hosting::GroupInit;
 use runtime::node::StartError;
 use runtime::options::NodeOptions;
-use server::config::Config;
-use server::config::program::Program;
-use server::host::{Host, HostError, Interface, Starting};
-use server::ports::context::PortContext;
-use server::ports::hosts::AllowedHosts;
-use server::reload::Triggers;
 use wire::service::replicated_server::SERVICE_NAME;
 
 use crate::app::{App, Definition};

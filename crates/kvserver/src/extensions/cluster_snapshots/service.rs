@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use daemon::refusal::{old_release, status, status_of};
 use kvstore::cluster_snapshot::{
     ClusterSnapshotCommand, ClusterSnapshotFailure, ClusterSnapshotId, ClusterSnapshotQuery, MirrorCut,
 };
@@ -14,7 +15,6 @@ use kvstore::query::Query;
 use paxos::codec;
 use paxos::ids::{Generation, GroupId};
 use paxos::rsm::formats::Formats;
-use server::refusal::{old_release, status, status_of};
 use shardmaster::ids::{GroupRef, SHARDMASTER};
 use tokio::sync::{Semaphore, oneshot};
 use tonic::{Code, Request, Response, Status};

@@ -6,10 +6,10 @@ pub(super) mod role;
 use std::sync::Arc;
 use std::time::Duration;
 
+use daemon::ports::middleware::{GrpcService, Middleware, ResponseFuture};
+use daemon::refusal::status;
 use kvstore::mirror::{MirrorAnswer, MirrorQuery};
 use kvstore::query::{Answer, Query};
-use server::ports::middleware::{GrpcService, Middleware, ResponseFuture};
-use server::refusal::status;
 use shardmaster::ids::{GroupRef, ShardId};
 use tokio::time::sleep;
 use tonic::body::Body;

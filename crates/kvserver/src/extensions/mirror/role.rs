@@ -1,9 +1,9 @@
 //! The role of this cluster in a mirror, as far as this node knows. It only directs clients: each shard decides by itself
 //! whether it serves (P15).
 
+use daemon::refusal::status;
 use kvstore::mirror::{Era, MirrorState, Role};
 use parking_lot::Mutex;
-use server::refusal::status;
 use tokio::sync::Notify;
 use tonic::{Code, Status};
 use wire::v1;

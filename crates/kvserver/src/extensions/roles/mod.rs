@@ -3,14 +3,14 @@
 
 pub(super) mod stamps;
 
+use daemon::ports::access::restricted_caller;
+use daemon::refusal::status_denied;
 use kvstore::command::{Op, Request};
 use kvstore::machine::{self, Machine};
 use kvstore::query::{Query, ShardCursor};
 use runtime::api::Call;
 use security::caller::{Caller, Denied};
 use security::policy::Right;
-use server::ports::access::restricted_caller;
-use server::refusal::status_denied;
 use tonic::{Extensions, Status};
 
 use crate::clients::admission::is_probe;

@@ -1,8 +1,8 @@
 //! Converts tenants and their refusals to gRPC messages.
 
+use daemon::refusal::refusal;
 use kvstore::quota::{QuotaRefusal, RefusalReason};
 use kvstore::usage::Usage;
-use server::refusal::refusal;
 use shardmaster::tenants::{DEFAULT, Tenant, TenantTable};
 use wire::v1;
 

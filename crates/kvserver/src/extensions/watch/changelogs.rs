@@ -11,10 +11,10 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use daemon::lifecycle::Phase;
 use kvstore::entry::GroupCommand;
 use kvstore::machine::{Answer, Query};
 use runtime::api::NodeStatus;
-use server::lifecycle::Phase;
 use shardmaster::ids::{GroupRef, ShardId};
 use tokio::time::{Instant, sleep, timeout};
 

@@ -14,13 +14,13 @@ use std::hash::{BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::time::Duration;
 
+use daemon::refusal::{old_release, refusal, status_of};
 use kvstore::command::ShardId;
 use kvstore::machine;
 use kvstore::query::{Answer, CHANGES_BYTES_MAX, Change, KeyFilter, Query, ShardChanges, WatchedKeys};
 use parking_lot::Mutex;
 use paxos::ids::GroupId;
 use paxos::rsm::formats::Formats;
-use server::refusal::{old_release, refusal, status_of};
 use shardmaster::ids::{GroupRef, Owner};
 use tokio::sync::Notify;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};

@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use daemon::refusal::{old_release, status_of};
 use kvstore::command::ShardId;
 use kvstore::query::{Answer, Query, ShardChanges, WatchedKeys};
 use kvstore::txn::{Attempt, TxnState, TxnStatus};
 use paxos::rsm::formats::Formats;
-use server::refusal::{old_release, status_of};
 use shardmaster::ids::GroupRef;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};

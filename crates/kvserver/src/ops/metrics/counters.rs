@@ -3,8 +3,8 @@
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use daemon::metrics::histogram;
 use monitoring::page::{Counter, Gauge, Page, label};
-use server::metrics::histogram;
 
 use crate::stats::Stats;
 use crate::stats::calls::{Operation, ResultCode};

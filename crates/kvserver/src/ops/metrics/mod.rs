@@ -6,10 +6,10 @@ mod counters;
 use std::sync::Arc;
 use std::time::Duration;
 
+use daemon::ports::context::PortContext;
 use monitoring::page::Gauge;
 use prometheus_client::registry::Registry;
 use runtime::api::NodeStatus;
-use server::ports::context::PortContext;
 use tokio::time::timeout;
 
 use crate::extensions::{Feeds, write_tenant_calls};
@@ -42,8 +42,8 @@ impl Metrics {
             None => None,
         };
         let Metrics { feeds, stats, ports, .. } = self.clone();
-        server::metrics::registry(move |page| {
-            server::metrics::write(page, feeds.context.node.counters(), &ports, status.as_ref(), is_ready)?;
+        daemon::metrics::registry(move |page| {
+            daemon::metrics::write(page, feeds.context.node.counters(), &ports, status.as_ref(), is_ready)?;
             page.metric("watchers", "Open watches", Gauge(feeds.watcher_count() as u64))?;
             counters::write(page, &stats)?;
             write_tenant_calls(page, &stats.usage)?;

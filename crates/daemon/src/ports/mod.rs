@@ -128,7 +128,7 @@ impl Bound {
             let served =
                 server.serve_with_incoming_shutdown(front, ReceiverStream::new(incoming), closed).await;
             if let Err(error) = served {
-                tracing::warn!(%error, "client port");
+                tracing::warn!(target: "server::ports", %error, "client port");
             }
         });
         let failed = |error| listen_error("listen.http", &self.http.1.to_string(), error);
@@ -164,7 +164,7 @@ impl Ports {
         match self {
             Ports::Tcp { grpc, .. } => {
                 if timeout(FLUSH_TIMEOUT, grpc).await.is_err() {
-                    tracing::debug!("some clients didn't take their last answers");
+                    tracing::debug!(target: "server::ports", "some clients didn't take their last answers");
                 }
             }
             Ports::Simulated(_) => tokio::time::sleep(FLUSH_TIMEOUT).await,

@@ -100,7 +100,7 @@ impl Reloader {
         }
         if warnings != self.warned.1 || self.warned.0.elapsed() >= WARNING_INTERVAL {
             for warning in &warnings {
-                tracing::warn!("{warning}");
+                tracing::warn!(target: "server::reload", "{warning}");
             }
             self.warned = (Instant::now(), warnings);
         }

@@ -247,6 +247,7 @@ fn with_log(program: Program, serve: impl AsyncFnOnce(&LogOutput) -> Result<(), 
         .init();
     if !is_valid {
         tracing::warn!(
+            target: "server::process",
             value = wanted,
             "{variable}: not a log level, such as `debug` or `info,runtime=trace`: logging `info`"
         );
@@ -285,7 +286,7 @@ fn end_on_signal_during_start(log: LogOutput) -> io::Result<oneshot::Sender<()>>
             }
         });
         if let Ok(true) = told {
-            tracing::info!("told to stop before the node served");
+            tracing::info!(target: "server::process", "told to stop before the node served");
             log.flush_within(LAST_LINES);
             std::process::exit(0);
         }
@@ -300,7 +301,7 @@ fn on_hangup() -> io::Result<Arc<Notify>> {
     let sender = notify.clone();
     tokio::spawn(async move {
         while hangups.recv().await.is_some() {
-            tracing::info!("SIGHUP");
+            tracing::info!(target: "server::process", "SIGHUP");
             sender.notify_one();
         }
     });
@@ -315,10 +316,10 @@ async fn serve_until_told<Stop: Future<Output = ()>, E: Error + 'static>(
 ) -> Result<(), Box<dyn Error>> {
     let Launch { file, flags, exit_with_stdin } = launch;
     if let Err((key, reason)) = config.check_reachable() {
-        tracing::warn!("{key}: {reason}");
+        tracing::warn!(target: "server::process", "{key}: {reason}");
     }
     for warning in [addresses::warnings(&config), config.warnings_of(flags.program())].concat() {
-        tracing::warn!("{warning}");
+        tracing::warn!(target: "server::process", "{warning}");
     }
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
@@ -334,9 +335,9 @@ async fn serve_until_told<Stop: Future<Output = ()>, E: Error + 'static>(
     }
     let told = async {
         tokio::select! {
-            _ = terminate.recv() => tracing::info!("SIGTERM"),
-            _ = interrupt.recv() => tracing::info!("SIGINT"),
-            _ = stdin => tracing::info!("standard input ended"),
+            _ = terminate.recv() => tracing::info!(target: "server::process", "SIGTERM"),
+            _ = interrupt.recv() => tracing::info!(target: "server::process", "SIGINT"),
+            _ = stdin => tracing::info!(target: "server::process", "standard input ended"),
         }
     };
     tokio::pin!(told);

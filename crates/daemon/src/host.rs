@@ -156,7 +156,7 @@ impl Starting {
             }
             host.spawn(reload::run(env, security, config.clone(), triggers, move || cluster.gone_nodes()));
         }
-        tracing::info!(node = config.node, %client_addr, %http_addr, "serving");
+        tracing::info!(target: "server::host", node = config.node, %client_addr, %http_addr, "serving");
         Ok(host)
     }
 }
@@ -186,14 +186,14 @@ impl Host {
         self.ports.stop_accepting();
         self.health.set(false).await;
         if timeout(STOP_TIMEOUT, stop_node).await.is_err() {
-            tracing::warn!("the node didn't stop in time");
+            tracing::warn!(target: "server::host", "the node didn't stop in time");
         }
         self.lifecycle.enter(Phase::Closed);
         self.ports.flush().await;
         self.lifecycle.enter(Phase::Aborted);
         self.ports.abort();
         self.tasks.shutdown().await;
-        tracing::info!("stopped");
+        tracing::info!(target: "server::host", "stopped");
     }
 }
 
@@ -228,7 +228,7 @@ impl HealthService {
             let now = cluster.check_readiness().await;
             if before.as_ref() != Some(&now) {
                 self.set(now.is_ready()).await;
-                tracing::info!(ready = now.is_ready(), reasons = now.reasons().join("; "), "readiness");
+                tracing::info!(target: "server::host", ready = now.is_ready(), reasons = now.reasons().join("; "), "readiness");
                 before = Some(now);
             }
             if lifecycle.phase() > Phase::Serving {

@@ -247,7 +247,7 @@ pub(crate) fn raise_descriptors() {
     let Err(error) = set(limit.maximum) else { return };
     let is_enough = limit.current.is_none_or(|current| current >= MACOS_DESCRIPTORS_MAX);
     if !is_enough && set(Some(MACOS_DESCRIPTORS_MAX)).is_err() {
-        tracing::warn!(%error, "the limit of open files can't be raised");
+        tracing::warn!(target: "server::ports::connections", %error, "the limit of open files can't be raised");
     }
 }
 
@@ -257,6 +257,7 @@ pub(crate) fn room_for(wanted: usize) -> usize {
     let room = room_within(getrlimit(Resource::Nofile).current, wanted);
     if room < wanted {
         tracing::warn!(
+            target: "server::ports::connections",
             "limits.connections is {wanted}, but this process may open too few files for it: each port takes {room} \
              connections. Raise the limit of open files (ulimit -n, or LimitNOFILE= of systemd)"
         );

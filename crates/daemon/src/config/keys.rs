@@ -4,7 +4,6 @@
 
 use std::path::PathBuf;
 
-use kvstore::routing::{GROUPS_MAX, SHARDS_MAX};
 use paxos::limits::ACCEPT_AHEAD_SLOTS_MAX;
 use security::settings::Mode;
 
@@ -138,6 +137,10 @@ macro_rules! key {
     };
 }
 
+/// Maximum value of the key `shards`.
+pub const SHARDS_MAX: u16 = 4096;
+/// Maximum value of the key `groups`.
+pub const GROUPS_MAX: u16 = 64;
 /// Maximum length of a name.
 const NAME_BYTES_MAX: usize = 63;
 const ANY_NODE: u64 = u32::MAX as u64;

@@ -14,9 +14,8 @@ use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use kvstore::routing;
 use monitoring::consul::Agent;
-use paxos::ids::NodeId;
+use paxos::ids::{GroupId, NodeId};
 use paxos::limits::Limits;
 use paxos::rsm::formats::Formats;
 use runtime::env::Env;
@@ -24,7 +23,6 @@ use runtime::options::{Bounds, NodeAddress, NodeOptions};
 use security::identity::host_of;
 pub use security::settings::{Auth, TlsFiles};
 use security::settings::{Mode, Port, Settings, is_set};
-use shardmaster::ids::SHARDMASTER;
 
 use crate::config::keys::{KEYS, NODE_KEYS};
 use crate::config::layers::{Layers, Origin};
@@ -369,7 +367,7 @@ impl Config {
     }
 
     /// Returns the options of the runtime's node in `env`. `genesis` is the encoded configuration that the
-    /// cluster replicates.
+    /// cluster replicates. The node begins with group 0 and `groups` further groups.
     pub fn node_options(&self, env: Env, genesis: Vec<u8>) -> NodeOptions {
         let nodes =
             self.nodes.iter().map(|entry| NodeAddress { id: NodeId(entry.id), peer: entry.peer.clone() });
@@ -382,7 +380,7 @@ impl Config {
             listen_peer: self.listen.peer.clone(),
             nodes: nodes.collect(),
             founders,
-            groups: std::iter::once(SHARDMASTER).chain(routing::groups(self.groups)).collect(),
+            groups: (0..=u32::from(self.groups)).map(GroupId).collect(),
             genesis,
             other_genesis: None,
             limits,

@@ -9,6 +9,8 @@
 //! | `consul`, `metrics`, `readiness`, `reload` | discovery, monitoring, and new certificates |
 //! | `ports` | connections and access control, for any gRPC services and pages |
 //! | `config`, `exit`, `lifecycle`, `log_output`, `refusal` | settings, shutdown, the log, and gRPC errors |
+//!
+//! Log lines and log filters call this crate `server`, so each event names its target.
 
 pub mod config;
 mod consul;

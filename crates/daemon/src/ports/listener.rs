@@ -64,7 +64,7 @@ impl PortListener {
             let stream = match self.listener.accept().await {
                 Ok((stream, _)) => stream,
                 Err(error) => {
-                    tracing::warn!(%error, "accept");
+                    tracing::warn!(target: "server::ports::listener", %error, "accept");
                     sleep(PAUSE).await;
                     continue;
                 }
