@@ -228,7 +228,10 @@ impl HealthService {
             let now = cluster.check_readiness().await;
             if before.as_ref() != Some(&now) {
                 self.set(now.is_ready()).await;
-                tracing::info!(target: "server::host", ready = now.is_ready(), reasons = now.reasons().join("; "), "readiness");
+                tracing::info!(
+                    target: "server::host",
+                    ready = now.is_ready(), reasons = now.reasons().join("; "), "readiness"
+                );
                 before = Some(now);
             }
             if lifecycle.phase() > Phase::Serving {

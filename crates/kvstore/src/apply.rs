@@ -319,9 +319,9 @@ impl StateMachine for Store {
                 }
             }
             Query::Pull { shard, epoch, at } => {
-                let slot = self.slot(*shard);
-                slot.map_or(Answer::Invalid, |slot| {
-                    Answer::Pulled(handoff::pull(slot, *shard, *epoch, at, self.limits(), self.led_time.ms))
+                let state = self.shard_state(*shard);
+                state.map_or(Answer::Invalid, |state| {
+                    Answer::Pulled(handoff::pull(state, *shard, *epoch, at, self.limits(), self.led_time.ms))
                 })
             }
             Query::QuotaCounters => Answer::QuotaCounters(Box::new(extensions::quota_counters(self))),

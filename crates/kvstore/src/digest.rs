@@ -23,8 +23,8 @@ pub(crate) enum Table {
     Shard = 4,
     /// Scalars of the store.
     Store = 5,
-    /// Scalars of a shard slot: fence, phase, staging.
-    Slot = 6,
+    /// Scalars of a shard state: fence, phase, staging.
+    ShardState = 6,
     /// The dirty index of a moving copy.
     Dirty = 7,
     /// Transactions that a shard coordinates.

@@ -15,8 +15,8 @@
 //! - `entry`: the log entries that don't come from clients.
 //! - `query`: reads and their answers.
 //! - `shard`: one shard with its data, sessions and transactions.
-//! - `handoff::slot`: a group's state for one shard, and the phases of a move.
-//! - `store`: the state of a group, with a slot for each shard.
+//! - `handoff::state`: a group's state for one shard, and the phases of a move.
+//! - `store`: the state of a group, with a state for each shard.
 //! - `txn::commit`, `handoff::apply`: apply the commands of transactions and of moves to a store.
 //! - `scan`, `snapshot`: answer reads of keys, and convert a store to pages and back.
 //! - `apply`: applies the log entries of a shard group.

@@ -1,6 +1,7 @@
 //! Reads of the state, and their answers. Reads never go through the log and have no session.
 
 use bincode::{Decode, Encode};
+use paxos::codec;
 use shardmaster::ids::{Epoch, GroupRef, Owner, ShardId};
 
 use crate::extensions::{
@@ -116,6 +117,16 @@ pub enum Query {
     Accounts,
     /// Like `QuotaCounters`, with the rounds of a mirror. Releases before 0.4.0 refuse it.
     QuotaCountersAndRounds,
+}
+
+impl Query {
+    /// The number of cursors in an encoded scan, without decoding them. `None` for any other query.
+    pub fn peek_cursor_count(encoded: &[u8]) -> Option<u64> {
+        /// The positions of `Scan` and `ScanTtls` in the enum. Both begin with their cursors.
+        const SCANS: [u32; 2] = [1, 8];
+        let (variant, cursors): (u32, u64) = codec::decode_prefix(encoded).ok()?;
+        SCANS.contains(&variant).then_some(cursors)
+    }
 }
 
 /// The keys that a client watches.

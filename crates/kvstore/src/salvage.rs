@@ -77,9 +77,9 @@ impl Salvage {
 
     fn add_store(&mut self, group: GroupRef, store: Store) {
         let led_ms = store.led_time.ms;
-        for (shard, slot) in store.into_slots() {
-            self.note_owner(shard, slot.gone);
-            let Some(status) = slot.status(shard) else { continue };
+        for (shard, state) in store.into_shard_states() {
+            self.note_owner(shard, state.gone);
+            let Some(status) = state.status(shard) else { continue };
             match status.phase {
                 CopyPhase::Serving | CopyPhase::Moving => {}
                 // The destination may have begun to serve.
@@ -92,7 +92,7 @@ impl Salvage {
             self.note_owner(shard, Some(owner));
             let Some(found) = self.copies.get_mut(usize::from(shard.0)) else { continue };
             let is_newest = found.as_ref().is_none_or(|found| found.owner.epoch < owner.epoch);
-            if let Some(copy) = slot.copy.filter(|_| is_newest) {
+            if let Some(copy) = state.copy.filter(|_| is_newest) {
                 *found = Some(FoundCopy { owner, led_ms, shard: Arc::unwrap_or_clone(copy.shard) });
             }
         }

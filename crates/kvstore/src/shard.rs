@@ -10,7 +10,7 @@ use paxos::ids::ClientId;
 use paxos::mutants::{self, Mutant};
 use shardmaster::ids::ShardId;
 
-use crate::btree::{Pairs, Slot, Value};
+use crate::btree::{Entry, Pairs, Value};
 use crate::command::{Op, Reply, Request, number};
 use crate::digest::{StateDigest, Table, halves, hash_numbers, hash_pair, pair_bytes};
 use crate::extensions::{Change, ChangeKind, Changelog, Previous, Recorded};
@@ -131,7 +131,7 @@ impl Shard {
         let Shard { id, data, sessions, txns, digest, .. } = self;
         match item {
             Item::Key { key, value: Some((version, bytes)) } => {
-                data.change(*id, &key, digest, |slot| slot.set(version, &bytes));
+                data.change(*id, &key, digest, |entry| entry.set(version, &bytes));
             }
             Item::Key { key, value: None } => {
                 data.remove(*id, &key, digest);
@@ -153,7 +153,7 @@ impl Shard {
 
     /// Sets a key in a copy that is being restored from a backup.
     pub(crate) fn install_pair(&mut self, key: &[u8], version: u64, deadline: Option<u64>, value: &[u8]) {
-        self.data.change(self.id, key, &mut self.digest, |slot| slot.set_until(version, deadline, value));
+        self.data.change(self.id, key, &mut self.digest, |entry| entry.set_until(version, deadline, value));
     }
 
     /// Records changes until a led time, and previous values if they are wanted.
@@ -402,7 +402,7 @@ impl Data {
     ) -> Reply {
         self.revision += 1;
         let (version, previous) = (self.revision, self.previous(key));
-        self.change(id, key, digest, |slot| slot.set_until(version, deadline, bytes));
+        self.change(id, key, digest, |entry| entry.set_until(version, deadline, bytes));
         if let Some(changelog) = &mut self.changelog {
             changelog.record(version, &Recorded::put(key, bytes, previous.as_ref()));
         }
@@ -436,7 +436,7 @@ impl Data {
             self.revision += 1;
             version = self.revision;
         }
-        self.change(id, key, digest, |slot| slot.set_until(version, deadline, &bytes));
+        self.change(id, key, digest, |entry| entry.set_until(version, deadline, &bytes));
         true
     }
 
@@ -444,9 +444,9 @@ impl Data {
         self.revision += 1;
         let (version, previous) = (self.revision, self.previous(key));
         let mut length = 0;
-        self.change(id, key, digest, |slot| {
-            slot.append(version, tail);
-            length = slot.value().map_or(0, |value| value.as_bytes().len());
+        self.change(id, key, digest, |entry| {
+            entry.append(version, tail);
+            length = entry.value().map_or(0, |value| value.as_bytes().len());
         });
         self.record(key, previous, |pairs| {
             ChangeKind::Put(pairs.get(key).map_or_else(Default::default, |value| value.as_bytes().into()))
@@ -460,17 +460,17 @@ impl Data {
         id: ShardId,
         key: &[u8],
         digest: &mut StateDigest,
-        change: impl FnOnce(&mut Slot<'_>),
+        change: impl FnOnce(&mut Entry<'_>),
     ) {
-        let mut count = |slot: &Slot<'_>, count: fn(&mut StateDigest, u128, usize)| {
-            if let Some(value) = slot.value() {
+        let mut count = |entry: &Entry<'_>, count: fn(&mut StateDigest, u128, usize)| {
+            if let Some(value) = entry.value() {
                 count(digest, hash_pair(id, key, value), pair_bytes(key, value));
             }
         };
-        self.pairs.edit(key, |slot| {
-            count(slot, StateDigest::remove);
-            change(slot);
-            count(slot, StateDigest::add);
+        self.pairs.edit(key, |entry| {
+            count(entry, StateDigest::remove);
+            change(entry);
+            count(entry, StateDigest::add);
         });
     }
 
@@ -489,7 +489,7 @@ impl Data {
     fn remove(&mut self, id: ShardId, key: &[u8], digest: &mut StateDigest) -> bool {
         let present = self.pairs.get(key).is_some();
         if present {
-            self.change(id, key, digest, |slot| slot.remove());
+            self.change(id, key, digest, |entry| entry.remove());
         }
         present
     }

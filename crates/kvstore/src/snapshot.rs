@@ -2,7 +2,7 @@
 //!
 //! The pages are in ascending order of their keys. The first one is a header (format version, scalars, state
 //! hash). If the group has ever had keys that expire, its times follow, and likewise its cluster snapshots.
-//! Then come, for each shard that the group ever held, its slot and, if there is a copy, the copy's scalars,
+//! Then come, for each shard that the group ever held, its state and, if there is a copy, the copy's scalars,
 //! its pairs in key order, its session rows in client order, its dirty index in the order of changes, its
 //! transactions in the order of their numbers, and its changelog if it is watched. Restoring recomputes all
 //! hashes, and refuses pages whose state hash differs from the header's. So lost, duplicate and damaged pages
@@ -15,7 +15,7 @@
 //! | `00 01` | led time and the offsets of shard times; from format version 4 |
 //! | `00 02` | ids and deadlines of cluster snapshots, and the restored backup; from version 6 |
 //! | `00 03` | the tenants and their accounts; from version 8. In version 9, the round of their grant follows |
-//! | `01 shard(2) 00 index(4)` | the `ShardSlot`, and the scalars of its copy |
+//! | `01 shard(2) 00 index(4)` | the `ShardState`, and the scalars of its copy |
 //! | `01 shard(2) 01 index(4)` | pairs: key, version, value |
 //! | `01 shard(2) 02 index(4)` | session rows |
 //! | `01 shard(2) 03 index(4)` | the dirty index |
@@ -48,7 +48,7 @@ use crate::btree::{Pairs, are_parts};
 use crate::extensions::{
     Change, Changelog, ClusterSnapshots, MirrorState, Mirrored, Progress, Staged, staged_items,
 };
-use crate::handoff::{Copy, Dirty, DirtyItem, DirtyRecord, Item, ShardSlot, SlotRecord, is_valid};
+use crate::handoff::{Dirty, DirtyItem, DirtyRecord, Item, ShardCopy, ShardState, StateRecord, is_valid};
 use crate::key::shard_of;
 use crate::limits::{KEY_BYTES_MAX, Limits, VALUE_BYTES_MAX};
 use crate::session::{Row, SessionRow, Sessions, Sweep};
@@ -117,10 +117,10 @@ struct ChangelogScalars {
     previous_after: Option<u64>,
 }
 
-/// A slot, and the scalars of its copy if it has one.
+/// A shard state, and the scalars of its copy if it has one.
 #[derive(Encode, Decode)]
-struct SlotPage {
-    slot: SlotRecord,
+struct StatePage {
+    state: StateRecord,
     scalars: Option<Scalars>,
 }
 
@@ -195,25 +195,26 @@ fn page(key: PageKey, body: &impl Encode) -> Page {
 
 /// The pages of a state.
 pub(crate) fn pages(store: &Store) -> impl Iterator<Item = Page> + '_ {
-    first_pages(store).chain(store.slots().flat_map(|(id, slot)| slot_pages(id, slot)))
+    first_pages(store).chain(store.shard_states().flat_map(|(id, state)| state_pages(id, state)))
 }
 
 /// Like [`pages`], but frees each shard after its pages were passed on.
 pub(crate) fn into_pages(store: Store, put: &mut dyn FnMut(Page) -> ControlFlow<()>) {
     if first_pages(&store).try_for_each(&mut *put).is_continue() {
-        let mut slots = store.into_slots();
-        let _ = slots.try_for_each(|(id, slot)| slot_pages(id, &slot).try_for_each(&mut *put));
+        let mut states = store.into_shard_states();
+        let _ = states.try_for_each(|(id, state)| state_pages(id, &state).try_for_each(&mut *put));
     }
 }
 
 /// The header, and the times, cluster snapshots and tenants if there are any.
 fn first_pages(store: &Store) -> impl Iterator<Item = Page> + use<> {
-    let offset = |(id, slot): (ShardId, &ShardSlot)| Some((id, slot.copy.as_ref()?.shard.offset_ms()));
-    let offsets_ms = store.slots().filter_map(offset).filter(|(_, offset_ms)| *offset_ms != 0).collect();
+    let offset = |(id, state): (ShardId, &ShardState)| Some((id, state.copy.as_ref()?.shard.offset_ms()));
+    let offsets_ms =
+        store.shard_states().filter_map(offset).filter(|(_, offset_ms)| *offset_ms != 0).collect();
     let times = Times { led_time: store.led_time, offsets_ms };
     let has_times = times != Times::default();
-    let has_changelog = |(_, slot): (ShardId, &ShardSlot)| {
-        slot.copy.as_ref().is_some_and(|copy| copy.shard.data().changelog.is_some())
+    let has_changelog = |(_, state): (ShardId, &ShardState)| {
+        state.copy.as_ref().is_some_and(|copy| copy.shard.data().changelog.is_some())
     };
     let cluster_snapshots =
         store.cluster_snapshots_record().map(|body| Page { key: PageKey::ClusterSnapshots.encode(), body });
@@ -222,11 +223,14 @@ fn first_pages(store: &Store) -> impl Iterator<Item = Page> + use<> {
         SNAPSHOT_VERSION
     } else if quotas.is_some() {
         TENANTS_VERSION
-    } else if store.slots().any(|(_, slot)| slot.copy.as_ref().is_some_and(|copy| copy.mirror.is_some())) {
+    } else if store
+        .shard_states()
+        .any(|(_, state)| state.copy.as_ref().is_some_and(|copy| copy.mirror.is_some()))
+    {
         MIRRORS_VERSION
     } else if cluster_snapshots.is_some() {
         CLUSTER_SNAPSHOTS_VERSION
-    } else if store.slots().any(has_changelog) {
+    } else if store.shard_states().any(has_changelog) {
         CHANGELOGS_VERSION
     } else if has_times {
         TIMES_VERSION
@@ -253,13 +257,13 @@ fn header_page(store: &Store, version: u16) -> Page {
     page(PageKey::Header, &header)
 }
 
-fn slot_pages(id: ShardId, slot: &ShardSlot) -> impl Iterator<Item = Page> + '_ {
-    let scalars = slot.copy.as_ref().map(|copy| Scalars::new(&copy.shard));
-    let first = slot.record().map(|slot| page(PageKey::Slot(id), &SlotPage { slot, scalars }));
-    first.into_iter().chain(slot.copy.iter().flat_map(move |copy| copy_pages(id, copy)))
+fn state_pages(id: ShardId, state: &ShardState) -> impl Iterator<Item = Page> + '_ {
+    let scalars = state.copy.as_ref().map(|copy| Scalars::new(&copy.shard));
+    let first = state.record().map(|state| page(PageKey::Slot(id), &StatePage { state, scalars }));
+    first.into_iter().chain(state.copy.iter().flat_map(move |copy| copy_pages(id, copy)))
 }
 
-fn copy_pages(id: ShardId, copy: &Copy) -> impl Iterator<Item = Page> + '_ {
+fn copy_pages(id: ShardId, copy: &ShardCopy) -> impl Iterator<Item = Page> + '_ {
     let pairs = copy.shard.data().pairs.iter().map(|(key, value)| {
         let (version, value) = value.parts();
         PairRecord { key, version, value }
@@ -370,7 +374,7 @@ pub(crate) fn restore(empty: Store, pages: &mut dyn Iterator<Item = Page>) -> Re
     let header = read_header(&empty, &first.body)?;
     let mut store = Store::new(header.limits, header.shards, &[]);
     let mut last = first.key;
-    let mut shard: Option<SlotBuilder> = None;
+    let mut shard: Option<StateBuilder> = None;
     let mut offsets_ms = BTreeMap::new();
     for page in pages {
         let key = PageKey::decode(&page.key).ok_or_else(|| refused("unknown kind of page"))?;
@@ -397,8 +401,8 @@ pub(crate) fn restore(empty: Store, pages: &mut dyn Iterator<Item = Page>) -> Re
             in_place(store.quotas.accounts.len() == store.quotas.table.tenants.len(), key)?;
         } else if let PageKey::Slot(id) = key {
             finish(&mut store, shard.take())?;
-            let body: SlotPage = codec::decode(&page.body).map_err(malformed(key))?;
-            let building = SlotBuilder::new(id, body, offsets_ms.remove(&id).unwrap_or(0));
+            let body: StatePage = codec::decode(&page.body).map_err(malformed(key))?;
+            let building = StateBuilder::new(id, body, offsets_ms.remove(&id).unwrap_or(0));
             shard = Some(building.ok_or_else(|| refused(format!("{key:?}: no whole copy")))?);
         } else {
             let building = shard.as_mut().ok_or_else(|| refused(format!("{key:?} without a shard")))?;
@@ -431,19 +435,19 @@ fn read_header(empty: &Store, body: &[u8]) -> Result<Header, RestoreError> {
     Ok(header)
 }
 
-fn finish(store: &mut Store, building: Option<SlotBuilder>) -> Result<(), RestoreError> {
+fn finish(store: &mut Store, building: Option<StateBuilder>) -> Result<(), RestoreError> {
     let Some(building) = building else { return Ok(()) };
     let id = building.id;
-    match store.change(id, |slot| *slot = building.finish()) {
+    match store.change(id, |state| *state = building.finish()) {
         Some(()) => Ok(()),
         None => Err(refused("shard out of range")),
     }
 }
 
-/// A slot that is being restored from its pages.
-struct SlotBuilder {
+/// A shard state that is being restored from its pages.
+struct StateBuilder {
     id: ShardId,
-    slot: SlotRecord,
+    state: StateRecord,
     offset_ms: i64,
     data: Data,
     sessions: Sessions,
@@ -453,25 +457,25 @@ struct SlotBuilder {
     mirror: Option<(Shard, MirrorState, Option<Staged>)>,
 }
 
-impl SlotBuilder {
+impl StateBuilder {
     /// Returns `None` if there are scalars without a copy or a copy without scalars, or if a counter is too
     /// high.
-    fn new(id: ShardId, page: SlotPage, offset_ms: i64) -> Option<SlotBuilder> {
-        let SlotPage { slot, scalars } = page;
-        if slot.copy.is_some() != scalars.is_some() {
+    fn new(id: ShardId, page: StatePage, offset_ms: i64) -> Option<StateBuilder> {
+        let StatePage { state, scalars } = page;
+        if state.copy.is_some() != scalars.is_some() {
             return None;
         }
         let (revision, sweep, tickets) = scalars.map_or((0, Sweep::default(), 0), |scalars| {
             let Scalars { revision, sweep_after, sweep_lowest, sweep_oldest, tickets } = scalars;
             (revision, Sweep { after: sweep_after, lowest: sweep_lowest, oldest: sweep_oldest }, tickets)
         });
-        let changes = slot.copy.as_ref().and_then(|copy| copy.phase.changes());
+        let changes = state.copy.as_ref().and_then(|copy| copy.phase.changes());
         if revision.max(tickets).max(changes.unwrap_or(0)) > COUNT_MAX {
             return None;
         }
-        Some(SlotBuilder {
+        Some(StateBuilder {
             id,
-            slot,
+            state,
             offset_ms,
             data: Data { pairs: Pairs::default(), revision, changelog: None },
             sessions: Sessions { rows: OrdMap::new(), sweep },
@@ -482,7 +486,7 @@ impl SlotBuilder {
     }
 
     fn take(&mut self, key: PageKey, body: &[u8], shards: u16) -> Result<(), RestoreError> {
-        if self.slot.copy.is_none() {
+        if self.state.copy.is_none() {
             return Err(refused(format!("{key:?} without a copy")));
         }
         match key {
@@ -600,24 +604,24 @@ impl SlotBuilder {
     }
 
     fn take_shard(&mut self) -> Shard {
-        let SlotBuilder { id, data, sessions, txns, .. } = self;
+        let StateBuilder { id, data, sessions, txns, .. } = self;
         let mut shard = Shard::from_parts(*id, mem::take(data), mem::take(sessions), mem::take(txns));
         shard.set_offset_ms(self.offset_ms);
         shard
     }
 
-    fn finish(mut self) -> ShardSlot {
+    fn finish(mut self) -> ShardState {
         let (shard, mirror) = match self.mirror.take() {
             Some((shard, state, staged)) => (shard, Some(Mirrored::new(self.id, state, staged))),
             None => (self.take_shard(), None),
         };
-        let SlotBuilder { slot, dirty, .. } = self;
-        let copy = slot.copy.map(|copy| Copy {
+        let StateBuilder { state, dirty, .. } = self;
+        let copy = state.copy.map(|copy| ShardCopy {
             epoch: copy.epoch,
             shard: Arc::new(shard),
             phase: copy.phase.into_phase(dirty),
             mirror,
         });
-        ShardSlot { fence: slot.fence, gone: slot.gone, copy }
+        ShardState { fence: state.fence, gone: state.gone, copy }
     }
 }

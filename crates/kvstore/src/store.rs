@@ -1,4 +1,4 @@
-//! The replicated state of a shard group: its log time, and a slot for each shard of the cluster, with the
+//! The replicated state of a shard group: its log time, and a state for each shard of the cluster, with the
 //! group's copy of the shard if it has one.
 //!
 //! The modules `apply`, `handoff::apply` and `txn::commit` change the state. After a clone, a write copies
@@ -21,7 +21,7 @@ use crate::digest::{StateDigest, Table, hash_bytes, hash_numbers};
 use crate::extensions::{
     Accounts, Changelog, ClusterSnapshotId, ClusterSnapshotTable, ClusterSnapshots, GrantNumber, Origin,
 };
-use crate::handoff::{Copy, Discarded, NotServing, Open, ShardSlot};
+use crate::handoff::{Discarded, NotServing, Open, ShardCopy, ShardState};
 use crate::limits::Limits;
 use crate::query::{CopyStatus, Duty, Pair, TXNS_MAX};
 use crate::session::{Context, Head, SessionRow};
@@ -58,7 +58,7 @@ pub struct Store {
     /// Total time for which the group has had a leader. Keys expire by it.
     pub(crate) led_time: LedTime,
     /// The next key that expires in each served shard: the led time in ms, and the shard. Derived from the
-    /// slots.
+    /// shard states.
     expires_at: Arc<BTreeSet<(u64, ShardId)>>,
     /// Number of batches that this version of the code couldn't read. A replica that can read them has a
     /// different state hash.
@@ -73,15 +73,15 @@ pub struct Store {
     pub(crate) quotas: Arc<Accounts>,
     /// The last round of a mirror that the allowances have counted. `None` if their grant has named no round.
     pub(crate) granted_round: Option<u64>,
-    /// The slots, indexed by shard.
-    slots: Arc<Vec<ShardSlot>>,
-    /// Shards that are being staged. An idle group needn't search all slots for them.
+    /// The shard states, indexed by shard.
+    states: Arc<Vec<ShardState>>,
+    /// Shards that are being staged. An idle group needn't search all shard states for them.
     staging: Arc<BTreeSet<ShardId>>,
-    /// Shards with transactions in progress. An idle group needn't search all slots for them.
+    /// Shards with transactions in progress. An idle group needn't search all shard states for them.
     busy: Arc<BTreeSet<ShardId>>,
-    /// Served shards whose changes are recorded. Derived from the slots.
+    /// Served shards whose changes are recorded. Derived from the shard states.
     watched: Arc<BTreeSet<ShardId>>,
-    /// Sum of the digests of all slots.
+    /// Sum of the digests of all shard states.
     digest: StateDigest,
     /// Dropped values that may take long to free. Not part of the state.
     pub(crate) discarded: Discarded,
@@ -106,7 +106,7 @@ impl Store {
             origin: None,
             quotas: Arc::default(),
             granted_round: None,
-            slots: Arc::new(vec![ShardSlot::default(); usize::from(shards)]),
+            states: Arc::new(vec![ShardState::default(); usize::from(shards)]),
             staging: Arc::default(),
             busy: Arc::default(),
             watched: Arc::default(),
@@ -116,7 +116,7 @@ impl Store {
             last_batch: LastBatch::default(),
         };
         for id in owned {
-            store.change(*id, |slot| *slot = ShardSlot::genesis(*id));
+            store.change(*id, |state| *state = ShardState::genesis(*id));
         }
         store
     }
@@ -125,22 +125,22 @@ impl Store {
     pub fn awaiting_backup(limits: Limits, shards: u16, owned: &[ShardId]) -> Store {
         let mut store = Store::new(limits, shards, &[]);
         for id in owned {
-            store.change(*id, |slot| *slot = ShardSlot::awaiting_backup(*id));
+            store.change(*id, |state| *state = ShardState::awaiting_backup(*id));
         }
         store
     }
 
-    /// Changes the slot of a shard. Returns `None` if there is no such shard. Not meant for ordinary
-    /// requests, since it hashes the slot again.
-    pub(crate) fn change<T>(&mut self, id: ShardId, change: impl FnOnce(&mut ShardSlot) -> T) -> Option<T> {
-        let slot = Arc::make_mut(&mut self.slots).get_mut(usize::from(id.0))?;
-        let (before, expires_at) = (slot.digest(id), slot.expires_at());
-        let result = change(slot);
-        self.digest.replace(before, slot.digest(id));
-        note_expiry(&mut self.expires_at, id, expires_at, slot.expires_at());
-        note(&mut self.staging, id, slot.is_staging());
-        note(&mut self.busy, id, slot.is_busy());
-        note(&mut self.watched, id, slot.is_watched());
+    /// Changes the state of a shard. Returns `None` if there is no such shard. Not meant for ordinary
+    /// requests, since it hashes the shard state again.
+    pub(crate) fn change<T>(&mut self, id: ShardId, change: impl FnOnce(&mut ShardState) -> T) -> Option<T> {
+        let state = Arc::make_mut(&mut self.states).get_mut(usize::from(id.0))?;
+        let (before, expires_at) = (state.digest(id), state.expires_at());
+        let result = change(state);
+        self.digest.replace(before, state.digest(id));
+        note_expiry(&mut self.expires_at, id, expires_at, state.expires_at());
+        note(&mut self.staging, id, state.is_staging());
+        note(&mut self.busy, id, state.is_busy());
+        note(&mut self.watched, id, state.is_watched());
         Some(result)
     }
 
@@ -151,12 +151,12 @@ impl Store {
         change: impl FnOnce(&mut Open<'_>) -> T,
     ) -> Result<T, NotServing> {
         self.shard(id)?;
-        let mut open = Arc::make_mut(&mut self.slots)[usize::from(id.0)].open()?;
+        let mut open = Arc::make_mut(&mut self.states)[usize::from(id.0)].open()?;
         if open.is_moving() {
-            let changed = self.change(id, |slot| slot.open().map(|mut open| change(&mut open)));
+            let changed = self.change(id, |state| state.open().map(|mut open| change(&mut open)));
             return changed.unwrap_or(Err(NotServing::Gone(None)));
         }
-        // Only the tables can change, so the rest of the slot isn't hashed again.
+        // Only the tables can change, so the rest of the shard state isn't hashed again.
         let shard = open.shard();
         let (before, expires_at) = (shard.digest_with_changelog(), shard.expires_at());
         let (was_idle, was_watched) = (shard.txns().is_idle(), shard.data().changelog.is_some());
@@ -213,7 +213,7 @@ impl Store {
     /// changelogs have too much memory. Only models and scripts may call it from outside, since it changes
     /// the replicated state.
     pub fn forget_changes(&mut self, shard: ShardId, free_bytes: u64) {
-        self.change(shard, |slot| slot.forget_changes(0, free_bytes));
+        self.change(shard, |state| state.forget_changes(0, free_bytes));
     }
 
     /// The shards with transactions in progress, in ascending order.
@@ -223,15 +223,15 @@ impl Store {
 
     /// Freezes a shard that was only waiting for its transactions to end, if they have ended.
     pub(crate) fn freeze_if_drained(&mut self, id: ShardId) {
-        if self.slot(id).is_some_and(ShardSlot::is_drained) {
+        if self.shard_state(id).is_some_and(ShardState::is_drained) {
             let (limits, log_time) = (self.limits.clone(), self.log_time);
-            self.change(id, |slot| slot.freeze_if_drained(&limits, log_time));
+            self.change(id, |state| state.freeze_if_drained(&limits, log_time));
         }
     }
 
     /// Number of shards in the cluster.
     pub fn shard_count(&self) -> u16 {
-        u16::try_from(self.slots.len()).unwrap_or(u16::MAX)
+        u16::try_from(self.states.len()).unwrap_or(u16::MAX)
     }
 
     /// The replicated limits.
@@ -256,12 +256,12 @@ impl Store {
         if self.withholds_duties() {
             return Vec::new();
         }
-        self.staging.iter().filter_map(|id| self.slot(*id)?.duty(*id, &self.limits)).collect()
+        self.staging.iter().filter_map(|id| self.shard_state(*id)?.duty(*id, &self.limits)).collect()
     }
 
     /// The copies that this group holds, in ascending order of shards.
     pub fn copies(&self) -> Vec<CopyStatus> {
-        self.slots().filter_map(|(id, slot)| slot.status(id)).collect()
+        self.shard_states().filter_map(|(id, state)| state.status(id)).collect()
     }
 
     /// The pairs in the copy of a shard, whatever its phase, each with whether it expires.
@@ -279,32 +279,32 @@ impl Store {
     }
 
     /// The copy of a shard, unless it is still being staged.
-    pub(crate) fn complete_copy(&self, shard: ShardId) -> Option<&Copy> {
-        self.slot(shard).filter(|slot| !slot.is_staging())?.copy.as_ref()
+    pub(crate) fn complete_copy(&self, shard: ShardId) -> Option<&ShardCopy> {
+        self.shard_state(shard).filter(|state| !state.is_staging())?.copy.as_ref()
     }
 
-    pub(crate) fn complete_copies(&self) -> impl Iterator<Item = &Copy> {
-        self.slots().filter_map(|(shard, _)| self.complete_copy(shard))
+    pub(crate) fn complete_copies(&self) -> impl Iterator<Item = &ShardCopy> {
+        self.shard_states().filter_map(|(shard, _)| self.complete_copy(shard))
     }
 
     /// The copy of a shard that this group owns, even if a mirror has stopped it.
-    pub(crate) fn owned_copy(&self, shard: ShardId) -> Option<&Copy> {
-        self.slot(shard)?.current().ok()
+    pub(crate) fn owned_copy(&self, shard: ShardId) -> Option<&ShardCopy> {
+        self.shard_state(shard)?.current().ok()
     }
 
     fn copy(&self, id: ShardId) -> Option<&Shard> {
-        self.slot(id)?.copy.as_ref().map(|copy| &*copy.shard)
+        self.shard_state(id)?.copy.as_ref().map(|copy| &*copy.shard)
     }
 
     /// The highest epoch of a shard that this group ever staged, served or refused. A command with an older
     /// epoch is late.
     pub fn fence(&self, shard: ShardId) -> Epoch {
-        self.slot(shard).map_or(Epoch(0), |slot| slot.fence)
+        self.shard_state(shard).map_or(Epoch(0), |state| state.fence)
     }
 
     /// Whether the group holds no copy of any shard, in any phase.
     pub fn is_empty(&self) -> bool {
-        self.slots.iter().all(|slot| slot.copy.is_none())
+        self.states.iter().all(|state| state.copy.is_none())
     }
 
     /// Whether the shards served here have no transactions in progress and no waiting requests.
@@ -355,29 +355,30 @@ impl Store {
     /// The state hash recomputed from scratch, in linear time. It equals the state hash unless there is a
     /// bug.
     pub fn recomputed_hash(&self) -> u128 {
-        let sum =
-            self.slots().fold(0_u128, |sum, (id, slot)| sum.wrapping_add(slot.recomputed().digest(id).hash));
+        let sum = self
+            .shard_states()
+            .fold(0_u128, |sum, (id, state)| sum.wrapping_add(state.recomputed().digest(id).hash));
         sum.wrapping_add(self.scalars_hash())
     }
 
-    /// All slots with their shards.
-    pub(crate) fn slots(&self) -> impl Iterator<Item = (ShardId, &ShardSlot)> + '_ {
-        (0..).map(ShardId).zip(self.slots.iter())
+    /// All shard states with their shards.
+    pub(crate) fn shard_states(&self) -> impl Iterator<Item = (ShardId, &ShardState)> + '_ {
+        (0..).map(ShardId).zip(self.states.iter())
     }
 
-    /// Like [`Store::slots`], but returns owned slots, which can be freed one by one.
-    pub(crate) fn into_slots(self) -> impl Iterator<Item = (ShardId, ShardSlot)> {
-        (0..).map(ShardId).zip(Arc::unwrap_or_clone(self.slots))
+    /// Like [`Store::shard_states`], but returns owned shard states, which can be freed one by one.
+    pub(crate) fn into_shard_states(self) -> impl Iterator<Item = (ShardId, ShardState)> {
+        (0..).map(ShardId).zip(Arc::unwrap_or_clone(self.states))
     }
 
-    pub(crate) fn slot(&self, id: ShardId) -> Option<&ShardSlot> {
-        self.slots.get(usize::from(id.0))
+    pub(crate) fn shard_state(&self, id: ShardId) -> Option<&ShardState> {
+        self.states.get(usize::from(id.0))
     }
 
     /// The copy of a shard, if the shard is served here.
     #[inline]
     pub(crate) fn shard(&self, id: ShardId) -> Result<&Shard, NotServing> {
-        self.slot(id).map_or(Err(NotServing::Gone(None)), ShardSlot::serving)
+        self.shard_state(id).map_or(Err(NotServing::Gone(None)), ShardState::serving)
     }
 
     /// The shards that this group owns, even if a mirror has stopped them.
@@ -385,8 +386,8 @@ impl Store {
         self.owned_copies().map(|copy| &*copy.shard)
     }
 
-    pub(crate) fn owned_copies(&self) -> impl Iterator<Item = &Copy> {
-        self.slots.iter().filter_map(|slot| slot.current().ok())
+    pub(crate) fn owned_copies(&self) -> impl Iterator<Item = &ShardCopy> {
+        self.states.iter().filter_map(|state| state.current().ok())
     }
 
     /// Number of keys in all shards.
@@ -447,7 +448,7 @@ impl Store {
     /// Whether a shard is about to move and waits for its transactions to end. No new transaction begins in
     /// it.
     pub fn is_draining(&self, shard: ShardId) -> bool {
-        self.slot(shard).is_some_and(ShardSlot::is_draining)
+        self.shard_state(shard).is_some_and(ShardState::is_draining)
     }
 
     /// The requests that wait for locked keys, in ascending order of shards, with their bytes from the log.
@@ -626,13 +627,13 @@ impl Store {
         request: &Request<&[u8]>,
         head: &Head,
     ) -> Result<Reply, NotServing> {
-        let Store { limits, log_time, led_time, slots, digest, expires_at, .. } = self;
+        let Store { limits, log_time, led_time, states, digest, expires_at, .. } = self;
         let context = Context { limits, log_time: *log_time, led_ms: led_time.ms };
-        let slot = Arc::make_mut(slots).get_mut(usize::from(request.shard.0));
-        let slot = slot.ok_or(NotServing::Gone(None))?;
-        let before = slot.expires_at();
-        let reply = slot.apply(request, head, &context, digest);
-        note_expiry(expires_at, request.shard, before, slot.expires_at());
+        let state = Arc::make_mut(states).get_mut(usize::from(request.shard.0));
+        let state = state.ok_or(NotServing::Gone(None))?;
+        let before = state.expires_at();
+        let reply = state.apply(request, head, &context, digest);
+        note_expiry(expires_at, request.shard, before, state.expires_at());
         reply
     }
 }

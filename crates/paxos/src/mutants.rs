@@ -76,9 +76,9 @@ seeded! {
         "A shard moves without its session table." against "P9: the table travels with the shard";
     12 ReadsBeforeBarrier "reads-before-barrier" in "crates/paxos/src/replica/leader.rs":
         "A new leader reads before all slots that it adopted are applied." against "P7: what was acknowledged is seen";
-    13 FrozenTakesWrites "frozen-takes-writes" in "crates/kvstore/src/handoff/slot.rs":
+    13 FrozenTakesWrites "frozen-takes-writes" in "crates/kvstore/src/handoff/state.rs":
         "A frozen copy executes writes." against "P8: an operation takes effect between Activate and Freeze";
-    13 FrozenAnswersReads "frozen-answers-reads" in "crates/kvstore/src/handoff/slot.rs":
+    13 FrozenAnswersReads "frozen-answers-reads" in "crates/kvstore/src/handoff/state.rs":
         "A frozen copy answers reads." against "P8: who gave a shard away doesn't serve it";
     14 ReleasedBeforeMoved "released-before-moved" in "crates/shardmaster/src/duties.rs":
         "The source is told to drop its copy when the move begins, not when the destination serves." against "P8, P9: one whole copy at any time";
@@ -94,11 +94,11 @@ seeded! {
         "A refusal of an earlier ballot is taken for one of the present." against "P10: an answer names what it answers";
     20 PrepareBeforeSync "prepare-before-sync" in "crates/paxos/src/io.rs":
         "Prepare leaves before its ballot is durable." against "P3: a ballot is used in one life only";
-    21 CopyOnNewBase "copy-on-new-base" in "crates/kvstore/src/handoff/slot.rs":
+    21 CopyOnNewBase "copy-on-new-base" in "crates/kvstore/src/handoff/state.rs":
         "A Start that comes again begins a new list of changes, and the copy goes on at its old place." against "P9: every change since the base reaches the destination";
-    22 ReleaseWithoutEpoch "release-without-epoch" in "crates/kvstore/src/handoff/slot.rs":
+    22 ReleaseWithoutEpoch "release-without-epoch" in "crates/kvstore/src/handoff/state.rs":
         "Release drops whatever copy of the shard there is." against "P8: an order names its copy by the epoch";
-    23 RefusalRecorded "refusal-recorded" in "crates/kvstore/src/handoff/slot.rs":
+    23 RefusalRecorded "refusal-recorded" in "crates/kvstore/src/handoff/state.rs":
         "A request that is refused for lack of room is kept in the session table." against "P9: a refused request leaves no trace";
     24 StrangerAcknowledges "stranger-acknowledges" in "crates/kvstore/src/txn/commit.rs":
         "A group that doesn't serve the shard acknowledges a decision." against "P7: only the serving owner answers";
@@ -140,7 +140,7 @@ seeded! {
         "Time counts that a deposed leader has measured." against "P12: no moment counts twice";
     43 KeysInLogTime "keys-in-log-time" in "crates/kvstore/src/apply.rs":
         "Keys expire by log time." against "P12: a clock that clients can advance ends no key";
-    44 ShardTimeLeftBehind "shard-time-left-behind" in "crates/kvstore/src/handoff/slot.rs":
+    44 ShardTimeLeftBehind "shard-time-left-behind" in "crates/kvstore/src/handoff/state.rs":
         "A shard that moves gets the time of its new group." against "P12: the time of a shard goes on when it moves";
     45 ExpiresBeforeRequests "expires-before-requests" in "crates/kvstore/src/apply.rs":
         "A batch removes expired keys before it executes its requests." against "P12: a renewal that waited for the disk is in time";
@@ -198,11 +198,11 @@ seeded! {
         "A promoted shard keeps its own shard time." against "P15: times to live continue after a switchover";
     72 RoleLeftBehind "role-left-behind" in "crates/kvstore/src/handoff/pull.rs":
         "A shard moves without its role." against "P15: a shard has one primary in each timeline";
-    73 StagedRoundLeftBehind "staged-round-left-behind" in "crates/kvstore/src/handoff/slot/copy.rs":
+    73 StagedRoundLeftBehind "staged-round-left-behind" in "crates/kvstore/src/handoff/state/copy.rs":
         "A shard moves without its staged round." against "P15: a secondary can always complete one moment of the primary";
-    74 ServesWhilePaused "serves-while-paused" in "crates/kvstore/src/handoff/slot/copy.rs":
+    74 ServesWhilePaused "serves-while-paused" in "crates/kvstore/src/handoff/state/copy.rs":
         "A paused shard serves." against "P15: a switchover loses no write";
-    75 SecondaryServes "secondary-serves" in "crates/kvstore/src/handoff/slot/copy.rs":
+    75 SecondaryServes "secondary-serves" in "crates/kvstore/src/handoff/state/copy.rs":
         "A secondary serves, and expires keys." against "P15: a shard has one primary in each timeline";
     76 NoRevisionJump "no-revision-jump" in "crates/kvstore/src/extensions/mirror/roles.rs":
         "Versions continue without a gap after a failover." against "P15: the versions of lost writes never come again";

@@ -29,8 +29,8 @@ const PAUSES: (Duration, Duration) = (Duration::from_millis(4), Duration::from_m
 
 /// The sessions of a client or node.
 pub(crate) struct Retrier {
-    /// The id and the last number of each session that has no command in progress.
-    idle: Mutex<Vec<(u128, u64)>>,
+    /// The sessions that have no command in progress.
+    idle: Mutex<Vec<Session>>,
     rng: Mutex<StdRng>,
     /// The latest replicated time received, in ms.
     time_ms: AtomicU64,
@@ -45,13 +45,23 @@ pub(crate) struct Request {
     pub(crate) timeout: Duration,
 }
 
+#[derive(Clone, Copy)]
+struct Session {
+    id: u128,
+    /// The number of its latest command.
+    sequence: u64,
+}
+
 /// A session with a command in progress. It is reused even if the caller gives up: the next command then keeps the
 /// abandoned one from being executed later.
-struct Borrowed<'a>(&'a Retrier, (u128, u64));
+struct Borrowed<'a> {
+    retrier: &'a Retrier,
+    session: Session,
+}
 
 impl Drop for Borrowed<'_> {
     fn drop(&mut self) {
-        self.0.idle.lock().push(self.1);
+        self.retrier.idle.lock().push(self.session);
     }
 }
 
@@ -78,8 +88,9 @@ impl Retrier {
         let Request { kind, json, session, timeout } = request;
         check_size("request", &json)?;
         let borrowed = (kind != Kind::Query && session.is_none()).then(|| self.borrow());
-        let (session, sequence) = borrowed.as_ref().map_or((session.unwrap_or_default(), 1), |it| it.1);
-        let (session_high, session_low) = ((session >> 64) as u64, session as u64);
+        let given = Session { id: session.unwrap_or_default(), sequence: 1 };
+        let Session { id, sequence } = borrowed.as_ref().map_or(given, |borrowed| borrowed.session);
+        let (session_high, session_low) = ((id >> 64) as u64, id as u64);
         let mut call = Call { kind: kind.into(), json, session_high, session_low, sequence, sent_at_ms: 0 };
         let deadline = Instant::now() + timeout.min(TIMEOUT_MAX);
         let mut outcome = Outcome::NotExecuted;
@@ -112,9 +123,10 @@ impl Retrier {
     }
 
     fn borrow(&self) -> Borrowed<'_> {
-        let (session, last) =
-            self.idle.lock().pop().unwrap_or_else(|| (self.rng.lock().random::<u128>() & !KEYED, 0));
-        Borrowed(self, (session, last + 1))
+        let create = || Session { id: self.rng.lock().random::<u128>() & !KEYED, sequence: 0 };
+        let mut session = self.idle.lock().pop().unwrap_or_else(create);
+        session.sequence += 1;
+        Borrowed { retrier: self, session }
     }
 }
 

@@ -378,7 +378,7 @@ impl fmt::Debug for State {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (at, store) in self.cluster.stores.iter().enumerate() {
             for account in accounts(store).accounts {
-                writeln!(f, "{} {:?}", group(at).group, account.allowances[0])?;
+                writeln!(f, "{} {:?}", group(at).group, account.allowances.keys)?;
             }
         }
         groups::write::<()>(f, self.cluster.stores.iter().map(|store| &store.value), &[])

@@ -33,7 +33,7 @@ pub(super) fn all(bounds: &Bounds) -> Vec<P> {
         }),
         P::sometimes("one group spends the whole limit", |_, state| {
             let mut accounts = state.cluster.stores.iter().flat_map(|store| accounts(store).accounts);
-            accounts.any(|account| account.allowances[0].spent >= LIMIT as u64)
+            accounts.any(|account| account.allowances.keys.spent >= LIMIT as u64)
         }),
     ];
     if bounds.moves > 0 || bounds.joins {

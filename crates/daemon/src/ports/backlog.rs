@@ -85,7 +85,10 @@ impl Backlog {
                 held = &mut of_node => break held,
                 () = tokio::time::sleep(POLL_INTERVAL) => {
                     if self.connections.close_stalled() {
-                        tracing::info!(target: "server::ports::backlog", "closed the connection of a client that didn't read its replies, because other clients need the memory");
+                        tracing::info!(
+                            target: "server::ports::backlog",
+                            "closed the connection of a client that didn't read its replies, because other clients need the memory"
+                        );
                     }
                 }
             }

@@ -35,7 +35,10 @@ impl Startup {
         std::thread::Builder::new().name("startup".to_string()).spawn(move || {
             let served = runtime.block_on(serve(port, ended));
             if let Err(error) = served {
-                tracing::warn!(target: "server::ports::startup", %error, "the HTTP port won't answer until the node has started");
+                tracing::warn!(
+                    target: "server::ports::startup",
+                    %error, "the HTTP port won't answer until the node has started"
+                );
             }
         })?;
         Ok(Startup { _ends_when_dropped: sender })

@@ -25,8 +25,6 @@ const REQUEST_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX + KEY_BYTES_MAX + 256;
 /// Maximum size of an encoded query, in bytes: a cursor for each shard, each with a key.
 const QUERY_BYTES_MAX: usize = 32 << 20;
 
-/// Variant indexes of `Query::Scan` and `Query::ScanTtls` in an encoded query.
-const SCANS: [u32; 2] = [1, 8];
 const TOO_MANY_CURSORS: Rejected = Rejected::Invalid("the scan has more cursors than there are shards");
 /// To find a leader, clients read this key in a call whose id has this bit. They ignore the value.
 const PROBE_KEY: [u8; 1] = [0];
@@ -200,10 +198,8 @@ fn admit_read(shards: u16, query: &[u8], consistency: ReadConsistency) -> Result
     if query.len() > QUERY_BYTES_MAX {
         return Err(Rejected::TooLarge("the query exceeds the size limit"));
     }
-    // An encoded scan begins with its number of cursors. A decoded cursor takes more memory than its
-    // encoding, so the number is checked first.
-    let begins: Result<(u32, u64), _> = codec::decode_prefix(query);
-    if begins.is_ok_and(|(kind, cursors)| SCANS.contains(&kind) && cursors > u64::from(shards)) {
+    // A decoded cursor takes more memory than its encoding, so their number is checked first.
+    if Query::peek_cursor_count(query).is_some_and(|cursors| cursors > u64::from(shards)) {
         return Err(TOO_MANY_CURSORS);
     }
     let query: Query = codec::decode(query)
@@ -287,7 +283,7 @@ mod tests {
         let get = Query::Get { shard: ShardId(1), key: b"k".to_vec() };
         let refusals = [
             admit_write(0, codec::encode(&request(1, put(1, 1))).into()).err(),
-            admit_read(0, &codec::encode(&(SCANS[0], 1_u64)), ReadConsistency::Quorum).err(),
+            admit_read(0, &codec::encode(&(1_u32, 1_u64)), ReadConsistency::Quorum).err(),
             admit_query(0, get, ReadConsistency::Quorum).err(),
         ];
         assert_eq!(refusals, [const { Some(Rejected::UnknownGroup) }; 3]);

@@ -86,9 +86,48 @@ enum Tried {
     Answered(GroupAnswer),
     /// Not executed, unless the refusal says otherwise.
     Refused(v1::Refusal),
-    /// The node runs a release that doesn't accept forwarded calls.
-    Unsupported,
     Silent,
+}
+
+/// The time that a call has left.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TimeLeft {
+    Enough,
+    /// The search for a leader has timed out, and no try was executed.
+    SearchOver,
+    CallOver,
+}
+
+/// The step after a failed try.
+enum Next {
+    Return(GroupAnswer),
+    Fail(v1::Refusal),
+    TimeOut,
+    /// Try again at this node, or at any one.
+    Retry(Option<NodeId>),
+}
+
+/// Decides the step after a failed try at `node`. `last` keeps the last answer of a leader, which says more than the
+/// redirect or the timeout that happens to come last.
+fn decide(tried: Tried, node: NodeId, time: TimeLeft, last: &mut Option<GroupAnswer>) -> Next {
+    let gives_up = time != TimeLeft::Enough;
+    let next = match tried {
+        Tried::Answered(answer) => {
+            *last = Some(answer);
+            Next::Retry(Some(node))
+        }
+        Tried::Refused(refused) if !is_for_another(&refused) => return Next::Fail(refused),
+        Tried::Refused(refused) => {
+            if refused.code() == v1::Code::NoLeader {
+                *last = None;
+            }
+            let leader = leader_in(&refused).filter(|leader| *leader != node);
+            if gives_up { Next::Fail(refused) } else { Next::Retry(leader) }
+        }
+        Tried::Silent if time == TimeLeft::CallOver => Next::TimeOut,
+        Tried::Silent => Next::Retry(None),
+    };
+    last.take_if(|_| gives_up).map_or(next, Next::Return)
 }
 
 impl CallBudget {
@@ -188,8 +227,7 @@ impl Forwarder {
         let call = &admitted.call;
         let began = Instant::now();
         let (mut node, mut turn, mut pause, mut time_limit) = (here, 0, PAUSE_MIN, TRY);
-        // The last answer of a leader. It says more than the redirect or the timeout that happens to come last.
-        let mut reason = None;
+        let mut last_answer = None;
         loop {
             let group = match to {
                 // The group may be removed meanwhile.
@@ -204,66 +242,50 @@ impl Forwarder {
             let tried = if node == here {
                 self.try_here(group, admitted, budget).await
             } else {
-                self.try_at(node, group, admitted, time_limit, budget).await
+                self.try_at(node, group, admitted, time_limit, budget)
+                    .await
+                    .map_err(|refused| budget.end(status_of(&refused)))?
             };
-            let (refused, answer) = match tried {
+            match tried {
                 Tried::Answered(answer) if answer.is_elsewhere() && self.context.mirror_role.is_passive() => {
                     return Err(budget.end(not_primary()));
                 }
                 Tried::Answered(answer) if matches!(to, Destination::Group(_)) || !answer.is_elsewhere() => {
                     return Ok(answer);
                 }
-                Tried::Answered(answer) => (None, Some(answer)),
-                // This node has validated the call, so the other one doesn't know its kind.
-                Tried::Refused(refused) if node != here && refused.code() == v1::Code::Invalid => {
-                    return Err(budget.end(status_of(&old_release(node))));
-                }
-                Tried::Refused(refused) => (Some(refused), None),
-                // The caller mustn't go to that node either, which would ignore the options that it doesn't know.
-                Tried::Unsupported if is_new_kind(call) => {
-                    return Err(budget.end(status_of(&old_release(node))));
-                }
-                Tried::Unsupported => {
-                    let refused = self.context.directory.led_by(node);
-                    return Err(budget.end(status_of(&refused)));
-                }
+                Tried::Answered(_) => {}
+                Tried::Refused(ref refused) => budget.unsure |= is_write(call) && may_be_executed(refused),
                 Tried::Silent => {
                     budget.unsure |= is_write(call);
                     time_limit *= 2;
-                    (None, None)
                 }
-            };
-            budget.unsure |= is_write(call) && refused.as_ref().is_some_and(may_be_executed);
-
-            let leader = refused.as_ref().and_then(leader_in).filter(|leader| *leader != node);
-            let is_over = budget.is_over_after(pause) || self.context.lifecycle.phase() >= Phase::Closed;
-            let is_enough = !budget.unsure && began.elapsed() >= LEADER_SEARCH_TIMEOUT;
-            let is_answered = answer.is_some();
-            let is_leaderless = refused.as_ref().is_some_and(|refused| refused.code() == v1::Code::NoLeader);
-            reason = answer.or(reason.filter(|_| !is_leaderless));
-            match refused {
-                Some(refused) if !is_for_another(&refused) => return Err(budget.end(status_of(&refused))),
-                _ if (is_over || is_enough)
-                    && let Some(answer) = reason.take() =>
-                {
-                    return Ok(answer);
-                }
-                Some(refused) if is_over || is_enough => return Err(budget.end(self.final_status(refused))),
-                None if is_over => return Err(budget.end(timed_out(call))),
-                Some(_) | None => {}
             }
+            let next = match decide(tried, node, self.time_left(budget, began, pause), &mut last_answer) {
+                Next::Return(answer) => return Ok(answer),
+                Next::Fail(refused) => return Err(budget.end(self.final_status(refused))),
+                Next::TimeOut => return Err(budget.end(timed_out(call))),
+                Next::Retry(next) => next,
+            };
             // If this node names another leader, that one is tried without a pause.
-            if node != here || leader.is_none() {
+            if node != here || next.is_none_or(|next| next == here) {
                 tokio::time::sleep(pause).await;
                 pause = (pause * 2).min(PAUSE_MAX);
             }
-            if !is_answered {
-                node = leader.unwrap_or_else(|| self.any_of(group, &mut turn));
-            }
+            node = next.unwrap_or_else(|| self.any_of(group, &mut turn));
         }
     }
 
-    /// Returns the status of a call for which no leader was found.
+    fn time_left(&self, budget: &CallBudget, began: Instant, pause: Duration) -> TimeLeft {
+        if budget.is_over_after(pause) || self.context.lifecycle.phase() >= Phase::Closed {
+            TimeLeft::CallOver
+        } else if !budget.unsure && began.elapsed() >= LEADER_SEARCH_TIMEOUT {
+            TimeLeft::SearchOver
+        } else {
+            TimeLeft::Enough
+        }
+    }
+
+    /// Returns the status of a refused call. If no leader was found, its message says why.
     fn final_status(&self, refused: v1::Refusal) -> Status {
         let is_first_start = refused.code() == v1::Code::NoLeader && self.context.node.cluster().is_none();
         let message = match refused.code() {
@@ -302,6 +324,7 @@ impl Forwarder {
         self.tried(group, answer.ok().flatten())
     }
 
+    /// Forwards the call once. Fails if the release of that node is too old for it.
     async fn try_at(
         &self,
         node: NodeId,
@@ -309,9 +332,9 @@ impl Forwarder {
         admitted: &Admitted,
         time_limit: Duration,
         budget: &CallBudget,
-    ) -> Tried {
+    ) -> Result<Tried, v1::Refusal> {
         // The caller may be able to reach the node.
-        let unreachable = || Tried::Refused(self.context.directory.led_by(node));
+        let unreachable = || Ok(Tried::Refused(self.context.directory.led_by(node)));
         let generation =
             self.context.directory.table().groups.get(&group).map_or(0, |group| group.generation.0);
         let bytes = match &admitted.call {
@@ -343,19 +366,27 @@ impl Forwarder {
                 self.context.raise_log_time(log_time);
                 result
             }
-            Ok(Some(Err(status))) if status.code() == Code::Unimplemented => return Tried::Unsupported,
+            Ok(Some(Err(status))) if status.code() == Code::Unimplemented => {
+                // The caller mustn't send a new kind of call to that node either, which would ignore its options.
+                let is_new = is_new_kind(&admitted.call);
+                return Err(if is_new { old_release(node) } else { self.context.directory.led_by(node) });
+            }
             // Nodes of another cluster answer with this status.
             Ok(Some(Err(status))) if status.code() == Code::FailedPrecondition => return unreachable(),
             Ok(Some(Err(status))) if was_never_sent(&status) => return unreachable(),
             Ok(Some(Err(_))) | Err(_) => None,
         };
         let result = match result {
-            Some(Answered::Refusal(refused)) => return Tried::Refused(refused),
+            // This node has validated the call, so the other one doesn't know its kind.
+            Some(Answered::Refusal(refused)) if refused.code() == v1::Code::Invalid => {
+                return Err(old_release(node));
+            }
+            Some(Answered::Refusal(refused)) => return Ok(Tried::Refused(refused)),
             Some(Answered::Reply(bytes)) => machine::Reply::decode(group, &bytes).map(CallResult::Reply),
             Some(Answered::Found(bytes)) => machine::Answer::decode(group, &bytes).map(CallResult::Found),
             None => None,
         };
-        self.tried(group, result)
+        Ok(self.tried(group, result))
     }
 
     fn tried(&self, group: GroupId, result: Option<CallResult<Machine>>) -> Tried {

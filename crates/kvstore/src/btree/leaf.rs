@@ -108,7 +108,7 @@ impl fmt::Debug for Value<'_> {
 pub(super) struct Leaf(pub(super) Arc<[u8]>);
 
 /// The place of a key in a leaf, whether the key is present or not.
-pub(crate) struct Slot<'a> {
+pub(crate) struct Entry<'a> {
     pub(super) leaf: &'a mut Leaf,
     pub(super) key: &'a [u8],
     pub(super) at: Option<usize>,
@@ -360,7 +360,7 @@ fn tag(key: &[u8]) -> u8 {
     xxh3_64(key).to_be_bytes()[0]
 }
 
-impl Slot<'_> {
+impl Entry<'_> {
     pub(crate) fn value(&self) -> Option<Value<'_>> {
         self.at.map(|at| self.leaf.value(at))
     }

@@ -22,7 +22,7 @@ use crate::btree::siblings::{Branch, Siblings};
 use crate::key::Key;
 use crate::usage::Usage;
 
-pub(crate) use crate::btree::leaf::{HAS_DEADLINE, Slot, Value, are_parts, pair_bytes};
+pub(crate) use crate::btree::leaf::{Entry, HAS_DEADLINE, Value, are_parts, pair_bytes};
 
 /// An ordered map of keys to values with versions. The caller must keep keys within
 /// [`KEY_BYTES_MAX`](crate::limits::KEY_BYTES_MAX) and values within
@@ -196,23 +196,23 @@ impl Pairs {
     }
 
     /// Edits the pair at a key. Nodes that are shared with a clone are copied first.
-    pub(crate) fn edit<T>(&mut self, key: &[u8], edit: impl FnOnce(&mut Slot<'_>) -> T) -> T {
+    pub(crate) fn edit<T>(&mut self, key: &[u8], edit: impl FnOnce(&mut Entry<'_>) -> T) -> T {
         let above = self.branches.cover(key);
         let branch = Arc::make_mut(&mut self.branches.children[above].node);
         let at = branch.cover(key);
         let leaf = &mut branch.children[at].node;
         let (before, found) = (leaf.len(), leaf.find(key));
-        let mut slot = Slot { leaf, key, at: found };
-        let measure = |slot: &Slot<'_>| {
-            slot.value().map(|value| (value.deadline(), value.usage(key))).unwrap_or_default()
+        let mut entry = Entry { leaf, key, at: found };
+        let measure = |entry: &Entry<'_>| {
+            entry.value().map(|value| (value.deadline(), value.usage(key))).unwrap_or_default()
         };
-        let (old_deadline, old_usage) = measure(&slot);
-        let result = edit(&mut slot);
-        let (deadline, usage) = measure(&slot);
+        let (old_deadline, old_usage) = measure(&entry);
+        let result = edit(&mut entry);
+        let (deadline, usage) = measure(&entry);
         if usage != old_usage {
             branch.usage = branch.usage + usage - old_usage;
         }
-        let last = slot.at.is_some_and(|at| at + 1 == slot.leaf.len());
+        let last = entry.at.is_some_and(|at| at + 1 == entry.leaf.len());
         let (len, is_over) = (leaf.len(), leaf.is_over());
         self.len = self.len + len - before;
         if deadline != old_deadline {

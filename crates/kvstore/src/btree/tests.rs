@@ -58,30 +58,30 @@ fn step() -> impl Strategy<Value = Step> {
 /// Applies a step to the pairs and to the model.
 fn run(pairs: &mut Pairs, model: &mut Model, version: u64, step: &Step) {
     let set = |pairs: &mut Pairs, model: &mut Model, key: &[u8], value: &[u8]| {
-        pairs.edit(key, |slot| slot.set(version, value));
+        pairs.edit(key, |entry| entry.set(version, value));
         model.insert(key.to_vec(), (version, value.to_vec()));
     };
     match step {
         Step::Set(key, value) => set(pairs, model, key, value),
         Step::SetUntil(key, deadline) => {
-            pairs.edit(key, |slot| slot.set_until(version, Some(*deadline), b"expires"));
+            pairs.edit(key, |entry| entry.set_until(version, Some(*deadline), b"expires"));
             assert_eq!(pairs.get(key).and_then(Value::deadline), Some(*deadline));
             model.insert(key.clone(), (version, b"expires".to_vec()));
         }
         Step::Append(key, tail) => {
-            pairs.edit(key, |slot| slot.append(version, tail));
+            pairs.edit(key, |entry| entry.append(version, tail));
             let (newest, value) = model.entry(key.clone()).or_default();
             *newest = version;
             value.extend(tail);
         }
         Step::Remove(key) => {
-            pairs.edit(key, |slot| slot.remove());
+            pairs.edit(key, |entry| entry.remove());
             model.remove(key);
         }
         Step::Clear(from, count) => {
             let keys: Vec<_> = model.range(from.clone()..).take(*count).map(|(key, _)| key.clone()).collect();
             for key in keys {
-                pairs.edit(&key, |slot| slot.remove());
+                pairs.edit(&key, |entry| entry.remove());
                 model.remove(&key);
             }
         }
@@ -217,7 +217,7 @@ fn keys_of_one_shard_are_told_apart_without_looking_at_them() {
     let keys = (0_u32..).map(u32::to_be_bytes).filter(|key| shard_of(key, SHARDS_DEFAULT) == shard);
     let mut pairs = Pairs::default();
     for key in keys.take(LEAF_PAIRS - 1) {
-        pairs.edit(&key, |slot| slot.set(1, b""));
+        pairs.edit(&key, |entry| entry.set(1, b""));
     }
     let leaf = &pairs.branches.children[0].node.children[0].node;
     let tags: BTreeSet<u8> = leaf.tags().iter().copied().collect();
@@ -232,7 +232,7 @@ fn branches_split_and_join() {
     let mut pairs = Pairs::default();
     let mut model = Model::new();
     for number in 0..KEYS {
-        pairs.edit(&key(number), |slot| slot.set(1, b"value"));
+        pairs.edit(&key(number), |entry| entry.set(1, b"value"));
         model.insert(key(number).to_vec(), (1, b"value".to_vec()));
     }
     assert_same(&pairs, &model);
@@ -240,7 +240,7 @@ fn branches_split_and_join() {
     assert!(pairs.branches.children.len() > 4, "{} branches", pairs.branches.children.len());
     let full = pairs.clone();
     for number in (0..KEYS).filter(|number| number % 50 != 0) {
-        pairs.edit(&key(number), |slot| slot.remove());
+        pairs.edit(&key(number), |entry| entry.remove());
         model.remove(&key(number)[..]);
     }
     assert_same(&pairs, &model);
@@ -248,7 +248,7 @@ fn branches_split_and_join() {
     let leaves: usize = pairs.branches.children.iter().map(|branch| branch.node.children.len()).sum();
     assert!(leaves < 180, "{} pairs stand in {leaves} leaves", pairs.len());
     for number in 0..KEYS {
-        pairs.edit(&key(number), |slot| slot.remove());
+        pairs.edit(&key(number), |entry| entry.remove());
     }
     assert!(pairs.branches.children.is_empty() && pairs.len() == 0 && full.len() == KEYS as usize);
 }
@@ -259,7 +259,7 @@ fn branches_split_and_join() {
 fn ascending_keys_fill_their_leaves() {
     let (mut pairs, mut pushed) = (Pairs::default(), Pairs::default());
     for number in 0_u64..10_000 {
-        pairs.edit(&number.to_be_bytes(), |slot| slot.set(number, &[0; 100]));
+        pairs.edit(&number.to_be_bytes(), |entry| entry.set(number, &[0; 100]));
         pushed.push(&number.to_be_bytes(), number, &[0; 100]);
     }
     assert_eq!(pairs, pushed);
@@ -275,13 +275,13 @@ fn ascending_keys_fill_their_leaves() {
 fn a_value_beyond_a_leaf_stands_alone() {
     let mut pairs = Pairs::default();
     for number in 0_u8..40 {
-        pairs.edit(&[number], |slot| slot.set(1, b"small"));
+        pairs.edit(&[number], |entry| entry.set(1, b"small"));
     }
     let large = vec![7; 1 << 20];
-    pairs.edit(&[20], |slot| slot.set(2, &large));
+    pairs.edit(&[20], |entry| entry.set(2, &large));
     assert_sound(&pairs);
     assert_eq!(pairs.get(&[20]).map(Value::as_bytes), Some(&large[..]));
-    pairs.edit(&[20], |slot| slot.set(3, b"small"));
+    pairs.edit(&[20], |entry| entry.set(3, b"small"));
     assert_sound(&pairs);
     assert_eq!((pairs.len(), pairs.get(&[20]).map(Value::version)), (40, Some(3)));
 }

@@ -60,7 +60,7 @@ pub(crate) fn wakes_in_ms(store: &Store) -> Option<u64> {
     let left = store.next_expiry()?.saturating_sub(led_ms);
     let can_remove = || {
         store.with_expired_keys().into_iter().any(|id| {
-            let has_room = store.slot(id).is_some_and(|slot| slot.has_room());
+            let has_room = store.shard_state(id).is_some_and(|state| state.has_room());
             has_room && store.shard(id).is_ok_and(|shard| !removable(shard, led_ms, 1).is_empty())
         })
     };

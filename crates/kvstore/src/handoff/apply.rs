@@ -1,12 +1,12 @@
-//! Applies handoff commands to the slots of a store. A command may arrive late, twice or at the wrong group,
-//! so its effect depends on the state of the slot.
+//! Applies handoff commands to the shard states of a store. A command may arrive late, twice or at the wrong group,
+//! so its effect depends on the state of the shard.
 
 use paxos::mutants::{self, Mutant};
 use shardmaster::ids::{Epoch, ShardId};
 use shardmaster::orders::{Order, Report};
 
 use crate::command::HandoffReply;
-use crate::handoff::slot::OutgoingMove;
+use crate::handoff::state::OutgoingMove;
 use crate::handoff::{Chunk, HandoffCommand};
 use crate::store::Store;
 use crate::txn::{Step, refuse_waiters};
@@ -16,7 +16,7 @@ pub(crate) fn apply(store: &mut Store, command: HandoffCommand, step: &mut Step<
     match command {
         HandoffCommand::Order(order) => apply_order(store, order),
         HandoffCommand::Start { shard, epoch, to } => {
-            let reply = store.change(shard, |slot| slot.start(OutgoingMove { epoch, to }));
+            let reply = store.change(shard, |state| state.start(OutgoingMove { epoch, to }));
             reply.unwrap_or(HandoffReply::NOTHING)
         }
         HandoffCommand::Freeze { shard, epoch, staged } => {
@@ -33,23 +33,23 @@ fn apply_order(store: &mut Store, order: Order) -> HandoffReply {
         Order::Greet => HandoffReply::holds(Report::Active),
         Order::Stage { .. } if store.retired => HandoffReply::NOTHING,
         Order::Stage { shard, epoch, from } => {
-            let done = store.change(shard, |slot| slot.stage(shard, epoch, from));
+            let done = store.change(shard, |state| state.stage(shard, epoch, from));
             discard(store, done)
         }
         Order::Abandon { shard, epoch } => {
-            let done = store.change(shard, |slot| slot.abandon(shard, epoch));
+            let done = store.change(shard, |state| state.abandon(shard, epoch));
             discard(store, done)
         }
         Order::Release { shard, epoch } => {
-            let done = store.change(shard, |slot| slot.release(shard, epoch));
+            let done = store.change(shard, |state| state.release(shard, epoch));
             discard(store, done)
         }
         Order::Cancel { shard, epoch } => {
-            let done = store.change(shard, |slot| slot.cancel(shard, epoch));
+            let done = store.change(shard, |state| state.cancel(shard, epoch));
             discard(store, done)
         }
         Order::Thaw { shard, epoch } => {
-            let done = store.change(shard, |slot| slot.thaw(shard, epoch));
+            let done = store.change(shard, |state| state.thaw(shard, epoch));
             discard(store, done)
         }
         Order::Retire => retire(store),
@@ -58,7 +58,7 @@ fn apply_order(store: &mut Store, order: Order) -> HandoffReply {
 
 fn freeze(store: &mut Store, shard: ShardId, epoch: Epoch, staged: u64) -> HandoffReply {
     let (limits, log_time) = (store.limits.clone(), store.log_time);
-    let reply = store.change(shard, |slot| slot.freeze(epoch, staged, &limits, log_time));
+    let reply = store.change(shard, |state| state.freeze(epoch, staged, &limits, log_time));
     reply.unwrap_or(HandoffReply::NOTHING)
 }
 
@@ -66,7 +66,7 @@ fn take_chunk(store: &mut Store, chunk: Chunk) -> HandoffReply {
     let limits = store.limits.clone();
     let shards = store.shard_count();
     let led_ms = store.led_time.ms;
-    let taken = store.change(chunk.shard, |slot| slot.take_chunk(chunk, &limits, shards, led_ms));
+    let taken = store.change(chunk.shard, |state| state.take_chunk(chunk, &limits, shards, led_ms));
     let Some((reply, log_time, dropped)) = taken else { return HandoffReply::NOTHING };
     // A request that has expired at the source must be expired here, too (P9).
     if !mutants::is_on(Mutant::LogTimeLeftBehind) {

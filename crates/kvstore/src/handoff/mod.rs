@@ -21,7 +21,7 @@ mod dirty;
 mod discarded;
 mod messages;
 mod pull;
-mod slot;
+mod state;
 
 pub use crate::command::HandoffReply;
 pub use crate::query::{CopyPhase, CopyStatus, Duty};
@@ -32,7 +32,7 @@ pub(crate) use apply::apply;
 pub(crate) use dirty::{Dirty, DirtyItem, DirtyRecord};
 pub(crate) use discarded::Discarded;
 pub(crate) use pull::{key_bytes, key_item, pull, row_bytes, row_item};
-pub(crate) use slot::{Copy, NotServing, Open, ShardSlot, SlotRecord, is_valid};
+pub(crate) use state::{NotServing, Open, ShardCopy, ShardState, StateRecord, is_valid};
 
 /// Maximum number of times that a staged copy may differ from its seal. The destination then stops pulling,
 /// until the shardmaster's next order for this move makes it abandon the copy. Three mismatches aren't caused

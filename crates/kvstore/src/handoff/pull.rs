@@ -11,7 +11,7 @@ use shardmaster::ids::{Epoch, ShardId};
 
 use crate::btree::Value;
 use crate::extensions::Changelog;
-use crate::handoff::slot::{Phase, ShardSlot};
+use crate::handoff::state::{Phase, ShardState};
 use crate::handoff::{Chunk, CopyPosition, Dirty, DirtyItem, Item, Position, Pulled};
 use crate::limits::Limits;
 use crate::session::Row;
@@ -23,18 +23,18 @@ const ITEM_BYTES: usize = 40;
 
 /// The chunk that follows this position. `led_ms` is the group's present led time.
 pub(crate) fn pull(
-    slot: &ShardSlot,
+    state: &ShardState,
     shard: ShardId,
     epoch: Epoch,
     at: &Position,
     limits: &Limits,
     led_ms: u64,
 ) -> Pulled {
-    let departs = slot.departure().filter(|departure| departure.epoch == epoch);
+    let departs = state.departure().filter(|departure| departure.epoch == epoch);
     let Some((copy, dirty)) =
-        departs.and(slot.copy.as_ref()).and_then(|copy| Some((copy, copy.phase.dirty()?)))
+        departs.and(state.copy.as_ref()).and_then(|copy| Some((copy, copy.phase.dirty()?)))
     else {
-        return if epoch > slot.fence { Pulled::NotStarted } else { Pulled::Gone };
+        return if epoch > state.fence { Pulled::NotStarted } else { Pulled::Gone };
     };
     // This replica lags behind the one that answered an earlier pull.
     if at.staged > dirty.changes() {

@@ -9,7 +9,7 @@ use kvstore::handoff::{Chunk, CopyPosition, HandoffCommand, Item, Position};
 use kvstore::limits::Limits;
 use kvstore::mirror::{self, Action, Era, MirrorCommand, Pair, RoleChange, Side};
 use kvstore::query::{Change, ChangeKind};
-use kvstore::quota::{Grant, GrantNumber, QuotaCommand};
+use kvstore::quota::{Grant, GrantNumber, PerResource, QuotaCommand, StorageGrant};
 use kvstore::store::Store;
 use kvstore::txn::{Compare, Condition, Relation, Txn, TxnOp};
 use paxos::codec;
@@ -126,15 +126,8 @@ pub(crate) fn entries() -> Vec<Vec<u8>> {
         vec![Tenant { name: "t".into(), prefix: "k".into(), storage: [Some(9); 2], rates: [None; 2] }].into();
     let quotas = [
         QuotaCommand::Install(GrantNumber { term: 1, step: 1 }, TenantTable { version: 1, tenants }),
-        QuotaCommand::Grant(
-            GrantNumber { term: 1, step: 2 },
-            vec![Grant { storage: [(5, false); 2], rates: [0; 2] }],
-        ),
-        QuotaCommand::GrantInRound(
-            GrantNumber { term: 1, step: 3 },
-            vec![Grant { storage: [(6, false); 2], rates: [0; 2] }],
-            0,
-        ),
+        QuotaCommand::Grant(GrantNumber { term: 1, step: 2 }, grants_up_to(5)),
+        QuotaCommand::GrantInRound(GrantNumber { term: 1, step: 3 }, grants_up_to(6), 0),
     ];
     entries.extend(quotas.map(|command| between_groups(GroupCommand::Quota(command))));
     let chunk = Chunk { shard, epoch, from, to, items, left: 2, changes_end: 9, seal: None };
@@ -240,4 +233,9 @@ pub(crate) fn served() -> (Store, ShardId, Vec<u8>) {
     let put = Op::Put { key: key(0, 0), value: b"7".to_vec() };
     apply_bytes(&mut store, &batch_of(2, &[codec::encode(&request(9, 1, 0, 1, put))]));
     (store, ShardId(0), key(0, 0))
+}
+
+fn grants_up_to(ceiling: u64) -> Vec<Grant> {
+    let grant = StorageGrant { ceiling, is_full: ceiling == 0 };
+    vec![Grant { storage: PerResource { keys: grant, bytes: grant }, rates: [0; 2] }]
 }

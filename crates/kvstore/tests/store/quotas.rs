@@ -6,7 +6,7 @@ use kvstore::entry::GroupCommand;
 use kvstore::limits::Limits;
 use kvstore::mirror::{Action, Era, MirrorCommand, Pair, Part, RoleChange, Round, ShardReport, Side};
 use kvstore::query::{Answer, Query};
-use kvstore::quota::{Allowance, Grant, GrantNumber, QuotaCommand, RefusalReason};
+use kvstore::quota::{Allowance, Grant, GrantNumber, PerResource, QuotaCommand, RefusalReason, StorageGrant};
 use kvstore::store::Store;
 use kvstore::txn::{Txn, TxnOp};
 use paxos::codec;
@@ -53,9 +53,7 @@ impl Group {
     }
 
     fn grant(&mut self, ceiling: u64) {
-        self.command(|number| {
-            QuotaCommand::Grant(number, vec![Grant { storage: [(ceiling, ceiling == 0); 2], rates: [0; 2] }])
-        });
+        self.command(|number| QuotaCommand::Grant(number, grants_up_to(ceiling)));
     }
 
     fn write(&mut self, op: Op) -> Reply {
@@ -86,7 +84,8 @@ impl Group {
 
     fn allowances(&self) -> [Allowance; 2] {
         let Answer::Accounts(accounts) = self.store.query(&Query::Accounts) else { panic!() };
-        accounts.accounts[0].allowances
+        let PerResource { keys, bytes } = accounts.accounts[0].allowances;
+        [keys, bytes]
     }
 
     fn scan(&self) -> [u64; 2] {
@@ -163,7 +162,7 @@ fn an_allowance_survives_only_a_limit_that_stays_or_rises() {
 #[test]
 fn an_allowance_ends_with_the_next_round_of_a_mirror_even_if_it_arrives_late() {
     let grant = |group: &mut Group, round| {
-        let grants = vec![Grant { storage: [(1000, false); 2], rates: [0; 2] }];
+        let grants = grants_up_to(1000);
         group.command(|number| QuotaCommand::GrantInRound(number, grants, round));
     };
     let waits = |group: &mut Group| {
@@ -190,4 +189,16 @@ fn an_allowance_ends_with_the_next_round_of_a_mirror_even_if_it_arrives_late() {
         [false; 2],
         "the log of release 0.3.0 has the same effect as there"
     );
+}
+
+fn grants_up_to(ceiling: u64) -> Vec<Grant> {
+    let grant = StorageGrant { ceiling, is_full: ceiling == 0 };
+    vec![Grant { storage: PerResource { keys: grant, bytes: grant }, rates: [0; 2] }]
+}
+
+#[test]
+fn a_grant_is_encoded_with_keys_before_bytes() {
+    let keys = StorageGrant { ceiling: 1, is_full: true };
+    let storage = PerResource { keys, bytes: StorageGrant { ceiling: 300, is_full: false } };
+    assert_eq!(paxos::codec::encode(&storage), paxos::codec::encode(&[(1_u64, true), (300, false)]));
 }

@@ -67,7 +67,10 @@ pub(crate) async fn run(client: Arc<GroupClient>) {
                     "tenants get no more room: {node} runs an older release, or has never connected"
                 ),
                 None => {
-                    tracing::warn!(target: LOG_TARGET, "tenants get no more room: a group doesn't answer, or refuses all entries")
+                    tracing::warn!(
+                        target: LOG_TARGET,
+                        "tenants get no more room: a group doesn't answer, or refuses all entries"
+                    )
                 }
             }
         }

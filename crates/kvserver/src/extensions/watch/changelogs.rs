@@ -103,7 +103,10 @@ fn send(groups: &Arc<GroupClient>, to: GroupRef, through: Vec<(ShardId, u64)>) {
     let client = groups.clone();
     groups.context.env.spawn(async move {
         if let Err(error) = client.command(to, GroupCommand::TrimChangelogs(through)).await {
-            tracing::debug!(target: "kvserver::clients::changelogs", group = %to, %error, "failed to trim the changelogs");
+            tracing::debug!(
+                target: "kvserver::clients::changelogs",
+                group = %to, %error, "failed to trim the changelogs"
+            );
         }
     });
 }

@@ -5,7 +5,7 @@ use shardmaster::ids::ShardId;
 
 use crate::extensions::backup::{Origin, Part, RestoreCommand, RestoreRefusal, RestoreReply};
 use crate::extensions::cluster_snapshot::ClusterSnapshotId;
-use crate::handoff::{Item, ShardSlot};
+use crate::handoff::{Item, ShardState};
 use crate::session::Sweep;
 use crate::shard::{COUNT_MAX, Shard};
 use crate::store::Store;
@@ -23,7 +23,7 @@ pub(crate) fn apply(store: &mut Store, command: RestoreCommand) -> RestoreReply 
 
 fn begin(store: &mut Store, origin: Origin, log_time: LogTime) -> Result<RestoreReply, RestoreRefusal> {
     let waiting: Vec<(ShardId, u64)> =
-        store.slots().filter_map(|(id, slot)| Some((id, loaded(slot)?))).collect();
+        store.shard_states().filter_map(|(id, state)| Some((id, loaded(state)?))).collect();
     if store.origin.is_none() && !waiting.is_empty() {
         // Leaves room to count on.
         if origin.revision.max(log_time.0) > COUNT_MAX / 2 {
@@ -41,14 +41,15 @@ fn load(store: &mut Store, backup: ClusterSnapshotId, part: Part) -> Result<(), 
     if !part.is_valid(&store.limits, store.shard_count(), revision) {
         return Err(RestoreRefusal::Invalid);
     }
-    match store.slot(part.shard).and_then(loaded) {
+    match store.shard_state(part.shard).and_then(loaded) {
         // A late duplicate must not overwrite what clients have written since.
         None => return Ok(()),
         Some(loaded) if loaded < part.offset => return Err(RestoreRefusal::Invalid),
         Some(_) => {}
     }
     let led_ms = store.led_time.ms;
-    store.change(part.shard, |slot| slot.restore(part.last, |shard| install(shard, part, revision, led_ms)));
+    store
+        .change(part.shard, |state| state.restore(part.last, |shard| install(shard, part, revision, led_ms)));
     Ok(())
 }
 
@@ -76,7 +77,7 @@ fn origin_of(store: &Store, backup: ClusterSnapshotId) -> Result<Origin, Restore
 }
 
 /// Number of keys and session rows in a copy that waits for a backup.
-fn loaded(slot: &ShardSlot) -> Option<u64> {
-    let shard = &slot.copy.as_ref().filter(|_| slot.awaits_backup())?.shard;
+fn loaded(state: &ShardState) -> Option<u64> {
+    let shard = &state.copy.as_ref().filter(|_| state.awaits_backup())?.shard;
     Some((shard.data().pairs.len() + shard.sessions().rows.len()) as u64)
 }

@@ -11,7 +11,7 @@ use crate::extensions::cluster_snapshot::{
     ClusterSnapshotAnswer, ClusterSnapshotId, ClusterSnapshotQuery, Commit, CopySummary, Entry, Summary,
 };
 use crate::extensions::mirror::{self, MirrorQuery};
-use crate::handoff::Copy;
+use crate::handoff::ShardCopy;
 use crate::key::{first_after, has_prefix};
 use crate::query::{SCAN_PAIRS_MAX, page};
 use crate::store::Store;
@@ -47,7 +47,7 @@ pub(crate) fn read(
 }
 
 fn summary(state: &Store) -> ClusterSnapshotAnswer {
-    let copies = state.complete_copies().map(|Copy { epoch, shard, .. }| CopySummary {
+    let copies = state.complete_copies().map(|ShardCopy { epoch, shard, .. }| CopySummary {
         shard: shard.id(),
         epoch: *epoch,
         revision: shard.data().revision,

@@ -12,7 +12,7 @@ use crate::extensions::mirror::{
     Action, MirrorCommand, MirrorReply, MirrorState, Mirrored, Part, Progress, RecordKey, Role, RoleChange,
     Round, Staged, roles,
 };
-use crate::handoff::{Copy, DirtyItem, Item, is_valid};
+use crate::handoff::{DirtyItem, Item, ShardCopy, is_valid};
 use crate::key::Key;
 use crate::limits::CHANGELOG_KEEP_MS;
 use crate::session::Sweep;
@@ -47,7 +47,7 @@ pub(crate) fn apply(store: &mut Store, command: MirrorCommand, step: &mut Step<'
                 // The old primary has the same data, so the first round back needs no comparison.
                 store.keep_as_base(round.cut);
             }
-            store.change(id, |slot| slot.copy.as_mut().map(|copy| act(copy, ballot, action, led_ms, step)));
+            store.change(id, |state| state.copy.as_mut().map(|copy| act(copy, ballot, action, led_ms, step)));
             if state.role != Role::Unpaired && !mutants::is_on(Mutant::LogTimeNotMirrored) {
                 store.log_time = store.log_time.max(log_time);
             }
@@ -69,7 +69,7 @@ fn is_accepted(state: &MirrorState, peer: u128, ballot: u64, action: &Action) ->
     }
 }
 
-fn act(copy: &mut Copy, ballot: u64, action: Action, led_ms: u64, step: &mut Step<'_>) {
+fn act(copy: &mut ShardCopy, ballot: u64, action: Action, led_ms: u64, step: &mut Step<'_>) {
     let (mut state, mut staged) = (copy.mirror_state(), copy.staged().cloned());
     if ballot > state.ballot {
         state.ballot = ballot;
@@ -124,7 +124,7 @@ fn stage(copy: &Shard, staged: &mut Option<Staged>, ballot: u64, part: Part) {
     }
 }
 
-fn install(copy: &mut Copy, state: &mut MirrorState, staged: &mut Option<Staged>, led_ms: u64) {
+fn install(copy: &mut ShardCopy, state: &mut MirrorState, staged: &mut Option<Staged>, led_ms: u64) {
     let Some(Staged { progress: Progress { round: Some(round), .. }, mut shard }) =
         staged.take_if(|staged| staged.progress.round.is_some())
     else {

@@ -10,7 +10,7 @@ use shardmaster::ids::ShardId;
 use crate::btree::Value;
 use crate::digest::{StateDigest, hash_pair};
 use crate::extensions::mirror::{Contents, MirrorAnswer, MirrorQuery, RecordKey, ShardReport};
-use crate::handoff::{Copy, Item, key_bytes, key_item, row_bytes, row_item};
+use crate::handoff::{Item, ShardCopy, key_bytes, key_item, row_bytes, row_item};
 use crate::query::page;
 use crate::session::Row;
 use crate::shard::Shard;
@@ -27,7 +27,7 @@ pub(crate) fn read(state: &Store, base: Option<&Store>, query: &MirrorQuery) -> 
         MirrorQuery::Newest => {
             let mirrored = state.complete_copies().filter_map(|copy| Some(&copy.mirror.as_ref()?.state));
             let newest = mirrored.max_by_key(|state| state.recency()).copied();
-            let any = || state.complete_copies().next().map(Copy::mirror_state);
+            let any = || state.complete_copies().next().map(ShardCopy::mirror_state);
             Some(MirrorAnswer::Newest(newest.or_else(any).map(Box::new)))
         }
         MirrorQuery::Changes(shards) => {
@@ -63,7 +63,7 @@ pub(crate) fn read_live(store: &Store, query: &MirrorQuery) -> Option<MirrorAnsw
     Some(answer)
 }
 
-pub(super) fn report(store: &Store, copy: &Copy) -> ShardReport {
+pub(super) fn report(store: &Store, copy: &ShardCopy) -> ShardReport {
     let (shard, data) = (&copy.shard, copy.shard.data());
     let contents = Contents {
         revision: data.revision,

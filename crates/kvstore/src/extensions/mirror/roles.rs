@@ -6,14 +6,14 @@ use paxos::mutants::{self, Mutant};
 
 use crate::command::{Refusal, Reply, Request};
 use crate::extensions::mirror::{Era, Fork, MirrorState, Mirrored, Role, RoleChange, Side};
-use crate::handoff::Copy;
+use crate::handoff::ShardCopy;
 use crate::limits::CHANGELOG_KEEP_MS;
 use crate::store::Store;
 use crate::txn::{Decision, RecordState, Step};
 
 /// Applies a change, if the present role allows it. Returns whether it does.
 pub(super) fn change(
-    copy: &mut Copy,
+    copy: &mut ShardCopy,
     state: &mut MirrorState,
     change: RoleChange,
     led_ms: u64,
@@ -59,7 +59,7 @@ pub(super) fn change(
 }
 
 /// Stops a shard if its timeline is older than that of `era`.
-pub(super) fn depose(copy: &mut Copy, state: &mut MirrorState, era: Era, step: &mut Step<'_>) {
+pub(super) fn depose(copy: &mut ShardCopy, state: &mut MirrorState, era: Era, step: &mut Step<'_>) {
     if state.era.timeline < era.timeline {
         refuse_waiters(copy, step);
         Arc::make_mut(&mut copy.shard).take_changelog();
@@ -75,8 +75,8 @@ pub(crate) fn end_pauses(store: &mut Store, step: &mut Step<'_>) {
         if store.owned_copy(id).is_none_or(|copy| copy.paused_until().is_none()) {
             continue;
         }
-        store.change(id, |slot| {
-            let Some(copy) = &mut slot.copy else { return };
+        store.change(id, |state| {
+            let Some(copy) = &mut state.copy else { return };
             let mut state = copy.mirror_state();
             change(copy, &mut state, RoleChange::Resume, led_ms, step);
             copy.mirror = Some(Mirrored::new(id, state, None));
@@ -85,7 +85,7 @@ pub(crate) fn end_pauses(store: &mut Store, step: &mut Step<'_>) {
     }
 }
 
-fn serve(copy: &mut Copy, state: &mut MirrorState, led_ms: u64) {
+fn serve(copy: &mut ShardCopy, state: &mut MirrorState, led_ms: u64) {
     state.role = Role::Primary;
     // The commands that keep a changelog were ignored meanwhile.
     if copy.shard.data().changelog.is_some() {
@@ -93,7 +93,7 @@ fn serve(copy: &mut Copy, state: &mut MirrorState, led_ms: u64) {
     }
 }
 
-fn promote(copy: &mut Copy, state: &mut MirrorState, era: Era, first_revision: u64, led_ms: u64) {
+fn promote(copy: &mut ShardCopy, state: &mut MirrorState, era: Era, first_revision: u64, led_ms: u64) {
     let shard = Arc::make_mut(&mut copy.shard);
     let (revision, is_fork) = (shard.data().revision, era.timeline != state.data_timeline);
     if is_fork && !mutants::is_on(Mutant::NoRevisionJump) {
@@ -115,7 +115,7 @@ fn promote(copy: &mut Copy, state: &mut MirrorState, era: Era, first_revision: u
     serve(copy, state, led_ms);
 }
 
-fn install_pending_writes(copy: &mut Copy, led_ms: u64) {
+fn install_pending_writes(copy: &mut ShardCopy, led_ms: u64) {
     let txns = copy.shard.txns().clone();
     let mut open = copy.open();
     for (number, record) in txns.records() {
@@ -130,7 +130,7 @@ fn install_pending_writes(copy: &mut Copy, led_ms: u64) {
 
 /// Refuses the requests that wait in the shard, so that their clients go to the other cluster. Locks and decisions stay
 /// until the next round, because the shard may serve again before it.
-fn refuse_waiters(copy: &mut Copy, step: &mut Step<'_>) {
+fn refuse_waiters(copy: &mut ShardCopy, step: &mut Step<'_>) {
     let txns = copy.shard.txns().clone();
     let mut open = copy.open();
     for (number, record) in txns.records() {

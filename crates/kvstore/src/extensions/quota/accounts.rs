@@ -1,8 +1,12 @@
 //! The replicated accounts of a group, one for each tenant, and the commands that change them.
 
+use std::ops::{Index, IndexMut};
+
 use bincode::{Decode, Encode};
 use paxos::mutants::{self, Mutant};
 use shardmaster::tenants::{Tenant, TenantTable};
+
+use crate::usage::Usage;
 
 /// Shares of rates are in thousandths of a unit, so that a rate of 1 can be divided among groups.
 pub const MILLI: u64 = 1000;
@@ -21,10 +25,58 @@ pub struct Accounts {
 /// The part of a tenant's limits that one group may use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Encode, Decode)]
 pub struct Account {
-    /// For keys, and for bytes.
-    pub allowances: [Allowance; 2],
+    /// The room for growth.
+    pub allowances: PerResource<Allowance>,
     /// For reads and for writes, in thousandths of a unit per second; 0 until the first grant. Nodes enforce them.
     pub rates: [u64; 2],
+}
+
+/// The subject of a storage limit.
+#[derive(Clone, Copy)]
+pub(super) enum Resource {
+    Keys,
+    Bytes,
+}
+
+/// A value for each storage limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Encode, Decode)]
+pub struct PerResource<T> {
+    /// For the number of keys.
+    pub keys: T,
+    /// For the size of keys and values.
+    pub bytes: T,
+}
+
+impl Resource {
+    pub(super) const ALL: [Resource; 2] = [Resource::Keys, Resource::Bytes];
+
+    pub(super) fn limit(self, tenant: &Tenant) -> Option<u64> {
+        tenant.storage[self as usize]
+    }
+
+    pub(super) fn amount(self, usage: Usage) -> u64 {
+        usage.amounts()[self as usize]
+    }
+}
+
+impl<T> Index<Resource> for PerResource<T> {
+    type Output = T;
+
+    fn index(&self, resource: Resource) -> &T {
+        match resource {
+            Resource::Keys => &self.keys,
+            Resource::Bytes => &self.bytes,
+        }
+    }
+}
+
+impl<T> IndexMut<Resource> for PerResource<T> {
+    fn index_mut(&mut self, resource: Resource) -> &mut T {
+        match resource {
+            Resource::Keys => &mut self.keys,
+            Resource::Bytes => &mut self.bytes,
+        }
+    }
 }
 
 /// The room for growth under one storage limit.
@@ -79,24 +131,34 @@ impl QuotaCommand {
 /// The fields of an [`Account`] that the coordinator sets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Encode, Decode)]
 pub struct Grant {
-    /// For keys and for bytes: the ceiling, and whether the tenant is full.
-    pub storage: [(u64, bool); 2],
+    /// The new allowances.
+    pub storage: PerResource<StorageGrant>,
     /// The shares of the rates.
     pub rates: [u64; 2],
+}
+
+/// The fields of an [`Allowance`] that the coordinator sets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Encode, Decode)]
+pub struct StorageGrant {
+    /// Maximum of all growth.
+    pub ceiling: u64,
+    /// Whether the tenant has reached its limit.
+    pub is_full: bool,
 }
 
 impl Account {
     /// The grant that would change nothing.
     pub fn grant(&self) -> Grant {
-        Grant {
-            storage: self.allowances.map(|allowance| (allowance.ceiling, allowance.is_full)),
-            rates: self.rates,
-        }
+        let grant = |Allowance { ceiling, is_full, .. }| StorageGrant { ceiling, is_full };
+        let storage = PerResource { keys: grant(self.allowances.keys), bytes: grant(self.allowances.bytes) };
+        Grant { storage, rates: self.rates }
     }
 
     fn receive(&mut self, grant: &Grant) {
         self.rates = grant.rates;
-        for (allowance, (ceiling, is_full)) in self.allowances.iter_mut().zip(grant.storage) {
+        for resource in Resource::ALL {
+            let StorageGrant { ceiling, is_full } = grant.storage[resource];
+            let allowance = &mut self.allowances[resource];
             allowance.ceiling = ceiling;
             allowance.is_full = is_full;
             allowance.is_starved &= allowance.left() == 0 && !is_full;
@@ -136,11 +198,13 @@ impl Accounts {
         else {
             return account;
         };
-        for limit in 0..2 {
-            if old.storage[limit].is_some() && new.storage[limit] >= old.storage[limit] {
-                account.allowances[limit] = before.allowances[limit];
-                account.allowances[limit].is_full &= new.storage[limit] == old.storage[limit];
+        for resource in Resource::ALL {
+            if resource.limit(old).is_some() && resource.limit(new) >= resource.limit(old) {
+                account.allowances[resource] = before.allowances[resource];
+                account.allowances[resource].is_full &= resource.limit(new) == resource.limit(old);
             }
+        }
+        for limit in 0..2 {
             if new.rates[limit] == old.rates[limit] {
                 account.rates[limit] = before.rates[limit];
             }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use paxos::mutants::{self, Mutant};
 use shardmaster::ids::ShardId;
 
-use super::accounts::Allowance;
+use super::accounts::{Allowance, Resource};
 use super::messages::{QuotaRefusal, RefusalReason};
 use crate::command::{Op, Refusal, Reply, Request, number};
 use crate::handoff::NotServing;
@@ -99,17 +99,20 @@ pub(crate) fn charge_writes<'a>(
 fn check(store: &mut Store, home: ShardId, index: usize, growth: Usage) -> Result<(), Refusal> {
     let is_outdated = has_uncounted_round(store, home);
     let mut refused = None;
-    for (limit, full) in [RefusalReason::Keys, RefusalReason::Bytes].into_iter().enumerate() {
-        let Some(max) = store.quotas.table.tenants[index].storage[limit] else { continue };
-        let allowance =
-            if is_outdated { Allowance::default() } else { store.quotas.accounts[index].allowances[limit] };
-        if growth.amounts()[limit] == 0 || allowance.left() > 0 {
+    for (resource, full) in Resource::ALL.into_iter().zip([RefusalReason::Keys, RefusalReason::Bytes]) {
+        let Some(max) = resource.limit(&store.quotas.table.tenants[index]) else { continue };
+        let allowance = if is_outdated {
+            Allowance::default()
+        } else {
+            store.quotas.accounts[index].allowances[resource]
+        };
+        if resource.amount(growth) == 0 || allowance.left() > 0 {
             continue;
         } else if allowance.is_full {
             refused = Some(full(max));
             break;
         }
-        Arc::make_mut(&mut store.quotas).accounts[index].allowances[limit].is_starved = true;
+        Arc::make_mut(&mut store.quotas).accounts[index].allowances[resource].is_starved = true;
         refused = Some(RefusalReason::AllowanceSpent);
     }
     let Some(reason) = refused else { return Ok(()) };
@@ -127,7 +130,6 @@ fn has_uncounted_round(store: &Store, shard: ShardId) -> bool {
 
 pub(crate) fn spend(store: &mut Store, Charge { tenant, growth }: Charge) {
     let allowances = &mut Arc::make_mut(&mut store.quotas).accounts[tenant].allowances;
-    for (allowance, amount) in allowances.iter_mut().zip(growth.amounts()) {
-        allowance.spent = allowance.spent.saturating_add(amount);
-    }
+    allowances.keys.spent = allowances.keys.spent.saturating_add(growth.keys);
+    allowances.bytes.spent = allowances.bytes.spent.saturating_add(growth.bytes);
 }

@@ -13,7 +13,7 @@ use shardmaster::group::Group;
 use shardmaster::ids::GroupRef;
 use shardmaster::tenants::{Tenancy, TenantTable};
 
-use super::accounts::{Account, Allowance, Grant, GrantNumber, MILLI, QuotaCommand};
+use super::accounts::{Account, Allowance, Grant, GrantNumber, MILLI, QuotaCommand, Resource, StorageGrant};
 use super::messages::{Counters, Demand, GroupUsage, Rounds};
 use super::shares;
 use crate::extensions::cluster_snapshot;
@@ -205,16 +205,16 @@ fn grant_storage(
     grants: &mut [&mut Grant],
 ) -> bool {
     let mut is_wanted = false;
-    for (limit, max) in limits.into_iter().enumerate() {
+    for (resource, max) in Resource::ALL.into_iter().zip(limits) {
         let Some(max) = max else { continue };
-        let room = max.saturating_sub(taken.amounts()[limit]);
-        let is_full = usage.amounts()[limit] >= max;
+        let room = max.saturating_sub(resource.amount(taken));
+        let is_full = resource.amount(usage) >= max;
         let allowances: Vec<Allowance> =
-            groups.iter().map(|group| group.accounts.accounts[index].allowances[limit]).collect();
+            groups.iter().map(|group| group.accounts.accounts[index].allowances[resource]).collect();
         is_wanted |= !is_full && shares::wanting(room, &allowances).contains(&true);
         for ((grant, old), left) in grants.iter_mut().zip(&allowances).zip(shares::storage(room, &allowances))
         {
-            grant.storage[limit] = (old.spent.saturating_add(left), is_full);
+            grant.storage[resource] = StorageGrant { ceiling: old.spent.saturating_add(left), is_full };
         }
     }
     is_wanted

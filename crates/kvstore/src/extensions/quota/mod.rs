@@ -17,7 +17,9 @@ mod messages;
 mod read;
 mod shares;
 
-pub use accounts::{Account, Accounts, Allowance, Grant, GrantNumber, MILLI, QuotaCommand};
+pub use accounts::{
+    Account, Accounts, Allowance, Grant, GrantNumber, MILLI, PerResource, QuotaCommand, StorageGrant,
+};
 pub(crate) use charge::{Charge, charge_writes, check_request, spend};
 pub use coordinator::{Coordinator, Message, Outcome, total_usage};
 pub use messages::{Counters, Demand, GroupUsage, PendingWrite, QuotaRefusal, RefusalReason, Rounds};

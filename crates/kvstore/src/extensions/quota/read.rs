@@ -1,7 +1,7 @@
 //! Measures a group. Usage is computed from the trees of the shards, so no move or restore can make it wrong.
 
 use super::messages::{Counters, GroupUsage, PendingWrite, Rounds};
-use crate::handoff::Copy;
+use crate::handoff::ShardCopy;
 use crate::key::shard_of;
 use crate::store::Store;
 use crate::txn::{Decision, RecordState};
@@ -38,7 +38,7 @@ pub(crate) fn counters(store: &Store) -> Counters {
 
 /// The rounds that the shards have installed, and that the allowances are valid for.
 pub(crate) fn rounds(store: &Store) -> Rounds {
-    Rounds { installed: store.owned_copies().map(Copy::rounds).min(), granted: store.granted_round }
+    Rounds { installed: store.owned_copies().map(ShardCopy::rounds).min(), granted: store.granted_round }
 }
 
 /// The usage by tenant and by shard.

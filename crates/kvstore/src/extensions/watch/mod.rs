@@ -14,7 +14,7 @@ use paxos::mutants::{self, Mutant};
 use shardmaster::ids::ShardId;
 
 use crate::extensions::watch::changelog::Changelog;
-use crate::handoff::{NotServing, ShardSlot};
+use crate::handoff::{NotServing, ShardState};
 use crate::limits::{CHANGELOG_BYTES_MAX, CHANGELOG_KEEP_MS};
 use crate::query::{Answer, CHANGES_BYTES_MAX, Change, ChangeKind, KeyFilter, ShardChanges, WatchedKeys};
 use crate::shard::Shard;
@@ -43,7 +43,7 @@ pub(crate) fn end_changelogs(store: &mut Store, before_ms: u64) {
     let until_ms = |shard: &ShardId| store.changelog(*shard).map_or(u64::MAX, Changelog::until_ms);
     let ended: Vec<ShardId> = store.watched().filter(|shard| until_ms(shard) <= now_ms).collect();
     for shard in ended {
-        let changelog = store.change(shard, |slot| slot.take_changelog()).flatten();
+        let changelog = store.change(shard, |state| state.take_changelog()).flatten();
         store.discarded.put(changelog);
     }
 }
@@ -51,8 +51,9 @@ pub(crate) fn end_changelogs(store: &mut Store, before_ms: u64) {
 /// Drops the oldest changes of the longest changelogs, until all of them fit into the memory for changelogs.
 pub(crate) fn free_memory(store: &mut Store) {
     while store.changelog_bytes() > CHANGELOG_BYTES_MAX {
-        let bytes =
-            store.slots().map(|(id, slot)| (slot.changelog().map_or(0, Changelog::changelog_bytes), id));
+        let bytes = store
+            .shard_states()
+            .map(|(id, state)| (state.changelog().map_or(0, Changelog::changelog_bytes), id));
         let Some((_, longest)) = bytes.max() else { return };
         let excess = store.changelog_bytes() - CHANGELOG_BYTES_MAX;
         store.forget_changes(longest, excess.saturating_add(FREED_BYTES));
@@ -62,17 +63,17 @@ pub(crate) fn free_memory(store: &mut Store) {
 /// Drops the changes of each shard through a version. A late or repeated command drops nothing newer.
 pub(crate) fn trim(store: &mut Store, through: &[(ShardId, u64)]) {
     for (shard, through) in through.iter().take(usize::from(store.shard_count())) {
-        let Some(changelog) = store.slot(*shard).and_then(ShardSlot::changelog) else { continue };
+        let Some(changelog) = store.shard_state(*shard).and_then(ShardState::changelog) else { continue };
         let through = changelog.end().min(*through);
         if through > changelog.floor() {
-            store.change(*shard, |slot| slot.forget_changes(through, 0));
+            store.change(*shard, |state| state.forget_changes(through, 0));
         }
     }
 }
 
 /// For each copy with recorded changes: the version before the first of them, and that of the last.
 pub(crate) fn spans(store: &Store) -> Vec<(ShardId, Range<u64>)> {
-    let changelogs = store.slots().filter_map(|(id, slot)| Some((id, slot.changelog()?)));
+    let changelogs = store.shard_states().filter_map(|(id, state)| Some((id, state.changelog()?)));
     changelogs.map(|(id, it)| (id, it.floor()..it.end())).filter(|(_, span)| !span.is_empty()).collect()
 }
 

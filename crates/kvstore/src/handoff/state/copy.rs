@@ -1,4 +1,4 @@
-//! The copy of a shard in its slot, and the access through which it is changed.
+//! The copy of a shard in a group, and the access through which it is changed.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use crate::txn::{Expiry, Record, Txns};
 
 /// A copy of the shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Copy {
+pub(crate) struct ShardCopy {
     /// Epoch from which the copy serves, or will serve if it is still staging.
     pub(crate) epoch: Epoch,
     pub(crate) shard: Arc<Shard>,
@@ -26,10 +26,10 @@ pub(crate) struct Copy {
     pub(crate) mirror: Option<Arc<Mirrored>>,
 }
 
-impl Copy {
+impl ShardCopy {
     /// An empty copy.
-    pub(super) fn new(shard: ShardId, epoch: Epoch, phase: Phase) -> Copy {
-        Copy { epoch, shard: Arc::new(Shard::new(shard)), phase, mirror: None }
+    pub(super) fn new(shard: ShardId, epoch: Epoch, phase: Phase) -> ShardCopy {
+        ShardCopy { epoch, shard: Arc::new(Shard::new(shard)), phase, mirror: None }
     }
 
     pub(crate) fn open(&mut self) -> Open<'_> {

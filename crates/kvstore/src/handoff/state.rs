@@ -28,18 +28,18 @@ use crate::query::{Answer, CopyPhase, CopyStatus, Duty};
 use crate::session::{Context, Head, SessionRow, Sweep};
 use crate::shard::{CHANGES_MAX, COUNT_MAX, Shard};
 use crate::txn::{TxnAnswer, is_record_that_moves};
-pub(crate) use copy::{Copy, Open};
+pub(crate) use copy::{Open, ShardCopy};
 
 /// The source of a copy that waits for a backup. No shard ever moves from the shardmaster's group.
 const BACKUP: GroupRef = GroupRef { group: SHARDMASTER, generation: Generation(1) };
 
-/// The slot of a shard. Clones share the data of the copy.
+/// The state of a shard. Clones share the data of the copy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ShardSlot {
+pub(crate) struct ShardState {
     pub(crate) fence: Epoch,
     /// The owner to which the last copy that served here went.
     pub(crate) gone: Option<Owner>,
-    pub(crate) copy: Option<Copy>,
+    pub(crate) copy: Option<ShardCopy>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -104,9 +104,9 @@ pub(crate) struct Staging {
     pub(crate) sealed: bool,
 }
 
-/// A slot without the data of its copy, for hashes and snapshots.
+/// A shard state without the data of its copy, for hashes and snapshots.
 #[derive(Encode, Decode)]
-pub(crate) struct SlotRecord {
+pub(crate) struct StateRecord {
     pub(crate) fence: Epoch,
     pub(crate) gone: Option<Owner>,
     pub(crate) copy: Option<CopyRecord>,
@@ -174,21 +174,21 @@ impl OutgoingMove {
     }
 }
 
-impl ShardSlot {
-    /// The slot of a shard that the group serves from the start of the cluster.
-    pub(crate) fn genesis(shard: ShardId) -> ShardSlot {
-        let copy = Copy::new(shard, Epoch(1), Phase::Serving);
-        ShardSlot { fence: Epoch(1), gone: None, copy: Some(copy) }
+impl ShardState {
+    /// The state of a shard that the group serves from the start of the cluster.
+    pub(crate) fn genesis(shard: ShardId) -> ShardState {
+        let copy = ShardCopy::new(shard, Epoch(1), Phase::Serving);
+        ShardState { fence: Epoch(1), gone: None, copy: Some(copy) }
     }
 
-    /// Like [`ShardSlot::genesis`], but the shard serves only after it was restored from a backup.
-    pub(crate) fn awaiting_backup(shard: ShardId) -> ShardSlot {
+    /// Like [`ShardState::genesis`], but the shard serves only after it was restored from a backup.
+    pub(crate) fn awaiting_backup(shard: ShardId) -> ShardState {
         let copy = staging_copy(shard, Epoch(1), Staging::new(BACKUP, 0));
-        ShardSlot { fence: Epoch(1), gone: None, copy: Some(copy) }
+        ShardState { fence: Epoch(1), gone: None, copy: Some(copy) }
     }
 
     pub(crate) fn awaits_backup(&self) -> bool {
-        matches!(&self.copy, Some(Copy { phase: Phase::Staging(staging), .. }) if staging.from == BACKUP)
+        matches!(&self.copy, Some(ShardCopy { phase: Phase::Staging(staging), .. }) if staging.from == BACKUP)
     }
 
     /// Adds records to a copy that awaits a backup. It serves after the last ones.
@@ -209,7 +209,7 @@ impl ShardSlot {
 
     /// The copy, if this group is the present owner of the shard.
     #[inline]
-    pub(crate) fn current(&self) -> Result<&Copy, NotServing> {
+    pub(crate) fn current(&self) -> Result<&ShardCopy, NotServing> {
         let Some(copy) = &self.copy else { return Err(NotServing::Gone(self.gone)) };
         match &copy.phase {
             Phase::Serving | Phase::Moving(_) => Ok(copy),
@@ -233,10 +233,10 @@ impl ShardSlot {
         if copy.is_stopped() { copy.paused_until() } else { copy.shard.expires_at() }
     }
 
-    /// The copy for changes, if it serves. The caller must update the digest of all slots.
+    /// The copy for changes, if it serves. The caller must update the digest of all shard states.
     pub(crate) fn open(&mut self) -> Result<Open<'_>, NotServing> {
         self.serving()?;
-        self.copy.as_mut().map(Copy::open).ok_or(NotServing::Gone(self.gone))
+        self.copy.as_mut().map(ShardCopy::open).ok_or(NotServing::Gone(self.gone))
     }
 
     /// The outgoing move of the copy, if there is one.
@@ -292,15 +292,15 @@ impl ShardSlot {
 
     /// Whether the copy was waiting for its transactions to end before it freezes, and they have ended.
     pub(crate) fn is_drained(&self) -> bool {
-        self.is_draining() && self.copy.as_ref().is_some_and(Copy::may_freeze)
+        self.is_draining() && self.copy.as_ref().is_some_and(ShardCopy::may_freeze)
     }
 
     pub(crate) fn is_staging(&self) -> bool {
-        matches!(&self.copy, Some(Copy { phase: Phase::Staging(_), .. }))
+        matches!(&self.copy, Some(ShardCopy { phase: Phase::Staging(_), .. }))
     }
 
-    /// The slot with all its digests recomputed from scratch.
-    pub(crate) fn recomputed(&self) -> ShardSlot {
+    /// The shard state with all its digests recomputed from scratch.
+    pub(crate) fn recomputed(&self) -> ShardState {
         let copy = self.copy.as_ref().map(|copy| {
             let shard = &copy.shard;
             let dirty = copy.phase.dirty().map(|dirty| dirty.recomputed(shard.id()));
@@ -310,27 +310,27 @@ impl ShardSlot {
             let mut again = Shard::from_parts(shard.id(), data, sessions, txns);
             again.set_offset_ms(shard.offset_ms());
             let phase = copy.phase.record().into_phase(dirty.unwrap_or_default());
-            Copy { epoch: copy.epoch, shard: Arc::new(again), phase, mirror: copy.mirror.clone() }
+            ShardCopy { epoch: copy.epoch, shard: Arc::new(again), phase, mirror: copy.mirror.clone() }
         });
-        ShardSlot { fence: self.fence, gone: self.gone, copy }
+        ShardState { fence: self.fence, gone: self.gone, copy }
     }
 
     fn is_untouched(&self) -> bool {
         self.fence == Epoch(0) && self.gone.is_none() && self.copy.is_none()
     }
 
-    /// The slot without the data of its copy. `None` if the slot was never used.
-    pub(crate) fn record(&self) -> Option<SlotRecord> {
+    /// The shard state without the data of its copy. `None` if the shard state was never used.
+    pub(crate) fn record(&self) -> Option<StateRecord> {
         let copy =
             self.copy.as_ref().map(|copy| CopyRecord { epoch: copy.epoch, phase: copy.phase.record() });
-        (!self.is_untouched()).then_some(SlotRecord { fence: self.fence, gone: self.gone, copy })
+        (!self.is_untouched()).then_some(StateRecord { fence: self.fence, gone: self.gone, copy })
     }
 
-    /// Hash and size of everything in the slot. The time doesn't depend on the size of the copy.
+    /// Hash and size of everything in the shard state. The time doesn't depend on the size of the copy.
     pub(crate) fn digest(&self, shard: ShardId) -> StateDigest {
         let mut digest = StateDigest::default();
         if let Some(record) = self.record() {
-            digest.add(hash_bytes(Table::Slot, shard, &codec::encode(&record)), 0);
+            digest.add(hash_bytes(Table::ShardState, shard, &codec::encode(&record)), 0);
         }
         if let Some(copy) = &self.copy {
             digest.replace(StateDigest::default(), copy.shard.digest_with_changelog());
@@ -386,7 +386,7 @@ impl ShardSlot {
             left: copy.phase.dirty().map_or(0, |dirty| dirty.items()),
             mismatches: 0,
         };
-        if let Copy { epoch, phase: Phase::Staging(staging), .. } = copy {
+        if let ShardCopy { epoch, phase: Phase::Staging(staging), .. } = copy {
             // Until the tables are staged, the source also counts what is already here.
             let here = if staging.at.base.has_tables() { 0 } else { status.keys + status.sessions };
             status.other = Some((*epoch, staging.from));
@@ -397,7 +397,7 @@ impl ShardSlot {
         Some(status)
     }
 
-    /// Executes a request if the copy serves, and updates the digest of all slots. Whether the copy serves is
+    /// Executes a request if the copy serves, and updates the digest of all shard states. Whether the copy serves is
     /// checked here, in the same step that changes the data. A request that is refused because the copy
     /// doesn't serve leaves no trace.
     pub(crate) fn apply(
@@ -435,7 +435,7 @@ impl ShardSlot {
         head: &Head,
         context: &Context<'_>,
     ) -> Result<Reply, NotServing> {
-        let Some(Copy { shard, phase: Phase::Moving(moving), .. }) = &mut self.copy else {
+        let Some(ShardCopy { shard, phase: Phase::Moving(moving), .. }) = &mut self.copy else {
             return Err(NotServing::Gone(self.gone));
         };
         if !moving.has_room(CHANGES_MAX) {
@@ -462,14 +462,14 @@ impl ShardSlot {
     pub(crate) fn start(&mut self, departure: OutgoingMove) -> HandoffReply {
         let fence = self.fence;
         match &mut self.copy {
-            Some(Copy { phase: Phase::Moving(moving), .. })
+            Some(ShardCopy { phase: Phase::Moving(moving), .. })
                 if moving.departure == departure && mutants::is_on(Mutant::CopyOnNewBase) =>
             {
                 let moving = Arc::make_mut(moving);
                 moving.dirty = Dirty::with_changes(moving.dirty.changes());
                 HandoffReply::applied(None)
             }
-            Some(Copy { shard, phase: phase @ Phase::Serving, .. }) if departure.epoch > fence => {
+            Some(ShardCopy { shard, phase: phase @ Phase::Serving, .. }) if departure.epoch > fence => {
                 let mut dirty = Dirty::default();
                 // These records are few, and aren't in the tables that are copied in key order.
                 for (number, _) in shard.txns().records().filter(|(_, record)| !record.is_undecided()) {
@@ -493,8 +493,8 @@ impl ShardSlot {
         limits: &Limits,
         log_time: LogTime,
     ) -> HandoffReply {
-        let may_freeze = self.copy.as_ref().is_some_and(Copy::may_freeze);
-        let Some(Copy { shard, phase, .. }) = &mut self.copy else { return HandoffReply::NOTHING };
+        let may_freeze = self.copy.as_ref().is_some_and(ShardCopy::may_freeze);
+        let Some(ShardCopy { shard, phase, .. }) = &mut self.copy else { return HandoffReply::NOTHING };
         let Phase::Moving(moving) = phase else { return HandoffReply::NOTHING };
         if moving.departure.epoch != epoch {
             return HandoffReply::NOTHING;
@@ -531,7 +531,7 @@ impl ShardSlot {
 
     /// Freezes a copy that was only waiting for its transactions to end, if they have ended.
     pub(crate) fn freeze_if_drained(&mut self, limits: &Limits, log_time: LogTime) {
-        let Some(Copy { phase: Phase::Moving(moving), .. }) = &self.copy else { return };
+        let Some(ShardCopy { phase: Phase::Moving(moving), .. }) = &self.copy else { return };
         if let Some(staged) = moving.draining {
             let epoch = moving.departure.epoch;
             self.freeze(epoch, staged, limits, log_time);
@@ -539,10 +539,12 @@ impl ShardSlot {
     }
 
     /// Drops the frozen copy of a move after the destination has started to serve. Returns the dropped copy.
-    pub(crate) fn release(&mut self, shard: ShardId, epoch: Epoch) -> (HandoffReply, Option<Copy>) {
+    pub(crate) fn release(&mut self, shard: ShardId, epoch: Epoch) -> (HandoffReply, Option<ShardCopy>) {
         let report = Report::Released { shard, epoch };
         match (&self.copy, self.departure()) {
-            (Some(Copy { phase: Phase::Frozen(_), .. }), Some(departure)) if departure.epoch == epoch => {
+            (Some(ShardCopy { phase: Phase::Frozen(_), .. }), Some(departure))
+                if departure.epoch == epoch =>
+            {
                 self.gone = Some(departure.owner());
                 (HandoffReply::applied(Some(report)), self.copy.take())
             }
@@ -563,15 +565,15 @@ impl ShardSlot {
         let declined = self.declined(epoch);
         let fence = self.fence;
         match &mut self.copy {
-            Some(Copy { phase: Phase::Frozen(frozen), .. }) if frozen.departure.epoch == epoch => {
+            Some(ShardCopy { phase: Phase::Frozen(frozen), .. }) if frozen.departure.epoch == epoch => {
                 (HandoffReply::holds(Report::Frozen { shard, epoch }), None)
             }
-            Some(Copy { phase: phase @ Phase::Moving(_), .. }) if epoch >= fence => {
+            Some(ShardCopy { phase: phase @ Phase::Moving(_), .. }) if epoch >= fence => {
                 let dropped = mem::replace(phase, Phase::Serving);
                 self.fence = epoch;
                 (HandoffReply::applied(Some(report)), Some(dropped))
             }
-            Some(Copy { phase: Phase::Serving, .. }) if epoch > fence => {
+            Some(ShardCopy { phase: Phase::Serving, .. }) if epoch > fence => {
                 self.fence = epoch;
                 (HandoffReply::applied(Some(report)), None)
             }
@@ -589,7 +591,7 @@ impl ShardSlot {
         let report = Report::Cancelled { shard, epoch };
         let declined = self.declined(epoch);
         match &mut self.copy {
-            Some(Copy { phase: phase @ Phase::Frozen(_), .. }) if departs(phase, epoch) => {
+            Some(ShardCopy { phase: phase @ Phase::Frozen(_), .. }) if departs(phase, epoch) => {
                 let dropped = mem::replace(phase, Phase::Serving);
                 (HandoffReply::applied(Some(report)), Some(dropped))
             }
@@ -616,7 +618,7 @@ impl ShardSlot {
         shard: ShardId,
         epoch: Epoch,
         from: GroupRef,
-    ) -> (HandoffReply, Option<Copy>) {
+    ) -> (HandoffReply, Option<ShardCopy>) {
         if self.owned() == Some(epoch) {
             return (HandoffReply::holds(Report::Moved { shard, epoch }), None);
         }
@@ -625,7 +627,7 @@ impl ShardSlot {
         }
         if epoch <= self.fence {
             // A copy that has stopped staging is abandoned, and this is reported to the shardmaster.
-            let is_progressing = |copy: &Copy| match &copy.phase {
+            let is_progressing = |copy: &ShardCopy| match &copy.phase {
                 Phase::Staging(staging) => copy.epoch == epoch && staging.mismatches < MISMATCHES_MAX,
                 Phase::Serving | Phase::Moving(_) | Phase::Frozen(_) => false,
             };
@@ -641,14 +643,14 @@ impl ShardSlot {
     }
 
     /// Drops the staging copy of a move, and never opens one for it again. Returns the dropped copy.
-    pub(crate) fn abandon(&mut self, shard: ShardId, epoch: Epoch) -> (HandoffReply, Option<Copy>) {
+    pub(crate) fn abandon(&mut self, shard: ShardId, epoch: Epoch) -> (HandoffReply, Option<ShardCopy>) {
         let report = Report::Abandoned { shard, epoch };
         match &self.copy {
             Some(_) if self.owned() == Some(epoch) => {
                 return (HandoffReply::holds(Report::Moved { shard, epoch }), None);
             }
             // An older copy that isn't released yet has nothing to do with a later move to this group.
-            Some(Copy { phase: Phase::Frozen(frozen), .. }) if frozen.departure.epoch < epoch => {
+            Some(ShardCopy { phase: Phase::Frozen(frozen), .. }) if frozen.departure.epoch < epoch => {
                 let applied = epoch > self.fence;
                 self.fence = self.fence.max(epoch);
                 return (HandoffReply { applied, report: Some(report) }, None);
@@ -679,10 +681,10 @@ impl ShardSlot {
         limits: &Limits,
         shards: u16,
         led_ms: u64,
-    ) -> (HandoffReply, Option<LogTime>, Option<Copy>) {
+    ) -> (HandoffReply, Option<LogTime>, Option<ShardCopy>) {
         let nothing = (HandoffReply::NOTHING, None, None);
         let (id, epoch) = (chunk.shard, chunk.epoch);
-        let Some(Copy { epoch: found, shard, phase, mirror }) = &mut self.copy else { return nothing };
+        let Some(ShardCopy { epoch: found, shard, phase, mirror }) = &mut self.copy else { return nothing };
         let Phase::Staging(staging) = phase else { return nothing };
         let fits = *found == epoch && staging.at == chunk.from && staging.mismatches < MISMATCHES_MAX;
         let countable = |seal: &Seal| seal.revision.max(seal.tickets).max(seal.changes_end) <= COUNT_MAX;
@@ -822,8 +824,8 @@ fn seal(shard: &Shard, changes_end: u64, log_time: LogTime) -> Seal {
     }
 }
 
-fn staging_copy(shard: ShardId, epoch: Epoch, staging: Staging) -> Copy {
-    Copy::new(shard, epoch, Phase::Staging(Arc::new(staging)))
+fn staging_copy(shard: ShardId, epoch: Epoch, staging: Staging) -> ShardCopy {
+    ShardCopy::new(shard, epoch, Phase::Staging(Arc::new(staging)))
 }
 
 fn sweep(seal: &Seal) -> Sweep {
@@ -888,10 +890,10 @@ mod tests {
     fn a_copy_that_counted_too_far_never_serves() {
         let from = GroupRef { group: GroupId(1), generation: Generation(1) };
         for (tickets, revision, serves) in [(9, 9, true), (u64::MAX, 9, false), (9, u64::MAX - 1, false)] {
-            let mut slot = ShardSlot::default();
-            slot.stage(ShardId(0), Epoch(2), from);
-            let (reply, ..) = slot.take_chunk(last_chunk(tickets, revision), &Limits::default(), 4, 0);
-            assert_eq!((reply.applied, slot.serving().is_ok()), (serves, serves), "{tickets}, {revision}");
+            let mut state = ShardState::default();
+            state.stage(ShardId(0), Epoch(2), from);
+            let (reply, ..) = state.take_chunk(last_chunk(tickets, revision), &Limits::default(), 4, 0);
+            assert_eq!((reply.applied, state.serving().is_ok()), (serves, serves), "{tickets}, {revision}");
         }
     }
 }
