@@ -37,7 +37,7 @@ impl<S: StateMachine> Node<S> {
                 .collect(),
             log_disk_bytes: self.log.disk_bytes(),
             disk: self.volume.space(),
-            peers: self.links.iter().map(|link| (link.peer, link.is_connected())).collect(),
+            peers: self.links.all.iter().map(|link| (link.peer, link.is_connected())).collect(),
             state_bytes_max: self.options.bounds.state_bytes_max(),
             room_bytes: self.room_for_replicas(),
             reclaimable_room_bytes: self.room_for_reclaimable(),
@@ -145,7 +145,7 @@ impl<S: StateMachine> Node<S> {
     /// known to read them, also those that have never connected to this node.
     fn member_below(&self, index: usize, desired: &DesiredMembers) -> Option<NodeId> {
         let (membership, wanted) = (self.hosted[index].replica.membership(), desired.nodes());
-        let is_up = |node: NodeId| self.link_to(node).is_some_and(Link::is_connected);
+        let is_up = |node: NodeId| self.links.get(node).is_some_and(Link::is_connected);
         let is_old = |node: NodeId| {
             let is_checked = membership.since > Slot(0) && membership.contains(node);
             node != self.options.node && !is_checked && self.network.formats_of(node) < Formats::MEMBERS
@@ -199,9 +199,7 @@ impl<S: StateMachine> Node<S> {
             hosted.dismiss(RefusedReason::Stopping);
         }
         self.network.stopping.send_replace(true);
-        for link in &self.links {
-            link.close();
-        }
+        self.links.close();
         let waiting = self.stopping.take().map_or(Vec::new(), |shutdown| shutdown.waiting);
         let inbox = self.inbox.clone();
         // The log and the directory lock are released once everything is dropped and a running checkpoint has

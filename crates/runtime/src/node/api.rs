@@ -473,7 +473,7 @@ impl<S: StateMachine> Handle<S> {
     pub fn set_faults(&self, faults: LinkFaults) {
         *self.shared.faults.lock() = faults.clone();
         self.inbox.run(|node| {
-            node.faulty = faults != LinkFaults::default();
+            node.links.has_faults = faults != LinkFaults::default();
             *node.network.faults.lock() = faults;
         });
     }

@@ -239,7 +239,7 @@ impl<S: StateMachine> Node<S> {
     /// it counts as data.
     pub(crate) fn reclaimable_bytes(&self, machine: &impl StateMachine) -> u64 {
         let bytes = machine.reclaimable_bytes();
-        if bytes > 0 && self.peer_below(Formats::CHANGELOG_TRIMS, None).is_some() { 0 } else { bytes }
+        if bytes > 0 && self.links.peer_below(Formats::CHANGELOG_TRIMS, None).is_some() { 0 } else { bytes }
     }
 
     /// The space that the data leaves for the reclaimable parts of all states, in memory and on disk, in bytes.

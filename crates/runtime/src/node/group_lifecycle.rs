@@ -365,7 +365,7 @@ impl<S: StateMachine> Node<S> {
     /// Disconnects from a node that is gone for good.
     pub(crate) fn remove_peer(&mut self, peer: NodeId) {
         self.network.addresses.forget(peer);
-        for link in self.links.extract_if(.., |link| link.peer == peer) {
+        for link in self.links.all.extract_if(.., |link| link.peer == peer) {
             link.close();
         }
     }
@@ -385,12 +385,12 @@ impl<S: StateMachine> Node<S> {
                 self.network.later.lock().insert(node, incarnation);
             }
         }
-        if self.link_to(node).is_none() {
+        if self.links.get(node).is_none() {
             let link = Link::new(node);
             if self.genesis.is_some() {
                 link.open(&self.network);
             }
-            self.links.push(link);
+            self.links.all.push(link);
         }
         true
     }

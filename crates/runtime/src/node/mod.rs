@@ -13,6 +13,7 @@ mod group_lifecycle;
 mod group_replica;
 mod lanes;
 mod leader_changes;
+mod links;
 mod queue;
 mod slot_events;
 mod startup;
@@ -32,7 +33,6 @@ use paxos::codec;
 use paxos::ids::{GroupId, LogTime, MonotonicTime, NodeId, Slot};
 use paxos::io::{Input, Output, Reply, Timer, Write};
 use paxos::message::{Envelope, Message, Payload};
-use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::StateMachine;
 use rand::rngs::StdRng;
 use tokio::sync::oneshot;
@@ -52,14 +52,14 @@ use crate::node::capacity::{MemoryUse, Volume};
 use crate::node::checkpointing::Checkpoints;
 use crate::node::group_lifecycle::PendingLifecycleChange;
 use crate::node::group_replica::{Caller, GroupReplica, PendingRead};
+use crate::node::links::Links;
 use crate::node::queue::{ProposalBudget, Queued};
 use crate::node::slot_events::{SlotEventKind, SlotEvents};
-use crate::node::trace::Sampler;
+use crate::node::step_trace::StepTracer;
 use crate::node::witness::Witness;
 use crate::observe::Observer;
 use crate::options::NodeOptions;
 use crate::peers::inbound::Arrival;
-use crate::peers::outbound::Link;
 use crate::peers::transit::MessageId;
 use crate::peers::{Network, vouched_for};
 use crate::record::{GroupInstance, GroupInstances, LogRecord, NODE, is_same, slot_of};
@@ -103,8 +103,9 @@ pub(crate) struct Node<S: StateMachine> {
     inbox: Arc<Inbox<S>>,
     dues: Arc<Dues<S>>,
     shared: Arc<Shared>,
+    tracer: StepTracer,
     network: Arc<Network>,
-    links: Vec<Link>,
+    links: Links,
     witness: Witness,
     after_sync: VecDeque<AfterSync<Envelope<Payload>>>,
     /// Writes that are reported to the observer once they are durable. Empty without an observer.
@@ -114,12 +115,8 @@ pub(crate) struct Node<S: StateMachine> {
     volume: Volume,
     checkpoints: Checkpoints,
     events: SlotEvents,
-    /// Chooses what readers of a sample of the trace get.
-    sampler: Sampler,
     /// The reason why this node doesn't vote any more.
     stop_reason: Option<String>,
-    /// Whether network faults are injected.
-    faulty: bool,
     stopping: Option<Shutdown>,
     started: MonotonicTime,
     /// The last log frame from before this start.
@@ -239,7 +236,7 @@ impl<S: StateMachine> Node<S> {
         if self.stop_reason.is_some() {
             return;
         }
-        let traced_role = self.trace_input(index, &input);
+        let traced_role = self.tracer.on_input(&self.hosted[index], &input);
         let now = self.env().now();
         // A copy for the observer.
         let watched = self.env().observer().is_some().then(|| input.clone());
@@ -251,7 +248,7 @@ impl<S: StateMachine> Node<S> {
             self.watched.extend((!made.items.is_empty()).then_some(made));
         }
         if let Some(role) = traced_role {
-            self.trace_output(index, role, &out);
+            self.tracer.on_output(&self.hosted[index], role, &out);
         }
         self.carry_out(index, out, now);
     }
@@ -380,7 +377,7 @@ impl<S: StateMachine> Node<S> {
             if let Some(index) = self.index_of_instance(replica) {
                 self.record_votes(replica, &envelopes);
                 self.observe(|observer, me| observer.released(me, replica, &envelopes));
-                self.trace_released(index, &envelopes);
+                self.tracer.on_released(&self.hosted[index], &envelopes);
                 self.send(index, envelopes);
             }
         }
@@ -423,33 +420,10 @@ impl<S: StateMachine> Node<S> {
     ) {
         let (group, generation) = self.hosted[index].instance;
         let envelope = v1::PeerEnvelope { group: group.0, generation: generation.0, message, digest };
-        let Some(link) = self.link_to(to) else { return };
-        let outbox = if bulk { &link.bulk } else { &link.control };
         let bytes_max = self.options.bounds.outbox_bytes;
-        let delay_ms = if self.faulty { self.fault_towards(to) } else { Some(0) };
-        let queued = match delay_ms {
-            None => false,
-            Some(0) => outbox.push(envelope, id, bytes_max),
-            Some(ms) => {
-                let outbox = outbox.clone();
-                self.env().spawn(async move {
-                    tokio::time::sleep(Duration::from_millis(u64::from(ms))).await;
-                    outbox.push(envelope, id, bytes_max);
-                });
-                true
-            }
-        };
+        let Some(queued) = self.links.push(to, bulk, envelope, id, bytes_max) else { return };
         let counters = &self.shared.counters;
         Counters::add(if queued { &counters.sent } else { &counters.dropped }, 1);
-    }
-
-    /// The injected delay for messages to a peer, in ms; `None` if they are dropped.
-    fn fault_towards(&self, to: NodeId) -> Option<u32> {
-        let faults = self.network.faults.lock();
-        if faults.drop_to.contains(&to) {
-            return None;
-        }
-        Some(faults.slow.iter().find(|(node, _)| *node == to).map_or(0, |(_, ms)| *ms))
     }
 
     fn take_calls(&mut self) {
@@ -520,7 +494,7 @@ impl<S: StateMachine> Node<S> {
             self.refuse(index, &queued.caller, RefusedReason::TooLarge);
         } else if let Err(reason) = self.take_room(index, queued.flags, queued.request.len()) {
             self.refuse(index, &queued.caller, reason);
-        } else if let Some(node) = self.peer_below(queued.flags.formats, queued.flags.replaces) {
+        } else if let Some(node) = self.links.peer_below(queued.flags.formats, queued.flags.replaces) {
             self.refuse(index, &queued.caller, RefusedReason::OldRelease(node));
         } else {
             while let Some(other) = self.hosted[index].queue.evict_for(&queued, &self.options.bounds) {
@@ -530,19 +504,6 @@ impl<S: StateMachine> Node<S> {
                 self.refuse(index, &queued.caller, RefusedReason::Busy);
             }
         }
-    }
-
-    /// A node that isn't known to read these formats. This includes nodes that aren't voters of the group,
-    /// because one group's decisions may be passed to others. A node that is being replaced counts only while
-    /// it is connected: nobody could upgrade one that is gone.
-    fn peer_below(&self, formats: Formats, replaces: Option<NodeId>) -> Option<NodeId> {
-        if formats == Formats::BASE {
-            return None;
-        }
-        let is_replaced = |peer| replaces == Some(peer) || self.network.replaced.lock().contains(&peer);
-        let counts = |link: &&Link| link.is_connected() || !is_replaced(link.peer);
-        let mut peers = self.links.iter().filter(counts).map(|link| link.peer);
-        peers.find(|peer| self.network.formats_of(*peer) < formats)
     }
 
     fn refuse(&mut self, index: usize, caller: &Caller<S>, reason: RefusedReason) {
@@ -708,14 +669,8 @@ impl<S: StateMachine> Node<S> {
         if let Some(reason) = forgot.filter(|_| self.stop_reason.is_none()) {
             self.stop_voting(reason);
             // Peers must not take this start for one of the original data directory.
-            for link in &self.links {
-                link.close();
-            }
+            self.links.close();
         }
-    }
-
-    fn link_to(&self, peer: NodeId) -> Option<&Link> {
-        self.links.iter().find(|link| link.peer == peer)
     }
 
     /// Calls the observer, if there is one.

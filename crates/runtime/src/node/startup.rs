@@ -29,7 +29,9 @@ use crate::log::{self, Committed, FatalError, Hooks, Log, LogError, LogOptions, 
 use crate::node::api::{Counters, Handle, Inbox, Shared, Trace};
 use crate::node::capacity::{MemoryUse, Volume};
 use crate::node::checkpointing::Checkpoints;
+use crate::node::links::Links;
 use crate::node::slot_events::SlotEvents;
+use crate::node::step_trace::StepTracer;
 use crate::node::witness::Witness;
 use crate::node::{Factory, Node};
 use crate::options::NodeOptions;
@@ -167,9 +169,10 @@ pub async fn start_with<S: StateMachine>(
         pending_changes: VecDeque::new(),
         inbox,
         dues: handle.dues.clone(),
+        tracer: StepTracer::new(env.clone(), options.node, shared.clone()),
         shared,
+        links: Links { network: network.clone(), all: links, has_faults: false },
         network,
-        links,
         witness: Witness::new(joined),
         after_sync: VecDeque::new(),
         watched: VecDeque::new(),
@@ -178,9 +181,7 @@ pub async fn start_with<S: StateMachine>(
         volume,
         checkpoints: Checkpoints::new(replayed.bytes, oldest_segment),
         events: SlotEvents::default(),
-        sampler: Default::default(),
         stop_reason: None,
-        faulty: false,
         stopping: None,
         started,
         first_frame,
@@ -297,7 +298,7 @@ impl<S: StateMachine> Node<S> {
         self.genesis = Some(genesis);
         let lease_us = self.network.memory.lock().lease_us();
         // The first steps may add links to nodes that joined later, and open them.
-        let links = self.links.len();
+        let links = self.links.all.len();
         for index in 0..self.hosted.len() {
             self.step(index, Input::Start);
             if restarted && lease_us > self.options.limits.lease_us {
@@ -306,7 +307,7 @@ impl<S: StateMachine> Node<S> {
             }
         }
         self.commit();
-        for link in self.links.iter().take(links) {
+        for link in self.links.all.iter().take(links) {
             link.open(&self.network);
         }
         Ok(())

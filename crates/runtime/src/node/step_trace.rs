@@ -2,29 +2,48 @@
 
 use std::sync::Arc;
 
+use paxos::ids::NodeId;
 use paxos::io::{Input, Output};
 use paxos::message::{Command, Envelope, Payload};
 use paxos::replica::RoleKind;
 use paxos::rsm::state_machine::StateMachine;
 use paxos::trace::{Event, Topic, Writer};
 
-use crate::node::Node;
+use crate::env::Env;
+use crate::node::api::Shared;
 use crate::node::group_replica::GroupReplica;
-use crate::node::trace::TraceLine;
+use crate::node::trace::{Sampler, TraceLine};
 
 /// Maximum number of requests that are described for a proposed batch.
 const REQUESTS_MAX: usize = 16;
 
-impl<S: StateMachine> Node<S> {
+/// Describes the steps of a node.
+pub(super) struct StepTracer {
+    env: Env,
+    node: NodeId,
+    shared: Arc<Shared>,
+    /// Chooses what readers of a sample of the trace get.
+    sampler: Sampler,
+}
+
+impl StepTracer {
+    pub(super) fn new(env: Env, node: NodeId, shared: Arc<Shared>) -> StepTracer {
+        StepTracer { env, node, shared, sampler: Sampler::default() }
+    }
+
     /// Reports the input of a step. Returns the replica's role before the step, or `None` if
     /// nobody reads the trace.
-    pub(super) fn trace_input(&mut self, index: usize, input: &Input<Payload>) -> Option<RoleKind> {
+    pub(super) fn on_input(
+        &mut self,
+        hosted: &GroupReplica<impl StateMachine>,
+        input: &Input<Payload>,
+    ) -> Option<RoleKind> {
         if !self.shared.trace.is_read() {
             return None;
         }
-        self.sampler.on_time(self.env().unix_us());
-        let GroupReplica { replica, machine, .. } = &self.hosted[index];
-        self.report(index, Topic::of_input(input, replica.next_slot()), |writer| {
+        self.sampler.on_time(self.env.unix_us());
+        let GroupReplica { replica, machine, .. } = hosted;
+        self.report(hosted, Topic::of_input(input, replica.next_slot()), |writer| {
             let mut event = writer.input(input);
             if let (Input::Propose(batch), Event::Proposed { requests, more_requests, .. }) =
                 (input, &mut event)
@@ -37,45 +56,59 @@ impl<S: StateMachine> Node<S> {
     }
 
     /// Reports the output of a step, except the messages that wait for the disk. `role_before` is the result
-    /// of [`Node::trace_input`].
-    pub(super) fn trace_output(&mut self, index: usize, role_before: RoleKind, out: &Output<Payload>) {
-        let replica = &self.hosted[index].replica;
+    /// of [`StepTracer::on_input`].
+    pub(super) fn on_output(
+        &mut self,
+        hosted: &GroupReplica<impl StateMachine>,
+        role_before: RoleKind,
+        out: &Output<Payload>,
+    ) {
+        let replica = &hosted.replica;
         let (name, ballot) = (replica.role_name(), replica.promised());
         if replica.role_kind() != role_before {
-            self.report(index, Topic::Other, |_| Event::Role { name, ballot });
+            self.report(hosted, Topic::Other, |_| Event::Role { name, ballot });
         }
         for envelope in &out.sends {
-            self.report(index, Topic::of_message(&envelope.message), |writer| writer.sent(envelope, false));
+            self.report(hosted, Topic::of_message(&envelope.message), |writer| writer.sent(envelope, false));
         }
         for write in &out.writes {
-            self.report(index, Topic::of_write(write), |writer| writer.write(write));
+            self.report(hosted, Topic::of_write(write), |writer| writer.write(write));
         }
         for (slot, entry) in &out.chosen {
-            self.report(index, Topic::Slot(*slot), |writer| writer.chosen(*slot, entry));
+            self.report(hosted, Topic::Slot(*slot), |writer| writer.chosen(*slot, entry));
             self.sampler.on_applied();
         }
         for reply in &out.replies {
-            self.report(index, Topic::of_reply(reply), |writer| writer.reply(reply));
+            self.report(hosted, Topic::of_reply(reply), |writer| writer.reply(reply));
         }
     }
 
     /// Reports messages that had to wait for the disk, and are sent now.
-    pub(super) fn trace_released(&self, index: usize, envelopes: &[Envelope<Payload>]) {
+    pub(super) fn on_released(
+        &self,
+        hosted: &GroupReplica<impl StateMachine>,
+        envelopes: &[Envelope<Payload>],
+    ) {
         if self.shared.trace.is_read() {
             for envelope in envelopes {
                 let topic = Topic::of_message(&envelope.message);
-                self.report(index, topic, |writer| writer.sent(envelope, true));
+                self.report(hosted, topic, |writer| writer.sent(envelope, true));
             }
         }
     }
 
-    fn report(&self, index: usize, topic: Topic, event: impl FnOnce(&Writer<'_, Payload>) -> Event) {
-        let GroupReplica { instance, machine, .. } = &self.hosted[index];
+    fn report(
+        &self,
+        hosted: &GroupReplica<impl StateMachine>,
+        topic: Topic,
+        event: impl FnOnce(&Writer<'_, Payload>) -> Event,
+    ) {
+        let GroupReplica { instance, machine, .. } = hosted;
         let batch = |batch: &Payload| machine.describe(&batch.0).unwrap_or_else(|| batch.summary());
         self.shared.trace.send(self.sampler.includes(topic), || TraceLine {
-            unix_us: self.env().unix_us(),
+            unix_us: self.env.unix_us(),
             group: instance.0,
-            node: self.options.node,
+            node: self.node,
             topic,
             event: Arc::new(event(&Writer(&batch))),
             slot_divisor: self.sampler.divisor,

@@ -96,11 +96,7 @@ impl<S: StateMachine> Node<S> {
         let new_votes = held.iter().filter(|(instance, _)| unreported.contains(instance));
         let promises: Vec<v1::HeardPromise> = new_votes.map(encode_promise).collect();
         drop(held);
-        for link in &self.links {
-            if !self.faulty || self.fault_towards(link.peer).is_some() {
-                link.control.report_votes(&promises);
-            }
-        }
+        self.links.report_votes(&promises);
     }
 
     /// Compares what a peer remembers about this node's votes with this node's disk. Votes are durable before

@@ -1,0 +1,89 @@
+//! The links of a node to its peers, and the faults that are injected into them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use paxos::ids::NodeId;
+use paxos::rsm::formats::Formats;
+use wire::v1;
+
+use crate::peers::Network;
+use crate::peers::outbound::Link;
+use crate::peers::transit::MessageId;
+
+/// One link for each peer.
+pub(super) struct Links {
+    pub(super) network: Arc<Network>,
+    pub(super) all: Vec<Link>,
+    /// Whether network faults are injected.
+    pub(super) has_faults: bool,
+}
+
+impl Links {
+    pub(super) fn get(&self, peer: NodeId) -> Option<&Link> {
+        self.all.iter().find(|link| link.peer == peer)
+    }
+
+    /// Queues a message. Returns `false` if it is dropped, and `None` if the peer has no link.
+    pub(super) fn push(
+        &self,
+        to: NodeId,
+        bulk: bool,
+        envelope: v1::PeerEnvelope,
+        id: Option<MessageId>,
+        bytes_max: usize,
+    ) -> Option<bool> {
+        let link = self.get(to)?;
+        let outbox = if bulk { &link.bulk } else { &link.control };
+        let queued = match self.delay_ms(to) {
+            None => false,
+            Some(0) => outbox.push(envelope, id, bytes_max),
+            Some(ms) => {
+                let outbox = outbox.clone();
+                self.network.env.spawn(async move {
+                    tokio::time::sleep(Duration::from_millis(u64::from(ms))).await;
+                    outbox.push(envelope, id, bytes_max);
+                });
+                true
+            }
+        };
+        Some(queued)
+    }
+
+    pub(super) fn report_votes(&self, promises: &[v1::HeardPromise]) {
+        for link in self.all.iter().filter(|link| self.delay_ms(link.peer).is_some()) {
+            link.control.report_votes(promises);
+        }
+    }
+
+    pub(super) fn close(&self) {
+        for link in &self.all {
+            link.close();
+        }
+    }
+
+    /// A node that isn't known to read these formats. This includes nodes that aren't voters of the group,
+    /// because one group's decisions may be passed to others. A node that is being replaced counts only while
+    /// it is connected: nobody could upgrade one that is gone.
+    pub(super) fn peer_below(&self, formats: Formats, replaces: Option<NodeId>) -> Option<NodeId> {
+        if formats == Formats::BASE {
+            return None;
+        }
+        let is_replaced = |peer| replaces == Some(peer) || self.network.replaced.lock().contains(&peer);
+        let counts = |link: &&Link| link.is_connected() || !is_replaced(link.peer);
+        let mut peers = self.all.iter().filter(counts).map(|link| link.peer);
+        peers.find(|peer| self.network.formats_of(*peer) < formats)
+    }
+
+    /// The injected delay for messages to a peer, in ms; `None` if they are dropped.
+    fn delay_ms(&self, to: NodeId) -> Option<u32> {
+        if !self.has_faults {
+            return Some(0);
+        }
+        let faults = self.network.faults.lock();
+        if faults.drop_to.contains(&to) {
+            return None;
+        }
+        Some(faults.slow.iter().find(|(node, _)| *node == to).map_or(0, |(_, ms)| *ms))
+    }
+}
