@@ -15,7 +15,7 @@ const OTHER_CRATES: &[&str] = &[
     "crates/runtime",
     "crates/kvserver",
     "crates/security",
-    "crates/server",
+    "crates/daemon",
     "crates/service",
     "crates/wire",
     "tools/kvmirror",
@@ -27,7 +27,7 @@ const OTHER_CRATES: &[&str] = &[
 ];
 
 /// The crates whose folders form layers, too.
-const LAYERED_CRATES: &[&str] = &["crates/kvserver", "crates/runtime", "crates/server", "crates/service"];
+const LAYERED_CRATES: &[&str] = &["crates/kvserver", "crates/runtime", "crates/daemon", "crates/service"];
 
 /// The modules of a crate and their imports. All paths begin with `crate`.
 #[derive(Default)]
@@ -95,7 +95,7 @@ impl Modules {
 }
 
 /// The `use` declarations in a text, without `use`, and the rest. Comments are left out.
-fn split(text: &str) -> (Vec<String>, String) {
+pub(super) fn split(text: &str) -> (Vec<String>, String) {
     let (mut declarations, mut code) = (Vec::new(), String::new());
     let mut is_open = false;
     for line in text.lines().map(|line| line.split("//").next().unwrap_or_default().trim()) {
@@ -113,7 +113,7 @@ fn split(text: &str) -> (Vec<String>, String) {
 }
 
 /// Expands `a::{b, c::{d, e}};` to `a::b`, `a::c::d` and `a::c::e`.
-fn expand(prefix: &str, tree: &str, found: &mut Vec<String>) {
+pub(super) fn expand(prefix: &str, tree: &str, found: &mut Vec<String>) {
     let tree = tree.trim().trim_end_matches(';');
     let Some((head, list)) = tree.split_once('{') else {
         let path = format!("{prefix}{tree}");
@@ -165,6 +165,8 @@ fn circles_of(tree: &Tree, name: &str, unit: fn(&str) -> &str) -> Vec<String> {
     let mut imports: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for module in modules.paths.keys() {
         let others = modules.imports(module).into_iter().map(unit).filter(|other| *other != unit(module));
+        // The folder of extensions is no layer: it uses the core, and each layer calls its hooks.
+        let others = others.filter(|other| *other != unit("crate::extensions::any"));
         imports.entry(unit(module)).or_default().extend(others);
     }
     let mut found = Vec::new();

@@ -2,11 +2,11 @@
 
 use std::sync::{Arc, OnceLock};
 
+use daemon::refusal::{Rejected, leader_in, refusal_of, transfer_response};
 use kvstore::machine;
 use paxos::ids::{Generation, GroupId, NodeId};
 use runtime::api::CallResult;
 use runtime::transport::Sender;
-use server::refusal::{Rejected, leader_in, refusal_of, transfer_response};
 use shardmaster::ids::SHARDMASTER;
 use tonic::{Request, Response, Status};
 use wire::v1;
@@ -205,10 +205,10 @@ fn admit(
 mod tests {
     use std::time::Duration;
 
+    use daemon::config::Config;
     use paxos::ids::{ClientId, Sequence};
     use paxos::rsm::state_machine::RequestId;
     use runtime::api::Call;
-    use server::config::Config;
     use tonic::transport::Server;
     use tonic::transport::server::TcpIncoming;
     use wire::v1::groups_server::GroupsServer;
@@ -231,7 +231,7 @@ mod tests {
             let id = RequestId { client: ClientId(1), sequence: Sequence(1) };
             let mut call =
                 Call::Write { id, request: "".into(), sent_at: 900_000, flags: Default::default() };
-            behind.stamps.apply(&mut call);
+            crate::extensions::limit_stamp(&behind.gate.stamps, &mut call);
             let Call::Write { sent_at, .. } = call else { unreachable!() };
             sent_at
         };
@@ -241,7 +241,7 @@ mod tests {
         settings.auth.file = file.path().to_owned();
         assert!(behind.context.security.reload(settings.read(), 0));
         assert_eq!(believed(), 0);
-        tokio::spawn(behind.stamps.clone().run());
+        tokio::spawn(behind.gate.stamps.clone().run());
         let confirmed = async {
             while believed() != 600_000 {
                 tokio::time::sleep(Duration::from_millis(10)).await;

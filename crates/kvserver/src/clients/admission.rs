@@ -2,6 +2,7 @@
 //! request isn't copied; the received bytes are passed on.
 
 use bytes::Bytes;
+use daemon::refusal::Rejected;
 use kvstore::command::{Op, Request, ShardId, is_group_request};
 use kvstore::key::shard_of;
 use kvstore::limits::{KEY_BYTES_MAX, TTL_MS_MAX, TXN_BYTES_MAX, TXN_KEYS_MAX, VALUE_BYTES_MAX};
@@ -11,13 +12,12 @@ use kvstore::txn::{InvalidTxn, Txn};
 use paxos::codec;
 use paxos::ids::Sequence;
 use runtime::api::{Call, ReadConsistency, WriteFlags};
-use server::refusal::Rejected;
 use wire::v1;
 
+use crate::extensions::LockCall;
 use crate::stats::calls::Operation;
+use crate::stats::cost::Cost;
 use crate::stats::counters::Loads;
-use crate::tenants::cost::Cost;
-use crate::tenants::lock_call::LockCall;
 
 /// Maximum size of an encoded request, in bytes: two values, a key, and the numbers around them. The keys and
 /// values of a transaction together may be as large as one value.
@@ -25,9 +25,10 @@ const REQUEST_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX + KEY_BYTES_MAX + 256;
 /// Maximum size of an encoded query, in bytes: a cursor for each shard, each with a key.
 const QUERY_BYTES_MAX: usize = 32 << 20;
 
-/// Variant indexes of `Query::Scan` and `Query::ScanTtls` in an encoded query.
-const SCANS: [u32; 2] = [1, 8];
 const TOO_MANY_CURSORS: Rejected = Rejected::Invalid("the scan has more cursors than there are shards");
+/// To find a leader, clients read this key in a call whose id has this bit. They ignore the value.
+const PROBE_KEY: [u8; 1] = [0];
+const PROBE_BIT: u64 = 1 << 63;
 
 /// A validated call.
 pub(crate) struct Admitted {
@@ -40,7 +41,7 @@ pub(crate) struct Admitted {
 impl Admitted {
     /// Applies the token with which the holder of a lock has marked the call. 0 stands for none.
     pub(crate) fn with_lock_token(mut self, token: u64) -> Admitted {
-        self.cost.lock = LockCall::of(&self.call, token);
+        self.cost.lock = if token == 0 { None } else { LockCall::of(&self.call, token) };
         self
     }
 }
@@ -72,6 +73,12 @@ pub(crate) fn admit(shards: u16, call: v1::Call) -> Result<Admitted, Rejected> {
         None => Err(Rejected::Invalid("neither a write nor a read")),
     };
     Ok(admitted?.with_lock_token(call.lock_token))
+}
+
+/// Whether the call with this id on a stream only looks for a leader.
+pub(crate) fn is_probe(id: u64, call: &Call<Machine>) -> bool {
+    id & PROBE_BIT != 0
+        && matches!(call, Call::Read { query: machine::Query::SizeLimited(Query::Get { key, .. }), .. } if *key == PROBE_KEY)
 }
 
 /// Decodes the consistency of a read.
@@ -191,10 +198,8 @@ fn admit_read(shards: u16, query: &[u8], consistency: ReadConsistency) -> Result
     if query.len() > QUERY_BYTES_MAX {
         return Err(Rejected::TooLarge("the query exceeds the size limit"));
     }
-    // An encoded scan begins with its number of cursors. A decoded cursor takes more memory than its
-    // encoding, so the number is checked first.
-    let begins: Result<(u32, u64), _> = codec::decode_prefix(query);
-    if begins.is_ok_and(|(kind, cursors)| SCANS.contains(&kind) && cursors > u64::from(shards)) {
+    // A decoded cursor takes more memory than its encoding, so their number is checked first.
+    if Query::peek_cursor_count(query).is_some_and(|cursors| cursors > u64::from(shards)) {
         return Err(TOO_MANY_CURSORS);
     }
     let query: Query = codec::decode(query)
@@ -278,7 +283,7 @@ mod tests {
         let get = Query::Get { shard: ShardId(1), key: b"k".to_vec() };
         let refusals = [
             admit_write(0, codec::encode(&request(1, put(1, 1))).into()).err(),
-            admit_read(0, &codec::encode(&(SCANS[0], 1_u64)), ReadConsistency::Quorum).err(),
+            admit_read(0, &codec::encode(&(1_u32, 1_u64)), ReadConsistency::Quorum).err(),
             admit_query(0, get, ReadConsistency::Quorum).err(),
         ];
         assert_eq!(refusals, [const { Some(Rejected::UnknownGroup) }; 3]);

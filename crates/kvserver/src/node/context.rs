@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use daemon::lifecycle::Lifecycle;
 use kvstore::machine::{self, Machine};
-use kvstore::mirror::{MirrorAnswer, MirrorQuery, MirrorState};
 use kvstore::query::{Answer, Query};
 use paxos::ids::{GroupId, NodeId};
 use paxos::rsm::formats::Formats;
@@ -14,13 +14,12 @@ use rand::RngExt as _;
 use runtime::api::{Call, CallResult, NodeStatus, ReadConsistency};
 use runtime::env::Env;
 use security::Security;
-use server::lifecycle::Lifecycle;
 use shardmaster::ids::SHARDMASTER;
 use tonic::Status;
 
+use crate::extensions::{KnownRole, MirrorAnswer, MirrorQuery, MirrorState};
 use crate::node::Node;
 use crate::node::directory::Directory;
-use crate::node::mirror_role::KnownRole;
 
 /// How long to wait for the status of the node.
 const ASK_TIMEOUT: Duration = Duration::from_millis(1500);
