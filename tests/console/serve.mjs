@@ -6,7 +6,7 @@ import { extname, join, normalize } from "node:path";
 import { fileURLToPath } from "node:url";
 
 const here = fileURLToPath(new URL(".", import.meta.url));
-const web = join(here, "../../crates/kvctl/web");
+const web = join(here, "../../crates/live-console/web");
 const TYPES = {
   ".html": "text/html",
   ".css": "text/css",

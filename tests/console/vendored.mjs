@@ -2,7 +2,7 @@
 
 import { readdir, readFile } from "node:fs/promises";
 
-const vendored = new URL("../../crates/kvctl/web/vendor/lit-html/", import.meta.url);
+const vendored = new URL("../../crates/live-console/web/vendor/lit-html/", import.meta.url);
 for (const name of await readdir(vendored)) {
   if (name.endsWith(".d.ts")) continue;
   const [ours, theirs] = await Promise.all(

@@ -8,9 +8,13 @@ use super::{PURE_CRATES, Tree, assert_none, shipped, the_tree};
 /// The crates that are checked besides the pure ones.
 const OTHER_CRATES: &[&str] = &[
     // One per line.
+    "crates/bulk",
     "crates/client",
     "crates/cmdline",
+    "crates/connections",
     "crates/kvctl",
+    "crates/launcher",
+    "crates/live-console",
     "crates/monitoring",
     "crates/runtime",
     "crates/kvserver",

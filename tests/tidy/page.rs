@@ -5,11 +5,11 @@ use super::{Tree, assert_none, the_tree};
 
 /// The folders with files for a browser.
 const PAGES: &[&str] =
-    &["crates/kvctl/web/", "tools/lab/web/", "tools/lab/server/", "tools/lab/wasm/", "tools/site/"];
+    &["crates/live-console/web/", "tools/lab/web/", "tools/lab/server/", "tools/lab/wasm/", "tools/site/"];
 /// The kinds of files that a browser loads.
 const ENDINGS: &[&str] = &[".js", ".css", ".html", ".svg"];
 /// Libraries. They are unchanged, so these rules don't apply to them.
-const VENDORED: &str = "crates/kvctl/web/vendor/";
+const VENDORED: &str = "crates/live-console/web/vendor/";
 /// Maximum number of lines in a module.
 const LINES_MAX: usize = 300;
 /// Maximum size of these files in one folder. It has room for the texts that explain the drawings.
@@ -65,9 +65,9 @@ fn a_violation_in_the_page_is_noticed() {
     let found = |path, text: &str| violations(&Tree::of(&[(path, &format!("// Job.\n{text}"))])).len();
     assert_eq!(violations(&Tree::of(&[("tools/lab/web/a.js", "run();")])).len(), 1);
     assert_eq!(found("tools/lab/wasm/a.js", "node.innerHTML = key;"), 1);
-    assert_eq!(found("crates/kvctl/web/a.js", "node.textContent = key;"), 0);
-    assert_eq!(found("crates/kvctl/web/a.js", "node.innerHTML = eval(key);"), 2);
-    assert_eq!(found("crates/kvctl/web/vendor/a.js", "node.innerHTML = key;"), 0);
-    assert_eq!(found("crates/kvctl/web/a.js", &long), 1);
-    assert_eq!(found("crates/kvctl/web/app.css", &(large + "x")), 1);
+    assert_eq!(found("crates/live-console/web/a.js", "node.textContent = key;"), 0);
+    assert_eq!(found("crates/live-console/web/a.js", "node.innerHTML = eval(key);"), 2);
+    assert_eq!(found("crates/live-console/web/vendor/a.js", "node.innerHTML = key;"), 0);
+    assert_eq!(found("crates/live-console/web/a.js", &long), 1);
+    assert_eq!(found("crates/live-console/web/app.css", &(large + "x")), 1);
 }

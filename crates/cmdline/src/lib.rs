@@ -2,6 +2,7 @@
 //! flag, [`failure`] defines error messages and exit codes, and [`output`] writes results.
 
 pub mod demo;
+pub mod durable;
 pub mod failure;
 pub mod files;
 pub mod output;

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 pub(crate) use cmdline::demo::{ADMIN, AUTHORITY, paths};
+use cmdline::durable;
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PublicKeyData as _,
@@ -17,7 +18,7 @@ use security::certificate::Certificates;
 use security::identity;
 
 use crate::failure::Failure;
-use crate::{durable, files};
+use crate::files;
 
 /// Number of days for which an authority is valid.
 pub(crate) const AUTHORITY_DAYS: u32 = 3650;

@@ -2,9 +2,11 @@
 //! in `headings`.
 
 pub(crate) mod headings;
-pub(crate) mod usage;
+pub(crate) mod help;
 
+use bulk::import::ImportArgs;
 use clap::{Parser, Subcommand};
+use live_console::args::ConsoleArgs;
 
 use crate::commands::backup::BackupCommand;
 use crate::commands::bench::BenchArgs;
@@ -33,9 +35,7 @@ use crate::commands::trace::TraceArgs;
 use crate::commands::txn::TxnArgs;
 use crate::commands::usage::UsageArgs;
 use crate::commands::watch::WatchArgs;
-use crate::console::args::ConsoleArgs;
 use crate::demo::args::DemoArgs;
-use crate::import::ImportArgs;
 use crate::settings::Flags;
 pub(crate) use headings::Headings;
 
@@ -153,7 +153,7 @@ pub(crate) enum Command {
     )]
     Watch(WatchArgs),
     /// Import the records of a file, many in parallel and each exactly once
-    #[command(after_help = crate::import::HELP)]
+    #[command(after_help = bulk::import::HELP)]
     Import(ImportArgs),
     /// Write all records in key order to stdout, in a format that `import` reads
     #[command(
@@ -229,7 +229,7 @@ pub(crate) enum Command {
     )]
     Demo(DemoArgs),
     /// Show the cluster in a browser: logs, messages, elections and moves as they happen
-    #[command(after_help = crate::console::args::HELP)]
+    #[command(after_help = live_console::args::HELP)]
     Console(ConsoleArgs),
     /// Run commands from a terminal or stdin over the same connections
     #[command(after_help = "Examples:\n  kvctl shell\n  printf 'put a 1\\nget a\\n' | kvctl shell")]

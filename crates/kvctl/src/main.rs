@@ -1,37 +1,29 @@
 //! `kvctl`, the command line client of Synod.
 //!
-//! `cli` defines the command line and `commands` runs it. `admin` calls individual nodes, and `local` manages the
-//! processes of a demo cluster. Settings, output and errors come from the package `cmdline`.
+//! `cli` defines the command line and `commands` runs it. The packages `connections`, `bulk`, `launcher` and
+//! `live-console` do the larger jobs. Settings, output and errors come from the package `cmdline`.
 
 mod admin;
 mod authority;
 mod cli;
 mod commands;
 mod confirm;
-mod console;
-mod context;
 mod deadline;
 mod demo;
-mod durable;
-mod import;
-mod local;
-mod pipeline;
-mod records;
 #[cfg(test)]
 mod reference;
 mod shell;
-mod shutdown;
-mod spreadsheet;
 mod supervisor;
-mod tally;
+mod terminal;
 
 use std::process::ExitCode;
 
 use clap::Parser as _;
 use cmdline::{failure, files, output, settings};
+use connections::context::{Connected, Context};
+use launcher::shutdown;
 
-use cli::{Cli, Command, usage};
-use context::{Connected, Context};
+use cli::{Cli, Command, help};
 use failure::Failure;
 use output::Format;
 use settings::Settings;
@@ -49,7 +41,7 @@ fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(error) => {
             let words = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned());
-            return ExitCode::from(usage::print(error, &words.collect::<Vec<_>>()));
+            return ExitCode::from(help::print(error, &words.collect::<Vec<_>>()));
         }
     };
     // One thread is enough: the client library isn't limited by its caller, and on a small machine the

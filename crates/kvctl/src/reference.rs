@@ -19,7 +19,8 @@ const SETTINGS: Page = Page("kvctl-toml.md");
 const ERRORS: Page = Page("errors.md");
 
 fn sources() -> Vec<String> {
-    ["crates/kvctl/src", "crates/cmdline/src"].map(source::files).concat()
+    let packages = ["kvctl", "cmdline", "connections", "bulk", "launcher", "live-console"];
+    packages.map(|name| source::files(&format!("crates/{name}/src"))).concat()
 }
 
 fn definition() -> Command {

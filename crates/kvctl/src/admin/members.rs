@@ -4,17 +4,17 @@
 use std::time::{Duration, Instant};
 
 use client::Shardmaster;
+use connections::context::Context;
+use connections::tally::Work;
 use serde_json::json;
 use wire::v1::{GroupMembers, MembersResponse};
 
 use crate::admin::json::members_json;
 use crate::admin::names::group_name;
-use crate::context::Context;
 use crate::deadline::Deadline;
 use crate::failure::{Exit, Failure};
 use crate::output;
 use crate::settings::duration;
-use crate::tally::Work;
 
 const POLL: Duration = Duration::from_millis(200);
 /// Time after which a command without a progress bar prints the reason why it still waits.

@@ -4,13 +4,13 @@
 use std::ops::Range;
 use std::str::FromStr;
 
+use connections::context::Context;
+use connections::nodes::{self, leader_of};
+use connections::states::role_of;
 use shardmaster::ids::SHARDMASTER;
 use views::states::Role;
 use wire::v1::StatusResponse;
 
-use crate::admin::nodes::{self, leader_of};
-use crate::admin::states::role_of;
-use crate::context::Context;
 use crate::failure::{Exit, Failure};
 
 /// A node, named by its id or by its role in a group.

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use client::{Client, Consistency, ErrorKind, KeyExpiry, Outcome, Transaction, Ttl, TxnOp, TxnResult};
+use connections::context::Context;
 use kvstore::limits::TTL_MS_MAX;
 use serde_json::json;
 
 use crate::commands::values::Key;
-use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output::{self, Format, json_bytes, quoted};
 use crate::settings;

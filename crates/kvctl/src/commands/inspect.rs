@@ -2,15 +2,15 @@
 
 use std::ops::Range;
 
+use connections::context::Context;
+use connections::nodes::{self, Node, call_node, leader_of};
+use connections::states::{SlotState, slot_state};
 use serde_json::{Value as Json, json};
 use wire::v1::{ExplainRequest, ExplainResponse, LastWriteRequest, LogRequest, LogResponse, SlotView};
 
 use crate::admin::names::{self, NodeName, group_name};
-use crate::admin::nodes::{self, Node, call_node, leader_of};
-use crate::admin::states::{SlotState, slot_state};
 use crate::commands::trace::time_of_day;
 use crate::commands::values::Key;
-use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output::{self, human_bytes};
 

@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
+use bulk::throttled::patiently;
 use client::{TxnOp, TxnResult, Written};
+use connections::context::Context;
+use connections::tally::Work;
 use serde_json::{Value as Json, json};
 
 use crate::commands::scan::{self, ScanFlags};
-use crate::commands::throttled::patiently;
 use crate::commands::values::{Key, KeyForm, Value};
 use crate::commands::{expiry, prefix, wildcard};
 use crate::confirm;
-use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output::{self, Format, json_bytes, plural, quoted};
-use crate::tally::Work;
 
 /// Arguments of `get`.
 #[derive(clap::Args, Debug)]

@@ -2,14 +2,14 @@
 
 use std::path::PathBuf;
 
+use bulk::throttled::patiently;
 use client::{Scan, ScanOptions, SnapshotEntry, SnapshotOptions, SnapshotScan};
+use connections::context::Context;
+use connections::tally::{Tally, Work};
+use launcher::shutdown::{self, ShutdownSignals};
 
-use crate::commands::throttled::patiently;
 use crate::commands::{watch, wildcard};
-use crate::context::Context;
 use crate::failure::Failure;
-use crate::shutdown::{self, ShutdownSignals};
-use crate::tally::{Tally, Work};
 use crate::{files, output};
 
 /// Flags for reading a snapshot.
@@ -82,7 +82,7 @@ pub(crate) async fn list(
         written.finish();
         let Some(path) = &flags.cursor else { return Ok(()) };
         // After a crash, the cursor must not be ahead of the output.
-        crate::durable::sync_stdout()?;
+        cmdline::durable::sync_stdout()?;
         let saved = watch::replace(path, &watch::cursor_text(&snapshot.cursor()));
         saved.map_err(|e| Failure::local(files::shown(path), &e))
     };

@@ -3,6 +3,9 @@
 use std::time::{Duration, Instant};
 
 use client::Authorized;
+use connections::context::Context;
+use connections::nodes::{self, Node, call_node, leader_of, statuses};
+use connections::states::is_healthy;
 use serde_json::json;
 use wire::v1::admin_client::AdminClient;
 use wire::v1::{Code, StatusResponse, TransferLeaderRequest};
@@ -10,9 +13,6 @@ use wire::v1::{Code, StatusResponse, TransferLeaderRequest};
 use crate::admin::legacy::transfer_refusal;
 use crate::admin::members::{self, Change, MembersArgs};
 use crate::admin::names::{self, NodeList, NodeName, group_name};
-use crate::admin::nodes::{self, Node, call_node, leader_of, statuses};
-use crate::admin::states::is_healthy;
-use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output;
 

@@ -4,6 +4,7 @@ pub(crate) mod backup;
 pub(crate) mod bench;
 pub(crate) mod certs;
 pub(crate) mod check;
+mod console;
 pub(crate) mod expiry;
 pub(crate) mod export;
 pub(crate) mod fault;
@@ -19,7 +20,6 @@ pub(crate) mod reshard;
 pub(crate) mod scan;
 pub(crate) mod status;
 pub(crate) mod tenant;
-pub(crate) mod throttled;
 pub(crate) mod token;
 pub(crate) mod trace;
 pub(crate) mod txn;
@@ -29,14 +29,15 @@ pub(crate) mod watch;
 pub(crate) mod whoami;
 pub(crate) mod wildcard;
 
+use bulk::import;
 use clap::CommandFactory as _;
+use connections::context::Context;
+use launcher::shutdown;
 use serde_json::json;
 
 use crate::cli::{Cli, Command};
-use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output::{self, Format};
-use crate::{console, import, shutdown};
 use backup::BackupCommand;
 use reshard::{config, group, migration, rebalance, shard};
 
@@ -102,7 +103,7 @@ async fn run_or_say_why(command: &Command, context: &Context) -> Result<(), Fail
         _ => None,
     };
     let Some(key) = key.filter(|_| failure.is_timeout()) else { return Err(failure) };
-    Err(match txn::list::lock_on(key, context).await {
+    Err(match connections::transactions::lock_on(key, context).await {
         Some(lock) => failure.hint(lock),
         None => failure,
     })
@@ -182,7 +183,7 @@ async fn run(command: &Command, context: &Context) -> Result<(), Failure> {
         Command::Bench(args) => bench::run(args, context).await,
         Command::Check(command) => check::run(command, context).await,
         Command::Fault(args) => fault::run(args, context).await,
-        Command::Console(args) => console::run(args, context).await,
+        Command::Console(args) => live_console::run(args, context, console::parse).await,
         Command::Certs(command) => certs::run(command, context.settings.output),
         Command::Token(command) => token::run(command, context.settings.output),
         Command::Whoami => whoami::run(context).await,

@@ -4,14 +4,14 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
 use std::time::Duration;
 
+use bulk::records::escape;
 use client::{KeyExpiry, Transaction};
+use connections::context::Context;
 use serde_json::json;
 
 use crate::commands::values::{Key, Value};
-use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output::{self, json_bytes, plural, quoted};
-use crate::records::escape;
 
 /// Arguments of `mget`.
 #[derive(clap::Args, Debug)]

@@ -3,6 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use connections::context::Context;
+use connections::nodes::{self, Node, leader_of};
+use connections::states::role_of;
+use connections::tally::Work;
 use paxos::ids::{GroupId, NodeId};
 use serde_json::{Value as Json, json};
 use shardmaster::leaders::{GroupLeadership, LeaderTransfer, plan_all};
@@ -11,14 +15,10 @@ use wire::v1::{ReplicaStatus, StatusResponse};
 
 use crate::admin::members::{self, Change, MembersArgs};
 use crate::admin::names::{self, NodeName, group_name};
-use crate::admin::nodes::{self, Node, leader_of};
-use crate::admin::states::role_of;
-use crate::context::Context;
 use crate::deadline::Deadline;
 use crate::failure::{Exit, Failure};
 use crate::output;
 use crate::settings::duration;
-use crate::tally::Work;
 
 const POLL: Duration = Duration::from_millis(250);
 /// Maximum number of slots that a replica may lag and still take over. The nodes use the same value.

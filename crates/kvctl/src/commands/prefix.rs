@@ -3,20 +3,20 @@
 use std::collections::VecDeque;
 use std::pin::pin;
 
+use bulk::pipeline::{BATCH_BYTES_MAX, Event, IN_FLIGHT_KEYS, Pipeline, Size};
+use bulk::throttled::patiently;
 use client::{Client, ScanOptions, Transaction, TxnResult};
+use connections::context::Context;
+use connections::tally::{Tally, Work};
 use futures_util::{StreamExt as _, future, stream};
 use indicatif::{ProgressBar, ProgressStyle};
 use kvstore::key::shard_of;
 use kvstore::query::SCAN_PAIRS_MAX;
 use serde_json::json;
 
-use crate::commands::throttled::patiently;
 use crate::commands::wildcard;
-use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output::{self, plural, quoted};
-use crate::pipeline::{BATCH_BYTES_MAX, Event, IN_FLIGHT_KEYS, Pipeline, Size};
-use crate::tally::{Tally, Work};
 
 /// Number of full batches at which the scan pauses.
 const READY_MAX: usize = 64;

@@ -1,14 +1,14 @@
 //! `scan`: prints pairs in key order, one page at a time.
 
+use bulk::records::{LineFormat, Record, escape};
 use client::{Pair, SnapshotEntry};
+use connections::context::Context;
 use serde_json::json;
 
 use crate::commands::listing::{Listing, Selection, SnapshotFlags, list};
 use crate::commands::values::Key;
-use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{self, Format, json_bytes};
-use crate::records::{LineFormat, Record, escape};
 
 /// Arguments of `scan`.
 #[derive(clap::Args, Debug)]

@@ -2,12 +2,13 @@
 
 use std::path::PathBuf;
 
+use cmdline::durable;
 use security::identity::hash_of_token;
 use serde_json::json;
 
 use crate::failure::Failure;
 use crate::output::Format;
-use crate::{durable, files, output};
+use crate::{files, output};
 
 /// Subcommands of `token`.
 #[derive(clap::Subcommand, Debug)]

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use client::Authorized;
+use connections::context::Context;
+use connections::nodes::{self, CallOptions, Node};
 use serde_json::json;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 use wire::v1::admin_client::AdminClient;
 use wire::v1::{TraceLine, TraceRequest};
 
-use crate::admin::nodes::{self, CallOptions, Node};
-use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{self, message, plural};
 

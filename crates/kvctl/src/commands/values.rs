@@ -8,10 +8,10 @@ use std::path::PathBuf;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use connections::context::Context;
 use kvstore::limits::VALUE_BYTES_MAX;
 use tokio::io::AsyncReadExt as _;
 
-use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::quoted;
 

@@ -9,7 +9,11 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use bulk::records::escape;
 use client::{ErrorKind, Watch, WatchCursor, WatchEvent, WatchFrom, WatchKind, WatchOptions, WatchedKeys};
+use cmdline::durable;
+use connections::context::Context;
+use launcher::shutdown::ShutdownSignals;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde_json::json;
 use tokio::io::AsyncWriteExt as _;
@@ -18,13 +22,10 @@ use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use crate::commands::values::Key;
 use crate::commands::wildcard;
-use crate::context::Context;
 use crate::failure::{Exit, Failure};
+use crate::files;
 use crate::output::{self, Format, json_bytes, message, quoted};
-use crate::records::escape;
-use crate::shutdown::ShutdownSignals;
 use crate::supervisor::{self, Ended, Job};
-use crate::{durable, files};
 
 /// Begins the text of a cursor.
 const CURSOR_MARK: &str = "w1.";

@@ -2,11 +2,11 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use connections::context::Context;
+use connections::nodes;
 use serde_json::json;
 use wire::v1::{Credential, UserRole, WhoAmIRequest, WhoAmIResponse};
 
-use crate::admin::nodes;
-use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output::{self, quoted};
 

@@ -6,6 +6,8 @@ use std::process::Stdio;
 use std::rc::Rc;
 use std::time::Duration;
 
+use launcher::cluster::{Addresses, DemoDirectory, ParentDeathPipe};
+use launcher::{ports, process};
 use rustix::process::Signal;
 use serde::Deserialize;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
@@ -13,8 +15,6 @@ use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
 use crate::failure::{Exit, Failure};
-use crate::local::cluster::{Addresses, DemoDirectory, ParentDeathPipe};
-use crate::local::{ports, process};
 
 /// How long the console may take to print its address.
 const START_WITHIN: Duration = Duration::from_secs(5);

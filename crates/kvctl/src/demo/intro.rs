@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use launcher::cluster::{ACCESS_FILE, CERTS, DemoNode, NodeConfig};
+use launcher::ports;
 use serde_json::json;
 
 use super::tls::USER;
 use super::{AfterStart, ClusterDirectory, Demo};
 use crate::failure::Failure;
-use crate::local::cluster::{ACCESS_FILE, CERTS, DemoNode, NodeConfig};
-use crate::local::ports;
 use crate::output::{self, Format};
 
 /// The facts that the introduction shows.

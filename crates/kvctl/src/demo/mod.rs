@@ -17,21 +17,19 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use client::{Client, ClientOptions};
+use cmdline::durable::{self, FileLock};
+use connections::tally::Tally;
+use launcher::cluster::{self, Addresses, DemoDirectory, DemoFile, DemoNode, NodeConfig, ParentDeathPipe};
+use launcher::process::{self, State};
+use launcher::shutdown::ShutdownSignals;
 use rustix::process::Signal;
 use tempfile::TempDir;
 
 use crate::commands::backup::{self, Contents};
-use crate::durable::{self, FileLock};
 use crate::failure::{Exit, Failure};
-use crate::local::cluster::{
-    self, Addresses, DemoDirectory, DemoFile, DemoNode, NodeConfig, ParentDeathPipe,
-};
-use crate::local::process::{self, State};
 use crate::output::{has_terminal, message_in_background};
 use crate::settings::{Flags, Settings};
 use crate::shell::Shell;
-use crate::shutdown::ShutdownSignals;
-use crate::tally::Tally;
 use args::DemoArgs;
 use console::DemoConsole;
 use intro::Intro;

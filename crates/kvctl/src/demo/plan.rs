@@ -1,9 +1,10 @@
 //! Creates the configuration of a demo's nodes, or reads it from the demo's directory.
 
+use launcher::cluster::{DemoDirectory, Faults, NodeConfig, Peer};
+use launcher::ports;
+
 use super::args::DemoArgs;
 use crate::failure::Failure;
-use crate::local::cluster::{DemoDirectory, Faults, NodeConfig, Peer};
-use crate::local::ports;
 
 const DEFAULT_NODES: u32 = 3;
 const DEFAULT_GROUPS: u32 = 2;

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use launcher::cluster::{ACCESS_FILE, CERTS, DemoDirectory, NodeConfig, replace_file};
+
 use crate::authority::{AUTHORITY, AUTHORITY_DAYS, Authority, Terms, paths};
 use crate::commands::certs;
 use crate::failure::Failure;
-use crate::local::cluster::{ACCESS_FILE, CERTS, DemoDirectory, NodeConfig, replace_file};
 
 const CLUSTER: &str = "demo";
 /// A user with limited rights.

@@ -7,7 +7,7 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use crate::durable;
+use cmdline::durable;
 
 const FIRST_LINE: &str = "#V2\n";
 

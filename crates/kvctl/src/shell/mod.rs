@@ -10,20 +10,20 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use clap::{CommandFactory as _, FromArgMatches as _};
+use connections::context::{Connected, Context};
+use launcher::cluster::ParentDeathPipe;
 use rustyline::error::ReadlineError;
 use rustyline::history::DefaultHistory;
 use rustyline::{Config, Editor};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
-use crate::cli::{Cli, Command, Headings as _, usage};
-use crate::context::{Connected, Context};
+use crate::cli::{Cli, Command, Headings as _, help};
+use crate::commands;
 use crate::demo::console::DemoConsole;
 use crate::failure::{Exit, Failure};
-use crate::local::cluster::ParentDeathPipe;
-use crate::local::terminal::SavedTerminal;
 use crate::output::{self, message};
 use crate::settings::{self, Endpoints, Flags, Settings};
-use crate::{commands, console};
+use crate::terminal::SavedTerminal;
 use complete::Verbs;
 
 /// The commands that end the shell.
@@ -175,7 +175,7 @@ impl Shell {
                     Err(failure) => output::failure(&failure, settings::format(&flags)),
                 }
             }
-            Err(error) => usage::print(error, words),
+            Err(error) => help::print(error, words),
         }
     }
 
@@ -188,7 +188,7 @@ impl Shell {
             && args.is_plain()
             && matches!(settings.endpoints, Endpoints::Demo(_))
         {
-            return console::announce(&console.address().await?, settings.output);
+            return live_console::announce(&console.address().await?, settings.output);
         }
         let connected = std::mem::take(&mut self.connected);
         let context = Context::new(settings, connected, self.parent_pipe.clone(), self.stdin_is_free);

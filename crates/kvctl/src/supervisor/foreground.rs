@@ -11,7 +11,7 @@ use rustix::fs::{FileType, fstat};
 use rustix::process::{Pid, getpgrp, getpid, getsid};
 
 use super::descendants;
-use crate::local::terminal::{self, SavedTerminal};
+use crate::terminal::{self, SavedTerminal};
 
 /// The terminal, while a job has it. Dropping it gives the terminal back to `kvctl`.
 pub(super) struct Loan {

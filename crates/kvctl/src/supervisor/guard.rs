@@ -14,6 +14,7 @@ use std::os::unix::process::CommandExt as _;
 use std::process::{Command, ExitCode};
 use std::time::Duration;
 
+use launcher::shutdown::ShutdownSignals;
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, wait};
 use tokio::time::{sleep, timeout};
@@ -23,7 +24,6 @@ use super::protocol::{Link, Order, Report, now};
 use super::signals::{PASSED, STOPS};
 use crate::failure::Failure;
 use crate::output::{self, Format};
-use crate::shutdown::ShutdownSignals;
 
 /// The first argument of a guard. The command follows.
 pub(super) const ARGUMENT: &str = "--guard-of";

@@ -25,16 +25,16 @@ use std::process::ExitStatus;
 use std::time::Duration;
 
 use client::Claim;
+use launcher::process::exit_code;
+use launcher::shutdown::{self, ShutdownSignals};
 use rustix::process::{
     Pid, Signal, getpgrp, getpid, kill_current_process_group, kill_process, kill_process_group,
 };
 use tokio::time::{Instant, MissedTickBehavior, interval, interval_at, sleep, sleep_until};
 
 use crate::failure::{Exit, Failure};
-use crate::local::process::exit_code;
-use crate::local::terminal;
 use crate::output::{Format, message_in_background, progress_is_seen, quoted};
-use crate::shutdown::{self, ShutdownSignals};
+use crate::terminal;
 use foreground::Loan;
 pub(crate) use foreground::is_pipe;
 pub(crate) use guard::run_if_guard;

@@ -4,9 +4,8 @@ use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
 
+use launcher::shutdown::{self, ShutdownSignals};
 use rustix::process::{Signal, getpid};
-
-use crate::shutdown::{self, ShutdownSignals};
 
 /// The signals that are passed to the command. It decides what they mean.
 pub(super) const PASSED: [Signal; 4] = [Signal::QUIT, Signal::USR1, Signal::USR2, Signal::ALARM];

@@ -5,17 +5,17 @@ use std::path::PathBuf;
 use std::time::Instant;
 
 use client::{BackupHeader, BackupWriter, Client, Snapshot, SnapshotOptions};
+use connections::context::Context;
+use connections::tally::{Tally, Work};
+use launcher::shutdown::{self, ShutdownSignals};
 use serde_json::json;
 
 use crate::commands::backup::pace::{Pace, Rate};
 use crate::commands::backup::partial::Partial;
 use crate::commands::backup::{Contents, date, described, now_s, progress, result, stream};
-use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::files::shown;
 use crate::output::{self, human_duration, message, plural};
-use crate::shutdown::{self, ShutdownSignals};
-use crate::tally::{Tally, Work};
 
 pub(super) const HELP: &str = "\
 Examples:

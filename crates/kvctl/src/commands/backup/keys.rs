@@ -4,20 +4,20 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
+use bulk::pipeline::{Event, Pipeline, Size};
+use bulk::throttled::patiently;
 use client::{Client, SnapshotEntry};
+use connections::context::Context;
+use connections::tally::{Tally, Work};
 use serde_json::json;
 
 use crate::commands::backup::pace::{Pace, Rate};
 use crate::commands::backup::source::Source;
 use crate::commands::backup::{check, date, name, report};
-use crate::commands::throttled::patiently;
 use crate::commands::values::Key;
 use crate::commands::wildcard;
-use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output::{plural, quoted};
-use crate::pipeline::{Event, Pipeline, Size};
-use crate::tally::{Tally, Work};
 
 /// Maximum number of concurrent writes.
 const AT_ONCE: u16 = 256;

@@ -12,10 +12,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use client::BackupHeader;
+use connections::context::Context;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use serde_json::json;
 
-use crate::context::Context;
 use crate::failure::Failure;
 use crate::files::shown;
 use crate::output::{self, human_bytes, plural};

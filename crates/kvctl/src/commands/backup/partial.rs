@@ -7,9 +7,9 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use client::{BackupFileError, BackupHeader, BackupReader, BackupWriter};
+use cmdline::durable::{self, FileLock};
 use rustix::fs::OFlags;
 
-use crate::durable::{self, FileLock};
 use crate::failure::{Exit, Failure};
 use crate::files::{shell_word, shown};
 use crate::output::{human_bytes, message};

@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use client::{BackupHeader, Client, ErrorKind};
+use connections::context::Context;
+use connections::tally::{Tally, Work};
 use serde_json::json;
 use shardmaster::group::GroupState;
 
@@ -12,10 +14,8 @@ use crate::commands::backup::keys::{self, Selection};
 use crate::commands::backup::pace::{Pace, Rate};
 use crate::commands::backup::source::Source;
 use crate::commands::backup::{Contents, check, described, name, now_s, report};
-use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{human_duration, plural};
-use crate::tally::{Tally, Work};
 
 pub(super) const HELP: &str = "\
 Examples:

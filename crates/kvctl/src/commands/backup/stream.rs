@@ -8,11 +8,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use client::{BackupWriter, Snapshot, SnapshotOptions};
+use cmdline::durable;
+use connections::context::Context;
 
 use crate::commands::backup::pace::{Pace, Rate};
 use crate::commands::backup::{Contents, in_background, now_s, progress};
-use crate::context::Context;
-use crate::durable;
 use crate::failure::Failure;
 use crate::files::shown;
 

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use client::{Client, Consistency};
+use connections::context::Context;
 use hdrhistogram::Histogram;
 use kvstore::limits::VALUE_BYTES_MAX;
 use parking_lot::Mutex;
@@ -21,7 +22,6 @@ use serde_json::json;
 use tokio::task::JoinSet;
 
 use crate::commands::prefix;
-use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output::{self, message};
 use transfers::Transfers;

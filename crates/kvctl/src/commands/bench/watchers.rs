@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use client::{Client, Error, ErrorKind, Watch, WatchOptions, WatchedKeys};
+use connections::context::Context;
 use tokio::task::JoinSet;
 
-use crate::context::Context;
 use crate::failure::Failure;
 
 /// Number of watchers that share a client. Each client chooses its own node.

@@ -6,15 +6,16 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
+use cmdline::durable;
+use launcher::cluster::{Addresses, Peer};
 use security::identity::{check_name, host_of};
 use serde::Deserialize;
 use serde_json::json;
 
 use crate::authority::{ADMIN, AUTHORITY, Authority, Issued, Terms};
 use crate::failure::Failure;
-use crate::local::cluster::{Addresses, Peer};
 use crate::output::Format;
-use crate::{durable, files, output};
+use crate::{files, output};
 
 /// Subcommands of `certs`.
 #[derive(clap::Subcommand, Debug)]

@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use connections::context::Context;
+use connections::nodes;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
-use crate::admin::nodes;
 use crate::commands::fault::{Demo, LinkFault};
-use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output::message;
 
@@ -247,8 +247,9 @@ async fn refuse_if_broken(context: &Context, kinds: &[Kind]) -> Result<(), Failu
 mod tests {
     use std::collections::BTreeSet;
 
+    use connections::context::Connected;
+
     use super::*;
-    use crate::context::Connected;
     use crate::settings::{Flags, Settings};
 
     async fn trouble(context: &Context, seed: u64) -> FaultInjector<'_> {

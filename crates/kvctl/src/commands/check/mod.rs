@@ -18,15 +18,15 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use client::{Client, Consistency, Routing};
+use connections::context::Context;
+use launcher::shutdown::ShutdownSignals;
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 use tokio::task::JoinSet;
 
 use crate::commands::prefix;
-use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output::{self, message};
-use crate::shutdown::ShutdownSignals;
 use checker::Checker;
 use faults::{FaultInjector, Faults};
 use moves::Mover;

@@ -8,15 +8,15 @@ mod processes;
 
 use std::time::Duration;
 
+use connections::context::Context;
+use connections::nodes::{CallOptions, call};
+use launcher::cluster::{DemoDirectory, DemoFile, DemoNode};
+use launcher::process::State;
 use serde_json::json;
 use wire::v1::{Faults, FaultsRequest};
 
 use crate::admin::names::{self, NodeList, NodeName};
-use crate::admin::nodes::{CallOptions, call};
-use crate::context::Context;
 use crate::failure::{Exit, Failure};
-use crate::local::cluster::{DemoDirectory, DemoFile, DemoNode};
-use crate::local::process::State;
 use crate::output::{self, message};
 use crate::settings;
 pub(crate) use links::LinkFault;

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use launcher::cluster::{self, DemoNode};
+use launcher::process::{self, State};
 use rustix::process::Signal;
 
 use super::Demo;
 use crate::failure::{Exit, Failure};
-use crate::local::cluster::{self, DemoNode};
-use crate::local::process::{self, State};
 use crate::output::message;
 
 /// Maximum time for a node to drain and stop.

@@ -3,15 +3,15 @@
 //! A lock is an ordinary key that expires. Its value tells it from other keys: `kvctl lock` stores a description of its
 //! process, and `Client::lock` stores nothing.
 
+use bulk::records::escape;
+use bulk::throttled::patiently;
 use client::{Pair, ScanOptions};
+use connections::context::Context;
 use serde_json::json;
 
-use crate::commands::throttled::patiently;
 use crate::commands::wildcard;
-use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{self, json_bytes, message};
-use crate::records::escape;
 
 /// The names that list the locks, unless a command follows.
 pub(super) const NAMES: [&[u8]; 2] = [b"list", b"ls"];

@@ -10,16 +10,16 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::time::Duration;
 
 use client::{Claim, ClaimOptions, Client, Consistency, ErrorKind};
+use connections::context::Context;
 use kvstore::limits::KEY_BYTES_MAX;
+use launcher::shutdown::{self, ShutdownSignals};
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::commands::expiry;
 use crate::commands::values::Key;
-use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output::{self, json_bytes, message, message_in_background, progress_is_seen, quoted};
-use crate::shutdown::{self, ShutdownSignals};
 use crate::supervisor::{self, Ended, Job};
 
 /// Minimum time to live of a lock in the client library.

@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use client::Shardmaster;
+use connections::context::Context;
+use connections::tally::Work;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 use wire::v1::{ChangeResponse, Migration, MigrationsResponse, ShardChange, ShardMap};
 
-use crate::context::Context;
 use crate::deadline::Deadline;
 use crate::failure::{Exit, Failure};
 use crate::output;
 use crate::settings::duration;
-use crate::tally::Work;
 
 const POLL: Duration = Duration::from_millis(100);
 

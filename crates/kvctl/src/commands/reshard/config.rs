@@ -1,9 +1,9 @@
 //! `config`: shows the numbered shard maps.
 
+use connections::context::Context;
 use serde_json::json;
 use wire::v1::{HistoryLine, ShardMap};
 
-use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{self, message, plural};
 

@@ -1,11 +1,11 @@
 //! `group`: creates, removes and lists groups.
 
 use client::Shardmaster;
+use connections::context::Context;
 use serde_json::json;
 
 use super::change::{self, ChangeArgs, MigrationFilter};
 use crate::admin::names::{self, NodeList};
-use crate::context::Context;
 use crate::failure::Failure;
 use crate::output;
 

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use connections::context::Context;
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use serde_json::{Value as Json, json};
 use wire::v1::{CopyRate, Migration, MigrationsResponse};
 
 use crate::admin::json::migration_json;
 use crate::commands::status;
-use crate::context::Context;
 use crate::failure::Failure;
 use crate::output;
 

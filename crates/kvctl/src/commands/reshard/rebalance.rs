@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use connections::context::Context;
 use serde_json::json;
 use wire::v1::{RebalancePolicy, RebalanceRequest, RebalanceResponse};
 
 use super::change;
-use crate::context::Context;
 use crate::failure::Failure;
 use crate::output;
 use crate::settings::{duration, percent};

@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use client::Shardmaster;
+use connections::context::Context;
+use connections::nodes;
 use serde_json::json;
 use wire::v1::{Migration, ShardLoad, ShardMap};
 
 use super::change::{self, ChangeArgs, MigrationFilter};
-use crate::admin::{names, nodes};
-use crate::context::Context;
+use crate::admin::names;
 use crate::failure::Failure;
 use crate::output::{self, human_bytes};
 

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use connections::context::Context;
 use serde_json::json;
 
 use super::ClusterStatus;
-use crate::context::Context;
 use crate::deadline::Deadline;
 use crate::failure::{Exit, Failure};
 use crate::output;

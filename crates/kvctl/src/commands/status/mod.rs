@@ -9,6 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
+use connections::context::Context;
+use connections::nodes::{self, Node, leader_of};
 use serde_json::{Value as Json, json};
 use wire::v1::{
     Faults, FaultsRequest, MembersResponse, MigrationsResponse, MirrorRole, ReplicaStatus, Routing,
@@ -17,8 +19,6 @@ use wire::v1::{
 
 use crate::admin::json::{members_json, migration_json};
 use crate::admin::names::group_name;
-use crate::admin::nodes::{self, Node, leader_of};
-use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output::{self, hex};
 

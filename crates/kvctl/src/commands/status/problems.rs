@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use connections::nodes::leader_of;
+use connections::states::is_healthy;
 use wire::v1::{Faults, ReplicaStatus};
 
 use super::ClusterStatus;
 use crate::admin::names::group_name;
-use crate::admin::nodes::leader_of;
-use crate::admin::states::is_healthy;
 use crate::output::plural;
 
 /// A replica is behind if it has to apply more slots than this.

@@ -5,14 +5,14 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use comfy_table::{Cell, Color};
+use connections::nodes::leader_of;
+use connections::states::is_healthy;
 use shardmaster::ids::SHARDMASTER;
 use wire::v1::ReplicaStatus;
 
 use super::ClusterStatus;
 use crate::admin::members::under_way;
 use crate::admin::names::group_name;
-use crate::admin::nodes::leader_of;
-use crate::admin::states::is_healthy;
 use crate::output::{self, human_bytes, human_duration, painted, plural};
 
 /// Maximum number of replicas listed for a group. For larger groups, only the number of replicas is shown.

@@ -4,18 +4,18 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use client::ErrorKind;
+use connections::context::Context;
+use connections::tally::Work;
 use serde_json::json;
 use tokio::time::sleep;
 use wire::v1::{Tenant, TenantsResponse};
 
 use super::limits::{self, KINDS};
 use crate::commands::wildcard;
-use crate::context::Context;
 use crate::deadline::Deadline;
 use crate::failure::{Exit, Failure};
 use crate::output::{self, quoted};
 use crate::settings::duration;
-use crate::tally::Work;
 
 const POLL: Duration = Duration::from_millis(50);
 

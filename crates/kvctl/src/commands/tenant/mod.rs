@@ -6,6 +6,8 @@ mod limits;
 
 use std::path::{Path, PathBuf};
 
+use cmdline::durable;
+use connections::context::Context;
 use serde_json::json;
 use shardmaster::tenants::DEFAULT;
 use tokio::io::AsyncReadExt as _;
@@ -13,9 +15,8 @@ use usage::table::{percent, printable};
 use wire::v1::{Tenant, TenantStorage};
 
 use crate::commands::values::{Key, KeyForm};
-use crate::context::Context;
 use crate::failure::{Exit, Failure};
-use crate::{durable, files, output};
+use crate::{files, output};
 use change::ChangeArgs;
 use limits::{KINDS, Limit};
 

@@ -1,22 +1,20 @@
 //! `txn`: runs a transaction, or lists those in progress.
 
-pub(crate) mod list;
 mod script;
 mod show;
 
 use std::path::PathBuf;
 
+use connections::context::Context;
 use rustyline::DefaultEditor;
 use rustyline::error::ReadlineError;
 use tokio::io::AsyncReadExt as _;
 
-use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::files;
 use crate::output::{self, message};
-use script::{Block, Script};
-
 pub(crate) use script::HELP;
+use script::{Block, Script};
 
 /// Maximum size of the text. It has room for the data of the largest transaction and for its keywords.
 const TEXT_BYTES_MAX: u64 = 16 << 20;
@@ -59,7 +57,7 @@ impl TxnArgs {
 
 pub(crate) async fn run(args: &TxnArgs, context: &Context) -> Result<(), Failure> {
     if let Some(TxnCommand::List) = args.command {
-        return list::run(context).await;
+        return connections::transactions::list(context).await;
     }
     let script = match (&args.script, &args.file) {
         (Some(text), _) => Script::parse(text, context).await?,

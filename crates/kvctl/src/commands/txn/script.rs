@@ -2,11 +2,11 @@
 //! the commands on single keys.
 
 use client::{Condition, KeyExpiry, NumberCompare, Relation, Transaction, Txn, TxnOp};
+use connections::context::Context;
 use kvstore::txn::Compare;
 
 use crate::commands::expiry;
 use crate::commands::values::Value;
-use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::quoted;
 use crate::shell::words;
@@ -297,8 +297,9 @@ fn misused(word: &str) -> Failure {
 mod tests {
     use std::time::Duration;
 
+    use connections::context::Connected;
+
     use super::*;
-    use crate::context::Connected;
     use crate::failure::Exit;
     use crate::settings::{Flags, Settings};
 

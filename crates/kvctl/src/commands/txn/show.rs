@@ -1,12 +1,12 @@
 //! Prints the result of a transaction: one line per operation, or one JSON object.
 
+use bulk::records::escape;
 use client::{Txn, TxnOp, TxnReply, TxnResult};
+use connections::context::Context;
 use serde_json::{Value as Json, json};
 
-use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{self, json_bytes, plural, quoted};
-use crate::records::escape;
 
 /// Prints the reply to `txn`. `has_compares` is also true for compares of numbers, which `txn` doesn't
 /// contain.

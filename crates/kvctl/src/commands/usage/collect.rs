@@ -4,17 +4,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
+use cmdline::durable;
+use connections::context::Context;
+use connections::nodes::{self, CallOptions, Node};
 use indicatif::ProgressBar;
 use serde_json::json;
 use tokio::time::{Instant, sleep_until};
 use usage::Sample;
 use wire::v1::{RoutingRequest, StatusRequest, UsageRequest};
 
-use crate::admin::nodes::{self, CallOptions, Node};
-use crate::context::Context;
 use crate::failure::{Exit, Failure};
+use crate::files;
 use crate::output::{self, plural};
-use crate::{durable, files};
 
 /// Duration of key sampling after a collection. It covers collection intervals of up to five minutes.
 const SAMPLE_KEYS: Duration = Duration::from_secs(6 * 60);

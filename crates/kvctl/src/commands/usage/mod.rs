@@ -5,15 +5,17 @@ mod collect;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use bulk::spreadsheet;
+use cmdline::durable;
 use comfy_table::CellAlignment;
+use connections::context::Context;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use usage::folder::{self, Selection};
 use usage::table::{Cell, Table};
 use usage::{Error, Prices, Report, Totals};
 
-use crate::context::Context;
 use crate::failure::{Exit, Failure};
-use crate::{durable, files, output, settings, spreadsheet};
+use crate::{files, output, settings};
 
 pub(crate) const HELP: &str = r#"Examples:
   kvctl usage --by shard

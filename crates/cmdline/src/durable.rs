@@ -1,0 +1,184 @@
+//! Makes files durable, and replaces small files atomically.
+//!
+//! Network file systems lack some calls. A missing call is no failure, but a call that fails is. A failed sync
+//! is never retried: the system may have dropped the data, and would report success the second time.
+
+use std::ffi::OsString;
+use std::fs::{self, File, TryLockError};
+use std::io::{self, ErrorKind, Write as _};
+use std::os::fd::AsFd as _;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+use rustix::io::Errno;
+
+/// Maximum number of symbolic links in a chain.
+const LINKS_MAX: usize = 40;
+
+/// Replaces the contents of a file, atomically and durably. Only the owner can read the new file. A symbolic
+/// link is followed, and a device such as `/dev/null` is written to instead of replaced.
+pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    replace_with_mode(path, bytes, 0o600)
+}
+
+/// Like [`replace`], but the umask decides who can read the file.
+pub fn replace_public(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    replace_with_mode(path, bytes, 0o666)
+}
+
+fn replace_with_mode(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
+    if fs::metadata(path).is_ok_and(|found| !found.is_file()) {
+        return File::options().write(true).open(path)?.write_all(bytes);
+    }
+    let path = follow_links(path)?;
+    // Each process has a name of its own, so that none renames a file that another one is still writing.
+    let mut name = OsString::from(".");
+    name.push(path.file_name().unwrap_or_default());
+    name.push(format!(".kvctl-{}", std::process::id()));
+    let temporary = path.with_file_name(name);
+    let _absent = fs::remove_file(&temporary);
+    let mut file = File::options().write(true).create_new(true).mode(mode).open(&temporary)?;
+    let written = file.write_all(bytes).and_then(|()| sync(&file));
+    if let Err(error) = written.and_then(|()| fs::rename(&temporary, &path)) {
+        // The first error matters more.
+        let _removed = fs::remove_file(&temporary);
+        return Err(error);
+    }
+    sync_name(&path)
+}
+
+/// Creates a whole file that only its owner can read. Fails if the path exists.
+pub fn create_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let mut file = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(path))?;
+    file.write_all(bytes)?;
+    sync(file.as_file())?;
+    file.persist_noclobber(path)?;
+    sync_name(path)
+}
+
+/// Returns the path that a chain of symbolic links ends at. No file needs to exist there.
+pub fn follow_links(path: &Path) -> io::Result<PathBuf> {
+    let mut path = path.to_owned();
+    for _ in 0..LINKS_MAX {
+        let Ok(target) = fs::read_link(&path) else { return Ok(path) };
+        path = directory_of(&path).join(target);
+    }
+    Err(Errno::LOOP.into())
+}
+
+/// Makes the contents of a file durable, as far as its file system can.
+pub fn sync(file: &File) -> io::Result<()> {
+    match file.sync_data() {
+        // On macOS, some file systems support only the plain `fsync`.
+        Err(error) if is_unsupported(&error) => {
+            ignore_unsupported(rustix::fs::fsync(file).map_err(Into::into))
+        }
+        synced => synced,
+    }
+}
+
+/// Makes the name of a new or renamed file durable, as far as its file system can.
+pub fn sync_name(path: &Path) -> io::Result<()> {
+    match File::open(directory_of(path)) {
+        Ok(directory) => ignore_unsupported(directory.sync_all()),
+        // A user may be allowed to write to a directory, but not to read it.
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+/// Makes the output durable if it is redirected to a file. Some file systems report a full disk only then.
+pub fn sync_stdout() -> io::Result<()> {
+    let stdout = File::from(io::stdout().as_fd().try_clone_to_owned()?);
+    if stdout.metadata()?.is_file() { sync(&stdout) } else { Ok(()) }
+}
+
+/// The result of an attempt to lock a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FileLock {
+    /// This process holds the lock until it closes the file.
+    Acquired,
+    /// Another process holds the lock.
+    Busy,
+    /// The file system has no locks.
+    Unsupported,
+}
+
+/// Opens or creates a file that exists only to be locked. If it is a link, its target keeps its contents.
+pub fn open_lock(path: &Path) -> io::Result<File> {
+    File::options().write(true).create(true).truncate(false).open(path)
+}
+
+/// Tries to lock a file, without waiting.
+pub fn try_lock(file: &File) -> io::Result<FileLock> {
+    match file.try_lock() {
+        Ok(()) => Ok(FileLock::Acquired),
+        Err(TryLockError::WouldBlock) => Ok(FileLock::Busy),
+        Err(TryLockError::Error(error)) if is_unsupported(&error) => Ok(FileLock::Unsupported),
+        Err(TryLockError::Error(error)) => Err(error),
+    }
+}
+
+/// Waits for the lock of a file. Returns at once if the file system has no locks.
+pub fn lock(file: &File) -> io::Result<()> {
+    ignore_unsupported(file.lock())
+}
+
+fn ignore_unsupported(result: io::Result<()>) -> io::Result<()> {
+    result.or_else(|error| if is_unsupported(&error) { Ok(()) } else { Err(error) })
+}
+
+/// Whether an error means that the file system doesn't implement the call.
+fn is_unsupported(error: &io::Error) -> bool {
+    let codes = [Errno::INVAL, Errno::NOSYS, Errno::NOTSUP, Errno::OPNOTSUPP, Errno::NOLCK, Errno::NOTTY];
+    Errno::from_io_error(error).is_some_and(|code| codes.contains(&code))
+}
+
+fn directory_of(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _, symlink};
+
+    use super::*;
+
+    #[test]
+    fn a_replaced_file_is_private_and_links_to_it_stay() {
+        let directory = tempfile::tempdir().unwrap();
+        let [file, link, other] = ["file", "link", "other"].map(|name| directory.path().join(name));
+        symlink("file", &link).unwrap();
+        replace(&link, b"1").unwrap();
+        fs::set_permissions(&file, fs::Permissions::from_mode(0o644)).unwrap();
+        // A link in the place of the temporary file must not be followed.
+        fs::write(&other, "other").unwrap();
+        symlink("other", directory.path().join(format!(".file.kvctl-{}", std::process::id()))).unwrap();
+        replace(&link, b"2").unwrap();
+        assert!(link.is_symlink());
+        assert_eq!((fs::read(&file).unwrap(), fs::read(&other).unwrap()), (b"2".into(), b"other".into()));
+        assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
+        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 3);
+    }
+
+    #[test]
+    fn only_regular_files_are_replaced() {
+        let directory = tempfile::tempdir().unwrap();
+        let [socket, circle] = ["socket", "circle"].map(|name| directory.path().join(name));
+        let _listener = std::os::unix::net::UnixListener::bind(&socket).unwrap();
+        assert!(replace(&socket, b"1").is_err());
+        assert!(fs::metadata(&socket).unwrap().file_type().is_socket());
+        symlink("circle", &circle).unwrap();
+        assert!(replace(&circle, b"1").is_err());
+    }
+
+    #[test]
+    fn a_missing_call_differs_from_a_failed_one() {
+        for missing in [Errno::NOLCK, Errno::NOSYS, Errno::OPNOTSUPP, Errno::INVAL] {
+            assert!(is_unsupported(&missing.into()), "{missing}");
+        }
+        for failed in [Errno::IO, Errno::NOSPC, Errno::DQUOT, Errno::WOULDBLOCK] {
+            assert!(!is_unsupported(&failed.into()), "{failed}");
+        }
+    }
+}

@@ -1,0 +1,350 @@
+//! Finds the nodes of a cluster, and sends admin calls to all of them in parallel.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::{Access, Authorized};
+use cmdline::failure::{Exit, Failure};
+use cmdline::settings::Endpoints;
+use launcher::cluster::DemoDirectory;
+use parking_lot::Mutex;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+use tonic::{Response, Status};
+use views::states::Role;
+use wire::channel::Channel;
+use wire::v1::admin_client::AdminClient;
+use wire::v1::shardmaster_client::ShardmasterClient;
+use wire::v1::{
+    MembersRequest, MembersResponse, MigrationsRequest, MigrationsResponse, NodesRequest, RegisteredNode,
+    Routing, RoutingRequest, StatusRequest, StatusResponse,
+};
+
+use crate::context::Context;
+use crate::route::{self, Relay};
+use crate::states::role_of;
+
+/// A node and its address for clients.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Node {
+    /// `None` as long as no node that knows the id was reached.
+    pub id: Option<u32>,
+    /// The address for clients.
+    pub address: String,
+}
+
+impl Node {
+    /// Returns the name of the node for messages and the first column of tables.
+    pub fn name(&self) -> String {
+        self.id.map_or_else(|| self.address.clone(), |id| format!("n{id}"))
+    }
+}
+
+/// Options of a call to a node.
+#[derive(Clone, Debug)]
+pub struct CallOptions {
+    /// Timeout of the call, including the connection.
+    pub within: Duration,
+    /// Credentials and trusted certificates.
+    pub access: Access,
+    /// The endpoint through which nodes are reached if their own addresses fail.
+    relay: Arc<Mutex<Option<Relay>>>,
+}
+
+impl CallOptions {
+    /// Options for a demo cluster, which uses no TLS and needs no credentials.
+    pub fn plain(within: Duration) -> CallOptions {
+        CallOptions { within, access: Access::default(), relay: Arc::default() }
+    }
+
+    /// Connects to the admin service of a node.
+    pub async fn admin(&self, node: &Node) -> Result<AdminClient<Authorized>, Failure> {
+        Ok(route::admin(self.channel(node).await?, &self.access))
+    }
+
+    /// Connects to the shardmaster through a node.
+    pub async fn shardmaster(&self, node: &Node) -> Result<ShardmasterClient<Authorized>, Failure> {
+        let channel = self.access.authorize(self.channel(node).await?);
+        Ok(ShardmasterClient::new(channel).max_decoding_message_size(wire::MESSAGE_BYTES_MAX))
+    }
+
+    async fn channel(&self, node: &Node) -> Result<Channel, Failure> {
+        let relay = self.relay.lock().clone();
+        match relay.zip(node.id) {
+            Some((relay, id)) => relay.connect(id, &node.address, self.within, &self.access).await,
+            None => Ok(self.access.channel(&node.address, self.within).await?),
+        }
+    }
+
+    /// Waits for a call until the timeout. The connection has a timer of the same length, and the failure is the
+    /// same whichever fires first.
+    pub async fn limit<T>(&self, call: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+        let began = Instant::now();
+        match tokio::time::timeout(self.within, call).await {
+            Ok(answer) if answer.is_ok() || began.elapsed() < self.within => answer,
+            _ => {
+                let message = format!("no answer in {} ms", self.within.as_millis());
+                Err(Failure::new(Exit::Unavailable, "TIMEOUT", message))
+            }
+        }
+    }
+}
+
+/// Returns the options for a call to one node.
+pub fn reach(context: &Context) -> CallOptions {
+    let (within, access) = (context.settings.node_timeout, context.settings.access.clone());
+    CallOptions { within, access, relay: context.relay.clone() }
+}
+
+/// Returns all nodes, ordered by id. They come from the routing table of the first node that answers and, for
+/// a demo cluster, also from its directory. If no node answers, returns the endpoints themselves, but fails
+/// if one of them rejected this client.
+pub async fn discover(context: &Context) -> Result<Vec<Node>, Failure> {
+    let known: Vec<Node> = match &context.settings.endpoints {
+        Endpoints::Demo(directory) => {
+            let nodes = DemoDirectory::open(directory)?.running()?.nodes;
+            nodes.into_iter().map(|n| Node { id: Some(n.id), address: n.client }).collect()
+        }
+        _ => context.endpoints()?.into_iter().map(|address| Node { id: None, address }).collect(),
+    };
+    let reach = reach(context);
+    let mut asked = JoinSet::new();
+    for node in &known {
+        let address = node.address.clone();
+        let ask = |mut node: AdminClient<Authorized>| async move {
+            let response = node.get_routing(RoutingRequest {}).await?;
+            let relay = Relay::at(&address, response.metadata());
+            Ok(response.map(|routing| (routing, relay)))
+        };
+        asked.spawn(call(node.address.clone(), reach.clone(), ask));
+    }
+    let mut refused = None;
+    while let Some(answer) = asked.join_next().await {
+        match answer {
+            Ok(Ok((routing, relay))) if !routing.groups.is_empty() => {
+                // The nodes of a demo are on this machine.
+                *context.relay.lock() = relay.filter(|_| !context.speaks_to_demo());
+                return Ok(with_members(&known, &routing));
+            }
+            Ok(Err(failure)) if failure.exit() == Exit::NotAllowed => refused = Some(failure),
+            Ok(Ok(_) | Err(_)) | Err(_) => {}
+        }
+    }
+    refused.map_or(Ok(known), Err)
+}
+
+/// Returns the members of all groups, and the known nodes that have an id.
+pub fn with_members(known: &[Node], routing: &Routing) -> Vec<Node> {
+    let members = routing.groups.iter().flat_map(|group| &group.members);
+    let members = members.map(|member| (member.node, member.client_address.as_str()));
+    let known = known.iter().filter_map(|node| Some((node.id?, node.address.as_str())));
+    let by_id: BTreeMap<u32, &str> = members.chain(known).collect();
+    by_id.into_iter().map(|(id, address)| Node { id: Some(id), address: address.to_owned() }).collect()
+}
+
+/// Sends the same call to all these nodes in parallel. Returns the answers in the order of the nodes. A node
+/// that doesn't answer in time gives a failure.
+pub async fn on_all<T, F, Answering>(nodes: &[Node], reach: &CallOptions, ask: F) -> Vec<Result<T, Failure>>
+where
+    T: Send + 'static,
+    F: Fn(AdminClient<Authorized>) -> Answering + Clone + Send + 'static,
+    Answering: Future<Output = Result<Response<T>, Status>> + Send + 'static,
+{
+    let start = |node: &Node| tokio::spawn(call_node(node.clone(), reach.clone(), ask.clone()));
+    let asked: Vec<_> = nodes.iter().map(start).collect();
+    let mut answers = Vec::with_capacity(asked.len());
+    for answer in asked {
+        answers
+            .push(answer.await.unwrap_or_else(|e| Err(Failure::new(Exit::Failed, "FAILED", e.to_string()))));
+    }
+    answers
+}
+
+/// Sends an admin call to whichever node answers at an address. The timeout includes the time for connecting.
+pub async fn call<T, F, Answering>(address: String, reach: CallOptions, ask: F) -> Result<T, Failure>
+where
+    F: FnOnce(AdminClient<Authorized>) -> Answering,
+    Answering: Future<Output = Result<Response<T>, Status>>,
+{
+    call_node(Node { id: None, address }, reach, ask).await
+}
+
+/// Sends an admin call to one node. The timeout includes the time for connecting.
+pub async fn call_node<T, F, Answering>(node: Node, reach: CallOptions, ask: F) -> Result<T, Failure>
+where
+    F: FnOnce(AdminClient<Authorized>) -> Answering,
+    Answering: Future<Output = Result<Response<T>, Status>>,
+{
+    let answered = reach.limit(async {
+        let answer = ask(reach.admin(&node).await?).await;
+        Ok(answer.map_err(|status| Failure::of_call(&node.address, &reach.access, status))?.into_inner())
+    });
+    answered.await
+}
+
+/// Returns the status of each of these nodes.
+pub async fn statuses(nodes: &[Node], reach: &CallOptions) -> Vec<Result<StatusResponse, Failure>> {
+    on_all(nodes, reach, |mut node| async move { node.status(StatusRequest {}).await }).await
+}
+
+/// Returns the shardmaster's list of moving shards, or `None` if no node answers in time.
+pub async fn migrations(nodes: &[Node], reach: &CallOptions) -> Option<MigrationsResponse> {
+    first_answer(nodes, reach, |mut node| async move { node.migrations(MigrationsRequest {}).await }).await
+}
+
+/// Returns the registered nodes, or `None` if no node answers in time. Nodes of release 0.1.0 never do.
+pub async fn registered(nodes: &[Node], reach: &CallOptions) -> Option<Vec<RegisteredNode>> {
+    let answer = first_answer(nodes, reach, |mut node| async move { node.nodes(NodesRequest {}).await });
+    answer.await.map(|answer| answer.nodes)
+}
+
+/// Returns the members of all groups, or `None` if no node answers in time. Nodes of release 0.1.0 never do.
+pub async fn members(nodes: &[Node], reach: &CallOptions) -> Option<MembersResponse> {
+    first_answer(nodes, reach, |mut node| async move { node.members(MembersRequest {}).await }).await
+}
+
+/// Returns the members that aren't among the known nodes. A routing table names neither standbys nor nodes that have
+/// only a replica of the shardmaster.
+pub fn other_members(known: &[Node], registered: &[RegisteredNode], members: &MembersResponse) -> Vec<Node> {
+    let is_member =
+        |id: &u32| members.groups.iter().any(|it| it.voters.contains(id) || it.desired.contains(id));
+    let is_known = |entry: &RegisteredNode| {
+        known.iter().any(|node| {
+            node.id == Some(entry.node) || (node.id.is_none() && node.address == entry.client_address)
+        })
+    };
+    let others = registered.iter().filter(|entry| is_member(&entry.node) && !is_known(entry));
+    others.map(|entry| Node { id: Some(entry.node), address: entry.client_address.clone() }).collect()
+}
+
+/// Sends a call for the shardmaster to all nodes, and returns the first answer.
+async fn first_answer<T, F, Answering>(nodes: &[Node], reach: &CallOptions, ask: F) -> Option<T>
+where
+    T: Send + 'static,
+    F: Fn(ShardmasterClient<Authorized>) -> Answering + Clone + Send + 'static,
+    Answering: Future<Output = Result<Response<T>, Status>> + Send + 'static,
+{
+    let mut asked = JoinSet::new();
+    for node in nodes {
+        let (node, reach, ask) = (node.clone(), reach.clone(), ask.clone());
+        asked.spawn(tokio::time::timeout(reach.within, async move {
+            let node = reach.shardmaster(&node).await.ok()?;
+            Some(ask(node).await.ok()?.into_inner())
+        }));
+    }
+    while let Some(answer) = asked.join_next().await {
+        if let Ok(Ok(Some(answer))) = answer {
+            return Some(answer);
+        }
+    }
+    None
+}
+
+/// Returns the error that says most: a refusal of this client, or else the first one.
+pub fn reason<T>(answers: &[Result<T, Failure>]) -> Option<&Failure> {
+    answers
+        .iter()
+        .filter_map(|answer| answer.as_ref().err())
+        .min_by_key(|failure| failure.exit() != Exit::NotAllowed)
+}
+
+/// Returns the failure for the case that no node answered, with its [`reason`].
+pub fn nobody(nodes: &[Node], reason: Option<&Failure>) -> Failure {
+    if let Some(refused) = reason.filter(|failure| failure.exit() == Exit::NotAllowed) {
+        return refused.clone();
+    }
+    let addresses = nodes.iter().map(|node| node.address.as_str()).collect::<Vec<_>>().join(", ");
+    let why = reason.map(|failure| format!(": {}", failure.message())).unwrap_or_default();
+    let hint = if reason.is_some_and(Failure::is_timeout) {
+        "are the --endpoints right? If the nodes are busy or far away, raise --node-timeout"
+    } else {
+        "is the cluster running, and are the --endpoints right? `kvctl demo` starts one; one with TLS needs --cacert"
+    };
+    Failure::new(Exit::Unavailable, "UNAVAILABLE", format!("no node answers ({addresses}){why}")).hint(hint)
+}
+
+/// Returns the node that leads a group, according to the nodes themselves. If several nodes report that they
+/// lead, the one with the highest ballot counts.
+pub fn leader_of(group: u32, statuses: &[Result<StatusResponse, Failure>]) -> Option<u32> {
+    let replicas = statuses.iter().flatten().flat_map(|status| {
+        status.replicas.iter().filter(|replica| replica.group == group).map(|replica| (status.node, replica))
+    });
+    replicas
+        .filter(|(_, replica)| role_of(replica) == Role::Leader)
+        .max_by_key(|(_, replica)| (replica.promised_round, replica.promised_node))
+        .map(|(node, _)| node)
+}
+
+#[cfg(test)]
+mod tests {
+    use wire::v1::{Group, Member, ReplicaStatus};
+
+    use super::*;
+
+    #[test]
+    fn members_of_all_groups_and_nodes_of_a_demo_once_each() {
+        let member = |node: u32| Member { node, client_address: format!("h:{node}") };
+        let group = |id, nodes: &[u32]| Group {
+            id,
+            members: nodes.iter().map(|n| member(*n)).collect(),
+            ..Group::default()
+        };
+        let routing = Routing { groups: vec![group(1, &[3, 1]), group(2, &[1, 2])], ..Routing::default() };
+        let node = |id, address: &str| Node { id, address: address.to_owned() };
+        let members = [node(Some(1), "h:1"), node(Some(2), "h:2"), node(Some(3), "h:3")];
+        assert_eq!(with_members(&[node(None, "proxy:1")], &routing), members);
+        // Node 3 joined the demo, whose node 4 is in no group.
+        let demo = [node(Some(1), "h:1"), node(Some(4), "h:4")];
+        assert_eq!(with_members(&demo, &routing), [&members[..], &demo[1..]].concat());
+    }
+
+    #[test]
+    fn an_old_leader_that_does_not_know_yet_does_not_count() {
+        let says = |node, round, role: &str| {
+            let replica = ReplicaStatus {
+                group: 1,
+                role: role.to_owned(),
+                promised_round: round,
+                ..ReplicaStatus::default()
+            };
+            Ok(StatusResponse { node, replicas: vec![replica], ..StatusResponse::default() })
+        };
+        let all = [says(1, 3, "leader"), says(2, 4, "leader"), says(3, 9, "follower")];
+        assert_eq!(leader_of(1, &all), Some(2));
+        assert_eq!(leader_of(2, &all), None);
+    }
+
+    #[tokio::test]
+    async fn a_node_that_is_down_is_a_failure_in_time() {
+        let node = Node { id: None, address: "127.0.0.1:1".to_owned() };
+        let reach = CallOptions::plain(Duration::from_millis(500));
+        let answers = statuses(std::slice::from_ref(&node), &reach).await;
+        let failure = answers[0].as_ref().unwrap_err();
+        assert_eq!(failure.exit(), Exit::Unavailable);
+        assert!(nobody(&[node], Some(failure)).report().contains("127.0.0.1:1"));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_timeout_has_one_message_even_if_the_timer_of_the_connection_fires_first() {
+        let reach = CallOptions::plain(Duration::from_millis(20));
+        let expired = async {
+            // The timer of the connection, in virtual time.
+            tokio::time::sleep(reach.within).await;
+            Err::<(), _>(Failure::from(Status::cancelled("Timeout expired")))
+        };
+        assert_eq!(reach.limit(expired).await.unwrap_err().message(), "no answer in 20 ms");
+
+        let refused = async { Err::<(), _>(Failure::from(Status::unavailable("refused"))) };
+        assert_eq!(reach.limit(refused).await.unwrap_err().message(), "refused");
+    }
+
+    #[tokio::test]
+    async fn a_silent_node_leads_to_a_hint_about_the_node_timeout() {
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let nodes = [Node { id: None, address: silent.local_addr().unwrap().to_string() }];
+        let answers = statuses(&nodes, &CallOptions::plain(Duration::from_millis(50))).await;
+        let report = nobody(&nodes, answers[0].as_ref().err()).report();
+        assert!(report.contains("raise --node-timeout"), "{report}");
+    }
+}

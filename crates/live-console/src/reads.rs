@@ -1,0 +1,167 @@
+//! Finds out how a group answered the read of a command.
+//!
+//! The trace that the console follows has no reads and no heartbeats. So the console reads the complete trace of
+//! the key's group while the command runs. That trace doesn't name keys, so the page's clients must not read in
+//! this time.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, SystemTime};
+
+use cmdline::settings::ReadConsistency;
+use connections::nodes::{self, CallOptions};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use tonic::Streaming;
+use views::event::{Confirmation, Read};
+use views::states::ReadKind;
+use wire::v1::{TraceEvent, TraceLine, TraceRequest};
+
+use super::live::{Live, unix_us};
+
+/// Timeout for the last lines of a trace.
+const LAST_LINES_WITHIN: Duration = Duration::from_secs(1);
+/// Maximum number of events that are kept per node.
+const EVENTS_MAX: usize = 10_000;
+
+/// The events of each node, with their times.
+type Traces = BTreeMap<u32, Vec<(u64, TraceEvent)>>;
+
+/// Reads the traces of a group's replicas.
+pub(super) struct ReadTracer {
+    tasks: JoinSet<(u32, Vec<(u64, TraceEvent)>)>,
+    /// The time at which the command ended.
+    ended: watch::Sender<u64>,
+}
+
+impl ReadTracer {
+    /// Opens the traces of the running nodes that have a replica of the group.
+    pub(super) async fn start(live: &Live, reach: &CallOptions, group: u32) -> ReadTracer {
+        let mut members = live.nodes();
+        live.reported(|reports| {
+            let is_member = |id| reports.is_up(id) && reports.chosen_end(id, group).is_some();
+            members.retain(|node| node.id.is_some_and(is_member));
+        });
+        let request = TraceRequest { group, ..TraceRequest::default() };
+        let opened = nodes::on_all(&members, reach, move |mut node| async move { node.trace(request).await });
+        let mut tracer = ReadTracer { tasks: JoinSet::new(), ended: watch::Sender::new(u64::MAX) };
+        for (node, lines) in members.iter().zip(opened.await) {
+            if let (Some(id), Ok(lines)) = (node.id, lines) {
+                let events = collect(lines, tracer.ended.subscribe());
+                tracer.tasks.spawn(async move { (id, events.await) });
+            }
+        }
+        tracer
+    }
+
+    /// Notes that the command has ended.
+    pub(super) fn end(&self) {
+        self.ended.send_replace(unix_us(SystemTime::now()));
+    }
+
+    /// Describes the read. Returns `None` if the traces don't show how it was answered.
+    pub(super) async fn read(mut self, consistency: ReadConsistency, leader: Option<u32>) -> Option<Read> {
+        let mut traces = Traces::new();
+        while let Ok(Some(Ok((node, events)))) = timeout(LAST_LINES_WITHIN, self.tasks.join_next()).await {
+            traces.insert(node, events);
+        }
+        describe(&traces, consistency, leader)
+    }
+}
+
+/// Collects the events until the end of the command. The next heartbeat shows that there are no more.
+async fn collect(mut lines: Streaming<TraceLine>, ended: watch::Receiver<u64>) -> Vec<(u64, TraceEvent)> {
+    let mut events = Vec::new();
+    while let Ok(Some(line)) = lines.message().await {
+        if line.unix_us > *ended.borrow() {
+            break;
+        }
+        let is_needed = |event: &TraceEvent| is_read(event) || event.message.starts_with("Heartbeat");
+        if events.len() < EVENTS_MAX {
+            events.extend(line.event.filter(is_needed).map(|event| (line.unix_us, event)));
+        }
+    }
+    events
+}
+
+/// Whether a replica received or answered a read: `read r5`, `read r5 at s12`.
+fn is_read(event: &TraceEvent) -> bool {
+    event.kind == "other" && event.text.starts_with("read r")
+}
+
+fn describe(traces: &Traces, consistency: ReadConsistency, leader: Option<u32>) -> Option<Read> {
+    let confirmed = || traces.keys().find_map(|node| confirmed(traces, *node));
+    match consistency {
+        ReadConsistency::Linearizable => confirmed(),
+        // A leader without a lease asks the others, too.
+        ReadConsistency::Lease => confirmed().or_else(|| {
+            let leader = leader.filter(|leader| traces.contains_key(leader))?;
+            Some(Read { kind: ReadKind::Lease, leader: Some(leader), ..Read::default() })
+        }),
+        ReadConsistency::Stale => Some(Read { kind: ReadKind::Stale, ..Read::default() }),
+    }
+}
+
+/// The last read that a node answered after a round of heartbeats.
+fn confirmed(traces: &Traces, leader: u32) -> Option<Read> {
+    let events = traces.get(&leader)?;
+    let end = events.iter().rposition(|(_, event)| is_read(event) && event.text.contains(" at "))?;
+    let (name, _) = events[end].1.text.split_once(" at ")?;
+    let begin = events[..end].iter().rposition(|(_, event)| event.text == name)?;
+    let (began, events) = (events[begin].0, &events[begin..=end]);
+    let first_round = events.iter().find_map(|(_, event)| round(event, "sent", "Heartbeat"));
+    let mut confirmations: Vec<Confirmation> = Vec::new();
+    for (back, ack) in events {
+        let Some(acked) = round(ack, "got", "HeartbeatAck").filter(|it| Some(*it) >= first_round) else {
+            continue;
+        };
+        let mut follower = traces.get(&ack.peer).into_iter().flatten();
+        let got = follower.find(|(_, event)| round(event, "got", "Heartbeat") == Some(acked));
+        if let Some((got, _)) = got.filter(|_| confirmations.iter().all(|known| known.node != ack.peer)) {
+            let (got_us, back_us) = (got.saturating_sub(began), back.saturating_sub(began));
+            confirmations.push(Confirmation { node: ack.peer, got_us, back_us });
+        }
+    }
+    let took_us = events.last()?.0.saturating_sub(began);
+    Some(Read { kind: ReadKind::Quorum, leader: Some(leader), took_us, confirmations, ..Read::default() })
+}
+
+/// The round of a heartbeat or of its answer, if the event is of this kind.
+fn round(event: &TraceEvent, kind: &str, message: &str) -> Option<u64> {
+    let round = event.text.split(' ').find_map(|word| word.strip_prefix("round="))?;
+    round.parse().ok().filter(|_| event.kind == kind && event.message == message)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn event(us: u64, kind: &str, peer: u32, message: &str, text: &str) -> (u64, TraceEvent) {
+        let (kind, message, text) = (kind.to_owned(), message.to_owned(), text.to_owned());
+        (us, TraceEvent { kind, peer, message, text, ..TraceEvent::default() })
+    }
+
+    #[test]
+    fn only_heartbeats_after_the_read_confirm_it() {
+        let leader = vec![
+            event(100, "other", 0, "", "read r7"),
+            event(101, "sent", 2, "Heartbeat", "chosen_end=s9 round=5"),
+            event(110, "got", 3, "HeartbeatAck", "round=4 chosen_end=s9"),
+            event(300, "got", 2, "HeartbeatAck", "round=5 chosen_end=s9"),
+            event(301, "other", 0, "", "read r7 at s9"),
+        ];
+        let got = |us, text| vec![event(us, "got", 1, "Heartbeat", text)];
+        let traces = Traces::from([(1, leader), (2, got(200, "round=5")), (3, got(90, "round=4"))]);
+        let read = describe(&traces, ReadConsistency::Lease, Some(1)).unwrap();
+        assert_eq!((read.kind, read.leader, read.took_us), (ReadKind::Quorum, Some(1), 201));
+        assert_eq!(read.confirmations, [Confirmation { node: 2, got_us: 100, back_us: 200 }]);
+    }
+
+    #[test]
+    fn a_read_without_heartbeats_used_the_lease_only_if_the_leader_was_traced() {
+        let traces = Traces::from([(1, Vec::new())]);
+        let kind = |consistency, leader| describe(&traces, consistency, Some(leader)).map(|read| read.kind);
+        assert_eq!(kind(ReadConsistency::Lease, 1), Some(ReadKind::Lease));
+        assert_eq!([kind(ReadConsistency::Lease, 2), kind(ReadConsistency::Linearizable, 1)], [None, None]);
+    }
+}
