@@ -4,6 +4,7 @@ use cmdline::output::{human_bytes, plural, quoted};
 use serde::Serialize;
 use wire::v1::{Tenant, UsageResponse};
 
+use crate::counters::{Calls, Counter, Storage};
 use crate::dates;
 use crate::node::NodeTotals;
 use crate::table::{grouped, percent, printable};
@@ -56,7 +57,7 @@ fn evidence(ms: i64, coverage: f64) -> Option<String> {
         .then(|| format!("in {} ({} covered)", dates::length(ms), percent(coverage)))
 }
 
-fn of_tenant(totals: &Totals, tenant: &Tenant, stored: [u64; 2]) -> Vec<Advice> {
+fn of_tenant(totals: &Totals, tenant: &Tenant, stored: Storage) -> Vec<Advice> {
     let name = &tenant.name;
     let mut advice = Vec::new();
     let mut say =
@@ -65,24 +66,24 @@ fn of_tenant(totals: &Totals, tenant: &Tenant, stored: [u64; 2]) -> Vec<Advice> 
         .tenants
         .get(name)
         .and_then(|it| Some((it.peak, evidence(totals.period.end_ms - it.first_ms, totals.coverage())?)));
-    let amounts: [fn(u64) -> String; 2] =
-        [|keys| format!("{} key{}", grouped(keys), if keys == 1 { "" } else { "s" }), human_bytes];
-    for (kind, limit) in [tenant.max_keys, tenant.max_bytes].into_iter().enumerate() {
-        let Some(limit) = limit.filter(|limit| *limit > 0) else { continue };
-        let (share, whole) = (|used: u64| used as f64 / limit as f64, amounts[kind](limit));
-        if share(stored[kind]) > HIGH {
-            say("quota_high", format!("uses {} of its {whole}", percent(share(stored[kind]))));
-        } else if let Some((peak, evidence)) = observed.as_ref().filter(|(peak, _)| share(peak[kind]) < LOW) {
-            say(
-                "quota_low",
-                format!("used at most {} of its {whole} {evidence}", percent(share(peak[kind]))),
-            );
+    let mut check = |limit: Option<u64>, used: fn(Storage) -> u64, amount: fn(u64) -> String| {
+        let Some(limit) = limit.filter(|limit| *limit > 0) else { return };
+        let share = |storage| used(storage) as f64 / limit as f64;
+        let whole = amount(limit);
+        if share(stored) > HIGH {
+            say("quota_high", format!("uses {} of its {whole}", percent(share(stored))));
+        } else if let Some((peak, evidence)) = observed.as_ref().filter(|(peak, _)| share(*peak) < LOW) {
+            say("quota_low", format!("used at most {} of its {whole} {evidence}", percent(share(*peak))));
         }
-    }
+    };
+    let keys = |keys| format!("{} key{}", grouped(keys), if keys == 1 { "" } else { "s" });
+    check(tenant.max_keys, |storage| storage.keys, keys);
+    check(tenant.max_bytes, |storage| storage.bytes, human_bytes);
     let load = totals.load(|node| node.tenants.get(name));
-    for (kind, limit, used) in
-        [("read", tenant.read_rate, load.rates[2]), ("write", tenant.write_rate, load.rates[3])]
-    {
+    for (kind, limit, used) in [
+        ("read", tenant.read_rate, load.rates.read_units),
+        ("write", tenant.write_rate, load.rates.write_units),
+    ] {
         if let Some(limit) = limit.filter(|limit| used > HIGH * *limit as f64) {
             say(
                 "quota_high",
@@ -94,8 +95,9 @@ fn of_tenant(totals: &Totals, tenant: &Tenant, stored: [u64; 2]) -> Vec<Advice> 
             );
         }
     }
-    if let Some((_, evidence)) = observed.filter(|_| load.counts == [0; 6] && totals.secondary == 0) {
-        say("idle_tenant", format!("had no requests {evidence}, and stores {}", human_bytes(stored[1])));
+    if let Some((_, evidence)) = observed.filter(|_| load.counts == Calls::default() && totals.secondary == 0)
+    {
+        say("idle_tenant", format!("had no requests {evidence}, and stores {}", human_bytes(stored.bytes)));
     }
     advice
 }
@@ -121,12 +123,13 @@ fn hot_shards(totals: &Totals) -> Vec<Advice> {
     let shards: Vec<_> =
         totals.owners.keys().map(|id| (*id, totals.load(|node| node.shards.get(id)).counts)).collect();
     let mut advice = Vec::new();
-    for (kind, noun) in [(1, "writes"), (0, "reads")] {
-        let sum: f64 = shards.iter().map(|(_, calls)| calls[kind] as f64).sum();
+    let counters: [(Counter<u64>, _); 2] = [(|it| it.writes, "writes"), (|it| it.reads, "reads")];
+    for (count, noun) in counters {
+        let sum: f64 = shards.iter().map(|(_, calls)| count(calls) as f64).sum();
         for (id, calls) in &shards {
-            let share = calls[kind] as f64 / sum;
+            let share = count(calls) as f64 / sum;
             let multiple = share * shards.len() as f64;
-            if calls[kind] >= HOT_CALLS_MIN && multiple >= HOT {
+            if count(calls) >= HOT_CALLS_MIN && multiple >= HOT {
                 let key = totals
                     .hottest_key(*id)
                     .map(|key| format!("; its hottest key is {}", quoted(key)))
@@ -204,7 +207,7 @@ fn need_for(answer: &UsageResponse, totals: &Totals) -> Option<String> {
 
 /// The peaks of memory and busy time.
 fn peaks(node: &NodeTotals) -> Option<[f64; 2]> {
-    Some([node.memory_peak?, node.busy()?[1]])
+    Some([node.memory_peak?, node.busy_peak()?])
 }
 
 fn is_secondary(totals: &Totals) -> bool {

@@ -27,7 +27,8 @@ impl Costs {
     pub(crate) fn new(totals: &Totals, prices: &Prices) -> Result<Costs, Error> {
         // Followers work for calls that count at the leader, so the units are those of the whole cluster.
         let units_of = |name| {
-            totals.load(|node| node.tenants.get(name)).counts[2..4].iter().map(|units| *units as f64).sum()
+            let calls = totals.load(|node| node.tenants.get(name)).counts;
+            calls.read_units as f64 + calls.write_units as f64
         };
         let units: Vec<(&str, f64)> =
             totals.tenant_names().into_iter().map(|name| (name, units_of(name))).collect();

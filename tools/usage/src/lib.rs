@@ -7,6 +7,7 @@
 mod advice;
 mod chart;
 mod costs;
+mod counters;
 pub mod dates;
 pub mod folder;
 mod money;

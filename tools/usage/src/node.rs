@@ -6,16 +6,13 @@ use std::ops::Range;
 
 use wire::v1::{TenantCalls, UsageResponse};
 
-use crate::sample::add;
+use crate::counters::Calls;
 use crate::timeline::{POINTS, Period};
 
 /// Minimum time over which a peak of busy time is taken. Two collectors may ask within a millisecond.
 const PEAK_MS_MIN: f64 = 30_000.0;
 /// Maximum number of hot keys that are remembered.
 const HOT_KEYS_MAX: usize = 2048;
-
-/// Reads, writes, read units, write units, refusals of a full tenant, and refusals because of a rate.
-pub(crate) type Calls = [u64; 6];
 
 /// The totals of a node.
 #[derive(Debug, Default)]
@@ -38,9 +35,8 @@ pub(crate) struct NodeTotals {
     /// Each tenant's share of `limits.state`, multiplied by its time.
     pub(crate) memory_ms: BTreeMap<String, f64>,
     pub(crate) tenants: BTreeMap<String, Calls>,
-    /// Reads and writes.
-    pub(crate) shards: BTreeMap<u32, [u64; 2]>,
-    pub(crate) groups: BTreeMap<u32, [u64; 2]>,
+    pub(crate) shards: BTreeMap<u32, Calls>,
+    pub(crate) groups: BTreeMap<u32, Calls>,
     /// Estimated calls by shard and key.
     pub(crate) hot_keys: BTreeMap<(u32, Vec<u8>), f64>,
     pub(crate) points: Vec<Point>,
@@ -52,8 +48,8 @@ pub(crate) struct Point {
     pub(crate) ms: f64,
     pub(crate) busy_ms: f64,
     pub(crate) state_bytes: u64,
-    /// Reads and writes by tenant.
-    pub(crate) calls: BTreeMap<String, [f64; 2]>,
+    /// Calls by tenant.
+    pub(crate) calls: BTreeMap<String, Calls<f64>>,
 }
 
 impl NodeTotals {
@@ -107,10 +103,13 @@ impl NodeTotals {
         self.covered_ms as f64 / self.present_ms().max(1) as f64
     }
 
-    /// The mean and the peak of the share of time in which its thread was busy.
-    pub(crate) fn busy(&self) -> Option<[f64; 2]> {
-        let mean = self.busy_ms / self.measured_ms as f64;
-        (self.measured_ms > 0).then_some([mean.min(1.0), self.busy_peak.max(mean).min(1.0)])
+    /// The mean share of time in which its thread was busy.
+    pub(crate) fn busy_mean(&self) -> Option<f64> {
+        (self.measured_ms > 0).then(|| (self.busy_ms / self.measured_ms as f64).min(1.0))
+    }
+
+    pub(crate) fn busy_peak(&self) -> Option<f64> {
+        Some(self.busy_peak.max(self.busy_mean()?).min(1.0))
     }
 
     fn add_load(&mut self, before: &UsageResponse, now: &UsageResponse, time: Range<i64>, period: &Period) {
@@ -127,10 +126,10 @@ impl NodeTotals {
             .calls
             .iter()
             .map(|it| (&it.tenant, growth(earlier.get(&it.tenant), counters(it))))
-            .filter(|(_, calls)| *calls != [0; 6])
+            .filter(|(_, calls)| *calls != Calls::default())
             .collect();
         for &(tenant, calls) in &calls {
-            add(self.tenants.entry(tenant.clone()).or_default(), calls);
+            self.tenants.entry(tenant.clone()).or_default().add(calls);
         }
         if !(1..=period.step_ms_max).contains(&length_ms) {
             return;
@@ -143,7 +142,7 @@ impl NodeTotals {
             point.state_bytes = point.state_bytes.max(state_bytes(now));
             for &(tenant, calls) in &calls {
                 let sums = point.calls.entry(tenant.clone()).or_default();
-                *sums = [0, 1].map(|kind| sums[kind] + calls[kind] as f64 * part);
+                *sums = sums.combine(calls, |sum, count| sum + count as f64 * part);
             }
         }
     }
@@ -167,16 +166,17 @@ impl NodeTotals {
         now: &UsageResponse,
         owners: &BTreeMap<u32, u32>,
     ) -> f64 {
+        let counters = |reads, writes| Calls { reads, writes, ..Calls::default() };
         let earlier: BTreeMap<_, _> =
-            before.shards.iter().map(|it| (it.shard, [it.reads, it.writes])).collect();
+            before.shards.iter().map(|it| (it.shard, counters(it.reads, it.writes))).collect();
         let mut sum = 0.0;
         for shard in &now.shards {
-            let calls = growth(earlier.get(&shard.shard), [shard.reads, shard.writes]);
-            add(self.shards.entry(shard.shard).or_default(), calls);
+            let calls = growth(earlier.get(&shard.shard), counters(shard.reads, shard.writes));
+            self.shards.entry(shard.shard).or_default().add(calls);
             if let Some(group) = owners.get(&shard.shard) {
-                add(self.groups.entry(*group).or_default(), calls);
+                self.groups.entry(*group).or_default().add(calls);
             }
-            sum += calls[0] as f64 + calls[1] as f64;
+            sum += calls.reads as f64 + calls.writes as f64;
         }
         sum
     }
@@ -200,11 +200,12 @@ pub(crate) fn state_bytes(node: &UsageResponse) -> u64 {
 }
 
 fn counters(calls: &TenantCalls) -> Calls {
-    [calls.reads, calls.writes, calls.read_units, calls.write_units, calls.quota_exceeded, calls.throttled]
+    let TenantCalls { reads, writes, read_units, write_units, quota_exceeded, throttled, .. } = *calls;
+    Calls { reads, writes, read_units, write_units, quota_exceeded, throttled }
 }
 
 /// If a counter has fallen, its tenant was removed and added, and all have begun at 0 again.
-fn growth<const N: usize>(before: Option<&[u64; N]>, now: [u64; N]) -> [u64; N] {
-    let before = before.filter(|before| before.iter().zip(now).all(|(before, now)| *before <= now));
-    before.map_or(now, |before| std::array::from_fn(|index| now[index] - before[index]))
+fn growth(before: Option<&Calls>, now: Calls) -> Calls {
+    let before = before.filter(|before| now.combine(**before, u64::max) == now);
+    before.map_or(now, |before| now.combine(*before, |now, before| now - before))
 }

@@ -4,6 +4,7 @@ use cmdline::output::human_bytes;
 
 use crate::chart::{self, Axis, COLOURS, Series, Unit, escape};
 use crate::costs::{IDLE, UNMEASURED};
+use crate::counters::{Calls, Counter, Storage};
 use crate::dates;
 use crate::node::Point;
 use crate::report::Report;
@@ -47,16 +48,19 @@ pub fn render(report: &Report) -> String {
 
 fn figures(report: &Report) -> String {
     let totals = &report.totals;
-    let rate = |kind: usize| {
+    let rate = |counter: Counter<f64>| {
         let shards = totals.owners.keys().map(|id| totals.load(|node| node.shards.get(id)));
-        Cell::Rate(shards.map(|load| load.rates[kind]).sum()).readable()
+        Cell::Rate(shards.map(|load| counter(&load.rates)).sum()).readable()
     };
     let mut figures = vec![
         ("Period", dates::length(totals.period.length_ms())),
         ("Covered", percent(totals.coverage())),
-        ("Stored", human_bytes(totals.state.stored().values().map(|it| it[1]).fold(0, u64::saturating_add))),
-        ("Writes/s", rate(1)),
-        ("Reads/s", rate(0)),
+        (
+            "Stored",
+            human_bytes(totals.state.stored().values().map(|it| it.bytes).fold(0, u64::saturating_add)),
+        ),
+        ("Writes/s", rate(|calls| calls.writes)),
+        ("Reads/s", rate(|calls| calls.reads)),
     ];
     figures
         .extend(report.costs.as_ref().map(|costs| ("Cost", format!("{} {}", costs.total, costs.currency))));
@@ -86,7 +90,7 @@ fn time_axis(totals: &Totals) -> Axis {
 fn layers(totals: &Totals) -> Vec<(&str, Vec<&str>)> {
     let used = |name: &str| {
         let rates = totals.load(|node| node.tenants.get(name)).rates;
-        [rates[0] + rates[1], totals.tenants.get(name).map_or(0.0, |it| it.peak[1] as f64)]
+        [rates.reads + rates.writes, totals.tenants.get(name).map_or(0.0, |it| it.peak.bytes as f64)]
     };
     let mut names = totals.tenant_names();
     let sums =
@@ -107,9 +111,9 @@ fn tenants(report: &Report, time: &Axis) -> String {
         });
         time.stacked(title, unit, &series.collect::<Vec<_>>())
     };
-    let rate = |name: &str, x: usize, kind: usize| {
+    let rate = |name: &str, x: usize, counter: Counter<f64>| {
         let points = totals.nodes.values().map(|node| &node.points[x]).filter(|point| point.ms > 0.0);
-        points.filter_map(|point| Some(point.calls.get(name)?[kind] * 1000.0 / point.ms)).sum::<f64>()
+        points.filter_map(|point| Some(counter(point.calls.get(name)?) * 1000.0 / point.ms)).sum::<f64>()
     };
     // While shards move, the last exact sizes stand in.
     let size = |name: &str, x: usize| {
@@ -117,8 +121,8 @@ fn tenants(report: &Report, time: &Axis) -> String {
         totals.tenants.get(name)?.bytes.get(if time.gaps[x] { &x } else { exact }).copied()
     };
     let charts = [
-        chart("Writes per second", Unit::Rate, &|name, x| rate(name, x, 1)),
-        chart("Reads per second", Unit::Rate, &|name, x| rate(name, x, 0)),
+        chart("Writes per second", Unit::Rate, &|name, x| rate(name, x, |calls| calls.writes)),
+        chart("Reads per second", Unit::Rate, &|name, x| rate(name, x, |calls| calls.reads)),
         chart("Size of keys and values", Unit::Bytes, &|name, x| size(name, x).unwrap_or(0) as f64),
     ];
     let costs = report.costs.as_ref().filter(|costs| costs.total.units > 0).map(|costs| {
@@ -145,8 +149,8 @@ fn limits(totals: &Totals) -> String {
         Cell::text(format!("{} of {}{share}", show(used.round() as u64), show(limit)))
     };
     let rows = totals.state.tenants.iter().map(|tenant| {
-        let [keys, bytes] = stored.get(&tenant.name[..]).copied().unwrap_or_default();
-        let [_, _, read_units, write_units, ..] = totals.load(|node| node.tenants.get(&tenant.name)).rates;
+        let Storage { keys, bytes } = stored.get(&tenant.name[..]).copied().unwrap_or_default();
+        let Calls { read_units, write_units, .. } = totals.load(|node| node.tenants.get(&tenant.name)).rates;
         vec![
             ("tenant", "Tenant", Cell::text(&tenant.name)),
             ("keys", "Keys", share(keys as f64, tenant.max_keys, grouped)),
@@ -177,13 +181,14 @@ fn shards(report: &Report) -> String {
     let Some((first, last)) = shards.rows.first().zip(shards.rows.last()) else { return String::new() };
     let rates: Vec<_> =
         totals.owners.keys().map(|id| totals.load(|node| node.shards.get(id)).rates).collect();
-    let series = [("writes", 1), ("reads", 0)].map(|(name, kind)| Series {
+    let series = |name: &str, colour, counter: Counter<f64>| Series {
         name: name.to_owned(),
-        colour: kind,
-        values: rates.iter().map(|it| Some(it[kind])).collect(),
-    });
+        colour,
+        values: rates.iter().map(|it| Some(counter(it))).collect(),
+    };
+    let series = [series("writes", 1, |calls| calls.writes), series("reads", 0, |calls| calls.reads)];
     let axis = Axis { ends: [first[0].readable(), last[0].readable()], gaps: vec![false; rates.len()] };
-    let mut rows: Vec<_> = rates.iter().map(|[reads, writes]| reads + writes).zip(&shards.rows).collect();
+    let mut rows: Vec<_> = rates.iter().map(|it| it.reads + it.writes).zip(&shards.rows).collect();
     rows.sort_by(|a, b| b.0.total_cmp(&a.0));
     let (busiest, all) =
         (table(shards, rows.iter().take(BUSIEST).map(|(_, row)| *row)), table(shards, &shards.rows));

@@ -9,6 +9,7 @@ use prost::Message;
 use wire::v1::{ReplicaUsage, ShardStorage, Tenant, UsageResponse};
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::counters::Storage;
 use crate::dates;
 
 const MAGIC: &[u8] = b"synod usage\0";
@@ -117,10 +118,11 @@ impl Sample {
     }
 
     /// The keys and bytes of each tenant.
-    pub(crate) fn stored(&self) -> BTreeMap<&str, [u64; 2]> {
+    pub(crate) fn stored(&self) -> BTreeMap<&str, Storage> {
         let mut stored = BTreeMap::new();
         for tenant in self.groups().into_values().flat_map(|(_, replica)| &replica.tenants) {
-            add(stored.entry(tenant.tenant.as_str()).or_default(), [tenant.keys, tenant.bytes]);
+            let sum: &mut Storage = stored.entry(tenant.tenant.as_str()).or_default();
+            *sum = sum.plus(tenant.keys, tenant.bytes);
         }
         stored
     }
@@ -169,12 +171,5 @@ fn decode<T: Message + Default>(bytes: &[u8]) -> Result<T, SampleError> {
         Some((&VERSION, message)) => T::decode(message).map_err(|_| SampleError::Damaged),
         Some(_) => Err(SampleError::Later),
         None => Err(SampleError::Damaged),
-    }
-}
-
-/// Adds counters to others.
-pub(crate) fn add<const N: usize>(sums: &mut [u64; N], more: [u64; N]) {
-    for (sum, more) in sums.iter_mut().zip(more) {
-        *sum = sum.saturating_add(more);
     }
 }

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cmdline::output::plural;
 
+use crate::counters::{Calls, Storage};
 use crate::node::NodeTotals;
-use crate::sample::{Sample, add};
+use crate::sample::Sample;
 use crate::timeline::{self, MINUTE_MS, Period};
 use crate::{Error, dates};
 
@@ -38,16 +39,16 @@ pub(crate) struct TenantHistory {
     /// The time of the first sample with it.
     pub(crate) first_ms: i64,
     /// The highest numbers of keys and bytes.
-    pub(crate) peak: [u64; 2],
+    pub(crate) peak: Storage,
     /// Its bytes at the points of the charts.
     pub(crate) bytes: BTreeMap<usize, u64>,
 }
 
 /// Counters of all nodes, with their rates per second.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Load<const N: usize> {
-    pub(crate) counts: [u64; N],
-    pub(crate) rates: [f64; N],
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Load {
+    pub(crate) counts: Calls,
+    pub(crate) rates: Calls<f64>,
 }
 
 impl Totals {
@@ -94,12 +95,13 @@ impl Totals {
             self.exact_ms.replace(ms).filter(|last_ms| ms - last_ms <= self.period.step_ms_max).unwrap_or(ms);
         let stored = sample.stored();
         for name in sample.tenants.iter().map(|tenant| tenant.name.as_str()).chain([DEFAULT]) {
-            let [keys, bytes] = stored.get(name).copied().unwrap_or_default();
+            let Storage { keys, bytes } = stored.get(name).copied().unwrap_or_default();
             let history = self
                 .tenants
                 .entry(name.to_owned())
                 .or_insert(TenantHistory { first_ms: ms, ..Default::default() });
-            history.peak = [history.peak[0].max(keys), history.peak[1].max(bytes)];
+            history.peak =
+                Storage { keys: history.peak.keys.max(keys), bytes: history.peak.bytes.max(bytes) };
             history.bytes.extend(self.period.overlaps(from_ms..ms).map(|(point, _)| (point, bytes)));
         }
     }
@@ -194,14 +196,13 @@ impl Totals {
     }
 
     /// Adds up counters. The rates assume a node's mean load for its unmeasured time, so that a gap isn't zero load.
-    pub(crate) fn load<const N: usize>(&self, of: impl Fn(&NodeTotals) -> Option<&[u64; N]>) -> Load<N> {
-        let mut load = Load { counts: [0; N], rates: [0.0; N] };
+    pub(crate) fn load(&self, of: impl Fn(&NodeTotals) -> Option<&Calls>) -> Load {
+        let mut load = Load::default();
         for (node, counts) in self.nodes.values().filter_map(|node| Some((node, of(node)?))) {
-            add(&mut load.counts, *counts);
+            load.counts.add(*counts);
             let presence = node.present_ms() as f64 / self.period.length_ms() as f64;
-            for (rate, count) in load.rates.iter_mut().zip(counts) {
-                *rate += *count as f64 * 1000.0 / node.measured_ms.max(1) as f64 * presence;
-            }
+            let rate = |count: u64| count as f64 * 1000.0 / node.measured_ms.max(1) as f64 * presence;
+            load.rates = load.rates.combine(*counts, |sum, count| sum + rate(count));
         }
         load
     }

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use wire::v1::Tenant;
 
 use crate::costs::{Costs, IDLE, UNMEASURED};
+use crate::counters::{Calls, Storage};
 use crate::money::Money;
 use crate::node::state_bytes;
-use crate::sample::add;
 use crate::table::Cell::{self, Bytes, Count, Empty, Id, Rate, Share};
 use crate::table::{Field, Table};
 use crate::totals::{Load, Totals};
@@ -19,7 +19,7 @@ pub(crate) fn tenants(totals: &Totals, costs: Option<&Costs>) -> Table {
         let tenant = totals.state.tenants.iter().find(|tenant| tenant.name == name);
         let limit = |of: fn(&Tenant) -> Option<u64>| tenant.and_then(of).map_or(Empty, Count);
         let load = totals.load(|node| node.tenants.get(name));
-        let [_, _, read_units, write_units, quota_exceeded, throttled] = load.counts;
+        let Calls { read_units, write_units, quota_exceeded, throttled, .. } = load.counts;
         let head = [
             ("tenant", "Tenant", Cell::text(name)),
             ("prefix", "", tenant.map_or(Empty, |it| Cell::text(&it.prefix))),
@@ -63,7 +63,8 @@ pub(crate) fn groups(totals: &Totals) -> Table {
             ("replicas", "Replicas", replica.map_or(Empty, |it| Count(it.voters.len() as u64))),
             ("shards", "Shards", replica.map_or(Empty, |it| Count(it.shards.len() as u64))),
         ];
-        let stored = replica.map(|it| sum(it.shards.iter().map(|shard| [shard.keys, shard.bytes])));
+        let stored = replica
+            .map(|it| it.shards.iter().fold(Storage::default(), |sum, it| sum.plus(it.keys, it.bytes)));
         [&head[..], &storage(stored), &calls(Some(totals.load(|node| node.groups.get(id))))].concat()
     }))
 }
@@ -81,12 +82,14 @@ pub(crate) fn nodes(totals: &Totals, costs: Option<&Costs>) -> Table {
                 last.map(|it| it.state_bytes_max).filter(|max| *max > 0).map_or(Empty, Bytes),
             ),
             ("memory_peak_ratio", "Peak memory", node.memory_peak.map_or(Empty, Share)),
-            ("busy_ratio", "Busy", node.busy().map_or(Empty, |[mean, _]| Share(mean))),
-            ("busy_peak_ratio", "Peak busy", node.busy().map_or(Empty, |[_, peak]| Share(peak))),
+            ("busy_ratio", "Busy", node.busy_mean().map_or(Empty, Share)),
+            ("busy_peak_ratio", "Peak busy", node.busy_peak().map_or(Empty, Share)),
         ];
         // A transaction counts for each of its tenants, but for only one shard.
-        let counts = sum(node.shards.values().copied());
-        let rates = counts.map(|count| count as f64 * 1000.0 / node.measured_ms as f64);
+        let counts =
+            node.shards.values().fold(Calls::default(), |sum, it| sum.combine(*it, u64::saturating_add));
+        let rates =
+            Calls::default().combine(counts, |_, count| count as f64 * 1000.0 / node.measured_ms as f64);
         let tail =
             [("restarts", "", Count(node.restarts)), ("coverage_ratio", "Covered", Share(node.coverage()))];
         let load = (node.measured_ms > 0).then_some(Load { counts, rates });
@@ -96,7 +99,9 @@ pub(crate) fn nodes(totals: &Totals, costs: Option<&Costs>) -> Table {
 
 pub(crate) fn shards(totals: &Totals) -> Table {
     let mut stored = BTreeMap::new();
-    stored.extend(totals.state.owned().into_iter().map(|(_, it)| (it.shard, [it.keys, it.bytes])));
+    for (_, it) in totals.state.owned() {
+        stored.insert(it.shard, Storage { keys: it.keys, bytes: it.bytes });
+    }
     Table::of(totals.owners.iter().map(|(id, group)| {
         let head = [("shard", "Shard", Id('s', *id)), ("group", "Group", Id('g', *group))];
         let key = [("hottest_key", "Hottest key", totals.hottest_key(*id).map_or(Empty, Cell::text))];
@@ -110,31 +115,21 @@ pub(crate) fn shards(totals: &Totals) -> Table {
     }))
 }
 
-fn storage(stored: Option<[u64; 2]>) -> [Field; 2] {
-    let [keys, bytes] = stored.map_or([Empty, Empty], |[keys, bytes]| [Count(keys), Bytes(bytes)]);
+fn storage(stored: Option<Storage>) -> [Field; 2] {
+    let [keys, bytes] = stored.map_or([Empty, Empty], |it| [Count(it.keys), Bytes(it.bytes)]);
     [("keys", "Keys", keys), ("bytes", "Size", bytes)]
 }
 
-fn calls<const N: usize>(load: Option<Load<N>>) -> [Field; 4] {
-    let rate = |kind: usize| load.map_or(Empty, |load| Rate(load.rates[kind]));
-    let count = |kind: usize| load.map_or(Empty, |load| Count(load.counts[kind]));
+fn calls(load: Option<Load>) -> [Field; 4] {
     [
-        ("writes_per_s", "Writes/s", rate(1)),
-        ("reads_per_s", "Reads/s", rate(0)),
-        ("writes", "", count(1)),
-        ("reads", "", count(0)),
+        ("writes_per_s", "Writes/s", load.map_or(Empty, |load| Rate(load.rates.writes))),
+        ("reads_per_s", "Reads/s", load.map_or(Empty, |load| Rate(load.rates.reads))),
+        ("writes", "", load.map_or(Empty, |load| Count(load.counts.writes))),
+        ("reads", "", load.map_or(Empty, |load| Count(load.counts.reads))),
     ]
 }
 
 fn cost(costs: Option<&Costs>, of: impl Fn(&Costs) -> Option<&Money>) -> [Field; 2] {
     let currency = costs.map_or(Empty, |costs| Cell::text(&costs.currency));
     [("cost", "Cost", costs.and_then(of).copied().map_or(Empty, Cell::Money)), ("currency", "", currency)]
-}
-
-fn sum<const N: usize>(all: impl Iterator<Item = [u64; N]>) -> [u64; N] {
-    let mut sums = [0; N];
-    for counters in all {
-        add(&mut sums, counters);
-    }
-    sums
 }
