@@ -45,6 +45,16 @@ pub struct Failure {
     /// Exit code of a command that `kvctl` ran, or of a signal. It replaces `exit`.
     command: Option<u8>,
     is_temporary: bool,
+    wrong_cluster: Option<WrongCluster>,
+}
+
+/// The reason why a whole cluster rejects a client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WrongCluster {
+    /// It is the secondary of a mirror, or was deposed.
+    NotPrimary,
+    /// A restore or a failover has replaced the cluster that the client knew.
+    Replaced,
 }
 
 impl Exit {
@@ -69,7 +79,16 @@ impl Failure {
     /// Creates a failure without a hint or an outcome.
     pub fn new(exit: Exit, code: impl Into<String>, message: impl Into<String>) -> Failure {
         let (code, message, is_temporary) = (code.into(), message.into(), exit == Exit::Unavailable);
-        Failure { exit, code, message, hint: None, outcome: None, command: None, is_temporary }
+        Failure {
+            exit,
+            code,
+            message,
+            hint: None,
+            outcome: None,
+            command: None,
+            is_temporary,
+            wrong_cluster: None,
+        }
     }
 
     /// Creates a failure for wrong usage or configuration.
@@ -190,6 +209,11 @@ impl Failure {
         self.is_temporary
     }
 
+    /// The reason, if the client library has reached a cluster that it can't use.
+    pub fn wrong_cluster(&self) -> Option<WrongCluster> {
+        self.wrong_cluster
+    }
+
     /// The kind of failure.
     pub fn exit(&self) -> Exit {
         self.exit
@@ -260,12 +284,14 @@ impl From<client::Error> for Failure {
         } else {
             hint_of(error.kind, error.outcome).filter(|_| is_about_sizes)
         };
+        let replaced = error.is_another_cluster().then_some(WrongCluster::Replaced);
         Failure {
             exit: exit_of(error.kind, error.outcome),
             code: error.code().to_owned(),
             hint: hint.map(str::to_owned),
             outcome: Some(error.outcome),
             is_temporary: error.is_temporary(),
+            wrong_cluster: replaced.or(error.is_not_primary().then_some(WrongCluster::NotPrimary)),
             message: error.message,
             command: None,
         }

@@ -41,16 +41,6 @@ pub(crate) fn keys(routing: &Routing, monitor: &str) -> BTreeMap<GroupId, String
     keys
 }
 
-/// Whether the cluster rejected a round because it is the secondary of a mirror, or was deposed.
-pub(crate) fn is_not_primary(failure: &Failure) -> bool {
-    failure.code() == "NOT_PRIMARY"
-}
-
-/// Whether further rounds need a new client, after a restore or a failover.
-pub(crate) fn is_another_cluster(failure: &Failure) -> bool {
-    failure.code() == "ANOTHER_CLUSTER"
-}
-
 /// A round whose write and read succeeded.
 pub(crate) struct Round {
     pub(crate) write: Duration,

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::{Access, Client, GroupId, Member};
-use cmdline::failure::Failure;
+use cmdline::failure::{Failure, WrongCluster};
 use monitoring::page::label;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -84,14 +84,15 @@ async fn run_rounds(
                 }
             }
             Some(Ok((group, round))) = rounds.join_next() => {
-                if round.as_ref().is_err_and(canary::is_not_primary) {
+                let wrong_cluster = round.as_ref().err().and_then(Failure::wrong_cluster);
+                if wrong_cluster == Some(WrongCluster::NotPrimary) {
                     metrics.skipped_rounds.get_or_create(&vec![label("group", group.0)]).inc();
                     continue;
                 }
                 let error = round.as_ref().err().map(Failure::message);
                 logs.entry(group).or_default().note(&format!("the canary of group {}", group.0), error);
                 record(metrics, group.0, round.as_ref().ok());
-                if round.as_ref().is_err_and(canary::is_another_cluster) {
+                if wrong_cluster == Some(WrongCluster::Replaced) {
                     return;
                 }
             }
