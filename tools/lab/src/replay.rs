@@ -76,7 +76,7 @@ impl<W: World> Run<W> {
             events.extend(dropped(before, &self.messages));
         }
         if words != ["help"] {
-            events.extend(W::events(&words, &lines));
+            events.extend(self.world.events(&words, &lines));
         }
         self.events.push(events);
         self.trace.extend(lines.iter().cloned());

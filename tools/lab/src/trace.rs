@@ -6,6 +6,8 @@
 //!   after sync -> n1 Accepted        a message that it sends
 //! ```
 
+use scripted::shard::trace::Fact;
+
 /// The input of one row, and its reaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Event {
@@ -15,6 +17,8 @@ pub(crate) struct Event {
     pub(crate) sends: Vec<(String, String)>,
     /// The other indented lines.
     pub(crate) effects: Vec<String>,
+    /// The meaning of its lines, in the world of shards.
+    pub(crate) facts: Vec<Fact>,
 }
 
 /// The cause of an [`Event`].
@@ -36,14 +40,16 @@ pub(crate) enum Input {
 
 impl Event {
     pub(crate) fn new(row: &str, input: Input) -> Event {
-        Event { row: row.to_string(), input, sends: Vec::new(), effects: Vec::new() }
+        Event { row: row.to_string(), input, sends: Vec::new(), effects: Vec::new(), facts: Vec::new() }
     }
 }
 
-/// Returns the events of a trace.
-pub(crate) fn events(lines: &[String]) -> Vec<Event> {
+/// Returns the events of a trace. `facts` has those of each line, if the language reports any.
+pub(crate) fn events(lines: &[String], facts: &[Vec<Fact>]) -> Vec<Event> {
     let mut events: Vec<Event> = Vec::new();
-    for line in lines.iter().flat_map(|line| line.lines()) {
+    for (index, line) in
+        lines.iter().enumerate().flat_map(|(index, it)| it.lines().map(move |it| (index, it)))
+    {
         if let Some(effect) = line.strip_prefix("  ") {
             let Some(event) = events.last_mut() else { continue };
             match sent(effect.strip_prefix("after sync ").unwrap_or(effect)) {
@@ -54,6 +60,9 @@ pub(crate) fn events(lines: &[String]) -> Vec<Event> {
             let mut event = Event::new(row, input(rest));
             event.sends.extend(sent(rest));
             events.push(event);
+        }
+        if let Some((event, facts)) = events.last_mut().zip(facts.get(index)) {
+            event.facts.extend_from_slice(facts);
         }
     }
     events

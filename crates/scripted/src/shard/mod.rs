@@ -9,6 +9,7 @@
 //!   (P14);
 //! - [`script`] is the language of the golden scripts; [`text`], `language`, `message` and `view` have its
 //!   words;
+//! - [`trace`] gives the laboratory the meaning of the printed lines;
 //! - [`random`] generates whole scripts from a seed.
 
 mod checker;
@@ -22,6 +23,7 @@ pub mod random;
 mod reference;
 pub mod script;
 pub mod text;
+pub mod trace;
 pub mod view;
 mod world;
 

@@ -13,6 +13,7 @@ use shardmaster::orders::Order;
 use crate::golden::{Language, RunState, ScriptError};
 use crate::shard::clients::Reading;
 use crate::shard::message::{Body, Message, Party};
+use crate::shard::trace::Fact;
 use crate::shard::world::inspection::Inspection;
 use crate::shard::world::{MakeBatch, Settings, World};
 use crate::shard::{language, text};
@@ -87,12 +88,18 @@ const CLOCK_MS_MAX: u64 = 1 << 50;
 pub struct Script {
     world: Option<World>,
     state: RunState,
+    facts: Vec<Vec<Fact>>,
 }
 
 impl Script {
     /// Returns read-only access to the cluster, once there is one.
     pub fn inspect(&self) -> Option<Inspection<'_>> {
         self.world.as_ref().map(Inspection)
+    }
+
+    /// Returns the facts of each line of the last trace.
+    pub fn facts(&self) -> &[Vec<Fact>] {
+        &self.facts
     }
 
     /// Lets a test change the entries of groups: `make` builds the batch for each one. From then on only P5
@@ -121,7 +128,10 @@ impl Language for Script {
     }
 
     fn trace(&mut self) -> Vec<String> {
-        self.world.as_mut().map(|world| std::mem::take(&mut world.lines)).unwrap_or_default()
+        let lines = self.world.iter_mut().flat_map(|world| world.lines.drain(..));
+        let (texts, facts) = lines.map(|line| (line.text, line.facts)).unzip();
+        self.facts = facts;
+        texts
     }
 
     fn state(&mut self) -> &mut RunState {
@@ -178,7 +188,7 @@ fn run(world: &mut World, words: &[&str]) -> Result<(), String> {
         }
         ["duties"] => {
             let pending = world.duties();
-            world.lines.extend(pending.iter().map(|message| format!("{} {message}", message.link())));
+            world.note_all(pending.iter().map(|message| format!("{} {message}", message.link())));
         }
         ["send"] => world.send(None),
         ["send", which] => world.send(Some(party(world, which)?)),
@@ -218,11 +228,11 @@ fn run(world: &mut World, words: &[&str]) -> Result<(), String> {
         }
         ["show"] => world.show(None),
         ["show", shard] => world.show(Some(ShardId(number(shard)?))),
-        ["migrations"] => world.lines.extend(world.migrations()),
+        ["migrations"] => world.note_all(world.migrations()),
         ["queue"] => {
             let line = |message: &Message, held: &str| format!("{} {message}{held}", message.link());
-            world.lines.extend(world.net.messages.iter().map(|message| line(message, "")));
-            world.lines.extend(world.net.held.iter().map(|message| line(message, ", held")));
+            world.lines.extend(world.net.messages.iter().map(|message| line(message, "").into()));
+            world.lines.extend(world.net.held.iter().map(|message| line(message, ", held").into()));
         }
         _ => return ask(world, words, None),
     }

@@ -12,10 +12,11 @@ use shardmaster::ids::{Epoch, ShardId};
 use shardmaster::master::Master;
 use shardmaster::moves::RemnantKind;
 
+use crate::shard::trace::{Fact, Line};
 use crate::shard::{language, text};
 
 /// Description of each item by name.
-pub type View = BTreeMap<String, String>;
+pub type View = BTreeMap<String, Line>;
 
 /// The shardmaster: owners and desired owners of all shards, moves, orphaned copies, groups.
 pub fn master(master: &Master) -> View {
@@ -24,15 +25,16 @@ pub fn master(master: &Master) -> View {
         let (Some(owner), Some(desired)) = (master.owner(shard), master.desired(shard)) else { continue };
         let wanted =
             if desired == owner.group.group { String::new() } else { format!(", to be served by {desired}") };
-        view.insert(
-            format!("{shard}"),
-            format!("served by {} since {}{wanted}", text::group(owner.group), owner.epoch),
-        );
+        let text = format!("served by {} since {}{wanted}", text::group(owner.group), owner.epoch);
+        view.insert(shard.to_string(), Fact::Owner.line(text));
     }
     for moving in master.moves() {
         let (from, to) = (text::group(moving.from), text::group(moving.to));
         let phase = format!("{:?}", moving.phase).to_lowercase();
-        view.insert(format!("{} move {}", moving.shard, moving.epoch), format!("{from} to {to}, {phase}"));
+        view.insert(
+            format!("{} move {}", moving.shard, moving.epoch),
+            format!("{from} to {to}, {phase}").into(),
+        );
     }
     for remnant in master.remnants() {
         let kind = match remnant.kind {
@@ -40,10 +42,10 @@ pub fn master(master: &Master) -> View {
             RemnantKind::Staged => "staged",
         };
         let name = format!("{} left {}", remnant.shard, remnant.epoch);
-        view.insert(name, format!("{kind} at {}", text::group(remnant.group_ref)));
+        view.insert(name, format!("{kind} at {}", text::group(remnant.group_ref)).into());
     }
     for group in master.groups() {
-        view.insert(text::group(group.group_ref), group.state.word().to_string());
+        view.insert(text::group(group.group_ref), group.state.word().to_string().into());
     }
     view
 }
@@ -57,22 +59,17 @@ pub fn group(store: &Store) -> View {
         let fence = store.fence(shard);
         match copies.get(&shard) {
             Some(copy) => {
-                view.insert(shard.to_string(), copy_text(copy, fence));
+                view.insert(shard.to_string(), copy_line(copy, fence, store.is_draining(shard)));
             }
             None if fence > Epoch(0) => {
-                drop(view.insert(shard.to_string(), format!("not here, fence {fence}")))
+                view.insert(shard.to_string(), Fact::NoCopy.line(format!("not here, fence {fence}")));
             }
             None => {}
         }
     }
-    for name in copies.keys().filter(|shard| store.is_draining(**shard)).map(ShardId::to_string) {
-        if let Some(text) = view.get_mut(&name) {
-            text.push_str(", draining");
-        }
-    }
     view.extend(txns(store));
     if store.is_retired() {
-        view.insert("retired".to_string(), "takes no shard any more".to_string());
+        view.insert("retired".to_string(), "takes no shard any more".to_string().into());
     }
     view
 }
@@ -91,19 +88,21 @@ pub(crate) fn txns(store: &Store) -> View {
                 ("record", format!("waits for {}", waits_for.join(", ")))
             }
         };
-        view.insert(format!("{shard} {kind} {attempt}"), format!("{}, {rest}", status.state.word()));
+        let line = Fact::Txn(status.state).line(format!("{}, {rest}", status.state.word()));
+        view.insert(format!("{shard} {kind} {attempt}"), line);
     }
     for (shard, bytes) in store.parked() {
         let request: Result<Request, _> = codec::decode(&bytes);
         if let Ok(request) = request {
             let name = format!("{shard} parked {} {}", text::client(request.client), request.sequence);
-            view.insert(name, language::request(&request.op, store.shard_count()));
+            view.insert(name, language::request(&request.op, store.shard_count()).into());
         }
     }
     view
 }
 
-fn copy_text(copy: &CopyStatus, fence: Epoch) -> String {
+fn copy_line(copy: &CopyStatus, fence: Epoch, is_draining: bool) -> Line {
+    let mut facts = vec![Fact::Phase(copy.phase)];
     let other = copy.other.map(|(epoch, group)| (epoch, text::group(group)));
     let (keys, rows) = (copy.keys, copy.sessions);
     let mut text = format!("{} {} keys={keys} rows={rows}", copy.phase.word(), copy.epoch);
@@ -112,32 +111,38 @@ fn copy_text(copy: &CopyStatus, fence: Epoch) -> String {
             text.push_str(&format!(" changes={} from {from}", copy.changes));
             if copy.mismatches > 0 {
                 text.push_str(&format!(" mismatches={}", copy.mismatches));
+                facts.push(Fact::WrongChecksum);
             }
         }
         (_, Some((epoch, to))) => text.push_str(&format!(", leaves for {to} at {epoch}")),
         (_, None) if fence > copy.epoch => text.push_str(&format!(", fence {fence}")),
         (_, None) => {}
     }
-    text
+    if is_draining {
+        text.push_str(", draining");
+        facts.push(Fact::Draining);
+    }
+    Line { text, facts }
 }
 
 /// The lines of a view.
 pub fn lines(view: &View) -> impl Iterator<Item = String> + '_ {
-    view.iter().map(|(name, text)| format!("{name}: {text}"))
+    view.iter().map(|(name, line)| format!("{name}: {}", line.text))
 }
 
 /// The lines that differ between two views.
-pub(crate) fn changed(before: &View, after: &View) -> Vec<String> {
-    let new = after.iter().filter(|(name, text)| before.get(*name) != Some(*text));
+pub(crate) fn changed(before: &View, after: &View) -> Vec<Line> {
+    let new = after.iter().filter(|(name, line)| before.get(*name) != Some(*line));
     let gone = before.keys().filter(|name| !after.contains_key(*name));
-    let lines = new.map(|(name, text)| format!("  {name}: {text}"));
-    lines.chain(gone.map(|name| format!("  {name}: no more"))).collect()
+    let lines =
+        new.map(|(name, it)| Line { text: format!("  {name}: {}", it.text), facts: it.facts.clone() });
+    lines.chain(gone.map(|name| Fact::Removed.line(format!("  {name}: no more")))).collect()
 }
 
 /// Like [`changed`], but without changes of figures: for the steps of requests and transactions.
-pub(crate) fn stepped(before: &View, after: &View) -> Vec<String> {
-    let phase = |text: &String| -> Vec<String> {
-        text.split(' ').filter(|word| !word.contains('=')).map(String::from).collect()
+pub(crate) fn stepped(before: &View, after: &View) -> Vec<Line> {
+    let phase = |line: &Line| -> Vec<String> {
+        line.text.split(' ').filter(|word| !word.contains('=')).map(String::from).collect()
     };
     let is_copy = |name: &String| name.split(' ').count() == 2;
     let same = |name: &String| is_copy(name) && before.get(name).map(phase) == after.get(name).map(phase);

@@ -26,6 +26,7 @@ use crate::shard::checker::ShardChecker;
 use crate::shard::clients::{Clients, Reading};
 use crate::shard::follower::Follower;
 use crate::shard::message::{Body, Message, Party};
+use crate::shard::trace::{Fact, Line};
 use crate::shard::{language, text, view};
 
 mod cluster_snapshots;
@@ -100,7 +101,7 @@ pub(super) struct World {
     pub(super) clock_ms: u64,
     sequence: u64,
     /// The trace since it was last taken.
-    pub(super) lines: Vec<String>,
+    pub(super) lines: Vec<Line>,
     /// The first violation of a property. Nothing is delivered after it.
     pub(super) violation: Option<String>,
     /// Makes the batches of groups, if a test changes them. Then only P5 must hold.
@@ -213,8 +214,12 @@ impl World {
         found.ok_or_else(|| format!("{id} isn't there"))
     }
 
-    fn note(&mut self, line: String) {
-        self.lines.push(line);
+    fn note(&mut self, line: impl Into<Line>) {
+        self.lines.push(line.into());
+    }
+
+    pub(super) fn note_all(&mut self, lines: impl IntoIterator<Item = String>) {
+        self.lines.extend(lines.into_iter().map(Line::from));
     }
 
     fn view(&self, at: GroupRef) -> view::View {
@@ -331,7 +336,7 @@ impl World {
         let replies = self.apply(at, &paxos::codec::encode(request));
         let own = replies.iter().find(|(of, _)| *of == id).map(|(_, reply)| reply.clone());
         if own.is_none() {
-            self.note("  waits".to_string());
+            self.note(Fact::Waits.line("  waits"));
             self.clients.wait(at, id);
         }
         self.answer_clients(at, replies, Some(id));
@@ -419,10 +424,11 @@ impl World {
     /// Sends a reply. It arrives at once, unless the script has said that it is lost.
     fn send_reply(&mut self, request: &Request, reply: &Reply, words: &str, log_time: LogTime) {
         let client = text::client(request.client);
+        let fact = Fact::Replied(reply.clone());
         if self.clients.losing.remove(&request.client) {
-            return self.note(format!("  -> {client} {words}: lost"));
+            return self.note(fact.line(format!("  -> {client} {words}: lost")));
         }
-        self.note(format!("  -> {client} {words}"));
+        self.note(fact.line(format!("  -> {client} {words}")));
         self.clients.on_answer(request, reply, log_time);
         self.checker.on_answer_received(RequestId { client: request.client, sequence: request.sequence });
     }
@@ -459,7 +465,7 @@ impl World {
             let expired = keys - group.store.keys();
             if expired > 0 {
                 let line = format!("{} {slot}: {expired} expired at {}", text::group(at), self.clock_ms);
-                self.note(line);
+                self.note(Fact::KeysExpired.line(line));
             }
             if has_opened {
                 self.note(format!("{} {slot}: opens by itself at {}", text::group(at), self.clock_ms));
@@ -586,7 +592,11 @@ impl World {
 
     /// Sends a consequence of the current step.
     fn answer(&mut self, message: Message) {
-        self.note(format!("  -> {} {message}", message.to));
+        let mut line = Line::from(format!("  -> {} {message}", message.to));
+        if let Body::Answered(_, answer) = &message.body {
+            line.facts.push(Fact::Answered(answer.clone()));
+        }
+        self.note(line);
         self.net.messages.push(message);
     }
 
@@ -613,7 +623,7 @@ impl World {
         match (end, to) {
             (Err(why), _) => self.note(format!("{to} <- {from} {message}: {why}")),
             (Ok(end), Party::Master) => {
-                self.note(format!("m {end} <- {from} {message}"));
+                self.note(received(message, end));
                 if let (Party::Group(from), Body::Report(report)) = (from, &message.body) {
                     self.apply_master(Command::Report { from, report: *report });
                 }
@@ -625,7 +635,7 @@ impl World {
 
     fn on_message(&mut self, at: GroupRef, end: Slot, message: &Message) {
         let (from, to) = (message.from, message.to);
-        let entry = format!("{to} {end} <- {from} {message}");
+        let entry = received(message, end);
         match &message.body {
             Body::Command(command) => {
                 self.note(entry);
@@ -654,7 +664,8 @@ impl World {
                     let body = Body::Answered(duty.clone(), answer);
                     self.answer(Message { from: to, to: from, body });
                 } else {
-                    self.note(format!("  {}", language::answer_words(&answer)));
+                    let text = format!("  {}", language::answer_words(&answer));
+                    self.note(Fact::Answered(answer).line(text));
                     self.given.push(message.clone());
                 }
                 self.act(at);
@@ -676,7 +687,7 @@ impl World {
         let Some(Reply::Handoff(reply)) = self.log(at, command.into()) else { return };
         let changed = view::changed(&view::group(&before), &self.view(at));
         match (reply.applied, is_freeze) {
-            (false, _) if changed.is_empty() => self.note("  no effect".to_string()),
+            (false, _) if changed.is_empty() => self.note(Fact::NoEffect.line("  no effect")),
             (true, true) if changed.is_empty() => {
                 self.note("  too much is left: writes have a ceiling".to_string());
             }
@@ -706,7 +717,8 @@ impl World {
         for command in commands {
             let to = text::group(at);
             let end = self.groups.get(&at).map_or(Slot(0), |group| group.end);
-            self.note(format!("{to} {end} <- {to} {}", language::command(&command)));
+            let text = format!("{to} {end} <- {to} {}", language::command(&command));
+            self.note(Fact::TimedOut(Box::new(command.clone())).line(text));
             self.log_txn(at, command);
             self.act(at);
             self.check();
@@ -854,7 +866,7 @@ impl World {
             let all_up =
                 self.master_up && self.groups.values().all(|group| group.up && !group.store.is_closed());
             let stuck = txns.first().filter(|_| all_up && self.net.held.is_empty()).cloned();
-            self.lines.extend(self.migrations().into_iter().chain(txns));
+            self.note_all(self.migrations().into_iter().chain(txns));
             stuck.map_or(Ok(()), |line| {
                 Err(format!("P10: nothing goes on, and a transaction is left: {line}"))
             })
@@ -913,8 +925,14 @@ impl World {
             let lines = view::lines(&view).filter(is_selected);
             lines.map(|line| format!("{party} {line}")).collect::<Vec<_>>()
         });
-        self.lines.extend(lines.collect::<Vec<_>>());
+        self.note_all(lines.collect::<Vec<_>>());
     }
+}
+
+/// Returns the line for a message that becomes the entry of a slot.
+fn received(message: &Message, slot: Slot) -> Line {
+    let Message { from, to, body } = message;
+    Fact::Received(Box::new(body.clone())).line(format!("{to} {slot} <- {from} {message}"))
 }
 
 /// The members of the first groups.

@@ -37,9 +37,9 @@ pub(crate) trait World: Language {
     /// Describes the present state in a sentence or two.
     fn summary(&self) -> String;
 
-    /// Returns the events of a command with this trace.
-    fn events(_words: &[&str], trace: &[String]) -> Vec<Event> {
-        trace::events(trace)
+    /// Returns the events of the last command, which printed this trace.
+    fn events(&self, _words: &[&str], trace: &[String]) -> Vec<Event> {
+        trace::events(trace, &[])
     }
 
     /// Returns the mark of an event in the diagram, or `None` to leave out the event and the message that caused it.

@@ -114,7 +114,7 @@ impl World for Script {
         summary
     }
 
-    fn events(words: &[&str], lines: &[String]) -> Vec<Event> {
+    fn events(&self, words: &[&str], lines: &[String]) -> Vec<Event> {
         let sent = |from: &str, to: &str, text: String| Event {
             sends: vec![(to.to_string(), text)],
             ..Event::new(from, Input::Sent)
@@ -123,7 +123,7 @@ impl World for Script {
         // The trace doesn't show the sending of a ping, so the diagram labels it with the text of the message.
         let lines: Vec<String> =
             lines.iter().map(|line| line.split(" { ready: ").next().unwrap_or(line).to_string()).collect();
-        let events = trace::events(&lines);
+        let events = trace::events(&lines, &[]);
         match (words, events.first().map(|event| &event.input)) {
             (["promote", server], _) => own(server, "promoted".to_string()),
             (["silence", server], _) => own(VIEWS, format!("suspects {server}")),

@@ -111,7 +111,7 @@ impl World {
     /// Restores the cluster snapshot into a new cluster of one group.
     pub(in crate::shard) fn restore_cluster_snapshot(&mut self) -> Result<(), String> {
         let restored = self.restored(&self.kept_cluster_snapshot()?);
-        let verdict = restored.map(|lines| self.lines.extend(lines));
+        let verdict = restored.map(|lines| self.note_all(lines));
         self.record_verdict(verdict);
         Ok(())
     }
@@ -119,7 +119,7 @@ impl World {
     /// Whether a group is closed and keeps this reply back. Another group that asked will ask again.
     pub(super) fn withholds(&mut self, at: GroupRef, reply: &Reply) -> bool {
         let withholds = self.groups.get(&at).is_some_and(|group| group.store.withholds(reply));
-        self.lines.extend(withholds.then(|| "  closed: the reply is withheld".to_string()));
+        self.note_all(withholds.then(|| "  closed: the reply is withheld".to_string()));
         withholds
     }
 

@@ -88,8 +88,8 @@ impl World for Script {
         self.inspect().map_or("There is no cluster yet.".to_string(), summary)
     }
 
-    fn events(words: &[&str], trace: &[String]) -> Vec<Event> {
-        words::events(words, trace)
+    fn events(&self, words: &[&str], trace: &[String]) -> Vec<Event> {
+        words::events(words, trace, self.facts())
     }
 
     fn caption(event: &Event) -> Option<Caption> {

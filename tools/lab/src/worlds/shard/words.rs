@@ -1,48 +1,15 @@
 //! Plain words for the messages and events of the world of shards.
 
-use kvstore::handoff::{Chunk, HandoffCommand, Item};
-use kvstore::txn::{Decision, TxnAnswer, TxnCommand};
+use kvstore::command::{Refusal, Reply};
+use kvstore::handoff::{Chunk, CopyPhase, HandoffCommand, Item};
+use kvstore::txn::{Decision, TxnAnswer, TxnCommand, TxnState};
 use scripted::shard::message::{Body, Message};
 use scripted::shard::text;
+use scripted::shard::trace::Fact;
 use shardmaster::orders::{Order, Report};
 
 use crate::diagram::{ArrowKind, Caption, Colour, Shape};
 use crate::trace::{self, Event, Input};
-
-/// The captions of messages between groups: the kind of the message, a text in its reaction, and the caption. The
-/// first one that fits applies, and an empty text always fits.
-const REACTIONS: &[(&str, &str, Shape, Colour, &str)] = &[
-    ("", ": frozen e", Shape::Chosen, Colour::Election, "freezes"),
-    ("Chunk", ": serving", Shape::Crown, Colour::Good, "serves"),
-    ("Chunk", "mismatches", Shape::Dot, Colour::Bad, "wrong checksum"),
-    ("Expire", "", Shape::Clock, Colour::Bad, "times out, aborts"),
-    ("Greet", "", Shape::Dot, Colour::Election, "is ready"),
-    ("", "no effect", Shape::Dot, Colour::Election, "no effect"),
-    ("", "refused: w", Shape::Dot, Colour::Bad, "not the owner"),
-    ("Stage", "", Shape::Dot, Colour::Election, "begins a copy"),
-    ("Start", "", Shape::Dot, Colour::Election, "tracks changes"),
-    ("Chunk", "", Shape::Dot, Colour::Group, "stores"),
-    ("Freeze", "draining", Shape::Dot, Colour::Election, "drains"),
-    ("Moved", "served by", Shape::Chosen, Colour::Election, "new owner"),
-    ("", ": not here", Shape::Dot, Colour::Election, "deletes its copy"),
-    ("Prepare", "Granted", Shape::Dot, Colour::Group, "locks, votes yes"),
-    ("Prepare", "Refused", Shape::Dot, Colour::Bad, "votes no"),
-    ("Prepare", "waits", Shape::Dot, Colour::Group, "waits for a lock"),
-    ("Done", "", Shape::Dot, Colour::Group, ""),
-    ("", ": committed", Shape::Chosen, Colour::Good, "commits"),
-    ("", ": aborted", Shape::Chosen, Colour::Bad, "aborts"),
-    ("Decide", "no more", Shape::Dot, Colour::Group, "unlocks"),
-];
-
-/// The captions of replies to clients: a text in the reply, and the caption of a reply that isn't a success.
-const FAILURES: &[(&str, &str)] = &[
-    ("refused: conflict", "aborted"),
-    ("refused", "refused"),
-    ("ran else", "condition failed"),
-    ("Mismatch", "condition failed"),
-    ("failed at", "failed"),
-    ("NotANumber", "failed"),
-];
 
 /// Describes the contents of a message.
 pub(super) fn detail(message: &Message) -> String {
@@ -133,7 +100,7 @@ fn decision(decision: &Decision) -> String {
 }
 
 /// Returns the events of a step. The trace has no lines for clients, and none for changes of leaders.
-pub(super) fn events(words: &[&str], lines: &[String]) -> Vec<Event> {
+pub(super) fn events(words: &[&str], lines: &[String], facts: &[Vec<Fact>]) -> Vec<Event> {
     let own = |row: &str, text: &str| Event::new(row, Input::Other(text.to_string()));
     let mut events = match words {
         ["leader", row, "dies"] => {
@@ -144,7 +111,7 @@ pub(super) fn events(words: &[&str], lines: &[String]) -> Vec<Event> {
         ["show" | "queue" | "duties" | "migrations" | "help", ..] => return Vec::new(),
         _ => Vec::new(),
     };
-    for mut event in trace::events(lines) {
+    for mut event in trace::events(lines, facts) {
         if let Input::Received { from, message } = event.input.clone() {
             let undelivered =
                 message.strip_suffix(": down").or(message.strip_suffix(": no such group any more"));
@@ -159,13 +126,14 @@ pub(super) fn events(words: &[&str], lines: &[String]) -> Vec<Event> {
                 event.input = Input::Lost { from, message };
             }
         }
-        let replies = event.sends.iter().filter(|(to, _)| is_client(to)).map(|(to, message)| {
+        let facts = event.facts.iter().filter(|fact| matches!(fact, Fact::Replied(_)));
+        let replies = event.sends.iter().filter(|(to, _)| is_client(to)).zip(facts);
+        let replies = replies.map(|((to, message), fact)| {
             let (from, message) = (event.row.clone(), message.clone());
             let is_lost = message.ends_with(": lost");
-            Event::new(
-                to,
-                if is_lost { Input::Lost { from, message } } else { Input::Received { from, message } },
-            )
+            let input =
+                if is_lost { Input::Lost { from, message } } else { Input::Received { from, message } };
+            Event { facts: vec![fact.clone()], ..Event::new(to, input) }
         });
         let replies: Vec<Event> = replies.collect();
         events.push(event);
@@ -196,32 +164,24 @@ pub(super) fn caption(event: &Event) -> Option<Caption> {
             )
         }
         Input::Sent => dot(Colour::Group, ""),
-        Input::Received { message, .. } if is_client(&event.row) => {
-            let failure = FAILURES.iter().find(|(part, _)| message.contains(part));
-            let (colour, text) = failure.map_or((Colour::Good, "done"), |(_, text)| (Colour::Bad, *text));
+        Input::Received { .. } if is_client(&event.row) => {
+            let failure = event.facts.iter().find_map(failure);
+            let (colour, text) = failure.map_or((Colour::Good, "done"), |text| (Colour::Bad, text));
             Some(Caption::new(Shape::Answer, colour, text))
         }
         Input::Received { from, .. } if is_client(from) => {
-            let has = |part: &str| event.effects.iter().any(|effect| effect.contains(part));
-            dot(
-                Colour::Group,
-                if has(": prepared") {
-                    "locks"
-                } else if has("waits") {
-                    "waits"
-                } else {
-                    ""
-                },
-            )
+            let has = |fact| event.facts.contains(&fact);
+            let text = if has(Fact::Waits) { "waits" } else { "" };
+            dot(Colour::Group, if has(Fact::Txn(TxnState::Prepared)) { "locks" } else { text })
         }
-        Input::Received { message, .. } => reaction(event, message).or_else(|| dot(Colour::Group, "")),
+        Input::Received { .. } => reaction(&event.facts).or_else(|| dot(Colour::Group, "")),
         Input::Lost { .. } => dot(Colour::Bad, "lost"),
         Input::Crashed => Some(Caption::new(Shape::Cross, Colour::Bad, "loses its majority")),
         Input::Recovered => dot(Colour::Good, "has a majority"),
         Input::Other(text) if text.starts_with("leader ") => {
             Some(Caption::new(Shape::Cross, Colour::Bad, text))
         }
-        Input::Other(text) if text.contains(" expired at ") => {
+        Input::Other(_) if event.facts.contains(&Fact::KeysExpired) => {
             Some(Caption::new(Shape::Clock, Colour::Election, "keys expire"))
         }
         Input::Other(text) => match text.strip_prefix("<- ") {
@@ -235,12 +195,85 @@ pub(super) fn caption(event: &Event) -> Option<Caption> {
     }
 }
 
-fn reaction(event: &Event, message: &str) -> Option<Caption> {
-    let sent = event.sends.iter().map(|(_, text)| text);
-    let reaction: String = event.effects.iter().chain(sent).map(String::as_str).collect();
-    let (.., shape, colour, text) =
-        REACTIONS.iter().find(|(kind, part, ..)| message.starts_with(kind) && reaction.contains(part))?;
-    Some(Caption::new(*shape, *colour, *text))
+/// The caption of a reply that isn't a success.
+fn failure(fact: &Fact) -> Option<&'static str> {
+    match fact {
+        Fact::Replied(Reply::Refused(Refusal::Conflict(_))) => Some("aborted"),
+        Fact::Replied(Reply::Refused(_)) => Some("refused"),
+        Fact::Replied(Reply::Txn(reply)) if !reply.held => Some("condition failed"),
+        Fact::Replied(Reply::Mismatch { .. }) => Some("condition failed"),
+        Fact::Replied(Reply::TxnFailed { .. } | Reply::NotANumber) => Some("failed"),
+        _ => None,
+    }
+}
+
+/// The caption of a message between groups. The first fact is the message, and the others are its effects.
+fn reaction(facts: &[Fact]) -> Option<Caption> {
+    let is_misdirected = |fact: &Fact| {
+        matches!(
+            fact,
+            Fact::Answered(TxnAnswer::WrongGroup(_))
+                | Fact::Replied(Reply::Refused(Refusal::WrongGroup { .. }))
+        )
+    };
+    let (shape, colour, text) = match facts.first()? {
+        _ if facts.contains(&Fact::Phase(CopyPhase::Frozen)) => (Shape::Chosen, Colour::Election, "freezes"),
+        _ if facts.iter().any(is_misdirected) => (Shape::Dot, Colour::Bad, "not the owner"),
+        Fact::TimedOut(command) => txn_reaction(command, facts)?,
+        Fact::Received(body) => match &**body {
+            Body::Command(command) => move_reaction(command, facts)?,
+            Body::Txn(duty) => txn_reaction(&duty.command, facts)?,
+            Body::Answered(duty, answer) => txn_reaction(&duty.take(answer.clone())?, facts)?,
+            Body::Report(Report::Moved { .. }) if facts.contains(&Fact::Owner) => {
+                (Shape::Chosen, Colour::Election, "new owner")
+            }
+            Body::Report(_) | Body::Pull(_) => return None,
+        },
+        _ => return None,
+    };
+    Some(Caption::new(shape, colour, text))
+}
+
+fn move_reaction(command: &HandoffCommand, facts: &[Fact]) -> Option<(Shape, Colour, &'static str)> {
+    let has = |fact| facts.contains(&fact);
+    let dot = |text| (Shape::Dot, Colour::Election, text);
+    Some(match command {
+        HandoffCommand::Order(Order::Greet) => dot("is ready"),
+        _ if has(Fact::NoEffect) => dot("no effect"),
+        HandoffCommand::Order(Order::Stage { .. }) => dot("begins a copy"),
+        HandoffCommand::Start { .. } => dot("tracks changes"),
+        HandoffCommand::Chunk(_) if has(Fact::Phase(CopyPhase::Serving)) => {
+            (Shape::Crown, Colour::Good, "serves")
+        }
+        HandoffCommand::Chunk(_) if has(Fact::WrongChecksum) => (Shape::Dot, Colour::Bad, "wrong checksum"),
+        HandoffCommand::Chunk(_) => (Shape::Dot, Colour::Group, "stores"),
+        HandoffCommand::Freeze { .. } if has(Fact::Draining) => dot("drains"),
+        _ if has(Fact::NoCopy) => dot("deletes its copy"),
+        _ => return decided(facts),
+    })
+}
+
+fn txn_reaction(command: &TxnCommand, facts: &[Fact]) -> Option<(Shape, Colour, &'static str)> {
+    let vote = facts.iter().find_map(|fact| match fact {
+        Fact::Answered(TxnAnswer::Granted(_)) => Some((Shape::Dot, Colour::Group, "locks, votes yes")),
+        Fact::Answered(TxnAnswer::Refused(_)) => Some((Shape::Dot, Colour::Bad, "votes no")),
+        Fact::Answered(TxnAnswer::Waiting) => Some((Shape::Dot, Colour::Group, "waits for a lock")),
+        _ => None,
+    });
+    let unlocks = facts.contains(&Fact::Removed).then_some((Shape::Dot, Colour::Group, "unlocks"));
+    match command {
+        TxnCommand::Expire { .. } => Some((Shape::Clock, Colour::Bad, "times out, aborts")),
+        TxnCommand::Prepare { .. } => vote,
+        TxnCommand::Vote { .. } | TxnCommand::Refuse { .. } => decided(facts),
+        TxnCommand::Decide { .. } => decided(facts).or(unlocks),
+        TxnCommand::Acked { .. } => None,
+    }
+}
+
+fn decided(facts: &[Fact]) -> Option<(Shape, Colour, &'static str)> {
+    let mark =
+        |state, colour, text| facts.contains(&Fact::Txn(state)).then_some((Shape::Chosen, colour, text));
+    mark(TxnState::Committed, Colour::Good, "commits").or(mark(TxnState::Aborted, Colour::Bad, "aborts"))
 }
 
 pub(super) fn arrow(message: &str) -> ArrowKind {
