@@ -21,6 +21,7 @@ use runtime::salvage::{SalvageError, SalvagedGroup, Survivors};
 use server::exit::Exit;
 use shardmaster::ids::{GroupRef, SHARDMASTER};
 use textfile::Record;
+use textfile::units::plural;
 
 /// Shown at the end of `kvserver salvage --help`.
 pub(crate) const EXAMPLE: &str = "\
@@ -231,10 +232,6 @@ fn about_losses(locked: &[Vec<u8>], lost: &[LostShard]) -> String {
 }
 
 /// Formats a count with its noun: `1 key`, `2 keys`.
-fn plural(count: u64, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
-}
-
 fn nodes(nodes: &[NodeId]) -> String {
     numbers("node", &nodes.iter().map(|node| u64::from(node.0)).collect::<Vec<_>>())
 }
