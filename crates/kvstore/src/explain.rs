@@ -1,4 +1,4 @@
-//! Describes the content of log slots as text.
+//! Describes the content of log slots as text, and as fields for the console.
 
 use std::fmt::Write as _;
 
@@ -7,7 +7,8 @@ use paxos::ids::GroupId;
 use paxos::rsm::batch::{BatchView, Piece};
 use paxos::rsm::state_machine::{RequestId, RequestSummary};
 use shardmaster::command::Command;
-use shardmaster::ids::SHARDMASTER;
+use shardmaster::ids::{Epoch, SHARDMASTER, ShardId};
+use shardmaster::orders::{Order, Report};
 use shardmaster::tenants::TenantCommand;
 
 use crate::backup::RestoreCommand;
@@ -77,6 +78,92 @@ pub fn requests(is_shardmaster: bool, batch: &[u8], max: usize) -> (Vec<RequestS
         Err(error) => RequestSummary { id: None, text: format!("unreadable: {error}") },
     });
     (first.collect(), view.count())
+}
+
+/// A request as a step of a transaction, a move or a cluster snapshot.
+#[derive(Clone, Debug, Default, PartialEq, Eq, bincode::Encode, bincode::Decode)]
+pub struct Step {
+    /// The name of its kind in the gRPC message `TracedStep`.
+    pub kind: String,
+    /// The transaction, the snapshot, or the destination at the start of a move.
+    pub name: String,
+    /// The participant of a transaction, or the moving shard.
+    pub shard: u16,
+    /// The number of the transaction's attempt, or the epoch of the move.
+    pub attempt: u64,
+    /// Number of keys that a transaction locks or writes.
+    pub keys: u64,
+}
+
+/// Returns the step of each of the [`requests`] that is one.
+pub fn steps(is_shardmaster: bool, batch: &[u8], max: usize) -> Vec<Option<Step>> {
+    if let Some(piece) = Piece::split(batch) {
+        return [vec![None], steps(is_shardmaster, &piece.without(), max.saturating_sub(1))].concat();
+    }
+    let requests = BatchView::new(batch).into_iter().flatten().take(max);
+    requests.map(|request| step(is_shardmaster, request.ok()?)).collect()
+}
+
+fn step(is_shardmaster: bool, request: &[u8]) -> Option<Step> {
+    let new = |kind: &str| Step { kind: kind.to_owned(), ..Step::default() };
+    let of_move = |kind, shard: ShardId, epoch: Epoch| Step { shard: shard.0, attempt: epoch.0, ..new(kind) };
+    if is_shardmaster {
+        let command = shardmaster::command::Request::decode(request).ok()?.command;
+        let Command::Report { report, .. } = command else { return None };
+        return match report {
+            Report::Moved { shard, epoch } => Some(of_move("moved", shard, epoch)),
+            Report::Released { shard, epoch } => Some(of_move("released", shard, epoch)),
+            _ => None,
+        };
+    }
+    if !is_group_request(request) {
+        return matches!(Request::read(request).ok()?.op, Op::Txn(_) | Op::TxnSince(..))
+            .then(|| new("begin"));
+    }
+    Some(match GroupRequest::decode(request).ok()?.command {
+        GroupCommand::Txn(command) => txn_step(&command),
+        GroupCommand::Handoff(command) => match command {
+            HandoffCommand::Order(Order::Stage { shard, epoch, .. }) => of_move("stage", shard, epoch),
+            HandoffCommand::Order(Order::Release { shard, epoch }) => of_move("release", shard, epoch),
+            HandoffCommand::Order(_) => return None,
+            HandoffCommand::Start { shard, epoch, to } => {
+                Step { name: to.to_string(), ..of_move("start", shard, epoch) }
+            }
+            HandoffCommand::Freeze { shard, epoch, .. } => of_move("freeze", shard, epoch),
+            HandoffCommand::Chunk(last) if last.is_last() => of_move("last_chunk", last.shard, last.epoch),
+            HandoffCommand::Chunk(chunk) => of_move("chunk", chunk.shard, chunk.epoch),
+        },
+        GroupCommand::ClusterSnapshot(command) => {
+            let (kind, id) = match command {
+                ClusterSnapshotCommand::Close { id, .. }
+                | ClusterSnapshotCommand::CloseForMirror { id, .. } => ("close_snapshot", id),
+                ClusterSnapshotCommand::Open(id) => ("open_snapshot", id),
+                ClusterSnapshotCommand::Keep(id) => ("keep_snapshot", id),
+                ClusterSnapshotCommand::Release(id) => ("release_snapshot", id),
+            };
+            Step { name: id.to_string(), ..new(kind) }
+        }
+        _ => return None,
+    })
+}
+
+fn txn_step(command: &TxnCommand) -> Step {
+    let (kind, shard, keys) = match command {
+        TxnCommand::Prepare { shard, keys, .. } => ("prepare", shard.0, keys.len()),
+        TxnCommand::Vote { shard, .. } => ("vote", shard.0, 0),
+        TxnCommand::Refuse { shard, .. } => ("refuse", shard.0, 0),
+        TxnCommand::Expire { .. } => ("expire", 0, 0),
+        TxnCommand::Decide { shard, decision, .. } => match decision {
+            Decision::Commit { writes, .. } | Decision::Install { writes, .. } => {
+                ("commit", shard.0, writes.len())
+            }
+            Decision::Abort => ("abort", shard.0, 0),
+        },
+        TxnCommand::Acked { shard, .. } => ("done", shard.0, 0),
+    };
+    let attempt = command.attempt();
+    let name = format!("{}{}", attempt.age.client, attempt.age.sequence);
+    Step { kind: kind.to_owned(), name, shard, attempt: attempt.number, keys: keys as u64 }
 }
 
 fn piece_words(piece: &Piece<'_>) -> String {
@@ -345,7 +432,6 @@ mod tests {
     use super::*;
     use crate::command::{Op, Request};
     use crate::txn::{Access, Age, Attempt, Conflict, PreparedVote};
-    use shardmaster::ids::ShardId;
 
     fn explained(ops: Vec<Op>) -> Vec<String> {
         let mut batch = BatchBuilder::default();
@@ -481,7 +567,13 @@ mod tests {
             let (client, sequence) = (ClientId(1), Sequence(1));
             batch.push(&GroupRequest { client, sequence, command: command.into() }.encode());
         }
-        let lines = lines(GroupId(1), &batch.finish(LogTime(42)).into());
+        let batch = batch.finish(LogTime(42));
+        let steps: Vec<Step> = steps(false, &batch, 16).into_iter().flatten().collect();
+        let kinds: Vec<&str> = steps.iter().map(|step| step.kind.as_str()).collect();
+        assert_eq!(kinds, ["prepare", "vote", "refuse", "expire", "commit", "abort", "done"]);
+        let Step { name, shard, attempt, keys, .. } = &steps[0];
+        assert_eq!((name.as_str(), *shard, *attempt, *keys), ("c1234abcd#7", 9, 12, 1));
+        let lines = lines(GroupId(1), &batch.into());
         let expected: Vec<String> =
             expected.iter().map(|words| format!("txn c1234abcd#7 try 3/12: {words}")).collect();
         assert_eq!(lines[1..], expected);

@@ -200,6 +200,10 @@ impl StateMachine for Machine {
         explain::requests(matches!(self, Machine::Master(_)), batch, max)
     }
 
+    fn describe_fields(&self, batch: &[u8], max: usize) -> Vec<u8> {
+        paxos::codec::encode(&explain::steps(matches!(self, Machine::Master(_)), batch, max))
+    }
+
     fn foresee(&self, request: &[u8]) -> Option<Reply> {
         match self {
             Machine::Master(_) => None,

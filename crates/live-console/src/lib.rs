@@ -11,6 +11,7 @@ mod files;
 mod follow;
 mod guard;
 mod http;
+mod legacy;
 mod live;
 mod load;
 mod observed;

@@ -17,6 +17,7 @@ use views::event::{Confirmation, Read};
 use views::states::ReadKind;
 use wire::v1::{TraceEvent, TraceLine, TraceRequest};
 
+use super::legacy;
 use super::live::{Live, unix_us};
 
 /// Timeout for the last lines of a trace.
@@ -76,17 +77,13 @@ async fn collect(mut lines: Streaming<TraceLine>, ended: watch::Receiver<u64>) -
         if line.unix_us > *ended.borrow() {
             break;
         }
-        let is_needed = |event: &TraceEvent| is_read(event) || event.message.starts_with("Heartbeat");
-        if events.len() < EVENTS_MAX {
-            events.extend(line.event.filter(is_needed).map(|event| (line.unix_us, event)));
+        let Some(event) = line.event.map(legacy::with_read_fields) else { continue };
+        let is_needed = event.read_received.or(event.read_confirmed).or(event.read_round).is_some();
+        if is_needed && events.len() < EVENTS_MAX {
+            events.push((line.unix_us, event));
         }
     }
     events
-}
-
-/// Whether a replica received or answered a read: `read r5`, `read r5 at s12`.
-fn is_read(event: &TraceEvent) -> bool {
-    event.kind == "other" && event.text.starts_with("read r")
 }
 
 fn describe(traces: &Traces, consistency: ReadConsistency, leader: Option<u32>) -> Option<Read> {
@@ -105,9 +102,9 @@ fn describe(traces: &Traces, consistency: ReadConsistency, leader: Option<u32>) 
 /// The last read that a node answered after a round of heartbeats.
 fn confirmed(traces: &Traces, leader: u32) -> Option<Read> {
     let events = traces.get(&leader)?;
-    let end = events.iter().rposition(|(_, event)| is_read(event) && event.text.contains(" at "))?;
-    let (name, _) = events[end].1.text.split_once(" at ")?;
-    let begin = events[..end].iter().rposition(|(_, event)| event.text == name)?;
+    let end = events.iter().rposition(|(_, event)| event.read_confirmed.is_some())?;
+    let read = events[end].1.read_confirmed;
+    let begin = events[..end].iter().rposition(|(_, event)| event.read_received == read)?;
     let (began, events) = (events[begin].0, &events[begin..=end]);
     let first_round = events.iter().find_map(|(_, event)| round(event, "sent", "Heartbeat"));
     let mut confirmations: Vec<Confirmation> = Vec::new();
@@ -128,8 +125,7 @@ fn confirmed(traces: &Traces, leader: u32) -> Option<Read> {
 
 /// The round of a heartbeat or of its answer, if the event is of this kind.
 fn round(event: &TraceEvent, kind: &str, message: &str) -> Option<u64> {
-    let round = event.text.split(' ').find_map(|word| word.strip_prefix("round="))?;
-    round.parse().ok().filter(|_| event.kind == kind && event.message == message)
+    event.read_round.filter(|_| event.kind == kind && event.message == message)
 }
 
 #[cfg(test)]
@@ -138,7 +134,7 @@ mod tests {
 
     fn event(us: u64, kind: &str, peer: u32, message: &str, text: &str) -> (u64, TraceEvent) {
         let (kind, message, text) = (kind.to_owned(), message.to_owned(), text.to_owned());
-        (us, TraceEvent { kind, peer, message, text, ..TraceEvent::default() })
+        (us, legacy::with_read_fields(TraceEvent { kind, peer, message, text, ..TraceEvent::default() }))
     }
 
     #[test]

@@ -9,13 +9,13 @@ use connections::transactions::held_locks;
 use kvstore::key::shard_of;
 use shardmaster::ids::SHARDMASTER;
 use views::event::{
-    Activity, CUT_OFF, Detail, Entry, GroupMembers, LINKS_HEALED, Map, Members, Move, Replica, Request, Txn,
-    What,
+    Activity, CUT_OFF, Detail, Entry, GroupMembers, LINKS_HEALED, Map, Members, Move, Replica, Request, Step,
+    Txn, What,
 };
 use views::states::Role;
 use wire::v1::{
     Faults, LogResponse, Migration, MigrationsResponse, RegisteredNode, ReplicaStatus, Routing, ShardMap,
-    SlotView, StatusResponse, TraceEvent, TracedRequest, TransactionsResponse,
+    SlotView, StatusResponse, TraceEvent, TracedRequest, TracedStep, TransactionsResponse,
 };
 
 /// Maximum size of a text from a trace, in bytes. A message may describe thousands of slots.
@@ -378,7 +378,15 @@ pub(super) fn traced(mut event: TraceEvent) -> Option<What> {
 }
 
 fn request(traced: TracedRequest) -> Request {
-    Request { client: hex(&traced.client), sequence: traced.sequence, text: traced.text }
+    let step = |TracedStep { kind, name, shard, attempt, keys }| Step {
+        kind: kind.into(),
+        name,
+        shard: shard.into(),
+        attempt,
+        keys,
+    };
+    let step = traced.step.map(step);
+    Request { client: hex(&traced.client), sequence: traced.sequence, text: traced.text, step }
 }
 
 #[cfg(test)]

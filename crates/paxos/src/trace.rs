@@ -4,7 +4,7 @@
 use std::fmt;
 
 use crate::ids::{Ballot, NodeId, Slot};
-use crate::io::{Delay, Input, MembersProgress, Output, Reply, Timer, TimerUpdate, Write};
+use crate::io::{Delay, Input, MembersProgress, Output, ReadId, Reply, Timer, TimerUpdate, Write};
 use crate::message::{CaughtUpEntry, Command, Entry, Envelope, Known, Message};
 use crate::rsm::state_machine::RequestSummary;
 
@@ -39,7 +39,13 @@ pub enum Event {
         requests: Vec<RequestSummary>,
         /// Number of further requests in the batch.
         more_requests: usize,
+        /// The same requests for programs, in an encoding of the state machine.
+        fields: Vec<u8>,
     },
+    /// The replica was given a linearizable read.
+    Read(ReadId),
+    /// A quorum has confirmed a read. It must see all entries below this slot.
+    ReadAt(ReadId, Slot),
     /// The replica changed its role.
     Role {
         /// The new role: `leader`, `candidate`, `canvassing` or `follower`.
@@ -68,6 +74,8 @@ impl fmt::Display for Event {
             Event::Wrote(record) => write!(f, "write {record}"),
             Event::Expired(timer) => write!(f, "expired {timer:?}"),
             Event::Proposed { batch, .. } => write!(f, "propose {batch}"),
+            Event::Read(id) => write!(f, "read r{}", id.0),
+            Event::ReadAt(id, needs) => write!(f, "read r{} at {needs}", id.0),
             Event::Role { name, ballot } => write!(f, "role {name} {ballot}"),
             Event::Chosen { slot, entry } => write!(f, "chosen {slot} {entry}"),
             Event::Other(text) => f.write_str(text),
@@ -84,7 +92,9 @@ pub struct Detail {
     pub ballot: Option<Ballot>,
     /// Its slot, if it concerns a single one.
     pub slot: Option<Slot>,
-    /// All other fields in words.
+    /// The round of reads, if it is a heartbeat or the answer to one.
+    pub read_round: Option<u64>,
+    /// All fields but the ballot and the slot, in words.
     pub text: String,
 }
 
@@ -208,7 +218,11 @@ impl<C: Command> Writer<'_, C> {
             }
             Message::Transfer { ballot } => (Some(ballot), None, String::new()),
         };
-        Detail { kind: kind(message), ballot: ballot.copied(), slot: slot.copied(), text }
+        let read_round = match message {
+            Message::Heartbeat { round, .. } | Message::HeartbeatAck { round, .. } => Some(*round),
+            _ => None,
+        };
+        Detail { kind: kind(message), ballot: ballot.copied(), slot: slot.copied(), read_round, text }
     }
 
     fn known(&self, known: &Known<C>) -> String {
@@ -232,10 +246,13 @@ impl<C: Command> Writer<'_, C> {
             Input::Receive(envelope) => {
                 Event::Got { from: envelope.from, message: self.message(&envelope.message) }
             }
-            Input::Propose(batch) => {
-                Event::Proposed { batch: self.0(batch), requests: Vec::new(), more_requests: 0 }
-            }
-            Input::Read(id) => Event::Other(format!("read r{}", id.0)),
+            Input::Propose(batch) => Event::Proposed {
+                batch: self.0(batch),
+                requests: Vec::new(),
+                more_requests: 0,
+                fields: Vec::new(),
+            },
+            Input::Read(id) => Event::Read(*id),
             Input::Expired(timer) => Event::Expired(*timer),
             Input::Installed(end, _) => Event::Other(format!("installed snapshot at {end}")),
             Input::Transfer(Some(to)) => Event::Other(format!("transfer to {to}")),
@@ -265,7 +282,7 @@ impl<C: Command> Writer<'_, C> {
             Write::ChosenEnd(end) => ("ChosenEnd", None, None, end.to_string()),
             Write::Installed(end) => ("Installed", None, None, end.to_string()),
         };
-        Event::Wrote(Detail { kind, ballot: ballot.copied(), slot: slot.copied(), text })
+        Event::Wrote(Detail { kind, ballot: ballot.copied(), slot: slot.copied(), read_round: None, text })
     }
 
     /// Describes a chosen entry.
@@ -276,7 +293,7 @@ impl<C: Command> Writer<'_, C> {
     /// Describes an answer to the driver.
     pub fn reply(&self, reply: &Reply<C>) -> Event {
         Event::Other(match reply {
-            Reply::ReadAt { id, needs } => format!("read r{} at {needs}", id.0),
+            Reply::ReadAt { id, needs } => return Event::ReadAt(*id, *needs),
             Reply::ReadRefused { id, leader } => {
                 format!("read r{} refused, leader {}", id.0, node_word(*leader))
             }

@@ -4,9 +4,11 @@
 //! [`What::Chosen`]. The console asks nodes for their state, and reports what has changed. It also reports
 //! what its own clients and the viewer do.
 
+mod legacy;
+
 use serde::{Deserialize, Serialize};
 
-use crate::states::{MessageKind, MoveState, ReadKind, Role, TimerKind, TxnState};
+use crate::states::{MessageKind, MoveState, ReadKind, Role, StepKind, TimerKind, TxnState};
 
 // Recordings have no field for these facts, only a text. The console writes it with these constants.
 /// The text of [`What::Node`] if the process of a demo's node has ended.
@@ -49,6 +51,32 @@ pub struct Request {
     pub sequence: u64,
     /// The request in words, such as `put "k7" (3 B)`.
     pub text: String,
+    /// The step that the node reported. Read it with [`Request::to_step`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub step: Option<Step>,
+}
+
+impl Request {
+    /// Returns the step that it is, also if its node or recording is older than that field.
+    pub fn to_step(&self) -> Option<Step> {
+        self.step.clone().or_else(|| legacy::step(self))
+    }
+}
+
+/// A request as a step of a transaction, a move or a cluster snapshot.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Step {
+    /// The kind of step.
+    pub kind: StepKind,
+    /// The transaction (`c84562033#12`), the snapshot, or the destination at the start of a move.
+    pub name: String,
+    /// The participant of a transaction, or the moving shard.
+    pub shard: u64,
+    /// The number of the transaction's attempt, or the epoch of the move.
+    pub attempt: u64,
+    /// Number of keys that a transaction locks or writes.
+    pub keys: u64,
 }
 
 /// A protocol message between replicas, or a record for the log.

@@ -6,7 +6,6 @@
 
 pub mod event;
 mod groups;
-mod life;
 mod lights;
 pub mod merge;
 mod nodes;
@@ -14,5 +13,6 @@ pub mod picture;
 pub mod recording;
 mod sentence;
 pub mod states;
+mod timeline;
 mod words;
 pub mod world;

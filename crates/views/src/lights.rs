@@ -6,9 +6,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::event::{Load, Outcome, Replica, Request, ballot};
+use crate::event::{Load, Outcome, Replica, Request, Step, ballot};
 use crate::picture::Light;
-use crate::states::{LightState, Role};
+use crate::states::{LightState, Role, StepKind};
 use crate::words::{self, capital, duration, key, plural};
 
 /// Maximum number of values that are compared per group and property.
@@ -179,31 +179,30 @@ impl Lights {
     /// Looks at a request that a leader proposed.
     pub(crate) fn proposed(&mut self, request: &Request) {
         if request.client.is_empty() {
-            self.moved(&request.text);
+            self.moved(request);
         } else if !self.clients.is_empty() && !self.clients.contains(&request.client) {
             let is_theirs = |key: &str| self.prefixes.iter().any(|prefix| key.starts_with(prefix));
             self.is_disturbed |= key(&request.text).is_some_and(is_theirs);
         }
     }
 
-    /// Each epoch of a shard has one destination: `start shard 82 e2 to g3.1`.
-    fn moved(&mut self, text: &str) -> Option<()> {
-        let mut words = text.strip_prefix("start shard ")?.split_whitespace();
-        let shard: u64 = words.next()?.parse().ok()?;
-        let epoch: u64 = words.next()?.strip_prefix('e')?.parse().ok()?;
-        let to = words.nth(1)?;
+    /// Each epoch of a shard has one destination.
+    fn moved(&mut self, request: &Request) {
+        let Some(Step { kind: StepKind::Start, shard, attempt: epoch, name: to, .. }) = request.to_step()
+        else {
+            return;
+        };
         match self.epochs.get(&shard) {
-            Some((known, other)) if *known == epoch && other != to => {
+            Some((known, other)) if *known == epoch && *other != to => {
                 let text = format!("Shard {shard} moves to {other} and to {to} under the same epoch.");
                 self.broken.entry("P8").or_insert(text);
             }
             Some((known, _)) if *known >= epoch => {}
             _ if self.epochs.len() < MOVES_MAX || self.epochs.contains_key(&shard) => {
-                self.epochs.insert(shard, (epoch, to.to_owned()));
+                self.epochs.insert(shard, (epoch, to));
             }
             _ => {}
         }
-        Some(())
     }
 
     /// Notes a key of the page's clients.

@@ -93,6 +93,52 @@ macro_rules! event_enum {
 }
 
 event_enum! {
+    /// The kind of a step between groups.
+    StepKind {
+        /// A client asks for a transaction.
+        Begin = "begin",
+        /// A participant is asked to lock its keys.
+        Prepare = "prepare",
+        /// A participant agrees.
+        Vote = "vote",
+        /// A participant refuses.
+        Refuse = "refuse",
+        /// The coordinator gives up.
+        Expire = "expire",
+        /// A participant writes.
+        Commit = "commit",
+        /// A participant unlocks its keys without writing.
+        Abort = "abort",
+        /// A participant has applied the decision.
+        Done = "done",
+        /// The destination of a move prepares a copy.
+        Stage = "stage",
+        /// The source begins to track changes.
+        Start = "start",
+        /// The destination receives data.
+        Chunk = "chunk",
+        /// The destination receives the rest, and serves the shard.
+        LastChunk = "last_chunk",
+        /// The source is asked to stop serving.
+        Freeze = "freeze",
+        /// The shardmaster records the new owner.
+        Moved = "moved",
+        /// The source deletes its copy.
+        Release = "release",
+        /// The shardmaster ends the move.
+        Released = "released",
+        /// A group closes for a snapshot.
+        CloseSnapshot = "close_snapshot",
+        /// The group opens again.
+        OpenSnapshot = "open_snapshot",
+        /// The group keeps the snapshot longer.
+        KeepSnapshot = "keep_snapshot",
+        /// The group drops the snapshot.
+        ReleaseSnapshot = "release_snapshot",
+    }
+}
+
+event_enum! {
     /// The role of a replica.
     Role {
         /// It leads the group.

@@ -9,12 +9,12 @@ use std::collections::{BTreeMap, VecDeque};
 
 use crate::event::{Event, Members, What, ballot};
 use crate::groups::{Groups, LeaderChange};
-use crate::life::Lives;
 use crate::lights::{Lights, Waits};
 use crate::nodes::{Fault, Moment, Nodes};
 use crate::picture::{Command, Milestone, Minute, Picture, View};
 use crate::sentence::{Facts, HandedOver, change_of_members, sentence};
 use crate::states::{MessageKind, MinuteMarkKind, OutageCause};
+use crate::timeline::Lives;
 use crate::words::key;
 use activity::Activities;
 use clients::Clients;

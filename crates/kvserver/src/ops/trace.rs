@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use kvstore::explain::Step;
 use paxos::ids::{Ballot, GroupId, Slot};
 use paxos::rsm::state_machine::RequestSummary;
 use paxos::trace::{Detail, Event, Topic};
@@ -91,6 +92,7 @@ impl Traced {
 
 fn event(event: &Event) -> v1::TraceEvent {
     let base = |kind: &str| v1::TraceEvent { kind: kind.to_string(), ..v1::TraceEvent::default() };
+    let other = || v1::TraceEvent { text: event.to_string(), ..base("other") };
     match event {
         Event::Sent { to, message, synced } => {
             v1::TraceEvent { peer: to.0, synced: *synced, ..with_detail(base("sent"), message) }
@@ -98,9 +100,9 @@ fn event(event: &Event) -> v1::TraceEvent {
         Event::Got { from, message } => v1::TraceEvent { peer: from.0, ..with_detail(base("got"), message) },
         Event::Wrote(record) => with_detail(base("wrote"), record),
         Event::Expired(timer) => v1::TraceEvent { message: format!("{timer:?}"), ..base("timer") },
-        Event::Proposed { batch, requests, more_requests } => v1::TraceEvent {
+        Event::Proposed { batch, requests, more_requests, fields } => v1::TraceEvent {
             text: batch.clone(),
-            requests: requests.iter().map(request).collect(),
+            requests: traced_requests(requests, fields),
             more_requests: *more_requests as u64,
             ..base("proposed")
         },
@@ -110,12 +112,15 @@ fn event(event: &Event) -> v1::TraceEvent {
         Event::Chosen { slot, entry } => {
             v1::TraceEvent { text: entry.clone(), ..with_slot(base("chosen"), *slot) }
         }
-        Event::Other(text) => v1::TraceEvent { text: text.clone(), ..base("other") },
+        Event::Read(id) => v1::TraceEvent { read_received: Some(id.0), ..other() },
+        Event::ReadAt(id, _) => v1::TraceEvent { read_confirmed: Some(id.0), ..other() },
+        Event::Other(_) => other(),
     }
 }
 
 fn with_detail(event: v1::TraceEvent, detail: &Detail) -> v1::TraceEvent {
     let event = v1::TraceEvent { message: detail.kind.to_string(), text: detail.text.clone(), ..event };
+    let event = v1::TraceEvent { read_round: detail.read_round, ..event };
     let event = detail.ballot.into_iter().fold(event, with_ballot);
     detail.slot.into_iter().fold(event, with_slot)
 }
@@ -128,11 +133,24 @@ fn with_slot(event: v1::TraceEvent, slot: Slot) -> v1::TraceEvent {
     v1::TraceEvent { slot: slot.0, has_slot: true, ..event }
 }
 
-fn request(request: &RequestSummary) -> v1::TracedRequest {
+fn traced_requests(requests: &[RequestSummary], fields: &[u8]) -> Vec<v1::TracedRequest> {
+    let mut steps = paxos::codec::decode::<Vec<Option<Step>>>(fields).unwrap_or_default().into_iter();
+    requests.iter().map(|summary| request(summary, steps.next().flatten())).collect()
+}
+
+fn request(request: &RequestSummary, step: Option<Step>) -> v1::TracedRequest {
+    let traced = |Step { kind, name, shard, attempt, keys }| v1::TracedStep {
+        kind,
+        name,
+        shard: shard.into(),
+        attempt,
+        keys,
+    };
     v1::TracedRequest {
         client: cluster_bytes(request.id.map(|id| id.client.0)),
         sequence: request.id.map_or(0, |id| id.sequence.0),
         text: request.text.clone(),
+        step: step.map(traced),
     }
 }
 
@@ -198,19 +216,21 @@ mod tests {
             kind: "Accept",
             ballot: Some(ballot),
             slot: Some(slot),
+            read_round: None,
             text: "noop chosen_end=s7".to_string(),
         };
-        let promised = Detail { kind: "Promised", ballot: Some(ballot), slot: None, text: String::new() };
+        let promised = Detail { kind: "Promised", slot: None, text: String::new(), ..accept };
         let id = RequestId { client: ClientId(0xab), sequence: Sequence(5) };
         let described = |id| RequestSummary { id, text: "put".to_string() };
         let batch = "put and 19 more".to_string();
         let requests = vec![described(Some(id)), described(None)];
+        let fields = paxos::codec::encode(&vec![None, Some(Step::default())]);
         let events = [
             Event::Sent { to: NodeId(1), message: accept.clone(), synced: true },
             Event::Got { from: NodeId(2), message: accept },
             Event::Wrote(promised),
             Event::Expired(Timer::Election),
-            Event::Proposed { batch, requests, more_requests: 18 },
+            Event::Proposed { batch, requests, more_requests: 18, fields },
             Event::Role { name: "leader", ballot },
             Event::Chosen { slot, entry: "noop".to_string() },
         ]
@@ -231,6 +251,7 @@ mod tests {
             ("chosen", 0, "", None, Some(7), "noop"),
         ];
         assert_eq!(short, expected);
+        assert!(events[4].requests[0].step.is_none() && events[4].requests[1].step.is_some());
         assert!(events[0].synced && !events[1].synced);
         let requests: Vec<_> = events[4].requests.iter().map(|r| (r.client.len(), r.sequence)).collect();
         assert_eq!((requests, events[4].more_requests), (vec![(16, 5), (0, 0)], 18));

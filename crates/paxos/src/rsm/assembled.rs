@@ -177,6 +177,10 @@ impl<S: StateMachine> StateMachine for BatchedStateMachine<S> {
         self.machine.describe_requests(batch, max)
     }
 
+    fn describe_fields(&self, batch: &[u8], max: usize) -> Vec<u8> {
+        self.machine.describe_fields(batch, max)
+    }
+
     fn due(&mut self) -> Vec<S::Due> {
         self.machine.due()
     }

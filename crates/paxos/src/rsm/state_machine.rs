@@ -99,6 +99,11 @@ pub trait StateMachine: Clone + Send + Sync + 'static {
         (Vec::new(), 0)
     }
 
+    /// Describes the same requests for programs, in any encoding. The trace passes the bytes to its readers.
+    fn describe_fields(&self, _batch: &[u8], _max: usize) -> Vec<u8> {
+        Vec::new()
+    }
+
     /// Returns the tasks that arose since the last call. Called after each apply. The leader carries out the
     /// tasks, and all other replicas drop them. This only avoids delays: the tasks can be derived from the
     /// state at any time.

@@ -26,10 +26,11 @@ impl<S: StateMachine> Node<S> {
         let GroupReplica { replica, machine, .. } = &self.hosted[index];
         self.report(index, Topic::of_input(input, replica.next_slot()), |writer| {
             let mut event = writer.input(input);
-            if let (Input::Propose(batch), Event::Proposed { requests, more_requests, .. }) =
+            if let (Input::Propose(batch), Event::Proposed { requests, more_requests, fields, .. }) =
                 (input, &mut event)
             {
                 (*requests, *more_requests) = machine.describe_requests(&batch.0, REQUESTS_MAX);
+                *fields = machine.describe_fields(&batch.0, REQUESTS_MAX);
             }
             event
         });

@@ -101,15 +101,20 @@ fn an_epoch_has_one_destination() {
         lights.proposed(&Request { text: text.into(), ..Request::default() });
     }
     assert_eq!(broken(&lights), []);
-    lights.proposed(&Request { text: "start shard 82 e9 to g4.1".into(), ..Request::default() });
+    let step = Step { kind: StepKind::Start, name: "g4.1".into(), shard: 82, attempt: 9, keys: 0 };
+    lights.proposed(&Request { step: Some(step), ..Request::default() });
     assert_eq!(broken(&lights)[0].0, "P8");
 }
 
 #[test]
 fn the_results_of_clients_count_unless_somebody_changed_their_keys() {
     let load = |missing, twice| Load { clients: vec!["c0de".into()], missing, twice, ..Load::default() };
-    let request =
-        |client: &str, text: &str| Request { client: client.into(), sequence: 1, text: text.into() };
+    let request = |client: &str, text: &str| Request {
+        client: client.into(),
+        sequence: 1,
+        text: text.into(),
+        step: None,
+    };
     let mut lights = Lights::default();
     lights.asked(Some("demo/list"));
     assert!(lights.load(S, &load(0, 0)));

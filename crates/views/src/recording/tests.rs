@@ -9,8 +9,9 @@ use crate::event::{
 fn all_kinds() -> Vec<Event> {
     let detail = Detail { kind: "Accept".into(), b: Some("b2.3".into()), s: Some(7), text: "noop".into() };
     let (client, text) = (String::from("8456203300000000"), String::from("put \"k\" (3 B)"));
-    let request = Request { client: client.clone(), sequence: 12, text: text.clone() };
-    let of_groups = Request { client: String::new(), sequence: 0, text: "start shard 82 e2 to g3.1".into() };
+    let request = Request { client: client.clone(), sequence: 12, text: text.clone(), step: None };
+    let of_groups =
+        Request { client: String::new(), sequence: 0, text: "start shard 82 e2 to g3.1".into(), step: None };
     let entry = Entry { s: 7, b: "b2.3".into(), text: text.clone(), hash: "c210".into() };
     let replica =
         Replica { role: "leader".into(), slots: "-ac.".into(), entries: vec![entry], ..Replica::default() };

@@ -10,6 +10,7 @@ use crate::event::{Activity, Expiring, Request, Watched};
 use crate::nodes::Nodes;
 use crate::picture::{self, Snapshot, SnapshotPart};
 use crate::states::SnapshotState;
+use crate::states::StepKind;
 
 /// Maximum number of rows in a list.
 const SHOWN: usize = 8;
@@ -52,17 +53,18 @@ impl Activities {
         }
     }
 
-    /// Notes a request if it is a step of a snapshot, such as `snapshot 1f0c9d52: close`.
+    /// Notes a request if it is a step of a snapshot.
     pub(super) fn proposed(&mut self, t: u64, group: u32, request: &Request) {
-        let step = request.text.strip_prefix("snapshot ").and_then(|rest| rest.split_once(": "));
-        let Some((id, step)) = step.filter(|(id, step)| *step == "close" || *id == self.snapshot) else {
+        let Some(step) = request.to_step() else { return };
+        let is_current = !step.name.is_empty() && step.name == self.snapshot;
+        if step.kind != StepKind::CloseSnapshot && !is_current {
             return;
-        };
-        let steps = self.see(t, id, group);
-        match step {
-            "close" => steps.closed = steps.closed.or(Some(t)),
-            "open" => steps.opened = steps.opened.or(Some(t)),
-            "release" => steps.is_released = true,
+        }
+        let steps = self.see(t, &step.name, group);
+        match step.kind {
+            StepKind::CloseSnapshot => steps.closed = steps.closed.or(Some(t)),
+            StepKind::OpenSnapshot => steps.opened = steps.opened.or(Some(t)),
+            StepKind::ReleaseSnapshot => steps.is_released = true,
             _ => {}
         }
     }

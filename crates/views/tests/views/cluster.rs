@@ -214,7 +214,7 @@ impl Cluster {
         *sequence += 1;
         let sequence = *sequence;
         let text = format!("put \"{key}\" (3 B)");
-        let request = Request { client: client_id(client), sequence, text: text.clone() };
+        let request = Request { client: client_id(client), sequence, text: text.clone(), step: None };
         let mut asked = t;
         if self.down.get(&self.groups.get(&group)?.leader).is_some_and(|since| since + 250 * MS < t) {
             self.elect(group)?;
@@ -422,7 +422,7 @@ impl Cluster {
         };
         self.own(t, client, Some(1), ask);
         let words = "txn \"demo/ann\", 2 keys: 0 compares, 2 then, 0 else".to_owned();
-        let first = Request { client: id.clone(), sequence, text: words };
+        let first = Request { client: id.clone(), sequence, text: words, step: None };
         let part = |group, shard, state: &str| TxnPart { shard, group, state: state.into() };
         let mut at = self.propose(t + 100, 1, vec![first])? + 100;
         at = self.propose(at, 2, step("prepare shard 200, 1 keys"))? + 100;

@@ -36,8 +36,12 @@ fn a_read_is_drawn_if_no_later_command_has_a_drawing() {
 fn a_read_that_is_reported_late_leaves_the_next_command_on_the_stage() {
     for (line, verb) in [("put word get", "put"), ("txn -c 'incr word 1'", "txn")] {
         let picture = after_a_read(|cluster| {
-            let request =
-                Request { client: "feed0".repeat(6), sequence: 1, text: format!("{verb} \"word\"") };
+            let request = Request {
+                client: "feed0".repeat(6),
+                sequence: 1,
+                text: format!("{verb} \"word\""),
+                step: None,
+            };
             cluster.propose(1010 * MS, 1, vec![request]).expect("the group has a leader");
             cluster.ran(1050 * MS, line);
         });

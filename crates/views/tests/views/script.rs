@@ -208,6 +208,7 @@ fn detail(text: &str) -> Detail {
 fn request(text: &str) -> Request {
     match text.rsplit_once(" by ").and_then(|(text, by)| Some((text, by.split_once('#')?))) {
         Some((text, (name, sequence))) => Request {
+            step: None,
             client: client_id(name),
             sequence: sequence.parse().unwrap_or_default(),
             text: text.into(),

@@ -151,7 +151,7 @@ fn a_command_shows_its_write_among_many_others() {
     // Another program writes at the same time.
     for (index, key) in (0..).zip(["x", "greeting", "y"]) {
         let text = format!("put \"{key}\" (5 B)");
-        let request = Request { client: format!("feed{index}").repeat(6), sequence: 1, text };
+        let request = Request { client: format!("feed{index}").repeat(6), sequence: 1, text, step: None };
         cluster.propose(3 * S + index * 5 * MS, 1, vec![request]).expect("the group has a leader");
     }
     cluster.ran(3 * S + 40 * MS, "put greeting hello");
@@ -224,7 +224,7 @@ fn strange(cluster: &mut Cluster) -> What {
         text: text.clone(),
     };
     let (client, peer) = ("é".repeat((a % 9) as usize), format!("n{}", b as u32));
-    let request = Request { client: client.clone(), sequence: b, text: text.clone() };
+    let request = Request { client: client.clone(), sequence: b, text: text.clone(), step: None };
     match cluster.random(21) {
         0 => What::Sent { peer, detail, synced: true },
         1 => What::Got { peer, detail },

@@ -1039,6 +1039,17 @@ pub struct TraceEvent {
     /// proposed: number of further requests
     #[prost(uint64, tag = "13")]
     pub more_requests: u64,
+    /// Releases before 0.4.0 have the following facts only in `text`.
+    ///
+    /// other: the replica has received the linearizable read with this number
+    #[prost(uint64, optional, tag = "14")]
+    pub read_received: ::core::option::Option<u64>,
+    /// other: a quorum has confirmed the read with this number
+    #[prost(uint64, optional, tag = "15")]
+    pub read_confirmed: ::core::option::Option<u64>,
+    /// sent, got: the round of reads in a Heartbeat or HeartbeatAck
+    #[prost(uint64, optional, tag = "16")]
+    pub read_round: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TracedRequest {
@@ -1051,6 +1062,30 @@ pub struct TracedRequest {
     /// the request in words
     #[prost(string, tag = "3")]
     pub text: ::prost::alloc::string::String,
+    /// absent for other requests, and in releases before 0.4.0
+    #[prost(message, optional, tag = "4")]
+    pub step: ::core::option::Option<TracedStep>,
+}
+/// A request as a step of a transaction, a move or a snapshot of the cluster.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TracedStep {
+    /// transaction: begin | prepare | vote | refuse | expire | commit | abort | done
+    /// move: stage | start | chunk | last_chunk | freeze | moved | release | released
+    /// snapshot: close_snapshot | open_snapshot | keep_snapshot | release_snapshot
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    /// the transaction (except in begin) or the snapshot; start: the destination
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// the participant of a transaction, or the moving shard
+    #[prost(uint32, tag = "3")]
+    pub shard: u32,
+    /// the number of the transaction's attempt, or the epoch of the move
+    #[prost(uint64, tag = "4")]
+    pub attempt: u64,
+    /// prepare: number of locked keys; commit: number of writes
+    #[prost(uint64, tag = "5")]
+    pub keys: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TransferLeaderRequest {

@@ -972,7 +972,7 @@ class TraceLine(_message.Message):
     def __init__(self, line: _Optional[str] = ..., lost_before: _Optional[int] = ..., unix_us: _Optional[int] = ..., event: _Optional[_Union[TraceEvent, _Mapping]] = ..., slot_divisor: _Optional[int] = ...) -> None: ...
 
 class TraceEvent(_message.Message):
-    __slots__ = ("group", "kind", "peer", "message", "ballot_round", "ballot_node", "has_ballot", "slot", "has_slot", "text", "synced", "requests", "more_requests")
+    __slots__ = ("group", "kind", "peer", "message", "ballot_round", "ballot_node", "has_ballot", "slot", "has_slot", "text", "synced", "requests", "more_requests", "read_received", "read_confirmed", "read_round")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     KIND_FIELD_NUMBER: _ClassVar[int]
     PEER_FIELD_NUMBER: _ClassVar[int]
@@ -986,6 +986,9 @@ class TraceEvent(_message.Message):
     SYNCED_FIELD_NUMBER: _ClassVar[int]
     REQUESTS_FIELD_NUMBER: _ClassVar[int]
     MORE_REQUESTS_FIELD_NUMBER: _ClassVar[int]
+    READ_RECEIVED_FIELD_NUMBER: _ClassVar[int]
+    READ_CONFIRMED_FIELD_NUMBER: _ClassVar[int]
+    READ_ROUND_FIELD_NUMBER: _ClassVar[int]
     group: int
     kind: str
     peer: int
@@ -999,17 +1002,36 @@ class TraceEvent(_message.Message):
     synced: bool
     requests: _containers.RepeatedCompositeFieldContainer[TracedRequest]
     more_requests: int
-    def __init__(self, group: _Optional[int] = ..., kind: _Optional[str] = ..., peer: _Optional[int] = ..., message: _Optional[str] = ..., ballot_round: _Optional[int] = ..., ballot_node: _Optional[int] = ..., has_ballot: bool = ..., slot: _Optional[int] = ..., has_slot: bool = ..., text: _Optional[str] = ..., synced: bool = ..., requests: _Optional[_Iterable[_Union[TracedRequest, _Mapping]]] = ..., more_requests: _Optional[int] = ...) -> None: ...
+    read_received: int
+    read_confirmed: int
+    read_round: int
+    def __init__(self, group: _Optional[int] = ..., kind: _Optional[str] = ..., peer: _Optional[int] = ..., message: _Optional[str] = ..., ballot_round: _Optional[int] = ..., ballot_node: _Optional[int] = ..., has_ballot: bool = ..., slot: _Optional[int] = ..., has_slot: bool = ..., text: _Optional[str] = ..., synced: bool = ..., requests: _Optional[_Iterable[_Union[TracedRequest, _Mapping]]] = ..., more_requests: _Optional[int] = ..., read_received: _Optional[int] = ..., read_confirmed: _Optional[int] = ..., read_round: _Optional[int] = ...) -> None: ...
 
 class TracedRequest(_message.Message):
-    __slots__ = ("client", "sequence", "text")
+    __slots__ = ("client", "sequence", "text", "step")
     CLIENT_FIELD_NUMBER: _ClassVar[int]
     SEQUENCE_FIELD_NUMBER: _ClassVar[int]
     TEXT_FIELD_NUMBER: _ClassVar[int]
+    STEP_FIELD_NUMBER: _ClassVar[int]
     client: bytes
     sequence: int
     text: str
-    def __init__(self, client: _Optional[bytes] = ..., sequence: _Optional[int] = ..., text: _Optional[str] = ...) -> None: ...
+    step: TracedStep
+    def __init__(self, client: _Optional[bytes] = ..., sequence: _Optional[int] = ..., text: _Optional[str] = ..., step: _Optional[_Union[TracedStep, _Mapping]] = ...) -> None: ...
+
+class TracedStep(_message.Message):
+    __slots__ = ("kind", "name", "shard", "attempt", "keys")
+    KIND_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    SHARD_FIELD_NUMBER: _ClassVar[int]
+    ATTEMPT_FIELD_NUMBER: _ClassVar[int]
+    KEYS_FIELD_NUMBER: _ClassVar[int]
+    kind: str
+    name: str
+    shard: int
+    attempt: int
+    keys: int
+    def __init__(self, kind: _Optional[str] = ..., name: _Optional[str] = ..., shard: _Optional[int] = ..., attempt: _Optional[int] = ..., keys: _Optional[int] = ...) -> None: ...
 
 class TransferLeaderRequest(_message.Message):
     __slots__ = ("group", "to")

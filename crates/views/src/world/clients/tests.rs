@@ -21,7 +21,7 @@ fn an_answer_is_kept_until_the_next_request_with_its_key() {
     clients.answered("c0de", 4, 2, Outcome::Failed);
     assert_eq!(state(&clients)[1..], [(2, "kept", 1), (3, "kept", 1), (4, "acknowledged", 2)]);
     assert_eq!(clients.row(None, 1), None, "nothing is known about its group");
-    let request = Request { client: "c0de".into(), sequence: 4, text: String::new() };
+    let request = Request { client: "c0de".into(), sequence: 4, text: String::new(), step: None };
     clients.proposed(1, &request);
     assert_eq!(clients.row(None, 1).unwrap().text, "last request: put \"b\"");
 }

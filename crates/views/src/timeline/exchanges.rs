@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::group::{life, short};
 use super::layout::{At, Drawing};
-use crate::event::Request;
+use crate::event::{self, Request};
 use crate::nodes::Moment;
 use crate::picture::{Life, Mark};
-use crate::states::{ArrowKind, Colour, LifeKind, Shape};
+use crate::states::{ArrowKind, Colour, LifeKind, Shape, StepKind as Kind};
 use crate::words::{duration, plural, title};
 
 /// Maximum number of moves and transactions that are remembered. The oldest ones are forgotten.
@@ -22,7 +22,7 @@ const BEGUN_MAX: usize = 64;
 
 /// The moves and transactions, oldest first.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Between {
+pub(super) struct Exchanges {
     exchanges: VecDeque<Exchange>,
     begun: VecDeque<Begun>,
 }
@@ -73,78 +73,40 @@ struct Step {
     text: String,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
-    Begin,
-    Prepare,
-    Vote,
-    Refuse,
-    Commit,
-    Abort,
-    Done,
-    Stage,
-    Start,
-    Chunk,
-    LastChunk,
-    Freeze,
-    Moved,
-    Release,
-    Released,
-}
-
-/// The number that follows a text.
-fn number(text: &str, after: &str) -> Option<u64> {
-    let (_, rest) = text.split_once(after)?;
-    let end = rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len());
-    rest[..end].parse().ok()
-}
-
 /// The name of a group's row.
 fn name(group: u32) -> String {
     if group == 0 { "shardmaster".to_owned() } else { format!("g{group}") }
 }
 
-impl Between {
+impl Exchanges {
     /// Takes a request that a leader proposed.
     /// With `is_sample`, the trace of the leader doesn't have all requests.
     pub(super) fn proposed(&mut self, at: Moment, group: u32, request: &Request, is_sample: bool) {
-        let text = request.text.as_str();
-        if !request.client.is_empty() {
-            if text.starts_with("txn ") {
+        let Some(step) = request.to_step() else { return };
+        let exchange = match step.kind {
+            Kind::Begin => {
                 let id = format!("{}#{}", short(&request.client), request.sequence);
-                self.begun.push_back(Begun { id, group, at, text: text.to_owned() });
+                self.begun.push_back(Begun { id, group, at, text: request.text.clone() });
                 self.begun.drain(..self.begun.len().saturating_sub(BEGUN_MAX));
+                None
             }
-        } else {
-            let exchange = match text.strip_prefix("txn ") {
-                Some(rest) => self.txn(at, group, rest),
-                None => self.handoff(at, group, text),
-            };
-            if let Some(exchange) = exchange {
-                exchange.is_partial |= is_sample;
-            }
+            Kind::Prepare => self.txn(at, group, &step, format!("locks {}", plural(step.keys, "key"))),
+            Kind::Vote => self.txn(at, group, &step, format!("shard {} agrees", step.shard)),
+            Kind::Refuse => self.txn(at, group, &step, format!("shard {} refuses", step.shard)),
+            Kind::Expire => self.txn(at, group, &step, "gives up".to_owned()),
+            Kind::Commit => self.txn(at, group, &step, format!("writes {}", plural(step.keys, "key"))),
+            Kind::Abort => self.txn(at, group, &step, "unlocks".to_owned()),
+            Kind::Done => self.txn(at, group, &step, "done".to_owned()),
+            _ => self.handoff(at, group, step),
+        };
+        if let Some(exchange) = exchange {
+            exchange.is_partial |= is_sample;
         }
     }
 
-    /// Takes a step of a transaction, such as `c84562033#12 try 47/1: prepare shard 200, 1 keys`.
-    fn txn(&mut self, at: Moment, group: u32, text: &str) -> Option<&mut Exchange> {
-        let (id, rest) = text.split_once(" try ")?;
-        let (attempt, step) = rest.split_once(": ")?;
-        let attempt = attempt.split_once('/')?.1.parse().ok()?;
-        let shard = number(step, "shard ").unwrap_or_default();
-        let (kind, text) = match step {
-            _ if step.starts_with("prepare ") => {
-                (Kind::Prepare, format!("locks {}", plural(number(step, ", ")?, "key")))
-            }
-            _ if step.starts_with("commit ") => {
-                (Kind::Commit, format!("writes {}", plural(number(step, ", ")?, "key")))
-            }
-            _ if step.starts_with("abort ") => (Kind::Abort, "unlocks".to_owned()),
-            _ if step.contains(" has voted") => (Kind::Vote, format!("shard {shard} agrees")),
-            _ if step.contains(" refused") => (Kind::Refuse, format!("shard {shard} refuses")),
-            _ if step.ends_with(" is done") => (Kind::Done, "done".to_owned()),
-            _ => (Kind::Refuse, "gives up".to_owned()),
-        };
+    /// Takes a step of a transaction, with its caption.
+    fn txn(&mut self, at: Moment, group: u32, step: &event::Step, text: String) -> Option<&mut Exchange> {
+        let event::Step { kind, name: id, shard, attempt, .. } = step.clone();
         let begun = self.begun.iter().find(|begun| begun.id == id).cloned();
         let exchange = self.exchange(format!("t-{}", id.replace('#', "-")), LifeKind::Transaction, || {
             begun.as_ref().map_or_else(|| format!("txn {id}"), |begun| title(&begun.text).to_owned())
@@ -178,30 +140,27 @@ impl Between {
             Kind::Prepare | Kind::Commit | Kind::Abort => home,
             _ => participant,
         };
-        exchange.add(Step { at, group, from: from.filter(|from| *from != group), shard, kind, text });
         exchange.asked.extend((kind == Kind::Prepare).then_some(shard));
         exchange.done.extend((kind == Kind::Done).then_some(shard));
         exchange.is_over = !exchange.done.is_empty() && exchange.done.len() >= exchange.asked.len();
+        exchange.add(Step { at, group, from: from.filter(|from| *from != group), shard, kind, text });
         Some(exchange)
     }
 
     /// Takes a step of a move, from the log of the shardmaster or of a group.
-    fn handoff(&mut self, at: Moment, group: u32, text: &str) -> Option<&mut Exchange> {
-        let (kind, words) = match text {
-            _ if text.starts_with("order Stage ") => (Kind::Stage, "prepares a copy"),
-            _ if text.starts_with("start shard ") => (Kind::Start, "notes changes"),
-            _ if text.starts_with("chunk ") && text.ends_with(", the last one") => {
-                (Kind::LastChunk, "serves it")
-            }
-            _ if text.starts_with("chunk ") => (Kind::Chunk, "receives data"),
-            _ if text.starts_with("freeze shard ") => (Kind::Freeze, "stops serving"),
-            _ if text.contains(" reports Moved ") => (Kind::Moved, "notes the new owner"),
-            _ if text.starts_with("order Release ") => (Kind::Release, "deletes its copy"),
-            _ if text.contains(" reports Released ") => (Kind::Released, "done"),
+    fn handoff(&mut self, at: Moment, group: u32, step: event::Step) -> Option<&mut Exchange> {
+        let event::Step { kind, shard, attempt: epoch, .. } = step;
+        let words = match kind {
+            Kind::Stage => "prepares a copy",
+            Kind::Start => "notes changes",
+            Kind::Chunk => "receives data",
+            Kind::LastChunk => "serves it",
+            Kind::Freeze => "stops serving",
+            Kind::Moved => "notes the new owner",
+            Kind::Release => "deletes its copy",
+            Kind::Released => "done",
             _ => return None,
         };
-        let shard = number(text, "ShardId(").or_else(|| number(text, "shard "))?;
-        let epoch = number(text, "Epoch(").or_else(|| number(text, &format!("shard {shard} e")))?;
         let exchange =
             self.exchange(format!("m-{shard}-{epoch}"), LifeKind::Move, || format!("move of shard {shard}"));
         let place = |kind| exchange.steps.iter().find(|step| step.kind == kind).map(|step| step.group);
@@ -213,8 +172,8 @@ impl Between {
         };
         exchange.chunks += u64::from(matches!(kind, Kind::Chunk | Kind::LastChunk));
         let text = words.to_owned();
-        exchange.add(Step { at, group, from: from.filter(|from| *from != group), shard, kind, text });
         exchange.is_over |= kind == Kind::Released;
+        exchange.add(Step { at, group, from: from.filter(|from| *from != group), shard, kind, text });
         Some(exchange)
     }
 
@@ -269,7 +228,7 @@ impl Between {
 impl Exchange {
     fn add(&mut self, step: Step) {
         let is_same =
-            |other: &Step| (other.kind, other.group, other.shard) == (step.kind, step.group, step.shard);
+            |other: &Step| (&other.kind, other.group, other.shard) == (&step.kind, step.group, step.shard);
         let earlier = self.steps.iter().position(is_same);
         // A copy is frozen only when little is left. Earlier requests slow down writes.
         if earlier.is_some() && step.kind != Kind::Freeze {

@@ -5,9 +5,9 @@
 //! shown. They are drawn when somebody looks at them, or at the latest when their events are about to be
 //! dropped.
 
-mod between;
 mod command;
 mod election;
+mod exchanges;
 mod group;
 mod history;
 mod layout;
@@ -23,8 +23,8 @@ use crate::nodes::{Moment, Nodes};
 use crate::picture::{Choice, Life, LifeName, Slowest};
 use crate::states::{LifeKind, MessageKind, Role};
 use crate::words::title;
-use between::{Between, Exchange};
 use command::{Ran, Wanted};
+use exchanges::{Exchange, Exchanges};
 use group::{Election, Scene, Write};
 use history::History;
 use read::Reading;
@@ -82,7 +82,7 @@ pub(crate) struct Lives {
     /// Writes of other programs, by group and slot, until the slot is chosen.
     others: BTreeMap<(u32, u64), Placed>,
     groups: BTreeMap<u32, OfGroup>,
-    between: Between,
+    exchanges: Exchanges,
     command: Option<Ran>,
     /// The group that this command used.
     commanded: Option<u32>,
@@ -360,7 +360,7 @@ impl Lives {
         }
         let Some(write) = self.open.remove(client) else { return };
         let name = write.name.clone().unwrap_or_default();
-        if self.between.answered(client, sequence, &name, write.begin, now) {
+        if self.exchanges.answered(client, sequence, &name, write.begin, now) {
             return;
         }
         let (outcome, attempts) = (Some(outcome), attempts.max(write.attempts));
@@ -370,7 +370,7 @@ impl Lives {
     fn proposed(&mut self, node: u32, group: u32, requests: &[Request], now: Moment, nodes: &Nodes) {
         let mut own = Vec::new();
         for request in requests {
-            self.between.proposed(now, group, request, nodes.sample(node) > 1);
+            self.exchanges.proposed(now, group, request, nodes.sample(node) > 1);
             if self.open.get(&request.client).is_some_and(|write| write.sequence == request.sequence) {
                 own.push(request.client.clone());
             }
@@ -397,7 +397,7 @@ impl Lives {
                 write.proposals.push((n, slot));
             }
         }
-        if let Some(Request { client, sequence, text }) = other {
+        if let Some(Request { client, sequence, text, .. }) = other {
             if self.others.len() >= OPEN_MAX {
                 // The events of some slots are missing, so these writes never end.
                 let oldest = self.others.iter().min_by_key(|(_, placed)| placed.write.begin);
@@ -576,7 +576,7 @@ impl Lives {
         if let Some(election) = election {
             return Some(election.draw("the newest election", &scene));
         }
-        let exchange = self.between.newest().next()?;
+        let exchange = self.exchanges.newest().next()?;
         Some(exchange.draw(&format!("the newest {}", exchange.kind)))
     }
 
@@ -588,7 +588,7 @@ impl Lives {
         if let Some(open) = self.open.values().find(|write| write.id() == id) {
             return Some(Write { end: now, ..open.clone() }.draw(CHOSEN, scene));
         }
-        self.between.newest().find(|exchange| exchange.id == id).map(|exchange| exchange.draw(CHOSEN))
+        self.exchanges.newest().find(|exchange| exchange.id == id).map(|exchange| exchange.draw(CHOSEN))
     }
 
     fn of_command(&self, ran: &Ran, group: u32, scene: &Scene<'_>) -> Option<Life> {
@@ -602,7 +602,7 @@ impl Lives {
                     && !self.own.iter().any(|client| exchange.is_of(client)))
         };
         let exchange = |kind: LifeKind| {
-            let mut newest = self.between.newest().filter(|exchange| exchange.kind == kind);
+            let mut newest = self.exchanges.newest().filter(|exchange| exchange.kind == kind);
             let found = newest.find(|exchange| exchange.ended().t >= since && is_its(exchange));
             found.map(|exchange| exchange.draw(why))
         };
@@ -683,7 +683,7 @@ impl Lives {
             special.for_each(|kept| add(kept.end(), kept.name()));
         }
         for kind in [LifeKind::Move, LifeKind::Transaction] {
-            let newest = self.between.newest().filter(|exchange| exchange.kind == kind);
+            let newest = self.exchanges.newest().filter(|exchange| exchange.kind == kind);
             for exchange in newest.take(LISTED_SPECIAL_MAX) {
                 let (id, title, took_us) = (exchange.id.clone(), exchange.title.clone(), exchange.took_us());
                 add(exchange.ended().t, LifeName { id, title, took_us });
