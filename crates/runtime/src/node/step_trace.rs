@@ -45,10 +45,11 @@ impl StepTracer {
         let GroupReplica { replica, machine, .. } = hosted;
         self.report(hosted, Topic::of_input(input, replica.next_slot()), |writer| {
             let mut event = writer.input(input);
-            if let (Input::Propose(batch), Event::Proposed { requests, more_requests, .. }) =
+            if let (Input::Propose(batch), Event::Proposed { requests, more_requests, fields, .. }) =
                 (input, &mut event)
             {
                 (*requests, *more_requests) = machine.describe_requests(&batch.0, REQUESTS_MAX);
+                *fields = machine.describe_fields(&batch.0, REQUESTS_MAX);
             }
             event
         });
