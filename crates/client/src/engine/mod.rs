@@ -535,13 +535,13 @@ impl Engine {
         let Some(call) = self.calls.get_mut(key) else { return };
         let group = match call.target {
             Target::Shard(shard) => self.cluster.router.owner(shard),
-            Target::Group(id) => self.cluster.router.index(id),
+            Target::Group(id) => self.cluster.router.serving(id),
         };
         let Some(group) = group else {
             self.cluster.want_refresh();
             return match call.target {
                 Target::Shard(_) => self.retry(key, Setback::Unrouted, now),
-                // A caller that named a group must learn that the group is gone.
+                // A caller that named a group must learn that the group or its shards are gone.
                 Target::Group(_) => self.finish(key, Ok(Response::Elsewhere)),
             };
         };
@@ -569,7 +569,7 @@ impl Engine {
                 (Target::Shard(shard), Phase::Leaderless | Phase::Queued(_)) => {
                     router.owner(shard).is_some_and(|owner| owner != call.group)
                 }
-                (Target::Group(id), Phase::Leaderless | Phase::Queued(_)) => router.index(id).is_none(),
+                (Target::Group(id), Phase::Leaderless | Phase::Queued(_)) => router.serving(id).is_none(),
                 _ => false,
             };
             for key in self.calls.keys(astray) {

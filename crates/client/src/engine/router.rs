@@ -101,6 +101,11 @@ impl Router {
         (0..).map(ShardId).zip(&self.seats).find(|(_, s)| s.group == Some(group)).map(|(shard, _)| shard)
     }
 
+    /// The index of a group that serves a shard. The leader of any other group can't be probed, and has nothing to read.
+    pub(crate) fn serving(&self, id: GroupId) -> Option<GroupIndex> {
+        self.index(id).filter(|group| self.a_shard_of(*group).is_some())
+    }
+
     /// The address of a node. Empty if it is unknown.
     pub(crate) fn address(&self, node: NodeId) -> &str {
         self.addresses.get(&node).map_or("", String::as_str)

@@ -136,6 +136,27 @@ async fn a_scan_sees_every_key_once_while_shards_are_awaited_and_move() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_scan_stops_waiting_for_the_leader_of_a_group_that_has_lost_its_last_shard() {
+    let fake = Fake::in_memory(2);
+    let client = fake.client().await;
+    for shard in 0..SHARDS {
+        client.put(&key_of(shard), b"v").await.unwrap();
+    }
+    fake.elect(0);
+    let mut scan = client.scan(b"", ScanOptions::default());
+    let recover = async {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        for shard in 0..SHARDS {
+            fake.give(shard, 2);
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        fake.elect(1);
+    };
+    let (page, ()) = tokio::join!(scan.next_page(), recover);
+    assert_eq!(page.unwrap().unwrap().len(), usize::from(SHARDS));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_group_that_joins_is_found() {
     let fake = Fake::in_memory(1);
     let client = fake.client().await;
