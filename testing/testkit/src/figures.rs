@@ -72,7 +72,7 @@ pub struct Figures {
     pub quota_refusals: u64,
     /// Number of attempts that were refused because of a tenant's rate.
     pub throttled: u64,
-    /// Number of calls that were throttled until their timeout.
+    /// Number of calls that a rate delayed for 10 s or until their timeout.
     pub throttled_calls: u64,
     /// Number of batches of keys that were written or deleted.
     pub batches: u64,
@@ -208,7 +208,10 @@ impl fmt::Display for Figures {
             writeln!(f, "paused: the limits of P16 in a secondary, whose shards install a round one by one")?;
         }
         if *throttled_calls > 0 {
-            writeln!(f, "paused: P10 for {throttled_calls} calls that were throttled until their timeout")?;
+            writeln!(
+                f,
+                "paused: P10 for {throttled_calls} calls that a rate delayed for 10 s or until their timeout"
+            )?;
         }
         write!(f, "{} violations", self.violations)
     }

@@ -19,6 +19,8 @@ use super::watchers::Watchers;
 use crate::observation::CallRecord;
 use crate::plan::{Plan, Step};
 
+/// Maximum time from the last fault to an answer, and from the last operation to rest (P10).
+pub(super) const BOUND: Duration = Duration::from_secs(10);
 /// Maximum time for which a key may outlive its time to live if there is no fault, in µs.
 const LATE_US_MAX: u64 = 10_000_000;
 /// Time between two reads of a key that expires.
@@ -40,10 +42,11 @@ pub(super) struct Clients {
 }
 
 impl Calls {
-    /// Runs an operation and records the call.
+    /// Runs an operation and records the call. There is no `client` while it connects.
     pub(super) async fn call<T>(
         &self,
         cluster: &Cluster,
+        client: Option<&Client>,
         what: String,
         operation: impl Future<Output = Result<T, Error>>,
     ) -> Option<T> {
@@ -53,9 +56,10 @@ impl Calls {
             calls.push(CallRecord { what, invoked_us, timeout_us, returned_us: None, failed: None });
             calls.len() - 1
         };
+        let throttled_attempts = || client.map(|client| client.contention().throttled);
+        let throttled_before = throttled_attempts();
         let answer = operation.await;
         let is_throttled = answer.as_ref().is_err_and(Error::is_throttled);
-        cluster.observer.count(|figures| figures.throttled_calls += u64::from(is_throttled));
         let failed =
             answer.as_ref().err().filter(|error| error.failed_step().is_none() && !is_throttled).map(
                 |error| {
@@ -71,7 +75,12 @@ impl Calls {
             format!("{} after {} ms: {}", called.what, us / 1_000, failed.as_deref().unwrap_or("done"))
         });
         calls[number].failed = failed;
-        if is_throttled {
+        // A rate serves its callers in no order, so one of them may wait for any time.
+        let is_late = Duration::from_micros(cluster.now_us() - calls[number].invoked_us) > BOUND;
+        if is_throttled
+            || (is_late && calls[number].failed.is_none() && throttled_attempts() > throttled_before)
+        {
+            cluster.observer.count(|figures| figures.throttled_calls += 1);
             calls[number].invoked_us = cluster.now_us();
         }
         answer.ok()
@@ -98,7 +107,7 @@ impl Clients {
             let steps = steps.clone();
             let number = *number;
             let name = format!("client {number}: connect");
-            let Some(client) = calls.call(&cluster, name, cluster.client()).await else { continue };
+            let Some(client) = calls.call(&cluster, None, name, cluster.client()).await else { continue };
             let client = recorder.wrap(client);
             let holders = holders.clone();
             let watchers = watchers.clone();
@@ -127,7 +136,8 @@ impl Clients {
                             holders.hold(&cluster, (client.client(), number), lock, time, is_paused).await;
                         }
                         _ => {
-                            let done = calls.call(&cluster, what, act(&client, step, token.as_bytes())).await;
+                            let operation = act(&client, step, token.as_bytes());
+                            let done = calls.call(&cluster, Some(client.client()), what, operation).await;
                             if done.is_some() && matches!(step, Step::PutBatch(..) | Step::DeleteBatch(..)) {
                                 cluster.observer.count(|figures| figures.batches += 1);
                             }
@@ -182,7 +192,7 @@ pub(super) async fn check_calm_guarantees(plan: &Plan, cluster: &Cluster) {
 /// Sets a key that expires, and reads it until it is gone.
 async fn lend(calls: &Calls, cluster: &Cluster, client: &Client, what: String, key: &str, ttl_ms: u64) {
     let put = client.put_for(key.as_bytes(), b"lent", Duration::from_millis(ttl_ms));
-    if calls.call(cluster, what, put).await.is_some() {
+    if calls.call(cluster, Some(client), what, put).await.is_some() {
         until_gone(cluster, client, key, ttl_ms).await;
     }
 }
@@ -190,9 +200,9 @@ async fn lend(calls: &Calls, cluster: &Cluster, client: &Client, what: String, k
 /// Like [`lend`], but renews the key shortly before it expires.
 async fn renew(calls: &Calls, cluster: &Cluster, client: &Client, what: String, key: &str, ttl_ms: u64) {
     let ttl = Duration::from_millis(ttl_ms);
-    calls.call(cluster, what.clone(), client.put_for(key.as_bytes(), b"lent", ttl)).await;
+    calls.call(cluster, Some(client), what.clone(), client.put_for(key.as_bytes(), b"lent", ttl)).await;
     sleep(ttl * 9 / 10).await;
-    if calls.call(cluster, what, client.expire(key.as_bytes(), ttl)).await.is_some() {
+    if calls.call(cluster, Some(client), what, client.expire(key.as_bytes(), ttl)).await.is_some() {
         until_gone(cluster, client, key, ttl_ms).await;
     }
 }

@@ -8,13 +8,11 @@ use std::time::Duration;
 use history::Outcome;
 use tokio::time::sleep;
 
-use super::clients::Clients;
+use super::clients::{BOUND, Clients};
 use super::cluster::Cluster;
 use crate::observation::Ending;
 use crate::observer::RunObserver;
 
-/// Maximum time from the last fault to an answer, and from the last operation to rest (P10).
-const BOUND: Duration = Duration::from_secs(10);
 /// Maximum time until the clients have finished.
 pub(super) const WORK: Duration = Duration::from_secs(300);
 /// If no entry was chosen for this time, all nodes know of the last one.
@@ -108,12 +106,15 @@ async fn members(cluster: &Cluster) -> Option<String> {
 
 pub(super) async fn contents(cluster: &Arc<Cluster>, clients: &Clients) -> BTreeMap<Vec<u8>, Vec<u8>> {
     let mut contents = BTreeMap::new();
-    let connecting = clients.calls.call(cluster, "auditor: connect".to_string(), cluster.client());
+    // A read that timed out under a rate would look like a missing key.
+    let connecting =
+        clients.calls.call(cluster, None, "auditor: connect".to_string(), cluster.client_within(WORK));
     let Some(auditor) = connecting.await else { return contents };
     let auditor = clients.recorder.wrap(auditor);
     for key in &clients.keys {
         let reading = auditor.get(key.as_bytes());
-        let found = clients.calls.call(cluster, format!("auditor: get {key}"), reading).await;
+        let found =
+            clients.calls.call(cluster, Some(auditor.client()), format!("auditor: get {key}"), reading).await;
         if let Some(Some(found)) = found {
             contents.insert(key.clone().into_bytes(), found.value);
         }
