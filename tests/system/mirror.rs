@@ -76,6 +76,9 @@ fn an_import_continues_after_a_switchover_and_finds_what_a_failover_has_lost() {
     until("the import notices the failover", TIMEOUT, || {
         import(&source, whole, &[]).contains("error[CHANGED]: line 1").then_some(())
     });
+    // The first run never reached "c", so its old value needs no decision, however often the import stops.
+    kvctl(&source.endpoints(), &["put", "c", "old"]);
+    assert!(import(&source, "a\t1\nstop\n", &["--changed", "keep"]).contains("once line 2 is fixed"));
     assert!(import(&source, whole, &["--changed", "keep"]).contains("imported 2 records"));
     assert_eq!(kvctl(&source.endpoints(), &["scan"]), "a\tnew\nb\t2\nc\t3\n");
 }

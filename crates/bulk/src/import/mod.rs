@@ -145,7 +145,7 @@ async fn prepare(
     let (format, selection) = (records.parser.format(), args.reading.selection());
     let job = Job { timeline, mark: input.mark(), format, selection };
     let (mut progress, mut mismatch) = Progress::open(args.progress_path(input)?, job)?;
-    if args.writing.changed != Some(Changed::Overwrite) && progress.restart_recheck() {
+    if progress.restart_recheck() {
         mismatch.get_or_insert("the last run stopped while it looked for lost records");
     }
     if !records.skip_to(progress.place).await {

@@ -29,7 +29,7 @@ pub(super) struct WriteOptions {
     /// Maximum number of records in flight; fewer are sent if they would delay other clients
     #[arg(long, value_name = "N", default_value_t = IN_FLIGHT_KEYS, value_parser = clap::value_parser!(u16).range(1..=i64::from(IN_FLIGHT_KEYS)))]
     pub(super) in_flight: u16,
-    /// After a failover or a restore: what to do with keys that were imported before, and have other values now [default: stop]
+    /// After a failover or a restore: what to do with keys that may have been imported before, and have other values now [default: stop]
     #[arg(long, value_enum, value_name = "ACTION")]
     pub(super) changed: Option<Changed>,
 }

@@ -252,8 +252,6 @@ impl Progress {
     pub(super) fn restart_recheck(&mut self) -> bool {
         let is_unfinished = self.place.records < self.unsure;
         if is_unfinished {
-            let begun = self.block.as_ref().map_or(0, |block| block.records as u64);
-            self.unsure = self.unsure.max(self.place.records.saturating_add(begun));
             self.start_over();
         }
         is_unfinished
@@ -337,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn an_interrupted_recheck_begins_again_and_includes_its_last_block() {
+    fn an_interrupted_recheck_begins_again_with_the_same_records() {
         let after = |records| {
             let mut progress = Progress { unsure: 10, ..Progress::new(None, job()) };
             progress.place.records = records;
@@ -345,8 +343,8 @@ mod tests {
             (progress.restart_recheck(), progress.place.records, progress.unsure, progress.block.is_some())
         };
         assert_eq!(
-            [0, 8, 10].map(after),
-            [(true, 0, 10, false), (true, 0, 12, false), (false, 10, 10, true)]
+            [0, 6, 10].map(after),
+            [(true, 0, 10, false), (true, 0, 10, false), (false, 10, 10, true)]
         );
     }
 

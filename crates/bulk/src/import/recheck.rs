@@ -3,11 +3,11 @@
 //! A failover or a restore may have lost any of them, and clients may have changed the others since. A missing key is written
 //! again. If a key has another value, only the user knows whether that is newer than the record, or what the record replaced.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 use client::{Client, Consistency};
 use cmdline::failure::{Exit, Failure};
-use cmdline::output::quoted;
+use cmdline::output::plural;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -31,13 +31,13 @@ pub(super) struct Recheck {
     changed: Option<Changed>,
     /// The keys that were missing or had the value of a record. Their later records are written.
     imported: HashSet<u128>,
-    /// The keys whose values differ from all of their records so far.
-    differing: HashSet<u128>,
+    /// The keys whose values differ from all of their records so far, each with its first line.
+    differing: HashMap<u128, u64>,
 }
 
 impl Recheck {
     pub(super) fn new(changed: Option<Changed>) -> Recheck {
-        Recheck { changed, imported: HashSet::new(), differing: HashSet::new() }
+        Recheck { changed, imported: HashSet::new(), differing: HashMap::new() }
     }
 
     /// Returns the numbers of the unsure records that must not be written.
@@ -54,7 +54,20 @@ impl Recheck {
             .buffered(READS_MAX)
             .try_collect()
             .await?;
-        self.decide(unsure, &found)
+        Ok(self.decide(unsure, &found))
+    }
+
+    /// Fails if the user must decide about some keys. Before the last unsure record, a later one may explain their values.
+    pub(super) fn finish(&self) -> Result<(), Failure> {
+        if self.changed.is_some() {
+            return Ok(());
+        }
+        let Some(line) = self.differing.values().min() else { return Ok(()) };
+        let all = plural(self.differing.len() as u64, "such key");
+        let text =
+            format!("line {line}: the key has another value, which may be newer than the record ({all})");
+        Err(Failure::new(Exit::Precondition, "CHANGED", text)
+            .hint("--changed keep leaves such values as they are, --changed overwrite replaces them"))
     }
 
     /// Number of keys that have kept another value.
@@ -62,7 +75,7 @@ impl Recheck {
         if self.changed == Some(Changed::Keep) { self.differing.len() as u64 } else { 0 }
     }
 
-    fn decide(&mut self, unsure: &[Entry], found: &[Found]) -> Result<BTreeSet<u64>, Failure> {
+    fn decide(&mut self, unsure: &[Entry], found: &[Found]) -> BTreeSet<u64> {
         let mut left_out = BTreeSet::new();
         for (entry, found) in unsure.iter().zip(found) {
             let key = xxh3_128(&entry.record.key);
@@ -70,7 +83,7 @@ impl Recheck {
                 continue;
             }
             if *found == Found::Other {
-                self.differing.insert(key);
+                self.differing.entry(key).or_insert(entry.line);
             } else {
                 self.differing.remove(&key);
                 self.imported.insert(key);
@@ -79,11 +92,7 @@ impl Recheck {
                 left_out.insert(entry.end.records - 1);
             }
         }
-        let differs = |entry: &&Entry| self.differing.contains(&xxh3_128(&entry.record.key));
-        match unsure.iter().find(differs) {
-            Some(entry) if self.changed.is_none() => Err(undecided(entry)),
-            Some(_) | None => Ok(left_out),
-        }
+        left_out
     }
 }
 
@@ -94,13 +103,6 @@ async fn look_up(entry: &Entry, client: &Client) -> Result<Found, Failure> {
         Some(found) if found.value == entry.record.value => Found::Same,
         Some(_) => Found::Other,
     })
-}
-
-fn undecided(entry: &Entry) -> Failure {
-    let key = quoted(&entry.record.key);
-    let text = format!("line {}: {key} has another value, which may be newer than the record", entry.line);
-    Failure::new(Exit::Precondition, "CHANGED", text)
-        .hint("--changed keep leaves such values as they are, --changed overwrite replaces them")
 }
 
 #[cfg(test)]
@@ -118,15 +120,18 @@ mod tests {
             end: FilePosition { records: line, ..FilePosition::default() },
         };
         let mut recheck = Recheck::new(changed);
-        let left_out = recheck.decide(&Vec::from_iter(keys.bytes().zip(1..).map(entry)), found)?;
-        Ok((Vec::from_iter(left_out), recheck.kept()))
+        // Each record is a block of its own.
+        let blocks = keys.bytes().zip(1..).map(entry).zip(found);
+        let left_out = blocks.flat_map(|(entry, found)| recheck.decide(&[entry], &[*found])).collect();
+        recheck.finish()?;
+        Ok((left_out, recheck.kept()))
     }
 
     #[test]
     fn lost_records_are_written_and_another_value_needs_a_decision() {
         assert_eq!(decide(None, "ab", &[Same, Nothing]).unwrap(), (vec![0], 0));
         let found = [Same, Nothing, Other];
-        assert!(decide(None, "abc", &found).unwrap_err().message().starts_with("line 3: \"c\""));
+        assert!(decide(None, "abc", &found).unwrap_err().message().starts_with("line 3: the key has"));
         assert_eq!(decide(Some(Changed::Keep), "abc", &found).unwrap(), (vec![0, 2], 1));
     }
 

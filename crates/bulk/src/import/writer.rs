@@ -157,7 +157,7 @@ impl<'a> Writer<'a> {
             self.progress.save()?;
             self.read(first, Duration::MAX).await?;
         }
-        self.read(self.block_size(shards), FILL_TIME).await?;
+        self.read(self.block_size(self.progress.place.records, shards), FILL_TIME).await?;
         // An old node reports a batch that waits for a lock like one that it has written.
         let batch_keys = if self.client.contention().has_old_node { 1 } else { self.pipeline.batch_keys() };
         let entries = self.reader.take();
@@ -177,14 +177,22 @@ impl<'a> Writer<'a> {
             signal = self.signals.next() => return Err(interrupted(signal)),
             left_out = self.recheck.left_out(&entries[..unsure], &self.client) => left_out?,
         };
+        if entries.last().is_none_or(|last| last.end.records >= self.progress.unsure) {
+            self.recheck.finish()?;
+        }
         let block = Block::new(entries, shards, batch_keys, &self.progress.also_done);
         Ok(block.map(|block| self.open_block(block, batch_keys)))
     }
 
-    /// The size of a block in which nearly every shard has one batch.
-    fn block_size(&self, shards: u16) -> Size {
-        let keys = self.pipeline.batch_keys() * usize::from(shards.max(256)) * 7 / 8;
-        Size { keys: keys.min(BLOCK_MAX.keys), ..BLOCK_MAX }
+    /// The size of a block that follows `start` records, and in which nearly every shard has one batch. The last unsure
+    /// record ends its block, so that a repeated recheck writes no later record again.
+    fn block_size(&self, start: u64, shards: u16) -> Size {
+        let mut keys =
+            (self.pipeline.batch_keys() * usize::from(shards.max(256)) * 7 / 8).min(BLOCK_MAX.keys);
+        if start < self.progress.unsure {
+            keys = (keys as u64).min(self.progress.unsure - start) as usize;
+        }
+        Size { keys, ..BLOCK_MAX }
     }
 
     async fn read(&mut self, limit: Size, time: Duration) -> Result<(), Failure> {
@@ -225,7 +233,9 @@ impl<'a> Writer<'a> {
         let session = *self.progress.session.get_or_insert(self.session);
         self.session.1.0 += block.batches.len() as u64;
         self.progress.save()?;
-        while let Err(failure) = self.send_batches(&block, session, self.block_size(shards)).await {
+        while let Err(failure) =
+            self.send_batches(&block, session, self.block_size(block.end.records, shards)).await
+        {
             // A batch keeps its sequence, so it may be repeated even if its last attempt got no answer in time.
             if !should_repeat(&failure) {
                 for (index, hash) in self.done().range_mut(..block.batches.len()) {
