@@ -73,7 +73,7 @@ pub(crate) fn hint(error: &Error, file: &str) -> Option<String> {
                 )
             }
             ErrorKind::TooLarge => {
-                format!("raise limits.state on the nodes of {side}, or delete keys in the primary")
+                format!("raise limits.state on the nodes of {side}: a secondary needs room for its data and a whole round")
             }
             _ => return None,
         },
