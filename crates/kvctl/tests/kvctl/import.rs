@@ -310,7 +310,7 @@ fn after_a_restore_it_writes_the_lost_records_and_asks_about_other_values() {
         assert_eq!(run(&restored, &["mput", "a=1", "b=new", "d=old"]).0, 0);
         for _again in 0..2 {
             let (code, _, stderr) = result_of(&job.command(&restored).output().unwrap());
-            assert!(code == 4 && stderr.contains("error[CHANGED]: line 2: \"b\""), "{code} {stderr}");
+            assert!(code == 4 && stderr.contains("error[CHANGED]: line 2: the key"), "{code} {stderr}");
         }
         let (code, _, stderr) =
             result_of(&job.command(&restored).args(["--changed", action]).output().unwrap());
