@@ -10,7 +10,8 @@ use crate::folder::{files_in, naming};
 use crate::{html, markdown, paths};
 
 /// The folders of the laboratory's page, with their addresses.
-const PAGE_FOLDERS: [(&str, &str); 2] = [("lab", "tools/lab/web"), ("lab/console", "crates/live-console/web")];
+const PAGE_FOLDERS: [(&str, &str); 2] =
+    [("lab", "tools/lab/web"), ("lab/console", "crates/live-console/web")];
 /// The files that plain pages load, with their addresses.
 const PLAIN_FILES: [(&str, &str); 2] =
     [("plain.css", "tools/site/plain.css"), ("favicon.svg", "crates/live-console/web/icon.svg")];
