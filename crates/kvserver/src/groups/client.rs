@@ -54,6 +54,11 @@ use crate::stats::counters::count;
 
 /// How long the client waits for the answer of a node.
 const TRY_TIMEOUT: Duration = Duration::from_millis(1000);
+/// The same for a long write to this node, such as a chunk of a move. It can't get lost, but its pieces may take many
+/// round trips, and a retry would be replicated too.
+const LONG_WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Minimum size of such a write, in bytes.
+const LONG_WRITE_BYTES: usize = 1 << 10;
 /// Minimum number of tries before a call fails. The caller's timeout may allow for more.
 const TRIES: u32 = 6;
 /// Timeout for establishing a connection.
@@ -413,7 +418,10 @@ impl GroupClient {
             why: why.to_string(),
             refusal: None,
         };
-        let answers = match timeout(TRY_TIMEOUT, self.answers_of(node, to, call)).await {
+        let is_long = matches!(call, GroupCall::One(Kind::Write(bytes)) if bytes.len() >= LONG_WRITE_BYTES);
+        let limit =
+            if is_long && node == self.context.directory.node { LONG_WRITE_TIMEOUT } else { TRY_TIMEOUT };
+        let answers = match timeout(limit, self.answers_of(node, to, call)).await {
             Ok(None) => return Err(NoAnswer { may_be_executed: false, ..lost("it can't be reached") }),
             Ok(Some(Ok(answers))) => answers,
             Ok(Some(Err(status))) => return Err(lost(status.message())),

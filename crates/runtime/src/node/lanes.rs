@@ -55,19 +55,25 @@ impl<T> Lanes<T> {
 
     /// The next item. It remains the next one until it is taken.
     pub(super) fn front(&mut self) -> Option<&T> {
-        while self.first.is_empty() {
-            let id = *self.turns.front()?;
-            let lane = self.lanes.get_mut(&id)?;
+        if self.first.is_empty() {
+            self.promote_next();
+        }
+        self.first.front()
+    }
+
+    /// Moves the item whose turn it is, if there is one, to the end of lane 0.
+    pub(super) fn promote_next(&mut self) {
+        while let Some(&id) = self.turns.front()
+            && let Some(lane) = self.lanes.get_mut(&id)
+        {
             if let Some((item, bytes)) = lane.items.pop_front_if(|(_, bytes)| *bytes <= lane.deficit) {
                 lane.deficit -= bytes;
                 self.first.push_back(item);
-                self.shorten(id, bytes);
-            } else {
-                lane.deficit += QUANTUM_BYTES;
-                self.turns.rotate_left(1);
+                return self.shorten(id, bytes);
             }
+            lane.deficit += QUANTUM_BYTES;
+            self.turns.rotate_left(1);
         }
-        self.first.front()
     }
 
     pub(super) fn pop_front(&mut self) -> Option<T> {

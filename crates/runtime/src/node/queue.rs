@@ -131,6 +131,10 @@ impl<C> Queue<C> {
         self.formats = self.formats().max(queued.flags.formats);
         self.bytes += bytes;
         let is_long = end_of_piece(bytes, 0, bounds.piece_bytes) < bytes;
+        if is_long && queued.flags.lane == 0 {
+            // Otherwise the chunks of a move could keep the long requests of tenants waiting until it ends (P10).
+            self.long.promote_next();
+        }
         if is_long { &mut self.long } else { &mut self.short }.push(queued.flags.lane, queued, bytes);
         Ok(())
     }
@@ -302,6 +306,17 @@ mod tests {
             assert_eq!(queue.evict_for(&in_lane(2, 9, 5), &bounds()), None);
             assert!(queue.push(in_lane(2, 9, 5), &bounds()).is_ok());
         }
+    }
+
+    #[test]
+    fn long_requests_of_a_tenant_take_turns_with_the_chunks_of_a_move() {
+        let mut queue = queue(&[(1, 20)]);
+        for (number, lane) in [(2, 7), (3, 7), (4, 0), (5, 0)] {
+            let flags = WriteFlags { lane, ..WriteFlags::default() };
+            assert!(queue.push(Queued { flags, ..queued(number, 20) }, &bounds()).is_ok());
+        }
+        let batches = std::iter::from_fn(|| cut(&mut queue, BALLOT));
+        assert_eq!(Vec::from_iter(batches.flat_map(|(_, _, callers)| callers)), [1, 2, 4, 3, 5]);
     }
 
     #[test]
