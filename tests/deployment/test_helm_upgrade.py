@@ -115,13 +115,15 @@ def test_an_upgrade_from_0_3_0_waits_for_pods_that_are_down(kubernetes: None, st
 
     # A rollback replaces the pod that a bad upgrade has broken, and no other.
     upgrade("image.tag=broken")
-    current = await_replacement(current, 3)
-    report(3, ready=False)
+    # Pod 2 goes first if it is still catching up.
+    (broken,) = wait(lambda: [number for number, uid in uids().items() if uid != current[number]])
+    current = await_replacement(current, broken)
+    report(broken, ready=False)
     wait(lambda: not updaters[0].is_ready())
     run("helm", "rollback", "a")
-    await_replacement(current, 3)
+    await_replacement(current, broken)
     assert not updaters[0].is_ready(), "`helm rollback --wait` would end too early"
-    assert pods()[3]["spec"]["containers"][0]["image"] == "synod:next"
+    assert pods()[broken]["spec"]["containers"][0]["image"] == "synod:next"
 
 
 def test_pods_start_together_and_never_stop_together(kubernetes: None, start: Callable) -> None:
