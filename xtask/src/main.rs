@@ -72,6 +72,13 @@ const VERBS: &[Verb] = &[
         run: |args| run_tool("lab-server", args),
     },
     Verb {
+        name: "exercise",
+        arguments: "[ARGS]",
+        about: "judges your own Paxos and five other protocols (also: cargo exercise)",
+        help: None,
+        run: |args| run_tool("exercise", args),
+    },
+    Verb {
         name: "site",
         arguments: "[FOLDER] [ARGS]",
         about: "writes the course, the manual and the laboratory as a static website",

@@ -1,0 +1,233 @@
+//! The four stages of the judge, and its report. Budgets count calls and events, so the verdict is the same on
+//! every machine.
+
+mod random;
+mod scenarios;
+mod search;
+mod shrink;
+
+use serde::Serialize;
+
+use crate::action::Command;
+use crate::recording::Recording;
+use crate::run::Run;
+use crate::setting::Exercise;
+use crate::solution::{Program, Solution};
+use crate::violation::{Violation, was_possible};
+use crate::world::{Context, World};
+
+/// Maximum number of events in the random runs, unless the learner sets the number of runs.
+const EVENTS_MAX: u64 = 2_000_000;
+
+/// The settings of [`judge`].
+#[derive(Default)]
+pub struct Options {
+    /// The scripts of earlier counterexamples. They run with the scenarios.
+    pub earlier: Vec<String>,
+    /// The seed of the first random run.
+    pub seed: u64,
+    /// Number of random runs, instead of as many as fit into the budget.
+    pub runs: Option<u64>,
+}
+
+/// The state of a running judge.
+#[derive(Clone, Copy, Serialize)]
+pub struct Progress {
+    /// The name of the stage.
+    pub stage: &'static str,
+    /// The finished part of `total`.
+    pub done: u64,
+    /// The work of the stage.
+    pub total: u64,
+}
+
+/// The verdict.
+#[derive(Debug, Serialize)]
+pub struct Report {
+    /// The stages that passed.
+    pub stages: Vec<Passed>,
+    /// The first failure. Without one, the solution passes.
+    pub failure: Option<Failure>,
+}
+
+/// A stage that passed.
+#[derive(Debug, Serialize)]
+pub struct Passed {
+    /// Its name.
+    pub name: &'static str,
+    /// What it covered.
+    pub summary: String,
+}
+
+/// A shrunk counterexample.
+#[derive(Debug, Serialize)]
+pub struct Failure {
+    /// The scenario, run or search that found it.
+    pub stage: String,
+    /// The name of the violated property.
+    pub property: &'static str,
+    /// Sentences that explain it. A stack trace has several lines.
+    pub evidence: Vec<String>,
+    /// Its events, with the numbers of their steps.
+    pub trace: Vec<String>,
+    /// Its commands and the program's answers, for the laboratory.
+    pub script: String,
+}
+
+/// A run that violates a property with its last command.
+#[derive(Clone)]
+struct Counterexample {
+    commands: Vec<Command>,
+    violation: Violation,
+}
+
+struct Judge<'a> {
+    /// The world after all nodes have started.
+    start: World,
+    context: Context,
+    /// The scenario, run or search that is running.
+    place: String,
+    passed: Vec<Passed>,
+    on_progress: &'a mut dyn FnMut(Progress),
+}
+
+/// Judges a program, and stops at its first failure.
+pub fn judge(
+    exercise: Exercise,
+    program: Box<dyn Program>,
+    options: &Options,
+    on_progress: &mut dyn FnMut(Progress),
+) -> Report {
+    let context = Context { solution: Solution::attached(program), trace: None };
+    let mut judge = Judge {
+        start: World::new(exercise),
+        context,
+        place: "the start".to_string(),
+        passed: Vec::new(),
+        on_progress,
+    };
+    let failure = judge.run_stages(options).err().map(|found| judge.explain(found));
+    Report { stages: judge.passed, failure }
+}
+
+impl Judge<'_> {
+    fn run_stages(&mut self, options: &Options) -> Result<(), Counterexample> {
+        let exercise = self.start.exercise;
+        (self.on_progress)(Progress { stage: "scenarios", done: 0, total: 1 });
+        was_possible(self.start.start(&mut self.context))
+            .map_err(|violation| Counterexample { commands: Vec::new(), violation })?;
+        let scenarios = scenarios::all(exercise, &options.earlier);
+        for (name, commands) in &scenarios {
+            self.place = format!("the scenario \"{name}\"");
+            self.try_run(|run| {
+                commands.iter().try_for_each(|command| run.attempt(command.clone()).map(drop))?;
+                random::read_back(run, 0)
+            })?;
+        }
+        self.passed.push(Passed { name: "scenarios", summary: format!("{} passed", scenarios.len()) });
+
+        let runs = self.random_runs("random runs", options, 1, random::with_faults)?;
+        let summary = format!("{runs} passed, with lost, late and repeated messages, partitions and crashes");
+        self.passed.push(Passed { name: "random runs", summary });
+
+        let runs = self.random_runs("progress", options, 8, random::with_outage)?;
+        self.passed.push(Passed {
+            name: "progress",
+            summary: format!("every request was answered after each of {runs} outages"),
+        });
+
+        self.place = "the search".to_string();
+        let summary = search::search(&self.start, &mut self.context, self.on_progress)?;
+        self.passed.push(Passed { name: "search", summary });
+        Ok(())
+    }
+
+    /// Returns the number of events.
+    fn try_run(
+        &mut self,
+        play: impl FnOnce(&mut Run<'_>) -> Result<(), Violation>,
+    ) -> Result<u64, Counterexample> {
+        if self.context.solution.is_full() {
+            self.context.solution.forget();
+        }
+        let mut run = Run::new(self.start.clone(), &mut self.context);
+        play(&mut run).map_err(|violation| Counterexample { commands: run.commands, violation })?;
+        Ok(run.actions.len() as u64)
+    }
+
+    /// Spends the budget, divided by `divisor`. Returns the number of runs.
+    fn random_runs(
+        &mut self,
+        stage: &'static str,
+        options: &Options,
+        divisor: u64,
+        play: fn(&mut Run<'_>, u64) -> Result<(), Violation>,
+    ) -> Result<u64, Counterexample> {
+        let calls_max = if self.start.exercise == Exercise::Store { 250_000 } else { 50_000 };
+        let calls_before = self.context.solution.calls;
+        let total = options.runs.unwrap_or(EVENTS_MAX).div_ceil(divisor);
+        let mut runs = 0;
+        let mut events = 0;
+        loop {
+            let calls = self.context.solution.calls - calls_before;
+            let done =
+                if options.runs.is_some() { runs } else { u64::max(events, calls * EVENTS_MAX / calls_max) };
+            if done >= total {
+                return Ok(runs);
+            }
+            (self.on_progress)(Progress { stage, done, total });
+            let seed = options.seed.wrapping_add(runs);
+            self.place = format!("the stage \"{stage}\" with seed {seed}");
+            events += self.try_run(|run| play(run, seed))?;
+            runs += 1;
+        }
+    }
+
+    fn explain(&mut self, mut found: Counterexample) -> Failure {
+        (self.on_progress)(Progress { stage: "shrinking", done: 0, total: 1 });
+        found = shrink::shrink(&self.start, &mut self.context, found);
+        // State outside of `state` and `disk` causes violations that make no sense, so all calls are repeated.
+        self.context.solution.is_suspected = true;
+        self.replay(&found.commands);
+        self.context.solution.is_suspected = false;
+        self.context.solution.recording = Some(Recording::default());
+        let (steps, violation) = self.replay(&found.commands);
+        let Violation { property, evidence } = violation.unwrap_or(found.violation);
+
+        let mut script = Vec::new();
+        let mut trace = Vec::new();
+        for (number, (command, lines)) in (1..).zip(&steps) {
+            script.push(format!("> {command}"));
+            // Most commands only repeat the first line of their trace.
+            let is_single = number > 1 && matches!(found.commands[number - 2], Command::Single(_));
+            let mut lines = Some(command).filter(|_| lines.is_empty() || !is_single).into_iter().chain(lines);
+            trace.extend(lines.next().map(|line| format!("{number:3}  {line}")));
+            trace.extend(lines.map(|line| format!("     {line}")));
+        }
+        script.extend(self.context.solution.recording.take().unwrap_or_default().lines());
+        Failure {
+            stage: self.place.clone(),
+            property: property.name(),
+            evidence: evidence.iter().map(|(step, text)| format!("Step {}: {text}", step + 1)).collect(),
+            trace,
+            script: script.join("\n") + "\n",
+        }
+    }
+
+    /// Runs commands from the very start up to a violation. Returns each one with its trace.
+    fn replay(&mut self, commands: &[Command]) -> (Vec<(String, Vec<String>)>, Option<Violation>) {
+        let exercise = self.start.exercise;
+        self.context.trace = Some(Vec::new());
+        let mut run = Run::new(World::new(exercise), &mut self.context);
+        let lines = |run: &mut Run<'_>| run.context.trace.replace(Vec::new()).unwrap_or_default();
+        let mut outcome = was_possible(run.world.start(run.context));
+        let mut steps = vec![(format!("exercise {}", exercise.name()), lines(&mut run))];
+        for command in commands {
+            if outcome.is_ok() {
+                outcome = run.attempt(command.clone());
+                steps.push((command.to_string(), lines(&mut run)));
+            }
+        }
+        (steps, outcome.err())
+    }
+}

@@ -1,0 +1,162 @@
+//! Shortens a counterexample: removes commands for as long as the same property is still violated.
+
+use super::Counterexample;
+use crate::action::{Action, Command, Selector};
+use crate::run::Run;
+use crate::violation::Property;
+use crate::world::{Context, World};
+
+/// Maximum number of calls of the program for each of the two rounds.
+const CALLS_MAX: u64 = 6000;
+/// Maximum number of events for each of the two rounds.
+const EVENTS_MAX: usize = 300_000;
+/// Number of events after which a candidate counts as stalled. The result is checked with the full limit.
+const PATIENCE: usize = 250;
+/// Maximum number of commands after `settle` was replaced by its events. The laboratory opens 1,000.
+const COMMANDS_MAX: usize = 900;
+
+/// The message that a command selected. Its place in the network changes when earlier commands are removed.
+#[derive(Clone, Copy)]
+struct Origin {
+    step: usize,
+    digest: u64,
+}
+
+/// A counterexample with the details of its run.
+struct Trial {
+    example: Counterexample,
+    origins: Vec<Option<Origin>>,
+    actions: Vec<Action>,
+}
+
+struct Shrinker<'a> {
+    start: &'a World,
+    context: &'a mut Context,
+    property: Property,
+    events: usize,
+    calls_end: u64,
+}
+
+pub(super) fn shrink(start: &World, context: &mut Context, found: Counterexample) -> Counterexample {
+    // Without the commands before it, `keep only` would ask too much of a correct solution.
+    if found.commands.iter().any(|command| matches!(command, Command::KeepOnly(_))) {
+        return found;
+    }
+    let property = found.violation.property;
+    let mut shrinker = Shrinker { start, context, property, events: 0, calls_end: 0 };
+    let Some(mut best) = shrinker.minimize(&found.commands) else { return found };
+    if property != Property::Progress && best.actions.len() <= COMMANDS_MAX {
+        let events: Vec<_> = best.actions.iter().cloned().map(Command::Single).collect();
+        best = shrinker.minimize(&events).unwrap_or(best);
+    }
+    shrinker.replay(&best.example.commands, &[], |_| false, false).map_or(found, |trial| trial.example)
+}
+
+impl Shrinker<'_> {
+    fn minimize(&mut self, commands: &[Command]) -> Option<Trial> {
+        let mut best = self.replay(commands, &[], |_| false, false)?;
+        self.events = 0;
+        self.calls_end = self.context.solution.calls + CALLS_MAX;
+        let length = |trial: &Trial| trial.example.commands.len();
+        let mut size = length(&best) / 2;
+        loop {
+            let before = length(&best);
+            size = size.max(1);
+            for first in (0..before).step_by(size).rev() {
+                self.remove(&mut best, |index| (first..first + size).contains(&index));
+            }
+            // Some commands can go only together, such as a crash and its restart.
+            if size == 1 && length(&best) == before {
+                for (first, second) in (1..before).flat_map(|gap| (0..before - gap).zip(gap..)) {
+                    self.remove(&mut best, |index| index == first || index == second);
+                }
+                if length(&best) == before {
+                    return Some(best);
+                }
+            }
+            size /= 2;
+        }
+    }
+
+    fn remove(&mut self, best: &mut Trial, is_removed: impl Fn(usize) -> bool + Copy) {
+        for substitutes in [false, true] {
+            if self.events < EVENTS_MAX
+                && self.context.solution.calls < self.calls_end
+                && let Some(trial) =
+                    self.replay(&best.example.commands, &best.origins, is_removed, substitutes)
+            {
+                *best = trial;
+                return;
+            }
+        }
+    }
+
+    /// Runs the commands that aren't removed. With `substitutes`, a message that is no longer sent is replaced by
+    /// the newest one of its link and type. Without origins, the commands run exactly as they are.
+    fn replay(
+        &mut self,
+        commands: &[Command],
+        origins: &[Option<Origin>],
+        is_removed: impl Fn(usize) -> bool,
+        substitutes: bool,
+    ) -> Option<Trial> {
+        let mut run = Run::new(self.start.clone(), self.context);
+        if !origins.is_empty() {
+            run.patience = PATIENCE;
+        }
+        // The old number of each step of this run, and the origin of its message.
+        let mut old_steps = vec![0];
+        let mut new_origins = Vec::new();
+        let mut violation = None;
+        for (index, command) in commands.iter().enumerate().filter(|(index, _)| !is_removed(*index)) {
+            let mut command = command.clone();
+            let mut origin = None;
+            if let Some(selector) = selector(&mut command) {
+                let network = &run.world.network;
+                let alike: Vec<_> = network.alike(selector).map(|index| &network.packets[index]).collect();
+                if let Some(Some(old)) = origins.get(index) {
+                    let likeness = |place: &usize| {
+                        (
+                            old_steps[alike[*place].step] == old.step,
+                            alike[*place].message.digest == old.digest,
+                        )
+                    };
+                    let best = (0..alike.len()).max_by_key(likeness);
+                    selector.older = best
+                        .filter(|place| substitutes || likeness(place) != (false, false))
+                        .unwrap_or(alike.len());
+                }
+                let Some(packet) = alike.get(selector.older) else { continue };
+                origin = Some(Origin { step: packet.step, digest: packet.message.digest });
+            }
+            let unrecorded = run.context.solution.misses;
+            let outcome = run.attempt(command);
+            if run.context.solution.misses > unrecorded {
+                break;
+            } else if !matches!(outcome, Ok(false)) {
+                old_steps.push(index + 1);
+                new_origins.push(origin);
+            }
+            violation = outcome.err();
+            if violation.is_some() {
+                break;
+            }
+        }
+        self.events += run.actions.len() + 1;
+        let violation = violation.filter(|violation| violation.property == self.property)?;
+        Some(Trial {
+            example: Counterexample { commands: run.commands, violation },
+            origins: new_origins,
+            actions: run.actions,
+        })
+    }
+}
+
+fn selector(command: &mut Command) -> Option<&mut Selector> {
+    match command {
+        Command::Single(Action::Deliver(selector) | Action::Drop(selector) | Action::Duplicate(selector)) => {
+            Some(selector)
+        }
+        _ => None,
+    }
+}

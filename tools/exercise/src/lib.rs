@@ -1,0 +1,23 @@
+//! The judge of the exercises. A learner writes one function, and [`judge()`] looks for a run that breaks it.
+//!
+//! The judge holds the state of all nodes, so it can go back, cache answers and search. It knows nothing about the
+//! learner's protocol, and checks only what clients see. Apart from `process`, it uses no clock, thread or file.
+
+pub mod action;
+pub mod json;
+mod judge;
+pub mod message;
+pub mod operation;
+#[cfg(unix)]
+pub mod process;
+pub mod recording;
+pub mod run;
+mod setting;
+pub mod solution;
+pub mod sources;
+pub mod violation;
+pub mod world;
+
+pub use judge::{Failure, Options, Passed, Progress, Report, judge};
+pub use setting::{Exercise, KEYS, Name};
+pub use solution::{Output, Program};

@@ -1,0 +1,132 @@
+//! The starters, solutions and typical mistakes in `exercises/`, each as one file that runs on its own.
+
+use include_dir::{Dir, include_dir};
+use serde::Serialize;
+
+use crate::setting::Exercise;
+
+static FILES: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/../../exercises");
+
+/// A language that has starters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Language {
+    /// Python 3.9 or later.
+    Python,
+    /// Node.js, or a browser.
+    JavaScript,
+    /// Rust, which has only starters.
+    Rust,
+}
+
+impl Language {
+    /// All languages.
+    pub const ALL: [Language; 3] = [Language::Python, Language::JavaScript, Language::Rust];
+
+    /// Returns its name in commands, which is also that of its folder.
+    pub fn name(self) -> &'static str {
+        match self {
+            Language::Python => "python",
+            Language::JavaScript => "javascript",
+            Language::Rust => "rust",
+        }
+    }
+
+    /// Returns the extension of its files.
+    pub fn extension(self) -> &'static str {
+        match self {
+            Language::Python => "py",
+            Language::JavaScript => "mjs",
+            Language::Rust => "rs",
+        }
+    }
+}
+
+/// A point to start from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Variant {
+    /// It works only without faults.
+    Starter,
+    /// The reference with its first mistake.
+    Broken,
+    /// A correct solution.
+    Reference,
+}
+
+/// A program in three parts.
+#[derive(Clone, Debug, Serialize)]
+pub struct Source {
+    /// The code that all exercises share.
+    pub given: String,
+    /// The learner's part.
+    pub own: String,
+    /// The line that starts the loop.
+    pub last: String,
+}
+
+impl Source {
+    /// Returns the whole file.
+    pub fn text(&self) -> String {
+        format!("{}{}{}", self.given, self.own, self.last)
+    }
+}
+
+/// A reference with a typical mistake.
+pub struct Mistake {
+    /// What it does wrong.
+    pub title: String,
+    /// The name of the property that the judge reports.
+    pub property: String,
+    /// The program.
+    pub source: Source,
+}
+
+/// Returns a program, if the language has this variant.
+pub fn source(exercise: Exercise, language: Language, variant: Variant) -> Option<Source> {
+    let read = |stem: &str| file(&format!("{}/{stem}.{}", language.name(), language.extension()));
+    let text = match variant {
+        Variant::Starter => read(&format!("{}_starter", exercise.name()))?,
+        Variant::Reference => read(exercise.name())?,
+        Variant::Broken => {
+            return mistakes(exercise, language).into_iter().next().map(|mistake| mistake.source);
+        }
+    };
+    let shared = read("node")?;
+    let (given, import, last) = match language {
+        Language::Python => {
+            (format!("{shared}\n\n# Your part begins here.\n\n"), "from node import", "\n\nrun(step)\n")
+        }
+        Language::JavaScript => (
+            shared.replace("\nexport ", "\n") + "\n// Your part begins here.\n\n",
+            "./node.mjs",
+            "\nrun(step);\n",
+        ),
+        Language::Rust => return Some(Source { given: shared, own: text, last: String::new() }),
+    };
+    let paragraphs: Vec<_> =
+        text.strip_suffix(last)?.split("\n\n").filter(|lines| !lines.contains(import)).collect();
+    Some(Source { given, own: paragraphs.join("\n\n"), last: last.to_string() })
+}
+
+/// Returns the mistakes of `mistakes.txt` for a reference.
+///
+/// # Panics
+/// If a mistake doesn't fit its reference. The tests run them all.
+pub fn mistakes(exercise: Exercise, language: Language) -> Vec<Mistake> {
+    let heading = format!("{}.{}] ", exercise.name(), language.extension());
+    let parse = |block: &str| {
+        let mut lines = block.strip_prefix(&heading)?.trim_end().lines();
+        let (property, title) = lines.next()?.split_once(": ")?;
+        let mut source = source(exercise, language, Variant::Reference)?;
+        while let Some((old, new)) = lines.next().zip(lines.next()) {
+            let [old, new] = [old, new].map(|line| line.get(2..).unwrap_or_default().replace("\\n", "\n"));
+            assert!(source.own.contains(&old), "the mistake \"{title}\" doesn't find: {old}");
+            source.own = source.own.replace(&old, &new);
+        }
+        Some(Mistake { title: title.to_string(), property: property.to_string(), source })
+    };
+    file("mistakes.txt").unwrap_or_default().split("\n[").filter_map(parse).collect()
+}
+
+fn file(path: &str) -> Option<String> {
+    Some(FILES.get_file(path)?.contents_utf8()?.replace("\r\n", "\n"))
+}
