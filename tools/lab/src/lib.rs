@@ -17,11 +17,15 @@ mod worlds;
 
 use std::collections::BTreeMap;
 
+use exercise::Program;
+use exercise::recording::Recording;
+use exercise::solution::Solution;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::script::{Script, WorldName};
 use crate::view::View;
+use crate::worlds::exercise::Session;
 
 /// Maximum size of a request, in bytes.
 pub const REQUEST_BYTES_MAX: usize = 1 << 20;
@@ -45,10 +49,19 @@ enum Request {
 /// # Panics
 /// If a seeded bug trips an assertion of the shipped code.
 pub fn answer(request: &str) -> String {
-    respond(request).unwrap_or_else(|error| json!({ "error": error }).to_string())
+    respond(request, None).unwrap_or_else(refusal)
 }
 
-fn respond(request: &str) -> Result<String, String> {
+/// Answers a request like [`answer`], but an exercise runs on this program instead of its recorded answers.
+pub fn answer_attached(request: &str, program: Box<dyn Program>) -> String {
+    respond(request, Some(program)).unwrap_or_else(refusal)
+}
+
+fn refusal(error: String) -> String {
+    json!({ "error": error }).to_string()
+}
+
+fn respond(request: &str, program: Option<Box<dyn Program>>) -> Result<String, String> {
     if request.len() > REQUEST_BYTES_MAX {
         return Err(format!("the laboratory opens at most {} KiB", REQUEST_BYTES_MAX >> 10));
     }
@@ -57,7 +70,7 @@ fn respond(request: &str) -> Result<String, String> {
         Request::Open { text, world } => to_json(&open(&text, world)?),
         Request::Golden { name } => to_json(&catalog::golden(&name)?),
         Request::View { script, lesson } => {
-            let mut view = view(&script)?;
+            let mut view = run(&script, program)?.view;
             if let Some(name) = lesson {
                 view.tasks = catalog::lesson(&name)?.tasks().map(|task| task.holds(&script, &view)).collect();
             }
@@ -66,7 +79,7 @@ fn respond(request: &str) -> Result<String, String> {
         Request::Way { script, lesson, task } => {
             to_json(&json!({ "way": catalog::lesson(&lesson)?.way(task, &script)? }))
         }
-        Request::Save { script } => to_json(&json!({ "text": save(&script)? })),
+        Request::Save { script } => to_json(&json!({ "text": write(script, program)? })),
         Request::Lesson { name } => to_json(&catalog::lesson(&name)?),
         Request::Play { run, second } => to_json(&BTreeMap::from([("frames", run.frames(second)?)])),
     }
@@ -83,6 +96,10 @@ fn to_json(response: &impl Serialize) -> Result<String, String> {
 pub fn open(text: &str, world: Option<WorldName>) -> Result<Script, String> {
     if let Some(world) = world {
         return Script::parse(world, text);
+    }
+    let script = Script::parse(WorldName::Exercise, text)?;
+    if script.steps.first().is_some_and(|step| step.line.starts_with("exercise ")) {
+        return Ok(script);
     }
     let mut best: Option<(usize, Script)> = None;
     // Two languages accept a bare `cluster`, but only scripts about shards use it.
@@ -109,7 +126,7 @@ pub fn open(text: &str, world: Option<WorldName>) -> Result<Script, String> {
 /// # Errors
 /// If the script exceeds a limit.
 pub fn view(script: &Script) -> Result<View, String> {
-    Ok(run(script)?.view)
+    Ok(run(script, None)?.view)
 }
 
 /// Returns a script as a golden script, with the output of each command.
@@ -117,13 +134,29 @@ pub fn view(script: &Script) -> Result<View, String> {
 /// # Errors
 /// If the script exceeds a limit.
 pub fn save(script: &Script) -> Result<String, String> {
-    Ok(script.text(&run(script)?.outputs))
+    write(script.clone(), None)
 }
 
-fn run(script: &Script) -> Result<replay::Replay, String> {
-    match script.world {
-        WorldName::Consensus => replay::replay::<scripted::script::Script>(script),
-        WorldName::Shard => replay::replay::<scripted::shard::script::Script>(script),
-        WorldName::Replication => replay::replay::<scripted::replication::Script>(script),
+fn write(mut script: Script, program: Option<Box<dyn Program>>) -> Result<String, String> {
+    let replay = run(&script, program)?;
+    let earlier = script.take_recording();
+    script.tail.extend(replay.recording.unwrap_or(earlier));
+    Ok(script.text(&replay.outputs))
+}
+
+fn run(script: &Script, program: Option<Box<dyn Program>>) -> Result<replay::Replay, String> {
+    match (script.world, program) {
+        (WorldName::Consensus, _) => replay::replay(script, scripted::script::Script::default()),
+        (WorldName::Shard, _) => replay::replay(script, scripted::shard::script::Script::default()),
+        (WorldName::Replication, _) => replay::replay(script, scripted::replication::Script::default()),
+        (WorldName::Exercise, Some(program)) => {
+            let mut solution = Solution::attached(program);
+            solution.recording = Some(Recording::default());
+            replay::replay(script, Session::new(solution))
+        }
+        (WorldName::Exercise, None) => {
+            let recording = Recording::parse(script.clone().take_recording().iter().map(String::as_str));
+            replay::replay(script, Session::new(Solution::recorded(recording)))
+        }
     }
 }

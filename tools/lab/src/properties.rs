@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-/// The id of each property in `ARCHITECTURE.md`, a short name, and its statement.
-const PROPERTIES: [(&str, &str, &str); 16] = [
+/// The id of each property in `ARCHITECTURE.md`, a short name, and its statement. Only exercises have E1 and E2.
+const PROPERTIES: [(&str, &str, &str); 18] = [
+    ("E1", "Agreement", "All clients are told the same value, and one of them proposed it."),
     (
         "P0",
         "Durable votes",
@@ -54,6 +55,7 @@ const PROPERTIES: [(&str, &str, &str); 16] = [
         "Atomicity",
         "All writes of a transaction take effect, or none, and nothing changes its keys meanwhile.",
     ),
+    ("E2", "Valid program", "The program answers each event validly, in time, and always in the same way."),
 ];
 
 /// The technical words of violations: the stem that finds each one, the word, and its meaning.

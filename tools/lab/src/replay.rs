@@ -23,6 +23,8 @@ pub(crate) static RUNNING: Mutex<()> = Mutex::new(());
 pub(crate) struct Replay {
     /// The output of each step, as a golden script records it.
     pub(crate) outputs: Vec<Vec<String>>,
+    /// The result of [`World::recording`].
+    pub(crate) recording: Option<Vec<String>>,
     pub(crate) view: View,
 }
 
@@ -43,10 +45,10 @@ struct Run<W> {
     violation: Option<Violation>,
 }
 
-pub(crate) fn replay<W: World>(script: &Script) -> Result<Replay, String> {
+pub(crate) fn replay(script: &Script, world: impl World) -> Result<Replay, String> {
     script.validate()?;
     let _running = RUNNING.lock().unwrap_or_else(PoisonError::into_inner);
-    let mut run = Run::<W>::default();
+    let mut run = Run { world, ..Run::default() };
     for step in &script.steps {
         run.step(&step.line);
         if run.trace.len() > TRACE_LINES_MAX {
@@ -55,7 +57,11 @@ pub(crate) fn replay<W: World>(script: &Script) -> Result<Replay, String> {
             return Err(format!("the laboratory allows at most {MESSAGES_MAX} messages in transit"));
         }
     }
-    Ok(Replay { outputs: std::mem::take(&mut run.outputs), view: run.view() })
+    Ok(Replay {
+        outputs: std::mem::take(&mut run.outputs),
+        recording: run.world.recording(),
+        view: run.view(),
+    })
 }
 
 impl<W: World> Run<W> {
@@ -106,12 +112,12 @@ impl<W: World> Run<W> {
         // Some bugs change which messages are due, or which shards are served.
         let _on = self.world.state().bug.map(paxos::mutants::switch_on);
         let mut rows = self.world.rows();
-        add_messages(&mut rows, &self.messages);
+        add_messages(&self.world, &mut rows, &self.messages);
         View {
             output: self.last_output,
             errors: self.errors,
             summary: self.world.summary(),
-            properties: properties::lights(W::PROPERTIES, self.violation.as_ref()),
+            properties: properties::lights(&self.world.properties(), self.violation.as_ref()),
             bug: self.world.state().bug.map(|bug| bug.name()),
             cells_title: W::CELLS_TITLE,
             diagram: layout::diagram::<W>(
@@ -147,13 +153,13 @@ fn dropped(before: Vec<Message>, after: &[Message]) -> Vec<Event> {
 }
 
 /// Puts the messages to each row before its other pending work.
-fn add_messages(rows: &mut [Row], messages: &[Message]) {
+fn add_messages(world: &impl World, rows: &mut [Row], messages: &[Message]) {
     for (index, message) in messages.iter().enumerate().rev() {
         let Some(row) = rows.iter_mut().find(|row| row.name == message.to) else { continue };
         let (kind, moves) = if message.held {
             (PendingKind::Held, vec![Move::new("Release", "release")])
         } else {
-            let selector = selector(messages, index);
+            let selector = world.selector(index).unwrap_or_else(|| selector(messages, index));
             let verbs = [("Deliver", "deliver"), ("Drop", "drop"), ("Duplicate", "duplicate")];
             (
                 PendingKind::Message,

@@ -1,5 +1,6 @@
 //! Scripts as lists of steps, and their text form, which is that of golden scripts.
 
+use exercise::recording::Recording;
 use serde::{Deserialize, Serialize};
 
 /// Maximum number of steps of a script.
@@ -17,10 +18,12 @@ pub enum WorldName {
     Shard,
     /// The two small protocols that come before Paxos in the course.
     Replication,
+    /// A learner's solution of an exercise.
+    Exercise,
 }
 
 impl WorldName {
-    /// All worlds.
+    /// The worlds that have lessons and golden scripts.
     pub const ALL: [WorldName; 3] = [WorldName::Consensus, WorldName::Shard, WorldName::Replication];
 
     /// Returns the name in lessons, which is also that of the folder with its golden scripts.
@@ -29,6 +32,7 @@ impl WorldName {
             WorldName::Consensus => "consensus",
             WorldName::Shard => "shard",
             WorldName::Replication => "replication",
+            WorldName::Exercise => "exercise",
         }
     }
 
@@ -81,8 +85,20 @@ impl Script {
                     .push(Step { line: command.to_string(), notes: std::mem::take(&mut script.tail) });
             }
         }
+        // Every branch of a session has the first step, and needs the recorded answers.
+        let recording = script.take_recording();
+        if let Some(first) = script.steps.first_mut() {
+            first.notes.extend(recording);
+        }
         script.validate()?;
         Ok(script)
+    }
+
+    /// Removes the comments that record a program's answers, and returns them.
+    pub(crate) fn take_recording(&mut self) -> Vec<String> {
+        let is_record = |note: &mut String| self.world == WorldName::Exercise && Recording::has_line(note);
+        let notes = self.steps.iter_mut().map(|step| &mut step.notes).chain([&mut self.tail]);
+        notes.flat_map(|notes| notes.extract_if(.., is_record)).collect()
     }
 
     /// Appends a command.
@@ -115,7 +131,9 @@ impl Script {
         for (step, output) in self.steps.iter().zip(outputs) {
             lines.extend(step.notes.iter().cloned());
             lines.push(format!("> {}", step.line));
-            lines.extend(output.iter().cloned());
+            // The lines of a learner's stack trace must not become commands or comments.
+            let indent = if self.world == WorldName::Exercise { "\n  " } else { "\n" };
+            lines.extend(output.iter().map(|line| line.replace('\n', indent)));
         }
         lines.iter().chain(&self.tail).map(|line| format!("{line}\n")).collect()
     }

@@ -1,4 +1,4 @@
-//! Reads the trace of a step as events. All three languages print the same form, which their golden scripts fix:
+//! Reads the trace of a step as events. All languages print the same form, which their golden scripts fix:
 //!
 //! ```text
 //! n2 <- n1 Accept b1.1 s1 x          a row, and its input

@@ -65,6 +65,9 @@ pub struct Row {
     pub status: Status,
     /// Short lines such as `promised b2.3`.
     pub facts: Vec<String>,
+    /// The indexes of the facts that the last step changed. Only exercises report them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub changed: Vec<usize>,
     /// Its slots, shards or keys.
     pub cells: Vec<Cell>,
     /// Its timers and other work. The messages to it are put before them.

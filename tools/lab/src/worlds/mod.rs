@@ -1,4 +1,4 @@
-//! The three worlds. Each one is a language of golden scripts, and says how to draw its state.
+//! The four worlds. Each one is a language of golden scripts, and says how to draw its state.
 
 use scripted::golden::Language;
 
@@ -7,17 +7,19 @@ use crate::trace::{self, Event};
 use crate::view::{Move, Row};
 
 mod consensus;
+pub(crate) mod exercise;
 mod replication;
 mod shard;
 
 /// A script language with a picture.
 pub(crate) trait World: Language {
-    /// The ids of the properties that the language checks.
-    const PROPERTIES: &'static [&'static str];
     /// The heading of the rows' cells.
     const CELLS_TITLE: &'static str;
     /// The command that delivers everything.
     const DELIVER_ALL: &'static str;
+
+    /// Returns the ids of the properties that the language checks.
+    fn properties(&self) -> Vec<&'static str>;
 
     /// Refuses a command that would take too long, make the picture too large, or panic.
     fn admit(&self, words: &[&str]) -> Result<(), String>;
@@ -32,6 +34,16 @@ pub(crate) trait World: Language {
 
     /// Returns the messages in transit in the order of the queue, and then those that are held back.
     fn messages(&self) -> Vec<Message>;
+
+    /// Returns the words that select a message, if the language has its own form.
+    fn selector(&self, _index: usize) -> Option<String> {
+        None
+    }
+
+    /// Returns the answers that an attached program has given, as lines of a script.
+    fn recording(&self) -> Option<Vec<String>> {
+        None
+    }
 
     /// Returns the rows, without their messages.
     fn rows(&self) -> Vec<Row>;

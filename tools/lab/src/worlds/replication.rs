@@ -22,9 +22,12 @@ const KEYS_MAX: usize = 6;
 const MESSAGES_MAX: usize = 32;
 
 impl World for Script {
-    const PROPERTIES: &'static [&'static str] = &["P6", "P7", "P9"];
     const CELLS_TITLE: &'static str = "Data";
     const DELIVER_ALL: &'static str = "stabilize";
+
+    fn properties(&self) -> Vec<&'static str> {
+        vec!["P6", "P7", "P9"]
+    }
 
     fn admit(&self, words: &[&str]) -> Result<(), String> {
         match words {

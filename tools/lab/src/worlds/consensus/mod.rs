@@ -20,9 +20,12 @@ use crate::view::{Move, Row};
 const CHOSEN_SHOWN: usize = 4;
 
 impl World for Script {
-    const PROPERTIES: &'static [&'static str] = &["P0", "P1", "P2", "P3", "P4", "P5", "P7"];
     const CELLS_TITLE: &'static str = "Log";
     const DELIVER_ALL: &'static str = "stabilize";
+
+    fn properties(&self) -> Vec<&'static str> {
+        vec!["P0", "P1", "P2", "P3", "P4", "P5", "P7"]
+    }
 
     fn admit(&self, words: &[&str]) -> Result<(), String> {
         match words {

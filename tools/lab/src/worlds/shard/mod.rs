@@ -37,9 +37,12 @@ const REQUESTS: &[&str] =
 
 impl World for Script {
     // P11 to P14 concern only watches, expiry, locks and snapshots, so they get a light when they break.
-    const PROPERTIES: &'static [&'static str] = &["P5", "P6", "P7", "P8", "P9", "P10", "P17"];
     const CELLS_TITLE: &'static str = "Shards";
     const DELIVER_ALL: &'static str = "settle";
+
+    fn properties(&self) -> Vec<&'static str> {
+        vec!["P5", "P6", "P7", "P8", "P9", "P10", "P17"]
+    }
 
     fn admit(&self, words: &[&str]) -> Result<(), String> {
         match (words, self.inspect()) {
