@@ -35,7 +35,7 @@ jobs:
           - name: docs and console
             steps: tour examples page languages security alert-rules kvmon
           - name: laboratory
-            steps: lab site lab-page
+            steps: lab site lab-page exercises
           - name: searches
             steps: mutants models schedules simulations
     steps:

@@ -8,6 +8,7 @@ mod shrink;
 
 use serde::Serialize;
 
+use self::random::Archive;
 use crate::action::Command;
 use crate::recording::Recording;
 use crate::run::Run;
@@ -16,15 +17,22 @@ use crate::solution::{Program, Solution};
 use crate::violation::{Violation, was_possible};
 use crate::world::{Context, World};
 
-/// Maximum number of events in the random runs, unless the learner sets the number of runs.
-const EVENTS_MAX: u64 = 2_000_000;
+/// The cost of a call of the program. An event whose answer is cached costs 1.
+const CALL_COST: u64 = 60;
+/// Maximum cost of the random runs, unless the learner sets their number.
+const COST_MAX: u64 = 4_000_000;
+/// The same for the store, whose mistakes lie deeper.
+const STORE_COST_MAX: u64 = 20_000_000;
+
+/// Plays the random run of a seed.
+type Play<'a> = &'a mut dyn FnMut(&mut Run<'_>, u64) -> Result<(), Violation>;
 
 /// The settings of [`judge`].
 #[derive(Default)]
 pub struct Options {
     /// The scripts of earlier counterexamples. They run with the scenarios.
     pub earlier: Vec<String>,
-    /// The seed of the first random run.
+    /// The seed of the random runs.
     pub seed: u64,
     /// Number of random runs, instead of as many as fit into the budget.
     pub runs: Option<u64>,
@@ -126,11 +134,15 @@ impl Judge<'_> {
         }
         self.passed.push(Passed { name: "scenarios", summary: format!("{} passed", scenarios.len()) });
 
-        let runs = self.random_runs("random runs", options, 1, random::with_faults)?;
+        let mut archive = Archive::default();
+        let mut kinds: [Play<'_>; 2] =
+            [&mut random::with_faults, &mut |run, seed| random::with_turns(run, seed, &mut archive)];
+        let count = if exercise.tolerated_failures() > 0 { 2 } else { 1 };
+        let runs = self.random_runs("random runs", options, 1, &mut kinds[..count])?;
         let summary = format!("{runs} passed, with lost, late and repeated messages, partitions and crashes");
         self.passed.push(Passed { name: "random runs", summary });
 
-        let runs = self.random_runs("progress", options, 8, random::with_outage)?;
+        let runs = self.random_runs("progress", options, 10, &mut [&mut random::with_outage])?;
         self.passed.push(Passed {
             name: "progress",
             summary: format!("every request was answered after each of {runs} outages"),
@@ -155,31 +167,32 @@ impl Judge<'_> {
         Ok(run.actions.len() as u64)
     }
 
-    /// Spends the budget, divided by `divisor`. Returns the number of runs.
+    /// Divides the budget by `divisor`, and spends it. A second kind of runs gets three quarters.
+    /// Returns the number of runs.
     fn random_runs(
         &mut self,
         stage: &'static str,
         options: &Options,
         divisor: u64,
-        play: fn(&mut Run<'_>, u64) -> Result<(), Violation>,
+        kinds: &mut [Play<'_>],
     ) -> Result<u64, Counterexample> {
-        let calls_max = if self.start.exercise == Exercise::Store { 250_000 } else { 50_000 };
-        let calls_before = self.context.solution.calls;
-        let total = options.runs.unwrap_or(EVENTS_MAX).div_ceil(divisor);
+        let budget = if self.start.exercise == Exercise::Store { STORE_COST_MAX } else { COST_MAX };
+        let total = options.runs.unwrap_or(budget).div_ceil(divisor);
+        let mut costs = vec![0; kinds.len()];
         let mut runs = 0;
-        let mut events = 0;
         loop {
-            let calls = self.context.solution.calls - calls_before;
-            let done =
-                if options.runs.is_some() { runs } else { u64::max(events, calls * EVENTS_MAX / calls_max) };
+            let done = if options.runs.is_some() { runs } else { costs.iter().sum() };
             if done >= total {
                 return Ok(runs);
             }
             (self.on_progress)(Progress { stage, done, total });
-            let seed = options.seed.wrapping_add(runs);
-            self.place = format!("the stage \"{stage}\" with seed {seed}");
-            events += self.try_run(|run| play(run, seed))?;
+            let kind = (0..kinds.len()).min_by_key(|kind| costs[*kind] / [1, 3][*kind]).unwrap_or_default();
+            let calls = self.context.solution.calls;
             runs += 1;
+            self.place = format!("the stage \"{stage}\" (run {runs} of seed {})", options.seed);
+            costs[kind] +=
+                self.try_run(|run| kinds[kind](run, crate::json::digest(options.seed, runs.to_le_bytes())))?;
+            costs[kind] += CALL_COST * (self.context.solution.calls - calls);
         }
     }
 

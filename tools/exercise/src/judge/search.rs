@@ -11,7 +11,7 @@ use crate::action::{Action, Command};
 use crate::operation::Operation;
 use crate::setting::Exercise;
 use crate::violation::was_possible;
-use crate::world::{Context, World};
+use crate::world::{Context, Node, World};
 
 /// Maximum number of transitions in all searches together.
 const TRANSITIONS_MAX: u64 = 400_000;
@@ -20,7 +20,7 @@ const CALLS_MAX: u64 = 10_000;
 /// Maximum length of a path. A solution may send messages back and forth without end.
 const DEPTH_MAX: usize = 200;
 /// The numbers of requests and of disturbances in each search.
-const BOUNDS: [(usize, u8); 8] = [(1, 0), (1, 1), (2, 0), (2, 1), (2, 2), (2, 3), (3, 3), (3, 4)];
+const BOUNDS: [(usize, u8); 7] = [(1, 0), (2, 0), (2, 1), (2, 2), (2, 3), (3, 3), (3, 4)];
 
 /// The actions that lead to a state, linked backwards.
 struct Path {
@@ -66,7 +66,7 @@ pub(super) fn search(
                     on_progress(Progress { stage: "search", done: transitions, total: TRANSITIONS_MAX });
                 }
                 let next = state.next(actions, cost, context)?;
-                if seen.insert(next.fingerprint()) {
+                if !next.is_only_loss(&state) && seen.insert(next.fingerprint()) {
                     queue.push_back(next);
                 }
             }
@@ -92,8 +92,13 @@ impl State {
                 Exercise::Once | Exercise::Backup | Exercise::Store | Exercise::Move => 1,
             };
             for operation in (0..keys).map(Operation::Read).chain([world.next_write(0)]) {
-                let nodes = world.receivers(client, &operation).into_iter();
-                choices.extend(nodes.map(|node| (vec![Action::Call(client, node, operation.clone())], 0)));
+                let mut nodes = world.receivers(client, &operation);
+                if world.exercise == Exercise::Paxos {
+                    nodes = vec![nodes[world.history.calls.len()]];
+                }
+                choices.extend(
+                    nodes.into_iter().map(|node| (vec![Action::Call(client, node, operation.clone())], 0)),
+                );
             }
         }
         if self.disturbances > 0 {
@@ -121,12 +126,24 @@ impl State {
         choices
     }
 
-    fn next(&self, actions: Vec<Action>, cost: u8, context: &mut Context) -> Result<State, Counterexample> {
+    fn next(
+        &self,
+        mut actions: Vec<Action>,
+        cost: u8,
+        context: &mut Context,
+    ) -> Result<State, Counterexample> {
         let mut world = self.world.clone();
-        let outcome = actions.iter().try_for_each(|action| {
-            world.step += 1;
-            world.apply(action, context)
-        });
+        let mut outcome = actions.iter().try_for_each(|action| world.apply(action, context));
+        // An early reply leaves the fewest valid orders. The client's retries can still be in transit.
+        let clients = world.exercise.clients();
+        while outcome.is_ok()
+            && let Some(index) =
+                world.network.packets.iter().position(|packet| clients.contains(&packet.message.to))
+        {
+            let delivery = Action::Deliver(world.network.selector(index));
+            outcome = world.apply(&delivery, context);
+            actions.push(delivery);
+        }
         let path = Rc::new(Path { before: self.path.clone(), actions });
         if let Err(violation) = was_possible(outcome) {
             let links: Vec<_> = std::iter::successors(Some(&path), |path| path.before.as_ref()).collect();
@@ -135,6 +152,17 @@ impl State {
             return Err(Counterexample { commands, violation });
         }
         Ok(State { world, disturbances: self.disturbances - cost, path: Some(path), depth: self.depth + 1 })
+    }
+
+    /// Whether the last event only used up a message. The earlier state can do all that this one can.
+    fn is_only_loss(&self, before: &State) -> bool {
+        let [new, old] = [&self.world, &before.world];
+        let digests = |node: &Node| (node.status, node.state.digest, node.disk.digest);
+        new.network.sent == old.network.sent
+            && new.nodes.iter().map(digests).eq(old.nodes.iter().map(digests))
+            && new.timers.iter().all(|timer| old.timers.iter().any(|other| other.digest == timer.digest))
+            && Rc::ptr_eq(&new.history, &old.history)
+            && Rc::ptr_eq(&new.service, &old.service)
     }
 
     /// Returns a hash that doesn't depend on the order of messages and timers.

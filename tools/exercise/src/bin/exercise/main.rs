@@ -27,7 +27,7 @@ Write a protocol of the course in any language, and have it judged. See docs/gui
 
 The judge exits with 0 if the solution passes, and with 9 if it fails:
   --runs N      the number of random runs [default: as many as fit into a fixed budget]
-  --seed N      the seed of the first random run [default: 0]
+  --seed N      the seed of the random runs [default: 0]
   --timeout T   the time limit of one step [default: 5s]
   --save DIR    the folder for counterexamples [default: counterexamples]
   --json        prints the report as JSON";
