@@ -7,7 +7,7 @@ use std::process::{Child, ChildStderr, ChildStdin, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::io::{Errno, ioctl_fionbio};
+use rustix::io::{Errno, ioctl_fionbio, ioctl_fionread};
 
 use crate::solution::{ANSWER_BYTES_MAX, Output, Program};
 
@@ -15,7 +15,7 @@ use crate::solution::{ANSWER_BYTES_MAX, Output, Program};
 pub const TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of timeouts that the first step may take, because the program has to start.
 const START_TIMEOUTS: u32 = 3;
-/// Number of timeouts that the first step may take after some output on stderr, which may be that of a compiler.
+/// Number of timeouts that a build before the first step may take.
 const BUILD_TIMEOUTS: u32 = 24;
 /// Maximum length of a step's output on stderr. The end is kept.
 const LOG_BYTES_MAX: usize = 16 << 10;
@@ -114,6 +114,7 @@ impl Running {
     /// Sends a request, and returns the next line. An error continues the sentence "The program …".
     fn exchange(&mut self, mut request: &[u8], timeout: Duration) -> Result<String, String> {
         let mut waited = Duration::ZERO;
+        let mut building = Duration::ZERO;
         let mut ended = None;
         loop {
             let began = Instant::now();
@@ -135,17 +136,25 @@ impl Running {
                 ended = self.child.try_wait().ok().flatten();
             }
             // The time in which the judge itself was suspended doesn't count.
-            waited += began.elapsed().min(2 * POLL_TIME);
-            let limit = timeout.saturating_mul(match self.stderr.bytes.len() {
-                _ if self.has_answered => 1,
-                1..LOG_BYTES_MAX => BUILD_TIMEOUTS,
-                _ => START_TIMEOUTS,
-            });
-            if waited > limit {
-                let advice = "It hangs in a loop, or doesn't end its answer with a newline and flush stdout.";
-                return Err(format!("didn't answer within the timeout of {limit:?}. {advice}"));
+            let clock = if self.is_building() { &mut building } else { &mut waited };
+            *clock += began.elapsed().min(2 * POLL_TIME);
+            let limit = timeout.saturating_mul(if self.has_answered { 1 } else { START_TIMEOUTS });
+            if waited > limit || building > timeout.saturating_mul(BUILD_TIMEOUTS) {
+                let cause = if self.stdout.bytes.is_empty() {
+                    "It hangs, or doesn't flush stdout."
+                } else {
+                    "Its output doesn't end with a newline."
+                };
+                return Err(format!("didn't answer within its timeout ({timeout:?} for a step). {cause}"));
             }
         }
+    }
+
+    /// Whether the program has printed to stderr, as a compiler does, and hasn't read its first request.
+    fn is_building(&self) -> bool {
+        !self.has_answered
+            && !self.stderr.bytes.is_empty()
+            && ioctl_fionread(&self.stdin).is_ok_and(|unread| unread > 0)
     }
 
     /// Waits briefly for a pipe, and reads the outputs. Returns whether a pipe was ready.
