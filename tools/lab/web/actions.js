@@ -2,8 +2,9 @@
 // picture and the tree agree even if a request fails.
 
 import { replaceEntry } from "./console/history.js";
-import { pack } from "./encoding.js";
+import { pack, saveAs } from "./encoding.js";
 import { before, isDone, isFinished, tick } from "./progress.js";
+import { isAttached, isRecorded, keepRecording, record } from "./recording.js";
 import { flatten } from "./session.js";
 import { backlog, change, request, sentence, state } from "./state.js";
 import { finish, idOfLesson, store } from "./storage.js";
@@ -21,7 +22,7 @@ const PLAY_MS = 7000;
 export const viewOf = ({ world, lesson }, steps) =>
   request({
     op: "view",
-    script: { world, steps: steps.map(({ line }) => ({ line })) },
+    script: { world, steps: steps.map(({ line, notes }) => ({ line, notes: notes?.filter(isRecorded) })) },
     lesson: lesson ?? undefined,
   });
 
@@ -181,12 +182,25 @@ export async function replayWithoutBug(bench) {
 }
 
 /**
+ * Repeats the present branch with the attached program, which the learner may have edited.
+ * @param {Bench} bench
+ */
+export async function replay(bench) {
+  const { session } = bench;
+  const { tree } = session;
+  await record(session);
+  const { violation } = await viewOf(session, tree.steps(tree.tip));
+  await go(bench, violation ? tree.path(tree.tip)[violation.step] : tree.tip, true);
+}
+
+/**
  * Adds an edited script as a branch.
  * @type {(bench: Bench, text: string) => Promise<void>}
  */
 export async function edit(bench, text) {
   const { session } = bench;
   const script = await request({ op: "open", text, world: session.world });
+  keepRecording(session, script);
   const view = await viewOf(session, script.steps);
   arrive(bench, session.tree.graft(script), view, true);
   bench.isEditing = false;
@@ -243,17 +257,17 @@ function sharedSteps(a, b) {
 export async function save({ session: { world, tree, title, lesson } }) {
   const script = { world, steps: tree.steps(tree.tip), tail: tree.nodes[tree.tip].tail };
   const { text } = await request({ op: "save", script });
-  const link = document.createElement("a");
-  link.href = URL.createObjectURL(new Blob([text], { type: "text/plain" }));
   const name = (lesson ?? title).replace(/^.*\/|\.txt$/g, "").replace(/[^\w-]+/g, "_");
-  link.download = `${name || "script"}.txt`;
-  link.click();
-  // The browser reads the text after this function has returned.
-  setTimeout(() => URL.revokeObjectURL(link.href), 60_000);
+  saveAs(`${name || "script"}.txt`, text);
 }
 
 /** @param {Bench} bench */
-export async function copyLink({ session }) {
+export async function copyLink(bench) {
+  const { session } = bench;
+  if (isAttached(session)) {
+    await record(session);
+    await go(bench, session.tree.at);
+  }
   const url = new URL(`#session=${await pack(JSON.stringify(flatten(session)))}`, location.href).href;
   const link = { url, isCopied: false };
   Object.assign(state, { link, dialog: "link" });

@@ -1,11 +1,12 @@
 // The banner with the summary or the violation, a light for each property, and the code that a seeded bug changes.
 
-import { go, replayWithoutBug } from "./actions.js";
+import { go, replay, replayWithoutBug } from "./actions.js";
 import { icon } from "./console/drawing.js";
 import { html, nothing } from "./console/vendor/lit-html/lit-html.js";
 import { all, button } from "./controls.js";
 import { isFinished, secret, veil } from "./progress.js";
 import { withCode } from "./prose.js";
+import { comments, isAttached } from "./recording.js";
 import { act, bugsOf, change } from "./state.js";
 import { bugIn } from "./tree.js";
 
@@ -21,8 +22,16 @@ export function banner(bench) {
       <p role="status">${violation ? evidence(bench, violation) : veil(bench, summary)}</p>
       ${violation ? help(bench, violation) : wayForward(bench)}
     </div>
-    ${lights(bench)} ${bench.lesson ? nothing : comment(bench)}`;
+    ${lights(bench)} ${isAttached(bench.session) ? program(bench) : nothing} ${bench.lesson ? nothing : comment(bench)}`;
 }
+
+/** @param {Bench} bench */
+const program = ({ view: { errors } }) => html`
+  <p class="program moves">
+    ${button("Replay with your program", () => act(replay), { classes: "main" })}
+    Your program is attached. Edit and save it, and replay the same steps.
+    ${errors.length > 0 ? html`<span class="warn">Steps that are no longer possible: ${errors.length}.</span>` : nothing}
+  </p>`;
 
 /**
  * Leads from an earlier step to the end of the branch, such as its violation.
@@ -47,7 +56,19 @@ function evidence({ view, session: { tree } }, { evidence }) {
   };
   return html`
     <b>${names.join(" and ")} ${names.length > 1 ? "are" : "is"} broken.</b>
-    ${evidence.map(({ text, step }) => html`${link(step)} ${withCode(text)} `)}`;
+    ${evidence.map(({ text, step }) => html`${link(step)} ${withDetails(text)} `)}`;
+}
+
+/**
+ * Shows a sentence, and its further lines as they are, such as a stack trace.
+ * @param {string} text
+ */
+function withDetails(text) {
+  const [first, ...rest] = text.split("\n");
+  return [
+    withCode(first),
+    rest.length > 0 ? html`<samp class="mono" tabindex="0">${rest.join("\n")}</samp>` : nothing,
+  ];
 }
 
 /** @type {(bench: Bench, violation: Violation) => unknown} */
@@ -113,7 +134,11 @@ const excerpt = ({ file, first, marked, lines }) => html`
  */
 function comment({ session: { tree } }) {
   const notes = [...tree.steps(tree.at).map((step) => step.notes), tree.nodes[tree.at].tail];
-  const texts = notes.map((lines = []) => lines.map((line) => line.replace(/^\s*#\s?/, "")).join(" "));
+  const texts = notes.map((lines) =>
+    comments(lines)
+      .map((line) => line.replace(/^\s*#\s?/, ""))
+      .join(" "),
+  );
   const text = texts.findLast((one) => one.trim());
   return text ? html`<p class="comment card" aria-live="polite">${text}</p>` : nothing;
 }

@@ -1,4 +1,4 @@
-// Turns links and files into text, and text into links. Whatever they hold, the result has a bounded size.
+// Turns links and files into text, and text into both. Whatever they hold, the result has a bounded size.
 
 /** Maximum number of bytes in a file, and in a link after decompression. */
 const BYTES_MAX = 1 << 20;
@@ -15,7 +15,11 @@ export async function pack(text) {
   const blob = new Blob([text]);
   if (blob.size > BYTES_MAX) throw new Error(`This session ${TOO_LARGE} Save it as a script.`);
   const stream = blob.stream().pipeThrough(new CompressionStream("deflate"));
-  const bytes = new Uint8Array(await new Response(stream).arrayBuffer());
+  return toBase64(new Uint8Array(await new Response(stream).arrayBuffer()));
+}
+
+/** @param {Uint8Array} bytes */
+export function toBase64(bytes) {
   const base64 = btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join(""));
   return base64.replaceAll("+", "-").replaceAll("/", "_").replaceAll("=", "");
 }
@@ -60,6 +64,20 @@ export function fromBase64(base64) {
   } catch {
     throw new Error(DAMAGED);
   }
+}
+
+/**
+ * Lets the browser download a text as a file.
+ * @type {(name: string, text: string) => void}
+ */
+export function saveAs(name, text) {
+  const link = document.createElement("a");
+  // With a type for text, some browsers would change the name's ending.
+  link.href = URL.createObjectURL(new Blob([text], { type: "application/octet-stream" }));
+  link.download = name;
+  link.click();
+  // The browser reads the text after this function has returned.
+  setTimeout(() => URL.revokeObjectURL(link.href), 60_000);
 }
 
 /** @param {File} file */

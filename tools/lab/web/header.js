@@ -14,6 +14,7 @@ export const header = (bench) => html`
     <nav aria-label="Site">
       <a href="#" aria-current=${bench ? nothing : "page"}>Lessons</a>
       <a href="play.html">Play</a>
+      <a href="../exercises/index.html">Exercises</a>
       <a href="../guide/index.html">Course</a>
     </nav>
     <span class="grow"></span>

@@ -5,7 +5,7 @@ import { all } from "./controls.js";
 import { toggleText } from "./messages.js";
 import { toggleEditor } from "./script.js";
 import { deliverAll } from "./stage.js";
-import { act, backlog, change, state } from "./state.js";
+import { act, backlog, bugsOf, change, state } from "./state.js";
 
 /** @import { Bench } from "./state.js" */
 
@@ -21,7 +21,11 @@ export const SHORTCUTS = [
   { key: "f", text: "Fork: try a different move", press: () => act(fork) },
   { key: "g", text: "Go to the next branch", press: () => act(nextBranch) },
   { key: "c", text: "Compare two branches", press: () => act(toggleComparison) },
-  { key: "b", text: "Switch a seeded bug on or off", press: () => state.bench && change({ dialog: "bugs" }) },
+  {
+    key: "b",
+    text: "Switch a seeded bug on or off",
+    press: () => state.bench && bugsOf(state.bench).length > 0 && change({ dialog: "bugs" }),
+  },
   { key: "t", text: "Show the messages as text, or as a diagram", press: toggleText },
   { key: "i", text: "Go to the lesson's instructions", press: () => focus(".lesson .next", ".lesson") },
   { key: "/", text: "Type a command", press: () => focus(".prompt input") },

@@ -29,6 +29,7 @@ export function welcome(catalog) {
           <p>Each lesson asks for a prediction, lets you try it, and explains the result. You need no background.</p>
           ${next < 0 ? nothing : begin(catalog.lessons[next])}
           <a class="button large" href="play.html">Watch a cluster run</a>
+          <a class="button large" href="../exercises/index.html">Write Paxos yourself</a>
         </div>
         <div class="card" aria-hidden="true">${illustration()}</div>
       </div>

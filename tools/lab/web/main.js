@@ -82,6 +82,8 @@ function reveal(box) {
 
 changes.addEventListener("change", draw);
 addEventListener("resize", draw);
+// An opened fact makes its row higher.
+addEventListener("toggle", ({ target }) => target instanceof HTMLDetailsElement && draw(), { capture: true });
 addEventListener("scroll", hideCutLabels, { capture: true });
 addEventListener("popstate", follow);
 addEventListener("keydown", onKey);

@@ -184,7 +184,8 @@ const header = () => html`
   <header>
     <a class="logo" href="index.html">Synod <span>laboratory</span></a>
     <nav aria-label="Site">
-      <a href="index.html">Lessons</a><a href="play.html" aria-current="page">Play</a><a href="../guide/index.html">Course</a>
+      <a href="index.html">Lessons</a><a href="play.html" aria-current="page">Play</a>
+      <a href="../exercises/index.html">Exercises</a><a href="../guide/index.html">Course</a>
     </nav>
   </header>
   <h1 class="unseen">A cluster that runs by itself</h1>`;

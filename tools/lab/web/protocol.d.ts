@@ -1,7 +1,7 @@
 // The requests of the page and the responses of `lab::answer`. A response is either what its request names, or a
 // Refusal.
 
-export type WorldName = "consensus" | "shard" | "replication";
+export type WorldName = "consensus" | "shard" | "replication" | "exercise";
 
 /** A command of a script, with the comments and empty lines before it. */
 export interface Step {
@@ -50,6 +50,8 @@ export interface Catalog {
   /** The seeded bugs that have a puzzle. `bug NAME` switches one on, and `bug off` switches it off. */
   bugs: { name: string; world: WorldName; text: string; rule: string; code: Excerpt[] }[];
   limits: { steps: number; line_bytes: number; request_bytes: number };
+  /** Whether a learner's program answers in exercises. The `engine.js` of `cargo lab` adds this. */
+  attached?: boolean;
 }
 
 export interface Entry {
@@ -112,6 +114,8 @@ export interface Row {
   status: "up" | "leader" | "down";
   /** Short lines such as "promised b2.3". */
   facts: string[];
+  /** The indexes of the facts that the last step changed. */
+  changed?: number[];
   cells: Cell[];
   /** The messages to this row, oldest first, and then its timers and other work. */
   pending: Pending[];

@@ -4,6 +4,7 @@ import { edit, go, run } from "./actions.js";
 import { html, nothing } from "./console/vendor/lit-html/lit-html.js";
 import { all, button } from "./controls.js";
 import { secret, veil } from "./progress.js";
+import { comments } from "./recording.js";
 import { act, change } from "./state.js";
 
 /** @import { Bench } from "./state.js" */
@@ -19,7 +20,7 @@ export function toggleEditor(bench) {
   const editor = document.querySelector("textarea");
   if (!editor) return;
   const { tree } = bench.session;
-  const lines = tree.steps(tree.tip).flatMap(({ line, notes = [] }) => [...notes, line]);
+  const lines = tree.steps(tree.tip).flatMap(({ line, notes }) => [...comments(notes), line]);
   editor.value = [...lines, ...(tree.nodes[tree.tip].tail ?? []), ""].join("\n");
   editor.focus();
 }
@@ -45,7 +46,7 @@ function listing(bench) {
   const errors = new Map(bench.view.errors.map(({ step, text }) => [step, text]));
   const line = (/** @type {number} */ id, /** @type {number} */ index) => {
     const { step } = tree.nodes[id];
-    const notes = step.notes?.filter((note) => note.trim()) ?? [];
+    const notes = comments(step.notes).filter((note) => note.trim());
     return html`
       <li class=${index === now ? "here" : index > now ? "later" : ""} aria-current=${index === now ? "step" : nothing}
         @click=${() => act((on) => go(on, id))}>

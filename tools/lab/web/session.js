@@ -18,7 +18,7 @@ import { NODES_MAX, Tree } from "./tree.js";
  */
 
 const VERSION = 1;
-const WORLDS = ["consensus", "shard", "replication"];
+const WORLDS = ["consensus", "shard", "replication", "exercise"];
 /** Maximum number of characters in a line, and in a name or title. */
 const LINE_MAX = 4096;
 const NAME_MAX = 200;

@@ -21,7 +21,14 @@ const CELLS_WIDTH_MAX = 260;
 const STACKED_WIDTH_MIN = 400;
 /** Minimum width of the diagram beside the rows. With less room, it goes below them. */
 const DIAGRAM_WIDTH_MIN = 240;
-const PARTIES = { consensus: "Nodes", shard: "Groups, clients", replication: "Servers, clients" };
+/** Width that the facts of an exercise get instead of cells, as in stage.css. */
+const FACTS_WIDTH = 250;
+const PARTIES = {
+  consensus: "Nodes",
+  shard: "Groups, clients",
+  replication: "Servers, clients",
+  exercise: "Nodes, clients",
+};
 
 /** @param {Bench} bench */
 export const deliverAll = (bench) => run(bench, bench.view.deliver_all);
@@ -78,7 +85,8 @@ function rows(bench) {
   const { view } = bench;
   if (view.rows.length === 0)
     return html`<p class="pad soft">No cluster runs at this step. Go forward, or type a command below.</p>`;
-  const width = cellsWidth(view.rows);
+  const isExercise = bench.session.world === "exercise";
+  const width = isExercise ? FACTS_WIDTH : cellsWidth(view.rows);
   const isStacked = width > Math.min(CELLS_WIDTH_MAX, layout.stage - NAMES_WIDTH);
   const isBeside =
     layout.stage - (isStacked ? Math.max(width, STACKED_WIDTH_MIN) : NAMES_WIDTH + width) - PENDING_WIDTH >=
@@ -88,7 +96,7 @@ function rows(bench) {
   const invitation = isIdle ? "nothing; make a move" : "you choose what's next";
   const ended = view.violation ? "ended" : "";
   return html`
-    <div class=${`rows ${isBeside ? "beside" : ""} ${isStacked ? "stacked" : ""} ${ended}`}>
+    <div class=${`rows ${isBeside ? "beside" : ""} ${isStacked ? "stacked" : ""} ${ended} ${isExercise ? "exercise" : ""}`}>
       <div class="headings">
         <h2>${PARTIES[bench.session.world]}</h2>
         <h2>${view.cells_title}</h2>
@@ -107,7 +115,7 @@ function rows(bench) {
       ${isBeside ? messages(bench, true) : nothing}
     </div>
     <div class=${`foot ${ended}`}>
-      <div class="legend" aria-hidden="true">${legend(view.rows)} ${networkLegend(view.diagram)}</div>
+      <div class="legend" aria-hidden="true">${legend(view.rows)} ${isExercise ? html`<mark>changed in this step</mark>` : nothing} ${networkLegend(view.diagram)}</div>
       <div class="moves">${view.moves.map((move) => moveButton(view, move))}</div>
     </div>
     ${isBeside ? nothing : html`<div class="below">${messagesHeading(view)} ${messages(bench, false)}</div>`}`;

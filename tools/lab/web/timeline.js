@@ -35,8 +35,8 @@ export function branchName(bench, leaf) {
   const { tree } = bench.session;
   const bug = bugIn(tree.steps(leaf));
   const number = `Branch ${tree.leaves().indexOf(leaf) + 1}`;
-  // The schemes of replication are examples for the course, and don't ship.
-  if (!bug && bench.session.world === "replication") return [number, ""];
+  // The schemes of replication and the solutions of exercises don't ship.
+  if (!bug && ["replication", "exercise"].includes(bench.session.world)) return [number, ""];
   return bug ? [`${number}, with the bug`, veil(bench, bug)] : [`${number},`, "the shipped code"];
 }
 

@@ -2,6 +2,7 @@
 //!
 //! Requests and responses are lines. A child that has answered is used again, because it has the checkpoints of Play.
 
+use std::ffi::OsString;
 use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -25,17 +26,18 @@ const MEMORY_BYTES_MAX: u64 = 1 << 30;
 /// Starts the children.
 pub(crate) struct Engine {
     program: PathBuf,
-    args: Vec<String>,
+    args: Vec<OsString>,
     time_max: Duration,
     children: Semaphore,
     idle: Mutex<Vec<Child>>,
 }
 
 impl Engine {
-    pub(crate) fn new() -> Result<Engine> {
+    /// Creates an engine. `attached` is the command of a learner's program, or empty.
+    pub(crate) fn new(attached: &[OsString]) -> Result<Engine> {
         Ok(Engine {
             program: std::env::current_exe().context("cannot find this program's file")?,
-            args: vec![format!("--{CHILD_FLAG}")],
+            args: [&[format!("--{CHILD_FLAG}").into(), "--".into()], attached].concat(),
             time_max: TIME_MAX,
             children: Semaphore::new(CHILDREN_MAX),
             idle: Mutex::default(),
@@ -83,10 +85,12 @@ impl Engine {
 }
 
 /// Answers the requests on stdin, as a child.
-pub(crate) fn answer_stdin() -> Result<()> {
-    // macOS may refuse this limit.
+pub(crate) fn answer_stdin(attached: &[OsString]) -> Result<()> {
+    // macOS may refuse this limit. A program would inherit it, and runtimes such as Node.js reserve more.
     #[cfg(unix)]
-    let _ = rlimit::Resource::AS.set(MEMORY_BYTES_MAX, MEMORY_BYTES_MAX);
+    if attached.is_empty() {
+        let _ = rlimit::Resource::AS.set(MEMORY_BYTES_MAX, MEMORY_BYTES_MAX);
+    }
     std::panic::set_hook(Box::new(|panic| eprintln!("{}", panic.payload_as_str().unwrap_or("a panic"))));
     let (sender, requests) = std::sync::mpsc::sync_channel(1);
     // This thread ends a child whose server was killed, even during an endless command.
@@ -95,9 +99,18 @@ pub(crate) fn answer_stdin() -> Result<()> {
         std::process::exit(0)
     });
     for request in requests {
-        writeln!(io::stdout(), "{}", lab::answer(&request?))?;
+        writeln!(io::stdout(), "{}", answer(&request?, attached))?;
     }
     Ok(())
+}
+
+fn answer(request: &str, attached: &[OsString]) -> String {
+    #[cfg(unix)]
+    if !attached.is_empty() {
+        // Each request starts the program again, so that an edit counts.
+        return lab::answer_attached(request, Box::new(exercise::process::Process::new(attached.to_vec())));
+    }
+    lab::answer(request)
 }
 
 #[cfg(test)]

@@ -3,7 +3,10 @@
 //! `Host` must name the loopback interface, because a foreign page can point any other name to 127.0.0.1 (DNS
 //! rebinding). Any port is fine, since `ssh -L` can forward another one. `Origin` must be the page at that port.
 //!
-//! Unlike the console, the server has no key. A request changes nothing, and reveals only the public manual.
+//! Only a request with the key reaches an attached program. The others change nothing, and reveal only the public
+//! manual.
+
+use std::hash::{BuildHasher as _, RandomState};
 
 use hyper::header::{self, HeaderMap, HeaderName};
 use hyper::http::request::Parts;
@@ -31,6 +34,17 @@ pub(crate) fn check(request: &Parts) -> Result<(), (StatusCode, &'static str)> {
         return Err((StatusCode::UNSUPPORTED_MEDIA_TYPE, "The body must be application/json."));
     }
     Ok(())
+}
+
+/// Returns a text that nobody can guess. The operating system seeds the hasher.
+pub(crate) fn new_key() -> String {
+    let hasher = RandomState::new();
+    format!("{:016x}{:016x}", hasher.hash_one(0), hasher.hash_one(1))
+}
+
+/// Compares a text with a key, in a time that doesn't reveal where they differ.
+pub(crate) fn is_key(given: &[u8], key: &str) -> bool {
+    given.len() == key.len() && given.iter().zip(key.bytes()).fold(0, |bits, (a, b)| bits | (a ^ b)) == 0
 }
 
 /// Returns the port of `host[:port]` if the host is the loopback interface.

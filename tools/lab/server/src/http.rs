@@ -41,6 +41,13 @@ pub(crate) struct Server {
     pub(crate) site: Site,
     pub(crate) engine: Engine,
     pub(crate) script: Option<Script>,
+    pub(crate) attached: Option<Attached>,
+}
+
+/// The engine that runs a learner's program, and the key that its requests need.
+pub(crate) struct Attached {
+    pub(crate) engine: Engine,
+    pub(crate) key: String,
 }
 
 impl Server {
@@ -76,14 +83,26 @@ impl Server {
             return respond(status, TEXT, text);
         }
         match (head.method, head.uri.path()) {
-            (Method::POST, "/lab/answer") => self.answer(body).await,
+            (Method::POST, "/lab/answer") => self.answer(head.headers.get("lab-key"), body).await,
             (Method::GET | Method::HEAD, "/lab") => redirect("/lab/"),
+            // The page of the exercises needs WebAssembly.
+            (Method::GET | Method::HEAD, "/exercises/" | "/exercises/index.html") => {
+                redirect("/guide/exercises/index.html")
+            }
             (Method::GET | Method::HEAD, path) => self.file(path),
             _ => respond(StatusCode::METHOD_NOT_ALLOWED, TEXT, "This address doesn't take this method."),
         }
     }
 
-    async fn answer(&self, body: Incoming) -> Response {
+    async fn answer(&self, key: Option<&HeaderValue>, body: Incoming) -> Response {
+        let engine = match (key, &self.attached) {
+            (None, _) => &self.engine,
+            (Some(key), Some(attached)) if guard::is_key(key.as_bytes(), &attached.key) => &attached.engine,
+            (Some(_), _) => {
+                let text = "This page's key isn't valid any more. Open the address that `cargo lab` printed.";
+                return respond(StatusCode::FORBIDDEN, TEXT, text);
+            }
+        };
         let too_large = || {
             let text = format!("A request may have at most {} KiB.", lab::REQUEST_BYTES_MAX >> 10);
             respond(StatusCode::PAYLOAD_TOO_LARGE, TEXT, text)
@@ -100,14 +119,16 @@ impl Server {
                 return respond(StatusCode::REQUEST_TIMEOUT, TEXT, "The request didn't arrive in time.");
             }
         };
-        match self.engine.answer(&request).await {
+        match engine.answer(&request).await {
             Ok(response) => respond(StatusCode::OK, "application/json", response),
             Err(error) => respond(StatusCode::INTERNAL_SERVER_ERROR, TEXT, format!("{error:#}")),
         }
     }
 
     fn file(&self, path: &str) -> Response {
-        if let Some(script) = self.script.as_ref().filter(|script| script.path == path) {
+        if let Some(script) =
+            self.script.as_ref().filter(|script| guard::is_key(path.as_bytes(), &script.path))
+        {
             return respond(StatusCode::OK, HTML, script.html.clone());
         }
         let index = if path.ends_with('/') { "index.html" } else { "" };

@@ -5,27 +5,29 @@ mod guard;
 mod http;
 mod script;
 
+use std::ffi::OsString;
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::PathBuf;
 use std::process::{Command, ExitCode, Stdio};
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use lexopt::prelude::*;
 use site::Site;
 
 use crate::engine::Engine;
-use crate::http::Server;
+use crate::http::{Attached, Server};
 use crate::script::Script;
 
 const HELP: &str = "\
-cargo lab [FILE] [--port N] [--no-open]
+cargo lab [FILE] [--port N] [--no-open] [-- COMMAND...]
 
 Serves the laboratory on this machine, and opens it in a browser.
 
   FILE       a script to open, such as a golden script
   --port N   the port on 127.0.0.1; 0 selects a free one [default: 7410, or a free one if it is taken]
-  --no-open  only prints the address";
+  --no-open  only prints the address
+  COMMAND    your solution, such as `python3 paxos.py`, if FILE is a counterexample of `cargo exercise`";
 /// The usual port. A browser remembers the finished lessons for each port.
 const PORT: u16 = 7410;
 
@@ -34,6 +36,8 @@ struct Args {
     file: Option<PathBuf>,
     port: Option<u16>,
     no_open: bool,
+    /// The command of the learner's program, or nothing.
+    command: Vec<OsString>,
     help: bool,
     /// Whether this process is a child that answers requests.
     child: bool,
@@ -45,7 +49,7 @@ fn main() -> ExitCode {
             println!("{HELP}");
             Ok(())
         }
-        Ok(Args { child: true, .. }) => engine::answer_stdin(),
+        Ok(Args { child: true, command, .. }) => engine::answer_stdin(&command),
         Ok(args) => run(&args),
         Err(error) => {
             eprintln!("error: {error}\n\n{HELP}");
@@ -61,7 +65,8 @@ fn main() -> ExitCode {
 
 fn parse_args() -> Result<Args> {
     let mut args = Args::default();
-    let mut parser = lexopt::Parser::from_env();
+    let mut words = std::env::args_os().skip(1);
+    let mut parser = lexopt::Parser::from_args(words.by_ref().take_while(|word| word != "--"));
     while let Some(arg) = parser.next()? {
         match arg {
             Long("port") => {
@@ -74,6 +79,12 @@ fn parse_args() -> Result<Args> {
             _ => return Err(arg.unexpected().into()),
         }
     }
+    args.command = words.collect();
+    if args.file.is_none() && !args.child {
+        // In `cargo lab -- FILE`, the dashes only end the options.
+        ensure!(args.command.len() <= 1, "a program needs a FILE before `--`");
+        args.file = args.command.pop().map(PathBuf::from);
+    }
     Ok(args)
 }
 
@@ -82,9 +93,15 @@ fn run(args: &Args) -> Result<()> {
 }
 
 async fn serve(args: &Args) -> Result<()> {
-    let engine = Engine::new()?;
+    let engine = Engine::new(&[])?;
+    let attached = if args.command.is_empty() {
+        None
+    } else {
+        Some(Attached { engine: Engine::new(&args.command)?, key: guard::new_key() })
+    };
+    let key = attached.as_ref().map(|attached| attached.key.as_str());
     let script = match &args.file {
-        Some(file) => Some(Script::read(file, &engine).await?),
+        Some(file) => Some(Script::read(file, &engine, key).await?),
         None => None,
     };
     let listener = listen(args.port)?;
@@ -95,7 +112,7 @@ async fn serve(args: &Args) -> Result<()> {
     if !args.no_open {
         open_browser(&address);
     }
-    Server { site, engine, script }.serve(listener).await
+    Server { site, engine, script, attached }.serve(listener).await
 }
 
 fn listen(port: Option<u16>) -> Result<TcpListener> {

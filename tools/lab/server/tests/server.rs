@@ -33,8 +33,8 @@ impl Lab {
         lab
     }
 
-    /// Returns the whole response.
-    fn send(&self, request: &str, headers: &[&str], body: &str) -> String {
+    /// Sends a request, and doesn't wait.
+    fn begin(&self, request: &str, headers: &[&str], body: &str) -> TcpStream {
         let mut stream = TcpStream::connect(&self.host).expect("it listens");
         stream.set_read_timeout(Some(Duration::from_secs(120))).expect("a timeout");
         let length =
@@ -42,8 +42,13 @@ impl Lab {
         let headers: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
         let request = format!("{request} HTTP/1.1\r\nConnection: close\r\n{length}{headers}\r\n{body}");
         stream.write_all(request.as_bytes()).expect("it reads");
+        stream
+    }
+
+    /// Returns the whole response.
+    fn send(&self, request: &str, headers: &[&str], body: &str) -> String {
         let mut response = Vec::new();
-        stream.read_to_end(&mut response).expect("it responds");
+        self.begin(request, headers, body).read_to_end(&mut response).expect("it responds");
         String::from_utf8_lossy(&response).into_owned()
     }
 
@@ -88,6 +93,8 @@ fn it_serves_the_page_the_engine_and_the_manual_and_no_other_file() {
     assert!(lab.host.starts_with("127.0.0.1:"));
     expect(&lab.get(&lab.path), 200, "text/html");
     expect(&lab.get("/lab"), 303, "location: /lab/");
+    expect(&lab.get("/exercises/index.html"), 303, "location: /guide/exercises/index.html");
+    expect(&lab.get("/guide/exercises/index.html"), 200, "cargo exercise");
     expect(&lab.get("/lab/engine.js"), 200, "text/javascript");
     expect(&lab.get("/lab/console/app.css"), 200, "text/css");
     expect(&lab.get("/guide/05-one-decision.html"), 200, "<h2 id=\"");
@@ -138,12 +145,38 @@ fn a_file_in_utf16_opens() {
 }
 
 #[test]
+fn only_the_key_reaches_an_attached_program_and_it_ends_with_the_server() {
+    let folder = tempfile::tempdir().unwrap();
+    let [script, pipe] = ["script", "pipe"].map(|name| folder.path().join(name).display().to_string());
+    std::fs::write(&script, "exercise paxos\n").unwrap();
+    let program = r#"if [ -p "$0" ]; then sleep 600 >"$0" & wait; else echo "it ran" >&2; fi"#;
+    let lab = Lab::start(&[&script, "--", "sh", "-c", program, &pipe]);
+    let key = format!("Lab-Key: {}", &lab.get(&lab.path).split_once("?key=").unwrap().1[..32]);
+    let view = r#"{"op":"view","script":{"world":"exercise","steps":[{"line":"exercise paxos"}]}}"#;
+    expect(&lab.post(&[HOST, ORIGIN, JSON, &key], view), 200, "it ran");
+    expect(&lab.post(&[HOST, ORIGIN, JSON], view), 200, "\"violation\":null");
+    for wrong in ["Lab-Key:", &key[..40], &format!("{}x", &key[..40])] {
+        expect(&lab.post(&[HOST, ORIGIN, JSON, wrong], ""), 403, "key isn't valid");
+    }
+
+    // Now the program hangs, and its child keeps the pipe open for as long as it lives.
+    assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+    let _pending = lab.begin("POST /lab/answer", &[HOST, ORIGIN, JSON, &key], view);
+    let mut pipe = std::fs::File::open(pipe).unwrap();
+    drop(lab);
+    let (sender, closed) = std::sync::mpsc::channel();
+    std::thread::spawn(move || sender.send(pipe.read_to_end(&mut Vec::new()).is_ok()));
+    assert_eq!(closed.recv_timeout(Duration::from_secs(120)), Ok(true));
+}
+
+#[test]
 fn errors_name_their_cause() {
     let busy = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = busy.local_addr().unwrap().port().to_string();
     expect_error(&["--port", &port], 1, &format!("port {port} is in use"));
     expect_error(&["--port", "70000"], 2, "--port takes a number");
     expect_error(&["a", "b"], 2, "cargo lab [FILE]");
+    expect_error(&["--", "node", "a.mjs"], 2, "needs a FILE");
 
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("script");
@@ -156,4 +189,6 @@ fn errors_name_their_cause() {
         std::fs::write(&file, bytes).unwrap();
         expect_error(&args, 1, text);
     }
+    std::fs::write(&file, "cluster nodes=3\n").unwrap();
+    expect_error(&[&args[..], &["--", "true"]].concat(), 1, "isn't the script of an exercise");
 }
