@@ -1,11 +1,17 @@
-//! Checks the files of the console's and the laboratory's pages: their first comment, their size, and that they
+//! Checks the files of all pages for a browser: their first comment, their size, and that they
 //! create no HTML from text.
 
 use super::{Tree, assert_none, the_tree};
 
 /// The folders with files for a browser.
-const PAGES: &[&str] =
-    &["crates/live-console/web/", "tools/lab/web/", "tools/lab/server/", "tools/lab/wasm/", "tools/site/"];
+const PAGES: &[&str] = &[
+    "crates/live-console/web/",
+    "tools/lab/web/",
+    "tools/lab/server/",
+    "tools/lab/wasm/",
+    "tools/site/",
+    "tools/exercise/web/",
+];
 /// The kinds of files that a browser loads.
 const ENDINGS: &[&str] = &[".js", ".css", ".html", ".svg"];
 /// Libraries. They are unchanged, so these rules don't apply to them.

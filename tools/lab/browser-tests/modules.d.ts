@@ -6,6 +6,12 @@ declare module "*/engine.js" {
 declare module "*/console/vendor/lit-html/lit-html.js" {
   export * from "vendor/lit-html/lit-html.js";
 }
+declare module "*/lab/encoding.js" {
+  export * from "lab/encoding.js";
+}
+declare module "*/lab/prose.js" {
+  export * from "lab/prose.js";
+}
 declare module "*/console/drawing.js" {
   export * from "console/drawing.js";
 }

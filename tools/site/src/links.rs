@@ -71,6 +71,7 @@ fn check(
             files.contains_key(&format!("guide/{name}.html"))
         }
         Some(("#lesson", name)) => files.contains_key(&format!("guide/lessons/{name}.html")),
+        Some(("#exercise", name)) => files.contains_key(&format!("guide/exercises/{name}.html")),
         Some(("#script", rest)) => {
             let name = rest.split('&').next().unwrap_or(rest);
             files.contains_key(&paths::address(&format!("tests/golden/{name}")))

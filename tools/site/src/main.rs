@@ -1,5 +1,5 @@
-//! `cargo x site`: builds the laboratory as WebAssembly and the pages with mdBook, checks all links, and writes
-//! the site to a folder.
+//! `cargo x site`: builds the laboratory and the judge as WebAssembly, the editor with npm and the pages with
+//! mdBook, checks all links, and writes the site to a folder.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
@@ -18,7 +18,7 @@ Writes the course, the manual and the laboratory as static files, for any web ho
   FOLDER              a new or empty folder, or an earlier site [default: target/site]
   --toolchain FOLDER  builds the WebAssembly with bin/cargo and bin/rustc of this folder
 
-It needs mdBook and Rust's target for WebAssembly: see docs/how-to/publish-site.md.";
+It needs mdBook, npm and Rust's target for WebAssembly: see docs/how-to/publish-site.md.";
 const TARGET: &str = "wasm32-unknown-unknown";
 
 #[derive(Default)]
@@ -70,9 +70,10 @@ fn build(args: &Args) -> Result<()> {
     for (address, _, _) in site.files().filter(|(_, kind, _)| *kind != Kind::Markdown) {
         files.insert(address.to_owned(), site.read(address)?);
     }
+    files.extend(build_editor(&target.join("lab/editor.js"))?);
     let broken = links::broken(&files);
     ensure!(broken.is_empty(), "the site has broken links:\n{}", broken.join("\n"));
-    files.insert("lab/engine.wasm".to_owned(), build_engine(args, &target.join("lab"))?);
+    files.extend(build_modules(args, &target.join("lab"))?);
 
     folder::update(&destination, &files)?;
     println!("Wrote {} files to {}. Any web server can serve them.", files.len(), destination.display());
@@ -84,6 +85,9 @@ fn check_tools(args: &Args) -> Result<()> {
     let mut missing = Vec::new();
     if Command::new("mdbook").arg("--version").output().is_err() {
         missing.push("mdBook is missing; `cargo install --locked mdbook` installs it".to_owned());
+    }
+    if Command::new("npm").arg("--version").output().is_err() {
+        missing.push("npm is missing; it comes with Node.js".to_owned());
     }
     let mut rustc = rust_tool(args, "rustc");
     let libraries = rustc.args(["--print", "target-libdir", "--target", TARGET]).output();
@@ -110,14 +114,44 @@ fn build_book(site: &Site, work: &Path) -> Result<Files> {
     Ok(folder::read(&work.join("book"))?)
 }
 
-fn build_engine(args: &Args, target: &Path) -> Result<Vec<u8>> {
+/// Bundles the editor with its packages in the file `bundle`. Returns it, and the licenses of the packages.
+fn build_editor(bundle: &Path) -> Result<Files> {
+    let page = repository().join("tools/exercise/web");
+    let install = ["ci", "--prefer-offline", "--ignore-scripts", "--no-audit", "--no-fund"];
+    run(Command::new("npm").args(install).arg("--include=dev").current_dir(&page))?;
+    let packages = page.join("node_modules");
+    let mut esbuild = Command::new(packages.join(".bin/esbuild"));
+    esbuild.arg(page.join("editor.js")).arg(format!("--outfile={}", bundle.display()));
+    run(esbuild.args(["--bundle", "--minify", "--format=esm", "--log-level=warning"]))?;
+    let mut licenses = String::new();
+    for (path, text) in folder::read(&packages)? {
+        if let Some(package) = path.strip_suffix("/LICENSE") {
+            licenses += &format!("{package}\n\n{}\n\n", String::from_utf8_lossy(&text));
+        }
+    }
+    Ok(Files::from([
+        ("exercises/editor.js".to_owned(), read(bundle)?),
+        ("exercises/licenses.txt".to_owned(), licenses.into()),
+    ]))
+}
+
+/// Builds both WebAssembly modules at once, so that they share their dependencies.
+fn build_modules(args: &Args, target: &Path) -> Result<Files> {
     let mut cargo = rust_tool(args, "cargo");
-    cargo.args(["build", "--locked", "--manifest-path", "tools/lab/wasm/Cargo.toml"]);
+    cargo.args(["build", "--locked", "--manifest-path", "tools/lab/Cargo.toml"]);
+    cargo.args(["--package", "lab-wasm", "--package", "exercise-wasm"]);
     cargo.args(["--profile", "wasm", "--target", TARGET, "--target-dir"]).arg(target);
     cargo.envs(args.toolchain.as_ref().map(|toolchain| ("RUSTC", toolchain.join("bin/rustc"))));
     run(&mut cargo)?;
-    let module = target.join(TARGET).join("wasm/lab_wasm.wasm");
-    fs::read(&module).with_context(|| format!("cannot read {}", module.display()))
+    let built = target.join(TARGET).join("wasm");
+    Ok(Files::from([
+        ("lab/engine.wasm".to_owned(), read(&built.join("lab_wasm.wasm"))?),
+        ("exercises/judge.wasm".to_owned(), read(&built.join("exercise_wasm.wasm"))?),
+    ]))
+}
+
+fn read(file: &Path) -> Result<Vec<u8>> {
+    fs::read(file).with_context(|| format!("cannot read {}", file.display()))
 }
 
 /// Returns a command that runs in the repository, where `rust-toolchain.toml` applies.

@@ -8,12 +8,17 @@ pub(crate) const START: &str = "tools/site/start.md";
 pub(crate) const MANUAL: &str = "docs/README.md";
 /// The laboratory's page.
 pub(crate) const LABORATORY: &str = "tools/lab/web/index.html";
+/// The page on which learners solve the exercises.
+pub(crate) const EDITOR: &str = "tools/exercise/web/index.html";
+/// The page that explains the exercises.
+pub(crate) const EXERCISES: &str = "docs/guide/exercises/README.md";
 
 /// Returns the address of a file or folder. `docs` is the root of the site, and the rest is in `repository`.
 pub(crate) fn address(path: &str) -> String {
     match path {
         START => return "index.html".to_owned(),
         MANUAL => return "manual.html".to_owned(),
+        EDITOR => return "exercises/index.html".to_owned(),
         _ => {}
     }
     let moved = path.strip_prefix("docs/").map_or_else(|| format!("repository/{path}"), str::to_owned);
@@ -46,6 +51,11 @@ pub(crate) fn in_laboratory(path: &str) -> Option<String> {
         ("puzzles", _) => Some(format!("lab/#lesson={page}")),
         _ => None,
     }
+}
+
+/// Returns the name of the exercise, if the file is its statement.
+pub(crate) fn exercise(path: &str) -> Option<&str> {
+    path.strip_prefix("docs/guide/exercises/")?.strip_suffix(".md").filter(|_| path != EXERCISES)
 }
 
 pub(crate) fn is_picture(path: &str) -> bool {

@@ -1,4 +1,5 @@
-//! The files of the site: everything in `docs`, the files that its pages link to, and the laboratory's page.
+//! The files of the site: everything in `docs`, the files that its pages link to, and the pages of the laboratory and
+//! the exercises.
 //!
 //! No other file has an address, so a server that looks up addresses here reveals nothing else.
 
@@ -25,6 +26,7 @@ pub fn repository() -> &'static Path {
 /// The files of the site.
 pub struct Site {
     root: PathBuf,
+    engine: Engine,
     /// The kind and path of each file, by address.
     files: BTreeMap<String, (Kind, String)>,
 }
@@ -41,7 +43,7 @@ pub enum Kind {
 }
 
 /// Where the laboratory's page sends its requests.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Engine {
     /// To the server of `cargo lab`.
     Server,
@@ -55,14 +57,15 @@ impl Site {
     /// # Errors
     /// If a folder or a page can't be read.
     pub fn find(root: &Path, engine: Engine) -> io::Result<Site> {
-        let mut site = Site { root: root.to_owned(), files: BTreeMap::new() };
+        let mut site = Site { root: root.to_owned(), engine, files: BTreeMap::new() };
         site.add_with_links(paths::START)?;
         for name in files_in(&root.join("docs"))?.iter().filter(|name| !is_hidden(name)) {
             site.add_with_links(&format!("docs/{name}"))?;
         }
-        for (address, folder) in PAGE_FOLDERS {
+        let editor = (engine == Engine::WebAssembly).then_some(("exercises", "tools/exercise/web"));
+        for (address, folder) in PAGE_FOLDERS.into_iter().chain(editor) {
             for name in files_in(&root.join(folder))? {
-                if !is_hidden(&name) && !name.ends_with(".d.ts") {
+                if !is_hidden(&name) && !name.ends_with(".d.ts") && !name.ends_with(".json") {
                     site.add_verbatim(&format!("{address}/{name}"), &format!("{folder}/{name}"));
                 }
             }
@@ -119,7 +122,13 @@ impl Site {
             Some(format!("{to_root}{address}"))
         };
         let Some(lesson) = paths::in_laboratory(path) else {
-            return Ok(experiments::add_links(&markdown::change_targets(&text, change), &to_root));
+            let mut page = experiments::add_links(&markdown::change_targets(&text, change), &to_root);
+            if let Some(name) = paths::exercise(path).filter(|_| self.engine == Engine::WebAssembly) {
+                let address = format!("{to_root}{}#exercise={name}", paths::address(paths::EDITOR));
+                let link = format!("<a href=\"{address}\"><b>Solve it in your browser</b></a>");
+                page = page.replacen('\n', &format!("\n\n<p class=\"solve\">{link}</p>\n\n"), 1);
+            }
+            return Ok(page);
         };
         let introduction = markdown::change_targets(markdown::introduction(&text), change);
         Ok(format!("{introduction}\n**[Open it in the laboratory]({to_root}{lesson})**\n"))
@@ -133,6 +142,9 @@ impl Site {
     /// Returns the path of the other file that a link in `page` names. A folder stands for its README.
     pub(crate) fn target(&self, page: &str, file: &str) -> Option<String> {
         let path = paths::resolve(page, file).filter(|path| !file.is_empty() && !path.is_empty())?;
+        if path == paths::EDITOR && self.engine == Engine::Server {
+            return Some(paths::EXERCISES.to_owned());
+        }
         [format!("{path}/README.md"), path].into_iter().find(|path| self.root.join(path).exists())
     }
 

@@ -26,8 +26,15 @@ fn the_contents_list_every_page_once_and_follow_the_index_pages() {
             "{address}"
         );
     }
-    let in_order =
-        ["(index.md", "(guide/01-", "(guide/02-", "# How-to", "/install.md", "/backup.md", "(adr/0001-"];
+    let in_order = [
+        "(index.md",
+        "(guide/01-",
+        "(guide/02-",
+        "# How-to",
+        "/install.md",
+        "how-to/backup.md",
+        "(adr/0001-",
+    ];
     assert!(in_order.map(|text| summary.find(text).unwrap()).is_sorted(), "{summary}");
 }
 
