@@ -7,7 +7,7 @@ use super::{Tree, assert_none, resolve, the_tree};
 pub(super) const MANIFEST: &str = "tools/lab/Cargo.toml";
 const LOCK: &str = "tools/lab/Cargo.lock";
 /// The folders of its packages.
-const FOLDERS: &[&str] = &["tools/lab/", "tools/site/"];
+const FOLDERS: &[&str] = &["tools/exercise/", "tools/lab/", "tools/site/"];
 /// The programs that ship.
 const PROGRAMS: &[&str] = &["kvserver", "kvctl"];
 
