@@ -120,7 +120,7 @@ function testEditor(learner, solver) {
   test("an earlier counterexample is tried before the random runs", async () => {
     await solver.open("paxos/broken");
     const forgetful = repair(await solver.text()).replace(" && body.vote.ballot > state.highest", "");
-    assert.match(await solver.judge(forgetful), /with seed/);
+    assert.match(await solver.judge(forgetful), /^Failed.*scenarios: \d+ passed/s);
     await solver.open("paxos");
     assert.match(await solver.judge(), /an earlier counterexample/);
   });
