@@ -52,6 +52,7 @@ export function execute(data, { type, key, value, from, to, msg_id }) {
 export function respond(step, line) {
   const request = JSON.parse(line);
   const node = new Node(request);
+  if (step.constructor !== Function) throw new Error("`step` must be a plain function, without `async`");
   step(node, request.event.src ?? "", request.event.body);
   return JSON.stringify({ state: node.state, disk: node.disk, send: node.outbox, timers: node.timers });
 }

@@ -25,6 +25,11 @@ impl Json {
         serde_json::from_str(&self.text).unwrap_or_else(|_| self.text[..].into())
     }
 
+    /// Whether an object has the same key twice.
+    pub(crate) fn repeats_key(&self) -> bool {
+        self.text.matches("\":").count() > self.value().to_string().matches("\":").count()
+    }
+
     /// Returns a line such as `disk.promised = 4` for each field.
     pub(crate) fn fields(&self, name: &str) -> Vec<String> {
         match self.value() {

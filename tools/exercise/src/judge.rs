@@ -23,6 +23,8 @@ const CALL_COST: u64 = 60;
 const COST_MAX: u64 = 4_000_000;
 /// The same for the store, whose mistakes lie deeper.
 const STORE_COST_MAX: u64 = 20_000_000;
+/// Maximum size of the answers in a script. The laboratory opens 512 KiB.
+const RECORDING_BYTES_MAX: usize = 450 << 10;
 
 /// Plays the random run of a seed.
 type Play<'a> = &'a mut dyn FnMut(&mut Run<'_>, u64) -> Result<(), Violation>;
@@ -110,7 +112,7 @@ pub fn judge(
     let mut judge = Judge {
         start: World::new(exercise),
         context,
-        place: "the start".to_string(),
+        place: "the first step".to_string(),
         passed: Vec::new(),
         on_progress,
     };
@@ -217,7 +219,15 @@ impl Judge<'_> {
             trace.extend(lines.next().map(|line| format!("{number:3}  {line}")));
             trace.extend(lines.map(|line| format!("     {line}")));
         }
-        script.extend(self.context.solution.recording.take().unwrap_or_default().lines());
+        let recording = self.context.solution.recording.take().unwrap_or_default().lines();
+        if recording.iter().map(String::len).sum::<usize>() <= RECORDING_BYTES_MAX {
+            script.extend(recording);
+        } else {
+            script.insert(
+                0,
+                "# The answers were too large to record, so this script needs its program.".to_string(),
+            );
+        }
         Failure {
             stage: self.place.clone(),
             property: property.name(),

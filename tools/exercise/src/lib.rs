@@ -1,7 +1,7 @@
 //! The judge of the exercises. A learner writes one function, and [`judge()`] looks for a run that breaks it.
 //!
 //! The judge holds the state of all nodes, so it can go back, cache answers and search. It knows nothing about the
-//! learner's protocol, and checks only what clients see. Apart from `process`, it uses no clock, thread or file.
+//! learner's protocol, and checks only what clients see. Only `process` and `sources` do I/O.
 
 pub mod action;
 pub mod json;

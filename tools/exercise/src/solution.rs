@@ -151,7 +151,7 @@ impl Solution {
                 let [first, second] = [&first, &second].map(|answer| Json::new(&answer.line).value());
                 difference("answer", &first, &second).map(|difference| {
                     let advice = "Keep all data in `state` and `disk`. Use no global variables, clocks or random \
-                                  numbers, and sort the items of sets and hash maps.";
+                                  numbers, and sort the items of sets and hash maps. Print each answer once.";
                     format!("The program isn't deterministic: it answered the same event in two ways.\n{difference}\n{advice}").into()
                 })
             }

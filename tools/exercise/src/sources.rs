@@ -1,11 +1,8 @@
 //! The starters, solutions and typical mistakes in `exercises/`, each as one file that runs on its own.
 
-use include_dir::{Dir, include_dir};
 use serde::Serialize;
 
 use crate::setting::Exercise;
-
-static FILES: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/../../exercises");
 
 /// A language that has starters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -127,6 +124,25 @@ pub fn mistakes(exercise: Exercise, language: Language) -> Vec<Mistake> {
     file("mistakes.txt").unwrap_or_default().split("\n[").filter_map(parse).collect()
 }
 
+/// Reads from the clone, so that an edit there rebuilds nothing.
+#[cfg(not(target_family = "wasm"))]
 fn file(path: &str) -> Option<String> {
-    Some(FILES.get_file(path)?.contents_utf8()?.replace("\r\n", "\n"))
+    let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../exercises");
+    Some(std::fs::read_to_string(folder.join(path)).ok()?.replace("\r\n", "\n"))
+}
+
+#[cfg(target_family = "wasm")]
+fn file(path: &str) -> Option<String> {
+    macro_rules! files {
+        ($($path:expr),*) => { [$(($path, include_str!(concat!("../../../exercises/", $path)))),*] };
+    }
+    macro_rules! exercises {
+        ($($name:literal)*) => {
+            files!("mistakes.txt", "javascript/node.mjs", $(
+                concat!("javascript/", $name, ".mjs"), concat!("javascript/", $name, "_starter.mjs")
+            ),*)
+        };
+    }
+    let files = exercises!("once" "backup" "paxos" "store" "move" "commit");
+    files.iter().find(|(name, _)| *name == path).map(|(_, text)| text.replace("\r\n", "\n"))
 }

@@ -23,6 +23,8 @@ use crate::violation::{Property, Stop};
 
 /// Maximum number of timers that are set at a time.
 const TIMERS_MAX: usize = 1000;
+const REPEATED_KEY: &str =
+    "WARNING: a key occurs twice. JSON turns the key 1 into \"1\", so use string keys.";
 const NOT_RECORDED: &str = "the script has no recorded answer for this move; to try it, attach the program with \
                             `cargo lab FILE -- COMMAND`";
 
@@ -371,7 +373,17 @@ impl World {
             let printed = answer.log.lines().map(|line| format!("printed: {}", printable(line)));
             let changed = node.facts().into_iter().filter(|fact| !before.contains(fact));
             let sent = answer.messages.iter().map(|message| format!("-> {} {message}", message.to));
-            trace.extend(printed.chain(changed).chain(sent).map(|line| format!("  {line}")));
+            let warning =
+                (node.state.repeats_key() || node.disk.repeats_key()).then(|| REPEATED_KEY.to_string());
+            let timers = answer.timers.iter().map(|timer| format!("sets the timer {}", timer.name));
+            trace.extend(
+                printed
+                    .chain(changed)
+                    .chain(warning)
+                    .chain(sent)
+                    .chain(timers)
+                    .map(|line| format!("  {line}")),
+            );
         }
         for timer in &answer.timers {
             self.timers.retain(|other| other.digest != timer.digest);

@@ -35,6 +35,8 @@ struct Shrinker<'a> {
     property: Property,
     events: usize,
     calls_end: u64,
+    /// Whether candidates get the full limit, because the solution is slow even where it works.
+    is_patient: bool,
 }
 
 pub(super) fn shrink(start: &World, context: &mut Context, found: Counterexample) -> Counterexample {
@@ -43,16 +45,22 @@ pub(super) fn shrink(start: &World, context: &mut Context, found: Counterexample
         return found;
     }
     let property = found.violation.property;
-    let mut shrinker = Shrinker { start, context, property, events: 0, calls_end: 0 };
-    let Some(mut best) = shrinker.minimize(&found.commands) else { return found };
-    if property != Property::Progress && best.actions.len() <= COMMANDS_MAX {
-        let events: Vec<_> = best.actions.iter().cloned().map(Command::Single).collect();
-        best = shrinker.minimize(&events).unwrap_or(best);
-    }
-    shrinker.replay(&best.example.commands, &[], |_| false, false).map_or(found, |trial| trial.example)
+    let mut shrinker = Shrinker { start, context, property, events: 0, calls_end: 0, is_patient: false };
+    let quick = shrinker.shrink(&found.commands);
+    shrinker.is_patient = true;
+    quick.or_else(|| shrinker.shrink(&found.commands)).unwrap_or(found)
 }
 
 impl Shrinker<'_> {
+    fn shrink(&mut self, commands: &[Command]) -> Option<Counterexample> {
+        let mut best = self.minimize(commands)?;
+        if self.property != Property::Progress && best.actions.len() <= COMMANDS_MAX {
+            let events: Vec<_> = best.actions.iter().cloned().map(Command::Single).collect();
+            best = self.minimize(&events).unwrap_or(best);
+        }
+        Some(self.replay(&best.example.commands, &[], |_| false, false)?.example)
+    }
+
     fn minimize(&mut self, commands: &[Command]) -> Option<Trial> {
         let mut best = self.replay(commands, &[], |_| false, false)?;
         self.events = 0;
@@ -101,7 +109,7 @@ impl Shrinker<'_> {
         substitutes: bool,
     ) -> Option<Trial> {
         let mut run = Run::new(self.start.clone(), self.context);
-        if !origins.is_empty() {
+        if !origins.is_empty() && !self.is_patient {
             run.patience = PATIENCE;
         }
         // The old number of each step of this run, and the origin of its message.

@@ -22,6 +22,8 @@ const DELIVERIES_MAX: usize = 300;
 const ORDERED_DELIVERIES: usize = 40;
 /// Maximum number of timers between two retries.
 const PAUSE_MAX: usize = 60;
+/// Maximum number of transfers that clients repeat.
+const ABORTS_MAX: usize = 60;
 /// Number of timers that fire before `keep only` switches nodes off.
 const IDLE_TIMERS: usize = 30;
 /// Number of events without progress that a trace shows.
@@ -121,6 +123,7 @@ impl<'a, 'b> Scheduler<'a, 'b> {
             self.apply(Action::Restart(name))?;
         }
         self.deliver_all(None)?;
+        let calls_max = self.run.world.history.calls.len() + ABORTS_MAX;
         let mut retries = 0;
         let mut pause = 0;
         loop {
@@ -129,7 +132,9 @@ impl<'a, 'b> Scheduler<'a, 'b> {
             }
             if waiting.is_empty() && self.run.world.service.unacknowledged_view().is_none() {
                 return Ok(());
-            } else if self.events >= self.end.min(self.progress + self.run.patience) {
+            } else if self.events >= self.end.min(self.progress + self.run.patience)
+                || self.run.world.history.calls.len() > calls_max
+            {
                 return Err(self.stall(&waiting));
             }
             let can_retry = !waiting.is_empty() && self.run.world.exercise != Exercise::Once;
@@ -216,11 +221,11 @@ impl<'a, 'b> Scheduler<'a, 'b> {
             (Some(call), _) => {
                 let Call { client, operation, id, step, .. } = &**call;
                 evidence.push((*step, format!("{client} sent `{operation}`.")));
-                let was_aborted = world.history.newest(client).is_some_and(|newest| newest.id > id + 1);
+                let was_aborted = world.history.pending(client).is_none_or(|newest| newest.id > *id);
                 match operation {
-                    Operation::Transfer(..) if was_aborted => {
-                        format!("Every attempt of {client} is aborted, although the balance is sufficient.")
-                    }
+                    Operation::Transfer(..) if was_aborted => format!(
+                        "The balance is sufficient, and {client} tries again after each abort, but never succeeds."
+                    ),
                     _ if world.exercise == Exercise::Once => format!("{client} never gets a result."),
                     _ => format!("{client} never gets a result, although it retries."),
                 }
@@ -233,11 +238,10 @@ impl<'a, 'b> Scheduler<'a, 'b> {
                 )
             }
         };
-        if world.timers.is_empty() && world.network.packets.is_empty() {
-            text += " No timer is set, and no message is in transit.";
-        } else {
-            text += &format!(" The judge waited for {} events without faults.", self.run.patience);
+        if world.timers.is_empty() {
+            text += " No timer is set.";
         }
+        text += " The faults have ended, and the trace shows the beginning of a long wait.";
         let down: Vec<_> =
             world.nodes.iter().filter(|node| node.status != Status::Up).map(|node| node.name).collect();
         if !down.is_empty() {

@@ -73,7 +73,12 @@ impl Answer {
         }
         let fields: Fields<'_> = serde_json::from_str(line).map_err(|error| {
             let fault = if error.is_data() { "JSON that isn't an answer" } else { "invalid JSON" };
-            format!("The program printed {fault}: {error}.\n{advice}\n{line}")
+            let hint = if line.contains("NaN") || line.contains("Infinity") {
+                " JSON has no NaN or Infinity."
+            } else {
+                ""
+            };
+            format!("The program printed {fault}: {error}.{hint}\n{advice}\n{line}")
         })?;
         if fields.state.is_none() && fields.disk.is_none() && fields.send.is_none() && fields.timers.is_none()
         {

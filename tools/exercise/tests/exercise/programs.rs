@@ -42,7 +42,7 @@ fn each_fault_is_reported_with_its_cause_and_step() {
         ("print(json.dumps(body))", "JSON that isn't an answer: unknown field"),
         ("print({})", "JSON without `state`"),
         ("os.write(1, b'\\xff\\n')", "isn't UTF-8"),
-        ("answer['state'] = float('nan')", "invalid JSON"),
+        ("answer['state'] = float('nan')", "JSON has no NaN"),
         ("answer['state'] = 'x' * 3000000", "larger than the limit of 256 KiB"),
         ("while True: print('x' * 1000, end='')", "larger than the limit of 256 KiB"),
         ("answer['send'] *= 201", "limit of 200 messages"),
@@ -85,6 +85,16 @@ fn debugging_output_appears_at_its_step_and_cannot_control_the_terminal() {
     let verdict = verdict("print('seen \\x1b[2J', file=sys.stderr); answer['state'] = {'\\x1b': '\\x9b'}");
     assert_says(&verdict, 9, &["value=\"a\"\n       printed: seen \u{fffd}[2J"]);
     assert!(!verdict.1.contains(['\x1b', '\u{9b}']));
+}
+
+#[test]
+fn a_fixed_decision_fails() {
+    assert_says(&verdict("body['value'] = 'a'"), 9, &["No client has proposed that value"]);
+}
+
+#[test]
+fn a_number_that_is_used_as_a_key_gets_a_warning() {
+    assert_says(&verdict("answer['disk'] = {'1': 'old', 1: 'new'}"), 9, &["use string keys"]);
 }
 
 #[test]

@@ -55,8 +55,12 @@ pub(crate) fn write(
     folder: &Path,
 ) -> Result<String> {
     let name = exercise.name();
+    ensure!(
+        language != Language::Rust || variant == Variant::Starter,
+        "Rust has only starters; choose python or javascript"
+    );
     let source =
-        source(exercise, language, variant).context("Rust has only starters; choose python or javascript")?;
+        source(exercise, language, variant).context("the clone's folder `exercises` was moved or changed")?;
     let program = folder.join(format!("{name}.{}", language.extension()));
     let manifest = folder.join("Cargo.toml");
     let (command, mut files) = match language {

@@ -52,12 +52,14 @@ impl Request {
         });
         show(String::new());
 
-        let saved = report.failure.as_ref().and_then(|failure| {
-            let warn = |error: &io::Error| {
-                eprintln!("warning: cannot save the run in {}: {error}", quoted(&self.folder))
-            };
-            self.save(&failure.script, &earlier).inspect_err(warn).ok()
-        });
+        // A program that fails at its start has no run that is worth keeping.
+        let saved =
+            report.failure.as_ref().filter(|failure| failure.script.contains("\n> ")).and_then(|failure| {
+                let warn = |error: &io::Error| {
+                    eprintln!("warning: cannot save the run in {}: {error}", quoted(&self.folder))
+                };
+                self.save(&failure.script, &earlier).inspect_err(warn).ok()
+            });
         let mut lines: Vec<_> =
             report.stages.iter().map(|stage| format!("{:13}{}", stage.name, stage.summary)).collect();
         match &report.failure {

@@ -10,6 +10,8 @@ use crate::violation::Violation;
 
 /// Maximum number of times that a timer fires in a row. Some solutions count ticks before they act.
 const TICKS_MAX: usize = 30;
+/// Maximum number of old messages that are tried on a node that waits during a read.
+const OLD_MESSAGES_MAX: usize = 4;
 
 type Outcome = Result<(), Violation>;
 
@@ -151,8 +153,11 @@ impl<'a, 'b> Player<'a, 'b> {
     pub(super) fn flow(&mut self) -> Outcome {
         let before = self.run.world.history.values().clone();
         self.traffic.flow(self.run)?;
-        let percent = if *self.run.world.history.values() == before { 4 } else { 30 };
-        if self.exercise != Exercise::Paxos && self.dice.chance(percent) { self.probe() } else { Ok(()) }
+        let has_changed = *self.run.world.history.values() != before;
+        if self.exercise == Exercise::Paxos {
+            return if has_changed { self.ask_the_others() } else { Ok(()) };
+        }
+        if self.dice.chance(if has_changed { 40 } else { 10 }) { self.probe() } else { Ok(()) }
     }
 
     /// Reads at each node, and takes the reads back. A stale read is often possible only for a moment.
@@ -160,13 +165,58 @@ impl<'a, 'b> Player<'a, 'b> {
         let Some(client) = self.idle_client() else { return Ok(()) };
         let read = Operation::Read(self.key());
         for node in self.run.world.receivers(client, &read) {
-            let world = self.run.world.clone();
-            let length = self.run.commands.len();
-            let mut traffic = Traffic::calm(self.dice.chance(70).then_some(node));
-            traffic.act(self.run, Action::Call(client, node, read.clone()))?;
-            traffic.flow(self.run)?;
-            self.run.world = world;
-            self.run.commands.truncate(length);
+            let isolated =
+                self.dice.chance(if self.exercise == Exercise::Store { 70 } else { 30 }).then_some(node);
+            self.aside(isolated, |player| {
+                let sent = player.run.world.network.sent;
+                player.act(Action::Call(client, node, read.clone()))?;
+                player.traffic.flow(player.run)?;
+                let world = &player.run.world;
+                if world.history.pending(client).is_none() || world.network.sent == sent + 1 {
+                    return Ok(());
+                }
+                // The node waits for others, and may take an old message for their answer.
+                let packets = world
+                    .network
+                    .packets
+                    .iter()
+                    .enumerate()
+                    .filter(|(_, packet)| packet.id < sent && packet.message.to == node);
+                let mut old: Vec<_> = packets.map(|(index, _)| world.network.selector(index)).collect();
+                for _ in 0..old.len().min(OLD_MESSAGES_MAX) {
+                    let message = old.swap_remove(player.dice.below(old.len()));
+                    player.aside(Some(node), |player| {
+                        player.act(Action::Deliver(message))?;
+                        player.traffic.flow(player.run)
+                    })?;
+                }
+                Ok(())
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Plays something on a calm network, and takes it back unless it violates a property.
+    fn aside(&mut self, isolated: Option<Name>, play: impl FnOnce(&mut Self) -> Outcome) -> Outcome {
+        let world = self.run.world.clone();
+        let length = self.run.commands.len();
+        let traffic = std::mem::replace(&mut self.traffic, Traffic::calm(isolated));
+        play(self)?;
+        self.traffic = traffic;
+        self.run.world = world;
+        self.run.commands.truncate(length);
+        Ok(())
+    }
+
+    /// Lets the other nodes decide without the active one, which has just announced the first decision.
+    fn ask_the_others(&mut self) -> Outcome {
+        let Some(client) = self.idle_client() else { return Ok(()) };
+        let active = self.active;
+        for node in self.exercise.nodes().into_iter().filter(|node| *node != active) {
+            self.aside(Some(active), |player| {
+                player.act(Action::Call(client, node, player.run.world.next_write(0)))?;
+                player.traffic.flow(player.run)
+            })?;
         }
         Ok(())
     }

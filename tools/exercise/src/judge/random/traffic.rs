@@ -142,8 +142,9 @@ impl Traffic {
         if !self.dice.chance(self.faults.stall) {
             return Vec::new();
         }
-        self.unanswered = Some(sender);
-        let reached = Some(self.dice.pick(receivers)).filter(|_| self.dice.chance(60));
+        // A node that doesn't write to itself counts itself, and one answer would be a majority.
+        self.unanswered = (!receivers.contains(&sender) || self.dice.chance(30)).then_some(sender);
+        let reached = Some(self.dice.pick(receivers)).filter(|_| self.dice.chance(70));
         receivers.iter().copied().filter(|to| Some(*to) != reached).collect()
     }
 
