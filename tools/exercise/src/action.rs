@@ -43,7 +43,7 @@ pub enum Action {
 pub enum Command {
     /// One event.
     Single(Action),
-    /// Delivers messages until none is left, except those from and to a node.
+    /// Delivers messages until none is left, except those from and to a node or client.
     DeliverAll(Option<Name>),
     /// Ends the faults, and runs until all requests are answered.
     Settle,
@@ -69,7 +69,9 @@ impl Command {
         Some(Command::Single(match words {
             ["settle"] => return Some(Command::Settle),
             ["deliver", "all"] => return Some(Command::DeliverAll(None)),
-            ["deliver", "all", "but", name] => return Some(Command::DeliverAll(Some(node(name)?))),
+            ["deliver", "all", "but", name] => {
+                return Some(Command::DeliverAll(Some(node(name).or(client(name))?)));
+            }
             ["keep", "only", name] => return Some(Command::KeepOnly(node(name)?)),
             ["call", from, to, request @ ..] => {
                 Action::Call(client(from)?, node(to)?, Operation::parse(exercise, request)?)

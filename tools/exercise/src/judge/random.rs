@@ -7,6 +7,7 @@
 mod archive;
 mod dice;
 mod player;
+mod situation;
 mod traffic;
 
 pub(super) use self::archive::Archive;

@@ -1,6 +1,7 @@
 //! The clients, timers and crashes of a random run.
 
 use super::dice::Dice;
+use super::situation::{is_fragile, rivals};
 use super::traffic::Traffic;
 use crate::action::Action;
 use crate::operation::Operation;
@@ -50,7 +51,7 @@ impl<'a, 'b> Player<'a, 'b> {
         let mut dice = Dice::new(seed);
         let exercise = run.world.exercise;
         let mix = Mix {
-            switch: dice.pick(&[25, 40, 60, 90]),
+            switch: dice.pick(&[8, 25, 40, 60, 90]),
             // Without a majority to carry on, most partitions would only stop everything.
             partition: dice.pick(&[0, 70, 100, 100]) / if exercise.tolerated_failures() > 0 { 1 } else { 3 },
             // Servers that never restart would soon be used up.
@@ -73,7 +74,8 @@ impl<'a, 'b> Player<'a, 'b> {
         self.inject_faults()?;
         let mut is_busy = self.traffic.maybe_release(self.run) && self.dice.chance(60);
         if !is_busy && (self.dice.chance(self.mix.timer) || (is_switch && self.dice.chance(60))) {
-            is_busy = self.fire_timers()?;
+            let node = if self.exercise.tolerated_failures() > 0 { self.active } else { self.any_node() };
+            is_busy = self.fire_timers(node)?;
         }
         if !is_busy {
             let operation = self.operation();
@@ -86,9 +88,11 @@ impl<'a, 'b> Player<'a, 'b> {
     pub(super) fn take_turn(&mut self) -> Outcome {
         self.switch();
         let is_store = self.exercise == Exercise::Store;
-        if self.dice.chance(if is_store { 85 } else { 30 }) {
-            self.fire_timers()?;
+        if self.dice.chance(if is_store { 85 } else { 70 }) && self.fire_timers(self.active)? {
             self.flow()?;
+            if !is_store && self.dice.chance(80) {
+                return Ok(());
+            }
         }
         for _ in 0..if is_store { self.dice.pick(&[0, 1, 1, 1, 2]) } else { 1 } {
             let sent = self.run.world.network.sent;
@@ -99,7 +103,7 @@ impl<'a, 'b> Player<'a, 'b> {
             self.act(call.unwrap_or(retry))?;
             self.flow()?;
             // Some solutions work only when a timer fires.
-            if self.run.world.network.sent == sent + 1 && self.fire_timers()? {
+            if self.run.world.network.sent == sent + 1 && self.fire_timers(self.active)? {
                 self.flow()?;
             }
         }
@@ -117,6 +121,13 @@ impl<'a, 'b> Player<'a, 'b> {
             self.former_owner = self.run.world.service.owner(key);
             let suspect = Action::Suspect(self.dice.pick(&[self.former_owner, node]));
             self.act(if self.exercise == Exercise::Move { Action::Move(key, node) } else { suspect })?;
+            // Nodes need several timers to follow a decision. One of them may stay behind.
+            let behind = self.dice.pick(&[None, Some(self.former_owner)]);
+            for node in self.exercise.nodes().repeat(self.dice.pick(&[0, 0, 1, 2, 3])) {
+                if Some(node) != behind && self.fire_timers(node)? {
+                    self.traffic.flow(self.run)?;
+                }
+            }
         }
         Ok(())
     }
@@ -155,7 +166,7 @@ impl<'a, 'b> Player<'a, 'b> {
         self.traffic.flow(self.run)?;
         let has_changed = *self.run.world.history.values() != before;
         if self.exercise == Exercise::Paxos {
-            return if has_changed { self.ask_the_others() } else { Ok(()) };
+            return if has_changed { self.challenge_decision() } else { Ok(()) };
         }
         if self.dice.chance(if has_changed { 40 } else { 10 }) { self.probe() } else { Ok(()) }
     }
@@ -208,14 +219,43 @@ impl<'a, 'b> Player<'a, 'b> {
         Ok(())
     }
 
-    /// Lets the other nodes decide without the active one, which has just announced the first decision.
-    fn ask_the_others(&mut self) -> Outcome {
+    /// Tries to overturn the decision that a client has just been told, also with late messages for other values.
+    fn challenge_decision(&mut self) -> Outcome {
+        if is_fragile(&self.run.world) {
+            self.ask_majorities()?;
+        }
+        let disks = |player: &Self| player.run.world.nodes.each_ref().map(|node| node.disk.digest);
+        let before = disks(self);
+        for message in rivals(&self.run.world).into_iter().take(2 * OLD_MESSAGES_MAX) {
+            self.aside(None, |player| {
+                player.act(Action::Deliver(message))?;
+                if disks(player) != before && is_fragile(&player.run.world) {
+                    player.ask_majorities()
+                } else {
+                    Ok(())
+                }
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Restarts each majority in turn, and asks it for the decision.
+    fn ask_majorities(&mut self) -> Outcome {
         let Some(client) = self.idle_client() else { return Ok(()) };
-        let active = self.active;
-        for node in self.exercise.nodes().into_iter().filter(|node| *node != active) {
-            self.aside(Some(active), |player| {
-                player.act(Action::Call(client, node, player.run.world.next_write(0)))?;
-                player.traffic.flow(player.run)
+        let [a, b, c] = self.exercise.nodes();
+        for [node, partner, isolated] in [[b, a, c], [c, a, b], [c, b, a]] {
+            self.aside(Some(isolated), |player| {
+                player.reboot(node)?;
+                player.reboot(partner)?;
+                player.act(Action::Call(client, node, Operation::Propose("z".to_string())))?;
+                // The first ballots may be too low.
+                for _ in 0..3 {
+                    player.traffic.flow(player.run)?;
+                    if player.run.world.history.pending(client).is_some() && !player.fire_timers(node)? {
+                        player.act(Action::Retry(client, node))?;
+                    }
+                }
+                Ok(())
             })?;
         }
         Ok(())
@@ -231,9 +271,8 @@ impl<'a, 'b> Player<'a, 'b> {
     }
 
     /// Fires the timers of a node until it sends something. Returns whether it did.
-    fn fire_timers(&mut self) -> Result<bool, Violation> {
+    fn fire_timers(&mut self, node: Name) -> Result<bool, Violation> {
         let sent = self.run.world.network.sent;
-        let node = if self.exercise.tolerated_failures() > 0 { self.active } else { self.any_node() };
         let states = |run: &Run<'_>| run.world.nodes.each_ref().map(|node| node.state.digest);
         let mut ignored = Vec::new();
         for _ in 0..TICKS_MAX {

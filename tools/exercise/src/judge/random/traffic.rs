@@ -5,6 +5,7 @@ use crate::action::{Action, Command};
 use crate::run::Run;
 use crate::setting::Name;
 use crate::violation::Violation;
+use crate::world::network::Packet;
 
 /// Maximum number of deliveries in an episode.
 const DELIVERIES_MAX: usize = 40;
@@ -96,21 +97,24 @@ impl Traffic {
         let clients = run.world.exercise.clients();
         let packets = &run.world.network.packets;
         let (old, new) = packets.split_at(packets.partition_point(|packet| packet.id < sent));
-        let receivers: Vec<_> =
-            new.iter().map(|packet| packet.message.to).filter(|to| !clients.contains(to)).collect();
+        let nodes = run.world.exercise.nodes();
+        let is_between_nodes =
+            |packet: &&Packet| nodes.contains(&packet.message.from) && nodes.contains(&packet.message.to);
+        let receivers: Vec<_> = new.iter().filter(is_between_nodes).map(|packet| packet.message.to).collect();
         let mut missed = Vec::new();
-        if receivers.iter().any(|to| *to != receivers[0]) && run.world.exercise.tolerated_failures() > 0 {
+        let has_quorums = run.world.exercise.tolerated_failures() > 0;
+        if receivers.iter().any(|to| !has_quorums || *to != receivers[0]) {
             let sender = new[0].message.from;
-            missed = self.disturb_broadcast(sender, &receivers, receivers.len() < new.len());
-            // Old answers are most dangerous just after a new question.
+            if has_quorums {
+                missed = self.disturb_broadcast(sender, &receivers, receivers.len() < new.len());
+            }
             if self.dice.chance(self.faults.late) {
                 let old: Vec<_> = old
                     .iter()
-                    .filter(|packet| packet.message.to == sender && !clients.contains(&packet.message.from))
+                    .filter(is_between_nodes)
+                    .filter(|packet| packet.message.to == sender)
                     .collect();
-                let kind = old.get(self.dice.below(old.len())).map(|packet| &packet.message.kind);
-                let alike = old.iter().filter(|packet| Some(&packet.message.kind) == kind);
-                self.flowing.extend(alike.take(RELEASED_MAX).map(|packet| packet.id));
+                missed.extend(self.replay(&old, sender, &receivers));
             }
         }
         for packet in new {
@@ -127,6 +131,21 @@ impl Traffic {
             }
         }
         Ok(())
+    }
+
+    /// Releases old answers, which are most dangerous just after a new question. Returns the nodes that miss it.
+    fn replay(&mut self, old: &[&Packet], sender: Name, receivers: &[Name]) -> Vec<Name> {
+        let kind = old.get(self.dice.below(old.len())).map(|packet| &packet.message.kind);
+        let is_any = self.dice.chance(50);
+        let replayed = old.iter().filter(|packet| is_any || Some(&packet.message.kind) == kind);
+        self.flowing.extend(replayed.take(2 * RELEASED_MAX).map(|packet| packet.id));
+        if old.is_empty() || !self.dice.chance(35) {
+            return Vec::new();
+        }
+        // Enough real answers would hide that an old one was counted.
+        let reached = Some(self.dice.pick(receivers)).filter(|_| receivers.contains(&sender));
+        self.isolated = self.isolated.filter(|node| Some(*node) != reached);
+        receivers.iter().copied().filter(|to| Some(*to) != reached).collect()
     }
 
     /// Returns the nodes that miss only this broadcast.
