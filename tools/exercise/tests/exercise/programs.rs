@@ -83,7 +83,7 @@ fn unusual_but_valid_output_reaches_the_same_verdict() {
 #[test]
 fn debugging_output_appears_at_its_step_and_cannot_control_the_terminal() {
     let verdict = verdict("print('seen \\x1b[2J', file=sys.stderr); answer['state'] = {'\\x1b': '\\x9b'}");
-    assert_says(&verdict, 9, &["value=\"a\"\n       printed: seen \u{fffd}[2J"]);
+    assert_says(&verdict, 9, &["value=\"tea\"\n       printed: seen \u{fffd}[2J"]);
     assert!(!verdict.1.contains(['\x1b', '\u{9b}']));
 }
 
