@@ -1,4 +1,4 @@
-//! The links between machines: their delays, their faults, and the statistics of their traffic.
+//! The links between machines: their delays, their bandwidth, their faults, and the statistics of their traffic.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,11 +8,16 @@ use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use crate::life::Lifetime;
 
 /// Number of the machine on which all clients run. It never crashes.
 pub(crate) const OUTSIDE: u32 = 0;
+/// Number of turns per second that the calls on a saturated link take.
+const TURNS_PER_S: u64 = 250;
+/// Maximum time by which a timer fires late. A link makes up for it.
+const TIMER_RESOLUTION: Duration = Duration::from_millis(1);
 
 /// One end of a call: a machine during one of its runs. Clients have no run.
 #[derive(Clone)]
@@ -42,13 +47,18 @@ impl Endpoint {
     }
 }
 
-/// The faults of the link from one machine to another.
+/// The link from one machine to another.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Link {
     cut: bool,
     clogged: bool,
     /// Added to each delay.
     slower: Duration,
+    /// The bandwidth, if it is limited.
+    bytes_per_s: Option<u64>,
+    /// The end of the last turn that a call has reserved.
+    busy_until: Option<Instant>,
+    bytes_arrived: u64,
 }
 
 /// Statistics of the network.
@@ -100,6 +110,17 @@ impl Links {
         state.bytes_sent += bytes as u64;
     }
 
+    pub(crate) fn count_arrival(&self, from: u32, to: u32, bytes: usize) {
+        self.state.lock().links.entry((from, to)).or_default().bytes_arrived += bytes as u64;
+    }
+
+    pub(crate) fn bytes_received(&self, machine: u32) -> u64 {
+        let state = self.state.lock();
+        let incoming =
+            state.links.iter().filter(|((from, to), _)| *to == machine && ![OUTSIDE, machine].contains(from));
+        incoming.map(|(_, link)| link.bytes_arrived).sum()
+    }
+
     pub(crate) fn count(&self, count: impl FnOnce(&mut Traffic)) {
         count(&mut self.state.lock().traffic);
     }
@@ -110,6 +131,22 @@ impl Links {
         let (least, most) = state.delay;
         let delay = state.rng.random_range(least..=most);
         delay + state.links.get(&(from, to)).map_or(Duration::ZERO, |link| link.slower)
+    }
+
+    /// Reserves the next turn on a link for up to `bytes`. Returns how many of them pass, and by when.
+    pub(crate) fn reserve_turn(&self, from: u32, to: u32, bytes: usize) -> (usize, Instant) {
+        let (mut state, now) = (self.state.lock(), Instant::now());
+        let link = state.links.entry((from, to)).or_default();
+        let Some(bytes_per_s) = link.bytes_per_s else { return (bytes, now) };
+        let bytes = bytes.min(bytes_per_s.div_ceil(TURNS_PER_S) as usize);
+        let start = link.busy_until.map_or(now, |until| until.max(now - TIMER_RESOLUTION));
+        let end = start + Duration::from_secs_f64(bytes as f64 / bytes_per_s as f64);
+        link.busy_until = Some(end);
+        (bytes, end)
+    }
+
+    pub(crate) fn set_bandwidth(&self, from: u32, to: u32, bytes_per_s: Option<u64>) {
+        self.state.lock().links.entry((from, to)).or_default().bytes_per_s = bytes_per_s;
     }
 
     pub(crate) fn is_cut(&self, from: u32, to: u32) -> bool {

@@ -58,6 +58,8 @@ struct Inner {
     clock: Clock,
     /// Whether the disk is stalled, so that no sync completes.
     stalled: bool,
+    /// The write speed of the disk, if it is limited.
+    disk_bytes_per_s: Option<u64>,
     life: Arc<Lifetime>,
     /// Background work of the current run that isn't done yet.
     works: BTreeMap<u64, Box<dyn FnOnce() + Send>>,
@@ -78,7 +80,16 @@ impl Machine {
         let clock = Clock::new(rng.random_range(0..RAN_US));
         let life = Lifetime::new();
         life.end(None);
-        let state = Inner { rng, fs, clock, stalled: false, life, works: BTreeMap::new(), next_work: 0 };
+        let state = Inner {
+            rng,
+            fs,
+            clock,
+            stalled: false,
+            disk_bytes_per_s: None,
+            life,
+            works: BTreeMap::new(),
+            next_work: 0,
+        };
         Machine {
             host: Arc::new(Host {
                 id,
@@ -196,6 +207,12 @@ impl Machine {
     pub fn limit_disk(&self, free_bytes: Option<u64>) {
         let disk = self.disk();
         disk.set_capacity(free_bytes.map(|free| disk.used_bytes() + free));
+    }
+
+    /// Limits the write speed of the disk. A sync of the log then waits for all bytes that were written since the
+    /// last one, including those of checkpoints.
+    pub fn set_disk_speed(&self, bytes_per_s: Option<u64>) {
+        self.host.state.lock().disk_bytes_per_s = bytes_per_s;
     }
 
     /// While the disk is stalled, no sync completes.
@@ -329,7 +346,10 @@ impl InPlaceOf for Alive {
         let host = self.host.clone();
         let mut state = host.state.lock();
         let (least, most) = host.sync;
-        let until = Instant::now() + state.rng.random_range(least..=most);
+        let bytes = self.fs.take_written_bytes();
+        let writing_s = state.disk_bytes_per_s.map_or(0.0, |speed| bytes as f64 / speed as f64);
+        let until =
+            Instant::now() + Duration::from_secs_f64(writing_s) + state.rng.random_range(least..=most);
         drop(state);
         Box::pin(async move {
             sleep_until(until).await;
@@ -438,6 +458,19 @@ mod tests {
         assert!(tokio::time::timeout(10_000 * MS, &mut pause).await.is_err());
         machine.stall_disk(false);
         tokio::time::timeout(MS, pause).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_slow_disk_delays_the_sync_after_a_long_write() {
+        let machine = machine(1).await;
+        machine.set_disk_speed(Some(1_000));
+        let life = alive(&machine);
+        life.fs().create(Path::new("/file")).unwrap().write_at(&[1; 3_000], 0).unwrap();
+        for seconds in [3, 0] {
+            let began = Instant::now();
+            life.sync_pause().await;
+            assert_eq!(began.elapsed().as_secs(), seconds);
+        }
     }
 
     #[tokio::test]

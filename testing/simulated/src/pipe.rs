@@ -1,5 +1,5 @@
 //! One direction of a call. Frames travel from one machine to another in order, each after the delay of its
-//! link.
+//! link. If the link has a bandwidth, its pipes take turns, and a long frame arrives in parts.
 //!
 //! The number of bytes in transit is limited, like the window of a connection. When the limit is reached, the
 //! sender waits. A pipe breaks when its link is cut or when one of its machines dies. Frames that a machine
@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 
 use bytes::Bytes;
 use http_body::Frame;
@@ -37,6 +37,13 @@ impl Item {
             Item::Request | Item::Head(_) => 0,
             Item::Frame(frame) => frame.data_ref().map_or(0, Bytes::len),
         }
+    }
+
+    /// Shortens the item to `bytes`, and returns the rest if there is one.
+    fn split_off(&mut self, bytes: usize) -> Option<Item> {
+        let Item::Frame(frame) = self else { return None };
+        let data = frame.data_mut().filter(|data| data.len() > bytes)?;
+        Some(Item::Frame(Frame::data(data.split_off(bytes))))
     }
 }
 
@@ -186,44 +193,63 @@ pub(crate) struct Reader {
     /// reset.
     request: Option<Arc<Pipe>>,
     timer: Option<Pin<Box<Sleep>>>,
+    /// Number of unread bytes of this pipe's last turn on the link.
+    turn_bytes: usize,
+    /// When these bytes have passed the link.
+    turn_end: Instant,
 }
 
 impl Reader {
     pub(crate) fn new(pipe: Arc<Pipe>, request: Option<Arc<Pipe>>) -> Reader {
-        Reader { pipe, request, timer: None }
+        Reader { pipe, request, timer: None, turn_bytes: 0, turn_end: Instant::now() }
     }
 
     /// The next item, or `None` at the end.
     pub(crate) fn poll_item(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Item, StdError>>> {
-        let is_clogged = self.pipe.all.links.is_clogged(self.pipe.from.machine, self.pipe.to.machine);
+        let links = &self.pipe.all.links;
+        let (from, to) = (self.pipe.from.machine, self.pipe.to.machine);
+        let is_clogged = links.is_clogged(from, to);
         let mut state = self.pipe.state.lock();
         state.reader = Some(context.waker().clone());
-        let due = match state.on_the_way.front() {
+        let (due, bytes) = match state.on_the_way.front() {
             _ if is_clogged => return Poll::Pending,
-            Some((due, _)) => *due,
+            Some((due, item)) => (*due, item.bytes()),
             None if state.ended => return Poll::Ready(None),
             None if state.broken => return Poll::Ready(Some(Err("the connection is gone".into()))),
             None => return Poll::Pending,
         };
-        if due > Instant::now() {
-            drop(state);
-            let timer = self.timer.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(due)));
-            if timer.deadline() != due {
-                timer.as_mut().reset(due);
-            }
-            if timer.as_mut().poll(context).is_pending() {
-                return Poll::Pending;
-            }
-            state = self.pipe.state.lock();
+        ready!(poll_until(&mut self.timer, due, context));
+        if self.turn_bytes == 0 && bytes > 0 {
+            let now = Instant::now();
+            let waiting = state.on_the_way.iter().take_while(|(due, _)| *due <= now);
+            let bytes = waiting.map(|(_, item)| item.bytes()).sum();
+            (self.turn_bytes, self.turn_end) = links.reserve_turn(from, to, bytes);
         }
-        let Some((_, item)) = state.on_the_way.pop_front() else { return Poll::Pending };
+        ready!(poll_until(&mut self.timer, self.turn_end, context));
+        let Some((_, mut item)) = state.on_the_way.pop_front() else { return Poll::Pending };
+        match item.split_off(self.turn_bytes) {
+            Some(rest) => state.on_the_way.push_front((due, rest)),
+            None => links.count(|traffic| traffic.arrived += 1),
+        }
+        self.turn_bytes -= item.bytes();
         state.bytes -= item.bytes();
         let writer = state.writer.take();
         drop(state);
-        self.pipe.all.links.count(|traffic| traffic.arrived += 1);
+        links.count_arrival(from, to, item.bytes());
         wake(writer);
         Poll::Ready(Some(Ok(item)))
     }
+}
+
+fn poll_until(timer: &mut Option<Pin<Box<Sleep>>>, due: Instant, context: &mut Context<'_>) -> Poll<()> {
+    if due <= Instant::now() {
+        return Poll::Ready(());
+    }
+    let timer = timer.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(due)));
+    if timer.deadline() != due {
+        timer.as_mut().reset(due);
+    }
+    timer.as_mut().poll(context)
 }
 
 impl Drop for Reader {
@@ -317,6 +343,28 @@ mod tests {
         pipe.send(frame(2, WINDOW_BYTES));
         let (has_room, ()) = tokio::join!(room(&pipe), async { drop(reader) });
         assert!(!has_room);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn pipes_share_the_bandwidth_of_their_link() {
+        let (net, long, long_reader) = pipe(1);
+        net.links.set_bandwidth(1, 2, Some(1_000_000));
+        let short = net.pipes.open(long.from.clone(), long.to.clone());
+        let began = Instant::now();
+        let transfer = async |pipe: &Pipe, mut reader, frames, length| {
+            for _ in 0..frames {
+                pipe.send(frame(1, length));
+            }
+            pipe.end();
+            while next(&mut reader).await.unwrap().is_some() {}
+            began.elapsed().as_millis() / 100
+        };
+        let tenths = tokio::join!(
+            transfer(&long, long_reader, 1, 2_000_000),
+            transfer(&short, Reader::new(short.clone(), None), 1_000, 100)
+        );
+        assert_eq!(tenths, (21, 2));
+        assert_eq!([1, 2].map(|machine| net.links.bytes_received(machine)), [0, 2_100_000]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -112,6 +112,11 @@ impl World {
         self.shared.net.links.bytes_sent()
     }
 
+    /// Number of bytes that a machine has received from other machines. Those of clients don't count.
+    pub fn bytes_received(&self, machine: u32) -> u64 {
+        self.shared.net.links.bytes_received(machine)
+    }
+
     /// Statistics of the network.
     pub fn traffic(&self) -> Traffic {
         self.shared.net.links.traffic()
@@ -137,6 +142,12 @@ impl World {
     /// Adds a delay to all messages from one machine to another.
     pub fn slow(&self, from: u32, to: u32, delay: Duration) {
         self.shared.net.links.slow(from, to, delay);
+    }
+
+    /// Limits the bandwidth from one machine to another. All calls get equal shares of it. `None` removes the
+    /// limit, and machine 0 stands for the clients.
+    pub fn set_bandwidth(&self, from: u32, to: u32, bytes_per_s: Option<u64>) {
+        self.shared.net.links.set_bandwidth(from, to, bytes_per_s);
     }
 
     /// Crashes all machines.

@@ -233,6 +233,15 @@ impl Key<Config> {
 }
 
 impl<T> Key<T> {
+    /// Sets this key from its text, as a flag does.
+    ///
+    /// # Errors
+    /// The reason why the text isn't a value of this key.
+    pub fn assign(&self, target: &mut T, word: &str) -> Result<(), String> {
+        (self.set)(target, self.parse_word(word)?);
+        Ok(())
+    }
+
     /// Converts a TOML value and checks it against the bounds.
     ///
     /// # Errors

@@ -115,6 +115,11 @@ impl SimFs {
         self.shared.disk.lock().files.values().map(|file| file.writes_in_part).sum()
     }
 
+    /// Number of bytes that were written since the last call.
+    pub fn take_written_bytes(&self) -> u64 {
+        std::mem::take(&mut self.shared.disk.lock().written_bytes)
+    }
+
     /// Number of file syncs so far.
     pub fn syncs(&self) -> u64 {
         self.shared.disk.lock().syncs
@@ -251,6 +256,7 @@ impl FsFile for SimFile {
                 end
             };
             let bytes = &bytes[..end - start];
+            disk.written_bytes += bytes.len() as u64;
             let file = disk.files.entry(self.file).or_default();
             file.bytes[start..end].copy_from_slice(bytes);
             file.touch(start, end);
@@ -406,6 +412,7 @@ struct Disk {
     life: u64,
     operations: u64,
     syncs: u64,
+    written_bytes: u64,
     capacity_bytes: Option<u64>,
     faults: Faults,
     syncs_blocked: usize,
@@ -457,6 +464,7 @@ impl Disk {
             life: 0,
             operations: 0,
             syncs: 0,
+            written_bytes: 0,
             capacity_bytes: None,
             faults: Faults::default(),
             syncs_blocked: 0,
