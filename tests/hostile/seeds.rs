@@ -73,6 +73,7 @@ fn frame() -> Vec<u8> {
         kind: Some(kind),
         consistency: 1,
         lock_token: 0,
+        timeout_ms: 0,
     };
     let traced = vec![v1::TracedCall { id: 1, traceparent: client::TraceParent::sampled(1, 2).to_string() }];
     v1::ClientFrame { calls: (1..).zip(kinds).map(call).collect(), traced }.encode_to_vec()
@@ -334,7 +335,7 @@ fn peers(cluster: &Bytes) -> Vec<Call> {
     let writes = group_calls();
     let many = v1::GroupCalls { group: 1, generation: 1, from: 2, writes, cluster: cluster.clone() };
     let put = v1::call::Kind::Write(request(Op::Put { key: key().to_vec(), value: b"value".to_vec() }));
-    let put = v1::Call { id: 1, group: 1, kind: Some(put), consistency: 0, lock_token: 0 };
+    let put = v1::Call { id: 1, group: 1, kind: Some(put), consistency: 0, lock_token: 0, timeout_ms: 0 };
     let forwarded = v1::ForwardedCall { call: Some(put), generation: 1, from: 2, cluster: cluster.clone() };
     let load = v1::LoadRequest { cluster: cluster.clone(), from: 2, ..Default::default() };
     let transfer =
@@ -350,7 +351,14 @@ fn peers(cluster: &Bytes) -> Vec<Call> {
     let snapshot = v1::SnapshotRequest { hello: Some(hello()), group: 1, generation: 1, at_least: 3 };
     let envelope = v1::PeerEnvelope { group: 1, generation: 1, message: vec![5; 20].into(), digest: None };
     let holds = hello().heard;
-    let frame = v1::PeerFrame { hello: Some(hello()), envelopes: vec![envelope], holds, room: None };
+    let frame = v1::PeerFrame {
+        hello: Some(hello()),
+        envelopes: vec![envelope],
+        holds,
+        receipt: 1,
+        supplied_groups: vec![1],
+        ..Default::default()
+    };
     vec![
         call("/synod.v1.Groups/Submit", submit),
         call("/synod.v1.Groups/SubmitMany", vec![many.encode_to_vec()]),

@@ -101,6 +101,7 @@ impl Stream {
             kind: Some(v1::call::Kind::Write(codec::encode(&request).into())),
             consistency: 0,
             lock_token: 0,
+            timeout_ms: 0,
         }
     }
 }
@@ -125,7 +126,8 @@ async fn both_protocols_serve_and_a_follower_helps() {
     assert_eq!(reply(&again), reply(&first), "a retry is answered, not executed");
     let query = Query::Get { shard: shard_of(&key, SHARDS), key: key.to_vec() };
     let kind = Some(v1::call::Kind::Read(codec::encode(&query).into()));
-    let found = stream.ask(v1::Call { id: 9, group: 1, kind, consistency: 0, lock_token: 0 }).await;
+    let found =
+        stream.ask(v1::Call { id: 9, group: 1, kind, consistency: 0, lock_token: 0, timeout_ms: 0 }).await;
     let v1::answer::Result::Found(bytes) = found else { panic!("not found") };
     let Answer::Value(Some((value, _))) = codec::decode(&bytes).unwrap() else { panic!("no value") };
     assert_eq!(value, b"three");

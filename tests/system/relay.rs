@@ -256,6 +256,7 @@ async fn relayed_clients_that_read_nothing_do_not_block_large_reads() {
         kind: Some(v1::call::Kind::Read(query.clone().into())),
         consistency: 0,
         lock_token: 0,
+        timeout_ms: 0,
     };
     let mut unread = Vec::new();
     for _ in 0..2 {

@@ -67,6 +67,7 @@ impl Stream {
             kind: Some(kind),
             consistency: v1::Consistency::Stale.into(),
             lock_token: 0,
+            timeout_ms: 0,
         };
         self.0.send(v1::ClientFrame { calls: vec![call], traced: Vec::new() }).await.unwrap();
         loop {

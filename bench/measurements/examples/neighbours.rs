@@ -28,15 +28,15 @@ fn main() -> Result<(), Error> {
     demo.ok(&["tenant", "set", "noisy", "--prefix", "noisy/", "--write-rate", &rate.to_string()]);
     let quiet = ClientOptions { endpoints: demo.endpoints(), ..ClientOptions::default() };
     let noisy = ClientOptions { timeout: NOISY_TIMEOUT, in_flight_max: 100_000, ..quiet.clone() };
-    let run = |noisy_rate| {
+    let run = |quiet_rate, noisy_rate| {
         std::thread::scope(|scope| {
             let noise = scope.spawn(|| {
                 // A real tenant has processors of its own. On Linux, this affects only this thread and its runtime.
                 rustix::process::nice(19).expect("a priority can be lowered");
                 runtime().block_on(send(noisy.clone(), "noisy", noisy_rate))
             });
-            let latencies = runtime().block_on(send(quiet.clone(), "quiet", QUIET_RATE))?;
-            assert_eq!(latencies.len() as u64, QUIET_RATE * MEASURED_S, "puts of the quiet tenant failed");
+            let latencies = runtime().block_on(send(quiet.clone(), "quiet", quiet_rate))?;
+            assert_eq!(latencies.len() as u64, quiet_rate * MEASURED_S, "puts of the quiet tenant failed");
             let executed = noise.join().expect("the load doesn't panic")?.len() as f64;
             Ok::<_, Error>((
                 latencies[latencies.len() * 99 / 100].as_secs_f64() * 1e3,
@@ -46,11 +46,23 @@ fn main() -> Result<(), Error> {
     };
     let mut rounds = Vec::new();
     for _ in 0..env_or("ROUNDS", 7).max(1) {
-        let ((alone, _), (within, _), (beside, executed)) = (run(0)?, run(rate * 9 / 10)?, run(10 * rate)?);
-        rounds.push([alone, within, beside, beside / alone, beside / within, executed / rate as f64]);
+        let (alone, _) = run(QUIET_RATE, 0)?;
+        let (control, _) = run(QUIET_RATE + rate * 9 / 10, 0)?;
+        let (within, _) = run(QUIET_RATE, rate * 9 / 10)?;
+        let (beside, executed) = run(QUIET_RATE, 10 * rate)?;
+        rounds.push([
+            alone,
+            control,
+            within,
+            beside,
+            beside / alone,
+            beside / within,
+            executed / rate as f64,
+        ]);
     }
     for (column, name) in [
         "p99 alone, ms",
+        "p99 alone at the rate of both, ms",
         "p99 beside a tenant within its rate, ms",
         "p99 beside the noisy tenant, ms",
         "noisy against alone",

@@ -1,6 +1,7 @@
 """Retries, sessions and outcomes."""
 
 from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import TimeoutError as FutureTimeoutError
 
 import pytest
 from grpc import StatusCode
@@ -95,6 +96,23 @@ def test_retries_pause_during_an_outage(relay: Relay, key: bytes) -> None:
     with Client(relay.address, timeout=0.3) as client, pytest.raises(synod.UnavailableError):
         client.incr(key)
     assert len(relay.writes) <= 7
+
+
+def test_a_busy_cluster_gets_retries_only_within_the_budget(
+    relay: Relay, key: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("synod._calls.ATTEMPT_S", TIMEOUT_S)
+    monkeypatch.setattr("synod._budget.TOKENS_MAX", 2)
+    monkeypatch.setattr("synod._budget.TOKENS_PER_S", 0)
+    relay.faults.extend([Fault(StatusCode.RESOURCE_EXHAUSTED, "BUSY")] * 3)
+    with ThreadPoolExecutor() as pool, Client(relay.address, timeout=TIMEOUT_S) as client:
+        refused = pool.submit(client.incr, key)
+        until(lambda: not relay.faults)
+        with pytest.raises(FutureTimeoutError):
+            refused.result(timeout=0.2)
+        # Five successful calls earn one retry.
+        assert [client.incr(key) for _ in range(5)] == [1, 2, 3, 4, 5]
+        assert refused.result() == 6
 
 
 def test_no_retry_follows_a_sleep_that_outlasts_the_session(

@@ -136,6 +136,7 @@ mod metadata;
 mod options;
 mod overtime;
 mod results;
+mod retry_budget;
 mod routing;
 mod scan;
 mod shardmaster;
@@ -165,6 +166,8 @@ pub use options::{ClientOptions, Consistency, Cursors, ScanOptions};
 pub use overtime::resolve_throttled_writes;
 pub use paxos::ids::{ClientId, Generation, GroupId, LogTime, NodeId, Sequence};
 pub use results::{Number, Versioned, Written};
+#[doc(hidden)]
+pub use retry_budget::RetryBudget;
 pub use routing::{Group, Location, Member, Routing};
 pub use scan::{Pair, Scan};
 pub use shardmaster::Shardmaster;

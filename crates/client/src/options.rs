@@ -19,7 +19,8 @@ pub struct ClientOptions {
     pub endpoints: Vec<String>,
     /// Maximum duration of an operation, including retries.
     pub timeout: Duration,
-    /// Maximum number of operations in flight. Further callers wait.
+    /// Maximum number of operations in flight. Further callers wait. While operations miss their timeout, they wait
+    /// only for a tenth of it, and then fail with [`crate::ErrorKind::Busy`].
     pub in_flight_max: usize,
     /// Maximum total size of the operations in flight, in bytes. Further callers wait. A single operation may
     /// exceed it.
@@ -41,7 +42,8 @@ pub struct ClientOptions {
     /// How long a node with calls in flight may be silent before the client looks for another leader and
     /// sends the calls there. Each MiB of unanswered requests adds 100 ms.
     pub silence: Duration,
-    /// How long the client waits for a reply before it retries the request. Doubles with each such retry.
+    /// How long the client waits for a reply before it retries the request. Each MB of the request adds 2 s.
+    /// Doubles with each such retry.
     pub attempt_timeout: Duration,
     /// TLS and the token for all connections.
     pub access: Access,

@@ -6,7 +6,8 @@
 
 use std::ops::ControlFlow;
 
-use paxos::ids::{LogTime, Slot};
+use paxos::codec;
+use paxos::ids::{LogTime, Sequence, Slot};
 use paxos::mutants::{self, Mutant};
 use paxos::rsm::batch::{BatchError, BatchView};
 use paxos::rsm::formats::Formats;
@@ -14,7 +15,7 @@ use paxos::rsm::state_machine::{Counts, Page, RequestId, RestoreError, StateMach
 use shardmaster::ids::ShardId;
 
 use crate::command::{BusyReason, NOBODY, Op, Refusal, Reply, Request, is_group_request};
-use crate::entry::{GroupCommand, GroupRequest};
+use crate::entry::{GroupCommand, GroupRequest, LARGE_REQUEST_BYTES};
 use crate::extensions;
 use crate::extensions::types::MirrorQuery;
 use crate::handoff::NotServing;
@@ -166,6 +167,18 @@ fn apply_request(store: &mut Store, bytes: &[u8], formats: Formats, step: &mut S
         Ok(None) => {}
         Err(not_serving) => step.reply(id, Reply::Refused(not_serving.refusal())),
     }
+}
+
+/// The reply that a large request got when it was executed. A lookup for each small one would cost more than the
+/// log entries of the few retries.
+pub(crate) fn stored_reply(store: &Store, bytes: &[u8]) -> Option<Reply> {
+    if bytes.len() < LARGE_REQUEST_BYTES || is_group_request(bytes) || store.is_closed() {
+        return None;
+    }
+    let (client, sequence, _, _, shard): (_, _, Sequence, LogTime, _) = codec::decode_prefix(bytes).ok()?;
+    let outcome = store.shard(shard).ok()?.sessions().outcome(RequestId { client, sequence })?;
+    let head = Head::of(&mut Request::read(bytes).ok()?, bytes);
+    (head.request_hash == outcome.request_hash).then(|| outcome.reply.clone())
 }
 
 /// Executes a request that needn't wait for a lock, unless its tenant has no room for it.

@@ -16,6 +16,9 @@ use crate::extensions::types::{ClusterSnapshotCommand, MirrorCommand, QuotaComma
 use crate::handoff::HandoffCommand;
 use crate::txn::TxnCommand;
 
+/// Minimum size of a request whose retries are worth extra work to recognize, in bytes.
+pub(crate) const LARGE_REQUEST_BYTES: usize = 4 << 10;
+
 /// A request between groups, as it is written to the log of a shard group.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
 pub struct GroupRequest {
@@ -74,6 +77,18 @@ impl GroupRequest {
         let mut bytes = vec![MARK];
         codec::encode_into(self, &mut bytes);
         bytes
+    }
+
+    /// Like [`GroupRequest::encode`], but first gives a large request an id that depends only on its command. The leader
+    /// then recognizes a repeated command, whichever node sends it.
+    pub fn encode_for_retries(&mut self) -> Vec<u8> {
+        let bytes = self.encode();
+        if bytes.len() < LARGE_REQUEST_BYTES {
+            return bytes;
+        }
+        let command = &bytes[codec::encode(&(MARK, self.client, self.sequence)).len()..];
+        (self.client, self.sequence) = (ClientId(xxhash_rust::xxh3::xxh3_128(command)), Sequence(1));
+        [&codec::encode(&(MARK, self.client, self.sequence)), command].concat()
     }
 
     /// Decodes an entry encoded by [`GroupRequest::encode`].
@@ -136,6 +151,20 @@ mod tests {
             };
             assert!(!is_group_request(&codec::encode(&request)), "client {client}");
         }
+    }
+
+    #[test]
+    fn a_large_command_is_the_same_request_from_every_sender() {
+        let encode = |client, shards| {
+            let command = GroupCommand::Watch { shards: vec![ShardId(1); shards], previous: false };
+            let mut request = GroupRequest { client: ClientId(client), sequence: Sequence(900), command };
+            let bytes = request.encode_for_retries();
+            assert_eq!(bytes, request.encode());
+            request.id()
+        };
+        assert_eq!(encode(1, 5000), encode(u128::MAX, 5000));
+        assert_ne!(encode(1, 5000), encode(1, 5001));
+        assert_ne!(encode(1, 5), encode(2, 5));
     }
 
     #[test]

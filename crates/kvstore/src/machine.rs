@@ -13,7 +13,7 @@ use shardmaster::master::Master;
 use crate::entry::GroupRequest;
 use crate::store::Store;
 use crate::txn::{Attempt, TxnDuty};
-use crate::{command, explain, extensions, query, txn};
+use crate::{apply, command, explain, extensions, query, txn};
 
 /// The replicated state of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -207,7 +207,9 @@ impl StateMachine for Machine {
     fn foresee(&self, request: &[u8]) -> Option<Reply> {
         match self {
             Machine::Master(_) => None,
-            Machine::Store(store) => txn::foresee(store, request).map(Reply::Store),
+            Machine::Store(store) => {
+                apply::stored_reply(store, request).or_else(|| txn::foresee(store, request)).map(Reply::Store)
+            }
         }
     }
 

@@ -376,6 +376,12 @@ impl Sessions {
         check(row, head, recorded, context, self.rows.len() as u64)
     }
 
+    /// The stored outcome of the request with this id.
+    pub(crate) fn outcome(&self, id: RequestId) -> Option<&Outcome> {
+        let row = self.rows.get(&id.client)?;
+        row.outcomes.get(row.place(id.sequence).ok()?)
+    }
+
     /// Whether this request must no longer take effect, because the client has given it up or used its
     /// sequence for another request.
     pub(crate) fn is_over(&self, head: &Head) -> bool {

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use client::RetryBudget;
 use parking_lot::Mutex;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
@@ -20,7 +21,7 @@ use crate::error::{Error, ErrorKind, Outcome};
 pub(crate) const CALLS_MAX: usize = 256;
 /// This bit of an id marks the session of an idempotency key. Such ids can be guessed, so only nodes may name them.
 pub(crate) const KEYED: u128 = 1;
-/// Timeout of the first attempt. It doubles when it is reached, so that a slow call completes in the end.
+/// Timeout of the first attempt of a small call. It doubles when it is reached, so that a slow call completes in the end.
 pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum timeout of a call, which keeps its deadline from overflowing.
 const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
@@ -32,6 +33,7 @@ pub(crate) struct Retrier {
     /// The sessions that have no command in progress.
     idle: Mutex<Vec<Session>>,
     rng: Mutex<StdRng>,
+    budget: Mutex<RetryBudget>,
     /// The latest replicated time received, in ms.
     time_ms: AtomicU64,
 }
@@ -67,7 +69,12 @@ impl Drop for Borrowed<'_> {
 
 impl Retrier {
     pub(crate) fn new(rng: StdRng) -> Retrier {
-        Retrier { idle: Mutex::default(), rng: Mutex::new(rng), time_ms: AtomicU64::new(0) }
+        Retrier {
+            idle: Mutex::default(),
+            rng: Mutex::new(rng),
+            budget: Mutex::default(),
+            time_ms: AtomicU64::new(0),
+        }
     }
 
     pub(crate) fn time_ms(&self) -> u64 {
@@ -94,7 +101,8 @@ impl Retrier {
         let mut call = Call { kind: kind.into(), json, session_high, session_low, sequence, sent_at_ms: 0 };
         let deadline = Instant::now() + timeout.min(TIMEOUT_MAX);
         let mut outcome = Outcome::NotExecuted;
-        let mut attempt_timeout = ATTEMPT_TIMEOUT;
+        let mut attempt_timeout = ATTEMPT_TIMEOUT + wire::transfer_time(call.json.len());
+        let mut took_token = false;
         let mut pause = PAUSES.0;
         loop {
             if outcome == Outcome::NotExecuted {
@@ -102,7 +110,10 @@ impl Retrier {
             }
             let attempt_end = deadline.min(Instant::now() + attempt_timeout);
             let error = match attempt(call.clone(), attempt_end).await {
-                Ok(json) => return Ok(json),
+                Ok(json) => {
+                    self.budget.lock().on_success(took_token);
+                    return Ok(json);
+                }
                 Err(error) => error,
             };
             if error.outcome != Outcome::NotExecuted && kind != Kind::Query {
@@ -110,16 +121,31 @@ impl Retrier {
             }
             // After a long pause, the caller's time is old. The refusal has brought the present one.
             let was_idle = error.kind == ErrorKind::SessionExpired && outcome == Outcome::NotExecuted;
-            if !(error.is_temporary() || was_idle) || Instant::now() + pause >= deadline {
+            if !error.is_temporary() && !was_idle {
                 return Err(error.with_outcome(outcome));
             }
             if Instant::now() >= attempt_end {
                 attempt_timeout *= 2;
             }
+            // A search for a new leader adds no load, so only a busy one costs a token.
+            took_token = error.kind == ErrorKind::Busy;
+            if !self.back_off(&mut pause, took_token, deadline).await {
+                return Err(error.with_outcome(outcome));
+            }
+        }
+    }
+
+    /// Pauses before a retry, and again while the budget has no token for it. Returns false if no time is left.
+    async fn back_off(&self, pause: &mut Duration, needs_token: bool, deadline: Instant) -> bool {
+        while Instant::now() + *pause < deadline {
             let jitter = self.rng.lock().random_range(0.25..0.75);
             sleep(pause.mul_f64(jitter)).await;
-            pause = PAUSES.1.min(2 * pause);
+            *pause = PAUSES.1.min(2 * *pause);
+            if !needs_token || self.budget.lock().take(Instant::now()) {
+                return true;
+            }
         }
+        false
     }
 
     fn borrow(&self) -> Borrowed<'_> {
@@ -138,4 +164,48 @@ pub(crate) fn decode_result(result: Option<CallResult>) -> JsonResult {
     let malformed = || Error::unanswered("the response is malformed");
     let CallResult { json, is_error } = result.ok_or_else(malformed)?;
     if is_error { Err(serde_json::from_slice(&json).unwrap_or_else(|_| malformed())) } else { Ok(json) }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use rand::SeedableRng;
+
+    use super::*;
+
+    /// Counts the attempts of 100 commands of this size, each of which gets `result` after `delay`.
+    async fn count_attempts(bytes: usize, delay: Duration, result: JsonResult) -> u64 {
+        let shared = Arc::new((Retrier::new(StdRng::seed_from_u64(1)), AtomicU64::new(0), result));
+        let mut calls = tokio::task::JoinSet::new();
+        for json in vec![Bytes::from(vec![b'1'; bytes]); 100] {
+            let request =
+                Request { kind: Kind::Command, json, session: None, timeout: Duration::from_secs(10) };
+            let shared = shared.clone();
+            calls.spawn(async move {
+                let (retrier, attempts, result) = &*shared;
+                let attempt = |_, end| async move {
+                    attempts.fetch_add(1, Ordering::Relaxed);
+                    tokio::time::timeout_at(end, sleep(delay))
+                        .await
+                        .map_err(|_| Error::unanswered("late"))?;
+                    result.clone()
+                };
+                assert_eq!(retrier.call(request, attempt).await.is_ok(), result.is_ok());
+            });
+        }
+        calls.join_all().await;
+        shared.1.load(Ordering::Relaxed)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_busy_leader_gets_retries_only_within_the_budget() {
+        let attempts = count_attempts(1, Duration::ZERO, Err(Error::new(ErrorKind::Busy, "full"))).await;
+        assert!((300..=500).contains(&attempts), "{attempts}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_large_command_gets_more_time() {
+        assert_eq!(count_attempts(4 << 20, Duration::from_secs(8), Ok(Bytes::new())).await, 100);
+    }
 }

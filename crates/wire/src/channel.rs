@@ -8,6 +8,7 @@ use std::any::Any;
 use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -73,6 +74,12 @@ impl Channel {
         Channel(Transport::Instead(carry))
     }
 
+    /// The same connection, which sets `flag` when the headers of a response arrive.
+    #[doc(hidden)]
+    pub fn flag_response(self, flag: Arc<AtomicBool>) -> Channel {
+        Channel::instead(Arc::new(Flagging { channel: self, flag }))
+    }
+
     /// Sends a request as soon as the connection can take it, and returns the response.
     ///
     /// # Errors
@@ -80,6 +87,19 @@ impl Channel {
     pub async fn send(mut self, request: http::Request<Body>) -> Result<http::Response<Body>, StdError> {
         std::future::poll_fn(|context| self.poll_ready(context)).await?;
         self.call(request).await
+    }
+}
+
+#[derive(Clone)]
+struct Flagging {
+    channel: Channel,
+    flag: Arc<AtomicBool>,
+}
+
+impl Carry for Flagging {
+    fn carry(&self, request: http::Request<Body>) -> BoxFuture<http::Response<Body>, StdError> {
+        let Flagging { channel, flag } = self.clone();
+        Box::pin(async move { channel.send(request).await.inspect(|_| flag.store(true, Ordering::Relaxed)) })
     }
 }
 

@@ -49,3 +49,9 @@ pub const TIMELINE_KEY: &str = "synod-timeline";
 
 /// Metadata key with which the holder of a lock marks its calls of the `Kv` service.
 pub const LOCK_TOKEN_KEY: &str = "synod-lock-token";
+
+/// The time that a timeout allows for the size of a request. It suffices to send the request to a leader, and from there
+/// to the followers, over links of 1 MB/s.
+pub fn transfer_time(bytes: usize) -> std::time::Duration {
+    std::time::Duration::from_micros(2 * bytes as u64)
+}

@@ -78,6 +78,7 @@ impl Streams {
                 kind: Some(v1::call::Kind::Write(bytes.clone())),
                 consistency: 0,
                 lock_token: 0,
+                timeout_ms: 0,
             }
         };
         v1::ClientFrame { calls: (0..copies).map(call).collect(), traced: Vec::new() }

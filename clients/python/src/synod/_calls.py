@@ -8,7 +8,7 @@ import grpc
 from google.protobuf.message import Message
 
 from . import _sessions
-from ._clock import now
+from ._clock import backoff, now
 from ._errors import Error, LimitError, Outcome
 from ._retries import Retries
 from ._transport import MESSAGE_BYTES_MAX, Transport
@@ -18,6 +18,8 @@ from .generated import synod_pb2 as pb
 TIMEOUT_S_MAX = 1800
 # Timeout of the first attempt. It doubles each time that it is exceeded.
 ATTEMPT_S = 2.0
+# Additional time for each byte of a request. It suffices to send and replicate the request at 1 MB/s.
+_TRANSFER_S_PER_BYTE = 2e-6
 # Minimum time left for the retry of a throttled call, and of any other refused one, unless that is over a quarter of
 # the timeout.
 _THROTTLED_ATTEMPT_S_MIN = 1.0
@@ -60,14 +62,17 @@ class Caller:
         if len(request) > MESSAGE_BYTES_MAX:
             raise LimitError("TOO_LARGE", f"the request has {len(request)} bytes, but a value may have only 8 MiB")
         deadline = now() + self.timeout
-        attempt_s = min(ATTEMPT_S + len(request) / 2e6, self.timeout / 2)
+        attempt_s = min(ATTEMPT_S + len(request) * _TRANSFER_S_PER_BYTE, self.timeout / 2)
         retries = Retries(self.transport.endpoint_count)
-        may_be_executed = False
+        may_be_executed = needs_token = False
         while True:
             try:
-                return self._attempt(method, request, attempt_s, deadline)
+                response = self._attempt(method, request, attempt_s, deadline)
             except Error as failure:
                 error = failure
+            else:
+                self.transport.retry_budget.record_success(took_token=needs_token)
+                return response
             # A refusal says nothing about earlier attempts. Only the result of the execution does.
             may_be_executed |= error.outcome is Outcome.UNKNOWN
             is_throttled = error.code == "THROTTLED"
@@ -77,7 +82,11 @@ class Caller:
             self.transport.closed.wait(min(pause, deadline - now()))
             # An attempt that the deadline cuts off would make the outcome unknown.
             needed_s = _THROTTLED_ATTEMPT_S_MIN if is_throttled else _REFUSED_ATTEMPT_S_MIN
-            if deadline - now() <= (0 if may_be_executed else min(needed_s, self.timeout / 4)):
+            last_start = deadline - (0 if may_be_executed else min(needed_s, self.timeout / 4))
+            needs_token = error.code == "BUSY" and not self.lock_token
+            if needs_token:
+                self._wait_for_token(last_start)
+            if now() >= last_start:
                 break
             if error.code == "TIMEOUT":
                 attempt_s *= 2
@@ -85,6 +94,12 @@ class Caller:
         if may_be_executed and reason.outcome is Outcome.NOT_EXECUTED:
             reason.outcome = Outcome.UNKNOWN
         raise reason
+
+    def _wait_for_token(self, until: float) -> None:
+        for pause in backoff():
+            if now() >= until or self.transport.closed.is_set() or self.transport.retry_budget.take():
+                return
+            self.transport.closed.wait(min(pause, until - now()))
 
     def _attempt(self, method: str, request: bytes, timeout: float, deadline: float) -> bytes:
         mark = (("synod-lock-token", str(self.lock_token)),) if self.lock_token else ()

@@ -11,6 +11,7 @@ from typing import NoReturn
 
 import grpc
 
+from ._budget import RetryBudget
 from ._errors import AccessError, ClosedError, Error, Outcome, PreconditionError, UnavailableError, translate
 from ._tls import Tls, read_pems
 
@@ -51,6 +52,7 @@ class Transport:
         self._timeline: str | bytes | None = None
         # It stays set, so that the client never returns to an old primary that is still running.
         self.has_failed_over = False
+        self.retry_budget = RetryBudget()
         self.closed = threading.Event()
         # Reentrant, because a signal handler may close the client.
         self._mutex = threading.RLock()

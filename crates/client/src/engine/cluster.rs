@@ -587,7 +587,7 @@ impl Cluster {
         more_to_come: bool,
         now: Instant,
         context: &mut Context<'_>,
-        mut send: impl FnMut(Key) -> Option<(u64, GroupIndex, Consistency, v1::call::Kind, u64)>,
+        mut send: impl FnMut(Key) -> Option<(GroupIndex, v1::Call)>,
     ) -> NextFrame {
         let link = &mut self.links[id.0];
         if link.epoch != epoch {
@@ -608,10 +608,10 @@ impl Cluster {
         let mut bytes = 0;
         while bytes < FRAME_BYTES && calls.len() < FRAME_CALLS {
             let Some(item) = link.outbox.pop_front() else { break };
-            let (id, group, consistency, kind, lock_token) = match item {
+            let (group, mut call) = match item {
                 Item::Probe(group) => {
                     let Some(kind) = probe(&self.router, group) else { continue };
-                    (PROBE_BIT | group.0 as u64, group, Consistency::Linearizable, kind, 0)
+                    (group, encode_call(PROBE_BIT | group.0 as u64, Consistency::Linearizable, kind))
                 }
                 Item::Call(key) => {
                     let Some(call) = send(key) else { continue };
@@ -619,16 +619,11 @@ impl Cluster {
                     call
                 }
             };
-            let (v1::call::Kind::Write(body) | v1::call::Kind::Read(body)) = &kind;
-            bytes += body.len() + 16;
-            let group = self.router.group(group).id.0;
-            calls.push(v1::Call {
-                id,
-                group,
-                consistency: on_wire(consistency).into(),
-                kind: Some(kind),
-                lock_token,
-            });
+            if let Some(v1::call::Kind::Write(body) | v1::call::Kind::Read(body)) = &call.kind {
+                bytes += body.len() + 16;
+            }
+            call.group = self.router.group(group).id.0;
+            calls.push(call);
         }
         NextFrame::Frame(v1::ClientFrame { calls, traced: Vec::new() })
     }
@@ -910,6 +905,11 @@ pub(crate) fn cluster_id(hello: &v1::Hello) -> Option<u128> {
 fn probe(router: &Router, group: GroupIndex) -> Option<v1::call::Kind> {
     let query = Query::Get { shard: router.a_shard_of(group)?, key: vec![0] };
     Some(v1::call::Kind::Read(Bytes::from(codec::encode(&query))))
+}
+
+/// A call without its group.
+pub(super) fn encode_call(id: u64, consistency: Consistency, kind: v1::call::Kind) -> v1::Call {
+    v1::Call { id, consistency: on_wire(consistency).into(), kind: Some(kind), ..v1::Call::default() }
 }
 
 fn on_wire(consistency: Consistency) -> v1::Consistency {

@@ -7,9 +7,11 @@
 //! done -> collected by its caller.
 
 mod cluster;
+mod overload;
 mod pair;
 mod router;
 mod session;
+mod signal;
 mod slab;
 #[cfg(test)]
 mod tests;
@@ -34,6 +36,7 @@ use wire::v1::{self, Code};
 
 pub(crate) use cluster::{LinkId, NextFrame, Path, cluster_id};
 pub(crate) use session::RequestStamp;
+pub(crate) use signal::Signal;
 pub(crate) use slab::Key;
 use slab::{ATTEMPT_MASK, Slab};
 
@@ -44,6 +47,7 @@ use crate::error::{Cause, Error, ErrorKind, Outcome};
 use crate::options::{ClientOptions, Consistency};
 use crate::routing::Routing;
 use cluster::{Cluster, NoRoute};
+use overload::Overload;
 use router::GroupIndex;
 use session::{Attempts, Session};
 use timers::{Due, Retries, Setback, TickRate, Ticker};
@@ -118,29 +122,6 @@ pub(crate) enum Event {
     Granted(Option<RequestStamp>),
     /// The call has ended, and its key is no longer valid.
     Done(Result<Response, Error>),
-}
-
-/// A flag that one task waits for.
-#[derive(Debug, Default)]
-pub(crate) struct Signal {
-    raised: bool,
-    waker: Option<Waker>,
-}
-
-impl Signal {
-    fn raise(&mut self, wakers: &mut Vec<Waker>) {
-        self.raised = true;
-        wakers.extend(self.waker.take());
-    }
-
-    /// Ready once after the signal was raised.
-    pub(crate) fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        if std::mem::take(&mut self.raised) {
-            return Poll::Ready(());
-        }
-        self.waker = Some(context.waker().clone());
-        Poll::Pending
-    }
 }
 
 /// The state of a call.
@@ -257,6 +238,7 @@ pub(crate) struct Engine {
     /// The receivers of reports about sent writes.
     pub(crate) reports: AttemptReports,
     pub(crate) contention: Contention,
+    overload: Overload,
     calls: Slab<Call>,
     in_flight: usize,
     in_flight_bytes: usize,
@@ -289,6 +271,7 @@ impl Engine {
             ticker: Ticker::new(now),
             reports: AttemptReports::default(),
             contention: Contention::default(),
+            overload: Overload::default(),
             calls: Slab::default(),
             in_flight: 0,
             in_flight_bytes: 0,
@@ -547,10 +530,15 @@ impl Engine {
         };
         call.group = group;
         match self.cluster.route(group, call.kind == Kind::Read(Consistency::Stale)) {
-            Ok(link) => {
-                call.phase = Phase::Queued(link);
-                self.cluster.push(link, key);
-            }
+            Ok(link) => match call.retries.as_mut().and_then(|retries| retries.awaited.take()) {
+                Some((of, since)) if of == group && call.attempts.is_open_at(link) => {
+                    call.phase = Phase::Sent(link, since);
+                }
+                Some(_) | None => {
+                    call.phase = Phase::Queued(link);
+                    self.cluster.push(link, key);
+                }
+            },
             Err(NoRoute::Leaderless) => {
                 call.phase = Phase::Leaderless;
                 self.cluster.wait_for_leader(key, group, now);
@@ -644,7 +632,10 @@ impl Engine {
             if let Some(parent) = &call.trace {
                 traced.push(v1::TracedCall { id: key.wire(number), traceparent: parent.to_string() });
             }
-            Some((key.wire(number), call.group, consistency, kind, call.lock_token()))
+            let mut sent = cluster::encode_call(key.wire(number), consistency, kind);
+            sent.lock_token = call.lock_token();
+            sent.timeout_ms = timers::timeout_ms(call, now);
+            Some((call.group, sent))
         });
         if has_write && !self.cluster.pair.is_passive() {
             // A retry in a newer timeline would execute the write in both clusters.
@@ -762,6 +753,7 @@ impl Engine {
             Response::Reply(_) | Response::Found(_) => {
                 let by_leader = call.kind != Kind::Read(Consistency::Stale);
                 let group = call.group;
+                self.overload.on_success(call);
                 self.cluster.pair.keep_timeline();
                 self.finish(key, Ok(response));
                 if by_leader && newest {
@@ -936,7 +928,8 @@ impl Engine {
                 let pause = until.saturating_duration_since(now);
                 retry = Some(retry.map_or(pause, |retry| retry.min(pause)));
             }
-            all.extend(timers::due(call, &self.options, now).map(|due| (key, due)));
+            let due = timers::due(call, &self.options, now);
+            all.extend(self.overload.limit(call, due, self.options.timeout, now).map(|due| (key, due)));
         }
         for (key, due) in all {
             let Some(call) = self.calls.get_mut(key) else { continue };
@@ -944,6 +937,10 @@ impl Engine {
                 Due::Deadline => {
                     let (kind, message) = timers::deadline_error(call, &self.cluster);
                     self.fail(key, kind, message);
+                    continue;
+                }
+                Due::Pause => {
+                    self.retry(key, Setback::Busy, now);
                     continue;
                 }
                 Due::Retry => call.tried = now,
@@ -983,6 +980,11 @@ impl Engine {
         let is_here =
             |call: &Call| matches!(call.phase, Phase::Queued(at) | Phase::Sent(at, _) if at == link);
         for key in self.calls.keys(is_here) {
+            if let Some(call) = self.calls.get_mut(key)
+                && let Phase::Sent(_, since) = call.phase
+            {
+                call.retries().awaited = Some((call.group, since));
+            }
             self.dispatch(key, now);
         }
     }

@@ -220,6 +220,11 @@ impl Attempts {
         self.lost |= self.older.len() < before;
     }
 
+    /// Whether the newest attempt is unanswered, and was sent on this link.
+    pub(crate) fn is_open_at(&self, link: LinkId) -> bool {
+        self.current.is_some_and(|open| open.link == link)
+    }
+
     /// The unanswered attempts.
     pub(crate) fn open(&self) -> impl Iterator<Item = Open> + '_ {
         self.current.into_iter().chain(self.older.iter().copied())

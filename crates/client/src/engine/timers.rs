@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::cluster::Cluster;
 use super::router::GroupIndex;
-use super::{Call, Phase, Signal};
+use super::{Call, Kind, Phase, Signal};
 use crate::backoff;
 use crate::error::{Cause, Error, ErrorKind, Outcome};
 use crate::options::ClientOptions;
@@ -130,9 +130,19 @@ pub(super) struct Retries {
     /// Duration of the last attempt that ended with [`Conflict::TimedOut`].
     lasted: Duration,
     last: Option<Setback>,
+    /// Whether a retry has used the retry budget.
+    pub(super) took_token: bool,
+    /// The group of an unanswered attempt, and the start of its timeout, while the client checks who leads. If the
+    /// same node still does, the call isn't sent again.
+    pub(super) awaited: Option<(GroupIndex, Instant)>,
 }
 
 impl Retries {
+    /// Whether the last attempt was refused by a busy node.
+    pub(super) fn follows_busy(&self) -> bool {
+        matches!(self.last, Some(Setback::Busy))
+    }
+
     /// Records a failure. Returns the pause before the next attempt. `took` is the duration of the last one.
     pub(super) fn pause(&mut self, setback: Setback, took: Duration, random: &mut SmallRng) -> Duration {
         let pause = match &setback {
@@ -173,6 +183,8 @@ pub(super) enum Due {
     Deadline,
     /// The pause before the next attempt is over.
     Retry,
+    /// The retry budget is spent, so another pause follows.
+    Pause,
     /// The attempt has timed out.
     Silence,
 }
@@ -193,11 +205,21 @@ pub(super) fn due(call: &Call, options: &ClientOptions, now: Instant) -> Option<
         }
         Phase::Sent(_, at) => {
             let silences = retries.map_or(0, |retries| retries.silences.min(8));
-            let until = at + options.attempt_timeout.saturating_mul(1 << silences);
+            let timeout = options.attempt_timeout.saturating_add(wire::transfer_time(call.cost));
+            let until = at + timeout.saturating_mul(1 << silences);
             (until <= now).then_some(Due::Silence)
         }
         Phase::Waiting | Phase::Granted | Phase::Leaderless | Phase::Queued(_) | Phase::Backoff(_) => None,
     }
+}
+
+/// How long the caller still waits for a write that is sent now. 0 for a read.
+pub(super) fn timeout_ms(call: &Call, now: Instant) -> u32 {
+    if call.kind != Kind::Write {
+        return 0;
+    }
+    let end = call.retries.as_ref().and_then(|retries| retries.overtime_end).unwrap_or(call.deadline);
+    u32::try_from(end.saturating_duration_since(now).as_millis() + 1).unwrap_or(u32::MAX)
 }
 
 /// The error of a call that ends at its deadline.

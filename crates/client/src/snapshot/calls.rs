@@ -70,7 +70,7 @@ impl Calls {
         F: Future<Output = Result<Response<T>, Status>>,
     {
         let (hold, call) = (&AtomicU64::new(HOLD_MS), &call);
-        self.call(|node| async move {
+        self.call(0, |node| async move {
             let hold_ms = hold.load(Ordering::Relaxed);
             let answer = call(node, hold_ms).await;
             if answer.as_ref().is_err_and(|status| status.code() == Code::Aborted) {
@@ -105,9 +105,11 @@ impl Calls {
 
     async fn submit(&self, to: GroupRef, kind: Kind) -> Result<Bytes, Error> {
         let (group, generation) = (to.group.0, to.generation.0);
+        let (Kind::Command(body) | Kind::Query(body)) = &kind;
+        let bytes = body.len();
         let request =
             &v1::SnapshotCallRequest { cluster: self.cluster(), group, generation, kind: Some(kind) };
-        Ok(self.call(|mut node| async move { node.submit(request.clone()).await }).await?.result)
+        Ok(self.call(bytes, |mut node| async move { node.submit(request.clone()).await }).await?.result)
     }
 
     pub(super) fn cluster(&self) -> Bytes {
@@ -115,14 +117,14 @@ impl Calls {
         id.map_or(Bytes::new(), |id| Bytes::copy_from_slice(&id.to_be_bytes()))
     }
 
-    /// Tries one node after the other, until the client's timeout.
-    pub(super) async fn call<T, F>(&self, call: impl Fn(Node) -> F) -> Result<T, Error>
+    /// Tries one node after the other, until the client's timeout. `bytes` is the size of the request.
+    pub(super) async fn call<T, F>(&self, bytes: usize, call: impl Fn(Node) -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
         let (time_limit, access) =
             self.shared.with(|engine| (engine.options.timeout, engine.options.access.clone()));
-        let (end, mut within) = (Instant::now() + time_limit, TRY_TIMEOUT);
+        let (end, mut within) = (Instant::now() + time_limit, TRY_TIMEOUT + wire::transfer_time(bytes));
         // The reason that a node gives says more than that another one can't be reached.
         let mut reason = None;
         let mut untried = Vec::new().into_iter();

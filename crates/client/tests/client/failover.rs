@@ -203,3 +203,18 @@ async fn a_node_that_stops_hands_over() {
     client.put(b"k", b"v").await.unwrap();
     assert!(began.elapsed() < Duration::from_millis(200));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_busy_group_gets_retries_only_within_the_budget() {
+    let fake = Fake::in_memory(1);
+    let client = fake.client().await;
+    fake.script(1, &vec![Act::Refuse(Code::Busy); 5000]);
+    let mut puts = tokio::task::JoinSet::new();
+    for client in vec![client; 100] {
+        puts.spawn(async move { client.put(b"k", b"v").await.unwrap_err() });
+    }
+    for error in puts.join_all().await {
+        assert_eq!((error.kind, error.outcome), (ErrorKind::Busy, Outcome::NotExecuted));
+    }
+    assert!((300..=400).contains(&fake.writes().len()), "{}", fake.writes().len());
+}

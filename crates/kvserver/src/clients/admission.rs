@@ -42,6 +42,9 @@ impl Admitted {
     /// Applies the token with which the holder of a lock has marked the call. 0 stands for none.
     pub(crate) fn with_lock_token(mut self, token: u64) -> Admitted {
         self.cost.lock = if token == 0 { None } else { LockCall::of(&self.call, token) };
+        if let (Some(_), Call::Write { flags, .. }) = (self.cost.lock, &mut self.call) {
+            flags.sheddable = false;
+        }
         self
     }
 }
@@ -113,7 +116,12 @@ pub(crate) fn admit_write(shards: u16, request: Bytes) -> Result<Admitted, Rejec
         _ => (Vec::new(), true),
     };
     let (id, sent_at) = (view.id(), view.sent_at.0);
-    let flags = WriteFlags { formats: view.op.formats(), grows: may_grow(&view.op), ..WriteFlags::default() };
+    let flags = WriteFlags {
+        formats: view.op.formats(),
+        grows: may_grow(&view.op),
+        sheddable: true,
+        ..WriteFlags::default()
+    };
     let about = TargetShards { shard: Some(shard), others, writes };
     let op = Operation::of_write(&view.op);
     let cost = Cost::of_write(&view);
@@ -275,7 +283,7 @@ mod tests {
 
     fn write(request: &Request) -> Result<Admitted, Rejected> {
         let kind = Some(v1::call::Kind::Write(codec::encode(request).into()));
-        admit(SHARDS, v1::Call { id: 1, group: 1, kind, consistency: 0, lock_token: 0 })
+        admit(SHARDS, v1::Call { id: 1, group: 1, kind, consistency: 0, lock_token: 0, timeout_ms: 0 })
     }
 
     #[test]
@@ -291,7 +299,7 @@ mod tests {
 
     fn read(query: &Query) -> Result<Admitted, Rejected> {
         let kind = Some(v1::call::Kind::Read(codec::encode(query).into()));
-        admit(SHARDS, v1::Call { id: 1, group: 1, kind, consistency: 1, lock_token: 0 })
+        admit(SHARDS, v1::Call { id: 1, group: 1, kind, consistency: 1, lock_token: 0, timeout_ms: 0 })
     }
 
     fn error(result: Result<Admitted, Rejected>) -> Rejected {
@@ -323,10 +331,10 @@ mod tests {
         assert!(matches!(error(write(&request(4, put(1, 1)))), Rejected::Invalid(_)));
         let zero = Request { sequence: Sequence(0), ..request(0, put(1, 1)) };
         assert!(matches!(error(write(&zero)), Rejected::Invalid(_)));
-        let empty = v1::Call { id: 1, group: 1, kind: None, consistency: 0, lock_token: 0 };
+        let empty = v1::Call { id: 1, group: 1, kind: None, consistency: 0, lock_token: 0, timeout_ms: 0 };
         assert!(matches!(error(admit(SHARDS, empty)), Rejected::Invalid(_)));
         let garbage = Some(v1::call::Kind::Write(Bytes::from_static(&[255; 40])));
-        let call = v1::Call { id: 1, group: 1, kind: garbage, consistency: 0, lock_token: 0 };
+        let call = v1::Call { id: 1, group: 1, kind: garbage, consistency: 0, lock_token: 0, timeout_ms: 0 };
         assert!(matches!(error(admit(SHARDS, call)), Rejected::Invalid(_)));
         assert!(matches!(consistency(9), Err(Rejected::Invalid(_))));
     }

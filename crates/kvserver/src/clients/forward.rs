@@ -339,7 +339,7 @@ impl Forwarder {
         let generation =
             self.context.directory.table().groups.get(&group).map_or(0, |group| group.generation.0);
         let bytes = match &admitted.call {
-            Call::Write { request, .. } => request.len() as u64,
+            Call::Write { request, .. } => request.len(),
             Call::Read { .. } => 0,
         };
         let forwarded = v1::ForwardedCall {
@@ -353,8 +353,7 @@ impl Forwarder {
         if let Some(span) = &span {
             insert_text(forwarded.metadata_mut(), wire::traceparent::KEY, &span.traceparent().to_string());
         }
-        // Add one second for each 4 MiB.
-        let time_limit = time_limit + Duration::from_micros(bytes / 4);
+        let time_limit = time_limit + wire::transfer_time(bytes);
         let time_limit = time_limit.min(budget.until.saturating_duration_since(Instant::now()));
         let answer = timeout(time_limit, async {
             let mut node = self.groups.reach(node).await?;
@@ -439,7 +438,14 @@ fn on_the_wire(admitted: &Admitted, group: GroupId) -> v1::Call {
         }
     };
     let lock_token = admitted.cost.lock.map_or(0, LockCall::token);
-    v1::Call { id: 0, group: group.0, kind: Some(kind), consistency: consistency.into(), lock_token }
+    v1::Call {
+        id: 0,
+        group: group.0,
+        kind: Some(kind),
+        consistency: consistency.into(),
+        lock_token,
+        timeout_ms: 0,
+    }
 }
 
 /// Whether another node may be able to answer the call, or this one a little later.

@@ -23,16 +23,30 @@ use crate::stats::spans::CallSpan;
 pub(super) struct MeteredSink<S> {
     pub(super) sink: Arc<S>,
     pub(super) stats: Arc<Stats>,
-    /// The client's id, the operation and the ticket of each call.
-    pub(super) calls: Box<[(u64, Operation, Ticket)]>,
+    pub(super) calls: Box<[MeteredCall]>,
     pub(super) began: Instant,
     /// A traced call has a sink of its own.
     pub(super) span: Option<Arc<CallSpan>>,
 }
 
+/// A call of a stream.
+pub(super) struct MeteredCall {
+    /// The id that the client has chosen.
+    pub(super) id: u64,
+    pub(super) op: Operation,
+    pub(super) ticket: Ticket,
+    /// How long the client waits, or 0 if that is unknown.
+    pub(super) timeout_ms: u32,
+}
+
 impl<S: Sink<Machine>> Sink<Machine> for MeteredSink<S> {
+    fn has_expired(&self, index: u64) -> bool {
+        let MeteredCall { id, timeout_ms, .. } = self.calls[index as usize];
+        (timeout_ms > 0 && self.began.elapsed().as_millis() >= timeout_ms.into()) || self.sink.has_expired(id)
+    }
+
     fn answer(&self, index: u64, mut result: CallResult<Machine>, log_time: u64) {
-        let (id, op, ref ticket) = self.calls[index as usize];
+        let MeteredCall { id, op, ref ticket, .. } = self.calls[index as usize];
         let code = ticket.settle(&mut result, &self.stats.usage);
         self.stats.calls.record(op, code, self.began.elapsed());
         if let Some(span) = &self.span {

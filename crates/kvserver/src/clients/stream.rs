@@ -32,9 +32,9 @@ use wire::v1::client_server::Client;
 use crate::clients::admission::{Admitted, admit};
 use crate::clients::answers::{Answers, Kind, Outgoing};
 use crate::clients::large::{COPIES, LargeAnswers, bytes_of, connection_of, large_read};
-use crate::clients::metering::MeteredSink;
+use crate::clients::metering::{MeteredCall, MeteredSink};
 use crate::clients::rate_limit::Large;
-use crate::clients::ticket::{Denial, Gate, Ticket};
+use crate::clients::ticket::{Denial, Gate};
 use crate::extensions::quota_refusal;
 use crate::node::Numbered;
 use crate::node::context::{NodeContext, cluster_bytes};
@@ -177,7 +177,7 @@ struct GroupCalls {
     /// The calls of the current frame. The vector is kept for its capacity.
     calls: Vec<Numbered>,
     /// Their ids, operations and tickets.
-    ids: Vec<(u64, Operation, Ticket)>,
+    ids: Vec<MeteredCall>,
 }
 
 impl Incoming {
@@ -243,7 +243,7 @@ impl Incoming {
         let stopping = self.context.lifecycle.phase() > Phase::Serving;
         let mut traced = frame.traced.into_iter().peekable();
         for call in frame.calls {
-            let (id, group) = (call.id, GroupId(call.group));
+            let (id, group, timeout_ms) = (call.id, GroupId(call.group), call.timeout_ms);
             let admitted =
                 if stopping { Err(Rejected::Stopping) } else { admit(self.context.directory.shards(), call) };
             let op = admitted.as_ref().map_or(Operation::Other, |admitted| admitted.op);
@@ -251,7 +251,9 @@ impl Incoming {
             let span =
                 trace.and_then(|trace| self.stats.spans.begin(&self.context.env, op, &trace.traceparent));
             let admitted = admitted.map_err(Denial::Rejected);
-            if let Err(denial) = admitted.and_then(|admitted| self.take(id, group, admitted, span.as_ref())) {
+            if let Err(denial) =
+                admitted.and_then(|admitted| self.take(id, group, timeout_ms, admitted, span.as_ref()))
+            {
                 self.reject(id, op, span.as_ref(), &denial);
             }
         }
@@ -264,6 +266,7 @@ impl Incoming {
         &mut self,
         id: u64,
         group: GroupId,
+        timeout_ms: u32,
         mut admitted: Admitted,
         span: Option<&Arc<CallSpan>>,
     ) -> Result<(), Denial> {
@@ -278,7 +281,7 @@ impl Incoming {
         if matches!(call, Call::Write { .. }) {
             of.sink.begin_sample(id);
         }
-        of.push((id, op, ticket), call, span);
+        of.push(MeteredCall { id, op, ticket, timeout_ms }, call, span);
         about.count(&self.stats.loads);
         Ok(())
     }
@@ -301,7 +304,7 @@ impl Incoming {
 
 impl GroupCalls {
     /// Adds a call. A traced call is submitted alone, but keeps its place in the order.
-    fn push(&mut self, metered: (u64, Operation, Ticket), call: Call<Machine>, span: Option<&Arc<CallSpan>>) {
+    fn push(&mut self, metered: MeteredCall, call: Call<Machine>, span: Option<&Arc<CallSpan>>) {
         if span.is_some() || self.calls.len() >= CALLS_PER_SINK {
             self.submit(None);
         }
@@ -348,6 +351,10 @@ struct GroupSink {
 }
 
 impl Sink<Machine> for GroupSink {
+    fn has_expired(&self, _call: u64) -> bool {
+        self.answers.has_ended()
+    }
+
     fn answer(&self, call: u64, result: CallResult<Machine>, log_time: u64) {
         if let CallResult::Found(machine::Answer::Large { query, bytes }) = result {
             // The caller holds a reference, so this succeeds.
@@ -550,7 +557,7 @@ mod tests {
             op: Op::<Vec<u8>>::Ack,
         };
         let kind = Some(v1::call::Kind::Write(codec::encode(&request).into()));
-        v1::Call { id, group, kind, consistency: 0, lock_token: 0 }
+        v1::Call { id, group, kind, consistency: 0, lock_token: 0, timeout_ms: 0 }
     }
 
     /// Returns the ids and refusal codes of the queued answers. Code 0 stands for an answer that isn't a

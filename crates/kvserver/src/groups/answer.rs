@@ -121,8 +121,12 @@ fn admit(context: &NodeContext, call: v1::GroupCall) -> Result<(GroupId, Call<Ma
             let about = machine::about_request(group, &request);
             let (id, formats) = about.ok_or(Rejected::Invalid("not a request"))?;
             let grows = formats >= Formats::SNAPSHOTS && group != SHARDMASTER && may_grow(&request);
-            let flags =
-                WriteFlags { formats, grows, replaces: replaced_by(group, formats, &request), lane: 0 };
+            let flags = WriteFlags {
+                formats,
+                grows,
+                replaces: replaced_by(group, formats, &request),
+                ..WriteFlags::default()
+            };
             Call::Write { id, request, sent_at: 0, flags }
         }
         Some(Kind::Read(query)) => {

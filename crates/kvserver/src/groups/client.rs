@@ -11,8 +11,9 @@
 //! aborted at once instead of after `timing.prepare`.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -52,13 +53,10 @@ use crate::node::directory::MASTER;
 use crate::stats::Stats;
 use crate::stats::counters::count;
 
-/// How long the client waits for the answer of a node.
+/// How long the client waits for the answer of a node. A large request adds to it.
 const TRY_TIMEOUT: Duration = Duration::from_millis(1000);
-/// The same for a long write to this node, such as a chunk of a move. It can't get lost, but its pieces may take many
-/// round trips, and a retry would be replicated too.
-const LONG_WRITE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Minimum size of such a write, in bytes.
-const LONG_WRITE_BYTES: usize = 1 << 10;
+/// Additional time for an answer that has begun to arrive. It may contain a value of the largest size.
+const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// Minimum number of tries before a call fails. The caller's timeout may allow for more.
 const TRIES: u32 = 6;
 /// Timeout for establishing a connection.
@@ -110,6 +108,15 @@ pub(crate) type TakeAnswers = Arc<dyn Fn(Vec<(OutboundMessage, Option<TxnAnswer>
 enum GroupCall {
     One(Kind),
     Writes(Vec<Bytes>),
+}
+
+impl GroupCall {
+    fn bytes(&self) -> usize {
+        match self {
+            GroupCall::One(Kind::Write(bytes) | Kind::Read(bytes)) => bytes.len(),
+            GroupCall::Writes(writes) => writes.iter().map(Bytes::len).sum(),
+        }
+    }
 }
 
 /// The reason why a node didn't answer a call.
@@ -206,7 +213,7 @@ impl GroupClient {
         to: GroupRef,
         command: GroupCommand,
     ) -> Result<Reply, GroupClientError> {
-        match self.write(to, self.request(command).encode(), Duration::ZERO).await? {
+        match self.write(to, self.request(command).encode_for_retries(), Duration::ZERO).await? {
             Some(machine::Reply::Store(reply)) => Ok(reply),
             Some(machine::Reply::Master(_)) | None => Err(GroupClientError::Unknown(unreadable())),
         }
@@ -418,10 +425,13 @@ impl GroupClient {
             why: why.to_string(),
             refusal: None,
         };
-        let is_long = matches!(call, GroupCall::One(Kind::Write(bytes)) if bytes.len() >= LONG_WRITE_BYTES);
-        let limit =
-            if is_long && node == self.context.directory.node { LONG_WRITE_TIMEOUT } else { TRY_TIMEOUT };
-        let answers = match timeout(limit, self.answers_of(node, to, call)).await {
+        let is_arriving = Arc::new(AtomicBool::new(false));
+        let mut answers = pin!(self.answers_of(node, to, call, &is_arriving));
+        let mut result = timeout(TRY_TIMEOUT + wire::transfer_time(call.bytes()), &mut answers).await;
+        if result.is_err() && is_arriving.load(Ordering::Relaxed) {
+            result = timeout(DOWNLOAD_TIMEOUT, answers).await;
+        }
+        let answers = match result {
             Ok(None) => return Err(NoAnswer { may_be_executed: false, ..lost("it can't be reached") }),
             Ok(Some(Ok(answers))) => answers,
             Ok(Some(Err(status))) => return Err(lost(status.message())),
@@ -458,11 +468,16 @@ impl GroupClient {
         node: NodeId,
         to: GroupRef,
         call: &GroupCall,
+        is_arriving: &Arc<AtomicBool>,
     ) -> Option<Result<Vec<v1::GroupAnswer>, Status>> {
         let context = &*self.context;
         let (group, generation, from) = (to.group.0, to.generation.0, context.directory.node.0);
         let cluster = cluster_bytes(context.node.cluster());
-        let mut remote = if node == context.directory.node { None } else { Some(self.reach(node).await?) };
+        let mut remote = if node == context.directory.node {
+            None
+        } else {
+            Some(groups_at(self.channel_with_faults(node).await?.flag_response(is_arriving.clone())))
+        };
         let (expected, answers) = match call {
             GroupCall::One(kind) => {
                 let call = v1::GroupCall { group, generation, from, cluster, kind: Some(kind.clone()) };
@@ -499,12 +514,16 @@ impl GroupClient {
     /// Returns a client for the groups on another node, after the delay of injected faults. Returns `None` if
     /// injected faults cut the link, or if the node's address is unknown.
     pub(crate) async fn reach(&self, node: NodeId) -> Option<GroupsClient<Channel>> {
+        self.channel_with_faults(node).await.map(groups_at)
+    }
+
+    async fn channel_with_faults(&self, node: NodeId) -> Option<Channel> {
         if self.context.is_partitioned_from(node) {
             return None;
         }
-        let client = self.groups_on(node)?;
+        let channel = self.peer_channel(node)?;
         self.context.slow_down(node).await;
-        Some(client)
+        Some(channel)
     }
 
     /// Returns the load of a node; `None` if the node doesn't answer.
@@ -521,7 +540,7 @@ impl GroupClient {
         }
         let cluster = cluster_bytes(self.context.node.cluster());
         let request = v1::LoadRequest { cluster, from: from.0, unsaved };
-        self.groups_on(node)?.load(request).await.ok().map(Response::into_inner)
+        groups_at(self.peer_channel(node)?).load(request).await.ok().map(Response::into_inner)
     }
 
     /// Asks the leader of a group to transfer the leadership to `to`. Returns before the transfer is complete.
@@ -557,13 +576,11 @@ impl GroupClient {
         if answer.started { Ok(()) } else { Err(answer.message) }
     }
 
-    fn groups_on(&self, node: NodeId) -> Option<GroupsClient<Channel>> {
+    fn peer_channel(&self, node: NodeId) -> Option<Channel> {
         let named = || {
             self.named_master.lock().clone().filter(|(named, _)| *named == node).map(|(_, address)| address)
         };
-        let channel = self.channel(node, &self.context.node.address_of(node).or_else(named)?)?;
-        let max = wire::MESSAGE_BYTES_MAX;
-        Some(GroupsClient::new(channel).max_decoding_message_size(max).max_encoding_message_size(max))
+        self.channel(node, &self.context.node.address_of(node).or_else(named)?)
     }
 
     /// The connection is established when it is first used.
@@ -603,7 +620,7 @@ impl GroupClient {
                 here.push((to.group, message));
                 continue;
             }
-            let request = self.request(message.duty.command.clone()).encode().into();
+            let request = self.request(message.duty.command.clone()).encode_for_retries().into();
             match self.queues.lock().entry(to).or_default().push(message, request) {
                 Ok(()) => {
                     there.insert(to);
@@ -699,9 +716,10 @@ impl GroupClient {
 
     /// Creates a write to a group that this node leads.
     pub(crate) fn write_call(&self, command: TxnCommand) -> Call<Machine> {
-        let request = self.request(command);
+        let mut request = self.request(command);
+        let bytes = request.encode_for_retries();
         let flags = WriteFlags { formats: request.formats(), ..WriteFlags::default() };
-        Call::Write { id: request.id(), request: request.encode().into(), sent_at: 0, flags }
+        Call::Write { id: request.id(), request: bytes.into(), sent_at: 0, flags }
     }
 
     // ------------------------------------------------------------------------------ groups that don't answer
@@ -745,6 +763,11 @@ impl GroupClient {
             client.reachability.answered(to);
         });
     }
+}
+
+fn groups_at(channel: Channel) -> GroupsClient<Channel> {
+    let max = wire::MESSAGE_BYTES_MAX;
+    GroupsClient::new(channel).max_decoding_message_size(max).max_encoding_message_size(max)
 }
 
 fn unreadable() -> String {

@@ -142,6 +142,10 @@ type Timed = (CallResult<Machine>, u64);
 struct OneAnswer(Mutex<Option<oneshot::Sender<Timed>>>);
 
 impl Sink<Machine> for OneAnswer {
+    fn has_expired(&self, _call: u64) -> bool {
+        self.0.lock().as_ref().is_none_or(oneshot::Sender::is_closed)
+    }
+
     fn answer(&self, _call: u64, result: CallResult<Machine>, log_time: u64) {
         if let Some(caller) = self.0.lock().take() {
             // The caller may have given up.

@@ -202,6 +202,10 @@ impl StageSink {
 }
 
 impl Sink<Machine> for StageSink {
+    fn has_expired(&self, call: u64) -> bool {
+        self.sink.has_expired(call)
+    }
+
     fn proposed(&self, slot: Slot, at: MonotonicTime) {
         self.end_stage("queue", at);
         self.stage.lock().1 = Some(slot);

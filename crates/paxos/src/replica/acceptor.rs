@@ -121,7 +121,7 @@ impl<C: Command> Replica<C> {
         if slot < self.log.compacted_end() || self.conflicts_with_chosen(slot, &entry) {
             let message = Message::AlreadyChosen { ballot, slot, chosen_end: self.chosen_end };
             out.send(self.node(), from, message);
-        } else if self.has_room_for(slot) {
+        } else if self.has_room_for(ballot, slot) {
             self.accept(from, ballot, slot, entry, out);
         }
         self.learn_chosen_end(from, ballot, chosen_end, out);
@@ -137,10 +137,20 @@ impl<C: Command> Replica<C> {
     /// Limits votes above `chosen_end`, in slots and in bytes. The replica fetches rejected slots once they
     /// are chosen. The next slot is always accepted, and so are slots that are already in the log. A replica
     /// without its state can't apply entries, so the next slot is no exception there.
-    fn has_room_for(&self, slot: Slot) -> bool {
+    fn has_room_for(&self, ballot: Ballot, slot: Slot) -> bool {
         let ahead = slot.0 < self.chosen_end.0 + self.limits().accept_ahead_slots;
         let next = slot == self.chosen_end && !self.state_lost();
-        ahead && (next || self.log.get(slot).is_some() || self.has_memory())
+        ahead
+            && (next || self.log.get(slot).is_some() || self.has_memory() || self.is_in_window(ballot, slot))
+    }
+
+    /// Whether this slot continues the votes for a leader's slots in flight, without a hole. Their size is limited by
+    /// the leader's window, which may be larger than the limit of the log.
+    fn is_in_window(&self, ballot: Ballot, slot: Slot) -> bool {
+        let has_vote = |slot| self.log.vote(Slot(slot)).is_some_and(|(voted_at, _)| *voted_at == ballot);
+        !self.state_lost()
+            && self.log.bytes() <= self.limits().window_bytes
+            && (self.chosen_end.0..slot.0).all(has_vote)
     }
 
     /// Whether the log is within its size limit. The log is reduced after every step, so it exceeds the limit

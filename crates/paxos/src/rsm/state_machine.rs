@@ -83,7 +83,7 @@ pub trait StateMachine: Clone + Send + Sync + 'static {
 
     /// Predicts the reply to a request, if it is known without applying the request and the request wouldn't
     /// change the state. The leader calls this while it holds a lease, and sends the reply. Meant for
-    /// requests that are expensive to replicate and would be rejected anyway.
+    /// requests that are expensive to replicate and would be rejected anyway, or were executed before.
     fn foresee(&self, _request: &[u8]) -> Option<Self::Reply> {
         None
     }

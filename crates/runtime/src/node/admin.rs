@@ -196,7 +196,7 @@ impl<S: StateMachine> Node<S> {
         self.network.write_memory(&self.options.data_dir);
         let calls = self.inbox.calls.lock().take();
         for call in calls.into_iter().flatten() {
-            self.take_call(call);
+            self.take_call(call, self.env().now());
         }
         for hosted in &mut self.hosted {
             hosted.dismiss(RefusedReason::Stopping);

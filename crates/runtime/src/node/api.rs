@@ -65,6 +65,9 @@ pub struct WriteFlags {
     pub replaces: Option<NodeId>,
     /// The lane in the leader's queue. Lane 0 goes first, and the others share the rest of each batch equally.
     pub lane: u16,
+    /// Whether the leader may drop the request from its queue when it has expired, or under overload. Requests between
+    /// groups and those of a lock's holder always stay.
+    pub sheddable: bool,
 }
 
 /// The consistency of a read.
@@ -107,7 +110,7 @@ pub enum RefusedReason {
     NotLeader,
     /// This node has no replica of the group.
     UnknownGroup,
-    /// A queue is full, or the requests in progress take the free memory.
+    /// A queue is full or too slow, or the requests in progress take the free memory.
     Busy,
     /// The disk has no room for writes.
     DiskFull,
@@ -128,6 +131,11 @@ pub enum RefusedReason {
 pub trait Sink<S: StateMachine>: Send + Sync {
     /// Passes the answer to `call`, and the group's log time.
     fn answer(&self, call: u64, result: CallResult<S>, log_time: u64);
+
+    /// Whether the caller of a queued write has stopped waiting.
+    fn has_expired(&self, _call: u64) -> bool {
+        false
+    }
 
     /// For traces: a write leaves the queue, and is proposed in this slot.
     fn proposed(&self, _slot: Slot, _at: MonotonicTime) {}

@@ -4,7 +4,7 @@
 //! confirmation. Reads of locked data wait until the locks are released.
 
 use std::cell::Cell;
-use std::collections::{BTreeMap, HashMap, VecDeque, hash_map};
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeBounds;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -26,7 +26,11 @@ use crate::node::api::{
 };
 use crate::node::leader_changes::LeaderChanges;
 use crate::node::queue::{Queue, QueuedBatch};
+use crate::node::retries::{Attempt, Fingerprint, Retries};
+use crate::node::shedding::Shedding;
+use crate::node::supply::Supplier;
 use crate::node::timers::Timers;
+use crate::node::waiters::Waiters;
 use crate::options::Bounds;
 use crate::record::{GroupInstance, LogRecord};
 
@@ -51,6 +55,13 @@ pub(crate) type Grants = BTreeMap<NodeId, (u64, u64)>;
 pub(crate) struct Caller<S: StateMachine> {
     pub(crate) sink: Arc<dyn Sink<S>>,
     pub(crate) number: u64,
+}
+
+/// The caller of a write's first attempt at this leader.
+pub(crate) struct Writer<S: StateMachine> {
+    caller: Caller<S>,
+    write: Fingerprint,
+    queued_at: MonotonicTime,
 }
 
 /// A read that waits for a round of heartbeats, for its required state, or for locks.
@@ -91,10 +102,13 @@ pub(crate) struct GroupReplica<S: StateMachine> {
     pub(crate) members_since: Slot,
     /// The answer to the last request to change the members.
     pub(crate) members_progress: Option<MembersProgress>,
-    pub(crate) queue: Queue<Caller<S>>,
-    waiters: Waiters<Caller<S>>,
+    pub(crate) queue: Queue<Writer<S>>,
+    waiters: Waiters<Writer<S>>,
+    retries: Retries<Caller<S>>,
+    shedding: Shedding,
+    pub(super) supplier: Supplier,
     /// Replies that the state machine doesn't allow to be sent yet, oldest first.
-    withheld: VecDeque<(Caller<S>, S::Reply)>,
+    withheld: VecDeque<(Writer<S>, S::Reply)>,
     /// Batches that this replica proposed and that aren't applied yet.
     proposed: BTreeMap<Slot, Proposal>,
     /// Quorum reads that wait for the next round of heartbeats.
@@ -147,6 +161,9 @@ impl<S: StateMachine> GroupReplica<S> {
             members_progress: None,
             queue: Queue::default(),
             waiters: Waiters::default(),
+            retries: Retries::default(),
+            shedding: Shedding::default(),
+            supplier: Supplier::default(),
             withheld: VecDeque::new(),
             proposed: BTreeMap::new(),
             reads: Vec::new(),
@@ -236,38 +253,94 @@ impl<S: StateMachine> GroupReplica<S> {
         reason: RefusedReason,
         leader: Option<NodeId>,
     ) {
-        for caller in self.waiters.take(slots) {
-            self.refuse(&caller, reason, leader, true);
+        for writer in self.waiters.take(slots) {
+            self.refuse_write(&writer, reason, leader, true);
         }
     }
 
     /// Rejects the callers whose replies are withheld. They learn the outcome by a retry.
     fn refuse_withheld(&mut self, reason: RefusedReason, leader: Option<NodeId>) {
-        for (caller, _) in std::mem::take(&mut self.withheld) {
-            self.refuse(&caller, reason, leader, true);
+        for (writer, _) in std::mem::take(&mut self.withheld) {
+            self.refuse_write(&writer, reason, leader, true);
         }
     }
 
     /// Passes the replies of this slot to the waiting callers, and earlier ones that are no longer withheld.
     fn hand_out(&mut self, slot: Slot, replies: &mut Vec<(RequestId, S::Reply)>, chosen_at: MonotonicTime) {
         let time = self.machine.log_time();
-        while let Some((caller, reply)) =
+        while let Some((writer, reply)) =
             self.withheld.pop_front_if(|(_, reply)| !self.machine.withholds(reply))
         {
-            caller.sink.answer(caller.number, CallResult::Reply(reply), time.0);
+            self.reply(&writer, reply, time);
         }
         if self.waiters.is_empty() {
             return replies.clear();
         }
         for (id, reply) in replies.drain(..) {
-            let Some(caller) = self.waiters.next(&id, slot) else { continue };
-            caller.sink.chosen(chosen_at);
+            let Some(writer) = self.waiters.next(&id, slot) else { continue };
+            writer.caller.sink.chosen(chosen_at);
             if self.machine.withholds(&reply) {
-                self.withheld.push_back((caller, reply));
+                self.withheld.push_back((writer, reply));
             } else {
-                caller.sink.answer(caller.number, CallResult::Reply(reply), time.0);
+                self.reply(&writer, reply, time);
             }
         }
+    }
+
+    /// Passes a reply to all attempts of a write.
+    fn reply(&mut self, writer: &Writer<S>, reply: S::Reply, time: LogTime) {
+        for retry in self.retries.finish(writer.write) {
+            retry.sink.answer(retry.number, CallResult::Reply(reply.clone()), time.0);
+        }
+        writer.caller.sink.answer(writer.caller.number, CallResult::Reply(reply), time.0);
+    }
+
+    /// Rejects all attempts of a write, oldest first.
+    pub(crate) fn refuse_write(
+        &mut self,
+        writer: &Writer<S>,
+        reason: RefusedReason,
+        leader: Option<NodeId>,
+        unknown: bool,
+    ) {
+        self.refuse(&writer.caller, reason, leader, unknown);
+        for retry in self.retries.finish(writer.write) {
+            self.refuse(&retry, reason, leader, unknown);
+        }
+    }
+
+    /// Registers a write, which must then be queued or refused. Returns `None` if it needs no log entry: its reply is
+    /// known, or it is a retry of an unanswered write.
+    pub(crate) fn begin_write(
+        &mut self,
+        request: &[u8],
+        caller: Caller<S>,
+        now: MonotonicTime,
+    ) -> Option<Writer<S>> {
+        if let Some(reply) = self.foresee(request) {
+            caller.sink.answer(caller.number, CallResult::Reply(reply), self.machine.log_time().0);
+            return None;
+        }
+        let write = Fingerprint::of(request);
+        match self.retries.begin(write, caller) {
+            Attempt::First(caller) => return Some(Writer { caller, write, queued_at: now }),
+            Attempt::Retry { displaced: Some(older) } => self.refuse(&older, RefusedReason::Busy, None, true),
+            Attempt::Retry { displaced: None } => {}
+        }
+        None
+    }
+
+    /// Removes the queued writes that have expired, or have waited too long under overload.
+    pub(crate) fn shed(&mut self, now: MonotonicTime) -> Vec<Writer<S>> {
+        if self.queue.is_empty() || !self.shedding.begin_check(now) {
+            return Vec::new();
+        }
+        self.queue.take_if(|queued| {
+            let Writer { caller, write, queued_at } = &queued.caller;
+            let has_left = |caller: &Caller<S>| caller.sink.has_expired(caller.number);
+            let has_expired = || has_left(caller) && self.retries.callers(*write).all(has_left);
+            queued.flags.sheddable && self.shedding.sheds(*queued_at, queued.request.len(), now, has_expired)
+        })
     }
 
     /// Builds a batch of about `bytes_max` bytes or less from the queue, and assigns its log time. Its
@@ -282,9 +355,9 @@ impl<S: StateMachine> GroupReplica<S> {
     ) -> Option<(Payload, usize)> {
         let (ballot, slot) = (self.replica.leading()?, self.replica.next_slot()?);
         let needs_clock = self.needs_clock();
-        let wait = |id, caller: Caller<S>| {
-            caller.sink.proposed(slot, now);
-            self.waiters.wait(id, slot, caller);
+        let wait = |id, writer: Writer<S>| {
+            writer.caller.sink.proposed(slot, now);
+            self.waiters.wait(id, slot, writer);
         };
         let built = self.queue.take_batch((ballot, slot), bytes_max, bounds, wait);
         let QueuedBatch { mut batch, sent_at } = built.unwrap_or_default();
@@ -365,8 +438,8 @@ impl<S: StateMachine> GroupReplica<S> {
     /// Rejects all waiting callers, because this replica doesn't lead any more. Proposed requests may still
     /// be chosen.
     pub(crate) fn refuse_all(&mut self, reason: RefusedReason, leader: Option<NodeId>) {
-        for caller in std::mem::take(&mut self.queue).into_callers() {
-            self.refuse(&caller, reason, leader, false);
+        for writer in std::mem::take(&mut self.queue).into_callers() {
+            self.refuse_write(&writer, reason, leader, false);
         }
         self.refuse_proposed(.., reason, leader);
         self.refuse_withheld(reason, leader);
@@ -576,7 +649,7 @@ impl<S: StateMachine> GroupReplica<S> {
     }
 
     /// The reply to this request, if the state machine can predict it and the lease still holds afterwards.
-    pub(crate) fn foresee(&self, request: &[u8]) -> Option<S::Reply> {
+    fn foresee(&self, request: &[u8]) -> Option<S::Reply> {
         // Nearly always `None`.
         let reply = self.machine.foresee(request)?;
         (self.env.now() < self.lease_until()?).then_some(reply)
@@ -633,71 +706,6 @@ impl<S: StateMachine> GroupReplica<S> {
 fn answer_from<S: StateMachine>(machine: &S, read: &PendingRead<S>) {
     let found = machine.query(&read.query);
     read.caller.sink.answer(read.caller.number, CallResult::Found(found), machine.log_time().0);
-}
-
-/// The callers that wait for the replies to proposed requests, in the order of the proposals.
-///
-/// The log may contain a request several times, because clients retry. Each log entry has its own reply, and
-/// the replies come in the order in which the entries are answered. The callers of one request are therefore
-/// kept in a queue. If all of them got the first reply, a rejection of the first entry would be taken for the
-/// result of the second, which may still be executed. A reply isn't passed to a caller whose entry comes
-/// later in the log: it belongs to an entry of another leader, or of an earlier term of this one.
-struct Waiters<C> {
-    of: HashMap<RequestId, RequestCallers<C>>,
-}
-
-/// The callers of one request. There is nearly always only one, which needs no allocation of its own.
-struct RequestCallers<C> {
-    first: (Slot, C),
-    more: VecDeque<(Slot, C)>,
-}
-
-impl<C> Default for Waiters<C> {
-    fn default() -> Self {
-        Waiters { of: HashMap::new() }
-    }
-}
-
-impl<C> Waiters<C> {
-    fn is_empty(&self) -> bool {
-        self.of.is_empty()
-    }
-
-    /// Adds a caller whose request was proposed in this slot.
-    fn wait(&mut self, id: RequestId, slot: Slot, caller: C) {
-        let caller = (slot, caller);
-        match self.of.entry(id) {
-            hash_map::Entry::Vacant(entry) => {
-                entry.insert(RequestCallers { first: caller, more: VecDeque::new() });
-            }
-            hash_map::Entry::Occupied(mut entry) => entry.get_mut().more.push_back(caller),
-        }
-    }
-
-    /// Returns the caller for the next reply to this request, which the batch in `slot` produced. `None` if
-    /// no caller waits for it.
-    fn next(&mut self, id: &RequestId, slot: Slot) -> Option<C> {
-        let queue = self.of.get_mut(id).filter(|queue| queue.first.0 <= slot)?;
-        let (_, caller) = match queue.more.pop_front() {
-            Some(second) => std::mem::replace(&mut queue.first, second),
-            None => self.of.remove(id)?.first,
-        };
-        Some(caller)
-    }
-
-    /// Removes and returns the callers whose requests were proposed in these slots. The order is
-    /// deterministic.
-    fn take(&mut self, slots: impl RangeBounds<Slot>) -> Vec<C> {
-        let mut of: Vec<_> = std::mem::take(&mut self.of).into_iter().collect();
-        of.sort_unstable_by_key(|(id, queue)| (queue.first.0, *id));
-        let mut gone = Vec::new();
-        for (id, RequestCallers { first, more }) in of {
-            for (slot, caller) in std::iter::once(first).chain(more) {
-                if slots.contains(&slot) { gone.push(caller) } else { self.wait(id, slot, caller) }
-            }
-        }
-        gone
-    }
 }
 
 #[cfg(test)]
@@ -766,6 +774,7 @@ mod tests {
 
     fn queue<S: StateMachine>(hosted: &mut GroupReplica<S>, lost: &Arc<Lost>, number: u64, formats: Formats) {
         let caller = Caller { sink: lost.clone(), number };
+        let caller = hosted.begin_write(&number.to_le_bytes(), caller, MonotonicTime(0)).unwrap();
         let flags = WriteFlags { formats, ..WriteFlags::default() };
         let queued = Queued { id: id(number), request: vec![0; 8].into(), sent_at: 0, flags, caller };
         assert!(hosted.queue.push(queued, &Bounds::default()).is_ok());
@@ -894,38 +903,5 @@ mod tests {
 
     fn id(sequence: u64) -> RequestId {
         RequestId { client: ClientId(1), sequence: Sequence(sequence) }
-    }
-
-    const NOW: Slot = Slot(5);
-
-    #[test]
-    fn each_reply_is_for_the_caller_that_has_waited_longest() {
-        let mut waiters = Waiters::default();
-        for (sequence, caller) in [(1, 'a'), (2, 'x'), (1, 'b'), (1, 'c')] {
-            waiters.wait(id(sequence), NOW, caller);
-        }
-        let replies = [1, 1, 2, 2, 1].map(|sequence| waiters.next(&id(sequence), NOW));
-        assert_eq!(replies, [Some('a'), Some('b'), Some('x'), None, Some('c')]);
-        assert!(waiters.is_empty());
-    }
-
-    #[test]
-    fn the_reply_of_an_earlier_entry_is_for_nobody_whose_entry_comes_later() {
-        let mut waiters = Waiters::default();
-        waiters.wait(id(1), Slot(5), 'a');
-        waiters.wait(id(1), Slot(7), 'b');
-        let replies = [4, 5, 6, 9].map(|slot| waiters.next(&id(1), Slot(slot)));
-        assert_eq!(replies, [None, Some('a'), None, Some('b')]);
-    }
-
-    #[test]
-    fn those_of_some_slots_are_let_go_and_nobody_is_forgotten() {
-        let mut waiters = Waiters::default();
-        for caller in 0..6 {
-            waiters.wait(id(caller % 2), Slot(caller), caller);
-        }
-        assert_eq!(waiters.take(Slot(2)..Slot(5)), [2, 4, 3]);
-        assert_eq!(waiters.take(..), [0, 1, 5]);
-        assert!(waiters.is_empty());
     }
 }

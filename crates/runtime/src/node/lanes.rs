@@ -90,6 +90,25 @@ impl<T> Lanes<T> {
         Some(item)
     }
 
+    /// Takes the items that `fits` selects. The others keep their places.
+    pub(super) fn take_if(&mut self, mut fits: impl FnMut(&T) -> bool) -> Vec<T> {
+        let mut first = Vec::from(std::mem::take(&mut self.first));
+        let mut taken: Vec<T> = first.extract_if(.., |item| fits(item)).collect();
+        self.first = first.into();
+        for lane in self.lanes.values_mut() {
+            let mut items = Vec::from(std::mem::take(&mut lane.items));
+            for (item, bytes) in items.extract_if(.., |(item, _)| fits(item)) {
+                lane.bytes -= bytes;
+                taken.push(item);
+            }
+            lane.items = items.into();
+        }
+        self.lanes.retain(|_, lane| !lane.items.is_empty());
+        self.turns.retain(|id| self.lanes.contains_key(id));
+        self.len -= taken.len();
+        taken
+    }
+
     /// The lanes other than 0 that have items.
     pub(super) fn ids(&self) -> impl Iterator<Item = u16> {
         self.lanes.keys().copied()
@@ -130,6 +149,17 @@ mod tests {
             }
         }
         assert_eq!(lanes.into_items().collect::<String>(), "01abAcdefBghC");
+    }
+
+    #[test]
+    fn items_can_be_taken_from_all_lanes() {
+        let mut lanes = Lanes::default();
+        for (lane, item) in [(0, 'A'), (0, 'b'), (1, 'C'), (2, 'D'), (2, 'e')] {
+            lanes.push(lane, item, 10);
+        }
+        assert_eq!(lanes.take_if(char::is_ascii_uppercase), ['A', 'C', 'D']);
+        assert_eq!((lanes.len(), lanes.size(1), lanes.size(2)), (2, (0, 0), (1, 10)));
+        assert_eq!(lanes.into_items().collect::<String>(), "be");
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use paxos::ids::NodeId;
+use paxos::ids::{GroupId, NodeId};
 use paxos::rsm::formats::Formats;
 use wire::v1;
 
@@ -53,6 +53,12 @@ impl Links {
     pub(super) fn report_votes(&self, promises: &[v1::HeardPromise]) {
         for link in self.all.iter().filter(|link| self.delay_ms(link.peer).is_some()) {
             link.control.report_votes(promises);
+        }
+    }
+
+    pub(super) fn report_supply(&self, to: NodeId, group: GroupId) {
+        if let Some(link) = self.get(to).filter(|_| self.delay_ms(to).is_some()) {
+            link.control.report_supply(group);
         }
     }
 

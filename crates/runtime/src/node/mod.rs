@@ -15,11 +15,15 @@ mod lanes;
 mod leader_changes;
 mod links;
 mod queue;
+mod retries;
+mod shedding;
 mod slot_events;
 mod startup;
 mod step_trace;
+mod supply;
 mod timers;
 mod trace;
+mod waiters;
 mod witness;
 
 use std::collections::VecDeque;
@@ -51,7 +55,7 @@ use crate::node::api::{
 use crate::node::capacity::Capacity;
 use crate::node::checkpointing::Checkpoints;
 use crate::node::group_lifecycle::PendingLifecycleChange;
-use crate::node::group_replica::{Caller, DIGEST_SLOTS, GroupReplica, PendingRead};
+use crate::node::group_replica::{Caller, DIGEST_SLOTS, GroupReplica, PendingRead, Writer};
 use crate::node::links::Links;
 use crate::node::queue::{ProposalBudget, Queued};
 use crate::node::slot_events::{SlotEventKind, SlotEvents};
@@ -180,6 +184,7 @@ impl<S: StateMachine> Node<S> {
         self.take_durable();
         self.check_room();
         self.take_calls();
+        self.shed();
         self.fire_timers();
         self.begin_rounds();
         self.propose();
@@ -219,6 +224,11 @@ impl<S: StateMachine> Node<S> {
                 }
                 Arrival::Digest { from, instance, applied_end, hash } => {
                     self.compare_digest(from, instance, applied_end, hash);
+                }
+                Arrival::Supply { from, group } => {
+                    let Some(index) = self.index_of(group) else { continue };
+                    let now = self.env().now();
+                    self.hosted[index].supplier.on_report(from, now, self.options.limits.resend_us);
                 }
                 Arrival::Holds { from, instance, claim, votes } => {
                     if self.instances.is_hosted(instance) {
@@ -462,11 +472,14 @@ impl<S: StateMachine> Node<S> {
     /// step.
     fn send(&mut self, index: usize, envelopes: Vec<Envelope<Payload>>) {
         let mut encoded: Option<(Message<Payload>, Bytes)> = None;
-        for envelope in envelopes {
+        for mut envelope in envelopes {
             if envelope.to == self.options.node {
                 self.step(index, Input::Receive(envelope));
                 continue;
             }
+            let GroupReplica { instance, replica, supplier, .. } = &self.hosted[index];
+            supplier.redirect(&mut envelope, replica, || self.env().now());
+            supply::trim_response(&mut envelope, *instance, replica.promised(), &self.links);
             // Consecutive messages often have the same content for each peer, which is then encoded only
             // once.
             let bytes = match &encoded {
@@ -478,7 +491,7 @@ impl<S: StateMachine> Node<S> {
                 }
             };
             let bulk = envelope.message.is_bulk();
-            let id = MessageId::of(self.hosted[index].instance, &envelope.message, bytes.len());
+            let id = MessageId::of(self.hosted[index].instance, &envelope.message);
             self.push(index, envelope.to, bulk, bytes, id, None);
         }
     }
@@ -510,8 +523,8 @@ impl<S: StateMachine> Node<S> {
         self.capacity.publish(disk_full);
         if disk_full {
             for index in 0..self.hosted.len() {
-                for caller in self.hosted[index].queue.take_growing() {
-                    self.refuse(index, &caller, RefusedReason::DiskFull);
+                for writer in self.hosted[index].queue.take_growing() {
+                    self.refuse_write(index, &writer, RefusedReason::DiskFull);
                 }
             }
         }
@@ -526,12 +539,13 @@ impl<S: StateMachine> Node<S> {
                 Call::Write { .. } => None,
             }));
         }
+        let now = self.env().now();
         for call in calls {
-            self.take_call(call);
+            self.take_call(call, now);
         }
     }
 
-    fn take_call(&mut self, submitted: Submitted<S>) {
+    fn take_call(&mut self, submitted: Submitted<S>, now: MonotonicTime) {
         let Submitted { group, call, number, sink } = submitted;
         let caller = Caller { sink, number };
         let Some(index) = self.index_of(group) else {
@@ -563,13 +577,11 @@ impl<S: StateMachine> Node<S> {
             Call::Read { query, consistency: ReadConsistency::Quorum } => {
                 self.queue_read(index, PendingRead { query, caller });
             }
-            Call::Write { id, request, sent_at, flags } => match self.hosted[index].foresee(&request) {
-                Some(reply) => {
-                    let log_time = self.hosted[index].machine.log_time().0;
-                    caller.sink.answer(number, CallResult::Reply(reply), log_time);
+            Call::Write { id, request, sent_at, flags } => {
+                if let Some(caller) = self.hosted[index].begin_write(&request, caller, now) {
+                    self.queue_write(index, Queued { id, request, sent_at, flags, caller });
                 }
-                None => self.queue_write(index, Queued { id, request, sent_at, flags, caller }),
-            },
+            }
         }
     }
 
@@ -580,24 +592,39 @@ impl<S: StateMachine> Node<S> {
         self.hosted[index].reads.push(read);
     }
 
-    fn queue_write(&mut self, index: usize, queued: Queued<Caller<S>>) {
+    fn queue_write(&mut self, index: usize, queued: Queued<Writer<S>>) {
         let voters = self.hosted[index].replica.voters();
         if queued.request.len() > crate::options::REQUEST_BYTES_MAX {
-            self.refuse(index, &queued.caller, RefusedReason::TooLarge);
+            self.refuse_write(index, &queued.caller, RefusedReason::TooLarge);
         } else if let Err(reason) =
             self.capacity.take_room(&self.log, index, voters, queued.flags, queued.request.len())
         {
-            self.refuse(index, &queued.caller, reason);
+            self.refuse_write(index, &queued.caller, reason);
         } else if let Some(node) = self.links.peer_below(queued.flags.formats, queued.flags.replaces) {
-            self.refuse(index, &queued.caller, RefusedReason::OldRelease(node));
+            self.refuse_write(index, &queued.caller, RefusedReason::OldRelease(node));
         } else {
             while let Some(other) = self.hosted[index].queue.evict_for(&queued, &self.options.bounds) {
-                self.refuse(index, &other, RefusedReason::Busy);
+                self.refuse_write(index, &other, RefusedReason::Busy);
             }
             if let Err(queued) = self.hosted[index].queue.push(queued, &self.options.bounds) {
-                self.refuse(index, &queued.caller, RefusedReason::Busy);
+                self.refuse_write(index, &queued.caller, RefusedReason::Busy);
             }
         }
+    }
+
+    fn shed(&mut self) {
+        let now = self.env().now();
+        for index in 0..self.hosted.len() {
+            for writer in self.hosted[index].shed(now) {
+                self.refuse_write(index, &writer, RefusedReason::Busy);
+            }
+        }
+    }
+
+    fn refuse_write(&mut self, index: usize, writer: &Writer<S>, reason: RefusedReason) {
+        Counters::add(&self.shared.counters.refused, 1);
+        let hosted = &mut self.hosted[index];
+        hosted.refuse_write(writer, reason, hosted.replica.leader_hint(), false);
     }
 
     fn refuse(&mut self, index: usize, caller: &Caller<S>, reason: RefusedReason) {

@@ -217,15 +217,14 @@ impl<C> Queue<C> {
         if self.long.front().is_some_and(|first| first.flags.grows) {
             self.sent.2 = 0;
         }
-        let mut taken = Vec::new();
-        for queue in [&mut self.short, &mut self.long] {
-            for queued in std::mem::take(queue).into_items() {
-                // The first one may be partly proposed, so it must stay in front.
-                let lane = if queue.is_empty() { 0 } else { queued.flags.lane };
-                let bytes = queued.request.len();
-                if queued.flags.grows { taken.push(queued) } else { queue.push(lane, queued, bytes) }
-            }
-        }
+        self.take_if(|queued| queued.flags.grows)
+    }
+
+    /// Removes the writes that `fits` selects and returns their callers. A partly proposed write stays.
+    pub(crate) fn take_if(&mut self, mut fits: impl FnMut(&Queued<C>) -> bool) -> Vec<C> {
+        let mut taken = self.short.take_if(&mut fits);
+        let mut has_begun = self.sent.2 > 0;
+        taken.extend(self.long.take_if(|queued| !std::mem::take(&mut has_begun) && fits(queued)));
         self.bytes -= taken.iter().map(|queued| queued.request.len()).sum::<usize>();
         taken.into_iter().map(|queued| queued.caller).collect()
     }
@@ -454,6 +453,14 @@ mod tests {
             Some((Some(0..10), vec![], vec![])),
             "the other long one, from its start"
         );
+    }
+
+    #[test]
+    fn a_partly_proposed_write_is_not_shed() {
+        let mut queue = queue(&[(1, 5), (2, 33), (3, 33)]);
+        cut(&mut queue, BALLOT);
+        assert_eq!(queue.take_if(|_| true), [3]);
+        assert_eq!(cut(&mut queue, BALLOT), Some((Some(10..20), vec![], vec![])));
     }
 
     #[test]

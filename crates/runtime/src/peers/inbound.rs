@@ -27,6 +27,10 @@ use crate::transport::Sender;
 const WAITING_BYTES_MAX: usize = 256 << 20;
 /// A start of a peer is recorded after this time, or earlier with its first vote.
 const SETTLED: Duration = Duration::from_secs(1);
+/// Maximum number of receipts that wait to be sent on a stream.
+const RECEIPTS_MAX: usize = 16;
+/// Maximum number of supplied groups that are read from a frame.
+const SUPPLIED_GROUPS_MAX: usize = 1024;
 /// Maximum delay of messages that an injected fault reorders.
 const LATE_MAX: Duration = Duration::from_millis(50);
 
@@ -49,6 +53,11 @@ pub(crate) enum Arrival {
         instance: GroupInstance,
         applied_end: u64,
         hash: u128,
+    },
+    /// The entries that this node has asked a peer for are on their way.
+    Supply {
+        from: NodeId,
+        group: GroupId,
     },
     /// Votes that a peer has on disk. `votes` tells whether its present process has voted.
     Holds {
@@ -134,7 +143,7 @@ impl Peer for PeerService {
             // These votes may be from before the present process of the peer.
             self.network.arrivals.extend(held_by(peer, &first, false).collect(), 0);
         }
-        let (answer, answers) = tokio::sync::mpsc::channel(1);
+        let (answer, answers) = tokio::sync::mpsc::channel(RECEIPTS_MAX);
         let greeting = self.network.hello(Some(peer));
         let network = self.network.clone();
         let env = self.network.env.clone();
@@ -145,7 +154,7 @@ impl Peer for PeerService {
                 let settled = settle(&network, peer, start);
                 tokio::select! {
                     biased;
-                    () = read_frames(&network, peer, frames) => {}
+                    () = read_frames(&network, peer, frames, &answer) => {}
                     () = settled => {}
                 }
                 network.rooms.forget(peer);
@@ -185,7 +194,12 @@ async fn settle(network: &Network, peer: NodeId, start: Start) {
     std::future::pending().await
 }
 
-async fn read_frames(network: &Arc<Network>, peer: NodeId, mut frames: Streaming<v1::PeerFrame>) {
+async fn read_frames(
+    network: &Arc<Network>,
+    peer: NodeId,
+    mut frames: Streaming<v1::PeerFrame>,
+    receipts: &tokio::sync::mpsc::Sender<Result<v1::PeerHello, Status>>,
+) {
     let mut stopping = network.stopping.subscribe();
     loop {
         let frame = tokio::select! {
@@ -195,6 +209,11 @@ async fn read_frames(network: &Arc<Network>, peer: NodeId, mut frames: Streaming
         };
         match frame {
             Ok(Some(frame)) => {
+                if frame.receipt > 0 {
+                    // The peer asks again if it still needs a receipt.
+                    let _full = receipts
+                        .try_send(Ok(v1::PeerHello { receipt: Some(frame.receipt), ..Default::default() }));
+                }
                 if let Err(reason) = take(network, peer, frame) {
                     tracing::warn!(%peer, %reason, "link closed");
                     return;
@@ -255,6 +274,8 @@ pub(crate) fn take(network: &Arc<Network>, peer: NodeId, frame: v1::PeerFrame) -
         arrivals.push(Arrival::Envelope { instance, envelope });
     }
     arrivals.extend(held);
+    let supplied = frame.supplied_groups.into_iter().take(SUPPLIED_GROUPS_MAX);
+    arrivals.extend(supplied.map(|group| Arrival::Supply { from: peer, group: GroupId(group) }));
     network.arrivals.extend(arrivals, bytes);
     for arrival in late {
         let (network, delay) = (network.clone(), network.env.rng().random_range(Duration::ZERO..=LATE_MAX));

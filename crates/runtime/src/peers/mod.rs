@@ -162,6 +162,7 @@ impl Network {
             drift_ppm: self.limits.drift_ppm,
             formats: self.myself.formats.0.into(),
             others: memory.formats().iter().map(other).collect(),
+            receipt: Some(0),
         }
     }
 

@@ -14,7 +14,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use paxos::ids::NodeId;
+use paxos::ids::{GroupId, NodeId};
 use tokio::time::{Instant, timeout};
 use tokio_stream::Stream;
 use tonic::transport::Endpoint;
@@ -68,9 +68,10 @@ pub(crate) struct Outbox {
 
 #[derive(Default)]
 struct OutboxState {
-    envelopes: VecDeque<(v1::PeerEnvelope, Option<MessageId>)>,
+    envelopes: VecDeque<v1::PeerEnvelope>,
     in_transit: InTransit,
     holds: Vec<v1::HeardPromise>,
+    supplied_groups: Vec<u32>,
     bytes: usize,
     waker: Option<Waker>,
     connected: bool,
@@ -89,15 +90,30 @@ impl Outbox {
         if !state.connected || (state.bytes > 0 && state.bytes + size > bytes_max) {
             return false;
         }
-        if id.is_some_and(|id| !state.in_transit.insert(id)) {
-            return true;
+        if state.in_transit.insert(id, size) {
+            state.bytes += size;
+            state.envelopes.push_back(envelope);
         }
-        state.bytes += size;
-        state.envelopes.push_back((envelope, id));
         if let Some(waker) = state.waker.take() {
             waker.wake();
         }
         true
+    }
+
+    /// Whether a message was queued, and isn't known to have arrived. If so, the next frame asks for a receipt.
+    pub(crate) fn is_on_its_way(&self, id: MessageId) -> bool {
+        self.state.lock().in_transit.is_on_its_way(id)
+    }
+
+    /// Reports that the entries that the peer has asked for are on their way.
+    pub(crate) fn report_supply(&self, group: GroupId) {
+        let mut state = self.state.lock();
+        if state.connected && !state.supplied_groups.contains(&group.0) {
+            state.supplied_groups.push(group.0);
+            if let Some(waker) = state.waker.take() {
+                waker.wake();
+            }
+        }
     }
 
     /// Reports new durable votes of this node. A peer that isn't connected gets all votes when it connects.
@@ -120,6 +136,7 @@ impl Outbox {
         state.envelopes.clear();
         state.in_transit = InTransit::default();
         state.holds.clear();
+        state.supplied_groups.clear();
         state.bytes = 0;
     }
 
@@ -141,22 +158,22 @@ impl Outbox {
         if state.closed || !state.connected {
             return Poll::Ready(None);
         }
-        if state.envelopes.is_empty() && state.holds.is_empty() {
+        let has_notices = state.in_transit.wants_receipt() || !state.supplied_groups.is_empty();
+        if state.envelopes.is_empty() && state.holds.is_empty() && !has_notices {
             state.waker = Some(context.waker().clone());
             return Poll::Pending;
         }
         let mut frame = v1::PeerFrame { holds: std::mem::take(&mut state.holds), ..v1::PeerFrame::default() };
         let mut bytes = 0;
-        while let Some((envelope, id)) =
-            state.envelopes.pop_front_if(|(next, _)| bytes == 0 || bytes + next.message.len() <= FRAME_BYTES)
+        while let Some(envelope) =
+            state.envelopes.pop_front_if(|next| bytes == 0 || bytes + next.message.len() <= FRAME_BYTES)
         {
-            if let Some(id) = id {
-                state.in_transit.on_sent(id, envelope.message.len());
-            }
             bytes += envelope.message.len();
             frame.envelopes.push(envelope);
         }
         state.bytes -= bytes;
+        frame.receipt = state.in_transit.on_sent(frame.envelopes.len());
+        frame.supplied_groups = std::mem::take(&mut state.supplied_groups);
         Poll::Ready(Some(frame))
     }
 }
@@ -232,6 +249,7 @@ pub(crate) async fn identify(
 pub(crate) struct Found {
     pub(crate) client: PeerClient<Channel>,
     boot: u64,
+    sends_receipts: bool,
 }
 
 /// Connects to `peer` at the first address where it answers. Otherwise returns the errors of all addresses.
@@ -243,7 +261,7 @@ pub(crate) async fn find(network: &Network, peer: NodeId, within: Duration) -> R
                 // The formats must be known before messages are sent.
                 network.record_formats(peer, hello.formats);
                 network.adopt_formats_of_others(&hello);
-                Found { client, boot: hello.boot }
+                Found { client, boot: hello.boot, sends_receipts: hello.receipt.is_some() }
             }),
             Err(reason) => Err(reason),
         };
@@ -315,8 +333,9 @@ async fn keep_sending(network: Arc<Network>, peer: NodeId, outbox: Arc<Outbox>, 
 }
 
 async fn send(network: &Network, peer: NodeId, found: Found, outbox: &Arc<Outbox>) -> Result<(), String> {
-    let Found { mut client, boot } = found;
+    let Found { mut client, boot, sends_receipts } = found;
     outbox.set_connected(true);
+    outbox.state.lock().in_transit = InTransit::new(sends_receipts);
     let holds = network.held.lock().iter().map(encode_promise).collect();
     let first = v1::PeerFrame { hello: Some(network.hello(Some(peer))), holds, ..v1::PeerFrame::default() };
     let frames = Frames { first: Some(first), outbox: outbox.clone(), rooms: network.rooms.clone() };
@@ -329,6 +348,10 @@ async fn send(network: &Network, peer: NodeId, found: Found, outbox: &Arc<Outbox
             () = starts_again(network, peer, boot) => return Err("the peer has restarted".to_string()),
         };
         let Some(hello) = answer.map_err(|e| e.message().to_string())? else { return Ok(()) };
+        if let Some(arrived @ 1..) = hello.receipt {
+            outbox.state.lock().in_transit.on_receipt(arrived);
+            continue;
+        }
         network.is_peer(peer, &hello)?;
         network.record_formats(peer, hello.formats);
         network.check_own_start(&hello);
@@ -436,7 +459,7 @@ mod tests {
     const NODE: NodeId = NodeId(2);
 
     #[tokio::test(start_paused = true)]
-    async fn a_large_message_is_repeated_only_when_it_should_have_arrived() {
+    async fn without_receipts_a_large_message_is_repeated_when_it_should_have_arrived() {
         let outbox = Outbox::default();
         let push = |slot| {
             let id = MessageId::CatchUp { instance: crate::record::NODE, from: paxos::ids::Slot(slot) };

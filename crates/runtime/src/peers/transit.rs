@@ -1,9 +1,12 @@
-//! Recognizes large messages that are repeated while they are still on their way.
+//! Tracks the messages that are on their way to a peer, so that their entries aren't sent twice.
 //!
 //! A replica repeats a message that gets no answer in time. On a slow link, the copies would delay all later messages, which
 //! would be repeated in turn (congestion collapse). A stream loses nothing, so a copy helps only if the receiver has ignored
 //! the message, or if its answer was lost.
+//!
+//! Buffers hide how far a stream has got, so the sender asks for a *receipt* when it needs to know.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
 use paxos::ids::{Ballot, Slot};
@@ -13,14 +16,16 @@ use tokio::time::Instant;
 use crate::record::GroupInstance;
 
 /// Size below which a message is always sent, in bytes.
-const BYTES_MIN: usize = 16 << 10;
-/// The speed of a slow link, in bytes per second.
+pub(crate) const BYTES_MIN: usize = 2 << 10;
+/// The speed of a slow disk, in bytes per second.
 const SLOW_BYTES_PER_S: f64 = 262_144.0;
-/// Maximum time for which a message counts as on its way after it has left the outbox.
-const TRANSIT_MAX: Duration = Duration::from_secs(2);
+/// Maximum time that a peer gets to answer a message that has arrived.
+const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
+/// Maximum number of messages between two receipts, which bounds the memory for their IDs.
+const RECEIPT_INTERVAL: u64 = 256;
 
 /// Identifies a message. A retransmission has the same ID.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum MessageId {
     Accept { instance: GroupInstance, ballot: Ballot, slot: Slot },
     Promise { instance: GroupInstance, ballot: Ballot, chosen_end: Slot, chunk: u32, chunks: u32 },
@@ -28,41 +33,98 @@ pub(crate) enum MessageId {
 }
 
 impl MessageId {
-    /// The ID of a message whose encoding has this size. A small message has none.
-    pub(crate) fn of(instance: GroupInstance, message: &Message<Payload>, bytes: usize) -> Option<MessageId> {
-        if bytes < BYTES_MIN {
-            None
-        } else if let Message::Accept { ballot, slot, .. } = *message {
+    /// The ID of a message that carries entries.
+    pub(crate) fn of(instance: GroupInstance, message: &Message<Payload>) -> Option<MessageId> {
+        if let Message::Accept { ballot, slot, .. } = *message {
             Some(MessageId::Accept { instance, ballot, slot })
         } else if let Message::Promise { ballot, chosen_end, chunk, chunks, .. } = *message {
             Some(MessageId::Promise { instance, ballot, chosen_end, chunk, chunks })
-        } else if let Message::CatchUpResponse { from, .. } = *message {
-            Some(MessageId::CatchUp { instance, from })
+        } else if let Message::CatchUpResponse { from, ref entries, .. } = *message {
+            (!entries.is_empty()).then_some(MessageId::CatchUp { instance, from })
         } else {
             None
         }
     }
 }
 
-/// The large messages of one stream, each with the time by which it should have arrived; `None` while it is queued.
+/// The recent messages of one stream. They are numbered from 1.
 #[derive(Default)]
-pub(super) struct InTransit(Vec<(MessageId, Option<Instant>)>);
+pub(super) struct InTransit {
+    messages: HashMap<MessageId, Stage>,
+    /// Number of messages that have entered the outbox.
+    queued: u64,
+    /// Number of messages that have left it.
+    sent: u64,
+    wants_receipt: bool,
+    /// Whether the peer's release sends receipts. If not, a message counts as arrived when it has left the outbox.
+    gets_receipts: bool,
+}
+
+enum Stage {
+    OnItsWay { number: u64, bytes: usize },
+    Arrived { answer_due: Instant },
+}
 
 impl InTransit {
-    /// Records a message that is about to be queued. Returns false if it is already on its way.
-    pub(super) fn insert(&mut self, id: MessageId) -> bool {
-        let now = Instant::now();
-        self.0.retain(|(_, arrival)| arrival.is_none_or(|arrival| arrival > now));
-        let is_new = self.0.iter().all(|(other, _)| *other != id);
-        self.0.extend(is_new.then_some((id, None)));
-        is_new
+    pub(super) fn new(gets_receipts: bool) -> InTransit {
+        InTransit { gets_receipts, ..InTransit::default() }
     }
 
-    /// Records that a message has left the outbox.
-    pub(super) fn on_sent(&mut self, id: MessageId, bytes: usize) {
-        if let Some((_, arrival)) = self.0.iter_mut().rfind(|(other, _)| *other == id) {
-            let time = Duration::from_secs_f64(bytes as f64 / SLOW_BYTES_PER_S).min(TRANSIT_MAX);
-            *arrival = Some(Instant::now() + time);
+    /// Records a message that is about to be queued. Returns false if it is a useless copy.
+    pub(super) fn insert(&mut self, id: Option<MessageId>, bytes: usize) -> bool {
+        if let Some(id) = id {
+            if bytes >= BYTES_MIN && self.is_copy(id) {
+                return false;
+            }
+            self.messages.insert(id, Stage::OnItsWay { number: self.queued + 1, bytes });
+            // The next request of the peer shouldn't have to wait for a receipt.
+            self.wants_receipt |= matches!(id, MessageId::CatchUp { .. });
         }
+        self.queued += 1;
+        true
+    }
+
+    fn is_copy(&mut self, id: MessageId) -> bool {
+        match self.messages.get(&id) {
+            Some(Stage::OnItsWay { .. }) => self.is_on_its_way(id),
+            Some(Stage::Arrived { answer_due }) => Instant::now() < *answer_due,
+            None => false,
+        }
+    }
+
+    /// Whether no receipt covers this message yet. If so, the next frame asks for one.
+    pub(super) fn is_on_its_way(&mut self, id: MessageId) -> bool {
+        let is_on_its_way = matches!(self.messages.get(&id), Some(Stage::OnItsWay { .. }));
+        self.wants_receipt |= is_on_its_way;
+        is_on_its_way
+    }
+
+    pub(super) fn wants_receipt(&self) -> bool {
+        self.wants_receipt
+    }
+
+    /// Records that a frame with this number of messages leaves the outbox. Returns the receipt to ask for, or 0.
+    pub(super) fn on_sent(&mut self, messages: usize) -> u64 {
+        let is_due = self.sent % RECEIPT_INTERVAL + messages as u64 >= RECEIPT_INTERVAL;
+        self.sent += messages as u64;
+        let is_wanted = std::mem::take(&mut self.wants_receipt) || is_due;
+        if is_wanted && !self.gets_receipts {
+            self.on_receipt(self.sent);
+        }
+        if is_wanted && self.gets_receipts { self.sent } else { 0 }
+    }
+
+    /// Records that this number of messages has arrived.
+    pub(super) fn on_receipt(&mut self, arrived: u64) {
+        let now = Instant::now();
+        self.messages.retain(|_, stage| match *stage {
+            Stage::OnItsWay { number, bytes } if number <= arrived => {
+                let time = Duration::from_secs_f64(bytes as f64 / SLOW_BYTES_PER_S).min(ANSWER_TIME_MAX);
+                *stage = Stage::Arrived { answer_due: now + time };
+                true
+            }
+            Stage::OnItsWay { .. } => true,
+            Stage::Arrived { answer_due } => now < answer_due,
+        });
     }
 }

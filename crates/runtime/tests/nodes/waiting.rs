@@ -31,12 +31,30 @@ fn refused(result: CallResult<Journal>) -> RefusedReason {
 }
 
 #[tokio::test]
-async fn each_caller_of_a_request_gets_the_reply_of_its_own_entry() {
+async fn retries_of_a_waiting_request_share_its_entry_and_are_limited() {
+    let cluster = Cluster::simulated(Bounds::default()).await;
+    cluster.write(1, 0).await;
+    let leader = cluster.handle(cluster.leader().await);
+    let mut attempts = vec![begin(leader, GROUP, write(5, &[HOLD]))];
+    leader.due().await;
+    attempts.extend((0..65).map(|_| begin(leader, GROUP, write(5, &[HOLD]))));
+    assert_eq!(replied(ask(leader, GROUP, write(6, &[RELEASE])).await), 3);
+    assert_eq!(leader.take_due(), [(GROUP, 5)], "it was applied once");
+    let (_, displaced) = attempts.remove(1).recv().await.unwrap();
+    assert!(matches!(displaced, CallResult::Refused(refused) if refused.outcome_unknown));
+    for mut attempt in attempts {
+        assert_eq!(replied(attempt.recv().await.unwrap().1), 3);
+    }
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn different_requests_under_one_id_get_the_replies_of_their_own_entries() {
     let cluster = Cluster::simulated(Bounds::default()).await;
     cluster.write(1, 0).await;
     let leader = cluster.handle(cluster.leader().await);
     let mut first = begin(leader, GROUP, write(5, &[HOLD]));
-    let mut second = begin(leader, GROUP, write(5, &[HOLD]));
+    let mut second = begin(leader, GROUP, write(5, &[HOLD, 0]));
     assert_eq!(replied(ask(leader, GROUP, write(6, &[RELEASE])).await), 3);
     assert_eq!(replied(first.recv().await.unwrap().1), 3);
     assert!(second.try_recv().is_err(), "its entry isn't answered yet");

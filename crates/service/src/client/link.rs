@@ -134,11 +134,12 @@ impl Node {
 
     async fn send(self: Arc<Node>, batch: Vec<Pending>) {
         let (calls, callers): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
+        let transfer_time = wire::transfer_time(calls.iter().map(|call| call.json.len()).sum());
         let mut stub = self.stub.clone();
         let mut response =
             std::pin::pin!(stub.submit(Calls { calls, cluster: self.greeting.cluster.clone() }));
         // Callers may give up before their attempts time out, but the next ones must not wait for a silent node.
-        let prompt = timeout(ATTEMPT_TIMEOUT, &mut response).await;
+        let prompt = timeout(ATTEMPT_TIMEOUT + transfer_time, &mut response).await;
         self.outdate_if(prompt.is_err());
         let response = match prompt {
             Ok(response) => response,

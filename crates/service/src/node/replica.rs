@@ -62,7 +62,9 @@ impl Replica {
         };
         let CommandFlags { version, grows } =
             flags.map_err(|reason| Error::new(ErrorKind::Invalid, format!("invalid command: {reason}")))?;
-        let (entry, flags) = (Entry::of(call, version), WriteFlags { grows, ..WriteFlags::default() });
+        let sheddable = call.kind() == Kind::Command;
+        let (entry, flags) =
+            (Entry::of(call, version), WriteFlags { grows, sheddable, ..WriteFlags::default() });
         Ok(api::Call::Write { id: entry.id, request: entry.encode(), sent_at: 0, flags })
     }
 
@@ -92,6 +94,10 @@ struct Answers {
 }
 
 impl Sink<Machine> for Answers {
+    fn has_expired(&self, _call: u64) -> bool {
+        self.sender.is_closed()
+    }
+
     fn answer(&self, call: u64, result: CallResult<Machine>, log_time: u64) {
         let mut result = match result {
             CallResult::Reply(result) | CallResult::Found(result) => result,
@@ -114,7 +120,7 @@ fn error_of(refused: Refused) -> Error {
             (ErrorKind::Unavailable, NO_LEADER)
         }
         RefusedReason::Stopping => (ErrorKind::Unavailable, "the node is stopping, or doesn't vote"),
-        RefusedReason::Busy => (ErrorKind::Busy, "a queue of the leader is full"),
+        RefusedReason::Busy => (ErrorKind::Busy, "a queue of the leader is full or too slow"),
         RefusedReason::DiskFull => {
             (ErrorKind::Full, "the disk is full; only commands that free space are accepted")
         }

@@ -39,6 +39,8 @@ use crate::state::pages::{ByteCounter, PAGE_BYTES, PageReader, PageWriter};
 use crate::state::roster::{NodeInfo, Roster};
 use crate::state::sessions::{Generation, Sessions};
 
+/// Minimum size of a command whose stored reply the leader looks up before it proposes the command, in bytes.
+const LARGE_COMMAND_BYTES: usize = 4 << 10;
 /// The number of the snapshot format.
 const FORMAT: u32 = 1;
 /// Maximum time between two ticks, in ms.
@@ -295,9 +297,13 @@ impl StateMachine for Machine {
         }
     }
 
-    /// A request with a known idempotency key gets its reply even if the state is full.
+    /// A request with a known idempotency key gets its reply even if the state is full. The retry of a large
+    /// command isn't replicated again.
     fn foresee(&self, request: &[u8]) -> Option<JsonResult> {
-        let entry = Entry::decode(request).filter(|entry| entry.id.client.0 & KEYED != 0)?;
+        let entry = Entry::decode(request).filter(|entry| {
+            entry.id.client.0 & KEYED != 0
+                || (entry.kind == Kind::Command && request.len() >= LARGE_COMMAND_BYTES)
+        })?;
         self.books.sessions.known_reply(&entry).filter(Result::is_ok)
     }
 

@@ -4,6 +4,8 @@
 
 mod live;
 mod modes;
+mod overload;
 mod own_state_machine;
 mod placement;
 mod sim;
+mod slow_links;

@@ -29,6 +29,9 @@ pub struct Call {
     /// as the metadata `synod-lock-token` of Kv; 0 for other calls
     #[prost(uint64, tag = "6")]
     pub lock_token: u64,
+    /// For writes: how long the client still waits, or 0 if that is unknown. A write that is still queued then is dropped.
+    #[prost(uint32, tag = "7")]
+    pub timeout_ms: u32,
     #[prost(oneof = "call::Kind", tags = "3, 4")]
     pub kind: ::core::option::Option<call::Kind>,
 }
@@ -1950,6 +1953,9 @@ pub struct PeerHello {
     /// The formats of other nodes, as far as the sender knows them.
     #[prost(message, repeated, tag = "16")]
     pub others: ::prost::alloc::vec::Vec<PeerFormats>,
+    /// Above 0: the answer to `PeerFrame.receipt`, and no other field is set. Absent from releases without receipts.
+    #[prost(uint64, optional, tag = "17")]
+    pub receipt: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PeerFormats {
@@ -1986,6 +1992,12 @@ pub struct PeerFrame {
     /// in every frame; absent from releases without this field
     #[prost(message, optional, tag = "4")]
     pub room: ::core::option::Option<PeerRoom>,
+    /// Above 0: asks the receiver to confirm this frame. The value is the number of envelopes on the stream so far.
+    #[prost(uint64, tag = "6")]
+    pub receipt: u64,
+    /// Groups in which the receiver has asked for entries that are on their way to it.
+    #[prost(uint32, repeated, tag = "7")]
+    pub supplied_groups: ::prost::alloc::vec::Vec<u32>,
 }
 /// Free capacity of the sender.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7982,7 +7994,7 @@ pub mod peer_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Sends the caller's envelopes. The response stream carries one PeerHello and nothing else.
+        /// Sends the caller's envelopes. The response stream carries one PeerHello, and then only receipts.
         pub async fn connect(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::PeerFrame>,
@@ -8065,7 +8077,7 @@ pub mod peer_server {
             >
             + std::marker::Send
             + 'static;
-        /// Sends the caller's envelopes. The response stream carries one PeerHello and nothing else.
+        /// Sends the caller's envelopes. The response stream carries one PeerHello, and then only receipts.
         async fn connect(
             &self,
             request: tonic::Request<tonic::Streaming<super::PeerFrame>>,

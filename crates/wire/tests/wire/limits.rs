@@ -43,7 +43,7 @@ fn a_frame_takes_the_calls_of_a_busy_client() {
         group: 3,
         kind: Some(v1::call::Kind::Read("query".into())),
         consistency: 1,
-        lock_token: 0,
+        ..Default::default()
     };
     let frame = |calls: usize| {
         v1::ClientFrame { calls: vec![call.clone(); calls], traced: Vec::new() }.encode_to_vec()

@@ -118,20 +118,22 @@ class TracedCall(_message.Message):
     def __init__(self, id: _Optional[int] = ..., traceparent: _Optional[str] = ...) -> None: ...
 
 class Call(_message.Message):
-    __slots__ = ("id", "group", "write", "read", "consistency", "lock_token")
+    __slots__ = ("id", "group", "write", "read", "consistency", "lock_token", "timeout_ms")
     ID_FIELD_NUMBER: _ClassVar[int]
     GROUP_FIELD_NUMBER: _ClassVar[int]
     WRITE_FIELD_NUMBER: _ClassVar[int]
     READ_FIELD_NUMBER: _ClassVar[int]
     CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
     LOCK_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
     id: int
     group: int
     write: bytes
     read: bytes
     consistency: Consistency
     lock_token: int
-    def __init__(self, id: _Optional[int] = ..., group: _Optional[int] = ..., write: _Optional[bytes] = ..., read: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., lock_token: _Optional[int] = ...) -> None: ...
+    timeout_ms: int
+    def __init__(self, id: _Optional[int] = ..., group: _Optional[int] = ..., write: _Optional[bytes] = ..., read: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., lock_token: _Optional[int] = ..., timeout_ms: _Optional[int] = ...) -> None: ...
 
 class ServerFrame(_message.Message):
     __slots__ = ("answers", "log_time", "hello", "routing", "other_calls")
@@ -1770,7 +1772,7 @@ class GroupAnswer(_message.Message):
     def __init__(self, leader_peer: _Optional[str] = ..., reply: _Optional[bytes] = ..., found: _Optional[bytes] = ..., refusal: _Optional[_Union[Refusal, _Mapping]] = ..., log_time: _Optional[int] = ...) -> None: ...
 
 class PeerHello(_message.Message):
-    __slots__ = ("protocol", "cluster", "node", "incarnation", "boot", "genesis", "heard_boot", "heard", "formats", "address", "to", "start", "heard_start", "lease_us", "drift_ppm", "others")
+    __slots__ = ("protocol", "cluster", "node", "incarnation", "boot", "genesis", "heard_boot", "heard", "formats", "address", "to", "start", "heard_start", "lease_us", "drift_ppm", "others", "receipt")
     PROTOCOL_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
@@ -1787,6 +1789,7 @@ class PeerHello(_message.Message):
     LEASE_US_FIELD_NUMBER: _ClassVar[int]
     DRIFT_PPM_FIELD_NUMBER: _ClassVar[int]
     OTHERS_FIELD_NUMBER: _ClassVar[int]
+    RECEIPT_FIELD_NUMBER: _ClassVar[int]
     protocol: int
     cluster: bytes
     node: int
@@ -1803,7 +1806,8 @@ class PeerHello(_message.Message):
     lease_us: int
     drift_ppm: int
     others: _containers.RepeatedCompositeFieldContainer[PeerFormats]
-    def __init__(self, protocol: _Optional[int] = ..., cluster: _Optional[bytes] = ..., node: _Optional[int] = ..., incarnation: _Optional[int] = ..., boot: _Optional[int] = ..., genesis: _Optional[bytes] = ..., heard_boot: _Optional[int] = ..., heard: _Optional[_Iterable[_Union[HeardPromise, _Mapping]]] = ..., formats: _Optional[int] = ..., address: _Optional[str] = ..., to: _Optional[int] = ..., start: _Optional[int] = ..., heard_start: _Optional[int] = ..., lease_us: _Optional[int] = ..., drift_ppm: _Optional[int] = ..., others: _Optional[_Iterable[_Union[PeerFormats, _Mapping]]] = ...) -> None: ...
+    receipt: int
+    def __init__(self, protocol: _Optional[int] = ..., cluster: _Optional[bytes] = ..., node: _Optional[int] = ..., incarnation: _Optional[int] = ..., boot: _Optional[int] = ..., genesis: _Optional[bytes] = ..., heard_boot: _Optional[int] = ..., heard: _Optional[_Iterable[_Union[HeardPromise, _Mapping]]] = ..., formats: _Optional[int] = ..., address: _Optional[str] = ..., to: _Optional[int] = ..., start: _Optional[int] = ..., heard_start: _Optional[int] = ..., lease_us: _Optional[int] = ..., drift_ppm: _Optional[int] = ..., others: _Optional[_Iterable[_Union[PeerFormats, _Mapping]]] = ..., receipt: _Optional[int] = ...) -> None: ...
 
 class PeerFormats(_message.Message):
     __slots__ = ("node", "formats")
@@ -1828,16 +1832,20 @@ class HeardPromise(_message.Message):
     def __init__(self, group: _Optional[int] = ..., round: _Optional[int] = ..., node: _Optional[int] = ..., generation: _Optional[int] = ..., accepted: _Optional[int] = ...) -> None: ...
 
 class PeerFrame(_message.Message):
-    __slots__ = ("hello", "envelopes", "holds", "room")
+    __slots__ = ("hello", "envelopes", "holds", "room", "receipt", "supplied_groups")
     HELLO_FIELD_NUMBER: _ClassVar[int]
     ENVELOPES_FIELD_NUMBER: _ClassVar[int]
     HOLDS_FIELD_NUMBER: _ClassVar[int]
     ROOM_FIELD_NUMBER: _ClassVar[int]
+    RECEIPT_FIELD_NUMBER: _ClassVar[int]
+    SUPPLIED_GROUPS_FIELD_NUMBER: _ClassVar[int]
     hello: PeerHello
     envelopes: _containers.RepeatedCompositeFieldContainer[PeerEnvelope]
     holds: _containers.RepeatedCompositeFieldContainer[HeardPromise]
     room: PeerRoom
-    def __init__(self, hello: _Optional[_Union[PeerHello, _Mapping]] = ..., envelopes: _Optional[_Iterable[_Union[PeerEnvelope, _Mapping]]] = ..., holds: _Optional[_Iterable[_Union[HeardPromise, _Mapping]]] = ..., room: _Optional[_Union[PeerRoom, _Mapping]] = ...) -> None: ...
+    receipt: int
+    supplied_groups: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, hello: _Optional[_Union[PeerHello, _Mapping]] = ..., envelopes: _Optional[_Iterable[_Union[PeerEnvelope, _Mapping]]] = ..., holds: _Optional[_Iterable[_Union[HeardPromise, _Mapping]]] = ..., room: _Optional[_Union[PeerRoom, _Mapping]] = ..., receipt: _Optional[int] = ..., supplied_groups: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class PeerRoom(_message.Message):
     __slots__ = ("memory", "disk_full")

@@ -1,0 +1,72 @@
+//! Keeps a follower from fetching entries that are already on their way to it.
+//!
+//! On a slow link, heartbeats overtake Accepts. The follower then asks for the missing entries, and soon asks the next
+//! peer. Only the sender knows what is on its way. So it leaves those entries out of its response, and reports that it
+//! supplies them. While such reports arrive, the follower asks no other peer.
+//!
+//! Neither affects safety: a response may end at any slot, and any member may be asked.
+
+use paxos::ids::{Ballot, MonotonicTime, NodeId, Slot};
+use paxos::message::{CaughtUpEntry, Envelope, Message, Payload};
+use paxos::replica::Replica;
+
+use crate::node::links::Links;
+use crate::peers::transit::{BYTES_MIN, MessageId};
+use crate::record::GroupInstance;
+
+/// Number of requests without a report after which a follower asks other peers again.
+const UNANSWERED_MAX: u64 = 5;
+
+/// The peer that last reported entries on their way to a replica, and until when the report counts.
+#[derive(Default)]
+pub(super) struct Supplier(Option<(NodeId, MonotonicTime)>);
+
+impl Supplier {
+    pub(super) fn on_report(&mut self, from: NodeId, now: MonotonicTime, resend_us: u64) {
+        self.0 = Some((from, now.plus(UNANSWERED_MAX * resend_us)));
+    }
+
+    /// Addresses a follower's request for entries to the supplier.
+    pub(super) fn redirect(
+        &self,
+        envelope: &mut Envelope<Payload>,
+        replica: &Replica<Payload>,
+        now: impl FnOnce() -> MonotonicTime,
+    ) {
+        if let (Message::CatchUp { .. }, Some((supplier, until))) = (&envelope.message, self.0)
+            && now() < until
+            && replica.leading().is_none()
+            && !replica.state_lost()
+        {
+            envelope.to = supplier;
+        }
+    }
+}
+
+/// Ends a large response before the first entry whose Accept at `ballot` is on its way, and reports the supply.
+pub(super) fn trim_response(
+    envelope: &mut Envelope<Payload>,
+    instance: GroupInstance,
+    ballot: Ballot,
+    links: &Links,
+) {
+    let Message::CatchUpResponse { from, entries, .. } = &mut envelope.message else { return };
+    let Some(link) = links.get(envelope.to) else { return };
+    let is_on_its_way = |offset: usize| {
+        link.bulk.is_on_its_way(MessageId::Accept { instance, ballot, slot: Slot(from.0 + offset as u64) })
+    };
+    let size = |entry: &CaughtUpEntry<Payload>| match entry {
+        CaughtUpEntry::Entry(entry) => entry.bytes(),
+        CaughtUpEntry::Same(_) => 0,
+    };
+    let is_large = entries.iter().map(size).sum::<u64>() >= BYTES_MIN as u64;
+    if is_large || is_on_its_way(0) {
+        links.report_supply(envelope.to, instance.0);
+    }
+    // A stream keeps its order, so no Accept before one of the follower's votes is still on its way.
+    let voted_end =
+        entries.iter().rposition(|entry| matches!(entry, CaughtUpEntry::Same(_))).map_or(0, |last| last + 1);
+    if is_large && let Some(end) = (voted_end..entries.len()).find(|offset| is_on_its_way(*offset)) {
+        entries.truncate(end);
+    }
+}

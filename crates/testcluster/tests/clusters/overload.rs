@@ -1,0 +1,87 @@
+//! A cluster that is offered more than it can take stays useful, and recovers at once. In virtual time.
+
+use std::time::Duration;
+
+use client::{Client, ClientOptions, Consistency};
+use testcluster::{Mode, TestCluster};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until};
+
+const SECOND: Duration = Duration::from_secs(1);
+static VALUE: [u8; 1000] = [7; 1000];
+
+/// A group that takes a few hundred puts a second, because its batches are small.
+async fn small_cluster() -> TestCluster {
+    let builder = TestCluster::builder().mode(Mode::Sim).groups(1).delay(SECOND / 50, SECOND / 50);
+    let builder = builder.configure(|config| {
+        (config.bounds.pipeline, config.bounds.batch_bytes, config.bounds.piece_bytes) =
+            (1, 16 << 10, 4 << 10);
+    });
+    builder.start().await.unwrap()
+}
+
+/// Sends puts on a schedule. Each task returns the time of its answer, if it succeeds.
+async fn offer(clients: &[Client], rate: u32, seconds: u32) -> JoinSet<Option<Instant>> {
+    let (began, mut puts) = (Instant::now(), JoinSet::new());
+    for (number, client) in (0..rate * seconds).zip(clients.iter().cycle().cloned()) {
+        sleep_until(began + SECOND * number / rate).await;
+        puts.spawn(async move { client.put(&[number as u8], &VALUE).await.ok().map(|_| Instant::now()) });
+    }
+    puts
+}
+
+async fn latency(client: &Client) -> Duration {
+    let began = Instant::now();
+    client.put(b"probe", b"1").await.unwrap();
+    began.elapsed()
+}
+
+async fn survives_five_times_its_capacity(client_count: usize, in_flight_max: usize, seconds: u32) {
+    let cluster = small_cluster().await;
+    let mut clients = Vec::new();
+    for _ in 0..client_count {
+        clients
+            .push(cluster.client_with(ClientOptions { in_flight_max, ..Default::default() }).await.unwrap());
+    }
+    latency(&clients[0]).await;
+    let normal = latency(&clients[0]).await;
+
+    let began = Instant::now();
+    let burst = offer(&clients, 1000, 1).await.join_all().await;
+    assert!(burst.iter().all(Option::is_some), "a burst that meets its deadlines isn't refused");
+    let peak = 1000.0 / (began.elapsed() - normal).as_secs_f64();
+
+    let puts = offer(&clients, 5 * peak as u32, seconds).await;
+    let end = Instant::now();
+    sleep(2 * SECOND).await;
+    let afterwards = latency(&clients[0]).await;
+    let completed = puts.join_all().await.into_iter().flatten().filter(|at| *at <= end).count();
+    let share = completed as f64 / f64::from(seconds) / peak;
+    println!(
+        "{client_count} clients: {share:.2} of {peak:.0} puts/s; {normal:?} before, {afterwards:?} afterwards"
+    );
+    assert!(share >= 0.8 && afterwards < 2 * normal);
+}
+
+#[tokio::test]
+#[ignore = "slow: simulates three minutes of overload"]
+async fn overload_keeps_the_goodput_whether_calls_wait_in_the_leader_or_in_the_client() {
+    survives_five_times_its_capacity(1, 4096, 60).await;
+    survives_five_times_its_capacity(1, 128, 60).await;
+    survives_five_times_its_capacity(20, 4096, 60).await;
+}
+
+#[tokio::test]
+async fn a_write_that_expires_in_the_queue_is_never_executed() {
+    let cluster = small_cluster().await;
+    let patient = cluster.client().await.unwrap();
+    let hasty =
+        cluster.client_with(ClientOptions { timeout: SECOND / 2, ..Default::default() }).await.unwrap();
+    latency(&patient).await;
+    latency(&hasty).await;
+    let backlog = offer(std::slice::from_ref(&patient), 800, 1).await;
+    hasty.put(b"expired", b"1").await.unwrap_err();
+    assert!(backlog.join_all().await.iter().all(Option::is_some));
+    latency(&patient).await;
+    assert_eq!(patient.get(b"expired", Consistency::Linearizable).await.unwrap(), None);
+}
