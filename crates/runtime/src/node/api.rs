@@ -68,6 +68,8 @@ pub struct WriteFlags {
     /// Whether the leader may drop the request from its queue when it has expired, or under overload. Requests between
     /// groups and those of a lock's holder always stay.
     pub sheddable: bool,
+    /// Whether the request counts towards the rate of a tenant. It may then wait a moment for a larger batch.
+    pub rate_limited: bool,
 }
 
 /// The consistency of a read.

@@ -25,6 +25,7 @@ use crate::node::api::{
     CallResult, Counters, LogView, Refused, RefusedReason, ReplicaStatus, Sink, SlotView,
 };
 use crate::node::leader_changes::LeaderChanges;
+use crate::node::linger::Linger;
 use crate::node::queue::{Queue, QueuedBatch};
 use crate::node::retries::{Attempt, Fingerprint, Retries};
 use crate::node::shedding::Shedding;
@@ -106,6 +107,7 @@ pub(crate) struct GroupReplica<S: StateMachine> {
     waiters: Waiters<Writer<S>>,
     retries: Retries<Caller<S>>,
     shedding: Shedding,
+    pub(super) linger: Linger,
     pub(super) supplier: Supplier,
     /// Replies that the state machine doesn't allow to be sent yet, oldest first.
     withheld: VecDeque<(Writer<S>, S::Reply)>,
@@ -163,6 +165,7 @@ impl<S: StateMachine> GroupReplica<S> {
             waiters: Waiters::default(),
             retries: Retries::default(),
             shedding: Shedding::default(),
+            linger: Linger::default(),
             supplier: Supplier::default(),
             withheld: VecDeque::new(),
             proposed: BTreeMap::new(),
@@ -360,6 +363,7 @@ impl<S: StateMachine> GroupReplica<S> {
             self.waiters.wait(id, slot, writer);
         };
         let built = self.queue.take_batch((ballot, slot), bytes_max, bounds, wait);
+        self.linger.on_batch(self.queue.is_empty(), now);
         let QueuedBatch { mut batch, sent_at } = built.unwrap_or_default();
         if needs_clock {
             batch.tick(self.clock.read(ballot, now));

@@ -13,6 +13,7 @@ mod group_lifecycle;
 mod group_replica;
 mod lanes;
 mod leader_changes;
+mod linger;
 mod links;
 mod queue;
 mod retries;
@@ -171,7 +172,8 @@ impl<S: StateMachine> Node<S> {
         // If a batch can't be proposed when it is due, the next turn tries again soon.
         let soon = now.plus(WAKE_RETRY_US);
         let wakes = self.hosted.iter().filter_map(|h| h.wakes_at()).map(|at| at.max(soon));
-        let due = timers.chain(wakes.filter(|_| self.may_wake())).min();
+        let lingers = self.hosted.iter().filter(|h| !h.queue.is_empty()).filter_map(|h| h.linger.until());
+        let due = timers.chain(lingers).chain(wakes.filter(|_| self.may_wake())).min();
         let idle = if self.stopping.is_some() { 5_000 } else { 1_000_000 };
         self.env().until(due.map_or(idle, |due| due.0.saturating_sub(now.0).min(idle)))
     }
@@ -579,6 +581,7 @@ impl<S: StateMachine> Node<S> {
             }
             Call::Write { id, request, sent_at, flags } => {
                 if let Some(caller) = self.hosted[index].begin_write(&request, caller, now) {
+                    self.hosted[index].linger.on_write(flags, now);
                     self.queue_write(index, Queued { id, request, sent_at, flags, caller });
                 }
             }
@@ -644,6 +647,7 @@ impl<S: StateMachine> Node<S> {
             }
         }
         for index in 0..self.hosted.len() {
+            self.hosted[index].linger.expire(now);
             while let Some(timer) = self.hosted[index].timers.expired(now) {
                 self.step(index, Input::Expired(timer));
                 if self.stop_reason.is_some() {
@@ -661,7 +665,7 @@ impl<S: StateMachine> Node<S> {
         }
     }
 
-    /// Proposes a batch if few are in flight. Batches grow with the load, and no timer delays them. Each
+    /// Proposes a batch if few are in flight. Batches grow with the load, and usually no timer delays them. Each
     /// group proposes at most one batch per turn, so that the log's thread can start writing the first batch
     /// before the second one exists.
     fn propose(&mut self) {
@@ -708,7 +712,10 @@ impl<S: StateMachine> Node<S> {
     fn may_propose(&self, index: usize) -> bool {
         let hosted = &self.hosted[index];
         let (replica, pipeline) = (&hosted.replica, self.options.bounds.pipeline);
-        replica.can_propose() && (replica.in_flight() as u64) < pipeline && hosted.may_read_clock()
+        replica.can_propose()
+            && (replica.in_flight() as u64) < pipeline
+            && hosted.may_read_clock()
+            && hosted.linger.until().is_none()
     }
 
     /// Whether this node proposes batches although no requests wait.

@@ -143,6 +143,7 @@ impl Limiter {
             && let Call::Write { flags, .. } = call
         {
             flags.lane += LOCK_LANES;
+            flags.rate_limited = false;
         }
         // A follower only redirects the call, so that the leader charges it.
         if group.leads || matches!(call, Call::Read { consistency: ReadConsistency::Stale, .. }) {
@@ -167,6 +168,8 @@ impl GroupMeters {
         });
         if let Call::Write { flags, .. } = call {
             flags.lane = first.map_or(DEFAULT_LANE, |index| DEFAULT_LANE + 1 + index as u16);
+            flags.rate_limited =
+                first.is_some_and(|index| self.meters[index].buckets[usize::from(true)].is_some());
         }
         tenants
     }
