@@ -35,6 +35,7 @@ const PURE_DEPENDENCIES: &[&str] = &[
     "imbl",
     "memchr",
     "prefetch-index",
+    "triomphe",
     "rand_xoshiro",
     "serde",
     "serde_json",

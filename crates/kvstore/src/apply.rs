@@ -398,6 +398,20 @@ impl StateMachine for Store {
         self.changelog_bytes()
     }
 
+    fn allocated_bytes(&self) -> u64 {
+        let copies = self.shard_states().filter_map(|(_, state)| state.copy.as_ref());
+        copies.map(|copy| copy.shard.data().pairs.allocated_bytes()).sum()
+    }
+
+    fn allocated_in_process() -> u64 {
+        crate::btree::allocated_in_process()
+    }
+
+    fn take_clones(&mut self) -> Option<Box<dyn Send>> {
+        let states = self.cluster_snapshots.take_states();
+        if states.is_empty() { None } else { Some(Box::new(states)) }
+    }
+
     fn in_progress_bytes(&self) -> u64 {
         self.txn_bytes()
     }

@@ -319,6 +319,21 @@ impl StateMachine for Machine {
         self.store().map_or(0, Store::reclaimable_bytes)
     }
 
+    fn allocated_bytes(&self) -> u64 {
+        self.store().map_or(0, Store::allocated_bytes)
+    }
+
+    fn allocated_in_process() -> u64 {
+        Store::allocated_in_process()
+    }
+
+    fn take_clones(&mut self) -> Option<Box<dyn Send>> {
+        match self {
+            Machine::Master(_) => None,
+            Machine::Store(store) => store.take_clones(),
+        }
+    }
+
     fn in_progress_bytes(&self) -> u64 {
         self.store().map_or(0, Store::in_progress_bytes)
     }

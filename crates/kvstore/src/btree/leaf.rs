@@ -2,31 +2,27 @@
 
 use std::fmt;
 use std::ops::Range;
-use std::sync::Arc;
 
 use memchr::{memchr, memchr_iter};
 use prefetch_index::prefetch_index;
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::btree::block::{Block, HEADER_BYTES, PAGE_BYTES};
 use crate::btree::deadlines::NEVER;
 use crate::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::usage::Usage;
 
 /// A leaf with this many pairs is split.
 pub(super) const LEAF_PAIRS: usize = 46;
-/// A leaf with several pairs is split if they take more than this many bytes. With the reference counts in
-/// front of it, a block of this size fills a page of memory.
-pub(super) const LEAF_BYTES: usize = (4 << 10) - 16;
-/// Minimum size of a block, in bytes.
-pub(super) const LEAF_BYTES_MIN: usize = (1 << 10) - 16;
+/// A leaf with several pairs is split if they take more than this many bytes. Such a block fills a page of
+/// memory.
+pub(super) const LEAF_BYTES: usize = PAGE_BYTES - HEADER_BYTES;
 /// Offsets in a block. A block contains, in this order: the number of pairs; a tag for each key, which is one
 /// byte of its hash, to find a key without reading the others; the end of each pair, in four bytes; the
 /// pairs. A pair consists of the length of its key, the key, the version and the value.
 const TAGS: usize = 2;
 const ENDS: usize = TAGS + LEAF_PAIRS;
 const PAIRS: usize = ENDS + 4 * LEAF_PAIRS;
-/// Initial content of a block.
-static ZEROS: [u8; LEAF_BYTES] = [0; LEAF_BYTES];
 /// Size of the length in front of a key, in bytes.
 const LENGTH_BYTES: usize = 2;
 /// Size of the version in front of a value, in bytes.
@@ -105,7 +101,7 @@ impl fmt::Debug for Value<'_> {
 
 /// Pairs in key order, in one block.
 #[derive(Clone)]
-pub(super) struct Leaf(pub(super) Arc<[u8]>);
+pub(super) struct Leaf(pub(super) Block);
 
 /// The place of a key in a leaf, whether the key is present or not.
 pub(crate) struct Entry<'a> {
@@ -116,21 +112,7 @@ pub(crate) struct Entry<'a> {
 
 impl Default for Leaf {
     fn default() -> Leaf {
-        Leaf(block(PAIRS))
-    }
-}
-
-/// A zeroed block with room for this many bytes.
-fn block(bytes: usize) -> Arc<[u8]> {
-    let mut room = LEAF_BYTES_MIN;
-    while room < bytes.min(LEAF_BYTES) {
-        // With the reference counts in front of it, each block takes a power of two.
-        room = 2 * room + 16;
-    }
-    match ZEROS.get(..room.max(bytes)) {
-        // A `Vec` would be copied into a second allocation.
-        Some(zeros) => zeros.into(),
-        None => vec![0; bytes].into(),
+        Leaf(Block::new(PAIRS))
     }
 }
 
@@ -146,6 +128,12 @@ impl Leaf {
     #[inline]
     pub(super) fn len(&self) -> usize {
         usize::from(self.0[0])
+    }
+
+    /// Memory of the block, in bytes. An empty leaf exists only during an edit, and doesn't count.
+    pub(super) fn allocated_bytes(&self) -> usize {
+        // A larger block isn't empty, and needn't be read.
+        if self.0.len() < 4 * PAIRS && self.len() == 0 { 0 } else { self.0.allocated_bytes() }
     }
 
     /// Whether a pair of this many bytes can be added without a split.
@@ -223,7 +211,7 @@ impl Leaf {
     /// Prefetches the part of the block that [`Leaf::find`] reads before it reads a pair.
     pub(super) fn prefetch(&self) {
         for line in (0..PAIRS).step_by(CACHE_LINE) {
-            prefetch_index(&self.0, line);
+            prefetch_index(&*self.0, line);
         }
     }
 
@@ -243,17 +231,14 @@ impl Leaf {
     }
 
     /// The block for writing. Copies it if it is shared, if it has no room for this many bytes, or if it is
-    /// far too large.
+    /// too large.
     fn own(&mut self, bytes: usize) -> &mut [u8] {
-        let room = self.0.len();
-        let is_far_more =
-            bytes < room / 4 && room > LEAF_BYTES_MIN || bytes <= LEAF_BYTES && room > LEAF_BYTES;
-        if bytes > room || is_far_more {
-            let (mut own, used) = (block(bytes), self.used());
-            Arc::make_mut(&mut own)[..used].copy_from_slice(&self.0[..used]);
+        if bytes > self.0.len() || self.0.is_too_large_for(bytes) {
+            let (mut own, used) = (Block::new(bytes), self.used());
+            own.make_mut()[..used].copy_from_slice(&self.0[..used]);
             self.0 = own;
         }
-        Arc::make_mut(&mut self.0)
+        self.0.make_mut()
     }
 
     pub(super) fn insert(&mut self, at: usize, key: &[u8], version: u64, value: &[u8]) {
@@ -268,7 +253,7 @@ impl Leaf {
         block[TAGS + at] = tag(key);
         set_end(block, at, start);
         self.resize(at, pair);
-        let block = Arc::make_mut(&mut self.0);
+        let block = self.0.make_mut();
         block[start..start + LENGTH_BYTES].copy_from_slice(&(key.len() as u16).to_le_bytes());
         block[start + LENGTH_BYTES..start + LENGTH_BYTES + key.len()].copy_from_slice(key);
         self.fill(at, version, 0, value);
@@ -278,7 +263,7 @@ impl Leaf {
     fn fill(&mut self, at: usize, version: u64, from: usize, bytes: &[u8]) {
         let start = self.start(at) + LENGTH_BYTES + self.key(at).len();
         let value = start + VERSION_BYTES + from;
-        let block = Arc::make_mut(&mut self.0);
+        let block = self.0.make_mut();
         block[start..start + VERSION_BYTES].copy_from_slice(&version.to_le_bytes());
         block[value..value + bytes.len()].copy_from_slice(bytes);
     }
@@ -300,7 +285,7 @@ impl Leaf {
         for moved in at..len {
             set_end(block, moved, end(block, moved) - old_end + start + bytes);
         }
-        // The block may be far too large now.
+        // The block may be too large now.
         self.own(self.used());
     }
 
@@ -315,7 +300,7 @@ impl Leaf {
         let len = self.len();
         let start = self.start(at);
         let used = self.used();
-        let mut right = Leaf(block(PAIRS + used - start));
+        let mut right = Leaf(Block::new(PAIRS + used - start));
         right.take(self, at, len);
         self.own(used)[0] = at as u8;
         self.own(start);
@@ -333,7 +318,7 @@ impl Leaf {
         let (len, used) = (self.len(), self.used());
         let pairs = from.start(first)..from.start(last);
         let count = last - first;
-        let block = Arc::make_mut(&mut self.0);
+        let block = self.0.make_mut();
         block[TAGS + len..TAGS + len + count].copy_from_slice(&from.0[TAGS + first..TAGS + last]);
         for at in 0..count {
             set_end(block, len + at, from.end(first + at) - pairs.start + used);
@@ -385,7 +370,7 @@ impl Entry<'_> {
     /// Sets the value from [`Value::parts`].
     pub(crate) fn set(&mut self, version: u64, bytes: &[u8]) {
         match self.at {
-            Some(_) if self.leaf.len() == 1 && Arc::strong_count(&self.leaf.0) > 1 => {
+            Some(_) if self.leaf.len() == 1 && self.leaf.0.is_shared() => {
                 // The leaf holds only this pair, so there is nothing to copy.
                 *self.leaf = Leaf::default();
                 self.leaf.insert(0, self.key, version, bytes);

@@ -6,6 +6,7 @@
 //! bytes, however many pairs it has. The time for a clone depends on the number of branches: about one for
 //! every 2,000 small pairs.
 
+mod block;
 mod deadlines;
 mod leaf;
 mod siblings;
@@ -22,6 +23,7 @@ use crate::btree::siblings::{Branch, Siblings};
 use crate::key::Key;
 use crate::usage::Usage;
 
+pub(crate) use crate::btree::block::allocated_in_process;
 pub(crate) use crate::btree::leaf::{Entry, HAS_DEADLINE, Value, are_parts, pair_bytes};
 
 /// An ordered map of keys to values with versions. The caller must keep keys within
@@ -31,6 +33,8 @@ pub(crate) use crate::btree::leaf::{Entry, HAS_DEADLINE, Value, are_parts, pair_
 pub(crate) struct Pairs {
     branches: Siblings<Arc<Branch>>,
     len: usize,
+    /// Memory of the leaves, in bytes.
+    allocated: usize,
     /// The earliest deadline of all values. `None` if none expires.
     deadline: Option<u64>,
 }
@@ -39,6 +43,11 @@ impl Pairs {
     /// Number of pairs.
     pub(crate) fn len(&self) -> usize {
         self.len
+    }
+
+    /// Memory of the leaves, in bytes. It depends on the order of past writes, so it differs between replicas.
+    pub(crate) fn allocated_bytes(&self) -> u64 {
+        self.allocated as u64
     }
 
     /// The earliest deadline of all values. `None` if none expires.
@@ -158,7 +167,7 @@ impl Pairs {
         });
         let leaves = branches.flat_map(|branch| branch.iter_from(key)).filter(|leaf| {
             let theirs = other.branches.covering(leaf.key(0)).and_then(|branch| branch.covering(leaf.key(0)));
-            theirs.is_none_or(|theirs| !Arc::ptr_eq(&leaf.0, &theirs.0))
+            theirs.is_none_or(|theirs| leaf.0.as_ptr() != theirs.0.as_ptr())
         });
         leaves
             .flat_map(|leaf| leaf.iter(0))
@@ -174,6 +183,7 @@ impl Pairs {
         let leaf = &mut branch.children[at].node;
         let has_room = leaf.has_room(pair_bytes(key, value));
         if has_room {
+            self.allocated -= leaf.allocated_bytes();
             leaf.insert(leaf.len(), key, version, value);
         } else {
             let mut leaf = Leaf::default();
@@ -183,6 +193,7 @@ impl Pairs {
             branch.index();
         }
         let leaf = &branch.children[at].node;
+        self.allocated += leaf.allocated_bytes();
         let value = leaf.value(leaf.len() - 1);
         let deadline = value.deadline();
         branch.usage += value.usage(key);
@@ -202,6 +213,7 @@ impl Pairs {
         let at = branch.cover(key);
         let leaf = &mut branch.children[at].node;
         let (before, found) = (leaf.len(), leaf.find(key));
+        self.allocated -= leaf.allocated_bytes();
         let mut entry = Entry { leaf, key, at: found };
         let measure = |entry: &Entry<'_>| {
             entry.value().map(|value| (value.deadline(), value.usage(key))).unwrap_or_default()
@@ -215,16 +227,27 @@ impl Pairs {
         let last = entry.at.is_some_and(|at| at + 1 == entry.leaf.len());
         let (len, is_over) = (leaf.len(), leaf.is_over());
         self.len = self.len + len - before;
+        self.allocated += leaf.allocated_bytes();
         if deadline != old_deadline {
             self.move_deadline(above, at, old_deadline, deadline);
         }
 
         let branch = Arc::make_mut(&mut self.branches.children[above].node);
         let leaves = branch.children.len();
-        if is_over {
-            branch.split_leaf(at, last && len > before);
-        } else if len < before || len == 0 {
-            branch.join_leaf(at);
+        if is_over || len < before || len == 0 {
+            // Only the leaf and its two neighbours change.
+            let (first, following) = (at.saturating_sub(1), leaves.saturating_sub(at + 2));
+            let allocated = |branch: &Branch| -> usize {
+                let changed = &branch.children[first..branch.children.len() - following];
+                changed.iter().map(|child| child.node.allocated_bytes()).sum()
+            };
+            self.allocated -= allocated(branch);
+            if is_over {
+                branch.split_leaf(at, last && len > before);
+            } else {
+                branch.join_leaf(at);
+            }
+            self.allocated += allocated(branch);
         }
         if branch.children.len() != leaves {
             branch.index();

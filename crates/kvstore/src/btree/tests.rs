@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 
 use super::*;
-use crate::btree::leaf::{LEAF_BYTES, LEAF_BYTES_MIN, LEAF_PAIRS};
+use crate::btree::leaf::{LEAF_BYTES, LEAF_PAIRS};
 use crate::btree::siblings::BRANCH_CHILDREN;
 use crate::genesis::SHARDS_DEFAULT;
 use crate::key::shard_of;
@@ -115,7 +115,7 @@ fn assert_sound(pairs: &Pairs) {
         let found = pairs.iter_from(Bound::Included(prefix)).take_while(|(key, _)| key.starts_with(prefix));
         assert_eq!(pairs.usage(prefix), found.map(|(key, value)| value.usage(key)).sum(), "{prefix:?}");
     }
-    let mut leaves = 0;
+    let (mut leaves, mut allocated) = (0, 0);
     for (at, (branch, low)) in pairs.branches.children.iter().zip(&pairs.branches.lows).enumerate() {
         let branch = &branch.node;
         assert_eq!(pairs.branches.deadlines.get(at), branch.deadlines.first());
@@ -130,7 +130,8 @@ fn assert_sound(pairs: &Pairs) {
             assert!(low.as_bytes() <= leaf.key(0));
             let room = leaf.0.len();
             assert!(leaf.used() <= room && (room <= LEAF_BYTES || leaf.used() > LEAF_BYTES));
-            assert!(leaf.used() >= room / 4 || room == LEAF_BYTES_MIN);
+            assert!(!leaf.0.is_too_large_for(leaf.used()));
+            allocated += leaf.0.allocated_bytes();
             leaves += 1;
         }
     }
@@ -146,6 +147,7 @@ fn assert_sound(pairs: &Pairs) {
         assert_eq!(pairs.expired(now, usize::MAX, |_| true), expired);
     }
     assert!(leaves <= pairs.len());
+    assert_eq!(pairs.allocated, allocated);
 }
 
 proptest! {
@@ -268,6 +270,23 @@ fn ascending_keys_fill_their_leaves() {
         let leaves = || pairs.branches.children.iter().flat_map(|branch| &branch.node.children);
         let bytes: usize = leaves().map(|leaf| leaf.node.0.len() + 16).sum();
         assert!(bytes < 10_000 * 118 * 12 / 10, "{bytes} bytes in {} leaves", leaves().count());
+    }
+}
+
+#[test]
+fn random_inserts_and_deletes_leave_little_memory_unused() {
+    let key = |number: u64| xxhash_rust::xxh3::xxh3_64(&number.to_le_bytes()).to_be_bytes();
+    for value in [vec![0; 100], vec![0; 1000], vec![0; 2100]] {
+        let percent = |pairs: &Pairs| 100 * pairs.allocated / (pairs.len() * pair_bytes(&key(0), &value));
+        let mut pairs = Pairs::default();
+        for number in 0..5_000 {
+            pairs.edit(&key(number), |entry| entry.set(1, &value));
+        }
+        assert!(percent(&pairs) <= 125, "{} % for values of {} bytes", percent(&pairs), value.len());
+        for number in 0..2_500 {
+            pairs.edit(&key(number), |entry| entry.remove());
+        }
+        assert!(percent(&pairs) <= 150, "{} % for values of {} bytes", percent(&pairs), value.len());
     }
 }
 

@@ -226,6 +226,18 @@ impl<S: StateMachine> StateMachine for BatchedStateMachine<S> {
         self.machine.reclaimable_bytes()
     }
 
+    fn allocated_bytes(&self) -> u64 {
+        self.machine.allocated_bytes()
+    }
+
+    fn allocated_in_process() -> u64 {
+        S::allocated_in_process()
+    }
+
+    fn take_clones(&mut self) -> Option<Box<dyn Send>> {
+        self.machine.take_clones()
+    }
+
     fn in_progress_bytes(&self) -> u64 {
         self.machine.in_progress_bytes() + self.arrived.len() as u64
     }

@@ -165,6 +165,22 @@ pub trait StateMachine: Clone + Send + Sync + 'static {
         0
     }
 
+    /// The memory that is allocated for this state, in bytes; 0 if it isn't measured. It may differ between replicas.
+    fn allocated_bytes(&self) -> u64 {
+        0
+    }
+
+    /// Like [`StateMachine::allocated_bytes`], for all states and clones of the process. Shared memory counts once.
+    fn allocated_in_process() -> u64 {
+        0
+    }
+
+    /// Removes and returns earlier clones that the state keeps for readers. Called when memory is scarce. It must not
+    /// change the replicated state.
+    fn take_clones(&mut self) -> Option<Box<dyn Send>> {
+        None
+    }
+
     /// Returns data that `apply` removed and that takes long to free. Called after each apply. The caller
     /// drops the data on another thread.
     fn discarded(&mut self) -> Option<Box<dyn Send>> {

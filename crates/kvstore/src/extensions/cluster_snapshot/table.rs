@@ -100,6 +100,12 @@ impl<S> ClusterSnapshots<S> {
         self.states.remove(&id)
     }
 
+    /// Removes the states from this replica, as a restart does. Reads still need the one for which the group is closed.
+    pub(crate) fn take_states(&mut self) -> Vec<Arc<S>> {
+        let open: Vec<_> = self.ids().filter(|id| self.table.closed != Some(*id)).collect();
+        open.iter().filter_map(|id| self.states.remove(id)).collect()
+    }
+
     /// Keeps a state without closing the group.
     pub(crate) fn add(&mut self, id: ClusterSnapshotId, state: S, now_ms: u64) {
         self.table.deadlines.insert(id, now_ms.saturating_add(CLUSTER_SNAPSHOT_KEEP_MS));
