@@ -119,6 +119,10 @@ impl FakeNode {
             state_bytes: 200,
             reclaimable_bytes: 0,
             room_bytes: Some(800),
+            catch_up: None,
+            not_gaining: false,
+            slowdown: None,
+            queue_wait_ms: 0,
             log_time: 5000,
             idle_ms: 30,
             voters: vec![NodeId(1), NodeId(2), NodeId(3)],
@@ -214,6 +218,7 @@ impl Node for FakeNode {
         Some(NodeStatus {
             room_bytes: u64::MAX,
             reclaimable_room_bytes: 600,
+            saturated_links: Vec::new(),
             reachable: paxos::quorum::NodeSet::default(),
             node: NodeId(1),
             incarnation: paxos::ids::Incarnation(3),

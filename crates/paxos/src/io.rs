@@ -78,10 +78,9 @@ pub enum Input<C> {
     /// Asks the leader to bring the group one step closer to these members. The driver repeats the request
     /// until [`Reply::Members`] says that the group has them.
     ChangeMembers(DesiredMembers),
-    /// Entries that can't be applied yet may take up this much memory, in bytes, if it is above
-    /// [`Limits::keep_bytes_max`](crate::limits::Limits::keep_bytes_max). For a replica that waits for a
-    /// snapshot: it must hold all entries that are chosen until the snapshot arrives, or it needs another one
-    /// afterwards.
+    /// The log may take up this much memory, in bytes, if it is above
+    /// [`Limits::keep_bytes_max`](crate::limits::Limits::keep_bytes_max). Some replica must hold the entries that
+    /// are chosen while a snapshot is on its way, or its receiver needs another one afterwards.
     HoldBytes(u64),
 }
 

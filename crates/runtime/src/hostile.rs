@@ -161,7 +161,8 @@ fn frames() -> Vec<v1::PeerFrame> {
         v1::PeerFrame {
             hello: Some(hello),
             holds: holds.clone(),
-            room: Some(v1::PeerRoom { memory: Some(1 << 30), disk_full: true }),
+            room: Some(v1::PeerRoom { memory: Some(1 << 30), disk_full: true, headroom: Some(1) }),
+            catch_ups: vec![v1::CatchUp { group: 1, phase: 2, done_bytes: 7, ..v1::CatchUp::default() }],
             ..v1::PeerFrame::default()
         },
         v1::PeerFrame { envelopes, holds, ..v1::PeerFrame::default() },
@@ -188,7 +189,8 @@ fn fuzz_peer_frames() {
             assert_eq!((u64::from(node.0) * 100, hello.protocol), (hello.incarnation, wire::PEER_PROTOCOL));
             assert_eq!(hello.cluster.as_ref(), genesis().cluster.to_be_bytes());
         }
-        let parts = frame.envelopes.len() + frame.holds.len();
+        let parts =
+            frame.envelopes.len() + frame.holds.len() + frame.catch_ups.len() + frame.supplied_groups.len();
         let taken = inbound::take(&network, NodeId(2), frame);
         let arrived = network.arrivals.take();
         assert_eq!(arrived.len(), if taken.is_ok() { parts } else { 0 }, "a frame is taken whole, or not");

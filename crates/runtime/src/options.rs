@@ -110,6 +110,13 @@ pub struct Bounds {
     /// Maximum size of all states on the node, in bytes. Above it writes that may grow them are rejected. 0
     /// means no limit.
     pub state_bytes: u64,
+    /// The memory of the node, in bytes. When states, clones and entries come close to it, writes slow down. 0 if it
+    /// isn't known.
+    pub memory_bytes: u64,
+    /// Whether a state that wastes much memory counts for more than its size towards `state_bytes`.
+    pub counts_overhead: bool,
+    /// Minimum size of a state that is freed before its replacement is built from a snapshot, in bytes.
+    pub spool_bytes: u64,
 }
 
 impl Bounds {
@@ -155,6 +162,9 @@ impl Default for Bounds {
             checkpoint_log_bytes: 32 << 20,
             checkpoint_bytes_per_s: 64 << 20,
             state_bytes: 0,
+            memory_bytes: 0,
+            counts_overhead: false,
+            spool_bytes: 16 << 20,
         }
     }
 }

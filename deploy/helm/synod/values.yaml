@@ -21,7 +21,7 @@ secret: ""
 secrets: []
 
 storage: { size: 10Gi, className: "" }
-# A node holds data up to a quarter of its memory limit.
+# A node holds data up to about 45 % of its memory limit.
 resources:
   requests: { cpu: 500m, memory: 2Gi }
   limits: { memory: 2Gi }

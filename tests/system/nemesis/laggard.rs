@@ -41,6 +41,10 @@ fn a_laggard_that_dies_between_the_steps_of_a_snapshot_catches_up() {
         if kill % 3 == 0 {
             nodes.kill(&[3]);
             write_past_the_log();
+            // The others keep more entries for a moment after a catch-up.
+            let is_short =
+                |id| nodes.status(id).is_some_and(|it| it.replicas.iter().all(|it| it.log_bytes <= 1 << 20));
+            until("short logs", TIMEOUT, || (is_short(1) && is_short(2)).then_some(()));
             nodes.start_node(3);
         }
         // Each kill comes a little later than the previous one.

@@ -9,9 +9,14 @@ use paxos::limits::Limits;
 use runtime::options::Bounds;
 
 use super::Config;
+use super::program::Program;
 
-/// The limit for data is the available memory divided by this. A node that starts, or fetches a state from
-/// another node, needs up to three times the size of the data, and additional memory for buffers.
+/// The store's default limit for data, as a percentage of the memory. The blocks of the data take up to a third more.
+const STORE_PERCENT: u64 = 45;
+/// The memory of a store without data, in bytes.
+const BASE_BYTES: u64 = 32 * MIB;
+/// A service's default limit for data is the memory divided by this, because it can't measure its
+/// memory, and builds a fetched state beside the old one.
 const SHARE: u64 = 4;
 /// The maximum size of each buffer whose size isn't configured is the limit for data divided by this.
 const BUFFER_SHARE: u64 = 4;
@@ -20,10 +25,33 @@ const MIB: u64 = 1 << 20;
 /// Returns the limits of a node. If no limit for data is configured, it is derived from the available memory.
 /// Buffers are reduced if there is little memory. `is_real` means that the node doesn't run on a simulated
 /// machine.
-pub(super) fn fitted(config: &Config, is_real: bool) -> (Bounds, Limits) {
+pub(super) fn fitted(config: &Config, program: Program, is_real: bool) -> (Bounds, Limits) {
+    let memory = if is_real { available() } else { None };
+    fitted_to(config, program, memory.map_or(0, |memory| memory / neighbours(config)))
+}
+
+/// Like [`fitted`], for a node with this many bytes of memory; 0 if that is unknown.
+fn fitted_to(config: &Config, program: Program, memory: u64) -> (Bounds, Limits) {
     let (mut bounds, mut limits) = (config.bounds.clone(), config.limits.clone());
-    if bounds.state_bytes == 0 && is_real {
-        bounds.state_bytes = available().map_or(0, |memory| memory / SHARE / neighbours(config));
+    if bounds.state_bytes == 0 {
+        bounds.state_bytes = memory / SHARE;
+    }
+    match program {
+        // A service may be unable to read a snapshot, and must then still have its state.
+        Program::Service(_) => bounds.spool_bytes = u64::MAX,
+        Program::Store if memory == 0 => {}
+        // The data that a configured limit admits must never make the memory look scarce.
+        Program::Store if config.bounds.state_bytes > 0 => {
+            bounds.memory_bytes = memory.max(bounds.state_bytes.saturating_mul(3));
+        }
+        Program::Store => {
+            bounds.memory_bytes = memory.saturating_sub(BASE_BYTES).max(memory / 4 * 3);
+            bounds.state_bytes = bounds.memory_bytes / 100 * STORE_PERCENT;
+            bounds.counts_overhead = true;
+            // Each group has its own buffers.
+            let groups = u64::from(config.groups).max(2);
+            shrink(&mut bounds, &mut limits, (memory / SHARE / BUFFER_SHARE / groups).max(MIB));
+        }
     }
     if let Some(state) = bounds.state_bytes_max() {
         shrink(&mut bounds, &mut limits, (state / BUFFER_SHARE).max(MIB));
@@ -192,21 +220,34 @@ mod tests {
     }
 
     #[test]
+    fn only_the_default_limit_of_the_store_counts_allocated_memory() {
+        let mut config = Config::example();
+        let limit = |config: &Config, program| {
+            let (bounds, _) = fitted_to(config, program, 1024 * MIB);
+            (bounds.state_bytes / MIB, bounds.counts_overhead, bounds.memory_bytes / MIB)
+        };
+        assert_eq!(limit(&config, Program::Store), (446, true, 992));
+        assert_eq!(limit(&config, Program::Service("queue")), (256, false, 0));
+        config.bounds.state_bytes = 600 * MIB;
+        assert_eq!(limit(&config, Program::Store), (600, false, 1800));
+    }
+
+    #[test]
     fn buffers_shrink_with_the_limit_unless_they_are_configured() {
         let mut config = Config::example();
         config.bounds.state_bytes = 64 * MIB;
         config.bounds.outbox_bytes = 100 << 20;
-        let (bounds, limits) = fitted(&config, true);
+        let (bounds, limits) = fitted(&config, Program::Store, true);
         assert_eq!(
             (bounds.state_bytes, bounds.queue_bytes, bounds.outbox_bytes),
             (64 * MIB, 16 << 20, 100 << 20)
         );
         assert_eq!((limits.keep_bytes_max, bounds.checkpoint_log_bytes), (16 * MIB, 16 * MIB));
         config.bounds.state_bytes = 1 << 40;
-        assert_eq!(fitted(&config, true).1, config.limits, "there is plenty");
+        assert_eq!(fitted(&config, Program::Store, true).1, config.limits, "there is plenty");
         config.bounds.state_bytes = 0;
         assert_eq!(
-            fitted(&config, false),
+            fitted(&config, Program::Store, false),
             (config.bounds, config.limits),
             "a simulated machine has no limit"
         );

@@ -369,11 +369,16 @@ impl Config {
     /// Returns the options of the runtime's node in `env`. `genesis` is the encoded configuration that the
     /// cluster replicates. The node begins with group 0 and `groups` further groups.
     pub fn node_options(&self, env: Env, genesis: Vec<u8>) -> NodeOptions {
+        self.node_options_of(Program::Store, env, genesis)
+    }
+
+    /// Like [`Config::node_options`], with the defaults of this program.
+    pub fn node_options_of(&self, program: Program, env: Env, genesis: Vec<u8>) -> NodeOptions {
         let nodes =
             self.nodes.iter().map(|entry| NodeAddress { id: NodeId(entry.id), peer: entry.peer.clone() });
         let founders = self.nodes.iter().map(|entry| NodeId(entry.id));
         let founders = founders.filter(|node| !self.joins || node.0 != self.node).collect();
-        let (bounds, limits) = memory::fitted(self, env.platform().is_none());
+        let (bounds, limits) = memory::fitted(self, program, env.platform().is_none());
         NodeOptions {
             node: NodeId(self.node),
             data_dir: self.data_dir.clone(),

@@ -118,6 +118,11 @@ impl Administration {
             voters: replica.voters.iter().map(|voter| voter.0).collect(),
             state_hash: format!("{:032x}", replica.state_hash),
             standbys: replica.membership.members.standbys.iter().map(|standby| standby.0).collect(),
+            catch_up: replica.catch_up,
+            not_gaining: replica.not_gaining,
+            slowdown: replica.slowdown,
+            queued_requests: replica.queued_requests as u64,
+            queue_wait_ms: replica.queue_wait_ms,
         }
     }
 
@@ -255,6 +260,7 @@ impl Admin for Administration {
             memory_bytes: memory_bytes(),
             log_disk_bytes: status.log_disk_bytes,
             condition: status.condition,
+            saturated_links: status.saturated_links,
             zone: self.reporter.zone.clone(),
             security: security_status::report(&self.context, &self.listen_peer),
         }))

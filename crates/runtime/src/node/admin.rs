@@ -6,6 +6,7 @@ use paxos::quorum::{DesiredMembers, NodeSet};
 use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::StateMachine;
 use tokio::sync::oneshot;
+use wire::v1::CatchUpPhase;
 
 use crate::hosting::{MembersError, MembersReport, TransferError};
 use crate::node::api::{FIRST_START, Health, LogView, NodeStatus, RefusedReason, ReplicaStatus};
@@ -41,6 +42,7 @@ impl<S: StateMachine> Node<S> {
             log_disk_bytes: self.log.disk_bytes(),
             disk: self.capacity.space(),
             peers: self.links.all.iter().map(|link| (link.peer, link.is_connected())).collect(),
+            saturated_links: self.links.saturated(),
             state_bytes_max: self.options.bounds.state_bytes_max(),
             room_bytes: self.capacity.room_for_replicas(&self.log),
             reclaimable_room_bytes: self.capacity.room_for_reclaimable(&self.log),
@@ -52,7 +54,11 @@ impl<S: StateMachine> Node<S> {
 
     /// A replica that should have a state but has none. A standby begins without one, and nothing depends on it yet.
     fn lost_replica(&self) -> Option<&GroupReplica<S>> {
-        self.hosted.iter().find(|h| h.replica.state_lost() && h.replica.voters().contains(self.options.node))
+        // An unloaded state counts as lost only after its snapshot has failed.
+        let is_loading =
+            |h: &GroupReplica<S>| h.catch_up_report().is_some_and(|it| it.phase() == CatchUpPhase::Loading);
+        let is_lost = |h: &GroupReplica<S>| !h.has_state() && !is_loading(h);
+        self.hosted.iter().find(|h| is_lost(h) && h.replica.voters().contains(self.options.node))
     }
 
     /// Returns the most serious problem, and its description.

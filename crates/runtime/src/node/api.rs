@@ -15,6 +15,7 @@ use paxos::quorum::{DesiredMembers, Membership, NodeSet};
 use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::{Counts, RequestId, StateMachine};
 use tokio::sync::{Notify, oneshot, watch};
+use wire::v1;
 
 use super::Node;
 use crate::fs::Space;
@@ -167,6 +168,8 @@ pub struct NodeStatus {
     pub disk: Option<Space>,
     /// The other nodes, and whether this node has a connection to each.
     pub peers: Vec<(NodeId, bool)>,
+    /// The links that carry less than this node sends.
+    pub saturated_links: Vec<v1::SaturatedLink>,
     /// Maximum size of the states before writes that add data are rejected, in bytes; `None` without a limit.
     pub state_bytes_max: Option<u64>,
     /// Size of the state of further replicas that memory and disk can take, in bytes.
@@ -267,6 +270,14 @@ pub struct ReplicaStatus {
     pub state_hash: u128,
     /// Statistics of the state.
     pub counts: Counts,
+    /// The progress, if the replica is catching up with a snapshot.
+    pub catch_up: Option<v1::CatchUp>,
+    /// Whether the replica lags by seconds, and the lag isn't shrinking.
+    pub not_gaining: bool,
+    /// The limit for which this leader has lately delayed writes.
+    pub slowdown: Option<v1::Slowdown>,
+    /// How long the oldest queued write has waited, in ms.
+    pub queue_wait_ms: u64,
 }
 
 /// A slot, as shown by `kvctl log show`.

@@ -7,6 +7,9 @@
 //! Only data counts towards the memory limit. The reclaimable part of the states doesn't: the program keeps it within
 //! [`Capacity::room_for_reclaimable`]. Requests in progress make a write wait, but don't make it fail.
 //!
+//! Clones and kept entries need memory only for a while. They reduce the *headroom*, and writes slow down when that is
+//! scarce.
+//!
 //! A new checkpoint is written before the old one is removed. Only checkpoints free disk space: that of
 //! deleted data and that of the older log. Writes that add data are therefore rejected while there still is
 //! room for a checkpoint.
@@ -32,6 +35,12 @@ const LOW_PERCENT: u64 = 80;
 /// From this percentage on, the node reports that its memory is full, because the next large value may not
 /// fit.
 const FULL_PERCENT: u64 = 95;
+/// Maximum percentage of the node's memory for states, clones and entries. The rest is for buffers and the allocator.
+const ALLOCATED_PERCENT: u64 = 75;
+/// The headroom is scarce below this percentage of the node's memory.
+const SCARCE_PERCENT: u64 = 10;
+/// A state counts for at least this percentage of its allocated memory.
+const COUNTED_PERCENT: u64 = 75;
 /// Maximum size of a request that is accepted when only the reserved disk space is left, in bytes. Requests
 /// that free space are small. Larger ones would use up the reserve.
 const RESERVE_REQUEST_BYTES: usize = 256 << 10;
@@ -66,6 +75,10 @@ struct MemoryUse {
     reclaimable_bytes: u64,
     /// Size of the requests that were accepted and haven't ended yet, in bytes.
     pending_bytes: u64,
+    /// The amount by which wasted memory raises the size of the data, in bytes.
+    overhead_bytes: u64,
+    /// The memory that may still be allocated, in bytes; `None` if it isn't known.
+    headroom: Option<u64>,
     /// For each replica, the free space of its voters. Computed for the first request of a turn.
     of_voters: Vec<Option<OfVoters>>,
     level: Level,
@@ -83,7 +96,9 @@ struct OfVoters {
 impl MemoryUse {
     /// Size of the states after all accepted requests are applied, in bytes.
     pub(crate) fn bytes(&self) -> u64 {
-        self.data_bytes + self.reclaimable_bytes + self.pending_bytes
+        self.data_bytes - self.overhead_bytes.min(self.data_bytes)
+            + self.reclaimable_bytes
+            + self.pending_bytes
     }
 }
 
@@ -228,6 +243,7 @@ impl Capacity {
             None => UNLIMITED,
         };
         self.network.rooms.set_own(room, disk_full);
+        self.network.rooms.set_headroom(self.memory.headroom.filter(|bytes| *bytes < self.scarce_bytes()));
     }
 
     /// Measures the states at the beginning of a turn.
@@ -236,14 +252,46 @@ impl Capacity {
         self.memory.of_voters.resize(replicas.len(), None);
         let (mut total, mut reclaimable, mut in_progress, mut unapplied) = (0, 0, 0, 0);
         for hosted in replicas {
-            total += hosted.machine.state_bytes();
+            total += hosted.catch_up.unloaded.unwrap_or_else(|| hosted.machine.state_bytes());
             reclaimable += reclaimable_bytes(&hosted.machine, links);
             in_progress += hosted.machine.in_progress_bytes();
             unapplied += hosted.pending_bytes();
         }
-        self.memory.data_bytes = total.saturating_sub(reclaimable + in_progress);
+        self.memory.data_bytes = total.saturating_sub(reclaimable + in_progress) + self.memory.overhead_bytes;
         self.memory.reclaimable_bytes = reclaimable;
         self.memory.pending_bytes = in_progress + unapplied;
+        let entries: u64 = replicas.iter().map(|hosted| hosted.replica.log().bytes()).sum();
+        let allocated =
+            S::allocated_in_process().max(self.memory.data_bytes) + reclaimable + in_progress + entries;
+        let allowed = self.options.bounds.memory_bytes / 100 * ALLOCATED_PERCENT;
+        self.memory.headroom = (allowed > 0).then(|| allowed.saturating_sub(allocated));
+    }
+
+    /// Compares the states with their allocated memory. This takes too long for every turn.
+    pub(super) fn measure_overhead<S: StateMachine>(&mut self, replicas: &[GroupReplica<S>]) {
+        if self.options.bounds.counts_overhead {
+            let of = |it: &GroupReplica<S>| {
+                (it.machine.allocated_bytes() / 100 * COUNTED_PERCENT)
+                    .saturating_sub(it.machine.state_bytes())
+            };
+            self.memory.overhead_bytes = replicas.iter().map(of).sum();
+        }
+    }
+
+    fn scarce_bytes(&self) -> u64 {
+        self.options.bounds.memory_bytes / 100 * SCARCE_PERCENT
+    }
+
+    /// Whether the states must give up their clones. A checkpoint frees its own clone soon, which may be enough.
+    pub(crate) fn needs_clones_dropped(&self, is_checkpointing: bool) -> bool {
+        let threshold = self.scarce_bytes() / if is_checkpointing { 16 } else { 4 };
+        self.memory.headroom.is_some_and(|bytes| bytes < threshold)
+    }
+
+    /// The memory for the entries that a peer's catch-up needs, in bytes.
+    pub(crate) fn room_for_entries(&self) -> u64 {
+        let limit = self.options.bounds.state_bytes_max().unwrap_or(UNLIMITED);
+        self.memory.headroom.unwrap_or(UNLIMITED).min(limit) / 3
     }
 
     /// The space that the data leaves for the reclaimable parts of all states, in memory and on disk, in bytes.
@@ -483,6 +531,21 @@ impl Capacity {
     /// Reserves space for a checkpoint of the current states.
     pub(crate) fn expect_checkpoint(&mut self) {
         self.volume.writing = checkpoint_bytes(self.memory.bytes());
+    }
+
+    /// Whether the disk has room for a checkpoint.
+    pub(crate) fn fits_checkpoint(&self) -> bool {
+        !self.volume.is_stuck
+    }
+
+    /// Lends the space of the next checkpoint to a snapshot. Returns its maximum size, in bytes.
+    pub(crate) fn expect_spool(&mut self) -> u64 {
+        self.expect_checkpoint();
+        self.volume.writing + self.volume.spare_bytes / 2
+    }
+
+    pub(crate) fn end_spool(&mut self) {
+        self.volume.writing = 0;
     }
 
     /// Handles the end of a checkpoint. `done` is its size and the first log segment that is still needed, or

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use paxos::ids::{GroupId, NodeId, Slot};
-use paxos::io::{Input, Write};
+use paxos::io::Write;
 use paxos::rsm::assembled::BatchedStateMachine;
 use paxos::rsm::state_machine::StateMachine;
 
@@ -17,7 +17,6 @@ use crate::log::SegmentNo;
 use crate::node::Node;
 use crate::node::api::Counters;
 use crate::options::Bounds;
-use crate::peers::snapshot;
 use crate::record::{GroupInstance, LogRecord};
 
 /// Number of log segments that an idle group may keep alive before its live records are rewritten.
@@ -29,7 +28,7 @@ const DISK_PER_LOG: u64 = 4;
 /// The part of the log that the latest checkpoint covers.
 pub(crate) struct Checkpoints {
     pub(crate) is_writing: bool,
-    /// Whether another checkpoint must follow the current one.
+    /// Whether a checkpoint had to be postponed.
     again: bool,
     /// Size of the log's records so far, and when the latest checkpoint was started, in bytes.
     pub(crate) log_bytes: u64,
@@ -54,9 +53,6 @@ fn due_at(bounds: &Bounds, state_bytes: u64, node: NodeId) -> u64 {
     bounds.log_per_checkpoint(state_bytes) + stagger
 }
 
-/// How often a replica without state doubles the memory for entries that it can't apply yet.
-const HOLD_DOUBLINGS_MAX: u32 = 6;
-
 impl<S: StateMachine> Node<S> {
     /// Starts a checkpoint if the live log has become too large for the size of the state.
     pub(crate) fn trim_log(&mut self) {
@@ -78,10 +74,14 @@ impl<S: StateMachine> Node<S> {
         if self.stop_reason.is_some() {
             return;
         }
-        self.checkpoints.again = self.checkpoints.is_writing;
-        if std::mem::replace(&mut self.checkpoints.is_writing, true) {
+        // The present checkpoint is the only copy of an unloaded state (P6).
+        let is_unloaded = self.hosted.iter().any(|hosted| hosted.catch_up.unloaded.is_some());
+        self.checkpoints.again = self.checkpoints.is_writing || self.fetches.is_spooling || is_unloaded;
+        if self.checkpoints.again {
             return;
         }
+        self.checkpoints.is_writing = true;
+        self.fetches.unsaved = 0;
         self.capacity.expect_checkpoint();
         let state_bytes = self.hosted.iter().map(|hosted| hosted.machine.state_bytes()).sum();
         self.log.set_spares_max(self.options.bounds.spares_max(state_bytes));
@@ -120,6 +120,13 @@ impl<S: StateMachine> Node<S> {
         }
     }
 
+    /// Starts the checkpoint that was postponed, if there is one.
+    pub(crate) fn resume_checkpoints(&mut self) {
+        if self.checkpoints.again {
+            self.begin_checkpoint();
+        }
+    }
+
     fn end_checkpoint(&mut self, done: Option<(u64, SegmentNo)>) {
         self.checkpoints.is_writing = false;
         self.capacity.end_checkpoint(&self.log, done);
@@ -135,9 +142,8 @@ impl<S: StateMachine> Node<S> {
         outcome: Result<u64, String>,
     ) {
         self.end_checkpoint(outcome.as_ref().ok().map(|bytes| (*bytes, segment)));
-        if self.checkpoints.again {
-            self.begin_checkpoint();
-        }
+        self.fetch_next();
+        self.resume_checkpoints();
         if let Err(reason) = outcome {
             return tracing::error!(%reason, "abandoned a checkpoint");
         }
@@ -219,67 +225,8 @@ impl<S: StateMachine> Node<S> {
     ) -> Option<(Slot, BatchedStateMachine<S>)> {
         let hosted = &self.hosted[self.index_of_instance(instance)?];
         let end = hosted.replica.applied_end();
-        let is_whole = self.stop_reason.is_none() && !hosted.replica.state_lost();
+        let is_whole = self.stop_reason.is_none() && hosted.has_state();
         (is_whole && end >= at_least).then(|| (end, hosted.machine.clone()))
-    }
-
-    pub(crate) fn fetch_snapshot(&mut self, index: usize, from: NodeId, at_least: Slot) {
-        let Some(genesis) = &self.genesis else { return };
-        let instance = self.hosted[index].instance;
-        let fresh = self.initial_state(genesis, instance);
-        if std::mem::replace(&mut self.hosted[index].fetching, true) {
-            return;
-        }
-        tracing::info!(group = %instance.0, %from, %at_least, "fetching a snapshot");
-        self.hold_more(index);
-        let (network, inbox) = (self.network.clone(), self.inbox.clone());
-        self.env().spawn(async move {
-            let outcome = snapshot::fetch(&network, from, instance, at_least, fresh).await;
-            inbox.run(move |node| node.on_fetched(instance, outcome));
-        });
-    }
-
-    /// Lets a replica without state keep more of what is chosen until the snapshot arrives, if the last one came
-    /// too late. Otherwise a group that writes faster than the snapshot travels would never have a new member.
-    fn hold_more(&mut self, index: usize) {
-        let hosted = &mut self.hosted[index];
-        if hosted.replica.state_lost() {
-            let doublings = hosted.fetches.min(HOLD_DOUBLINGS_MAX);
-            hosted.fetches += 1;
-            if doublings > 0 {
-                let bytes = self.options.limits.keep_bytes_max << doublings;
-                self.step(index, Input::HoldBytes(bytes));
-            }
-        }
-    }
-
-    fn on_fetched(
-        &mut self,
-        instance: GroupInstance,
-        outcome: Result<(Slot, BatchedStateMachine<S>), String>,
-    ) {
-        // A large state takes long to drop, so this happens on another thread.
-        let Some(index) = self.index_of_instance(instance).filter(|_| self.stop_reason.is_none()) else {
-            return self.env().drop_in_background(outcome);
-        };
-        let (group, now) = (instance.0, self.env().now());
-        let hosted = &mut self.hosted[index];
-        hosted.fetching = false;
-        let (end, machine) = match outcome {
-            Ok(fetched) => fetched,
-            Err(reason) => return tracing::warn!(%group, %reason, "failed to fetch a snapshot"),
-        };
-        let needed = hosted.replica.applied_end().max(hosted.replica.log().compacted_end());
-        if end < needed {
-            return tracing::info!(%group, %end, %needed, "discarded an outdated snapshot");
-        }
-        let membership = machine.membership().cloned();
-        let old = hosted.install(machine, now);
-        self.env().drop_in_background(old);
-        Counters::add(&self.shared.counters.snapshots, 1);
-        self.shared.updates.send_replace(());
-        self.step(index, Input::Installed(end, membership));
-        self.begin_checkpoint();
     }
 }
 

@@ -13,23 +13,27 @@ use std::time::Duration;
 use paxos::ids::{Ballot, LogTime, MonotonicTime, NodeId, Slot};
 use paxos::io::{Delay, Input, MembersProgress, Output, ReadId, Timer, TimerUpdate};
 use paxos::message::{Command, Entry, Envelope, Message, Payload};
-use paxos::replica::Replica;
+use paxos::replica::{FIRST_SLOT, Replica};
 use paxos::rsm::assembled::BatchedStateMachine;
 use paxos::rsm::formats::Formats;
 use paxos::rsm::led_time::LeaderClock;
 use paxos::rsm::state_machine::{RequestId, StateMachine};
 use rand::Rng;
+use wire::v1;
 
 use crate::env::Env;
 use crate::node::api::{
     CallResult, Counters, LogView, Refused, RefusedReason, ReplicaStatus, Sink, SlotView,
 };
+use crate::node::catch_up::CatchUp;
+use crate::node::laggards::Laggards;
 use crate::node::leader_changes::LeaderChanges;
 use crate::node::linger::Linger;
 use crate::node::queue::{Queue, QueuedBatch};
 use crate::node::retries::{Attempt, Fingerprint, Retries};
 use crate::node::shedding::Shedding;
 use crate::node::supply::Supplier;
+use crate::node::throttle::Throttle;
 use crate::node::timers::Timers;
 use crate::node::waiters::Waiters;
 use crate::options::Bounds;
@@ -93,10 +97,15 @@ pub(crate) struct GroupReplica<S: StateMachine> {
     /// The last `ChosenEnd` written to the log. A State record repeats this value, which must not be ahead of
     /// the writes it covers.
     pub(crate) written_chosen_end: Slot,
-    /// Whether a snapshot is being fetched.
-    pub(crate) fetching: bool,
-    /// Number of snapshots fetched because the replica had no state.
-    pub(crate) fetches: u32,
+    /// The longest wait in the queue at its last check, in µs.
+    queue_wait_us: u64,
+    pub(crate) catch_up: CatchUp,
+    pub(crate) laggards: Laggards,
+    pub(crate) throttle: Throttle,
+    /// The last [`Input::HoldBytes`].
+    pub(crate) hold_bytes: u64,
+    /// Size of all entries that were applied since the start, in bytes.
+    pub(crate) applied_bytes: u64,
     /// The slot for whose entry the disk last had no room, and since when.
     no_room: Option<(Slot, MonotonicTime)>,
     /// The last known change of the members.
@@ -156,8 +165,12 @@ impl<S: StateMachine> GroupReplica<S> {
             durable_end,
             checkpoint_end: Slot::default(),
             written_chosen_end: Slot::default(),
-            fetching: false,
-            fetches: 0,
+            queue_wait_us: 0,
+            catch_up: CatchUp::default(),
+            laggards: Laggards::default(),
+            throttle: Throttle::default(),
+            hold_bytes: 0,
+            applied_bytes: 0,
             no_room: None,
             members_since: Slot::default(),
             members_progress: None,
@@ -189,6 +202,9 @@ impl<S: StateMachine> GroupReplica<S> {
     pub(crate) fn step(&mut self, now: MonotonicTime, input: Input<Payload>) -> Output<Payload> {
         let role = self.replica.role_kind();
         let is_transfer = matches!(input, Input::Receive(Envelope { message: Message::Transfer { .. }, .. }));
+        if let Input::Receive(envelope) = &input {
+            self.catch_up.on_message(&envelope.message, self.replica.applied_end());
+        }
         let out = self.replica.step(now, input);
         self.lease.set(None);
         self.leader_changes.on_step(role, self.replica.role_kind(), is_transfer);
@@ -204,7 +220,9 @@ impl<S: StateMachine> GroupReplica<S> {
     /// that have become free, and returns their number.
     pub(crate) fn apply(&mut self, chosen: &[(Slot, Entry<Payload>)], now: MonotonicTime) -> u64 {
         let (mut replies, mut reads) = (Vec::new(), 0);
+        self.catch_up.advanced_at = now;
         for (slot, entry) in chosen {
+            self.applied_bytes += entry.bytes();
             self.refuse_if_lost(*slot, entry);
             match entry {
                 Entry::Noop => {}
@@ -338,8 +356,10 @@ impl<S: StateMachine> GroupReplica<S> {
         if self.queue.is_empty() || !self.shedding.begin_check(now) {
             return Vec::new();
         }
+        self.queue_wait_us = 0;
         self.queue.take_if(|queued| {
             let Writer { caller, write, queued_at } = &queued.caller;
+            self.queue_wait_us = self.queue_wait_us.max(now.0.saturating_sub(queued_at.0));
             let has_left = |caller: &Caller<S>| caller.sink.has_expired(caller.number);
             let has_expired = || has_left(caller) && self.retries.callers(*write).all(has_left);
             queued.flags.sheddable && self.shedding.sheds(*queued_at, queued.request.len(), now, has_expired)
@@ -503,6 +523,16 @@ impl<S: StateMachine> GroupReplica<S> {
         std::mem::replace(&mut self.machine, machine)
     }
 
+    /// Whether `machine` is the state at `applied_end`, and the log continues it.
+    pub(crate) fn has_state(&self) -> bool {
+        !self.replica.state_lost() && self.catch_up.unloaded.is_none()
+    }
+
+    pub(crate) fn catch_up_report(&self) -> Option<v1::CatchUp> {
+        let (group, generation) = (self.instance.0.0, self.instance.1.0);
+        Some(v1::CatchUp { group, generation, ..self.catch_up.report(self.applied_bytes)? })
+    }
+
     pub(crate) fn status(&self, stopped: bool) -> ReplicaStatus {
         let reachable = self.replica.reachable_members();
         let is_reachable = |voter: &NodeId| *voter == self.replica.node() || reachable.contains(*voter);
@@ -515,7 +545,11 @@ impl<S: StateMachine> GroupReplica<S> {
             waits_after_restart: self.replica.waits_after_restart(),
             promised: self.replica.promised(),
             chosen_end: self.replica.chosen_end(),
-            applied_end: self.replica.applied_end(),
+            applied_end: if self.catch_up.unloaded.is_some() {
+                FIRST_SLOT
+            } else {
+                self.replica.applied_end()
+            },
             compacted_end: self.replica.log().compacted_end(),
             durable_end: self.durable_end,
             checkpoint_end: self.checkpoint_end,
@@ -532,6 +566,10 @@ impl<S: StateMachine> GroupReplica<S> {
             membership: self.replica.membership().clone(),
             state_hash: self.machine.state_hash(),
             counts: self.machine.counts(),
+            catch_up: self.catch_up_report().filter(|report| report.phase() != v1::CatchUpPhase::Done),
+            not_gaining: self.catch_up.is_losing,
+            slowdown: self.throttle.status(self.env.now()),
+            queue_wait_ms: if self.queue.is_empty() { 0 } else { self.queue_wait_us / 1000 },
         }
     }
 
@@ -661,6 +699,9 @@ impl<S: StateMachine> GroupReplica<S> {
 
     /// Answers from the current state, ignoring locks.
     pub(crate) fn serve_stale(&self, query: S::Query, caller: Caller<S>) {
+        if self.catch_up.unloaded.is_some() {
+            return self.refuse(&caller, RefusedReason::NotLeader, self.replica.leader_hint(), false);
+        }
         self.answer(PendingRead { query, caller });
     }
 

@@ -62,6 +62,18 @@ impl Links {
         }
     }
 
+    pub(super) fn report_catch_up(&self, report: v1::CatchUp) {
+        for link in self.all.iter().filter(|link| self.delay_ms(link.peer).is_some()) {
+            link.control.report_catch_up(report);
+        }
+    }
+
+    pub(super) fn saturated(&self) -> Vec<v1::SaturatedLink> {
+        let of =
+            |link: &Link| Some(v1::SaturatedLink { peer: link.peer.0, queued_bytes: link.bulk.backlog()? });
+        self.all.iter().filter_map(of).collect()
+    }
+
     pub(super) fn close(&self) {
         for link in &self.all {
             link.close();

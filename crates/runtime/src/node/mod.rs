@@ -8,9 +8,13 @@
 mod admin;
 pub mod api;
 mod capacity;
+mod catch_up;
 mod checkpointing;
+mod fetching;
+mod flow_control;
 mod group_lifecycle;
 mod group_replica;
+mod laggards;
 mod lanes;
 mod leader_changes;
 mod linger;
@@ -22,6 +26,7 @@ mod slot_events;
 mod startup;
 mod step_trace;
 mod supply;
+mod throttle;
 mod timers;
 mod trace;
 mod waiters;
@@ -54,7 +59,9 @@ use crate::node::api::{
     Call, CallResult, Counters, Dues, Inbox, ReadConsistency, Refused, RefusedReason, Shared, Submitted,
 };
 use crate::node::capacity::Capacity;
+use crate::node::catch_up::Wanted;
 use crate::node::checkpointing::Checkpoints;
+use crate::node::fetching::Fetches;
 use crate::node::group_lifecycle::PendingLifecycleChange;
 use crate::node::group_replica::{Caller, DIGEST_SLOTS, GroupReplica, PendingRead, Writer};
 use crate::node::links::Links;
@@ -119,6 +126,9 @@ pub(crate) struct Node<S: StateMachine> {
     rng: StdRng,
     capacity: Capacity,
     checkpoints: Checkpoints,
+    fetches: Fetches,
+    /// When catch-ups and memory were last reviewed.
+    reviewed_at: MonotonicTime,
     events: SlotEvents,
     /// The reason why this node doesn't vote any more.
     stop_reason: Option<String>,
@@ -173,7 +183,8 @@ impl<S: StateMachine> Node<S> {
         let soon = now.plus(WAKE_RETRY_US);
         let wakes = self.hosted.iter().filter_map(|h| h.wakes_at()).map(|at| at.max(soon));
         let lingers = self.hosted.iter().filter(|h| !h.queue.is_empty()).filter_map(|h| h.linger.until());
-        let due = timers.chain(lingers).chain(wakes.filter(|_| self.may_wake())).min();
+        let pauses = self.hosted.iter().filter_map(|h| h.throttle.opens_at());
+        let due = timers.chain(lingers).chain(pauses).chain(wakes.filter(|_| self.may_wake())).min();
         let idle = if self.stopping.is_some() { 5_000 } else { 1_000_000 };
         self.env().until(due.map_or(idle, |due| due.0.saturating_sub(now.0).min(idle)))
     }
@@ -185,6 +196,7 @@ impl<S: StateMachine> Node<S> {
         self.take_arrivals();
         self.take_durable();
         self.check_room();
+        self.control_flow();
         self.take_calls();
         self.shed();
         self.fire_timers();
@@ -237,6 +249,7 @@ impl<S: StateMachine> Node<S> {
                         self.witness.on_votes(from, instance, claim, votes);
                     }
                 }
+                Arrival::CatchUp { from, report } => self.on_peer_catch_up(from, report),
                 Arrival::Remembered { from, instance, claim } => {
                     self.on_remembered_votes(from, instance, claim)
                 }
@@ -251,7 +264,7 @@ impl<S: StateMachine> Node<S> {
         Counters::add(&self.shared.counters.dropped, 1);
         if self.capacity.needs_snapshot(&self.log, &mut self.hosted[index]) {
             let at_least = self.hosted[index].replica.applied_end().next();
-            self.fetch_snapshot(index, from, at_least);
+            self.fetch_snapshot(index, Wanted { from, at_least, saves_space: true });
         }
     }
 
@@ -267,19 +280,26 @@ impl<S: StateMachine> Node<S> {
 
     /// Steps a replica and carries out its output.
     fn step(&mut self, index: usize, input: Input<Payload>) {
-        if self.stop_reason.is_some() {
+        let now = self.env().now();
+        let is_unloaded = self.hosted[index].catch_up.unloaded.is_some();
+        if self.stop_reason.is_some() || is_unloaded && self.withholds(index, &input, now) {
             return;
         }
         let traced_role = self.tracer.on_input(&self.hosted[index], &input);
-        let now = self.env().now();
+        let is_proposal = matches!(input, Input::Propose(_));
         // A copy for the observer.
         let watched = self.env().observer().is_some().then(|| input.clone());
-        let out = self.hosted[index].step(now, input);
+        let mut out = self.hosted[index].step(now, input);
         if let Some(input) = watched {
             let GroupReplica { instance, replica, .. } = &self.hosted[index];
             self.observe(|observer, me| observer.stepped(me, *instance, now, &input, replica, &out));
             let made = AfterSync { frame: NEXT_COMMIT, replica: *instance, items: out.writes.clone() };
             self.watched.extend((!made.items.is_empty()).then_some(made));
+        }
+        self.omit_useless(index, is_proposal, &mut out.sends);
+        if is_unloaded {
+            // The snapshot contains these entries.
+            out.chosen.clear();
         }
         if let Some(role) = traced_role {
             self.tracer.on_output(&self.hosted[index], role, &out);
@@ -422,7 +442,9 @@ impl<S: StateMachine> Node<S> {
                 let (group, leader) = (self.hosted[index].instance.0, leader.map(tracing::field::display));
                 tracing::info!(%group, leader, "refused a leadership transfer");
             }
-            Reply::FetchSnapshot { from, at_least } => self.fetch_snapshot(index, from, at_least),
+            Reply::FetchSnapshot { from, at_least } => {
+                self.fetch_snapshot(index, Wanted { from, at_least, saves_space: false });
+            }
             Reply::Members { progress, .. } => self.hosted[index].members_progress = Some(progress),
         }
     }
@@ -599,6 +621,8 @@ impl<S: StateMachine> Node<S> {
         let voters = self.hosted[index].replica.voters();
         if queued.request.len() > crate::options::REQUEST_BYTES_MAX {
             self.refuse_write(index, &queued.caller, RefusedReason::TooLarge);
+        } else if queued.flags.grows && self.hosted[index].throttle.refuses(queued.request.len()) {
+            self.refuse_write(index, &queued.caller, RefusedReason::Busy);
         } else if let Err(reason) =
             self.capacity.take_room(&self.log, index, voters, queued.flags, queued.request.len())
         {
@@ -694,10 +718,12 @@ impl<S: StateMachine> Node<S> {
 
     fn propose_batch(&mut self, index: usize, bytes_max: usize, now: MonotonicTime) {
         let time = self.log_time();
+        let bytes_max = bytes_max.min(self.hosted[index].throttle.batch_bytes());
         let built = self.hosted[index].next_batch(bytes_max, &self.options.bounds, time, now);
         let Some((batch, requests)) = built else { return };
         Counters::add(&self.shared.counters.batches, 1);
         Counters::add(&self.shared.counters.requests, requests as u64);
+        self.hosted[index].throttle.on_proposed(batch.0.len(), now);
         self.step(index, Input::Propose(batch));
     }
 
@@ -716,6 +742,7 @@ impl<S: StateMachine> Node<S> {
             && (replica.in_flight() as u64) < pipeline
             && hosted.may_read_clock()
             && hosted.linger.until().is_none()
+            && hosted.throttle.opens_at().is_none()
     }
 
     /// Whether this node proposes batches although no requests wait.

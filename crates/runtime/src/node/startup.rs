@@ -29,6 +29,7 @@ use crate::log::{self, Committed, FatalError, Hooks, Log, LogError, LogOptions, 
 use crate::node::api::{Counters, Handle, Inbox, Shared, Trace};
 use crate::node::capacity::{Capacity, Volume};
 use crate::node::checkpointing::Checkpoints;
+use crate::node::fetching::Fetches;
 use crate::node::links::Links;
 use crate::node::slot_events::SlotEvents;
 use crate::node::step_trace::StepTracer;
@@ -39,6 +40,7 @@ use crate::peers::inbound::PeerService;
 use crate::peers::memory::{Memory, Start};
 use crate::peers::outbound::{AddressSource, IDENTIFY_FIRST, Link, identify};
 use crate::peers::snapshot::{SnapshotSource, send_state};
+use crate::peers::spool::Spool;
 use crate::peers::{LocalNode, Network, granted_us, joined};
 use crate::record::{GroupInstance, GroupInstances, LogRecord, NODE, Replayed};
 
@@ -111,6 +113,7 @@ pub async fn start_with<S: StateMachine>(
     let factory: Factory<S> = Arc::new(machine);
     let fresh = Incarnation(env.random_u64());
     let identity = Identity::open_on(env.fs(), &options.data_dir, options.node, fresh)?;
+    Spool::remove(&*env.fs(), &options.data_dir);
     let space = env.fs().space(&options.data_dir).unwrap_or(Space::UNLIMITED);
     options.bounds = options.bounds.within(space.total_bytes);
     let inbox = Arc::new(Inbox::new());
@@ -179,6 +182,8 @@ pub async fn start_with<S: StateMachine>(
         watched: VecDeque::new(),
         rng: env.rng(),
         checkpoints: Checkpoints::new(replayed.bytes, oldest_segment),
+        fetches: Fetches::default(),
+        reviewed_at: started,
         events: SlotEvents::default(),
         stop_reason: None,
         stopping: None,

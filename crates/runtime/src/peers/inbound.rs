@@ -66,6 +66,11 @@ pub(crate) enum Arrival {
         claim: Vouched,
         votes: bool,
     },
+    /// The progress of a peer's catch-up.
+    CatchUp {
+        from: NodeId,
+        report: v1::CatchUp,
+    },
     /// Votes of this node that a peer remembers.
     Remembered {
         from: NodeId,
@@ -276,6 +281,7 @@ pub(crate) fn take(network: &Arc<Network>, peer: NodeId, frame: v1::PeerFrame) -
     arrivals.extend(held);
     let supplied = frame.supplied_groups.into_iter().take(SUPPLIED_GROUPS_MAX);
     arrivals.extend(supplied.map(|group| Arrival::Supply { from: peer, group: GroupId(group) }));
+    arrivals.extend(frame.catch_ups.into_iter().map(|report| Arrival::CatchUp { from: peer, report }));
     network.arrivals.extend(arrivals, bytes);
     for arrival in late {
         let (network, delay) = (network.clone(), network.env.rng().random_range(Duration::ZERO..=LATE_MAX));

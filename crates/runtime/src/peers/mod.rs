@@ -11,6 +11,7 @@ pub(crate) mod joined;
 pub(crate) mod memory;
 pub(crate) mod outbound;
 pub(crate) mod snapshot;
+pub(crate) mod spool;
 pub(crate) mod transit;
 
 use std::collections::BTreeMap;
@@ -405,14 +406,16 @@ pub(crate) const UNLIMITED: u64 = u64::MAX;
 pub(crate) struct Rooms {
     memory: AtomicU64,
     disk_full: AtomicBool,
+    /// The memory that this node may still allocate, in bytes. [`UNLIMITED`] unless it is scarce.
+    headroom: AtomicU64,
     /// Contains only connected peers that have reported their free space.
-    peers: Mutex<BTreeMap<NodeId, (u64, bool)>>,
+    peers: Mutex<BTreeMap<NodeId, v1::PeerRoom>>,
 }
 
 impl Default for Rooms {
     fn default() -> Rooms {
         let (memory, disk_full) = (AtomicU64::new(UNLIMITED), AtomicBool::new(false));
-        Rooms { memory, disk_full, peers: Mutex::default() }
+        Rooms { memory, disk_full, headroom: AtomicU64::new(UNLIMITED), peers: Mutex::default() }
     }
 }
 
@@ -427,10 +430,26 @@ impl Rooms {
         self.disk_full.store(disk_full, Ordering::Relaxed);
     }
 
+    /// The memory that this node may still allocate, in bytes, if it is scarce.
+    pub(crate) fn headroom(&self) -> Option<u64> {
+        Some(self.headroom.load(Ordering::Relaxed)).filter(|bytes| *bytes != UNLIMITED)
+    }
+
+    pub(crate) fn set_headroom(&self, bytes: Option<u64>) {
+        self.headroom.store(bytes.unwrap_or(UNLIMITED), Ordering::Relaxed);
+    }
+
+    /// The nodes whose memory is scarce, with their headroom.
+    pub(crate) fn scarce(&self, me: NodeId) -> Vec<(NodeId, u64)> {
+        let peers = self.peers.lock();
+        let all = peers.iter().map(|(peer, room)| (*peer, room.headroom)).chain([(me, self.headroom())]);
+        all.filter_map(|(node, headroom)| Some((node, headroom?))).collect()
+    }
+
     /// The free space as reported to peers.
     pub(crate) fn encode_own(&self) -> v1::PeerRoom {
         let (memory, disk_full) = self.own();
-        v1::PeerRoom { memory: (memory != UNLIMITED).then_some(memory), disk_full }
+        v1::PeerRoom { memory: (memory != UNLIMITED).then_some(memory), disk_full, headroom: self.headroom() }
     }
 
     /// Records the free space of a peer. `None` comes from releases that don't report it.
@@ -438,7 +457,7 @@ impl Rooms {
         let mut peers = self.peers.lock();
         match room {
             Some(room) => {
-                peers.insert(peer, (room.memory.unwrap_or(UNLIMITED), room.disk_full));
+                peers.insert(peer, room);
             }
             None => {
                 peers.remove(&peer);
@@ -455,13 +474,13 @@ impl Rooms {
     /// The smallest free memory among the peers selected by `counts`.
     pub(crate) fn least(&self, counts: impl Fn(NodeId) -> bool) -> u64 {
         let peers = self.peers.lock();
-        let rooms = peers.iter().filter(|(peer, _)| counts(**peer)).map(|(_, (memory, _))| *memory);
+        let rooms = peers.iter().filter(|(peer, _)| counts(**peer)).filter_map(|(_, room)| room.memory);
         rooms.min().unwrap_or(UNLIMITED)
     }
 
     /// Number of peers selected by `counts` that have a full disk.
     pub(crate) fn full_disks(&self, counts: impl Fn(NodeId) -> bool) -> usize {
-        self.peers.lock().iter().filter(|(peer, (_, disk_full))| *disk_full && counts(**peer)).count()
+        self.peers.lock().iter().filter(|(peer, room)| room.disk_full && counts(**peer)).count()
     }
 }
 

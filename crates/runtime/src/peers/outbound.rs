@@ -72,6 +72,9 @@ struct OutboxState {
     in_transit: InTransit,
     holds: Vec<v1::HeardPromise>,
     supplied_groups: Vec<u32>,
+    catch_ups: Vec<v1::CatchUp>,
+    /// When `envelopes` last stopped being empty.
+    filled_at: Option<Instant>,
     bytes: usize,
     waker: Option<Waker>,
     connected: bool,
@@ -80,6 +83,8 @@ struct OutboxState {
 
 /// Maximum size of a frame, in bytes. One message is always allowed.
 const FRAME_BYTES: usize = 1 << 20;
+/// A link is saturated if its outbox hasn't been empty for this time.
+const SATURATED_AFTER: Duration = Duration::from_secs(1);
 
 impl Outbox {
     /// Queues a message, unless one with this ID is on its way. Returns false if the stream isn't connected or the
@@ -91,6 +96,9 @@ impl Outbox {
             return false;
         }
         if state.in_transit.insert(id, size) {
+            if state.envelopes.is_empty() {
+                state.filled_at = Some(Instant::now());
+            }
             state.bytes += size;
             state.envelopes.push_back(envelope);
         }
@@ -129,6 +137,22 @@ impl Outbox {
         }
     }
 
+    /// Reports the progress of a catch-up. It replaces an earlier report that hasn't been sent.
+    pub(crate) fn report_catch_up(&self, report: v1::CatchUp) {
+        let mut state = self.state.lock();
+        state.catch_ups.retain(|old| old.group != report.group);
+        state.catch_ups.push(report);
+        if let Some(waker) = state.waker.take() {
+            waker.wake();
+        }
+    }
+
+    /// The size of the queued messages in bytes, if the link is saturated.
+    pub(crate) fn backlog(&self) -> Option<u64> {
+        let state = self.state.lock();
+        (state.bytes > 0 && state.filled_at?.elapsed() >= SATURATED_AFTER).then_some(state.bytes as u64)
+    }
+
     /// Called when a stream starts or ends. Removes all queued messages.
     fn set_connected(&self, connected: bool) {
         let mut state = self.state.lock();
@@ -137,6 +161,7 @@ impl Outbox {
         state.in_transit = InTransit::default();
         state.holds.clear();
         state.supplied_groups.clear();
+        state.catch_ups.clear();
         state.bytes = 0;
     }
 
@@ -158,12 +183,15 @@ impl Outbox {
         if state.closed || !state.connected {
             return Poll::Ready(None);
         }
-        let has_notices = state.in_transit.wants_receipt() || !state.supplied_groups.is_empty();
+        let has_notices = state.in_transit.wants_receipt()
+            || !state.supplied_groups.is_empty()
+            || !state.catch_ups.is_empty();
         if state.envelopes.is_empty() && state.holds.is_empty() && !has_notices {
             state.waker = Some(context.waker().clone());
             return Poll::Pending;
         }
         let mut frame = v1::PeerFrame { holds: std::mem::take(&mut state.holds), ..v1::PeerFrame::default() };
+        frame.catch_ups = std::mem::take(&mut state.catch_ups);
         let mut bytes = 0;
         while let Some(envelope) =
             state.envelopes.pop_front_if(|next| bytes == 0 || bytes + next.message.len() <= FRAME_BYTES)

@@ -1,16 +1,21 @@
 //! Sends snapshots to other nodes and fetches them. A snapshot contains the pages of a clone of the state. It
 //! has its own stream.
 
-use std::collections::VecDeque;
+use std::io;
 use std::ops::ControlFlow;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
 
+use parking_lot::Mutex;
 use paxos::ids::{NodeId, Slot};
 use paxos::rsm::state_machine::{Page, StateMachine};
-use tokio::sync::mpsc;
-use tonic::{Status, Streaming};
-use wire::v1;
+use tokio::sync::{mpsc, oneshot};
+use tonic::Status;
+use wire::v1::{self, CatchUpPhase};
 
 use crate::env::Env;
+use crate::peers::spool::Spool;
 use crate::peers::{Network, outbound};
 use crate::record::GroupInstance;
 
@@ -18,6 +23,8 @@ use crate::record::GroupInstance;
 const CHUNK_BYTES: usize = 256 << 10;
 /// Number of chunks that are prepared before the network accepts them.
 const CHUNKS_AHEAD: usize = 4;
+/// Maximum time that a sender waits for the receiver to take a chunk. Its clone of the state costs memory.
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Provides snapshots to the peer port.
 #[tonic::async_trait]
@@ -51,7 +58,15 @@ pub(crate) fn send_state<S: StateMachine>(
         }
         return chunks;
     }
-    let (send, chunks) = mpsc::channel(CHUNKS_AHEAD);
+    let (send, mut made) = mpsc::channel(CHUNKS_AHEAD);
+    let (forward, chunks) = mpsc::channel(1);
+    env.spawn(async move {
+        while let Some(chunk) = made.recv().await {
+            if forward.send_timeout(chunk, CHUNK_TIMEOUT).await.is_err() {
+                return;
+            }
+        }
+    });
     // If the receiver is gone, no more chunks are needed.
     let work = move || make_chunks(state, applied_end, |chunk| send.blocking_send(chunk).is_ok());
     if let Err(error) = env.spawn_thread("snapshot", work) {
@@ -75,6 +90,7 @@ fn make_chunks<S: StateMachine>(
         state_hash: state.state_hash().to_be_bytes().to_vec().into(),
         pages: Vec::new(),
         last: false,
+        state_bytes: state.state_bytes(),
     };
     let mut chunk = header.clone();
     let mut bytes = 0;
@@ -94,44 +110,182 @@ fn make_chunks<S: StateMachine>(
     }
 }
 
-/// Fetches the state of one instance of a group from a peer, and restores it.
-pub(crate) async fn fetch<S: StateMachine>(
-    network: &Network,
-    peer: NodeId,
-    instance: GroupInstance,
-    at_least: Slot,
-    fresh: S,
-) -> Result<(Slot, S), String> {
-    let mut client = outbound::find(network, peer, outbound::IDENTIFY_LAST).await?.client;
-    let request = v1::SnapshotRequest {
-        hello: Some(network.hello(Some(peer))),
-        group: instance.0.0,
-        generation: instance.1.0,
-        at_least: at_least.0,
-    };
-    let chunks = client.snapshot(request).await.map_err(|e| e.message().to_string())?.into_inner();
-    let (applied_end, hash, pages) = collect(chunks).await?;
-    let restored = network.env.run_blocking(move || fresh.restore(&mut pages.into_iter())).await?;
-    let restored = restored.map_err(|e| e.to_string())?;
-    if restored.state_hash() != hash {
-        return Err("the snapshot's hash doesn't match its state".to_string());
-    }
-    // Nodes of release 0.3.0 send such a state.
-    if let Some(trouble) = restored.trouble() {
-        return Err(format!("the snapshot's state isn't whole: {trouble}"));
-    }
-    Ok((applied_end, restored))
+/// The phase of a download, and its bytes.
+pub(crate) type Progress = Mutex<v1::CatchUp>;
+
+/// The reason why a replica didn't get its snapshot.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum FetchError {
+    #[error("{0}")]
+    Transfer(String),
+    #[error("{0}")]
+    Invalid(String),
+    #[error("the snapshot's file: {0}")]
+    Disk(#[from] io::Error),
+    #[error("the replica doesn't need the snapshot any more")]
+    Outdated,
 }
 
-async fn collect(mut chunks: Streaming<v1::SnapshotChunk>) -> Result<(Slot, u128, VecDeque<Page>), String> {
-    let mut pages = VecDeque::new();
+/// The transfer of a snapshot from a peer.
+pub(crate) struct Download {
+    network: Arc<Network>,
+    peer: NodeId,
+    request: v1::SnapshotRequest,
+    cancelled: oneshot::Receiver<()>,
+    pub(crate) progress: Arc<Progress>,
+}
+
+/// The end and the hash of a state, according to its sender.
+#[derive(Clone, Copy)]
+struct Summary {
+    end: Slot,
+    hash: u128,
+}
+
+impl Download {
+    pub(crate) fn new(
+        network: Arc<Network>,
+        peer: NodeId,
+        instance: GroupInstance,
+        at_least: Slot,
+        cancelled: oneshot::Receiver<()>,
+    ) -> Download {
+        let request = v1::SnapshotRequest {
+            hello: Some(network.hello(Some(peer))),
+            group: instance.0.0,
+            generation: instance.1.0,
+            at_least: at_least.0,
+        };
+        let progress = v1::CatchUp { phase: CatchUpPhase::Receiving.into(), ..v1::CatchUp::default() };
+        Download { network, peer, request, cancelled, progress: Arc::new(Mutex::new(progress)) }
+    }
+
+    /// Builds the state while its pages arrive.
+    pub(crate) async fn restore<S: StateMachine>(self, fresh: S) -> Result<(Slot, S), FetchError> {
+        let env = self.network.env.clone();
+        let (summary, state) = self.consume(|chunks| restore(fresh, chunks)).await?;
+        env.run_blocking(move || check(summary, state)).await.map_err(FetchError::Transfer)?
+    }
+
+    /// Writes the pages to a file in `dir`, frees the result of `unload`, and then builds the state.
+    pub(crate) async fn restore_from_disk<S: StateMachine, F: Future<Output: Send + 'static>>(
+        self,
+        fresh: S,
+        dir: PathBuf,
+        room_bytes: u64,
+        unload: impl FnOnce(Slot) -> F,
+    ) -> Result<(Slot, S), FetchError> {
+        let (env, progress) = (self.network.env.clone(), self.progress.clone());
+        let fs = env.fs();
+        let written = self.consume(move |chunks| {
+            let mut spool = Spool::create(fs, dir, room_bytes)?;
+            for pages in chunks {
+                spool.push(&pages)?;
+            }
+            Ok(spool)
+        });
+        let (summary, spool) = written.await?;
+        let total_bytes = progress.lock().done_bytes;
+        *progress.lock() =
+            v1::CatchUp { phase: CatchUpPhase::Loading.into(), total_bytes, ..v1::CatchUp::default() };
+        let old = unload(summary.end).await;
+        if let Some(platform) = env.platform() {
+            // Simulated work takes no time, so nothing would happen to the unloaded replica.
+            platform.sync_pause().await;
+        }
+        let loaded = env.run_blocking(move || {
+            drop(old);
+            let mut read = Ok(());
+            let chunks = spool.chunks().map_while(|chunk| chunk.map_err(|error| read = Err(error)).ok());
+            let state = restore(fresh, &mut chunks.inspect(|pages| count(&progress, pages)));
+            read?;
+            check(summary, state?)
+        });
+        loaded.await.map_err(FetchError::Transfer)?
+    }
+
+    /// Passes the chunks to `work` on another thread. They end early if the transfer fails.
+    async fn consume<T: Send + 'static>(
+        self,
+        work: impl FnOnce(&mut dyn Iterator<Item = Vec<Page>>) -> Result<T, FetchError> + Send + 'static,
+    ) -> Result<(Summary, T), FetchError> {
+        let env = self.network.env.clone();
+        let (send, mut chunks) = mpsc::channel(CHUNKS_AHEAD);
+        let working = async {
+            let first = chunks.recv().await.ok_or(FetchError::Outdated)?;
+            let mut early = vec![first];
+            // With a simulated platform, nothing may block.
+            let may_block = env.platform().is_none();
+            while !may_block && let Some(chunk) = chunks.recv().await {
+                early.push(chunk);
+            }
+            let rest = std::iter::from_fn(move || if may_block { chunks.blocking_recv() } else { None });
+            let done = env.run_blocking(move || work(&mut early.into_iter().chain(rest))).await;
+            done.map_err(FetchError::Transfer)?
+        };
+        let Download { network, peer, request, cancelled, progress } = self;
+        let receiving = async {
+            tokio::select! {
+                biased;
+                _ = cancelled => Err(FetchError::Outdated),
+                received = receive(&network, peer, request, &progress, send) => received.map_err(FetchError::Transfer),
+            }
+        };
+        match tokio::join!(receiving, working) {
+            (Ok(summary), done) => Ok((summary, done?)),
+            (Err(error), done) => {
+                // A file must be gone before the next download creates it again.
+                let _stopped = env.run_blocking(|| drop(done)).await;
+                Err(error)
+            }
+        }
+    }
+}
+
+/// Requests a snapshot, and forwards its chunks until the last one, or until nobody takes them.
+async fn receive(
+    network: &Network,
+    peer: NodeId,
+    request: v1::SnapshotRequest,
+    progress: &Progress,
+    send: mpsc::Sender<Vec<Page>>,
+) -> Result<Summary, String> {
+    let mut client = outbound::find(network, peer, outbound::IDENTIFY_LAST).await?.client;
+    let mut chunks = client.snapshot(request).await.map_err(|e| e.message().to_string())?.into_inner();
     loop {
         let chunk = chunks.message().await.map_err(|e| e.message().to_string())?;
         let chunk = chunk.ok_or("the snapshot was cut short")?;
-        pages.extend(chunk.pages.into_iter().map(|p| Page { key: p.key.to_vec(), body: p.body.to_vec() }));
-        if chunk.last {
+        let pages: Vec<Page> = chunk
+            .pages
+            .into_iter()
+            .map(|page| Page { key: page.key.to_vec(), body: page.body.to_vec() })
+            .collect();
+        if chunk.state_bytes > 0 {
+            progress.lock().total_bytes = chunk.state_bytes;
+        }
+        count(progress, &pages);
+        if send.send(pages).await.is_err() || chunk.last {
             let hash = <[u8; 16]>::try_from(chunk.state_hash.as_ref()).map_err(|_| "hash of wrong length")?;
-            return Ok((Slot(chunk.applied_end), u128::from_be_bytes(hash), pages));
+            return Ok(Summary { end: Slot(chunk.applied_end), hash: u128::from_be_bytes(hash) });
         }
     }
+}
+
+fn count(progress: &Progress, pages: &[Page]) {
+    progress.lock().done_bytes += pages.iter().map(|page| page.body.len() as u64).sum::<u64>();
+}
+
+fn restore<S: StateMachine>(fresh: S, chunks: &mut dyn Iterator<Item = Vec<Page>>) -> Result<S, FetchError> {
+    fresh.restore(&mut chunks.flatten()).map_err(|error| FetchError::Invalid(error.to_string()))
+}
+
+fn check<S: StateMachine>(summary: Summary, state: S) -> Result<(Slot, S), FetchError> {
+    if state.state_hash() != summary.hash {
+        return Err(FetchError::Invalid("the snapshot's hash doesn't match its state".to_string()));
+    }
+    // Nodes of release 0.3.0 send such a state.
+    if let Some(trouble) = state.trouble() {
+        return Err(FetchError::Invalid(format!("the snapshot's state isn't whole: {trouble}")));
+    }
+    Ok((summary.end, state))
 }

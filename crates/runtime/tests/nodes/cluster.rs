@@ -133,6 +133,16 @@ impl Cluster {
         }
     }
 
+    /// Cuts the power of a simulated node.
+    pub(crate) fn crash_node(&mut self, id: u32) {
+        self.machine(id).unwrap().crash();
+        self.handles[id as usize - 1] = None;
+    }
+
+    pub(crate) fn world(&self) -> &World {
+        self.world.as_ref().unwrap()
+    }
+
     /// The machine of a simulated node.
     pub(crate) fn machine(&self, id: u32) -> Option<Machine> {
         Some(self.world.as_ref()?.machine(id))

@@ -17,6 +17,8 @@ pub(crate) struct Journal {
     time: u64,
     held: VecDeque<u64>,
     due: Vec<u64>,
+    /// Number of pages that only make the state larger.
+    ballast: u8,
     /// Whether it skips the requests marked [`NEW`], and whether it has skipped one.
     is_old: bool,
     has_skipped: bool,
@@ -35,6 +37,9 @@ pub(crate) const HOLD: u8 = 1;
 pub(crate) const RELEASE: u8 = 2;
 /// Marks a request that older releases can't read.
 pub(crate) const NEW: u8 = 3;
+/// Marks a request whose next byte sets the number of pages of ballast.
+pub(crate) const BALLAST: u8 = 4;
+const BALLAST_BYTES: usize = 64 << 10;
 
 /// A request to store a number. `rest` may begin with a mark.
 pub(crate) fn write(number: u64, rest: &[u8]) -> Call<Journal> {
@@ -62,6 +67,9 @@ impl StateMachine for Journal {
                 self.has_skipped = true;
             } else if !self.entries.contains(&number) {
                 self.entries.push(number);
+            }
+            if let [BALLAST, pages] = rest {
+                self.ballast = *pages;
             }
             if rest.first() == Some(&HOLD) {
                 self.held.push_back(number);
@@ -115,18 +123,19 @@ impl StateMachine for Journal {
     }
 
     fn state_bytes(&self) -> u64 {
-        8 * self.entries.len() as u64
+        8 * self.entries.len() as u64 + u64::from(self.ballast) * BALLAST_BYTES as u64
     }
 
     fn pages(&self) -> Box<dyn Iterator<Item = Page> + '_> {
         let body = codec::encode(&(&self.entries, self.time, &self.held));
-        Box::new(std::iter::once(Page { key: vec![0], body }))
+        let ballast = (1..=self.ballast).map(|key| Page { key: vec![key], body: vec![0; BALLAST_BYTES] });
+        Box::new(std::iter::once(Page { key: vec![0], body }).chain(ballast))
     }
 
     fn restore(self, pages: &mut dyn Iterator<Item = Page>) -> Result<Self, RestoreError> {
         let page = pages.next().ok_or(RestoreError("no page".into()))?;
         let (entries, time, held) = codec::decode(&page.body).map_err(|e| RestoreError(e.to_string()))?;
-        Ok(Journal { entries, time, held, ..self })
+        Ok(Journal { entries, time, held, ballast: pages.count() as u8, ..self })
     }
 }
 

@@ -130,8 +130,10 @@ async fn start_replica(
             "nodes: with joins = true, [[nodes]] must also list a member of the cluster".to_owned(),
         ));
     }
-    let options =
-        NodeOptions { groups: vec![GROUP], ..config.node_options(env.clone(), genesis(definition)) };
+    let options = NodeOptions {
+        groups: vec![GROUP],
+        ..config.node_options_of(Program::Service(definition.name), env.clone(), genesis(definition))
+    };
     let machine = move |init: &GroupInit<'_>| {
         check_genesis(definition, init.config);
         Machine::new(definition, init.founders)

@@ -757,6 +757,8 @@ pub struct StatusResponse {
     /// absent without a mirror, and from releases before 0.4.0
     #[prost(message, optional, tag = "17")]
     pub mirror: ::core::option::Option<MirrorRole>,
+    #[prost(message, repeated, tag = "18")]
+    pub saturated_links: ::prost::alloc::vec::Vec<SaturatedLink>,
 }
 /// The security settings that a node uses now.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -811,6 +813,48 @@ pub struct ShardLoad {
     #[prost(uint32, tag = "6")]
     pub group: u32,
 }
+/// A link whose outbox hasn't been empty for a second.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SaturatedLink {
+    #[prost(uint32, tag = "1")]
+    pub peer: u32,
+    #[prost(uint64, tag = "2")]
+    pub queued_bytes: u64,
+}
+/// The progress of a replica that needs a snapshot.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CatchUp {
+    #[prost(uint32, tag = "1")]
+    pub group: u32,
+    #[prost(uint64, tag = "2")]
+    pub generation: u64,
+    /// changes with each snapshot
+    #[prost(uint64, tag = "3")]
+    pub attempt: u64,
+    #[prost(enumeration = "CatchUpPhase", tag = "4")]
+    pub phase: i32,
+    /// the sender of the snapshot; 0 before and after it
+    #[prost(uint32, tag = "5")]
+    pub source: u32,
+    /// in this phase
+    #[prost(uint64, tag = "6")]
+    pub done_bytes: u64,
+    /// an estimate for this phase; 0 if unknown
+    #[prost(uint64, tag = "7")]
+    pub total_bytes: u64,
+}
+/// A leader's limit on the writes of its group.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Slowdown {
+    /// the node that needs it
+    #[prost(uint32, tag = "1")]
+    pub node: u32,
+    #[prost(uint64, tag = "2")]
+    pub bytes_per_s: u64,
+    /// the node's memory is scarce; otherwise it is catching up
+    #[prost(bool, tag = "3")]
+    pub for_memory: bool,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplicaStatus {
     #[prost(uint32, tag = "1")]
@@ -853,6 +897,19 @@ pub struct ReplicaStatus {
     /// members that don't vote yet
     #[prost(uint32, repeated, tag = "18")]
     pub standbys: ::prost::alloc::vec::Vec<u32>,
+    #[prost(message, optional, tag = "19")]
+    pub catch_up: ::core::option::Option<CatchUp>,
+    /// it lags by seconds, and the lag isn't shrinking
+    #[prost(bool, tag = "20")]
+    pub not_gaining: bool,
+    #[prost(message, optional, tag = "21")]
+    pub slowdown: ::core::option::Option<Slowdown>,
+    /// writes that wait to be proposed
+    #[prost(uint64, tag = "22")]
+    pub queued_requests: u64,
+    /// how long the oldest of them has waited
+    #[prost(uint64, tag = "23")]
+    pub queue_wait_ms: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RoutingRequest {}
@@ -1998,6 +2055,9 @@ pub struct PeerFrame {
     /// Groups in which the receiver has asked for entries that are on their way to it.
     #[prost(uint32, repeated, tag = "7")]
     pub supplied_groups: ::prost::alloc::vec::Vec<u32>,
+    /// of the sender's replicas, ten times a second
+    #[prost(message, repeated, tag = "8")]
+    pub catch_ups: ::prost::alloc::vec::Vec<CatchUp>,
 }
 /// Free capacity of the sender.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2007,6 +2067,9 @@ pub struct PeerRoom {
     pub memory: ::core::option::Option<u64>,
     #[prost(bool, tag = "2")]
     pub disk_full: bool,
+    /// the memory that it may still allocate, in bytes; absent unless that is scarce
+    #[prost(uint64, optional, tag = "3")]
+    pub headroom: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PeerEnvelope {
@@ -2052,6 +2115,9 @@ pub struct SnapshotChunk {
     pub pages: ::prost::alloc::vec::Vec<Page>,
     #[prost(bool, tag = "4")]
     pub last: bool,
+    /// approximate size of the whole state; 0 from releases without this field
+    #[prost(uint64, tag = "5")]
+    pub state_bytes: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Page {
@@ -2525,6 +2591,44 @@ impl TlsMode {
             "TLS_MODE_ACCEPT" => Some(Self::Accept),
             "TLS_MODE_DIAL" => Some(Self::Dial),
             "TLS_MODE_REQUIRE" => Some(Self::Require),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum CatchUpPhase {
+    Done = 0,
+    /// for the snapshot of another group, or for a checkpoint
+    Waiting = 1,
+    Receiving = 2,
+    /// from the node's disk
+    Loading = 3,
+    /// the entries after the snapshot
+    Replaying = 4,
+}
+impl CatchUpPhase {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Done => "CATCH_UP_PHASE_DONE",
+            Self::Waiting => "CATCH_UP_PHASE_WAITING",
+            Self::Receiving => "CATCH_UP_PHASE_RECEIVING",
+            Self::Loading => "CATCH_UP_PHASE_LOADING",
+            Self::Replaying => "CATCH_UP_PHASE_REPLAYING",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "CATCH_UP_PHASE_DONE" => Some(Self::Done),
+            "CATCH_UP_PHASE_WAITING" => Some(Self::Waiting),
+            "CATCH_UP_PHASE_RECEIVING" => Some(Self::Receiving),
+            "CATCH_UP_PHASE_LOADING" => Some(Self::Loading),
+            "CATCH_UP_PHASE_REPLAYING" => Some(Self::Replaying),
             _ => None,
         }
     }

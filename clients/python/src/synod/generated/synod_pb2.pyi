@@ -63,6 +63,14 @@ class TlsMode(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     TLS_MODE_ACCEPT: _ClassVar[TlsMode]
     TLS_MODE_DIAL: _ClassVar[TlsMode]
     TLS_MODE_REQUIRE: _ClassVar[TlsMode]
+
+class CatchUpPhase(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    CATCH_UP_PHASE_DONE: _ClassVar[CatchUpPhase]
+    CATCH_UP_PHASE_WAITING: _ClassVar[CatchUpPhase]
+    CATCH_UP_PHASE_RECEIVING: _ClassVar[CatchUpPhase]
+    CATCH_UP_PHASE_LOADING: _ClassVar[CatchUpPhase]
+    CATCH_UP_PHASE_REPLAYING: _ClassVar[CatchUpPhase]
 LINEARIZABLE: Consistency
 LEASE: Consistency
 STALE: Consistency
@@ -100,6 +108,11 @@ TLS_MODE_OFF: TlsMode
 TLS_MODE_ACCEPT: TlsMode
 TLS_MODE_DIAL: TlsMode
 TLS_MODE_REQUIRE: TlsMode
+CATCH_UP_PHASE_DONE: CatchUpPhase
+CATCH_UP_PHASE_WAITING: CatchUpPhase
+CATCH_UP_PHASE_RECEIVING: CatchUpPhase
+CATCH_UP_PHASE_LOADING: CatchUpPhase
+CATCH_UP_PHASE_REPLAYING: CatchUpPhase
 
 class ClientFrame(_message.Message):
     __slots__ = ("calls", "traced")
@@ -707,7 +720,7 @@ class StatusRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class StatusResponse(_message.Message):
-    __slots__ = ("node", "cluster", "boot", "version", "uptime_ms", "replicas", "memory_bytes", "log_disk_bytes", "awaiting_backup", "condition", "shard_loads", "zone", "security", "mirror")
+    __slots__ = ("node", "cluster", "boot", "version", "uptime_ms", "replicas", "memory_bytes", "log_disk_bytes", "awaiting_backup", "condition", "shard_loads", "zone", "security", "mirror", "saturated_links")
     NODE_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
     BOOT_FIELD_NUMBER: _ClassVar[int]
@@ -722,6 +735,7 @@ class StatusResponse(_message.Message):
     ZONE_FIELD_NUMBER: _ClassVar[int]
     SECURITY_FIELD_NUMBER: _ClassVar[int]
     MIRROR_FIELD_NUMBER: _ClassVar[int]
+    SATURATED_LINKS_FIELD_NUMBER: _ClassVar[int]
     node: int
     cluster: bytes
     boot: int
@@ -736,7 +750,8 @@ class StatusResponse(_message.Message):
     zone: str
     security: SecurityStatus
     mirror: MirrorRole
-    def __init__(self, node: _Optional[int] = ..., cluster: _Optional[bytes] = ..., boot: _Optional[int] = ..., version: _Optional[str] = ..., uptime_ms: _Optional[int] = ..., replicas: _Optional[_Iterable[_Union[ReplicaStatus, _Mapping]]] = ..., memory_bytes: _Optional[int] = ..., log_disk_bytes: _Optional[int] = ..., awaiting_backup: _Optional[int] = ..., condition: _Optional[str] = ..., shard_loads: _Optional[_Iterable[_Union[ShardLoad, _Mapping]]] = ..., zone: _Optional[str] = ..., security: _Optional[_Union[SecurityStatus, _Mapping]] = ..., mirror: _Optional[_Union[MirrorRole, _Mapping]] = ...) -> None: ...
+    saturated_links: _containers.RepeatedCompositeFieldContainer[SaturatedLink]
+    def __init__(self, node: _Optional[int] = ..., cluster: _Optional[bytes] = ..., boot: _Optional[int] = ..., version: _Optional[str] = ..., uptime_ms: _Optional[int] = ..., replicas: _Optional[_Iterable[_Union[ReplicaStatus, _Mapping]]] = ..., memory_bytes: _Optional[int] = ..., log_disk_bytes: _Optional[int] = ..., awaiting_backup: _Optional[int] = ..., condition: _Optional[str] = ..., shard_loads: _Optional[_Iterable[_Union[ShardLoad, _Mapping]]] = ..., zone: _Optional[str] = ..., security: _Optional[_Union[SecurityStatus, _Mapping]] = ..., mirror: _Optional[_Union[MirrorRole, _Mapping]] = ..., saturated_links: _Optional[_Iterable[_Union[SaturatedLink, _Mapping]]] = ...) -> None: ...
 
 class SecurityStatus(_message.Message):
     __slots__ = ("peers", "clients", "http", "certificates", "access_fingerprint", "reload_error", "warnings")
@@ -790,8 +805,44 @@ class ShardLoad(_message.Message):
     group: int
     def __init__(self, shard: _Optional[int] = ..., writes: _Optional[int] = ..., reads: _Optional[int] = ..., bytes: _Optional[int] = ..., keys: _Optional[int] = ..., group: _Optional[int] = ...) -> None: ...
 
+class SaturatedLink(_message.Message):
+    __slots__ = ("peer", "queued_bytes")
+    PEER_FIELD_NUMBER: _ClassVar[int]
+    QUEUED_BYTES_FIELD_NUMBER: _ClassVar[int]
+    peer: int
+    queued_bytes: int
+    def __init__(self, peer: _Optional[int] = ..., queued_bytes: _Optional[int] = ...) -> None: ...
+
+class CatchUp(_message.Message):
+    __slots__ = ("group", "generation", "attempt", "phase", "source", "done_bytes", "total_bytes")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    GENERATION_FIELD_NUMBER: _ClassVar[int]
+    ATTEMPT_FIELD_NUMBER: _ClassVar[int]
+    PHASE_FIELD_NUMBER: _ClassVar[int]
+    SOURCE_FIELD_NUMBER: _ClassVar[int]
+    DONE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    TOTAL_BYTES_FIELD_NUMBER: _ClassVar[int]
+    group: int
+    generation: int
+    attempt: int
+    phase: CatchUpPhase
+    source: int
+    done_bytes: int
+    total_bytes: int
+    def __init__(self, group: _Optional[int] = ..., generation: _Optional[int] = ..., attempt: _Optional[int] = ..., phase: _Optional[_Union[CatchUpPhase, str]] = ..., source: _Optional[int] = ..., done_bytes: _Optional[int] = ..., total_bytes: _Optional[int] = ...) -> None: ...
+
+class Slowdown(_message.Message):
+    __slots__ = ("node", "bytes_per_s", "for_memory")
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    BYTES_PER_S_FIELD_NUMBER: _ClassVar[int]
+    FOR_MEMORY_FIELD_NUMBER: _ClassVar[int]
+    node: int
+    bytes_per_s: int
+    for_memory: bool
+    def __init__(self, node: _Optional[int] = ..., bytes_per_s: _Optional[int] = ..., for_memory: bool = ...) -> None: ...
+
 class ReplicaStatus(_message.Message):
-    __slots__ = ("group", "generation", "role", "leader", "promised_round", "promised_node", "chosen_end", "applied_end", "compacted_end", "durable_end", "log_bytes", "shards", "keys", "state_bytes", "log_time", "voters", "state_hash", "standbys")
+    __slots__ = ("group", "generation", "role", "leader", "promised_round", "promised_node", "chosen_end", "applied_end", "compacted_end", "durable_end", "log_bytes", "shards", "keys", "state_bytes", "log_time", "voters", "state_hash", "standbys", "catch_up", "not_gaining", "slowdown", "queued_requests", "queue_wait_ms")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     GENERATION_FIELD_NUMBER: _ClassVar[int]
     ROLE_FIELD_NUMBER: _ClassVar[int]
@@ -810,6 +861,11 @@ class ReplicaStatus(_message.Message):
     VOTERS_FIELD_NUMBER: _ClassVar[int]
     STATE_HASH_FIELD_NUMBER: _ClassVar[int]
     STANDBYS_FIELD_NUMBER: _ClassVar[int]
+    CATCH_UP_FIELD_NUMBER: _ClassVar[int]
+    NOT_GAINING_FIELD_NUMBER: _ClassVar[int]
+    SLOWDOWN_FIELD_NUMBER: _ClassVar[int]
+    QUEUED_REQUESTS_FIELD_NUMBER: _ClassVar[int]
+    QUEUE_WAIT_MS_FIELD_NUMBER: _ClassVar[int]
     group: int
     generation: int
     role: str
@@ -828,7 +884,12 @@ class ReplicaStatus(_message.Message):
     voters: _containers.RepeatedScalarFieldContainer[int]
     state_hash: str
     standbys: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, group: _Optional[int] = ..., generation: _Optional[int] = ..., role: _Optional[str] = ..., leader: _Optional[int] = ..., promised_round: _Optional[int] = ..., promised_node: _Optional[int] = ..., chosen_end: _Optional[int] = ..., applied_end: _Optional[int] = ..., compacted_end: _Optional[int] = ..., durable_end: _Optional[int] = ..., log_bytes: _Optional[int] = ..., shards: _Optional[int] = ..., keys: _Optional[int] = ..., state_bytes: _Optional[int] = ..., log_time: _Optional[int] = ..., voters: _Optional[_Iterable[int]] = ..., state_hash: _Optional[str] = ..., standbys: _Optional[_Iterable[int]] = ...) -> None: ...
+    catch_up: CatchUp
+    not_gaining: bool
+    slowdown: Slowdown
+    queued_requests: int
+    queue_wait_ms: int
+    def __init__(self, group: _Optional[int] = ..., generation: _Optional[int] = ..., role: _Optional[str] = ..., leader: _Optional[int] = ..., promised_round: _Optional[int] = ..., promised_node: _Optional[int] = ..., chosen_end: _Optional[int] = ..., applied_end: _Optional[int] = ..., compacted_end: _Optional[int] = ..., durable_end: _Optional[int] = ..., log_bytes: _Optional[int] = ..., shards: _Optional[int] = ..., keys: _Optional[int] = ..., state_bytes: _Optional[int] = ..., log_time: _Optional[int] = ..., voters: _Optional[_Iterable[int]] = ..., state_hash: _Optional[str] = ..., standbys: _Optional[_Iterable[int]] = ..., catch_up: _Optional[_Union[CatchUp, _Mapping]] = ..., not_gaining: bool = ..., slowdown: _Optional[_Union[Slowdown, _Mapping]] = ..., queued_requests: _Optional[int] = ..., queue_wait_ms: _Optional[int] = ...) -> None: ...
 
 class RoutingRequest(_message.Message):
     __slots__ = ()
@@ -1832,28 +1893,32 @@ class HeardPromise(_message.Message):
     def __init__(self, group: _Optional[int] = ..., round: _Optional[int] = ..., node: _Optional[int] = ..., generation: _Optional[int] = ..., accepted: _Optional[int] = ...) -> None: ...
 
 class PeerFrame(_message.Message):
-    __slots__ = ("hello", "envelopes", "holds", "room", "receipt", "supplied_groups")
+    __slots__ = ("hello", "envelopes", "holds", "room", "receipt", "supplied_groups", "catch_ups")
     HELLO_FIELD_NUMBER: _ClassVar[int]
     ENVELOPES_FIELD_NUMBER: _ClassVar[int]
     HOLDS_FIELD_NUMBER: _ClassVar[int]
     ROOM_FIELD_NUMBER: _ClassVar[int]
     RECEIPT_FIELD_NUMBER: _ClassVar[int]
     SUPPLIED_GROUPS_FIELD_NUMBER: _ClassVar[int]
+    CATCH_UPS_FIELD_NUMBER: _ClassVar[int]
     hello: PeerHello
     envelopes: _containers.RepeatedCompositeFieldContainer[PeerEnvelope]
     holds: _containers.RepeatedCompositeFieldContainer[HeardPromise]
     room: PeerRoom
     receipt: int
     supplied_groups: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, hello: _Optional[_Union[PeerHello, _Mapping]] = ..., envelopes: _Optional[_Iterable[_Union[PeerEnvelope, _Mapping]]] = ..., holds: _Optional[_Iterable[_Union[HeardPromise, _Mapping]]] = ..., room: _Optional[_Union[PeerRoom, _Mapping]] = ..., receipt: _Optional[int] = ..., supplied_groups: _Optional[_Iterable[int]] = ...) -> None: ...
+    catch_ups: _containers.RepeatedCompositeFieldContainer[CatchUp]
+    def __init__(self, hello: _Optional[_Union[PeerHello, _Mapping]] = ..., envelopes: _Optional[_Iterable[_Union[PeerEnvelope, _Mapping]]] = ..., holds: _Optional[_Iterable[_Union[HeardPromise, _Mapping]]] = ..., room: _Optional[_Union[PeerRoom, _Mapping]] = ..., receipt: _Optional[int] = ..., supplied_groups: _Optional[_Iterable[int]] = ..., catch_ups: _Optional[_Iterable[_Union[CatchUp, _Mapping]]] = ...) -> None: ...
 
 class PeerRoom(_message.Message):
-    __slots__ = ("memory", "disk_full")
+    __slots__ = ("memory", "disk_full", "headroom")
     MEMORY_FIELD_NUMBER: _ClassVar[int]
     DISK_FULL_FIELD_NUMBER: _ClassVar[int]
+    HEADROOM_FIELD_NUMBER: _ClassVar[int]
     memory: int
     disk_full: bool
-    def __init__(self, memory: _Optional[int] = ..., disk_full: bool = ...) -> None: ...
+    headroom: int
+    def __init__(self, memory: _Optional[int] = ..., disk_full: bool = ..., headroom: _Optional[int] = ...) -> None: ...
 
 class PeerEnvelope(_message.Message):
     __slots__ = ("group", "generation", "message", "digest")
@@ -1892,16 +1957,18 @@ class SnapshotRequest(_message.Message):
     def __init__(self, hello: _Optional[_Union[PeerHello, _Mapping]] = ..., group: _Optional[int] = ..., generation: _Optional[int] = ..., at_least: _Optional[int] = ...) -> None: ...
 
 class SnapshotChunk(_message.Message):
-    __slots__ = ("applied_end", "state_hash", "pages", "last")
+    __slots__ = ("applied_end", "state_hash", "pages", "last", "state_bytes")
     APPLIED_END_FIELD_NUMBER: _ClassVar[int]
     STATE_HASH_FIELD_NUMBER: _ClassVar[int]
     PAGES_FIELD_NUMBER: _ClassVar[int]
     LAST_FIELD_NUMBER: _ClassVar[int]
+    STATE_BYTES_FIELD_NUMBER: _ClassVar[int]
     applied_end: int
     state_hash: bytes
     pages: _containers.RepeatedCompositeFieldContainer[Page]
     last: bool
-    def __init__(self, applied_end: _Optional[int] = ..., state_hash: _Optional[bytes] = ..., pages: _Optional[_Iterable[_Union[Page, _Mapping]]] = ..., last: bool = ...) -> None: ...
+    state_bytes: int
+    def __init__(self, applied_end: _Optional[int] = ..., state_hash: _Optional[bytes] = ..., pages: _Optional[_Iterable[_Union[Page, _Mapping]]] = ..., last: bool = ..., state_bytes: _Optional[int] = ...) -> None: ...
 
 class Page(_message.Message):
     __slots__ = ("key", "body")

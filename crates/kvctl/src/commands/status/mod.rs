@@ -1,5 +1,6 @@
 //! `status`: calls all nodes in parallel and shows the answers that arrive in time. It needs no quorum.
 
+mod flow;
 pub(crate) mod health;
 mod problems;
 mod security;
@@ -221,6 +222,7 @@ fn replica_json(node: u32, replica: &ReplicaStatus) -> Json {
         "state_bytes": replica.state_bytes,
         "state_hash": replica.state_hash,
         "log_time": replica.log_time,
+        "catch_up": replica.catch_up.as_ref().map(flow::catch_up_json),
     })
 }
 

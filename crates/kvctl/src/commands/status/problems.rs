@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use connections::nodes::leader_of;
 use connections::states::is_healthy;
-use wire::v1::{Faults, ReplicaStatus};
+use wire::v1::{CatchUpPhase, Faults, ReplicaStatus};
 
 use super::ClusterStatus;
 use crate::admin::names::group_name;
@@ -115,11 +115,14 @@ impl ClusterStatus {
             let end = replicas.get(&leader).map_or(0, |replica| replica.chosen_end);
             for (node, replica) in voters(&replicas, leader) {
                 let behind = end.saturating_sub(replica.applied_end);
-                if behind > BEHIND_SLOTS {
+                // A replica that loads a snapshot has no position.
+                let is_loading = replica.catch_up.is_some_and(|it| it.phase() == CatchUpPhase::Loading);
+                if behind > BEHIND_SLOTS && !is_loading {
                     warnings.push(format!("n{node} is {behind} slots behind in {}", group_name(group)));
                 }
             }
         }
+        warnings.extend(self.answers.iter().flatten().flat_map(super::flow::warnings));
         let rates = self.migrations.iter().flat_map(|moving| &moving.copy_rates);
         for rate in rates.filter(|rate| rate.limited_by == "memory") {
             let group = group_name(rate.group);

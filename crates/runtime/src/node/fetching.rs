@@ -1,0 +1,245 @@
+//! Fetches and installs snapshots, one at a time.
+//!
+//! A small state is replaced by one that was built beside it. For a large one, the node writes the snapshot to disk,
+//! *unloads* the old state, and then builds the new one. That keeps P5 and P6:
+//!
+//! - No checkpoint is written meanwhile, so the disk still has the old state, and a crash changes nothing.
+//! - An unloaded replica takes no entries and doesn't run for leader. To the protocol, messages are lost and a timer is
+//!   late. It still answers heartbeats and candidates.
+//! - Its log has a hole below the snapshot's end, so the snapshot contains every entry that it fails to apply.
+
+use std::sync::Arc;
+
+use paxos::ids::{MonotonicTime, Slot};
+use paxos::io::{Delay, Input, Timer, TimerUpdate};
+use paxos::message::{Message, Payload};
+use paxos::rsm::assembled::BatchedStateMachine;
+use paxos::rsm::state_machine::StateMachine;
+use tokio::sync::oneshot;
+
+use crate::node::Node;
+use crate::node::api::Counters;
+use crate::node::catch_up::{Stage, Wanted};
+use crate::peers::snapshot::{Download, FetchError, Progress};
+use crate::record::GroupInstance;
+
+/// Time without progress after which a replay gives way to another snapshot, and the pause after an unloaded replica
+/// has failed to get one, in µs.
+const RETRY_US: u64 = 1_000_000;
+
+/// The node's current fetch.
+#[derive(Default)]
+pub(crate) struct Fetches {
+    pub(crate) running: Option<Arc<Progress>>,
+    /// Whether it uses the disk space that is reserved for the next checkpoint.
+    pub(crate) is_spooling: bool,
+    /// Number of snapshots that were installed since the last checkpoint began.
+    pub(crate) unsaved: usize,
+}
+
+impl<S: StateMachine> Node<S> {
+    /// Handles a replica's request for a snapshot. The replica repeats it until it has one.
+    pub(crate) fn fetch_snapshot(&mut self, index: usize, wanted: Wanted) {
+        let now = self.env().now();
+        let hosted = &mut self.hosted[index];
+        let is_from_leader = hosted.replica.leader_hint() == Some(wanted.from);
+        let catch_up = &mut hosted.catch_up;
+        match catch_up.stage {
+            Stage::Fetching { .. } => return,
+            // Another follower may lack entries that the leader has kept.
+            Stage::Replaying { .. } if !is_from_leader && now < catch_up.advanced_at.plus(RETRY_US) => return,
+            Stage::Waiting(_) if catch_up.unloaded.is_some() => return,
+            Stage::Waiting(_) => {}
+            Stage::Idle | Stage::Replaying { .. } | Stage::Done => catch_up.since = now,
+        }
+        catch_up.stage = Stage::Waiting(wanted);
+        self.fetch_next();
+    }
+
+    /// Starts the fetch that has waited longest, unless one is running.
+    pub(crate) fn fetch_next(&mut self) {
+        if self.fetches.running.is_some() || self.stop_reason.is_some() {
+            return;
+        }
+        let now = self.env().now();
+        let ready = self.hosted.iter().enumerate().filter_map(|(index, hosted)| {
+            let Stage::Waiting(wanted) = hosted.catch_up.stage else { return None };
+            // A checkpoint that is being written would keep the old state in memory.
+            let waits = hosted.catch_up.since > now || self.checkpoints.is_writing && self.spools(index);
+            (!waits).then_some((index, wanted))
+        });
+        if let Some((index, wanted)) = ready.min_by_key(|(index, _)| self.hosted[*index].catch_up.since) {
+            self.begin_fetch(index, wanted, now);
+        }
+    }
+
+    /// Whether the snapshot for a replica goes to disk first.
+    fn spools(&self, index: usize) -> bool {
+        let hosted = &self.hosted[index];
+        let is_large = hosted.has_state() && hosted.machine.state_bytes() >= self.options.bounds.spool_bytes;
+        is_large && !hosted.catch_up.spool_failed && self.capacity.fits_checkpoint()
+    }
+
+    fn begin_fetch(&mut self, index: usize, wanted: Wanted, now: MonotonicTime) {
+        let Some(genesis) = &self.genesis else { return };
+        let (instance, Wanted { from, at_least, .. }) = (self.hosted[index].instance, wanted);
+        tracing::info!(group = %instance.0, %from, %at_least, "fetching a snapshot");
+        let fresh = self.initial_state(genesis, instance);
+        let (cancel, cancelled) = oneshot::channel();
+        let download = Download::new(self.network.clone(), from, instance, at_least, cancelled);
+        let progress = download.progress.clone();
+        // Older releases don't announce the size.
+        progress.lock().total_bytes = self.hosted[index].machine.state_bytes();
+        let spool = self
+            .spools(index)
+            .then(|| (self.options.data_dir.clone(), self.capacity.expect_spool(), self.identity.lock()));
+        self.fetches.is_spooling = spool.is_some();
+        self.fetches.running = Some(progress.clone());
+        self.hosted[index].catch_up.stage = Stage::Fetching { wanted, progress, _cancel: cancel };
+        self.hosted[index].catch_up.since = now;
+        // The peers must keep their entries from the snapshot's end on.
+        self.report_catch_up(index);
+        let inbox = self.inbox.clone();
+        self.env().spawn(async move {
+            let outcome = match spool {
+                None => download.restore(fresh).await,
+                Some((dir, room_bytes, _lock)) => {
+                    let empty = fresh.clone();
+                    let unload = |end| inbox.ask(move |node| node.unload(instance, end, empty));
+                    download.restore_from_disk(fresh, dir, room_bytes, unload).await
+                }
+            };
+            inbox.run(move |node| node.on_fetched(instance, outcome));
+        });
+    }
+
+    /// Takes the state that a snapshot up to `end` is about to replace, if the replica can do without it.
+    fn unload(
+        &mut self,
+        instance: GroupInstance,
+        end: Slot,
+        empty: BatchedStateMachine<S>,
+    ) -> Option<BatchedStateMachine<S>> {
+        let index = self.index_of_instance(instance).filter(|_| self.stop_reason.is_none())?;
+        let hosted = &mut self.hosted[index];
+        let Stage::Fetching { wanted, .. } = &mut hosted.catch_up.stage else { return None };
+        let (replica, start) = (&hosted.replica, hosted.replica.chosen_end());
+        let has_hole = (replica.log().range(start..end).count() as u64) < end.0.saturating_sub(start.0);
+        if !has_hole || replica.leading().is_some() || replica.is_candidate() {
+            return None;
+        }
+        wanted.at_least = end;
+        hosted.catch_up.unloaded = Some(hosted.machine.state_bytes() - hosted.machine.reclaimable_bytes());
+        Some(std::mem::replace(&mut hosted.machine, empty))
+    }
+
+    /// Whether an unloaded replica must do without this input. Postpones its election timer.
+    pub(crate) fn withholds(&mut self, index: usize, input: &Input<Payload>, now: MonotonicTime) -> bool {
+        if matches!(input, Input::Expired(Timer::Election)) {
+            let later =
+                TimerUpdate::Set(Timer::Election, Delay::Exactly(self.options.limits.election_min_us));
+            self.hosted[index].timers.apply(later, now, &mut self.rng);
+            return true;
+        }
+        let Input::Receive(envelope) = input else { return false };
+        !matches!(
+            envelope.message,
+            Message::Heartbeat { .. }
+                | Message::PreVote { .. }
+                | Message::Prepare { .. }
+                | Message::CatchUp { .. }
+        )
+    }
+
+    fn on_fetched(
+        &mut self,
+        instance: GroupInstance,
+        outcome: Result<(Slot, BatchedStateMachine<S>), FetchError>,
+    ) {
+        self.fetches.running = None;
+        if std::mem::take(&mut self.fetches.is_spooling) {
+            self.capacity.end_spool();
+        }
+        match (self.index_of_instance(instance).filter(|_| self.stop_reason.is_none()), outcome) {
+            (Some(index), Ok((end, machine))) => self.install(index, end, machine),
+            (Some(index), Err(error)) => self.on_fetch_failed(index, &error),
+            // A large state takes long to drop.
+            (None, outcome) => self.env().drop_in_background(outcome),
+        }
+        self.resume_checkpoints();
+        self.fetch_next();
+    }
+
+    fn install(&mut self, index: usize, end: Slot, machine: BatchedStateMachine<S>) {
+        let now = self.env().now();
+        let hosted = &mut self.hosted[index];
+        if end < hosted.replica.applied_end().max(hosted.replica.log().compacted_end()) {
+            self.env().drop_in_background(machine);
+            return self.on_fetch_failed(index, &FetchError::Outdated);
+        }
+        tracing::info!(group = %hosted.instance.0, %end, "installed a snapshot");
+        let membership = machine.membership().cloned();
+        let old = hosted.install(machine, now);
+        hosted.catch_up.stage = Stage::Replaying { applied_before: hosted.applied_bytes };
+        hosted.catch_up.advanced_at = now;
+        hosted.catch_up.unloaded = None;
+        hosted.catch_up.spool_failed = false;
+        self.env().drop_in_background(old);
+        Counters::add(&self.shared.counters.snapshots, 1);
+        self.shared.updates.send_replace(());
+        self.step(index, Input::Installed(end, membership));
+        // One checkpoint saves the snapshots of all groups.
+        self.fetches.unsaved += 1;
+        if self.fetches.unsaved < self.hosted.len() {
+            self.fetch_next();
+        }
+        self.begin_checkpoint();
+    }
+
+    fn on_fetch_failed(&mut self, index: usize, reason: &FetchError) {
+        let now = self.env().now();
+        let hosted = &mut self.hosted[index];
+        let Stage::Fetching { wanted, .. } = hosted.catch_up.stage else { return };
+        tracing::warn!(group = %hosted.instance.0, %reason, "failed to fetch a snapshot");
+        hosted.catch_up.spool_failed = matches!(reason, FetchError::Disk(_));
+        hosted.catch_up.stage = Stage::Done;
+        if hosted.catch_up.unloaded.is_some() {
+            // The replica itself can't repeat its request.
+            let from = hosted.replica.leader_hint().unwrap_or(wanted.from);
+            hosted.catch_up.stage = Stage::Waiting(Wanted { from, ..wanted });
+            hosted.catch_up.since = now.plus(RETRY_US);
+        }
+    }
+
+    /// Ends the stages that a replica has overtaken, and reports the progress.
+    pub(crate) fn review_catch_up(&mut self, index: usize, now: MonotonicTime) {
+        let fetched_bytes = self.fetches.running.as_ref().map_or(0, |progress| progress.lock().done_bytes);
+        let hosted = &mut self.hosted[index];
+        let applied_end = hosted.replica.applied_end();
+        hosted.catch_up.measure(now, applied_end, fetched_bytes);
+        if let Stage::Waiting(wanted) | Stage::Fetching { wanted, .. } = hosted.catch_up.stage
+            && hosted.has_state()
+            && applied_end >= wanted.at_least
+            && !wanted.saves_space
+        {
+            // The missing entries have arrived after all.
+            hosted.catch_up.stage = Stage::Replaying { applied_before: hosted.applied_bytes };
+        }
+        if hosted.replica.leading().is_some() {
+            hosted.catch_up.end_replay();
+        }
+        self.report_catch_up(index);
+    }
+
+    fn report_catch_up(&mut self, index: usize) {
+        let hosted = &mut self.hosted[index];
+        let Some(report) = hosted.catch_up_report() else { return };
+        if matches!(hosted.catch_up.stage, Stage::Done) {
+            hosted.catch_up.stage = Stage::Idle;
+        }
+        // Slower writes wouldn't help a node that has no room for them.
+        if self.stop_reason.is_none() && !self.capacity.disk_is_full(&self.log) {
+            self.links.report_catch_up(report);
+        }
+    }
+}

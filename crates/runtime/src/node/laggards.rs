@@ -1,0 +1,129 @@
+//! The peers of a replica that are catching up, and the write rate that lets them finish (P10).
+//!
+//! Every replica keeps the entries that are chosen during a peer's catch-up, within a *budget*. The group may write a
+//! quarter of the budget at once, another half as the snapshot progresses, and then one byte for every two that the peer
+//! replays. So the kept entries fit into the budget, and the replay ends. A peer without progress slows nobody down.
+
+use std::collections::BTreeMap;
+
+use paxos::ids::{MonotonicTime, NodeId};
+use wire::v1::{self, CatchUpPhase};
+
+/// Time without a report after which a catch-up counts as ended, in µs.
+const SILENT_US: u64 = 1_000_000;
+/// Time without progress after which writers no longer wait for a peer, in µs.
+const STALLED_US: u64 = 5_000_000;
+/// Time for which entries are still kept after the last report, in µs. The peer is writing a checkpoint then.
+const GRACE_US: u64 = 10_000_000;
+/// Minimum write rate, in bytes per second.
+pub(crate) const RATE_MIN: u64 = 64 << 10;
+
+#[derive(Default)]
+pub(crate) struct Laggards(BTreeMap<NodeId, Laggard>);
+
+struct Laggard {
+    report: v1::CatchUp,
+    reported_at: MonotonicTime,
+    advanced_at: MonotonicTime,
+    budget: Budget,
+}
+
+/// The memory for the entries of one catch-up. All fields are in bytes.
+#[derive(Clone, Copy)]
+pub(crate) struct Budget {
+    /// The entries that this replica had applied at the beginning.
+    pub(crate) applied_before: u64,
+    pub(crate) bytes: u64,
+    /// Further room for large requests that were already queued.
+    pub(crate) slack: u64,
+}
+
+impl Laggards {
+    /// Records a report. `budget` applies if it is the first one of a catch-up.
+    pub(crate) fn on_report(
+        &mut self,
+        from: NodeId,
+        report: v1::CatchUp,
+        budget: Budget,
+        now: MonotonicTime,
+    ) {
+        let known = self.0.get(&from).filter(|known| known.report.attempt == report.attempt);
+        let advanced_at = known.filter(|known| known.report == report).map_or(now, |known| known.advanced_at);
+        let known = known.filter(|known| known.report.phase() != CatchUpPhase::Waiting);
+        let budget = known.map_or(budget, |known| known.budget);
+        self.0.insert(from, Laggard { report, reported_at: now, advanced_at, budget });
+    }
+
+    /// Maximum size of the entries to keep, in bytes. 0 if the usual limit applies.
+    pub(crate) fn hold_bytes(&mut self, now: MonotonicTime, is_connected: impl Fn(NodeId) -> bool) -> u64 {
+        self.0.retain(|peer, it| {
+            it.is_active(now) || is_connected(*peer) && now < it.reported_at.plus(GRACE_US)
+        });
+        let begun = self.0.values().filter(|laggard| laggard.report.phase() != CatchUpPhase::Waiting);
+        begun.map(|laggard| laggard.budget.bytes + laggard.budget.slack).max().unwrap_or(0)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Whether a peer is catching up.
+    pub(crate) fn contains(&self, peer: NodeId, now: MonotonicTime) -> bool {
+        self.0.get(&peer).is_some_and(|laggard| laggard.is_active(now))
+    }
+
+    /// The maximum write rate in bytes per second, and the peer that requires it.
+    pub(crate) fn rate(&self, applied_bytes: u64, now: MonotonicTime) -> Option<(u64, NodeId)> {
+        let advancing =
+            self.0.iter().filter(|(_, it)| it.is_active(now) && now < it.advanced_at.plus(STALLED_US));
+        advancing.filter_map(|(peer, laggard)| Some((laggard.rate(applied_bytes)?, *peer))).min()
+    }
+}
+
+impl Laggard {
+    fn is_active(&self, now: MonotonicTime) -> bool {
+        self.report.phase() != CatchUpPhase::Done && now < self.reported_at.plus(SILENT_US)
+    }
+
+    fn rate(&self, applied_bytes: u64) -> Option<u64> {
+        let v1::CatchUp { done_bytes, total_bytes, .. } = self.report;
+        let part = (done_bytes as f64 / total_bytes.max(1) as f64).min(1.0);
+        let (share, replayed) = match self.report.phase() {
+            CatchUpPhase::Waiting | CatchUpPhase::Done => return None,
+            CatchUpPhase::Receiving => (0.25 + 0.35 * part, 0),
+            CatchUpPhase::Loading => (0.6 + 0.15 * part, 0),
+            CatchUpPhase::Replaying => (0.75, done_bytes),
+        };
+        let written = applied_bytes - self.budget.applied_before;
+        if written.saturating_sub(replayed) > self.budget.bytes + self.budget.slack {
+            // The first entries are gone, so the peer needs another snapshot anyway.
+            return None;
+        }
+        let allowed = (share * self.budget.bytes as f64) as u64 + replayed / 2;
+        // The rest is spread over half a second, so the rate falls gradually.
+        Some(allowed.saturating_sub(written).saturating_mul(2).max(RATE_MIN))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+    const PEER: NodeId = NodeId(3);
+
+    #[test]
+    fn writers_wait_only_for_a_peer_that_advances_and_can_still_finish() {
+        let at = |seconds: u64| MonotonicTime(seconds * 1_000_000);
+        let budget = Budget { applied_before: 0, bytes: 8 * MIB, slack: MIB };
+        let report = v1::CatchUp { phase: CatchUpPhase::Receiving.into(), ..v1::CatchUp::default() };
+        let mut laggards = Laggards::default();
+        laggards.on_report(PEER, report, budget, at(0));
+        let rates = [0, 1, 9, 10].map(|mib| laggards.rate(mib * MIB, at(0)).map(|(rate, _)| rate));
+        assert_eq!(rates, [Some(4 * MIB), Some(2 * MIB), Some(RATE_MIN), None]);
+        assert_eq!(laggards.rate(0, at(1)), None, "the peer is silent");
+        laggards.on_report(PEER, report, budget, at(5));
+        assert_eq!(laggards.rate(0, at(5)), None, "the transfer has stalled");
+        assert_eq!([14, 15].map(|seconds| laggards.hold_bytes(at(seconds), |_| true)), [9 * MIB, 0]);
+    }
+}
