@@ -35,7 +35,8 @@
 //! [`ClientOptions::timeout`]. Every retry sends the same bytes:
 //!
 //! - After a redirect or a broken stream, the client retries at once.
-//! - After a refusal, it retries with exponential backoff and jitter.
+//! - After a refusal, it retries with exponential backoff and jitter. Retries to a busy or slow group
+//!   also wait for a retry budget, which successful calls refill.
 //! - When a node doesn't respond for half a second ([`ClientOptions::silence`]), the client looks for the
 //!   current leader and sends the call there.
 //!

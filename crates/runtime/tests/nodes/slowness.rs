@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
-use runtime::api::ReadConsistency;
+use paxos::ids::NodeId;
+use runtime::api::{CallResult, LinkFaults, ReadConsistency};
 use runtime::options::Bounds;
 use simulated::WorldOptions;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, GROUP, begin};
+use crate::journal::write;
 
 #[tokio::test]
 async fn an_election_ends_although_promises_take_longer_than_its_timeout() {
@@ -33,5 +35,43 @@ async fn a_large_entry_crosses_the_network_once_while_its_votes_are_late() {
         stall(false);
     });
     assert_eq!((cluster.bytes_sent() - before) >> 20, 2, "one MiB for each follower");
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn retries_add_nothing_to_the_log_while_no_majority_votes() {
+    let cluster = Cluster::simulated(Bounds::default()).await;
+    cluster.write(1, 10).await;
+    let leader = cluster.leader().await;
+    let followers = [leader % 3 + 1, (leader + 1) % 3 + 1];
+    let stall = |is_stalled| followers.map(|id| cluster.machine(id).unwrap().stall_disk(is_stalled));
+    let before = cluster.replica(leader, GROUP).await.unwrap().chosen_end;
+    stall(true);
+    let mut attempts = Vec::new();
+    for _ in 0..10 {
+        attempts.push(begin(cluster.handle(leader), GROUP, write(2, &[])));
+        tokio::time::sleep(Duration::from_millis(500)).await;
+    }
+    stall(false);
+    for mut attempt in attempts {
+        assert!(matches!(attempt.recv().await, Some((_, CallResult::Reply(2)))));
+    }
+    assert_eq!(cluster.replica(leader, GROUP).await.unwrap().chosen_end, before.next());
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn a_large_entry_that_was_dropped_on_arrival_is_repeated_in_an_idle_group() {
+    let cluster = Cluster::simulated(Bounds::default()).await;
+    cluster.write(1, 10).await;
+    let leader = cluster.leader().await;
+    let set = |faults: LinkFaults| [1, 2, 3].map(|id| cluster.handle(id).set_faults(faults.clone()));
+    set(LinkFaults { drop_from: vec![NodeId(leader)], ..LinkFaults::default() });
+    let mut answer = begin(cluster.handle(leader), GROUP, write(2, &[0; 50_000]));
+    tokio::time::sleep(Duration::from_millis(50)).await;
+    assert!(answer.try_recv().is_err());
+    set(LinkFaults::default());
+    let answer = tokio::time::timeout(Duration::from_secs(1), answer.recv()).await.unwrap();
+    assert!(matches!(answer, Some((_, CallResult::Reply(2)))));
     cluster.finish().await;
 }

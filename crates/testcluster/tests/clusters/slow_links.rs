@@ -49,6 +49,13 @@ impl Rig {
         assert!((1.0..=1.3).contains(&ratio));
     }
 
+    async fn unary(&self, node: u32) -> v1::kv_client::KvClient<client::Channel> {
+        let address = &self.cluster.endpoints()[node as usize - 1];
+        let outside = self.cluster.world().unwrap().outside();
+        let channel = client::Dial::dial(&outside, address, Default::default()).await.unwrap();
+        v1::kv_client::KvClient::new(channel)
+    }
+
     async fn put(&self, key: &str, bytes: usize) {
         self.client.put(key.as_bytes(), &vec![7; bytes]).await.unwrap();
     }
@@ -98,10 +105,7 @@ async fn a_follower_that_was_away_fetches_each_entry_from_one_peer() {
 #[tokio::test]
 async fn an_impatient_unary_caller_has_its_put_replicated_once() {
     let rig = Rig::start(1).await;
-    let address = &rig.cluster.endpoints()[rig.leader as usize - 1];
-    let outside = rig.cluster.world().unwrap().outside();
-    let channel = client::Dial::dial(&outside, address, Default::default()).await.unwrap();
-    let mut kv = v1::kv_client::KvClient::new(channel);
+    let mut kv = rig.unary(rig.leader).await;
     let session = Some(v1::Session { client: vec![1; 16].into(), sequence: 1, ..Default::default() });
     let put =
         v1::PutRequest { key: "a".into(), value: vec![7; 3 * MB].into(), session, ..Default::default() };
@@ -116,6 +120,14 @@ async fn an_impatient_unary_caller_has_its_put_replicated_once() {
     };
     rig.check(&rig.followers, 3 * MB, work).await;
     assert!(kv.put(v1::PutRequest { key: "a".into(), value: vec![8; MB].into(), ..put }).await.is_err());
+}
+
+#[tokio::test]
+async fn a_follower_forwards_a_large_put_once() {
+    let rig = Rig::start(1).await;
+    let mut kv = rig.unary(rig.followers[0]).await;
+    let put = v1::PutRequest { key: "a".into(), value: vec![7; 4 * MB].into(), ..Default::default() };
+    rig.check(&[rig.leader], 4 * MB, async { drop(kv.put(put).await.unwrap()) }).await;
 }
 
 #[tokio::test]
