@@ -121,6 +121,7 @@ fn group_calls() -> Vec<Bytes> {
 
 fn hello() -> v1::PeerHello {
     v1::PeerHello {
+        receipt: Some(0),
         others: Default::default(),
         protocol: wire::PEER_PROTOCOL,
         cluster: vec![7; 16].into(),
