@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use client::{Client, ClientOptions, Error};
 use tests::Demo;
-use tests::work::{env_or, runtime};
+use tests::work::env_or;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -20,7 +20,11 @@ static COMPLETED: AtomicU64 = AtomicU64::new(0);
 
 fn main() -> Result<(), Error> {
     let demo = Demo::start(&[]);
-    runtime().block_on(measure(ClientOptions { endpoints: demo.endpoints(), ..ClientOptions::default() }))
+    // With one thread, a put begins when it is scheduled, and no backlog of tasks outlasts the load.
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime
+        .expect("a runtime can be made")
+        .block_on(measure(ClientOptions { endpoints: demo.endpoints(), ..ClientOptions::default() }))
 }
 
 async fn measure(options: ClientOptions) -> Result<(), Error> {

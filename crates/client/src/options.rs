@@ -19,8 +19,9 @@ pub struct ClientOptions {
     pub endpoints: Vec<String>,
     /// Maximum duration of an operation, including retries.
     pub timeout: Duration,
-    /// Maximum number of operations in flight. Further callers wait. While operations miss their timeout, they wait
-    /// only for a tenth of it, and then fail with [`crate::ErrorKind::Busy`].
+    /// Maximum number of operations in flight. Further callers wait. Once an operation has timed out, the client
+    /// sends only as many as are answered promptly, until the overload ends. Others then wait for a tenth of their
+    /// timeout, and fail with [`crate::ErrorKind::Busy`].
     pub in_flight_max: usize,
     /// Maximum total size of the operations in flight, in bytes. Further callers wait. A single operation may
     /// exceed it.

@@ -9,6 +9,7 @@
 mod cluster;
 mod overload;
 mod pair;
+mod response;
 mod router;
 mod session;
 mod signal;
@@ -16,6 +17,7 @@ mod slab;
 #[cfg(test)]
 mod tests;
 mod timers;
+mod window;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::task::{Context, Poll, Waker};
@@ -35,6 +37,7 @@ use wire::traceparent::TraceParent;
 use wire::v1::{self, Code};
 
 pub(crate) use cluster::{LinkId, NextFrame, Path, cluster_id};
+pub(crate) use response::{Refused, Response};
 pub(crate) use session::RequestStamp;
 pub(crate) use signal::Signal;
 pub(crate) use slab::Key;
@@ -83,38 +86,6 @@ pub(crate) struct LockCall {
     pub(crate) write: Option<(ClientId, Sequence)>,
 }
 
-/// The answer to one attempt.
-#[derive(Debug)]
-pub(crate) enum Response {
-    /// Reply to a write, from the log.
-    Reply(Reply),
-    /// Answer to a read, from the state.
-    Found(Answer),
-    /// The node refused the request. The engine handles this; callers never get it.
-    Refused(Box<Refused>),
-    /// The group that the caller named is gone, or doesn't serve the shards.
-    Elsewhere,
-    /// An answer that this client can't decode.
-    Malformed,
-}
-
-/// The refusal of a node.
-#[derive(Debug)]
-pub(crate) struct Refused {
-    pub(crate) code: Code,
-    pub(crate) message: String,
-    pub(crate) leader: Option<(NodeId, String)>,
-    /// For `WrongGroup`: the owner of the shard, with epoch 0 if the epoch is unknown.
-    pub(crate) owner: Option<Owner>,
-    pub(crate) unknown: bool,
-    /// For `TooLarge`: whether a node has no memory for more data.
-    pub(crate) state_full: bool,
-    /// For `TooLarge` and `Busy`: whether a limit of a tenant is the cause.
-    pub(crate) is_of_tenant: bool,
-    /// For `Busy`: the pause for a tenant above its rate, otherwise 0.
-    pub(crate) retry_after_ms: u32,
-}
-
 /// An event for the caller of a call.
 #[derive(Debug)]
 pub(crate) enum Event {
@@ -131,6 +102,8 @@ enum Phase {
     Waiting,
     /// The caller can encode and submit it.
     Granted,
+    /// Waits for room in the congestion window of its group.
+    Held,
     /// Waits for its group to have a leader.
     Leaderless,
     /// In the outgoing queue of a link.
@@ -441,9 +414,12 @@ impl Engine {
                 self.check_counts();
                 Some(Event::Done(result))
             }
-            Phase::Waiting | Phase::Leaderless | Phase::Queued(_) | Phase::Sent(..) | Phase::Backoff(_) => {
-                None
-            }
+            Phase::Waiting
+            | Phase::Held
+            | Phase::Leaderless
+            | Phase::Queued(_)
+            | Phase::Sent(..)
+            | Phase::Backoff(_) => None,
         }
     }
 
@@ -530,6 +506,7 @@ impl Engine {
         };
         call.group = group;
         match self.cluster.route(group, call.kind == Kind::Read(Consistency::Stale)) {
+            Ok(_) if self.overload.holds(key, call, now) => call.phase = Phase::Held,
             Ok(link) => match call.retries.as_mut().and_then(|retries| retries.awaited.take()) {
                 Some((of, since)) if of == group && call.attempts.is_open_at(link) => {
                     call.phase = Phase::Sent(link, since);
@@ -568,6 +545,13 @@ impl Engine {
             if self.calls.get_mut(key).is_some_and(|call| matches!(call.phase, Phase::Leaderless)) {
                 self.dispatch(key, now);
             }
+        }
+    }
+
+    /// Sends the held calls for which their windows have room.
+    fn send_held(&mut self, now: Instant) {
+        while let Some(key) = self.overload.next_held(&mut self.calls, now) {
+            self.dispatch(key, now);
         }
     }
 
@@ -724,6 +708,7 @@ impl Engine {
             }
         }
         self.redispatch(now);
+        self.send_held(now);
     }
 
     /// Handles an answer: it ends the call, redirects it, or makes the client retry it later.
@@ -753,7 +738,7 @@ impl Engine {
             Response::Reply(_) | Response::Found(_) => {
                 let by_leader = call.kind != Kind::Read(Consistency::Stale);
                 let group = call.group;
-                self.overload.on_success(call);
+                self.overload.on_success(call, self.options.timeout, now);
                 self.cluster.pair.keep_timeline();
                 self.finish(key, Ok(response));
                 if by_leader && newest {
@@ -921,6 +906,7 @@ impl Engine {
                 self.leave(link, now);
             }
         }
+        self.overload.begin_tick(now);
         let mut retry: Option<Duration> = None;
         let mut all: Vec<(Key, Due)> = Vec::new();
         for (key, call) in self.calls.iter_mut() {
@@ -952,6 +938,7 @@ impl Engine {
             }
             self.dispatch(key, now);
         }
+        self.send_held(now);
         let calls = &mut self.calls;
         let waits = |key| calls.get_mut(key).is_some_and(|call| matches!(call.phase, Phase::Leaderless));
         let searching = self.cluster.search_leaders(now, waits);

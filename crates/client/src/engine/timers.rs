@@ -143,6 +143,11 @@ impl Retries {
         matches!(self.last, Some(Setback::Busy))
     }
 
+    /// Whether the last attempt failed for a reason other than load, such as a conflict or a tenant's rate.
+    pub(super) fn has_other_cause(&self) -> bool {
+        !matches!(self.last, None | Some(Setback::Busy | Setback::Silence))
+    }
+
     /// Records a failure. Returns the pause before the next attempt. `took` is the duration of the last one.
     pub(super) fn pause(&mut self, setback: Setback, took: Duration, random: &mut SmallRng) -> Duration {
         let pause = match &setback {
@@ -209,7 +214,12 @@ pub(super) fn due(call: &Call, options: &ClientOptions, now: Instant) -> Option<
             let until = at + timeout.saturating_mul(1 << silences);
             (until <= now).then_some(Due::Silence)
         }
-        Phase::Waiting | Phase::Granted | Phase::Leaderless | Phase::Queued(_) | Phase::Backoff(_) => None,
+        Phase::Waiting
+        | Phase::Granted
+        | Phase::Held
+        | Phase::Leaderless
+        | Phase::Queued(_)
+        | Phase::Backoff(_) => None,
     }
 }
 
@@ -238,6 +248,7 @@ pub(super) fn deadline_error(call: &Call, cluster: &Cluster) -> (ErrorKind, Stri
         (Phase::Waiting | Phase::Granted, _) => {
             (ErrorKind::Busy, "this client has too many operations in flight".to_string())
         }
+        (Phase::Held, _) => (ErrorKind::Busy, format!("group {group} is busy")),
         (Phase::Leaderless, _) => leaderless_error(call.group, cluster),
         (Phase::Queued(link), _) if let Some((kind, why)) = cluster.refusal_at(*link) => {
             (kind, why.to_string())

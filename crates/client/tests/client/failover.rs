@@ -218,3 +218,21 @@ async fn a_busy_group_gets_retries_only_within_the_budget() {
     }
     assert!((300..=400).contains(&fake.writes().len()), "{}", fake.writes().len());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_timeout_during_an_outage_fails_no_other_call() {
+    let fake = Fake::in_memory(1);
+    let client = fake.client().await;
+    fake.elect(0);
+    let mut puts = tokio::task::JoinSet::new();
+    let others = async {
+        sleep(Duration::from_secs(3)).await;
+        for client in vec![client.clone(); 500] {
+            puts.spawn(async move { client.put(b"k", b"v").await.unwrap() });
+        }
+    };
+    let (first, ()) = tokio::join!(client.put(b"k", b"v"), others);
+    assert_eq!(first.unwrap_err().kind, ErrorKind::NoLeader);
+    fake.elect(2);
+    assert_eq!(puts.join_all().await.len(), 500);
+}

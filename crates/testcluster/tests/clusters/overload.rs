@@ -36,8 +36,8 @@ async fn latency(client: &Client) -> Duration {
     began.elapsed()
 }
 
-async fn survives_five_times_its_capacity(client_count: usize, in_flight_max: usize, seconds: u32) {
-    let cluster = small_cluster().await;
+async fn survives_five_times_its_capacity(cluster: TestCluster, client_count: usize, in_flight_max: usize) {
+    let seconds = 60;
     let mut clients = Vec::new();
     for _ in 0..client_count {
         clients
@@ -66,9 +66,24 @@ async fn survives_five_times_its_capacity(client_count: usize, in_flight_max: us
 #[tokio::test]
 #[ignore = "slow: simulates three minutes of overload"]
 async fn overload_keeps_the_goodput_whether_calls_wait_in_the_leader_or_in_the_client() {
-    survives_five_times_its_capacity(1, 4096, 60).await;
-    survives_five_times_its_capacity(1, 128, 60).await;
-    survives_five_times_its_capacity(20, 4096, 60).await;
+    survives_five_times_its_capacity(small_cluster().await, 1, 4096).await;
+    survives_five_times_its_capacity(small_cluster().await, 1, 128).await;
+    survives_five_times_its_capacity(small_cluster().await, 20, 4096).await;
+}
+
+#[tokio::test]
+#[ignore = "slow: simulates two minutes of overload"]
+async fn saturated_links_from_clients_or_between_nodes_keep_the_goodput() {
+    for senders in [0..=0, 1..=3] {
+        let builder = TestCluster::builder().mode(Mode::Sim).groups(1).delay(SECOND / 50, SECOND / 50);
+        let cluster = builder.start().await.unwrap();
+        for from in senders {
+            for to in 1..=3 {
+                cluster.world().unwrap().set_bandwidth(from, to, Some(500_000));
+            }
+        }
+        survives_five_times_its_capacity(cluster, 2, 4096).await;
+    }
 }
 
 #[tokio::test]

@@ -1,0 +1,39 @@
+//! The decoded answers of nodes.
+
+use kvstore::command::Reply;
+use kvstore::query::Answer;
+use paxos::ids::NodeId;
+use shardmaster::ids::Owner;
+use wire::v1::Code;
+
+/// The answer to one attempt.
+#[derive(Debug)]
+pub(crate) enum Response {
+    /// Reply to a write, from the log.
+    Reply(Reply),
+    /// Answer to a read, from the state.
+    Found(Answer),
+    /// The node refused the request. The engine handles this; callers never get it.
+    Refused(Box<Refused>),
+    /// The group that the caller named is gone, or doesn't serve the shards.
+    Elsewhere,
+    /// An answer that this client can't decode.
+    Malformed,
+}
+
+/// The refusal of a node.
+#[derive(Debug)]
+pub(crate) struct Refused {
+    pub(crate) code: Code,
+    pub(crate) message: String,
+    pub(crate) leader: Option<(NodeId, String)>,
+    /// For `WrongGroup`: the owner of the shard, with epoch 0 if the epoch is unknown.
+    pub(crate) owner: Option<Owner>,
+    pub(crate) unknown: bool,
+    /// For `TooLarge`: whether a node has no memory for more data.
+    pub(crate) state_full: bool,
+    /// For `TooLarge` and `Busy`: whether a limit of a tenant is the cause.
+    pub(crate) is_of_tenant: bool,
+    /// For `Busy`: the pause for a tenant above its rate, otherwise 0.
+    pub(crate) retry_after_ms: u32,
+}
