@@ -78,9 +78,8 @@ pub enum Input<C> {
     /// Asks the leader to bring the group one step closer to these members. The driver repeats the request
     /// until [`Reply::Members`] says that the group has them.
     ChangeMembers(DesiredMembers),
-    /// The log may take up this much memory, in bytes, if it is above
-    /// [`Limits::keep_bytes_max`](crate::limits::Limits::keep_bytes_max). Some replica must hold the entries that
-    /// are chosen while a snapshot is on its way, or its receiver needs another one afterwards.
+    /// Replaces [`Limits::keep_bytes_max`](crate::limits::Limits::keep_bytes_max), unless it is 0. A higher value
+    /// holds the entries that are chosen while a snapshot is on its way. A lower one frees only applied entries.
     HoldBytes(u64),
 }
 

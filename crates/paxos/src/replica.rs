@@ -149,7 +149,7 @@ pub struct Replica<C: Command> {
     disk_wait: Option<(Ballot, Slot)>,
     /// Whether the replica has already stood back once for a more advanced one.
     deferred: bool,
-    /// Maximum size of the log, in bytes, if it is above the usual limit.
+    /// Maximum size of the log, in bytes; 0 for the usual limit.
     hold_bytes: u64,
 }
 

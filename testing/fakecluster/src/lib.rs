@@ -120,6 +120,8 @@ pub struct World {
     pub streams: AtomicUsize,
     /// Number of stale reads.
     pub stale_reads: AtomicUsize,
+    /// The node that loads a snapshot, and refuses stale reads.
+    pub loading: Mutex<Option<u32>>,
     /// Number of reads with which clients looked for a leader.
     pub probes: AtomicUsize,
     /// The transactions in progress that each node reports.
@@ -287,6 +289,7 @@ impl World {
             frames: AtomicUsize::new(0),
             streams: AtomicUsize::new(0),
             stale_reads: AtomicUsize::new(0),
+            loading: Mutex::default(),
             probes: AtomicUsize::new(0),
             transactions: Mutex::default(),
         })
@@ -484,7 +487,7 @@ impl World {
             _ if leads && !serves => Some(Away::Moved(self.owner(shard))),
             _ if leads && self.awaited.lock().contains(&shard.0) => Some(Away::Awaiting),
             _ if !serves => Some(Away::Refused(v1::Code::WrongGroup)),
-            _ if leads || stale => None,
+            _ if leads || stale && *self.loading.lock() != Some(node) => None,
             0 => Some(Away::Refused(v1::Code::NoLeader)),
             _ => Some(Away::Refused(v1::Code::NotLeader)),
         }

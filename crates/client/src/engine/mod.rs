@@ -505,7 +505,8 @@ impl Engine {
             };
         };
         call.group = group;
-        match self.cluster.route(group, call.kind == Kind::Read(Consistency::Stale)) {
+        let needs_leader = call.retries.as_ref().is_some_and(|retries| retries.needs_leader);
+        match self.cluster.route(group, call.kind == Kind::Read(Consistency::Stale) && !needs_leader) {
             Ok(_) if self.overload.holds(key, call, now) => call.phase = Phase::Held,
             Ok(link) => match call.retries.as_mut().and_then(|retries| retries.awaited.take()) {
                 Some((of, since)) if of == group && call.attempts.is_open_at(link) => {
@@ -835,6 +836,8 @@ impl Engine {
             Code::Stopping | Code::NotLeader | Code::NoLeader => {
                 if refused.code == Code::Stopping {
                     self.cluster.drains(link);
+                } else if call.kind == Kind::Read(Consistency::Stale) {
+                    call.retries().needs_leader = true;
                 }
                 self.cluster.denied(call.group, link, refused.leader, now);
                 return self.dispatch(key, now);

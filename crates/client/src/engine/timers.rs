@@ -115,6 +115,8 @@ pub(super) enum Setback {
 /// The failures that a call has met so far.
 #[derive(Debug, Default)]
 pub(super) struct Retries {
+    /// Whether a member has refused this stale read, as it does while it loads a snapshot.
+    pub(super) needs_leader: bool,
     /// Number of refusals.
     refusals: u32,
     /// Number of consecutive redirects.

@@ -288,7 +288,8 @@ impl<C: Command> Replica<C> {
 
     /// Limits the size of the log. Applied entries are kept for voters that lag.
     pub(super) fn bound_log(&mut self) {
-        let (min, max) = (self.limits().keep_bytes_min, self.limits().keep_bytes_max.max(self.hold_bytes));
+        let min = self.limits().keep_bytes_min;
+        let max = if self.hold_bytes > 0 { self.hold_bytes } else { self.limits().keep_bytes_max };
         while let Some(first) = self.log.first() {
             let most = if first < self.keep_end { min } else { max };
             let is_needed = first >= self.applied_end && !mutants::is_on(Mutant::UnappliedCompacted);

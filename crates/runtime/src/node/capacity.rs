@@ -246,8 +246,13 @@ impl Capacity {
         self.network.rooms.set_headroom(self.memory.headroom.filter(|bytes| *bytes < self.scarce_bytes()));
     }
 
-    /// Measures the states at the beginning of a turn.
-    pub(super) fn measure_states<S: StateMachine>(&mut self, replicas: &[GroupReplica<S>], links: &Links) {
+    /// Measures the states at the beginning of a turn. `reserved` bytes of memory must stay free.
+    pub(super) fn measure_states<S: StateMachine>(
+        &mut self,
+        replicas: &[GroupReplica<S>],
+        links: &Links,
+        reserved: u64,
+    ) {
         self.memory.of_voters.clear();
         self.memory.of_voters.resize(replicas.len(), None);
         let (mut total, mut reclaimable, mut in_progress, mut unapplied) = (0, 0, 0, 0);
@@ -264,7 +269,7 @@ impl Capacity {
         let allocated =
             S::allocated_in_process().max(self.memory.data_bytes) + reclaimable + in_progress + entries;
         let allowed = self.options.bounds.memory_bytes / 100 * ALLOCATED_PERCENT;
-        self.memory.headroom = (allowed > 0).then(|| allowed.saturating_sub(allocated));
+        self.memory.headroom = (allowed > 0).then(|| allowed.saturating_sub(allocated + reserved));
     }
 
     /// Compares the states with their allocated memory. This takes too long for every turn.
@@ -531,6 +536,11 @@ impl Capacity {
     /// Reserves space for a checkpoint of the current states.
     pub(crate) fn expect_checkpoint(&mut self) {
         self.volume.writing = checkpoint_bytes(self.memory.bytes());
+    }
+
+    /// Whether memory and disk allow a log of this size to go on growing for the time of a snapshot.
+    pub(crate) fn may_postpone_checkpoint(&self, log_bytes: u64) -> bool {
+        log_bytes < self.memory.headroom.unwrap_or(UNLIMITED).min(self.volume.spare_bytes) / 2
     }
 
     /// Whether the disk has room for a checkpoint.

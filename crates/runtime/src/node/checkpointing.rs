@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use paxos::ids::{GroupId, NodeId, Slot};
+use paxos::ids::{GroupId, MonotonicTime, NodeId, Slot};
 use paxos::io::Write;
 use paxos::rsm::assembled::BatchedStateMachine;
 use paxos::rsm::state_machine::StateMachine;
@@ -24,6 +24,8 @@ const PINNED_SEGMENTS: usize = 8;
 /// The log's size on disk, divided by this number, also counts as its length. Each frame occupies whole
 /// physical sectors, so short frames need much more space on disk than they contain.
 const DISK_PER_LOG: u64 = 4;
+/// Time after a start in which a large state isn't saved, in µs. A snapshot may be about to replace it.
+const START_US: u64 = 1_000_000;
 
 /// The part of the log that the latest checkpoint covers.
 pub(crate) struct Checkpoints {
@@ -35,13 +37,27 @@ pub(crate) struct Checkpoints {
     covered_bytes: u64,
     /// The newest segment when the latest checkpoint was started.
     covered_segment: SegmentNo,
+    /// When the node had loaded its states.
+    pub(crate) loaded_at: MonotonicTime,
 }
 
 impl Checkpoints {
     /// Data that is in the log at the start counts. Otherwise a node that restarts often would never write a
     /// checkpoint.
     pub(crate) fn new(log_bytes: u64, oldest: SegmentNo) -> Checkpoints {
-        Checkpoints { is_writing: false, again: false, log_bytes, covered_bytes: 0, covered_segment: oldest }
+        Checkpoints {
+            is_writing: false,
+            again: false,
+            log_bytes,
+            covered_bytes: 0,
+            covered_segment: oldest,
+            loaded_at: MonotonicTime(0),
+        }
+    }
+
+    /// Size of the records since the latest checkpoint was started, in bytes.
+    pub(crate) fn live_bytes(&self) -> u64 {
+        self.log_bytes - self.covered_bytes
     }
 }
 
@@ -56,13 +72,18 @@ fn due_at(bounds: &Bounds, state_bytes: u64, node: NodeId) -> u64 {
 impl<S: StateMachine> Node<S> {
     /// Starts a checkpoint if the live log has become too large for the size of the state.
     pub(crate) fn trim_log(&mut self) {
-        let live = self.checkpoints.log_bytes - self.checkpoints.covered_bytes;
+        let live = self.checkpoints.live_bytes();
         let bounds = &self.options.bounds;
         let segments = self.log.newest_segment().0.saturating_sub(self.checkpoints.covered_segment.0);
         let live = live.max(segments * bounds.segment_bytes / DISK_PER_LOG);
         if live >= bounds.checkpoint_log_bytes {
             let state: u64 = self.hosted.iter().map(|h| h.machine.state_bytes()).sum();
-            if live >= due_at(bounds, state, self.options.node) {
+            let waits = || {
+                state >= bounds.spool_bytes
+                    && self.env().now() < self.checkpoints.loaded_at.plus(START_US)
+                    && self.capacity.may_postpone_checkpoint(live)
+            };
+            if live >= due_at(bounds, state, self.options.node) && !waits() {
                 self.begin_checkpoint();
             }
         }

@@ -190,7 +190,9 @@ impl<S: StateMachine> Node<S> {
         self.step(index, Input::Installed(end, membership));
         // One checkpoint saves the snapshots of all groups.
         self.fetches.unsaved += 1;
-        if self.fetches.unsaved < self.hosted.len() {
+        if self.fetches.unsaved < self.hosted.len()
+            && self.capacity.may_postpone_checkpoint(self.checkpoints.live_bytes())
+        {
             self.fetch_next();
         }
         self.begin_checkpoint();

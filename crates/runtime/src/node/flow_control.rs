@@ -22,6 +22,8 @@ const BUDGET_BYTES: u64 = 64 << 20;
 const HEADROOM_PART: u64 = 4;
 /// Minimum write rate with scarce memory, in bytes per second.
 const SCARCE_RATE_MIN: u64 = 16 << 10;
+/// With scarce memory, all groups together keep entries of this fraction (1/n) of the memory, except for catch-ups.
+const SCARCE_LOG_PART: u64 = 32;
 
 impl<S: StateMachine> Node<S> {
     pub(crate) fn on_peer_catch_up(&mut self, from: NodeId, report: v1::CatchUp) {
@@ -45,9 +47,13 @@ impl<S: StateMachine> Node<S> {
     }
 
     fn hold_entries(&mut self, index: usize, now: MonotonicTime) {
+        let share = self.options.bounds.memory_bytes / SCARCE_LOG_PART / self.hosted.len() as u64;
+        let share = share.min(self.options.limits.keep_bytes_max);
         let hosted = &mut self.hosted[index];
         let bytes =
             hosted.laggards.hold_bytes(now, |peer| self.links.get(peer).is_some_and(|it| it.is_connected()));
+        // Slower writes wouldn't free the entries that are kept for a node that is down.
+        let bytes = if bytes == 0 && self.network.rooms.headroom().is_some() { share } else { bytes };
         if std::mem::replace(&mut hosted.hold_bytes, bytes) != bytes {
             self.step(index, Input::HoldBytes(bytes));
         }

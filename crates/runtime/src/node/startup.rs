@@ -311,6 +311,7 @@ impl<S: StateMachine> Node<S> {
             }
         }
         self.commit();
+        self.checkpoints.loaded_at = self.env().now();
         for link in self.links.all.iter().take(links) {
             link.open(&self.network);
         }

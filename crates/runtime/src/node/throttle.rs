@@ -3,12 +3,15 @@
 use paxos::ids::{MonotonicTime, NodeId};
 use wire::v1;
 
+use crate::node::api::WriteFlags;
 use crate::node::laggards::RATE_MIN;
 
 /// Maximum time for which unused rate is saved, and the time that one batch may use up, in µs.
 const BURST_US: u64 = 20_000;
 /// Maximum pause after a batch, in µs. Locks must still be renewed.
 const PAUSE_MAX_US: u64 = 1_000_000;
+/// The lane of ordinary writes under a limit.
+const SLOW_LANE: u16 = 1;
 
 /// The reason for a limit.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,6 +50,11 @@ impl Throttle {
     /// Whether a request of this size has to be refused, because no pause would make up for it.
     pub(crate) fn refuses(&self, bytes: usize) -> bool {
         self.limit.is_some_and(|(rate, _)| rate <= RATE_MIN && bytes as u64 > rate)
+    }
+
+    /// The lane of a write. Under a limit, renewals of locks and requests between groups overtake the others.
+    pub(crate) fn lane_of(&self, flags: WriteFlags) -> u16 {
+        if self.limit.is_some() && flags.sheddable { flags.lane.max(SLOW_LANE) } else { flags.lane }
     }
 
     pub(crate) fn on_proposed(&mut self, bytes: usize, now: MonotonicTime) {

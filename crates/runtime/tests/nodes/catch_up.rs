@@ -7,7 +7,7 @@ use std::time::Duration;
 use paxos::ids::{GroupId, NodeId};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use runtime::api::{CallResult, Health, ReadConsistency, ReplicaStatus};
+use runtime::api::{Call, CallResult, Health, ReadConsistency, ReplicaStatus};
 use runtime::options::Bounds;
 use simulated::WorldOptions;
 use tokio::time::sleep;
@@ -26,11 +26,16 @@ struct Scene {
 
 impl Scene {
     async fn new(sync: Duration) -> Scene {
+        Scene::with_memory(sync, 0).await
+    }
+
+    async fn with_memory(sync: Duration, memory_bytes: u64) -> Scene {
         let bounds = Bounds {
             state_bytes: 3 << 20,
             queue_bytes: 128 << 10,
             checkpoint_log_bytes: 128 << 10,
             spool_bytes: 0,
+            memory_bytes,
             ..Bounds::default()
         };
         let cluster =
@@ -270,4 +275,51 @@ async fn writes_slow_down_while_memory_is_scarce() {
         assert_eq!(began.elapsed() > Duration::from_secs(1), is_scarce);
     }
     cluster.finish().await;
+}
+
+#[tokio::test]
+async fn the_renewal_of_a_lock_overtakes_slowed_writes() {
+    let cluster = Cluster::simulated(Bounds { memory_bytes: 1 << 20, ..Bounds::default() }).await;
+    let leader = cluster.handle(cluster.leader().await);
+    ask(leader, GROUP, write(0, &[BALLAST, 12])).await;
+    for number in 1..=20 {
+        let mut call = write(number, &[0; 10_000]);
+        if let Call::Write { flags, .. } = &mut call {
+            flags.sheddable = true;
+        }
+        begin(leader, GROUP, call);
+    }
+    sleep(SLOW).await;
+    assert!(matches!(ask(leader, GROUP, write(21, &[])).await, CallResult::Reply(position) if position <= 4));
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn entries_for_a_node_that_is_down_give_way_when_memory_is_scarce() {
+    let mut cluster = Cluster::simulated(Bounds { memory_bytes: 1 << 20, ..Bounds::default() }).await;
+    let leader = cluster.leader().await;
+    ask(cluster.handle(leader), GROUP, write(0, &[BALLAST, 10])).await;
+    cluster.stop_node(leader % 3 + 1).await;
+    for number in 1..=20 {
+        cluster.write(number, 10_000).await;
+    }
+    sleep(3 * SLOW).await;
+    let replica = cluster.replica(leader, GROUP).await.unwrap();
+    assert!(replica.slowdown.is_none() && replica.log_bytes < 30_000, "{replica:?}");
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn while_a_snapshot_postpones_checkpoints_the_log_stays_small_enough_for_a_restart() {
+    let mut scene = Scene::with_memory(FAST, 3584 << 10).await;
+    scene.limit_links(1_000_000);
+    scene.fall_behind().await;
+    scene.until_phase(CatchUpPhase::Receiving).await;
+    while scene.phase().await == CatchUpPhase::Receiving {
+        scene.cluster.write_to(GroupId(0), 1, 20_000).await;
+        sleep(8 * FAST).await;
+    }
+    let logged = count(&scene.cluster.handle(scene.follower).counters().log_bytes);
+    assert!((200 << 10..640 << 10).contains(&logged), "{logged} bytes beside a state of 2 MiB");
+    scene.finish().await;
 }

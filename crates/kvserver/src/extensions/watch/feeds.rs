@@ -534,10 +534,12 @@ impl Feeds {
         if !self.is_here(from) {
             return self.read_at_leader(from, query).await;
         }
-        let query = if is_long { machine::Query::Large(query) } else { machine::Query::Store(query) };
-        match self.context.read(from.group, query).await? {
-            machine::Answer::Store(answer) => Some(answer),
-            _ => None,
+        let local = if is_long { machine::Query::Large } else { machine::Query::Store };
+        match self.context.read(from.group, local(query.clone())).await {
+            Some(machine::Answer::Store(answer)) => Some(answer),
+            Some(_) => None,
+            // The replica may be loading a snapshot.
+            None => self.read_at_leader(from, query).await,
         }
     }
 
