@@ -909,7 +909,7 @@ impl Engine {
                 self.leave(link, now);
             }
         }
-        self.overload.begin_tick(now);
+        self.overload.begin_tick(self.calls.len(), now);
         let mut retry: Option<Duration> = None;
         let mut all: Vec<(Key, Due)> = Vec::new();
         for (key, call) in self.calls.iter_mut() {

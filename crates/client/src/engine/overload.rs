@@ -21,8 +21,16 @@ use crate::retry_budget::RetryBudget;
 const WAIT_SHARE: u32 = 10;
 /// Maximum latency of a small call that counts as prompt, unless half of the timeout is less.
 const PROMPT: Duration = Duration::from_millis(400);
-/// Time without a failed call after which an overload has ended.
-const CALM: Duration = Duration::from_secs(1);
+/// Duration of each stage of an overload.
+const STAGE: Duration = Duration::from_secs(1);
+
+/// The stage of an overload. Early failures don't show that it goes on, because a fixed number of callers may all meet
+/// their deadlines. So the client regularly lets all calls wait, and checks whether their number is steady.
+#[derive(Clone, Copy, Debug)]
+enum Stage {
+    Shedding { until: Instant, has_shed: bool },
+    Probing { until: Instant, calls: usize },
+}
 
 /// The retry budgets and congestion windows of a client, and whether it is overloaded.
 #[derive(Debug, Default)]
@@ -31,15 +39,14 @@ pub(super) struct Overload {
     budgets: BTreeMap<usize, RetryBudget>,
     /// By the index of the group. Empty without overload.
     windows: BTreeMap<usize, Window>,
-    /// The end of the overload, unless another call fails or calls are still held.
-    until: Option<Instant>,
+    stage: Option<Stage>,
 }
 
 impl Overload {
     /// Takes a place in the window for a new call. Returns true if the call has to wait for one.
     pub(super) fn holds(&mut self, key: Key, call: &mut Call, now: Instant) -> bool {
         let is_new = matches!(call.phase, Phase::Granted | Phase::Leaderless);
-        if self.until.is_none() || !is_new || call.attempts.open().next().is_some() {
+        if self.stage.is_none() || !is_new || call.attempts.open().next().is_some() {
             return false;
         }
         call.tried = now;
@@ -56,7 +63,8 @@ impl Overload {
     /// Returns a held call that may be sent now.
     pub(super) fn next_held(&mut self, calls: &mut Slab<Call>, now: Instant) -> Option<Key> {
         loop {
-            let mut open = self.windows.values_mut().filter(|window| window.has_room());
+            let mut open =
+                self.windows.values_mut().filter(|window| self.stage.is_none() || window.has_room());
             let key = open.find_map(|window| window.held.pop_front())?;
             if let Some(call) = calls.get_mut(key).filter(|call| matches!(call.phase, Phase::Held)) {
                 call.tried = now;
@@ -66,12 +74,19 @@ impl Overload {
         }
     }
 
-    /// Ends an overload that is over. [`Overload::limit`] must follow for each call.
-    pub(super) fn begin_tick(&mut self, now: Instant) {
-        let holds_calls = self.windows.values().any(|window| !window.held.is_empty());
-        if self.until.take_if(|until| *until <= now && !holds_calls).is_some() {
-            self.windows.clear();
-        }
+    /// Moves on to the next stage. [`Overload::limit`] must follow for each of the `calls`.
+    pub(super) fn begin_tick(&mut self, calls: usize, now: Instant) {
+        self.stage = match self.stage {
+            Some(Stage::Shedding { until, has_shed }) if until <= now => {
+                has_shed.then_some(Stage::Probing { until: now + STAGE, calls })
+            }
+            Some(Stage::Probing { calls: before, .. }) if calls.abs_diff(before) > before / 8 => {
+                Some(Stage::Shedding { until: now + STAGE, has_shed: false })
+            }
+            Some(Stage::Probing { until, .. }) if until <= now => None,
+            stage => stage,
+        };
+        self.windows.retain(|_, window| self.stage.is_some() || !window.held.is_empty());
         for window in self.windows.values_mut() {
             window.in_flight = 0;
         }
@@ -89,8 +104,11 @@ impl Overload {
         let is_load = retries.is_none_or(|retries| !retries.has_other_cause());
         let is_in_flight = matches!(call.phase, Phase::Queued(_) | Phase::Backoff(_))
             || call.attempts.open().next().is_some();
+        if is_load && matches!(due, Some(Due::Deadline)) {
+            self.stage = Some(Stage::Shedding { until: now + STAGE, has_shed: true });
+        }
         // Bulk work limits its own load.
-        let may_give_up = self.until.is_some()
+        let may_give_up = matches!(self.stage, Some(Stage::Shedding { .. }))
             && retries.is_none_or(|retries| retries.overtime_end.is_none())
             && call.outcome() == Outcome::NotExecuted
             && !call.is_of_holder();
@@ -116,8 +134,8 @@ impl Overload {
             }
             due => due?,
         };
-        if is_load && matches!(due, Due::Deadline) {
-            self.until = Some(now + CALM);
+        if let (Due::Deadline, Some(Stage::Shedding { has_shed, .. })) = (&due, &mut self.stage) {
+            *has_shed |= is_load;
         }
         Some(due)
     }

@@ -21,7 +21,7 @@ use kvstore::query::{Answer, LARGE_BYTES, Query};
 use parking_lot::Mutex;
 use paxos::codec;
 use paxos::ids::GroupId;
-use runtime::api::{Call, CallResult, Sink};
+use runtime::api::{Call, CallResult, Grace, Sink};
 use security::caller::Caller;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
@@ -214,6 +214,7 @@ impl Incoming {
             large: self.large.clone(),
             answers: self.answers.clone(),
             connection: self.connection.clone(),
+            grace: Grace::default(),
             in_flight: AtomicU32::new(0),
             sample: Mutex::default(),
             sampling: AtomicBool::new(false),
@@ -344,6 +345,7 @@ struct GroupSink {
     large: Arc<LargeAnswers>,
     answers: Arc<Answers>,
     connection: Option<Arc<Connection>>,
+    grace: Grace,
     in_flight: AtomicU32,
     sample: Mutex<Option<(u64, Instant)>>,
     /// Whether the latency of a write is being measured.
@@ -352,7 +354,7 @@ struct GroupSink {
 
 impl Sink<Machine> for GroupSink {
     fn has_expired(&self, _call: u64) -> bool {
-        self.answers.has_ended()
+        self.answers.has_ended() && self.grace.is_over()
     }
 
     fn answer(&self, call: u64, result: CallResult<Machine>, log_time: u64) {

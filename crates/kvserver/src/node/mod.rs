@@ -14,7 +14,9 @@ use parking_lot::Mutex;
 use paxos::ids::{Generation, GroupId, NodeId, Slot};
 use paxos::quorum::DesiredMembers;
 use paxos::rsm::formats::Formats;
-use runtime::api::{Call, CallResult, Counters, Handle, LinkFaults, LogView, NodeStatus, Sink, TraceReader};
+use runtime::api::{
+    Call, CallResult, Counters, Grace, Handle, LinkFaults, LogView, NodeStatus, Sink, TraceReader,
+};
 use runtime::hosting::{MembersError, MembersReport, TransferError};
 use tokio::sync::{mpsc, oneshot, watch};
 use tonic::async_trait;
@@ -139,11 +141,11 @@ impl Node for Handle<Machine> {
 type Timed = (CallResult<Machine>, u64);
 
 /// Receives the answer to a single call.
-struct OneAnswer(Mutex<Option<oneshot::Sender<Timed>>>);
+struct OneAnswer(Mutex<Option<oneshot::Sender<Timed>>>, Grace);
 
 impl Sink<Machine> for OneAnswer {
     fn has_expired(&self, _call: u64) -> bool {
-        self.0.lock().as_ref().is_none_or(oneshot::Sender::is_closed)
+        self.0.lock().as_ref().is_none_or(oneshot::Sender::is_closed) && self.1.is_over()
     }
 
     fn answer(&self, _call: u64, result: CallResult<Machine>, log_time: u64) {
@@ -168,7 +170,8 @@ impl dyn Node {
     /// Submits a call. Returns its result and the group's log time, or `None` if the node stops first.
     pub(crate) async fn ask(&self, group: GroupId, call: Call<Machine>) -> Option<Timed> {
         let (answer, wait) = oneshot::channel();
-        let mut sink: Arc<dyn Sink<Machine>> = Arc::new(OneAnswer(Mutex::new(Some(answer))));
+        let mut sink: Arc<dyn Sink<Machine>> =
+            Arc::new(OneAnswer(Mutex::new(Some(answer)), Grace::default()));
         if let Some(span) = CallSpan::current() {
             sink = span.around(group, sink);
         }

@@ -25,6 +25,7 @@ use crate::hosting::{
     Dismissal, HostError, HostSpec, JoinSpec, MembersError, MembersReport, Peer, TransferError,
 };
 pub use crate::node::leader_changes::LeaderChanges;
+pub use crate::node::shedding::Grace;
 pub use crate::node::trace::{Trace, TraceLine, TraceReader};
 pub use crate::peers::LinkFaults;
 use crate::peers::Network;

@@ -308,12 +308,13 @@ impl<S: StateMachine> GroupReplica<S> {
         }
     }
 
-    /// Passes a reply to all attempts of a write.
+    /// Passes a reply to all attempts of a write, oldest first. Otherwise a client couldn't tell that a refusal is final.
     fn reply(&mut self, writer: &Writer<S>, reply: S::Reply, time: LogTime) {
-        for retry in self.retries.finish(writer.write) {
-            retry.sink.answer(retry.number, CallResult::Reply(reply.clone()), time.0);
+        let retries = self.retries.finish(writer.write);
+        let replies = std::iter::repeat_n(reply, 1 + retries.len());
+        for (caller, reply) in std::iter::once(&writer.caller).chain(&retries).zip(replies) {
+            caller.sink.answer(caller.number, CallResult::Reply(reply), time.0);
         }
-        writer.caller.sink.answer(writer.caller.number, CallResult::Reply(reply), time.0);
     }
 
     /// Rejects all attempts of a write, oldest first.

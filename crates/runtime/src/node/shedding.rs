@@ -4,20 +4,32 @@
 //! while it is replicated. So once a write has expired after a long wait, the queue is kept short until the overload
 //! ends. A burst that meets its deadlines is never refused.
 
+use std::sync::OnceLock;
+use std::time::Duration;
+
 use paxos::ids::MonotonicTime;
+use tokio::time::Instant;
 
 /// Minimum time between two checks of a queue, and minimum age of the writes that are checked, in µs.
 const INTERVAL_US: u64 = 50_000;
 /// Maximum time that a small write waits under overload, in µs.
 const WAIT_US_MAX: u64 = 250_000;
-/// Time without a late write after which an overload has ended, in µs.
-const CALM_US: u64 = 1_000_000;
+/// Time for which that limit holds after a sign of overload, in µs.
+const STRICT_US: u64 = 1_000_000;
+/// A wait of this length shows that an overload goes on, in µs. Refusals don't show it: they would never end for a load
+/// that needs only a slightly longer queue.
+const RELAPSE_US: u64 = 750_000;
+/// Time without such a sign after which an overload has ended, in µs.
+const CALM_US: u64 = 5_000_000;
+/// Time in which a caller that has cancelled an attempt may send the next one.
+const GRACE: Duration = Duration::from_millis(250);
 
 /// The load shedding of one group.
 #[derive(Default)]
 pub(super) struct Shedding {
     next_check: MonotonicTime,
-    overload_end: MonotonicTime,
+    /// The last sign of overload.
+    last_sign: Option<MonotonicTime>,
 }
 
 impl Shedding {
@@ -42,12 +54,27 @@ impl Shedding {
             return false;
         }
         // A large write may wait longer, because it is expensive to send again.
-        let is_late = now >= queued_at.plus(WAIT_US_MAX + wire::transfer_time(bytes).as_micros() as u64);
-        let sheds = (is_late && now < self.overload_end) || has_expired();
-        if sheds && is_late {
-            self.overload_end = now.plus(CALM_US);
+        let has_waited = |us| now >= queued_at.plus(us + wire::transfer_time(bytes).as_micros() as u64);
+        let is_within = |us| self.last_sign.is_some_and(|sign| now < sign.plus(us));
+        if !has_waited(WAIT_US_MAX) {
+            return has_expired();
         }
-        sheds
+        if (has_waited(RELAPSE_US) && is_within(CALM_US)) || has_expired() {
+            self.last_sign = Some(now);
+            return true;
+        }
+        is_within(STRICT_US)
+    }
+}
+
+/// Delays the expiry of a cancelled attempt, so that a retry finds the write still queued.
+#[derive(Default)]
+pub struct Grace(OnceLock<Instant>);
+
+impl Grace {
+    /// Whether the time for a retry has passed. It begins with the first call.
+    pub fn is_over(&self) -> bool {
+        self.0.get_or_init(Instant::now).elapsed() >= GRACE
     }
 }
 
@@ -65,7 +92,9 @@ mod tests {
         assert!(sheds(5000, 60, true));
         assert!(!sheds(5000, 4000, false), "an impatient caller proves no overload");
         assert!(sheds(5000, 4000, true));
-        assert!(sheds(5900, 300, false) && sheds(6800, 300, false) && !sheds(6800, 200, false));
-        assert!(!sheds(7800, 300, false), "the overload has ended");
+        assert!(sheds(5900, 300, false) && !sheds(5900, 200, false));
+        assert!(!sheds(6000, 400, false), "refusals don't prolong it");
+        assert!(sheds(7000, 800, false) && sheds(7100, 300, false));
+        assert!(!sheds(12_000, 4000, false), "the overload has ended");
     }
 }

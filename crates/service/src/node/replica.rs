@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use paxos::ids::GroupId;
-use runtime::api::{self, CallResult, Handle, ReadConsistency, Refused, RefusedReason, Sink, WriteFlags};
+use runtime::api::{
+    self, CallResult, Grace, Handle, ReadConsistency, Refused, RefusedReason, Sink, WriteFlags,
+};
 use tokio::sync::mpsc;
 use wire::service::{Call, Kind};
 
@@ -71,7 +73,8 @@ impl Replica {
     async fn ask(&self, calls: Vec<Result<api::Call<Machine>, Error>>) -> (Vec<JsonResult>, u64) {
         let mut results: Vec<_> = calls.iter().map(|call| call.as_ref().err().cloned().map(Err)).collect();
         let (sender, mut answers) = mpsc::unbounded_channel();
-        let sink: Arc<dyn Sink<Machine>> = Arc::new(Answers { sender, bytes: AtomicUsize::new(0) });
+        let sink: Arc<dyn Sink<Machine>> =
+            Arc::new(Answers { sender, bytes: AtomicUsize::new(0), grace: Grace::default() });
         self.handle.call_many(
             calls.into_iter().zip(0..).filter_map(|(call, number)| Some((GROUP, call.ok()?, number))),
             &sink,
@@ -91,11 +94,12 @@ impl Replica {
 struct Answers {
     sender: mpsc::UnboundedSender<(usize, JsonResult, u64)>,
     bytes: AtomicUsize,
+    grace: Grace,
 }
 
 impl Sink<Machine> for Answers {
     fn has_expired(&self, _call: u64) -> bool {
-        self.sender.is_closed()
+        self.sender.is_closed() && self.grace.is_over()
     }
 
     fn answer(&self, call: u64, result: CallResult<Machine>, log_time: u64) {

@@ -6,6 +6,7 @@ use client::{Client, ClientOptions, Consistency};
 use testcluster::{Mode, TestCluster};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
+use wire::v1;
 
 const SECOND: Duration = Duration::from_secs(1);
 static VALUE: [u8; 1000] = [7; 1000];
@@ -99,4 +100,45 @@ async fn a_write_that_expires_in_the_queue_is_never_executed() {
     assert!(backlog.join_all().await.iter().all(Option::is_some));
     latency(&patient).await;
     assert_eq!(patient.get(b"expired", Consistency::Linearizable).await.unwrap(), None);
+}
+
+#[tokio::test]
+async fn forwarded_puts_keep_their_places_in_a_long_queue() {
+    let cluster = small_cluster().await;
+    let follower = &cluster.endpoints()[cluster.wait().leader(1).await.unwrap() as usize % 3];
+    let outside = cluster.world().unwrap().outside();
+    let channel = client::Dial::dial(&outside, follower, Default::default()).await.unwrap();
+    let mut puts = JoinSet::new();
+    for mut kv in vec![v1::kv_client::KvClient::new(channel); 250] {
+        let put = v1::PutRequest { key: "k".into(), value: vec![7; 5000].into(), ..Default::default() };
+        puts.spawn(async move { kv.put(put).await.unwrap() });
+        sleep(SECOND / 1000).await;
+    }
+    let began = Instant::now();
+    puts.join_all().await;
+    assert!(began.elapsed() > 2 * SECOND, "the follower has retried");
+}
+
+#[tokio::test]
+async fn a_fixed_number_of_callers_gets_no_errors_soon_after_a_stall() {
+    let cluster = small_cluster().await;
+    let client = cluster.client_with(ClientOptions { in_flight_max: 8, ..Default::default() }).await.unwrap();
+    let (began, mut callers) = (Instant::now(), JoinSet::new());
+    for client in vec![client; 100] {
+        callers.spawn(async move {
+            let mut last_error = None;
+            while began.elapsed() < 14 * SECOND {
+                if client.put(b"k", b"v").await.is_err() {
+                    last_error = Some(began.elapsed());
+                }
+            }
+            last_error
+        });
+    }
+    let stall = |is_stalled| [1, 2, 3].map(|node| cluster.world().unwrap().clog(0, node, is_stalled));
+    stall(true);
+    sleep(SECOND * 11 / 2).await;
+    stall(false);
+    let last_error = callers.join_all().await.into_iter().flatten().max().unwrap();
+    assert!(last_error < 9 * SECOND, "{last_error:?}");
 }
