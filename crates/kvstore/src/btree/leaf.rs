@@ -136,9 +136,10 @@ impl Leaf {
         if self.0.len() < 4 * PAIRS && self.len() == 0 { 0 } else { self.0.allocated_bytes() }
     }
 
-    /// Whether a pair of this many bytes can be added without a split.
-    pub(super) fn has_room(&self, pair: usize) -> bool {
-        self.len() == 0 || (self.len() + 1 < LEAF_PAIRS && self.used() + pair <= LEAF_BYTES)
+    /// Whether the leaf is at most this many eighths full with another pair of this many bytes.
+    pub(super) fn has_room(&self, pair: usize, eighths: usize) -> bool {
+        let fits = self.used() + pair + HEADER_BYTES <= PAGE_BYTES / 8 * eighths;
+        self.len() == 0 || (self.len() + 1 < LEAF_PAIRS * eighths / 8 && fits)
     }
 
     pub(super) fn is_over(&self) -> bool {

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use paxos::mutants::{self, Mutant};
 
 use crate::btree::deadlines::NEVER;
-use crate::btree::leaf::Leaf;
+use crate::btree::leaf::{LEAF_BYTES, Leaf};
 use crate::btree::siblings::{Branch, Siblings};
 use crate::key::Key;
 use crate::usage::Usage;
@@ -181,7 +181,11 @@ impl Pairs {
         let branch = Arc::make_mut(&mut self.branches.children[above].node);
         let mut at = branch.last(key);
         let leaf = &mut branch.children[at].node;
-        let has_room = leaf.has_room(pair_bytes(key, value));
+        // Equally full leaves would later split and grow in step. The allocator couldn't reuse the blocks that they
+        // free, because no leaf would need that size any more.
+        let pair = pair_bytes(key, value);
+        let eighths = if pair > LEAF_BYTES / 8 { 8 } else { 8 - at % 4 };
+        let has_room = leaf.has_room(pair, eighths);
         if has_room {
             self.allocated -= leaf.allocated_bytes();
             leaf.insert(leaf.len(), key, version, value);

@@ -255,7 +255,7 @@ fn branches_split_and_join() {
     assert!(pairs.branches.children.is_empty() && pairs.len() == 0 && full.len() == KEYS as usize);
 }
 
-/// Ascending inserts leave full leaves behind, and so do pushed pairs. So a restored state takes no more
+/// Ascending inserts leave full blocks behind, and so do pushed pairs. So a restored state takes no more
 /// memory than it needs.
 #[test]
 fn ascending_keys_fill_their_leaves() {
@@ -265,6 +265,8 @@ fn ascending_keys_fill_their_leaves() {
         pushed.push(&number.to_be_bytes(), number, &[0; 100]);
     }
     assert_eq!(pairs, pushed);
+    let first_leaves = &pushed.branches.children[0].node.children[..4];
+    assert!(first_leaves.iter().map(|leaf| leaf.node.allocated_bytes()).eq([4096, 3584, 3072, 2560]));
     for pairs in [pairs, pushed] {
         assert_sound(&pairs);
         let leaves = || pairs.branches.children.iter().flat_map(|branch| &branch.node.children);

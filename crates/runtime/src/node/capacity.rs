@@ -293,6 +293,11 @@ impl Capacity {
         self.memory.headroom.is_some_and(|bytes| bytes < threshold)
     }
 
+    /// The size of the log that a restart can easily hold in memory, in bytes.
+    pub(crate) fn room_for_log(&self) -> u64 {
+        self.memory.headroom.unwrap_or(UNLIMITED) / 3
+    }
+
     /// The memory for the entries that a peer's catch-up needs, in bytes.
     pub(crate) fn room_for_entries(&self) -> u64 {
         let limit = self.options.bounds.state_bytes_max().unwrap_or(UNLIMITED);

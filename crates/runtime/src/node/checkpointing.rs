@@ -83,7 +83,9 @@ impl<S: StateMachine> Node<S> {
                     && self.env().now() < self.checkpoints.loaded_at.plus(START_US)
                     && self.capacity.may_postpone_checkpoint(live)
             };
-            if live >= due_at(bounds, state, self.options.node) && !waits() {
+            // A restart needs memory for the log, so a node with little of it writes checkpoints more often.
+            let due = due_at(bounds, state, self.options.node);
+            if live >= self.capacity.room_for_log().clamp(due / 3, due) && !waits() {
                 self.begin_checkpoint();
             }
         }
