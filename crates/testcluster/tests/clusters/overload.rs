@@ -77,7 +77,7 @@ async fn overload_keeps_the_goodput_whether_calls_wait_in_the_leader_or_in_the_c
 async fn saturated_links_from_clients_or_between_nodes_keep_the_goodput() {
     for senders in [0..=0, 1..=3] {
         let builder = TestCluster::builder().mode(Mode::Sim).groups(1).delay(SECOND / 50, SECOND / 50);
-        let cluster = builder.start().await.unwrap();
+        let cluster = builder.seed(1).start().await.unwrap();
         for from in senders {
             for to in 1..=3 {
                 cluster.world().unwrap().set_bandwidth(from, to, Some(500_000));

@@ -22,6 +22,8 @@ struct Rig {
 impl Rig {
     async fn start(groups: u16) -> Rig {
         let cluster = TestCluster::builder().mode(Mode::Sim).groups(groups).start().await.unwrap();
+        // Leaders are spread first. The entries that a deposed leader has sent are rejected, and travel again.
+        sleep(15 * SECOND).await;
         let options = ClientOptions { timeout: 60 * SECOND, ..ClientOptions::default() };
         let client = cluster.client_with(options).await.unwrap();
         client.put(b"small", b"1").await.unwrap();
@@ -45,6 +47,7 @@ impl Rig {
         let received =
             machines.iter().zip(before).map(|(machine, before)| world.bytes_received(*machine) - before);
         let ratio = received.max().unwrap() as f64 / needed as f64;
+        assert_eq!(self.cluster.wait().leader(1).await.unwrap(), self.leader, "the leader has changed");
         println!("received {ratio:.2} of the needed bytes");
         assert!((1.0..=1.3).contains(&ratio));
     }
