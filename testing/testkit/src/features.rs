@@ -19,13 +19,14 @@ pub enum Feature {
     Moves,
     MemberChanges,
     Restores,
+    LargeValues,
 }
 
 const COUNT: usize = Feature::ALL.len();
 
 impl Feature {
     /// All features.
-    pub const ALL: [Feature; 11] = [
+    pub const ALL: [Feature; 12] = [
         Feature::Mirror,
         Feature::StorageLimits,
         Feature::Rates,
@@ -37,6 +38,7 @@ impl Feature {
         Feature::Moves,
         Feature::MemberChanges,
         Feature::Restores,
+        Feature::LargeValues,
     ];
 
     /// The name in a summary.
@@ -53,6 +55,7 @@ impl Feature {
             Feature::Moves => "moves",
             Feature::MemberChanges => "members",
             Feature::Restores => "restore",
+            Feature::LargeValues => "large",
         }
     }
 }
@@ -114,6 +117,6 @@ mod tests {
         pairs.add(&Pairs::of_run(|feature| feature == Feature::Rates));
         let occurred: Vec<_> = pairs.all().filter(|(.., runs)| *runs > 0).collect();
         assert_eq!(occurred, [(Feature::Mirror, Feature::Locks, 1)]);
-        assert!(pairs.to_string().starts_with("1 of 55 pairs"), "{pairs}");
+        assert!(pairs.to_string().starts_with("1 of 66 pairs"), "{pairs}");
     }
 }

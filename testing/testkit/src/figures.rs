@@ -76,6 +76,10 @@ pub struct Figures {
     pub throttled_calls: u64,
     /// Number of batches of keys that were written or deleted.
     pub batches: u64,
+    /// Number of large values that the clients of plans have written.
+    pub large_values: u64,
+    /// Number of loads whose cost was checked.
+    pub loads: u64,
     /// Number of rounds of a mirror.
     pub rounds: u64,
     /// Number of switchovers that one process has begun and finished.
@@ -107,6 +111,7 @@ impl Figures {
             Feature::Moves => self.moves,
             Feature::MemberChanges => self.member_changes,
             Feature::Restores => self.restores,
+            Feature::LargeValues => self.large_values,
         };
         count > 0
     }
@@ -148,6 +153,8 @@ impl Figures {
         self.throttled += other.throttled;
         self.throttled_calls += other.throttled_calls;
         self.batches += other.batches;
+        self.large_values += other.large_values;
+        self.loads += other.loads;
         self.pairs.add(&other.pairs);
         self.mirror_kills += other.mirror_kills;
         self.failovers += other.failovers;
@@ -190,6 +197,10 @@ impl fmt::Display for Figures {
             f,
             "{quota_refusals} writes of full tenants refused, {throttled} attempts throttled, {batches} batches"
         )?;
+        let Figures { large_values, loads, .. } = self;
+        if large_values + loads > 0 {
+            writeln!(f, "{large_values} large values written, {loads} loads checked for waste")?;
+        }
         let Figures { rounds, switchovers, mirror_kills, failovers, lost_keys, .. } = self;
         if *rounds > 0 {
             writeln!(f, "mirror: {rounds} rounds, {switchovers} switchovers, {mirror_kills} kills")?;

@@ -4,7 +4,7 @@
 //! - [`plan`] describes a run as data. A plan has a text form, or is generated from a seed.
 //! - [`run`] carries out a plan.
 //! - [`observer`] receives the events of all nodes, [`observation`] defines what the checkers get.
-//! - [`checkers`] check the properties P0 to P12, P14 and P16. The clients that take locks check P13, and a run
+//! - [`checkers`] check the properties P0 to P12, P14, P16 and P18. The clients that take locks check P13, and a run
 //!   with two clusters checks P15.
 //! - [`figures`] and [`features`] count what has happened in runs.
 //! - [`minimize`] removes everything from a plan that its failure doesn't need.

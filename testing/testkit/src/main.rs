@@ -19,7 +19,7 @@ use serde::Serialize;
 use testkit::figures::Figures;
 use testkit::minimize::minimize;
 use testkit::observer::Trace;
-use testkit::plan::{COMBINING, Plan, draw};
+use testkit::plan::{CONSTRAINED, Plan, draw};
 use testkit::run::{Options, Report, replay, run};
 
 const VIOLATED: u8 = 1;
@@ -29,7 +29,7 @@ const LAST_LINES: usize = 40;
 /// Maximum real time for each run of `--seeds` or `--fresh`. A typical run takes less than a second.
 const RUN_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Simulates whole clusters in virtual time and checks the properties P0 to P16. Exits with 0 if all
+/// Simulates whole clusters in virtual time and checks the properties P0 to P18. Exits with 0 if all
 /// properties hold, 1 after a violation, and 2 for wrong usage.
 #[derive(Parser)]
 #[command(name = "sim", version, group(ArgGroup::new("what").required(true)))]
@@ -181,7 +181,7 @@ fn read(path: &Path) -> Result<Plan> {
 /// Returns a seed from the current time in µs. It is small enough for an exact JSON number.
 fn fresh() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    COMBINING + u64::try_from(now.as_micros()).unwrap_or(0)
+    CONSTRAINED + u64::try_from(now.as_micros()).unwrap_or(0)
 }
 
 // ------------------------------------------------------------------------------------------------ many seeds

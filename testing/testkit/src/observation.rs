@@ -183,6 +183,25 @@ pub enum Observation<'a> {
     },
     /// The run is over. The faults were healed, and the cluster had time to come to rest.
     Ended(&'a Ending),
+    /// The writers of the plan's load begin. This comes after `Ended`.
+    LoadBegan,
+    /// All running replicas have applied their writes.
+    LoadEnded(&'a Cost),
+}
+
+/// The cost of a load.
+#[derive(Clone, Debug)]
+pub struct Cost {
+    /// Number of puts.
+    pub puts: u64,
+    /// Size of each value, in bytes.
+    pub bytes: u64,
+    /// Number of bytes that each node has received from the others.
+    pub received: BTreeMap<NodeId, u64>,
+    /// Time until all running replicas had applied the puts.
+    pub took: Duration,
+    /// Time from the last answer until a small put had a normal latency.
+    pub slow_for: Duration,
 }
 
 /// An event in the life of a client's watch.

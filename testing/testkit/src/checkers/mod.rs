@@ -12,6 +12,7 @@ mod p11;
 mod p12;
 mod p14;
 mod p16;
+mod p18;
 mod p2;
 mod p3;
 mod p4;
@@ -59,6 +60,7 @@ pub use p11::P11;
 pub use p12::P12;
 pub use p14::P14;
 pub use p16::P16;
+pub use p18::P18;
 pub use reference::Reference;
 
 use crate::figures::Figures;

@@ -2,6 +2,7 @@
 //! without message loss finds bugs that a run with all faults hides (A. Groce et al., "Swarm Testing", 2012).
 
 mod combine;
+mod constrain;
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,7 @@ use scripted::prng::Prng;
 use testcluster::TXN_STEPS;
 
 use super::text::watched_keys;
-use super::{Action, Event, Log, Network, Plan, Shape, Step, Target, Watching};
+use super::{Action, Event, Log, Network, Plan, Resources, Shape, Step, Target, Watching};
 
 /// Maximum deviation of a clock, in parts per million. Leases tolerate it.
 const DRIFT_PPM_MAX: u64 = 9_000;
@@ -17,6 +18,8 @@ const DRIFT_PPM_MAX: u64 = 9_000;
 const CHANGING_MEMBERS: u64 = scripted::random::CHANGING_MEMBERS;
 /// From this seed on, each seed chooses a subset of all features.
 pub const COMBINING: u64 = 2_000_000_000_000_000;
+/// From this seed on, a third of the seeds also have slow links and disks, other limits, and large values.
+pub const CONSTRAINED: u64 = 4_000_000_000_000_000;
 
 /// The kinds of events, each with the function that generates one. A plan has only some of the kinds.
 const KINDS: [fn(&mut Drawing<'_>) -> Action; 20] = [
@@ -117,6 +120,8 @@ pub fn draw(seed: u64) -> Plan {
         is_mirrored: false,
         keys_max: None,
         rate: None,
+        resources: Resources::default(),
+        load: None,
         events,
         clients,
     };
@@ -126,6 +131,9 @@ pub fn draw(seed: u64) -> Plan {
     if seed >= COMBINING {
         combine::combine(&mut plan, rng);
         add_jumps(&mut plan, rng);
+        if seed >= CONSTRAINED && seed.is_multiple_of(3) {
+            constrain::constrain(&mut plan, rng);
+        }
     } else if seed >= CHANGING_MEMBERS && seed % 4 != 2 {
         add_watchers(&mut plan, rng);
         add_renewals(&mut plan, rng);

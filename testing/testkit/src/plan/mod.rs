@@ -3,13 +3,15 @@
 //! seed ([`draw`]).
 
 mod draw;
+mod resources;
 mod text;
 
 use std::collections::BTreeMap;
 
 use kvstore::query::WatchedKeys;
 
-pub use draw::{COMBINING, draw};
+pub use draw::{COMBINING, CONSTRAINED, draw};
+pub use resources::{Load, Resources, Speeds};
 pub use text::PlanError;
 
 /// A run.
@@ -35,6 +37,10 @@ pub struct Plan {
     pub keys_max: Option<u64>,
     /// If set, the keys of all clients belong to tenants with this rate of reads and of writes, per second.
     pub rate: Option<u64>,
+    /// The speeds and limits of the cluster.
+    pub resources: Resources,
+    /// Writes that follow when the cluster has come to rest. A plan with a mirror ignores them.
+    pub load: Option<Load>,
     /// The events, by time.
     pub events: Vec<Event>,
     /// The steps of each client, in order.
@@ -179,6 +185,8 @@ pub enum Step {
     GetLeased(String),
     /// Sets a key.
     Put(String),
+    /// Sets a key to a value of this size, in bytes.
+    PutLarge(String, u64),
     /// Appends to a key.
     Append(String),
     /// Deletes a key.

@@ -20,6 +20,15 @@
 //! adds clients that write into tenants with small storage limits. With `rate 20`, tenants throttle all clients
 //! at this number of reads and of writes per second.
 //!
+//! # Resources
+//!
+//! - `speed links=2000000 node-3=1000000 disks=20000000`: bytes per second between two nodes, between node 3 and
+//!   another node, and to each disk.
+//! - `set limits.keep_max 1MiB`: a configuration key of all nodes.
+//! - `grace 5000ms`: extends the deadlines of the checkers, for large values.
+//! - `load writers=3 puts=1 bytes=4194304`: writes at the end of the run, whose cost P18 bounds. With `away=2`,
+//!   node 2 misses them, and has to catch up while they are repeated.
+//!
 //! # Events
 //!
 //! A node is named by its number, or as `leader-2`, the leader of group 2 at that moment. Group 0 is the
@@ -48,6 +57,7 @@
 //! Each client executes its steps in order, and chooses a unique value for each write.
 //!
 //! - `wait 50ms`, `get K`, `get-leased K`, `put K`, `append K`, `delete K`, `incr K 1`.
+//! - `put-large K 120000`: sets a value of this size, in bytes.
 //! - `create K`: sets a key that has no value.
 //! - `transfer K K 3`, `swap K K`, `look K K`: transactions. The last one only reads.
 //! - `put-batch P 128`, `delete-batch P 128`: sets or deletes the keys from `P0` to `P127` in one request.
@@ -63,12 +73,15 @@
 //!   same faults.
 
 use std::fmt;
+use std::num::NonZeroU64;
 use std::str::FromStr;
 
 use kvstore::query::WatchedKeys;
 use testcluster::TXN_STEPS;
 
-use super::{Action, Event, Log, Network, Plan, Shape, Step, Target, Watching};
+use super::{
+    Action, Event, Load, Log, Network, Plan, Resources, Shape, Speeds, Step, Target, Watching, resources,
+};
 
 /// A syntax error in a plan.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -133,6 +146,7 @@ impl fmt::Display for Step {
             Step::Get(key) => write!(f, "get {key}"),
             Step::GetLeased(key) => write!(f, "get-leased {key}"),
             Step::Put(key) => write!(f, "put {key}"),
+            Step::PutLarge(key, bytes) => write!(f, "put-large {key} {bytes}"),
             Step::Append(key) => write!(f, "append {key}"),
             Step::Delete(key) => write!(f, "delete {key}"),
             Step::Create(key) => write!(f, "create {key}"),
@@ -163,6 +177,21 @@ impl fmt::Display for Watching {
     }
 }
 
+impl fmt::Display for Resources {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(Speeds { links, node_3, disks }) = self.speeds {
+            writeln!(f, "speed links={links} node-3={node_3} disks={disks}")?;
+        }
+        for (name, value) in &self.settings {
+            writeln!(f, "set {name} {value}")?;
+        }
+        if self.grace_ms > 0 {
+            writeln!(f, "grace {}ms", self.grace_ms)?;
+        }
+        Ok(())
+    }
+}
+
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Plan { seed, shape: Shape { nodes, groups, shards, spares }, network, .. } = self;
@@ -182,6 +211,11 @@ impl fmt::Display for Plan {
         }
         if self.is_mirrored {
             writeln!(f, "mirror")?;
+        }
+        write!(f, "{}", self.resources)?;
+        if let Some(Load { writers, puts, bytes, away }) = self.load {
+            let away = away.map(|node| format!(" away={node}")).unwrap_or_default();
+            writeln!(f, "load writers={writers} puts={puts} bytes={bytes}{away}")?;
         }
         self.events.iter().try_for_each(|event| writeln!(f, "{event}"))?;
         for (client, steps) in &self.clients {
@@ -330,6 +364,7 @@ fn step(mut words: Words<'_>) -> Read<Step> {
         "get" => Step::Get(words.key()?),
         "get-leased" => Step::GetLeased(words.key()?),
         "put" => Step::Put(words.key()?),
+        "put-large" => Step::PutLarge(words.key()?, words.number()?),
         "append" => Step::Append(words.key()?),
         "delete" => Step::Delete(words.key()?),
         "create" => Step::Create(words.key()?),
@@ -384,6 +419,28 @@ fn log(mut words: Words<'_>) -> Read<Log> {
     Ok(Log { keep_bytes, checkpoint_bytes })
 }
 
+fn speeds(mut words: Words<'_>) -> Read<Speeds> {
+    let mut speed = |name| number(words.field(name)?).map(NonZeroU64::get);
+    let speeds = Speeds { links: speed("links")?, node_3: speed("node-3")?, disks: speed("disks")? };
+    words.end()?;
+    Ok(speeds)
+}
+
+fn setting(mut words: Words<'_>) -> Read<(String, String)> {
+    let (name, value) = (words.key()?, words.key()?);
+    resources::key(&name)?.parse_word(&value)?;
+    words.end()?;
+    Ok((name, value))
+}
+
+fn load(mut words: Words<'_>) -> Read<Load> {
+    let writers = number(words.field("writers")?)?;
+    let (puts, bytes) = (number(words.field("puts")?)?, number(words.field("bytes")?)?);
+    let away = words.words.clone().next().map(|_| number(words.field("away")?)).transpose()?;
+    words.end()?;
+    Ok(Load { writers, puts, bytes, away })
+}
+
 /// The lines that were read so far.
 #[derive(Default)]
 struct Draft {
@@ -396,6 +453,8 @@ struct Draft {
     is_mirrored: bool,
     keys_max: Option<u64>,
     rate: Option<u64>,
+    resources: Resources,
+    load: Option<Load>,
     events: Vec<Event>,
     clients: std::collections::BTreeMap<u32, Vec<Step>>,
 }
@@ -413,6 +472,10 @@ impl Draft {
             "mirror" => self.is_mirrored = true,
             "tenants" => self.keys_max = Some(number(words.field("keys")?)?),
             "rate" => self.rate = Some(words.number()?),
+            "speed" => self.resources.speeds = Some(speeds(words)?),
+            "set" => self.resources.settings.extend([setting(words)?]),
+            "grace" => self.resources.grace_ms = words.with_unit("ms")?,
+            "load" => self.load = Some(load(words)?),
             "at" => self.events.push(event(words)?),
             "client" => {
                 let client = with_unit(words.word()?, ":")?;
@@ -435,6 +498,8 @@ impl Draft {
             is_mirrored: self.is_mirrored,
             keys_max: self.keys_max,
             rate: self.rate,
+            resources: self.resources,
+            load: self.load,
             events: self.events,
             clients: self.clients,
         })
@@ -503,6 +568,8 @@ mod tests {
         assert_eq!(wrong("at 5ms heal now"), "line 1: `now` where `for` is due");
         assert_eq!(wrong("client 1: get"), "line 1: the line is cut short");
         assert_eq!(wrong("client 1: get a b"), "line 1: `b` is too much");
+        assert_eq!(wrong("set limits.bach 1"), "line 1: `limits.bach` isn't a configuration key");
+        assert_eq!(wrong("speed links=0"), "line 1: `0` isn't a number that fits");
         assert!(wrong("seed 1").starts_with("line 0: "));
     }
 }

@@ -19,8 +19,6 @@ use super::watchers::Watchers;
 use crate::observation::CallRecord;
 use crate::plan::{Plan, Step};
 
-/// Maximum time from the last fault to an answer, and from the last operation to rest (P10).
-pub(super) const BOUND: Duration = Duration::from_secs(10);
 /// Maximum time for which a key may outlive its time to live if there is no fault, in µs.
 const LATE_US_MAX: u64 = 10_000_000;
 /// Time between two reads of a key that expires.
@@ -76,7 +74,7 @@ impl Calls {
         });
         calls[number].failed = failed;
         // A rate serves its callers in no order, so one of them may wait for any time.
-        let is_late = Duration::from_micros(cluster.now_us() - calls[number].invoked_us) > BOUND;
+        let is_late = Duration::from_micros(cluster.now_us() - calls[number].invoked_us) > cluster.bound();
         if is_throttled
             || (is_late && calls[number].failed.is_none() && throttled_attempts() > throttled_before)
         {
@@ -140,6 +138,9 @@ impl Clients {
                             let done = calls.call(&cluster, Some(client.client()), what, operation).await;
                             if done.is_some() && matches!(step, Step::PutBatch(..) | Step::DeleteBatch(..)) {
                                 cluster.observer.count(|figures| figures.batches += 1);
+                            }
+                            if done.is_some() && matches!(step, Step::PutLarge(..)) {
+                                cluster.observer.count(|figures| figures.large_values += 1);
                             }
                         }
                     }
@@ -239,7 +240,7 @@ fn keys_of(step: &Step) -> Vec<&str> {
         | Step::DeleteBatch(..)
         | Step::Backup => Vec::new(),
         Step::Get(key) | Step::GetLeased(key) | Step::Put(key) | Step::Append(key) => vec![key],
-        Step::Delete(key) | Step::Create(key) | Step::Incr(key, _) => vec![key],
+        Step::Delete(key) | Step::Create(key) | Step::Incr(key, _) | Step::PutLarge(key, _) => vec![key],
         Step::Transfer(a, b, _) | Step::Swap(a, b) => vec![a, b],
         Step::Look(keys) => keys.iter().map(String::as_str).collect(),
     }
@@ -259,6 +260,11 @@ async fn act(client: &Recorded, step: &Step, token: &[u8]) -> Result<(), Error> 
         Step::Get(key) => client.get(key.as_bytes()).await.map(drop),
         Step::GetLeased(key) => client.get_by(key.as_bytes(), Consistency::Lease).await.map(drop),
         Step::Put(key) => client.put(key.as_bytes(), token).await.map(drop),
+        Step::PutLarge(key, bytes) => {
+            let mut value = token.to_vec();
+            value.resize(*bytes as usize, b'.');
+            client.put(key.as_bytes(), &value).await.map(drop)
+        }
         Step::Append(key) => client.append(key.as_bytes(), token).await.map(drop),
         Step::Delete(key) => client.delete(key.as_bytes()).await.map(drop),
         Step::Create(key) => client.cas(key.as_bytes(), None, token).await.map(drop),

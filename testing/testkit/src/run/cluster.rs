@@ -21,6 +21,8 @@ use crate::plan::{Action, Plan};
 
 /// Maximum time until a new cluster serves.
 const READY_WITHIN: Duration = Duration::from_secs(20);
+/// Maximum time that P10 allows in a plan without large values.
+const BOUND: Duration = Duration::from_secs(10);
 /// Small, so that some requests are sent in pieces and others aren't.
 const PIECE_BYTES: usize = 24;
 /// A limit that the keys of a plan never reach, although they spend allowances.
@@ -33,7 +35,7 @@ pub(super) fn configs(plan: &Plan) -> Vec<Config> {
     let (shape, checkpoint_log_bytes) = (plan.shape, plan.log.checkpoint_bytes);
     let config = |config: Config| {
         let bounds = Bounds { checkpoint_log_bytes, piece_bytes: PIECE_BYTES, ..config.bounds.clone() };
-        Config { bounds, limits: limits.clone(), ..config }
+        plan.resources.configure(Config { bounds, limits: limits.clone(), ..config })
     };
     let configs = simulated_configs(shape.nodes + shape.spares, shape.groups, shape.shards);
     configs.into_iter().map(|it| joining(it, shape.nodes)).map(config).collect()
@@ -81,6 +83,8 @@ pub(super) struct Cluster {
     pub(super) began: Instant,
     /// When all faults end, in µs.
     pub(super) calm_us: u64,
+    /// Time for large values, by which deadlines are extended.
+    pub(super) grace: Duration,
     seed: u64,
     call_timeout: Duration,
     /// Whether the plan changes the members of groups.
@@ -99,6 +103,7 @@ impl Cluster {
             endpoints: configs.iter().map(|config| config.listen.client.clone()).collect(),
             began: Instant::now(),
             calm_us: plan.calm_ms * 1_000,
+            grace: Duration::from_millis(plan.resources.grace_ms),
             seed: plan.seed,
             call_timeout: Duration::from_millis(plan.timeout_ms),
             changes_members: plan
@@ -160,6 +165,11 @@ impl Cluster {
     /// Simulated time since the cluster was ready, in µs.
     pub(super) fn now_us(&self) -> u64 {
         u64::try_from(self.began.elapsed().as_micros()).unwrap_or(u64::MAX)
+    }
+
+    /// Maximum time from the last fault to an answer, and from the last operation to rest (P10).
+    pub(super) fn bound(&self) -> Duration {
+        BOUND + self.grace
     }
 
     /// Timeout of an operation, in µs.

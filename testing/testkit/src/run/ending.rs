@@ -8,7 +8,7 @@ use std::time::Duration;
 use history::Outcome;
 use tokio::time::sleep;
 
-use super::clients::{BOUND, Clients};
+use super::clients::Clients;
 use super::cluster::Cluster;
 use crate::observation::Ending;
 use crate::observer::RunObserver;
@@ -38,7 +38,17 @@ pub(super) async fn reach(cluster: &Arc<Cluster>, mut clients: Clients, healed_u
     let calls = clients.calls.taken();
     let groups = cluster.observer.groups();
     let snapshots = clients.snapshots.reads();
-    Ending { history, snapshots, contents, calls, groups, healed_us, idle_us, rest, bound_us: us(BOUND) }
+    Ending {
+        history,
+        snapshots,
+        contents,
+        calls,
+        groups,
+        healed_us,
+        idle_us,
+        rest,
+        bound_us: us(cluster.bound()),
+    }
 }
 
 /// Waits until nothing is in progress and returns the time, or what is still in progress.
@@ -58,7 +68,7 @@ async fn rest(cluster: &Cluster, idle_us: u64) -> Result<u64, String> {
                 (Some(pending_work), _) | (None, Some(pending_work)) => pending_work,
             },
         };
-        if now_us > idle_us + 2 * us(BOUND) || cluster.observer.violation().is_some() {
+        if now_us > idle_us + 2 * us(cluster.bound()) || cluster.observer.violation().is_some() {
             return Err(pending_work);
         }
         sleep(POLL_INTERVAL).await;
@@ -70,7 +80,7 @@ async fn rest(cluster: &Cluster, idle_us: u64) -> Result<u64, String> {
 async fn caught_up(cluster: &Cluster) -> Result<(), String> {
     let began_us = cluster.now_us();
     while cluster.observer.pending_work().is_some() || cluster.observer.watchers_lag() {
-        if cluster.now_us() > began_us + us(BOUND) {
+        if cluster.now_us() > began_us + us(cluster.bound()) {
             return cluster.observer.pending_work().map_or(Ok(()), Err);
         }
         sleep(POLL_INTERVAL).await;

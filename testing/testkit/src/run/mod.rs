@@ -6,6 +6,7 @@ mod cluster;
 mod ending;
 mod faults;
 mod holders;
+mod load;
 mod mirror;
 mod panics;
 mod snapshots;
@@ -25,12 +26,12 @@ use testcluster::Supervisor;
 
 pub use panics::note as note_panics;
 
-use crate::checkers::{Canary, Checkers, P16};
+use crate::checkers::{Canary, Checkers, P16, P18};
 use crate::features::Pairs;
 use crate::figures::Figures;
 use crate::observation::Observation;
 use crate::observer::{RunObserver, Trace};
-use crate::plan::Plan;
+use crate::plan::{Plan, Speeds};
 use clients::Clients;
 use cluster::Cluster;
 use faults::Faults;
@@ -77,6 +78,7 @@ pub fn run(plan: &Plan, options: &Options) -> Report {
         let mut plan = plan.clone();
         plan.clients.clear();
         plan.is_mirrored = false;
+        plan.load = None;
         // The backup has the sessions of the first cluster's clients.
         plan.seed = !plan.seed;
         plan.shape.groups = plan.shape.shards.min(plan.shape.groups + 1);
@@ -143,6 +145,9 @@ fn checkers(plan: &Plan, options: &Options, awaits_backup: bool) -> Checkers {
     if plan.keys_max.is_some() {
         checkers.push(Box::new(P16::new(if plan.is_mirrored || awaits_backup { GROUPS_MAX } else { 0 })));
     }
+    if plan.load.is_some() {
+        checkers.push(Box::new(P18::new(plan.resources.clone())));
+    }
     if options.canary {
         checkers.push(Box::new(Canary));
     }
@@ -162,6 +167,7 @@ async fn through(plan: &Plan, observer: &Arc<RunObserver>, restored: Option<Back
             clients.restore(restored, cluster.clone());
         }
         let snapshots = clients.snapshots.clone();
+        let watchers = clients.watchers.clone();
         let healed_us = Faults::new(plan, &world, &cluster, &mut supervisor).run().await;
         if observer.violation().is_none() {
             clients.finish(ending::WORK).await;
@@ -170,6 +176,10 @@ async fn through(plan: &Plan, observer: &Arc<RunObserver>, restored: Option<Back
             observer.observe(&Observation::Ended(&ending));
             ending::count(&ending, observer);
             backup = snapshots.last_backup();
+            watchers.stop_all();
+            if let Some(load) = plan.load.filter(|_| observer.violation().is_none()) {
+                load::run(load, &world, &cluster, &mut supervisor).await;
+            }
         }
     }
     observer.count(|figures| {
@@ -183,8 +193,18 @@ async fn world(plan: &Plan, observer: &Arc<RunObserver>) -> World {
     let (min, max) = plan.network.delay_us;
     let delay = (Duration::from_micros(min), Duration::from_micros(max));
     let options = WorldOptions { delay, observer: Some(observer.clone()), ..WorldOptions::new(plan.seed) };
-    match World::new(options).await {
+    let world = match World::new(options).await {
         Ok(world) => world,
         Err(not_here) => unreachable!("the runtime was made for it: {not_here}"),
+    };
+    if let Some(Speeds { links, node_3, disks }) = plan.resources.speeds {
+        let nodes = 1..=plan.shape.nodes + plan.shape.spares;
+        for from in nodes.clone() {
+            world.machine(from).set_disk_speed(Some(disks));
+            for to in nodes.clone().filter(|to| *to != from) {
+                world.set_bandwidth(from, to, Some(if from == 3 || to == 3 { node_3 } else { links }));
+            }
+        }
     }
+    world
 }

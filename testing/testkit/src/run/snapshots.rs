@@ -202,7 +202,7 @@ async fn retry<F: Future<Output = Result<(), Error>>>(
 ) {
     let end_us = cluster.now_us().max(cluster.calm_us) + FAILS_US_MAX;
     loop {
-        let tried = match cluster.client_within(TIMEOUT).await {
+        let tried = match cluster.client_within(TIMEOUT + cluster.grace).await {
             Ok(client) => attempt(client).await,
             Err(error) => Err(error),
         };

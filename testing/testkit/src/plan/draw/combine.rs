@@ -11,7 +11,8 @@ use crate::plan::{Action, Plan, Step};
 /// Chooses the features, adds what the plan lacks of them, and removes all others.
 pub(super) fn combine(plan: &mut Plan, rng: &mut Prng) {
     let per_mille = *rng.pick(&[250, 500, 500, 850]);
-    let chosen: BTreeSet<Feature> = Feature::ALL.into_iter().filter(|_| rng.chance(per_mille)).collect();
+    let optional = Feature::ALL.into_iter().filter(|feature| *feature != Feature::LargeValues);
+    let chosen: BTreeSet<Feature> = optional.filter(|_| rng.chance(per_mille)).collect();
     plan.events.retain(|event| match event.action {
         Action::Move { .. } | Action::Join(_) | Action::Leave(_) => chosen.contains(&Feature::Moves),
         Action::Members(..) | Action::Replace { .. } => chosen.contains(&Feature::MemberChanges),
@@ -57,6 +58,8 @@ fn add(feature: Feature, plan: &mut Plan, rng: &mut Prng) {
         }
         // All later seeds have such events.
         Feature::MemberChanges => {}
+        // `constrain` adds them.
+        Feature::LargeValues => {}
         Feature::Restores => {
             until_added(plan, rng, add_snapshots);
             plan.clients.entry(30).or_default().push(Step::Backup);

@@ -35,6 +35,8 @@ const NETWORKS: [&str; 2] = ["10.0.0.", "10.0.1."];
 const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time in which a cluster grants the free room of its tenants.
 const GRANT_TIME: Duration = Duration::from_millis(1200);
+/// Minimum size of a piece. The commands of a mirror are much longer than most requests of the clients.
+const PIECE_BYTES_MIN: usize = 960;
 
 /// One of the clusters.
 struct Site {
@@ -60,8 +62,13 @@ pub(super) fn target_plan(source: &Plan) -> Plan {
         is_mirrored: true,
         keys_max: source.keys_max,
         rate: source.rate,
+        resources: source.resources.clone(),
         ..draw(source.seed ^ 0x5555)
     };
+    if source.resources.speeds.is_some() {
+        plan.log = source.log;
+        plan.network.delay_us = source.network.delay_us;
+    }
     plan.shape.shards = source.shape.shards;
     plan.shape.groups = plan.shape.groups.min(source.shape.shards);
     plan.events.retain(|event| !matches!(event.action, Action::Jump(..)));
@@ -203,8 +210,7 @@ impl Site {
             }
         }
         for config in &mut configs {
-            // The commands of a mirror are much longer than the requests of the clients.
-            config.bounds.piece_bytes *= 40;
+            config.bounds.piece_bytes = config.bounds.piece_bytes.max(PIECE_BYTES_MIN);
         }
         let world = world(&plan, &observer).await;
         let supervisor = Supervisor::simulated(world.clone(), configs.clone(), REVIVES_AFTER);
