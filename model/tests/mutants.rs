@@ -46,7 +46,7 @@ fn table(output: &Value) -> String {
         let number = if mutant.number() == 0 { "-".to_string() } else { mutant.number().to_string() };
         // The details of a seed in a whole cluster change too often, and tell the reader nothing.
         let (layer, what) = (text(&first["layer"]), text(&first["what"]));
-        let is_cluster = ["clusters", "members", "features"].contains(&&*layer);
+        let is_cluster = ["clusters", "members", "features", "waste"].contains(&&*layer);
         let what = if is_cluster { what.split(':').next().unwrap_or_default() } else { &what };
         let by = format!("{layer}: {what}");
         let after = if is_cluster { String::new() } else { first["after"].to_string() + " " };
@@ -69,7 +69,7 @@ fn every_bug_is_caught() {
         .filter(|row| row["name"].is_null() != row["caught"].as_array().is_none_or(Vec::is_empty))
         .collect();
     assert!(missed.is_empty(), "false alarms, or not caught: {missed:#?}");
-    assert_eq!((output["caught"].as_u64(), output["of"].as_u64(), code), (Some(88), Some(88), Some(0)));
+    assert_eq!((output["caught"].as_u64(), output["of"].as_u64(), code), (Some(92), Some(92), Some(0)));
 
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../model/mutants.md");
     let recorded = std::fs::read_to_string(&path).expect("model/mutants.md");

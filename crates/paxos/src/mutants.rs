@@ -230,6 +230,14 @@ seeded! {
         "A rejoin erases a key whose lost `persist` let it expire in the new primary." against "P15 with expiry: lost writes are saved before they are overwritten";
     88 FailoverAheadOfRestore "failover-ahead-of-restore" in "crates/kvstore/src/extensions/backup/content.rs":
         "A restore begins at the present time, although a failover jumps ahead of it." against "P13 with a mirror: tokens grow through a failover and a restore";
+    89 RetriesReplicated "retries-replicated" in "crates/runtime/src/node/retries.rs":
+        "A leader proposes every retry of a write that it already has." against "P18: a retry costs no second entry";
+    90 WindowIgnored "window-ignored" in "crates/paxos/src/replica/acceptor.rs":
+        "A follower ignores Accepts while the entries in flight exceed the limit of its log." against "P18: a follower accepts its leader's whole window";
+    91 CatchUpOutrun "catch-up-outrun" in "crates/runtime/src/node/laggards.rs":
+        "Replicas drop the entries that a follower needs after its snapshot." against "P18: a catch-up ends under steady writes";
+    92 EarlyCatchUp "early-catch-up" in "crates/runtime/src/node/supply.rs":
+        "A follower fetches entries whose Accepts are still on their way." against "P18: an entry passes a link once";
     0 Canary "canary" in "crates/paxos/src/replica.rs":
         "Every step of a replica fails." against "whoever runs the suite notices failures";
 }
@@ -312,7 +320,7 @@ mod tests {
         assert_eq!(numbers.pop(), Some(0));
         assert!(numbers.is_sorted());
         numbers.dedup();
-        assert_eq!(numbers, (1..=88).collect::<Vec<_>>());
+        assert_eq!(numbers, (1..=92).collect::<Vec<_>>());
         for mutant in Mutant::ALL {
             assert_eq!(Mutant::named(mutant.name()), Some(*mutant), "names are unique");
         }

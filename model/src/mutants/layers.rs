@@ -7,7 +7,7 @@ use paxos::ids::Slot;
 use scripted::golden::{self, Language};
 use scripted::shard::random::{moves, transactions};
 use scripted::{random, script, shard};
-use testkit::plan::{COMBINING, Step, draw};
+use testkit::plan::{COMBINING, Plan, Step, draw};
 
 use crate::catalog::{self, named};
 use crate::check::{self, Options, Outcome};
@@ -137,6 +137,12 @@ pub const LAYERS: &[Layer] = &[
         run: features,
     },
     Layer {
+        name: "waste",
+        unit: "scripts",
+        about: "simulated clusters with large values, slow links and small limits",
+        run: waste,
+    },
+    Layer {
         name: "traces",
         unit: "scripts",
         about: "the golden scripts again: every line is as recorded",
@@ -173,9 +179,26 @@ fn features(at: At<'_>) -> Result<u64, Found> {
     seeds(FEATURE_SEEDS, at, |index| cluster(chosen[index as usize]))
 }
 
+/// Runs the scripts of simulated clusters that have a load.
+fn waste(at: At<'_>) -> Result<u64, Found> {
+    let read = || -> anyhow::Result<Vec<Plan>> {
+        golden::scripts(&folder("sim"))?
+            .iter()
+            .map(|path| Ok(std::fs::read_to_string(path)?.parse()?))
+            .collect()
+    };
+    let mut plans = read().map_err(|error| Found { what: format!("scripts of sim: {error}"), after: 0 })?;
+    plans.retain(|plan| plan.load.is_some());
+    seeds(plans.len() as u64, at, |index| simulate(&plans[index as usize]))
+}
+
 fn cluster(seed: u64) -> Result<(), String> {
+    simulate(&draw(seed))
+}
+
+fn simulate(plan: &Plan) -> Result<(), String> {
     let options = testkit::run::Options { canary: false, trace: testkit::observer::Trace::Off };
-    let report = testkit::run::run(&draw(seed), &options);
+    let report = testkit::run::run(plan, &options);
     report.violation.map_or(Ok(()), |broken| Err(broken.to_string()))
 }
 

@@ -124,6 +124,7 @@ fn row(mutant: Option<Mutant>, every_layer: bool) -> Result<Row> {
             name,
             Some(Mutant::AllowanceOutlivesRound | Mutant::LostExpiryIgnored | Mutant::FailoverAheadOfRestore),
         ) => name == "features",
+        (name, Some(mutant)) if mutant.rule().starts_with("P18") => name == "waste",
         ("mirror", Some(mutant)) => mutant.rule().starts_with("P15"),
         ("quota", Some(mutant)) => mutant.rule().starts_with("P16") || mutant.name().contains("quota"),
         _ => true,

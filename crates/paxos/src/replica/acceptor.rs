@@ -151,6 +151,7 @@ impl<C: Command> Replica<C> {
         !self.state_lost()
             && self.log.bytes() <= self.limits().window_bytes
             && (self.chosen_end.0..slot.0).all(has_vote)
+            && !mutants::is_on(Mutant::WindowIgnored)
     }
 
     /// Whether the log is within its size limit. The log is reduced after every step, so it exceeds the limit

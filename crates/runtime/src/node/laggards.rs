@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use paxos::ids::{MonotonicTime, NodeId};
+use paxos::mutants::{self, Mutant};
 use wire::v1::{self, CatchUpPhase};
 
 /// Time without a report after which a catch-up counts as ended, in µs.
@@ -47,6 +48,9 @@ impl Laggards {
         budget: Budget,
         now: MonotonicTime,
     ) {
+        if mutants::is_on(Mutant::CatchUpOutrun) {
+            return;
+        }
         let known = self.0.get(&from).filter(|known| known.report.attempt == report.attempt);
         let advanced_at = known.filter(|known| known.report == report).map_or(now, |known| known.advanced_at);
         let known = known.filter(|known| known.report.phase() != CatchUpPhase::Waiting);

@@ -6,6 +6,7 @@
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 
+use paxos::mutants::{self, Mutant};
 use xxhash_rust::xxh3::xxh3_128;
 
 /// Maximum number of retries that wait for one write.
@@ -45,6 +46,7 @@ impl<C> Retries<C> {
                 entry.insert(VecDeque::new());
                 Attempt::First(caller)
             }
+            Entry::Occupied(_) if mutants::is_on(Mutant::RetriesReplicated) => Attempt::First(caller),
             Entry::Occupied(entry) => {
                 let callers = entry.into_mut();
                 let displaced = if callers.len() >= RETRIES_MAX { callers.pop_front() } else { None };

@@ -8,6 +8,7 @@
 
 use paxos::ids::{Ballot, MonotonicTime, NodeId, Slot};
 use paxos::message::{CaughtUpEntry, Envelope, Message, Payload};
+use paxos::mutants::{self, Mutant};
 use paxos::replica::Replica;
 
 use crate::node::links::Links;
@@ -50,6 +51,9 @@ pub(super) fn trim_response(
     ballot: Ballot,
     links: &Links,
 ) {
+    if mutants::is_on(Mutant::EarlyCatchUp) {
+        return;
+    }
     let Message::CatchUpResponse { from, entries, .. } = &mut envelope.message else { return };
     let Some(link) = links.get(envelope.to) else { return };
     let is_on_its_way = |offset: usize| {
