@@ -118,6 +118,10 @@ impl<C: Command> Replica<C> {
             return;
         }
         self.follow_leader(ballot, out);
+        if slot.0 >= self.chosen_end.0 + self.limits().accept_ahead_slots {
+            // The leader's window begins at its own `chosen_end`, which only this message may report (P18).
+            self.learn_chosen_end(from, ballot, chosen_end, out);
+        }
         if slot < self.log.compacted_end() || self.conflicts_with_chosen(slot, &entry) {
             let message = Message::AlreadyChosen { ballot, slot, chosen_end: self.chosen_end };
             out.send(self.node(), from, message);

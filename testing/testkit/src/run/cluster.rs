@@ -34,7 +34,10 @@ pub(super) fn configs(plan: &Plan) -> Vec<Config> {
     let limits = Limits { keep_bytes_min: 0, keep_bytes_max: plan.log.keep_bytes, ..Limits::default() };
     let (shape, checkpoint_log_bytes) = (plan.shape, plan.log.checkpoint_bytes);
     let config = |config: Config| {
-        let bounds = Bounds { checkpoint_log_bytes, piece_bytes: PIECE_BYTES, ..config.bounds.clone() };
+        // Half of the seeds treat each state as too large to be held twice.
+        let spool_bytes = if plan.seed % 4 < 2 { config.bounds.spool_bytes } else { 0 };
+        let bounds =
+            Bounds { checkpoint_log_bytes, spool_bytes, piece_bytes: PIECE_BYTES, ..config.bounds.clone() };
         plan.resources.configure(Config { bounds, limits: limits.clone(), ..config })
     };
     let configs = simulated_configs(shape.nodes + shape.spares, shape.groups, shape.shards);
