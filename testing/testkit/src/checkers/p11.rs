@@ -98,7 +98,7 @@ impl P11 {
             return Ok(());
         }
         let changes = match read_changes(store, shard, Some(log.revision)) {
-            Some(ShardChanges::Changes { changes, .. }) => changes,
+            Some(ShardChanges::Changes { changes, .. }) if !changes.is_empty() => changes,
             other => return Err(format!("the changelog of {shard} after {} is {other:?}", log.revision)),
         };
         for Change { key, version, kind, .. } in changes {
@@ -117,7 +117,11 @@ impl P11 {
             let event = WatchEvent { kind, key, value: value.to_vec(), version, previous: None };
             log.changes.push(WatchEvent { previous: apply(&mut log.last, &event), ..event });
         }
-        if log.revision == revision && log.last != pairs(store, shard) {
+        if log.revision < revision {
+            // A large value has filled the page.
+            return self.follow(store, shard);
+        }
+        if log.last != pairs(store, shard) {
             return Err(format!("the changelog of {shard} doesn't lead to its pairs at revision {revision}"));
         }
         Ok(())

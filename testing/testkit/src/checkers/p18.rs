@@ -1,7 +1,7 @@
 //! P18: after the last fault, waste is bounded. Writes take a small multiple of the time and the bytes that they
 //! need, small puts are quick again soon after them, and a replica catches up with few snapshots.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::time::Duration;
 
@@ -9,6 +9,7 @@ use kvstore::store::Store;
 use paxos::ids::NodeId;
 use paxos::invariants::Violation;
 use paxos::io::Input;
+use paxos::message::Message;
 use paxos::rsm::state_machine::StateMachine;
 use shardmaster::ids::GroupRef;
 
@@ -33,12 +34,14 @@ pub struct P18 {
     stores: BTreeMap<GroupRef, Store>,
     /// Number of snapshots that each replica has installed since the load began.
     snapshots: BTreeMap<At, u64>,
+    /// The nodes that have lagged too far to take an Accept. They get entries twice, since they fetch them later.
+    far_behind: BTreeSet<NodeId>,
 }
 
 impl P18 {
     /// Creates the checker for a cluster with these resources.
     pub fn new(resources: Resources) -> P18 {
-        P18 { resources, stores: BTreeMap::new(), snapshots: BTreeMap::new() }
+        P18 { resources, stores: BTreeMap::new(), snapshots: BTreeMap::new(), far_behind: BTreeSet::new() }
     }
 
     fn find_waste(&self, cost: &Cost) -> Option<String> {
@@ -51,12 +54,14 @@ impl P18 {
         for (node, received) in received {
             let snapshot_bytes = self.snapshot_bytes(*node);
             snapshot_time += self.resources.transfer_time(snapshot_bytes);
-            let needed = puts * bytes + snapshot_bytes;
+            let copies = if self.far_behind.contains(node) { 2 } else { 1 };
+            let needed = copies * puts * bytes + snapshot_bytes;
             if *received as f64 > BYTES_FACTOR_MAX * needed as f64 + background {
                 return Some(format!("{node} has received {received} bytes, and needed {needed}"));
             }
         }
-        let needed = self.resources.write_time(*puts, *bytes) + snapshot_time;
+        let copies = if self.far_behind.is_empty() { 1 } else { 2 };
+        let needed = self.resources.write_time(copies * puts, *bytes) + snapshot_time;
         if *took > TIME_FACTOR_MAX * needed + RECOVERY_MAX {
             return Some(format!("they took {took:.1?}, and needed {needed:.1?}"));
         }
@@ -87,7 +92,18 @@ impl Checker for P18 {
             Observation::Stepped { at, input: Input::Installed(..), .. } => {
                 *self.snapshots.entry(at).or_default() += 1
             }
-            Observation::LoadBegan => self.snapshots.clear(),
+            Observation::Stepped { at, input: Input::Receive(envelope), replica, .. } => {
+                if let Message::Accept { slot, chosen_end, .. } = envelope.message
+                    && replica.chosen_end() < chosen_end
+                    && replica.log().vote(slot).is_none()
+                {
+                    self.far_behind.insert(at.node);
+                }
+            }
+            Observation::LoadBegan => {
+                self.snapshots.clear();
+                self.far_behind.clear();
+            }
             Observation::LoadEnded(cost) => {
                 if let Some(waste) = self.find_waste(cost) {
                     return violation("P18", format!("{} puts of {} bytes: {waste}", cost.puts, cost.bytes));

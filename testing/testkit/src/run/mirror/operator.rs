@@ -34,6 +34,7 @@ impl Operator {
             options: clusters.map(|it| ClientOptions {
                 endpoints: it.endpoints,
                 access: it.access,
+                timeout: ClientOptions::default().timeout + it.grace,
                 ..ClientOptions::default()
             }),
             observer: sites[0].observer.clone(),
