@@ -125,7 +125,7 @@ impl<C: Command> Replica<C> {
         if slot < self.log.compacted_end() || self.conflicts_with_chosen(slot, &entry) {
             let message = Message::AlreadyChosen { ballot, slot, chosen_end: self.chosen_end };
             out.send(self.node(), from, message);
-        } else if self.has_room_for(ballot, slot) {
+        } else if self.has_room_for(ballot, slot, chosen_end) {
             self.accept(from, ballot, slot, entry, out);
         }
         self.learn_chosen_end(from, ballot, chosen_end, out);
@@ -141,20 +141,25 @@ impl<C: Command> Replica<C> {
     /// Limits votes above `chosen_end`, in slots and in bytes. The replica fetches rejected slots once they
     /// are chosen. The next slot is always accepted, and so are slots that are already in the log. A replica
     /// without its state can't apply entries, so the next slot is no exception there.
-    fn has_room_for(&self, ballot: Ballot, slot: Slot) -> bool {
+    fn has_room_for(&self, ballot: Ballot, slot: Slot, leader_end: Slot) -> bool {
         let ahead = slot.0 < self.chosen_end.0 + self.limits().accept_ahead_slots;
         let next = slot == self.chosen_end && !self.state_lost();
         ahead
-            && (next || self.log.get(slot).is_some() || self.has_memory() || self.is_in_window(ballot, slot))
+            && (next
+                || self.log.get(slot).is_some()
+                || self.has_memory()
+                || self.is_in_window(ballot, slot, leader_end))
     }
 
     /// Whether this slot continues the votes for a leader's slots in flight, without a hole. Their size is limited by
-    /// the leader's window, which may be larger than the limit of the log.
-    fn is_in_window(&self, ballot: Ballot, slot: Slot) -> bool {
+    /// the leader's window, which may be larger than the limit of the log. The slots below `leader_end` have left it.
+    fn is_in_window(&self, ballot: Ballot, slot: Slot, leader_end: Slot) -> bool {
         let has_vote = |slot| self.log.vote(Slot(slot)).is_some_and(|(voted_at, _)| *voted_at == ballot);
+        let in_flight =
+            (leader_end.max(self.chosen_end).0..slot.0).filter_map(|slot| self.log.vote(Slot(slot)));
         !self.state_lost()
-            && self.log.bytes() <= self.limits().window_bytes
             && (self.chosen_end.0..slot.0).all(has_vote)
+            && in_flight.map(|(_, entry)| entry.bytes()).sum::<u64>() <= self.limits().window_bytes
             && !mutants::is_on(Mutant::WindowIgnored)
     }
 

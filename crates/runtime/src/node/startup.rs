@@ -21,7 +21,7 @@ use wire::v1;
 use wire::v1::peer_server::PeerServer;
 
 use crate::checkpoint::{self, CheckpointError};
-use crate::fs::Space;
+use crate::fs::{PHYSICAL_SECTOR_BYTES, Space};
 use crate::genesis::Genesis;
 use crate::hosting::{GroupInit, Peer};
 use crate::identity::{Identity, IdentityError};
@@ -237,7 +237,7 @@ fn open_log(
     };
     let hooks = Hooks { waker: Box::new(move || wake()), on_fatal: Box::new(on_fatal) };
     let wanted = LogOptions {
-        segment_bytes: options.bounds.segment_bytes.next_multiple_of(crate::fs::PHYSICAL_SECTOR_BYTES as u64),
+        segment_bytes: options.bounds.segment_bytes.next_multiple_of(PHYSICAL_SECTOR_BYTES as u64),
         spares_max: options.bounds.spares_max(0),
         threads: env.platform().is_none(),
         salt_seed: env.platform().map(|machine| machine.random_seed()),
