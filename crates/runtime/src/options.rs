@@ -97,8 +97,8 @@ pub struct Bounds {
     /// Maximum size of the messages queued for one peer, in bytes. Above it Accepts are dropped, and the peer
     /// catches up later.
     pub outbox_bytes: usize,
-    /// Maximum size of the unsynced part of the log, in bytes. Above it the node neither proposes nor accepts
-    /// entries.
+    /// Maximum size of the unsynced part of the log, in bytes. Above it the node neither proposes nor requests
+    /// entries, and accepts at most a leader's window more.
     pub unsynced_bytes: u64,
     /// Size of a log segment, in bytes.
     pub segment_bytes: u64,

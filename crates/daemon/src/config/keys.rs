@@ -173,7 +173,7 @@ pub const KEYS: &[Key<Config>] = &[
     key!("limits.queue_requests", Count, 1, 1_000_000, bounds.queue_requests, "Maximum number of requests that wait to be proposed, per group. Above it, requests are refused as BUSY."),
     key!("limits.queue", Size, MIB, 16 * GIB, bounds.queue_bytes, "Maximum size of these requests, per group. Above it, requests are refused as BUSY."),
     key!("limits.outbox", Size, MIB, 16 * GIB, bounds.outbox_bytes, "Maximum size of the messages queued for one other node. Above it, messages are dropped; the other node catches up later."),
-    key!("limits.unsynced", Size, MIB, 16 * GIB, bounds.unsynced_bytes, "Maximum size of log records that are written but not synced. Above it, the node proposes and accepts nothing."),
+    key!("limits.unsynced", Size, MIB, 16 * GIB, bounds.unsynced_bytes, "Maximum size of log records that are written but not synced. Above it, the node neither proposes nor requests entries, and accepts at most a leader's window more."),
     key!("limits.segment", Size, MIB, GIB, bounds.segment_bytes, "Size of a log segment on disk. On a small volume at most 1/64 of the volume, but at least 1 MiB."),
     key!("limits.checkpoint_log", Size, MIB, 1024 * GIB, bounds.checkpoint_log_bytes, "Size of the live log at which a checkpoint starts; on a small volume at most 1/16 of the volume. A third of the state's size applies instead if that is larger."),
     key!("limits.checkpoint_rate", Size, MIB, 64 * GIB, bounds.checkpoint_bytes_per_s, "Maximum number of bytes per second that a checkpoint writes."),

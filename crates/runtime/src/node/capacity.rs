@@ -19,6 +19,7 @@ use std::sync::Arc;
 use paxos::ids::MonotonicTime;
 use paxos::message::{CaughtUpEntry, Message, Payload};
 use paxos::quorum::Voters;
+use paxos::replica::Replica;
 use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::StateMachine;
 
@@ -423,7 +424,12 @@ impl Capacity {
 
     /// Whether an incoming message has entries that this node can't store, because the disk is full or too
     /// much of the log is unsynced.
-    pub(crate) fn has_no_room_for(&self, log: &Log, message: &Message<Payload>) -> bool {
+    pub(crate) fn has_no_room_for(
+        &self,
+        log: &Log,
+        replica: &Replica<Payload>,
+        message: &Message<Payload>,
+    ) -> bool {
         let bytes = match message {
             Message::Accept { entry, .. } => entry.bytes(),
             Message::CatchUpResponse { entries, .. } if !entries.is_empty() => {
@@ -444,7 +450,17 @@ impl Capacity {
             Room::Reserve => bytes <= self.options.bounds.batch_bytes as u64,
             Room::None => false,
         };
-        !fits || log.unsynced_bytes() > self.options.bounds.unsynced_bytes
+        let excess = log.unsynced_bytes().saturating_sub(self.options.bounds.unsynced_bytes);
+        let was_admitted = matches!(message, Message::CatchUpResponse { .. }) && log.room() == Room::Plenty;
+        !fits || (excess > 0 && !was_admitted && excess > bytes_in_flight(replica, message))
+    }
+
+    /// Whether an outgoing message requests entries while too much of the log is unsynced. The replica repeats it
+    /// soon, whereas a dropped response would waste its transfer (P18).
+    pub(crate) fn postpones(&self, log: &Log, message: &Message<Payload>) -> bool {
+        matches!(message, Message::CatchUp { .. })
+            && log.room() == Room::Plenty
+            && log.unsynced_bytes() > self.options.bounds.unsynced_bytes
     }
 
     /// Whether a checkpoint that is started now, or the one that is being written, lets old segments be
@@ -582,6 +598,14 @@ impl Capacity {
 pub(super) fn reclaimable_bytes(machine: &impl StateMachine, links: &Links) -> u64 {
     let bytes = machine.reclaimable_bytes();
     if bytes > 0 && links.peer_below(Formats::CHANGELOG_TRIMS, None).is_some() { 0 } else { bytes }
+}
+
+/// The size of a replica's votes that the sender of an Accept still waits for. The leader's window limits them, and
+/// the group would stall if they made its followers drop the Accept (P18).
+fn bytes_in_flight(replica: &Replica<Payload>, message: &Message<Payload>) -> u64 {
+    let Message::Accept { slot, chosen_end, .. } = *message else { return 0 };
+    let votes = replica.log().range(chosen_end.min(slot)..slot).filter_map(|(_, held)| held.vote.as_ref());
+    votes.map(|(_, entry)| entry.bytes()).sum()
 }
 
 #[cfg(test)]

@@ -230,7 +230,11 @@ impl<S: StateMachine> Node<S> {
                     if let Some(claim) = vouched_for(&envelope.message) {
                         self.network.memory.lock().vouch(envelope.from, instance, claim);
                     }
-                    if self.capacity.has_no_room_for(&self.log, &envelope.message) {
+                    if self.capacity.has_no_room_for(
+                        &self.log,
+                        &self.hosted[index].replica,
+                        &envelope.message,
+                    ) {
                         self.drop_for_lack_of_room(index, envelope.from);
                         continue;
                     }
@@ -499,6 +503,9 @@ impl<S: StateMachine> Node<S> {
         for mut envelope in envelopes {
             if envelope.to == self.options.node {
                 self.step(index, Input::Receive(envelope));
+                continue;
+            }
+            if self.capacity.postpones(&self.log, &envelope.message) {
                 continue;
             }
             let GroupReplica { instance, replica, supplier, .. } = &self.hosted[index];
