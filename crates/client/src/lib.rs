@@ -35,7 +35,8 @@
 //! [`ClientOptions::timeout`]. Every retry sends the same bytes:
 //!
 //! - After a redirect or a broken stream, the client retries at once.
-//! - After a refusal, it retries with exponential backoff and jitter.
+//! - After a refusal, it retries with exponential backoff and jitter. Retries to a busy or slow group
+//!   also wait for a retry budget, which successful calls refill.
 //! - When a node doesn't respond for half a second ([`ClientOptions::silence`]), the client looks for the
 //!   current leader and sends the call there.
 //!
@@ -136,6 +137,7 @@ mod metadata;
 mod options;
 mod overtime;
 mod results;
+mod retry_budget;
 mod routing;
 mod scan;
 mod shardmaster;
@@ -165,6 +167,8 @@ pub use options::{ClientOptions, Consistency, Cursors, ScanOptions};
 pub use overtime::resolve_throttled_writes;
 pub use paxos::ids::{ClientId, Generation, GroupId, LogTime, NodeId, Sequence};
 pub use results::{Number, Versioned, Written};
+#[doc(hidden)]
+pub use retry_budget::RetryBudget;
 pub use routing::{Group, Location, Member, Routing};
 pub use scan::{Pair, Scan};
 pub use shardmaster::Shardmaster;

@@ -7,13 +7,17 @@
 //! done -> collected by its caller.
 
 mod cluster;
+mod overload;
 mod pair;
+mod response;
 mod router;
 mod session;
+mod signal;
 mod slab;
 #[cfg(test)]
 mod tests;
 mod timers;
+mod window;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::task::{Context, Poll, Waker};
@@ -33,7 +37,9 @@ use wire::traceparent::TraceParent;
 use wire::v1::{self, Code};
 
 pub(crate) use cluster::{LinkId, NextFrame, Path, cluster_id};
+pub(crate) use response::{Refused, Response};
 pub(crate) use session::RequestStamp;
+pub(crate) use signal::Signal;
 pub(crate) use slab::Key;
 use slab::{ATTEMPT_MASK, Slab};
 
@@ -44,6 +50,7 @@ use crate::error::{Cause, Error, ErrorKind, Outcome};
 use crate::options::{ClientOptions, Consistency};
 use crate::routing::Routing;
 use cluster::{Cluster, NoRoute};
+use overload::Overload;
 use router::GroupIndex;
 use session::{Attempts, Session};
 use timers::{Due, Retries, Setback, TickRate, Ticker};
@@ -79,38 +86,6 @@ pub(crate) struct LockCall {
     pub(crate) write: Option<(ClientId, Sequence)>,
 }
 
-/// The answer to one attempt.
-#[derive(Debug)]
-pub(crate) enum Response {
-    /// Reply to a write, from the log.
-    Reply(Reply),
-    /// Answer to a read, from the state.
-    Found(Answer),
-    /// The node refused the request. The engine handles this; callers never get it.
-    Refused(Box<Refused>),
-    /// The group that the caller named is gone, or doesn't serve the shards.
-    Elsewhere,
-    /// An answer that this client can't decode.
-    Malformed,
-}
-
-/// The refusal of a node.
-#[derive(Debug)]
-pub(crate) struct Refused {
-    pub(crate) code: Code,
-    pub(crate) message: String,
-    pub(crate) leader: Option<(NodeId, String)>,
-    /// For `WrongGroup`: the owner of the shard, with epoch 0 if the epoch is unknown.
-    pub(crate) owner: Option<Owner>,
-    pub(crate) unknown: bool,
-    /// For `TooLarge`: whether a node has no memory for more data.
-    pub(crate) state_full: bool,
-    /// For `TooLarge` and `Busy`: whether a limit of a tenant is the cause.
-    pub(crate) is_of_tenant: bool,
-    /// For `Busy`: the pause for a tenant above its rate, otherwise 0.
-    pub(crate) retry_after_ms: u32,
-}
-
 /// An event for the caller of a call.
 #[derive(Debug)]
 pub(crate) enum Event {
@@ -120,29 +95,6 @@ pub(crate) enum Event {
     Done(Result<Response, Error>),
 }
 
-/// A flag that one task waits for.
-#[derive(Debug, Default)]
-pub(crate) struct Signal {
-    raised: bool,
-    waker: Option<Waker>,
-}
-
-impl Signal {
-    fn raise(&mut self, wakers: &mut Vec<Waker>) {
-        self.raised = true;
-        wakers.extend(self.waker.take());
-    }
-
-    /// Ready once after the signal was raised.
-    pub(crate) fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        if std::mem::take(&mut self.raised) {
-            return Poll::Ready(());
-        }
-        self.waker = Some(context.waker().clone());
-        Poll::Pending
-    }
-}
-
 /// The state of a call.
 #[derive(Debug)]
 enum Phase {
@@ -150,6 +102,8 @@ enum Phase {
     Waiting,
     /// The caller can encode and submit it.
     Granted,
+    /// Waits for room in the congestion window of its group.
+    Held,
     /// Waits for its group to have a leader.
     Leaderless,
     /// In the outgoing queue of a link.
@@ -257,6 +211,7 @@ pub(crate) struct Engine {
     /// The receivers of reports about sent writes.
     pub(crate) reports: AttemptReports,
     pub(crate) contention: Contention,
+    overload: Overload,
     calls: Slab<Call>,
     in_flight: usize,
     in_flight_bytes: usize,
@@ -289,6 +244,7 @@ impl Engine {
             ticker: Ticker::new(now),
             reports: AttemptReports::default(),
             contention: Contention::default(),
+            overload: Overload::default(),
             calls: Slab::default(),
             in_flight: 0,
             in_flight_bytes: 0,
@@ -458,9 +414,12 @@ impl Engine {
                 self.check_counts();
                 Some(Event::Done(result))
             }
-            Phase::Waiting | Phase::Leaderless | Phase::Queued(_) | Phase::Sent(..) | Phase::Backoff(_) => {
-                None
-            }
+            Phase::Waiting
+            | Phase::Held
+            | Phase::Leaderless
+            | Phase::Queued(_)
+            | Phase::Sent(..)
+            | Phase::Backoff(_) => None,
         }
     }
 
@@ -546,11 +505,18 @@ impl Engine {
             };
         };
         call.group = group;
-        match self.cluster.route(group, call.kind == Kind::Read(Consistency::Stale)) {
-            Ok(link) => {
-                call.phase = Phase::Queued(link);
-                self.cluster.push(link, key);
-            }
+        let needs_leader = call.retries.as_ref().is_some_and(|retries| retries.needs_leader);
+        match self.cluster.route(group, call.kind == Kind::Read(Consistency::Stale) && !needs_leader) {
+            Ok(_) if self.overload.holds(key, call, now) => call.phase = Phase::Held,
+            Ok(link) => match call.retries.as_mut().and_then(|retries| retries.awaited.take()) {
+                Some((of, since)) if of == group && call.attempts.is_open_at(link) => {
+                    call.phase = Phase::Sent(link, since);
+                }
+                Some(_) | None => {
+                    call.phase = Phase::Queued(link);
+                    self.cluster.push(link, key);
+                }
+            },
             Err(NoRoute::Leaderless) => {
                 call.phase = Phase::Leaderless;
                 self.cluster.wait_for_leader(key, group, now);
@@ -580,6 +546,13 @@ impl Engine {
             if self.calls.get_mut(key).is_some_and(|call| matches!(call.phase, Phase::Leaderless)) {
                 self.dispatch(key, now);
             }
+        }
+    }
+
+    /// Sends the held calls for which their windows have room.
+    fn send_held(&mut self, now: Instant) {
+        while let Some(key) = self.overload.next_held(&mut self.calls, now) {
+            self.dispatch(key, now);
         }
     }
 
@@ -644,7 +617,10 @@ impl Engine {
             if let Some(parent) = &call.trace {
                 traced.push(v1::TracedCall { id: key.wire(number), traceparent: parent.to_string() });
             }
-            Some((key.wire(number), call.group, consistency, kind, call.lock_token()))
+            let mut sent = cluster::encode_call(key.wire(number), consistency, kind);
+            sent.lock_token = call.lock_token();
+            sent.timeout_ms = timers::timeout_ms(call, now);
+            Some((call.group, sent))
         });
         if has_write && !self.cluster.pair.is_passive() {
             // A retry in a newer timeline would execute the write in both clusters.
@@ -733,6 +709,7 @@ impl Engine {
             }
         }
         self.redispatch(now);
+        self.send_held(now);
     }
 
     /// Handles an answer: it ends the call, redirects it, or makes the client retry it later.
@@ -762,6 +739,7 @@ impl Engine {
             Response::Reply(_) | Response::Found(_) => {
                 let by_leader = call.kind != Kind::Read(Consistency::Stale);
                 let group = call.group;
+                self.overload.on_success(call, self.options.timeout, now);
                 self.cluster.pair.keep_timeline();
                 self.finish(key, Ok(response));
                 if by_leader && newest {
@@ -858,6 +836,8 @@ impl Engine {
             Code::Stopping | Code::NotLeader | Code::NoLeader => {
                 if refused.code == Code::Stopping {
                     self.cluster.drains(link);
+                } else if call.kind == Kind::Read(Consistency::Stale) {
+                    call.retries().needs_leader = true;
                 }
                 self.cluster.denied(call.group, link, refused.leader, now);
                 return self.dispatch(key, now);
@@ -929,6 +909,7 @@ impl Engine {
                 self.leave(link, now);
             }
         }
+        self.overload.begin_tick(self.calls.len(), now);
         let mut retry: Option<Duration> = None;
         let mut all: Vec<(Key, Due)> = Vec::new();
         for (key, call) in self.calls.iter_mut() {
@@ -936,7 +917,8 @@ impl Engine {
                 let pause = until.saturating_duration_since(now);
                 retry = Some(retry.map_or(pause, |retry| retry.min(pause)));
             }
-            all.extend(timers::due(call, &self.options, now).map(|due| (key, due)));
+            let due = timers::due(call, &self.options, now);
+            all.extend(self.overload.limit(call, due, self.options.timeout, now).map(|due| (key, due)));
         }
         for (key, due) in all {
             let Some(call) = self.calls.get_mut(key) else { continue };
@@ -944,6 +926,10 @@ impl Engine {
                 Due::Deadline => {
                     let (kind, message) = timers::deadline_error(call, &self.cluster);
                     self.fail(key, kind, message);
+                    continue;
+                }
+                Due::Pause => {
+                    self.retry(key, Setback::Busy, now);
                     continue;
                 }
                 Due::Retry => call.tried = now,
@@ -955,6 +941,7 @@ impl Engine {
             }
             self.dispatch(key, now);
         }
+        self.send_held(now);
         let calls = &mut self.calls;
         let waits = |key| calls.get_mut(key).is_some_and(|call| matches!(call.phase, Phase::Leaderless));
         let searching = self.cluster.search_leaders(now, waits);
@@ -983,6 +970,11 @@ impl Engine {
         let is_here =
             |call: &Call| matches!(call.phase, Phase::Queued(at) | Phase::Sent(at, _) if at == link);
         for key in self.calls.keys(is_here) {
+            if let Some(call) = self.calls.get_mut(key)
+                && let Phase::Sent(_, since) = call.phase
+            {
+                call.retries().awaited = Some((call.group, since));
+            }
             self.dispatch(key, now);
         }
     }

@@ -203,3 +203,48 @@ async fn a_node_that_stops_hands_over() {
     client.put(b"k", b"v").await.unwrap();
     assert!(began.elapsed() < Duration::from_millis(200));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_busy_group_gets_retries_only_within_the_budget() {
+    let fake = Fake::in_memory(1);
+    let client = fake.client().await;
+    fake.script(1, &vec![Act::Refuse(Code::Busy); 5000]);
+    let mut puts = tokio::task::JoinSet::new();
+    for client in vec![client; 100] {
+        puts.spawn(async move { client.put(b"k", b"v").await.unwrap_err() });
+    }
+    for error in puts.join_all().await {
+        assert_eq!((error.kind, error.outcome), (ErrorKind::Busy, Outcome::NotExecuted));
+    }
+    assert!((300..=400).contains(&fake.writes().len()), "{}", fake.writes().len());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_timeout_during_an_outage_fails_no_other_call() {
+    let fake = Fake::in_memory(1);
+    let client = fake.client().await;
+    fake.elect(0);
+    let mut puts = tokio::task::JoinSet::new();
+    let others = async {
+        sleep(Duration::from_secs(3)).await;
+        for client in vec![client.clone(); 500] {
+            puts.spawn(async move { client.put(b"k", b"v").await.unwrap() });
+        }
+    };
+    let (first, ()) = tokio::join!(client.put(b"k", b"v"), others);
+    assert_eq!(first.unwrap_err().kind, ErrorKind::NoLeader);
+    fake.elect(2);
+    assert_eq!(puts.join_all().await.len(), 500);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stale_read_goes_to_the_leader_if_its_node_is_loading_a_snapshot() {
+    for loading in 1..=3 {
+        let fake = Fake::in_memory(1);
+        fake.elect(loading % 3 + 1);
+        *fake.world.loading.lock() = Some(loading);
+        let client = fake.client().await;
+        client.put(b"a", b"1").await.unwrap();
+        assert!(client.get(b"a", client::Consistency::Stale).await.unwrap().is_some());
+    }
+}

@@ -173,18 +173,18 @@ pub const KEYS: &[Key<Config>] = &[
     key!("limits.queue_requests", Count, 1, 1_000_000, bounds.queue_requests, "Maximum number of requests that wait to be proposed, per group. Above it, requests are refused as BUSY."),
     key!("limits.queue", Size, MIB, 16 * GIB, bounds.queue_bytes, "Maximum size of these requests, per group. Above it, requests are refused as BUSY."),
     key!("limits.outbox", Size, MIB, 16 * GIB, bounds.outbox_bytes, "Maximum size of the messages queued for one other node. Above it, messages are dropped; the other node catches up later."),
-    key!("limits.unsynced", Size, MIB, 16 * GIB, bounds.unsynced_bytes, "Maximum size of log records that are written but not synced. Above it, the node proposes and accepts nothing."),
+    key!("limits.unsynced", Size, MIB, 16 * GIB, bounds.unsynced_bytes, "Maximum size of log records that are written but not synced. Above it, the node neither proposes nor requests entries, and accepts at most a leader's window more."),
     key!("limits.segment", Size, MIB, GIB, bounds.segment_bytes, "Size of a log segment on disk. On a small volume at most 1/64 of the volume, but at least 1 MiB."),
     key!("limits.checkpoint_log", Size, MIB, 1024 * GIB, bounds.checkpoint_log_bytes, "Size of the live log at which a checkpoint starts; on a small volume at most 1/16 of the volume. A third of the state's size applies instead if that is larger."),
     key!("limits.checkpoint_rate", Size, MIB, 64 * GIB, bounds.checkpoint_bytes_per_s, "Maximum number of bytes per second that a checkpoint writes."),
-    key!("limits.state", Size, 0, 1024 * GIB, bounds.state_bytes, "Maximum size of the data that the node holds in memory. Above it, writes are refused, except for deletes. `0B` stands for a quarter of the available memory."),
+    key!("limits.state", Size, 0, 1024 * GIB, bounds.state_bytes, "Maximum size of the data that the node holds in memory. Above it, writes are refused, except for deletes. `0B` stands for about 45 % of the available memory."),
     key!("limits.window_slots", Count, 1, 65_536, limits.window_slots, "Maximum number of slots that a leader has in flight."),
     key!("limits.window", Size, MIB, 16 * GIB, limits.window_bytes, "Maximum size of the entries in these slots. One slot is always allowed."),
     key!("limits.accept_ahead", Count, 1, ACCEPT_AHEAD_SLOTS_MAX, limits.accept_ahead_slots, "How many slots above its own `chosen_end` a follower accepts."),
     key!("limits.chunk", Size, KIB, 32 * MIB, limits.chunk_bytes, "Maximum size of the log entries in one catch-up message. One entry is always allowed."),
     key!("limits.chunk_slots", Count, 1, 65_536, limits.chunk_slots, "Maximum number of slots in one catch-up message."),
     key!("limits.keep_min", Size, 0, 64 * GIB, limits.keep_bytes_min, "Size of the log entries kept in memory after every voter has applied them."),
-    key!("limits.keep_max", Size, MIB, 64 * GIB, limits.keep_bytes_max, "Maximum size of the log entries kept in memory for voters that lag. A voter that lags further needs a snapshot."),
+    key!("limits.keep_max", Size, MIB, 64 * GIB, limits.keep_bytes_max, "Maximum size of the log entries kept in memory for voters that lag. A voter that lags further needs a snapshot. More entries are kept while it fetches one."),
     key!("limits.connections", Count, 1, 65_536, serving.connections, "Maximum number of open connections on the client port, and the same number on the HTTP port. Above it, the node closes the connection that has been idle longest."),
     key!("limits.stream_calls", Count, 1, 1 << 20, serving.stream_calls, "Maximum number of calls in flight per client stream and group. Above it, calls are refused as BUSY."),
     key!("limits.answers", Size, MIB, 16 * GIB, serving.answer_bytes, "Maximum size of the replies that one client hasn't read yet; twice as much for all clients together. Above it, reads of large values wait, and the reply to a write closes the stream."),
@@ -233,6 +233,15 @@ impl Key<Config> {
 }
 
 impl<T> Key<T> {
+    /// Sets this key from its text, as a flag does.
+    ///
+    /// # Errors
+    /// The reason why the text isn't a value of this key.
+    pub fn assign(&self, target: &mut T, word: &str) -> Result<(), String> {
+        (self.set)(target, self.parse_word(word)?);
+        Ok(())
+    }
+
     /// Converts a TOML value and checks it against the bounds.
     ///
     /// # Errors

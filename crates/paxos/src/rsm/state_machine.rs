@@ -83,7 +83,7 @@ pub trait StateMachine: Clone + Send + Sync + 'static {
 
     /// Predicts the reply to a request, if it is known without applying the request and the request wouldn't
     /// change the state. The leader calls this while it holds a lease, and sends the reply. Meant for
-    /// requests that are expensive to replicate and would be rejected anyway.
+    /// requests that are expensive to replicate and would be rejected anyway, or were executed before.
     fn foresee(&self, _request: &[u8]) -> Option<Self::Reply> {
         None
     }
@@ -163,6 +163,22 @@ pub trait StateMachine: Clone + Send + Sync + 'static {
     /// because of it is refused as busy, so that the client retries.
     fn in_progress_bytes(&self) -> u64 {
         0
+    }
+
+    /// The memory that is allocated for this state, in bytes; 0 if it isn't measured. It may differ between replicas.
+    fn allocated_bytes(&self) -> u64 {
+        0
+    }
+
+    /// Like [`StateMachine::allocated_bytes`], for all states and clones of the process. Shared memory counts once.
+    fn allocated_in_process() -> u64 {
+        0
+    }
+
+    /// Removes and returns earlier clones that the state keeps for readers. Called when memory is scarce. It must not
+    /// change the replicated state.
+    fn take_clones(&mut self) -> Option<Box<dyn Send>> {
+        None
     }
 
     /// Returns data that `apply` removed and that takes long to free. Called after each apply. The caller

@@ -15,6 +15,7 @@ use paxos::quorum::{DesiredMembers, Membership, NodeSet};
 use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::{Counts, RequestId, StateMachine};
 use tokio::sync::{Notify, oneshot, watch};
+use wire::v1;
 
 use super::Node;
 use crate::fs::Space;
@@ -24,6 +25,7 @@ use crate::hosting::{
     Dismissal, HostError, HostSpec, JoinSpec, MembersError, MembersReport, Peer, TransferError,
 };
 pub use crate::node::leader_changes::LeaderChanges;
+pub use crate::node::shedding::Grace;
 pub use crate::node::trace::{Trace, TraceLine, TraceReader};
 pub use crate::peers::LinkFaults;
 use crate::peers::Network;
@@ -65,6 +67,11 @@ pub struct WriteFlags {
     pub replaces: Option<NodeId>,
     /// The lane in the leader's queue. Lane 0 goes first, and the others share the rest of each batch equally.
     pub lane: u16,
+    /// Whether the leader may drop the request from its queue when it has expired, or under overload. Requests between
+    /// groups and those of a lock's holder always stay.
+    pub sheddable: bool,
+    /// Whether the request counts towards the rate of a tenant. It may then wait a moment for a larger batch.
+    pub rate_limited: bool,
 }
 
 /// The consistency of a read.
@@ -107,7 +114,7 @@ pub enum RefusedReason {
     NotLeader,
     /// This node has no replica of the group.
     UnknownGroup,
-    /// A queue is full, or the requests in progress take the free memory.
+    /// A queue is full or too slow, or the requests in progress take the free memory.
     Busy,
     /// The disk has no room for writes.
     DiskFull,
@@ -128,6 +135,11 @@ pub enum RefusedReason {
 pub trait Sink<S: StateMachine>: Send + Sync {
     /// Passes the answer to `call`, and the group's log time.
     fn answer(&self, call: u64, result: CallResult<S>, log_time: u64);
+
+    /// Whether the caller of a queued write has stopped waiting.
+    fn has_expired(&self, _call: u64) -> bool {
+        false
+    }
 
     /// For traces: a write leaves the queue, and is proposed in this slot.
     fn proposed(&self, _slot: Slot, _at: MonotonicTime) {}
@@ -157,6 +169,8 @@ pub struct NodeStatus {
     pub disk: Option<Space>,
     /// The other nodes, and whether this node has a connection to each.
     pub peers: Vec<(NodeId, bool)>,
+    /// The links that carry less than this node sends.
+    pub saturated_links: Vec<v1::SaturatedLink>,
     /// Maximum size of the states before writes that add data are rejected, in bytes; `None` without a limit.
     pub state_bytes_max: Option<u64>,
     /// Size of the state of further replicas that memory and disk can take, in bytes.
@@ -257,6 +271,14 @@ pub struct ReplicaStatus {
     pub state_hash: u128,
     /// Statistics of the state.
     pub counts: Counts,
+    /// The progress, if the replica is catching up with a snapshot.
+    pub catch_up: Option<v1::CatchUp>,
+    /// Whether the replica lags by seconds, and the lag isn't shrinking.
+    pub not_gaining: bool,
+    /// The limit for which this leader has lately delayed writes.
+    pub slowdown: Option<v1::Slowdown>,
+    /// How long the oldest queued write has waited, in ms.
+    pub queue_wait_ms: u64,
 }
 
 /// A slot, as shown by `kvctl log show`.

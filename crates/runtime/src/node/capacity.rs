@@ -7,6 +7,9 @@
 //! Only data counts towards the memory limit. The reclaimable part of the states doesn't: the program keeps it within
 //! [`Capacity::room_for_reclaimable`]. Requests in progress make a write wait, but don't make it fail.
 //!
+//! Clones and kept entries need memory only for a while. They reduce the *headroom*, and writes slow down when that is
+//! scarce.
+//!
 //! A new checkpoint is written before the old one is removed. Only checkpoints free disk space: that of
 //! deleted data and that of the older log. Writes that add data are therefore rejected while there still is
 //! room for a checkpoint.
@@ -16,6 +19,7 @@ use std::sync::Arc;
 use paxos::ids::MonotonicTime;
 use paxos::message::{CaughtUpEntry, Message, Payload};
 use paxos::quorum::Voters;
+use paxos::replica::Replica;
 use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::StateMachine;
 
@@ -32,6 +36,12 @@ const LOW_PERCENT: u64 = 80;
 /// From this percentage on, the node reports that its memory is full, because the next large value may not
 /// fit.
 const FULL_PERCENT: u64 = 95;
+/// Maximum percentage of the node's memory for states, clones and entries. The rest is for buffers and the allocator.
+const ALLOCATED_PERCENT: u64 = 75;
+/// The headroom is scarce below this percentage of the node's memory.
+const SCARCE_PERCENT: u64 = 10;
+/// A state counts for at least this percentage of its allocated memory.
+const COUNTED_PERCENT: u64 = 75;
 /// Maximum size of a request that is accepted when only the reserved disk space is left, in bytes. Requests
 /// that free space are small. Larger ones would use up the reserve.
 const RESERVE_REQUEST_BYTES: usize = 256 << 10;
@@ -66,6 +76,10 @@ struct MemoryUse {
     reclaimable_bytes: u64,
     /// Size of the requests that were accepted and haven't ended yet, in bytes.
     pending_bytes: u64,
+    /// The amount by which wasted memory raises the size of the data, in bytes.
+    overhead_bytes: u64,
+    /// The memory that may still be allocated, in bytes; `None` if it isn't known.
+    headroom: Option<u64>,
     /// For each replica, the free space of its voters. Computed for the first request of a turn.
     of_voters: Vec<Option<OfVoters>>,
     level: Level,
@@ -83,7 +97,9 @@ struct OfVoters {
 impl MemoryUse {
     /// Size of the states after all accepted requests are applied, in bytes.
     pub(crate) fn bytes(&self) -> u64 {
-        self.data_bytes + self.reclaimable_bytes + self.pending_bytes
+        self.data_bytes - self.overhead_bytes.min(self.data_bytes)
+            + self.reclaimable_bytes
+            + self.pending_bytes
     }
 }
 
@@ -228,22 +244,65 @@ impl Capacity {
             None => UNLIMITED,
         };
         self.network.rooms.set_own(room, disk_full);
+        self.network.rooms.set_headroom(self.memory.headroom.filter(|bytes| *bytes < self.scarce_bytes()));
     }
 
-    /// Measures the states at the beginning of a turn.
-    pub(super) fn measure_states<S: StateMachine>(&mut self, replicas: &[GroupReplica<S>], links: &Links) {
+    /// Measures the states at the beginning of a turn. `reserved` bytes of memory must stay free.
+    pub(super) fn measure_states<S: StateMachine>(
+        &mut self,
+        replicas: &[GroupReplica<S>],
+        links: &Links,
+        reserved: u64,
+    ) {
         self.memory.of_voters.clear();
         self.memory.of_voters.resize(replicas.len(), None);
         let (mut total, mut reclaimable, mut in_progress, mut unapplied) = (0, 0, 0, 0);
         for hosted in replicas {
-            total += hosted.machine.state_bytes();
+            total += hosted.catch_up.unloaded.unwrap_or_else(|| hosted.machine.state_bytes());
             reclaimable += reclaimable_bytes(&hosted.machine, links);
             in_progress += hosted.machine.in_progress_bytes();
             unapplied += hosted.pending_bytes();
         }
-        self.memory.data_bytes = total.saturating_sub(reclaimable + in_progress);
+        self.memory.data_bytes = total.saturating_sub(reclaimable + in_progress) + self.memory.overhead_bytes;
         self.memory.reclaimable_bytes = reclaimable;
         self.memory.pending_bytes = in_progress + unapplied;
+        let entries: u64 = replicas.iter().map(|hosted| hosted.replica.log().bytes()).sum();
+        let allocated =
+            S::allocated_in_process().max(self.memory.data_bytes) + reclaimable + in_progress + entries;
+        let allowed = self.options.bounds.memory_bytes / 100 * ALLOCATED_PERCENT;
+        self.memory.headroom = (allowed > 0).then(|| allowed.saturating_sub(allocated + reserved));
+    }
+
+    /// Compares the states with their allocated memory. This takes too long for every turn.
+    pub(super) fn measure_overhead<S: StateMachine>(&mut self, replicas: &[GroupReplica<S>]) {
+        if self.options.bounds.counts_overhead {
+            let of = |it: &GroupReplica<S>| {
+                (it.machine.allocated_bytes() / 100 * COUNTED_PERCENT)
+                    .saturating_sub(it.machine.state_bytes())
+            };
+            self.memory.overhead_bytes = replicas.iter().map(of).sum();
+        }
+    }
+
+    fn scarce_bytes(&self) -> u64 {
+        self.options.bounds.memory_bytes / 100 * SCARCE_PERCENT
+    }
+
+    /// Whether the states must give up their clones. A checkpoint frees its own clone soon, which may be enough.
+    pub(crate) fn needs_clones_dropped(&self, is_checkpointing: bool) -> bool {
+        let threshold = self.scarce_bytes() / if is_checkpointing { 16 } else { 4 };
+        self.memory.headroom.is_some_and(|bytes| bytes < threshold)
+    }
+
+    /// The size of the log that a restart can easily hold in memory, in bytes.
+    pub(crate) fn room_for_log(&self) -> u64 {
+        self.memory.headroom.unwrap_or(UNLIMITED) / 3
+    }
+
+    /// The memory for the entries that a peer's catch-up needs, in bytes.
+    pub(crate) fn room_for_entries(&self) -> u64 {
+        let limit = self.options.bounds.state_bytes_max().unwrap_or(UNLIMITED);
+        self.memory.headroom.unwrap_or(UNLIMITED).min(limit) / 3
     }
 
     /// The space that the data leaves for the reclaimable parts of all states, in memory and on disk, in bytes.
@@ -365,7 +424,12 @@ impl Capacity {
 
     /// Whether an incoming message has entries that this node can't store, because the disk is full or too
     /// much of the log is unsynced.
-    pub(crate) fn has_no_room_for(&self, log: &Log, message: &Message<Payload>) -> bool {
+    pub(crate) fn has_no_room_for(
+        &self,
+        log: &Log,
+        replica: &Replica<Payload>,
+        message: &Message<Payload>,
+    ) -> bool {
         let bytes = match message {
             Message::Accept { entry, .. } => entry.bytes(),
             Message::CatchUpResponse { entries, .. } if !entries.is_empty() => {
@@ -386,7 +450,17 @@ impl Capacity {
             Room::Reserve => bytes <= self.options.bounds.batch_bytes as u64,
             Room::None => false,
         };
-        !fits || log.unsynced_bytes() > self.options.bounds.unsynced_bytes
+        let excess = log.unsynced_bytes().saturating_sub(self.options.bounds.unsynced_bytes);
+        let was_admitted = matches!(message, Message::CatchUpResponse { .. }) && log.room() == Room::Plenty;
+        !fits || (excess > 0 && !was_admitted && excess > bytes_in_flight(replica, message))
+    }
+
+    /// Whether an outgoing message requests entries while too much of the log is unsynced. The replica repeats it
+    /// soon, whereas a dropped response would waste its transfer (P18).
+    pub(crate) fn postpones(&self, log: &Log, message: &Message<Payload>) -> bool {
+        matches!(message, Message::CatchUp { .. })
+            && log.room() == Room::Plenty
+            && log.unsynced_bytes() > self.options.bounds.unsynced_bytes
     }
 
     /// Whether a checkpoint that is started now, or the one that is being written, lets old segments be
@@ -485,6 +559,26 @@ impl Capacity {
         self.volume.writing = checkpoint_bytes(self.memory.bytes());
     }
 
+    /// Whether memory and disk allow a log of this size to go on growing for the time of a snapshot.
+    pub(crate) fn may_postpone_checkpoint(&self, log_bytes: u64) -> bool {
+        log_bytes < self.memory.headroom.unwrap_or(UNLIMITED).min(self.volume.spare_bytes) / 2
+    }
+
+    /// Whether the disk has room for a checkpoint.
+    pub(crate) fn fits_checkpoint(&self) -> bool {
+        !self.volume.is_stuck
+    }
+
+    /// Lends the space of the next checkpoint to a snapshot. Returns its maximum size, in bytes.
+    pub(crate) fn expect_spool(&mut self) -> u64 {
+        self.expect_checkpoint();
+        self.volume.writing + self.volume.spare_bytes / 2
+    }
+
+    pub(crate) fn end_spool(&mut self) {
+        self.volume.writing = 0;
+    }
+
     /// Handles the end of a checkpoint. `done` is its size and the first log segment that is still needed, or
     /// `None` if it failed.
     pub(crate) fn end_checkpoint(&mut self, log: &Log, done: Option<(u64, SegmentNo)>) {
@@ -504,6 +598,14 @@ impl Capacity {
 pub(super) fn reclaimable_bytes(machine: &impl StateMachine, links: &Links) -> u64 {
     let bytes = machine.reclaimable_bytes();
     if bytes > 0 && links.peer_below(Formats::CHANGELOG_TRIMS, None).is_some() { 0 } else { bytes }
+}
+
+/// The size of a replica's votes that the sender of an Accept still waits for. The leader's window limits them, and
+/// the group would stall if they made its followers drop the Accept (P18).
+fn bytes_in_flight(replica: &Replica<Payload>, message: &Message<Payload>) -> u64 {
+    let Message::Accept { slot, chosen_end, .. } = *message else { return 0 };
+    let votes = replica.log().range(chosen_end.min(slot)..slot).filter_map(|(_, held)| held.vote.as_ref());
+    votes.map(|(_, entry)| entry.bytes()).sum()
 }
 
 #[cfg(test)]

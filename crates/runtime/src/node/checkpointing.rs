@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use paxos::ids::{GroupId, NodeId, Slot};
-use paxos::io::{Input, Write};
+use paxos::ids::{GroupId, MonotonicTime, NodeId, Slot};
+use paxos::io::Write;
 use paxos::rsm::assembled::BatchedStateMachine;
 use paxos::rsm::state_machine::StateMachine;
 
@@ -17,7 +17,6 @@ use crate::log::SegmentNo;
 use crate::node::Node;
 use crate::node::api::Counters;
 use crate::options::Bounds;
-use crate::peers::snapshot;
 use crate::record::{GroupInstance, LogRecord};
 
 /// Number of log segments that an idle group may keep alive before its live records are rewritten.
@@ -25,24 +24,40 @@ const PINNED_SEGMENTS: usize = 8;
 /// The log's size on disk, divided by this number, also counts as its length. Each frame occupies whole
 /// physical sectors, so short frames need much more space on disk than they contain.
 const DISK_PER_LOG: u64 = 4;
+/// Time after a start in which a large state isn't saved, in µs. A snapshot may be about to replace it.
+const START_US: u64 = 1_000_000;
 
 /// The part of the log that the latest checkpoint covers.
 pub(crate) struct Checkpoints {
     pub(crate) is_writing: bool,
-    /// Whether another checkpoint must follow the current one.
+    /// Whether a checkpoint had to be postponed.
     again: bool,
     /// Size of the log's records so far, and when the latest checkpoint was started, in bytes.
     pub(crate) log_bytes: u64,
     covered_bytes: u64,
     /// The newest segment when the latest checkpoint was started.
     covered_segment: SegmentNo,
+    /// When the node had loaded its states.
+    pub(crate) loaded_at: MonotonicTime,
 }
 
 impl Checkpoints {
     /// Data that is in the log at the start counts. Otherwise a node that restarts often would never write a
     /// checkpoint.
     pub(crate) fn new(log_bytes: u64, oldest: SegmentNo) -> Checkpoints {
-        Checkpoints { is_writing: false, again: false, log_bytes, covered_bytes: 0, covered_segment: oldest }
+        Checkpoints {
+            is_writing: false,
+            again: false,
+            log_bytes,
+            covered_bytes: 0,
+            covered_segment: oldest,
+            loaded_at: MonotonicTime(0),
+        }
+    }
+
+    /// Size of the records since the latest checkpoint was started, in bytes.
+    pub(crate) fn live_bytes(&self) -> u64 {
+        self.log_bytes - self.covered_bytes
     }
 }
 
@@ -54,19 +69,23 @@ fn due_at(bounds: &Bounds, state_bytes: u64, node: NodeId) -> u64 {
     bounds.log_per_checkpoint(state_bytes) + stagger
 }
 
-/// How often a replica without state doubles the memory for entries that it can't apply yet.
-const HOLD_DOUBLINGS_MAX: u32 = 6;
-
 impl<S: StateMachine> Node<S> {
     /// Starts a checkpoint if the live log has become too large for the size of the state.
     pub(crate) fn trim_log(&mut self) {
-        let live = self.checkpoints.log_bytes - self.checkpoints.covered_bytes;
+        let live = self.checkpoints.live_bytes();
         let bounds = &self.options.bounds;
         let segments = self.log.newest_segment().0.saturating_sub(self.checkpoints.covered_segment.0);
         let live = live.max(segments * bounds.segment_bytes / DISK_PER_LOG);
         if live >= bounds.checkpoint_log_bytes {
             let state: u64 = self.hosted.iter().map(|h| h.machine.state_bytes()).sum();
-            if live >= due_at(bounds, state, self.options.node) {
+            let waits = || {
+                state >= bounds.spool_bytes
+                    && self.env().now() < self.checkpoints.loaded_at.plus(START_US)
+                    && self.capacity.may_postpone_checkpoint(live)
+            };
+            // A restart needs memory for the log, so a node with little of it writes checkpoints more often.
+            let due = due_at(bounds, state, self.options.node);
+            if live >= self.capacity.room_for_log().clamp(due / 3, due) && !waits() {
                 self.begin_checkpoint();
             }
         }
@@ -78,10 +97,14 @@ impl<S: StateMachine> Node<S> {
         if self.stop_reason.is_some() {
             return;
         }
-        self.checkpoints.again = self.checkpoints.is_writing;
-        if std::mem::replace(&mut self.checkpoints.is_writing, true) {
+        // The present checkpoint is the only copy of an unloaded state (P6).
+        let is_unloaded = self.hosted.iter().any(|hosted| hosted.catch_up.unloaded.is_some());
+        self.checkpoints.again = self.checkpoints.is_writing || self.fetches.is_spooling || is_unloaded;
+        if self.checkpoints.again {
             return;
         }
+        self.checkpoints.is_writing = true;
+        self.fetches.unsaved = 0;
         self.capacity.expect_checkpoint();
         let state_bytes = self.hosted.iter().map(|hosted| hosted.machine.state_bytes()).sum();
         self.log.set_spares_max(self.options.bounds.spares_max(state_bytes));
@@ -120,6 +143,13 @@ impl<S: StateMachine> Node<S> {
         }
     }
 
+    /// Starts the checkpoint that was postponed, if there is one.
+    pub(crate) fn resume_checkpoints(&mut self) {
+        if self.checkpoints.again {
+            self.begin_checkpoint();
+        }
+    }
+
     fn end_checkpoint(&mut self, done: Option<(u64, SegmentNo)>) {
         self.checkpoints.is_writing = false;
         self.capacity.end_checkpoint(&self.log, done);
@@ -135,9 +165,8 @@ impl<S: StateMachine> Node<S> {
         outcome: Result<u64, String>,
     ) {
         self.end_checkpoint(outcome.as_ref().ok().map(|bytes| (*bytes, segment)));
-        if self.checkpoints.again {
-            self.begin_checkpoint();
-        }
+        self.fetch_next();
+        self.resume_checkpoints();
         if let Err(reason) = outcome {
             return tracing::error!(%reason, "abandoned a checkpoint");
         }
@@ -219,67 +248,8 @@ impl<S: StateMachine> Node<S> {
     ) -> Option<(Slot, BatchedStateMachine<S>)> {
         let hosted = &self.hosted[self.index_of_instance(instance)?];
         let end = hosted.replica.applied_end();
-        let is_whole = self.stop_reason.is_none() && !hosted.replica.state_lost();
+        let is_whole = self.stop_reason.is_none() && hosted.has_state();
         (is_whole && end >= at_least).then(|| (end, hosted.machine.clone()))
-    }
-
-    pub(crate) fn fetch_snapshot(&mut self, index: usize, from: NodeId, at_least: Slot) {
-        let Some(genesis) = &self.genesis else { return };
-        let instance = self.hosted[index].instance;
-        let fresh = self.initial_state(genesis, instance);
-        if std::mem::replace(&mut self.hosted[index].fetching, true) {
-            return;
-        }
-        tracing::info!(group = %instance.0, %from, %at_least, "fetching a snapshot");
-        self.hold_more(index);
-        let (network, inbox) = (self.network.clone(), self.inbox.clone());
-        self.env().spawn(async move {
-            let outcome = snapshot::fetch(&network, from, instance, at_least, fresh).await;
-            inbox.run(move |node| node.on_fetched(instance, outcome));
-        });
-    }
-
-    /// Lets a replica without state keep more of what is chosen until the snapshot arrives, if the last one came
-    /// too late. Otherwise a group that writes faster than the snapshot travels would never have a new member.
-    fn hold_more(&mut self, index: usize) {
-        let hosted = &mut self.hosted[index];
-        if hosted.replica.state_lost() {
-            let doublings = hosted.fetches.min(HOLD_DOUBLINGS_MAX);
-            hosted.fetches += 1;
-            if doublings > 0 {
-                let bytes = self.options.limits.keep_bytes_max << doublings;
-                self.step(index, Input::HoldBytes(bytes));
-            }
-        }
-    }
-
-    fn on_fetched(
-        &mut self,
-        instance: GroupInstance,
-        outcome: Result<(Slot, BatchedStateMachine<S>), String>,
-    ) {
-        // A large state takes long to drop, so this happens on another thread.
-        let Some(index) = self.index_of_instance(instance).filter(|_| self.stop_reason.is_none()) else {
-            return self.env().drop_in_background(outcome);
-        };
-        let (group, now) = (instance.0, self.env().now());
-        let hosted = &mut self.hosted[index];
-        hosted.fetching = false;
-        let (end, machine) = match outcome {
-            Ok(fetched) => fetched,
-            Err(reason) => return tracing::warn!(%group, %reason, "failed to fetch a snapshot"),
-        };
-        let needed = hosted.replica.applied_end().max(hosted.replica.log().compacted_end());
-        if end < needed {
-            return tracing::info!(%group, %end, %needed, "discarded an outdated snapshot");
-        }
-        let membership = machine.membership().cloned();
-        let old = hosted.install(machine, now);
-        self.env().drop_in_background(old);
-        Counters::add(&self.shared.counters.snapshots, 1);
-        self.shared.updates.send_replace(());
-        self.step(index, Input::Installed(end, membership));
-        self.begin_checkpoint();
     }
 }
 

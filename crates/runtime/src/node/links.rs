@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use paxos::ids::NodeId;
+use paxos::ids::{GroupId, NodeId};
 use paxos::rsm::formats::Formats;
 use wire::v1;
 
@@ -54,6 +54,24 @@ impl Links {
         for link in self.all.iter().filter(|link| self.delay_ms(link.peer).is_some()) {
             link.control.report_votes(promises);
         }
+    }
+
+    pub(super) fn report_supply(&self, to: NodeId, group: GroupId) {
+        if let Some(link) = self.get(to).filter(|_| self.delay_ms(to).is_some()) {
+            link.control.report_supply(group);
+        }
+    }
+
+    pub(super) fn report_catch_up(&self, report: v1::CatchUp) {
+        for link in self.all.iter().filter(|link| self.delay_ms(link.peer).is_some()) {
+            link.control.report_catch_up(report);
+        }
+    }
+
+    pub(super) fn saturated(&self) -> Vec<v1::SaturatedLink> {
+        let of =
+            |link: &Link| Some(v1::SaturatedLink { peer: link.peer.0, queued_bytes: link.bulk.backlog()? });
+        self.all.iter().filter_map(of).collect()
     }
 
     pub(super) fn close(&self) {

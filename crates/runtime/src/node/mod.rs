@@ -8,18 +8,28 @@
 mod admin;
 pub mod api;
 mod capacity;
+mod catch_up;
 mod checkpointing;
+mod fetching;
+mod flow_control;
 mod group_lifecycle;
 mod group_replica;
+mod laggards;
 mod lanes;
 mod leader_changes;
+mod linger;
 mod links;
 mod queue;
+mod retries;
+mod shedding;
 mod slot_events;
 mod startup;
 mod step_trace;
+mod supply;
+mod throttle;
 mod timers;
 mod trace;
+mod waiters;
 mod witness;
 
 use std::collections::VecDeque;
@@ -49,9 +59,11 @@ use crate::node::api::{
     Call, CallResult, Counters, Dues, Inbox, ReadConsistency, Refused, RefusedReason, Shared, Submitted,
 };
 use crate::node::capacity::Capacity;
+use crate::node::catch_up::Wanted;
 use crate::node::checkpointing::Checkpoints;
+use crate::node::fetching::Fetches;
 use crate::node::group_lifecycle::PendingLifecycleChange;
-use crate::node::group_replica::{Caller, DIGEST_SLOTS, GroupReplica, PendingRead};
+use crate::node::group_replica::{Caller, DIGEST_SLOTS, GroupReplica, PendingRead, Writer};
 use crate::node::links::Links;
 use crate::node::queue::{ProposalBudget, Queued};
 use crate::node::slot_events::{SlotEventKind, SlotEvents};
@@ -114,6 +126,9 @@ pub(crate) struct Node<S: StateMachine> {
     rng: StdRng,
     capacity: Capacity,
     checkpoints: Checkpoints,
+    fetches: Fetches,
+    /// When catch-ups and memory were last reviewed.
+    reviewed_at: MonotonicTime,
     events: SlotEvents,
     /// The reason why this node doesn't vote any more.
     stop_reason: Option<String>,
@@ -167,7 +182,9 @@ impl<S: StateMachine> Node<S> {
         // If a batch can't be proposed when it is due, the next turn tries again soon.
         let soon = now.plus(WAKE_RETRY_US);
         let wakes = self.hosted.iter().filter_map(|h| h.wakes_at()).map(|at| at.max(soon));
-        let due = timers.chain(wakes.filter(|_| self.may_wake())).min();
+        let lingers = self.hosted.iter().filter(|h| !h.queue.is_empty()).filter_map(|h| h.linger.until());
+        let pauses = self.hosted.iter().filter_map(|h| h.throttle.opens_at());
+        let due = timers.chain(lingers).chain(pauses).chain(wakes.filter(|_| self.may_wake())).min();
         let idle = if self.stopping.is_some() { 5_000 } else { 1_000_000 };
         self.env().until(due.map_or(idle, |due| due.0.saturating_sub(now.0).min(idle)))
     }
@@ -179,7 +196,9 @@ impl<S: StateMachine> Node<S> {
         self.take_arrivals();
         self.take_durable();
         self.check_room();
+        self.control_flow();
         self.take_calls();
+        self.shed();
         self.fire_timers();
         self.begin_rounds();
         self.propose();
@@ -211,7 +230,11 @@ impl<S: StateMachine> Node<S> {
                     if let Some(claim) = vouched_for(&envelope.message) {
                         self.network.memory.lock().vouch(envelope.from, instance, claim);
                     }
-                    if self.capacity.has_no_room_for(&self.log, &envelope.message) {
+                    if self.capacity.has_no_room_for(
+                        &self.log,
+                        &self.hosted[index].replica,
+                        &envelope.message,
+                    ) {
                         self.drop_for_lack_of_room(index, envelope.from);
                         continue;
                     }
@@ -220,11 +243,17 @@ impl<S: StateMachine> Node<S> {
                 Arrival::Digest { from, instance, applied_end, hash } => {
                     self.compare_digest(from, instance, applied_end, hash);
                 }
+                Arrival::Supply { from, group } => {
+                    let Some(index) = self.index_of(group) else { continue };
+                    let now = self.env().now();
+                    self.hosted[index].supplier.on_report(from, now, self.options.limits.resend_us);
+                }
                 Arrival::Holds { from, instance, claim, votes } => {
                     if self.instances.is_hosted(instance) {
                         self.witness.on_votes(from, instance, claim, votes);
                     }
                 }
+                Arrival::CatchUp { from, report } => self.on_peer_catch_up(from, report),
                 Arrival::Remembered { from, instance, claim } => {
                     self.on_remembered_votes(from, instance, claim)
                 }
@@ -239,7 +268,7 @@ impl<S: StateMachine> Node<S> {
         Counters::add(&self.shared.counters.dropped, 1);
         if self.capacity.needs_snapshot(&self.log, &mut self.hosted[index]) {
             let at_least = self.hosted[index].replica.applied_end().next();
-            self.fetch_snapshot(index, from, at_least);
+            self.fetch_snapshot(index, Wanted { from, at_least, saves_space: true });
         }
     }
 
@@ -255,19 +284,26 @@ impl<S: StateMachine> Node<S> {
 
     /// Steps a replica and carries out its output.
     fn step(&mut self, index: usize, input: Input<Payload>) {
-        if self.stop_reason.is_some() {
+        let now = self.env().now();
+        let is_unloaded = self.hosted[index].catch_up.unloaded.is_some();
+        if self.stop_reason.is_some() || is_unloaded && self.withholds(index, &input, now) {
             return;
         }
         let traced_role = self.tracer.on_input(&self.hosted[index], &input);
-        let now = self.env().now();
+        let is_proposal = matches!(input, Input::Propose(_));
         // A copy for the observer.
         let watched = self.env().observer().is_some().then(|| input.clone());
-        let out = self.hosted[index].step(now, input);
+        let mut out = self.hosted[index].step(now, input);
         if let Some(input) = watched {
             let GroupReplica { instance, replica, .. } = &self.hosted[index];
             self.observe(|observer, me| observer.stepped(me, *instance, now, &input, replica, &out));
             let made = AfterSync { frame: NEXT_COMMIT, replica: *instance, items: out.writes.clone() };
             self.watched.extend((!made.items.is_empty()).then_some(made));
+        }
+        self.omit_useless(index, is_proposal, &mut out.sends);
+        if is_unloaded {
+            // The snapshot contains these entries.
+            out.chosen.clear();
         }
         if let Some(role) = traced_role {
             self.tracer.on_output(&self.hosted[index], role, &out);
@@ -410,7 +446,9 @@ impl<S: StateMachine> Node<S> {
                 let (group, leader) = (self.hosted[index].instance.0, leader.map(tracing::field::display));
                 tracing::info!(%group, leader, "refused a leadership transfer");
             }
-            Reply::FetchSnapshot { from, at_least } => self.fetch_snapshot(index, from, at_least),
+            Reply::FetchSnapshot { from, at_least } => {
+                self.fetch_snapshot(index, Wanted { from, at_least, saves_space: false });
+            }
             Reply::Members { progress, .. } => self.hosted[index].members_progress = Some(progress),
         }
     }
@@ -462,11 +500,17 @@ impl<S: StateMachine> Node<S> {
     /// step.
     fn send(&mut self, index: usize, envelopes: Vec<Envelope<Payload>>) {
         let mut encoded: Option<(Message<Payload>, Bytes)> = None;
-        for envelope in envelopes {
+        for mut envelope in envelopes {
             if envelope.to == self.options.node {
                 self.step(index, Input::Receive(envelope));
                 continue;
             }
+            if self.capacity.postpones(&self.log, &envelope.message) {
+                continue;
+            }
+            let GroupReplica { instance, replica, supplier, .. } = &self.hosted[index];
+            supplier.redirect(&mut envelope, replica, || self.env().now());
+            supply::trim_response(&mut envelope, *instance, replica.promised(), &self.links);
             // Consecutive messages often have the same content for each peer, which is then encoded only
             // once.
             let bytes = match &encoded {
@@ -478,7 +522,7 @@ impl<S: StateMachine> Node<S> {
                 }
             };
             let bulk = envelope.message.is_bulk();
-            let id = MessageId::of(self.hosted[index].instance, &envelope.message, bytes.len());
+            let id = MessageId::of(self.hosted[index].instance, &envelope.message);
             self.push(index, envelope.to, bulk, bytes, id, None);
         }
     }
@@ -502,7 +546,9 @@ impl<S: StateMachine> Node<S> {
 
     /// Measures memory and disk, and rejects the queued writes that add data if the disk is full.
     fn check_room(&mut self) {
-        self.capacity.measure_states(&self.hosted, &self.links);
+        // No checkpoint trims the log meanwhile, and a restart would have to read it all into memory.
+        let reserved = if self.fetches.is_spooling { self.checkpoints.live_bytes() } else { 0 };
+        self.capacity.measure_states(&self.hosted, &self.links, reserved);
         if self.genesis.is_some() && self.capacity.check_volume(&mut self.log) {
             self.begin_checkpoint();
         }
@@ -510,8 +556,8 @@ impl<S: StateMachine> Node<S> {
         self.capacity.publish(disk_full);
         if disk_full {
             for index in 0..self.hosted.len() {
-                for caller in self.hosted[index].queue.take_growing() {
-                    self.refuse(index, &caller, RefusedReason::DiskFull);
+                for writer in self.hosted[index].queue.take_growing() {
+                    self.refuse_write(index, &writer, RefusedReason::DiskFull);
                 }
             }
         }
@@ -526,12 +572,13 @@ impl<S: StateMachine> Node<S> {
                 Call::Write { .. } => None,
             }));
         }
+        let now = self.env().now();
         for call in calls {
-            self.take_call(call);
+            self.take_call(call, now);
         }
     }
 
-    fn take_call(&mut self, submitted: Submitted<S>) {
+    fn take_call(&mut self, submitted: Submitted<S>, now: MonotonicTime) {
         let Submitted { group, call, number, sink } = submitted;
         let caller = Caller { sink, number };
         let Some(index) = self.index_of(group) else {
@@ -563,13 +610,13 @@ impl<S: StateMachine> Node<S> {
             Call::Read { query, consistency: ReadConsistency::Quorum } => {
                 self.queue_read(index, PendingRead { query, caller });
             }
-            Call::Write { id, request, sent_at, flags } => match self.hosted[index].foresee(&request) {
-                Some(reply) => {
-                    let log_time = self.hosted[index].machine.log_time().0;
-                    caller.sink.answer(number, CallResult::Reply(reply), log_time);
+            Call::Write { id, request, sent_at, mut flags } => {
+                flags.lane = self.hosted[index].throttle.lane_of(flags);
+                if let Some(caller) = self.hosted[index].begin_write(&request, caller, now) {
+                    self.hosted[index].linger.on_write(flags, now);
+                    self.queue_write(index, Queued { id, request, sent_at, flags, caller });
                 }
-                None => self.queue_write(index, Queued { id, request, sent_at, flags, caller }),
-            },
+            }
         }
     }
 
@@ -580,24 +627,41 @@ impl<S: StateMachine> Node<S> {
         self.hosted[index].reads.push(read);
     }
 
-    fn queue_write(&mut self, index: usize, queued: Queued<Caller<S>>) {
+    fn queue_write(&mut self, index: usize, queued: Queued<Writer<S>>) {
         let voters = self.hosted[index].replica.voters();
         if queued.request.len() > crate::options::REQUEST_BYTES_MAX {
-            self.refuse(index, &queued.caller, RefusedReason::TooLarge);
+            self.refuse_write(index, &queued.caller, RefusedReason::TooLarge);
+        } else if queued.flags.grows && self.hosted[index].throttle.refuses(queued.request.len()) {
+            self.refuse_write(index, &queued.caller, RefusedReason::Busy);
         } else if let Err(reason) =
             self.capacity.take_room(&self.log, index, voters, queued.flags, queued.request.len())
         {
-            self.refuse(index, &queued.caller, reason);
+            self.refuse_write(index, &queued.caller, reason);
         } else if let Some(node) = self.links.peer_below(queued.flags.formats, queued.flags.replaces) {
-            self.refuse(index, &queued.caller, RefusedReason::OldRelease(node));
+            self.refuse_write(index, &queued.caller, RefusedReason::OldRelease(node));
         } else {
             while let Some(other) = self.hosted[index].queue.evict_for(&queued, &self.options.bounds) {
-                self.refuse(index, &other, RefusedReason::Busy);
+                self.refuse_write(index, &other, RefusedReason::Busy);
             }
             if let Err(queued) = self.hosted[index].queue.push(queued, &self.options.bounds) {
-                self.refuse(index, &queued.caller, RefusedReason::Busy);
+                self.refuse_write(index, &queued.caller, RefusedReason::Busy);
             }
         }
+    }
+
+    fn shed(&mut self) {
+        let now = self.env().now();
+        for index in 0..self.hosted.len() {
+            for writer in self.hosted[index].shed(now) {
+                self.refuse_write(index, &writer, RefusedReason::Busy);
+            }
+        }
+    }
+
+    fn refuse_write(&mut self, index: usize, writer: &Writer<S>, reason: RefusedReason) {
+        Counters::add(&self.shared.counters.refused, 1);
+        let hosted = &mut self.hosted[index];
+        hosted.refuse_write(writer, reason, hosted.replica.leader_hint(), false);
     }
 
     fn refuse(&mut self, index: usize, caller: &Caller<S>, reason: RefusedReason) {
@@ -617,6 +681,7 @@ impl<S: StateMachine> Node<S> {
             }
         }
         for index in 0..self.hosted.len() {
+            self.hosted[index].linger.expire(now);
             while let Some(timer) = self.hosted[index].timers.expired(now) {
                 self.step(index, Input::Expired(timer));
                 if self.stop_reason.is_some() {
@@ -634,7 +699,7 @@ impl<S: StateMachine> Node<S> {
         }
     }
 
-    /// Proposes a batch if few are in flight. Batches grow with the load, and no timer delays them. Each
+    /// Proposes a batch if few are in flight. Batches grow with the load, and usually no timer delays them. Each
     /// group proposes at most one batch per turn, so that the log's thread can start writing the first batch
     /// before the second one exists.
     fn propose(&mut self) {
@@ -663,10 +728,12 @@ impl<S: StateMachine> Node<S> {
 
     fn propose_batch(&mut self, index: usize, bytes_max: usize, now: MonotonicTime) {
         let time = self.log_time();
+        let bytes_max = bytes_max.min(self.hosted[index].throttle.batch_bytes());
         let built = self.hosted[index].next_batch(bytes_max, &self.options.bounds, time, now);
         let Some((batch, requests)) = built else { return };
         Counters::add(&self.shared.counters.batches, 1);
         Counters::add(&self.shared.counters.requests, requests as u64);
+        self.hosted[index].throttle.on_proposed(batch.0.len(), now);
         self.step(index, Input::Propose(batch));
     }
 
@@ -681,7 +748,11 @@ impl<S: StateMachine> Node<S> {
     fn may_propose(&self, index: usize) -> bool {
         let hosted = &self.hosted[index];
         let (replica, pipeline) = (&hosted.replica, self.options.bounds.pipeline);
-        replica.can_propose() && (replica.in_flight() as u64) < pipeline && hosted.may_read_clock()
+        replica.can_propose()
+            && (replica.in_flight() as u64) < pipeline
+            && hosted.may_read_clock()
+            && hosted.linger.until().is_none()
+            && hosted.throttle.opens_at().is_none()
     }
 
     /// Whether this node proposes batches although no requests wait.

@@ -21,7 +21,7 @@ use wire::v1;
 use wire::v1::peer_server::PeerServer;
 
 use crate::checkpoint::{self, CheckpointError};
-use crate::fs::Space;
+use crate::fs::{PHYSICAL_SECTOR_BYTES, Space};
 use crate::genesis::Genesis;
 use crate::hosting::{GroupInit, Peer};
 use crate::identity::{Identity, IdentityError};
@@ -29,6 +29,7 @@ use crate::log::{self, Committed, FatalError, Hooks, Log, LogError, LogOptions, 
 use crate::node::api::{Counters, Handle, Inbox, Shared, Trace};
 use crate::node::capacity::{Capacity, Volume};
 use crate::node::checkpointing::Checkpoints;
+use crate::node::fetching::Fetches;
 use crate::node::links::Links;
 use crate::node::slot_events::SlotEvents;
 use crate::node::step_trace::StepTracer;
@@ -39,6 +40,7 @@ use crate::peers::inbound::PeerService;
 use crate::peers::memory::{Memory, Start};
 use crate::peers::outbound::{AddressSource, IDENTIFY_FIRST, Link, identify};
 use crate::peers::snapshot::{SnapshotSource, send_state};
+use crate::peers::spool::Spool;
 use crate::peers::{LocalNode, Network, granted_us, joined};
 use crate::record::{GroupInstance, GroupInstances, LogRecord, NODE, Replayed};
 
@@ -111,6 +113,7 @@ pub async fn start_with<S: StateMachine>(
     let factory: Factory<S> = Arc::new(machine);
     let fresh = Incarnation(env.random_u64());
     let identity = Identity::open_on(env.fs(), &options.data_dir, options.node, fresh)?;
+    Spool::remove(&*env.fs(), &options.data_dir);
     let space = env.fs().space(&options.data_dir).unwrap_or(Space::UNLIMITED);
     options.bounds = options.bounds.within(space.total_bytes);
     let inbox = Arc::new(Inbox::new());
@@ -179,6 +182,8 @@ pub async fn start_with<S: StateMachine>(
         watched: VecDeque::new(),
         rng: env.rng(),
         checkpoints: Checkpoints::new(replayed.bytes, oldest_segment),
+        fetches: Fetches::default(),
+        reviewed_at: started,
         events: SlotEvents::default(),
         stop_reason: None,
         stopping: None,
@@ -232,7 +237,7 @@ fn open_log(
     };
     let hooks = Hooks { waker: Box::new(move || wake()), on_fatal: Box::new(on_fatal) };
     let wanted = LogOptions {
-        segment_bytes: options.bounds.segment_bytes,
+        segment_bytes: options.bounds.segment_bytes.next_multiple_of(PHYSICAL_SECTOR_BYTES as u64),
         spares_max: options.bounds.spares_max(0),
         threads: env.platform().is_none(),
         salt_seed: env.platform().map(|machine| machine.random_seed()),
@@ -306,6 +311,7 @@ impl<S: StateMachine> Node<S> {
             }
         }
         self.commit();
+        self.checkpoints.loaded_at = self.env().now();
         for link in self.links.all.iter().take(links) {
             link.open(&self.network);
         }

@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use paxos::ids::GroupId;
-use runtime::api::{self, CallResult, Handle, ReadConsistency, Refused, RefusedReason, Sink, WriteFlags};
+use runtime::api::{
+    self, CallResult, Grace, Handle, ReadConsistency, Refused, RefusedReason, Sink, WriteFlags,
+};
 use tokio::sync::mpsc;
 use wire::service::{Call, Kind};
 
@@ -62,14 +64,17 @@ impl Replica {
         };
         let CommandFlags { version, grows } =
             flags.map_err(|reason| Error::new(ErrorKind::Invalid, format!("invalid command: {reason}")))?;
-        let (entry, flags) = (Entry::of(call, version), WriteFlags { grows, ..WriteFlags::default() });
+        let sheddable = call.kind() == Kind::Command;
+        let (entry, flags) =
+            (Entry::of(call, version), WriteFlags { grows, sheddable, ..WriteFlags::default() });
         Ok(api::Call::Write { id: entry.id, request: entry.encode(), sent_at: 0, flags })
     }
 
     async fn ask(&self, calls: Vec<Result<api::Call<Machine>, Error>>) -> (Vec<JsonResult>, u64) {
         let mut results: Vec<_> = calls.iter().map(|call| call.as_ref().err().cloned().map(Err)).collect();
         let (sender, mut answers) = mpsc::unbounded_channel();
-        let sink: Arc<dyn Sink<Machine>> = Arc::new(Answers { sender, bytes: AtomicUsize::new(0) });
+        let sink: Arc<dyn Sink<Machine>> =
+            Arc::new(Answers { sender, bytes: AtomicUsize::new(0), grace: Grace::default() });
         self.handle.call_many(
             calls.into_iter().zip(0..).filter_map(|(call, number)| Some((GROUP, call.ok()?, number))),
             &sink,
@@ -89,9 +94,14 @@ impl Replica {
 struct Answers {
     sender: mpsc::UnboundedSender<(usize, JsonResult, u64)>,
     bytes: AtomicUsize,
+    grace: Grace,
 }
 
 impl Sink<Machine> for Answers {
+    fn has_expired(&self, _call: u64) -> bool {
+        self.sender.is_closed() && self.grace.is_over()
+    }
+
     fn answer(&self, call: u64, result: CallResult<Machine>, log_time: u64) {
         let mut result = match result {
             CallResult::Reply(result) | CallResult::Found(result) => result,
@@ -114,7 +124,7 @@ fn error_of(refused: Refused) -> Error {
             (ErrorKind::Unavailable, NO_LEADER)
         }
         RefusedReason::Stopping => (ErrorKind::Unavailable, "the node is stopping, or doesn't vote"),
-        RefusedReason::Busy => (ErrorKind::Busy, "a queue of the leader is full"),
+        RefusedReason::Busy => (ErrorKind::Busy, "a queue of the leader is full or too slow"),
         RefusedReason::DiskFull => {
             (ErrorKind::Full, "the disk is full; only commands that free space are accepted")
         }
