@@ -101,7 +101,9 @@ impl Overload {
         now: Instant,
     ) -> Option<Due> {
         let retries = call.retries.as_deref();
-        let is_load = retries.is_none_or(|retries| !retries.has_other_cause());
+        // An outage of one group must not shed the calls to others.
+        let is_load = !matches!(call.phase, Phase::Leaderless)
+            && retries.is_none_or(|retries| !retries.has_other_cause());
         let is_in_flight = matches!(call.phase, Phase::Queued(_) | Phase::Backoff(_))
             || call.attempts.open().next().is_some();
         if is_load && matches!(due, Some(Due::Deadline)) {

@@ -97,9 +97,7 @@ impl<S: StateMachine> Node<S> {
         if self.stop_reason.is_some() {
             return;
         }
-        // The present checkpoint is the only copy of an unloaded state (P6).
-        let is_unloaded = self.hosted.iter().any(|hosted| hosted.catch_up.unloaded.is_some());
-        self.checkpoints.again = self.checkpoints.is_writing || self.fetches.is_spooling || is_unloaded;
+        self.checkpoints.again = self.checkpoints.is_writing || self.postpones_checkpoints();
         if self.checkpoints.again {
             return;
         }

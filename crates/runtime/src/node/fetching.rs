@@ -73,6 +73,11 @@ impl<S: StateMachine> Node<S> {
         }
     }
 
+    /// Whether checkpoints have to wait. The present one is the only copy of an unloaded state (P6).
+    pub(crate) fn postpones_checkpoints(&self) -> bool {
+        self.fetches.is_spooling || self.hosted.iter().any(|hosted| hosted.catch_up.unloaded.is_some())
+    }
+
     /// Whether the snapshot for a replica goes to disk first.
     fn spools(&self, index: usize) -> bool {
         let hosted = &self.hosted[index];

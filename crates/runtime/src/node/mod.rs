@@ -547,7 +547,7 @@ impl<S: StateMachine> Node<S> {
     /// Measures memory and disk, and rejects the queued writes that add data if the disk is full.
     fn check_room(&mut self) {
         // No checkpoint trims the log meanwhile, and a restart would have to read it all into memory.
-        let reserved = if self.fetches.is_spooling { self.checkpoints.live_bytes() } else { 0 };
+        let reserved = if self.postpones_checkpoints() { self.checkpoints.live_bytes() } else { 0 };
         self.capacity.measure_states(&self.hosted, &self.links, reserved);
         if self.genesis.is_some() && self.capacity.check_volume(&mut self.log) {
             self.begin_checkpoint();
@@ -611,7 +611,8 @@ impl<S: StateMachine> Node<S> {
                 self.queue_read(index, PendingRead { query, caller });
             }
             Call::Write { id, request, sent_at, mut flags } => {
-                flags.lane = self.hosted[index].throttle.lane_of(flags);
+                let queued = self.hosted[index].queue.len();
+                flags.lane = self.hosted[index].throttle.lane_of(flags, queued);
                 if let Some(caller) = self.hosted[index].begin_write(&request, caller, now) {
                     self.hosted[index].linger.on_write(flags, now);
                     self.queue_write(index, Queued { id, request, sent_at, flags, caller });

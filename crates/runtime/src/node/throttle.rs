@@ -26,6 +26,7 @@ pub(crate) struct Throttle {
     limit: Option<(u64, Cause)>,
     opens_at: MonotonicTime,
     is_paused: bool,
+    uses_slow_lane: bool,
     /// The end of the last pause.
     paused_until: Option<MonotonicTime>,
 }
@@ -53,8 +54,10 @@ impl Throttle {
     }
 
     /// The lane of a write. Under a limit, renewals of locks and requests between groups overtake the others.
-    pub(crate) fn lane_of(&self, flags: WriteFlags) -> u16 {
-        if self.limit.is_some() && flags.sheddable { flags.lane.max(SLOW_LANE) } else { flags.lane }
+    /// That lasts until the queue is empty, or new writes would overtake those that have waited.
+    pub(crate) fn lane_of(&mut self, flags: WriteFlags, queued: usize) -> u16 {
+        self.uses_slow_lane = self.limit.is_some() || (self.uses_slow_lane && queued > 0);
+        if self.uses_slow_lane && flags.sheddable { flags.lane.max(SLOW_LANE) } else { flags.lane }
     }
 
     pub(crate) fn on_proposed(&mut self, bytes: usize, now: MonotonicTime) {
@@ -72,5 +75,20 @@ impl Throttle {
         let (bytes_per_s, cause @ (Cause::CatchUp(node) | Cause::Memory(node))) = self.limit?;
         let slowdown = v1::Slowdown { node: node.0, bytes_per_s, for_memory: cause == Cause::Memory(node) };
         (now < self.paused_until?.plus(PAUSE_MAX_US)).then_some(slowdown)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn writes_after_a_limit_queue_behind_its_backlog() {
+        let flags = WriteFlags { sheddable: true, ..WriteFlags::default() };
+        let mut throttle = Throttle::default();
+        throttle.set_limit(Some((RATE_MIN, Cause::CatchUp(NodeId(2)))), MonotonicTime(0));
+        assert_eq!(throttle.lane_of(flags, 0), SLOW_LANE);
+        throttle.set_limit(None, MonotonicTime(1));
+        assert_eq!([1, 0, 1].map(|queued| throttle.lane_of(flags, queued)), [SLOW_LANE, 0, 0]);
     }
 }
