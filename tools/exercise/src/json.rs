@@ -25,6 +25,17 @@ impl Json {
         serde_json::from_str(&self.text).unwrap_or_else(|_| self.text[..].into())
     }
 
+    /// Returns a message to a client or service. Some languages print every number as a fraction, as in `1.0`.
+    pub(crate) fn with_whole_numbers(&self) -> Value {
+        let mut body = self.value();
+        for field in body.as_object_mut().into_iter().flat_map(|fields| fields.values_mut()) {
+            if let Some(number) = field.as_f64().filter(|number| field.is_f64() && number.fract() == 0.0) {
+                *field = (number as i64).into();
+            }
+        }
+        body
+    }
+
     /// Whether an object has the same key twice.
     pub(crate) fn repeats_key(&self) -> bool {
         self.text.matches("\":").count() > self.value().to_string().matches("\":").count()

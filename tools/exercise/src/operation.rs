@@ -48,7 +48,7 @@ impl Operation {
         let index = |key: &str| KEYS.iter().position(|other| *other == key);
         let text = |word: &str| word.trim_matches('"').to_string();
         Some(match (exercise, words) {
-            (Paxos, ["propose", value]) => Self::Propose(text(value)),
+            (Paxos, ["propose", value]) if !text(value).is_empty() => Self::Propose(text(value)),
             (Once | Backup | Store | Move | Commit, ["read", key]) => Self::Read(index(key)?),
             (Once | Backup | Store | Move, ["append", key, value]) => Self::Append(index(key)?, text(value)),
             (Store, ["write", key, value]) => Self::Write(index(key)?, text(value)),

@@ -77,6 +77,8 @@ pub struct Solution {
     cached_bytes: usize,
     /// The keys of the first start of the three nodes.
     first_keys: Vec<u64>,
+    /// Number of times that the cache was emptied.
+    pub(crate) generation: u64,
     /// Number of calls of the program.
     pub(crate) calls: u64,
     /// Number of requests for which there was neither a program nor a record.
@@ -178,6 +180,7 @@ impl Solution {
     pub(crate) fn forget(&mut self) {
         self.cache.retain(|key, _| self.first_keys.contains(key));
         self.cached_bytes = 0;
+        self.generation += 1;
     }
 
     pub(crate) fn is_full(&self) -> bool {

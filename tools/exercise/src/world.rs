@@ -334,7 +334,7 @@ impl World {
         }
         context.note(|| format!("{to} <- {from} {message}"));
         if is_for_service {
-            let answer = Rc::make_mut(&mut self.service).answer(from, &message.body.value());
+            let answer = Rc::make_mut(&mut self.service).answer(from, &message.body.with_whole_numbers());
             let answer = Message::with_body(to, from, &answer.map_err(|rule| self.invalid(message, rule))?);
             context.note(|| format!("  -> {from} {answer}"));
             self.send(answer, context)
@@ -398,7 +398,7 @@ impl World {
     }
 
     fn check_reply(&mut self, message: &Message) -> Result<(), Stop> {
-        let reply = message.body.value();
+        let reply = message.body.with_whole_numbers();
         let id = reply["in_reply_to"].as_u64();
         let Some(index) =
             self.history.calls.iter().position(|call| call.client == message.to && Some(call.id) == id)

@@ -36,6 +36,7 @@ pub(super) fn with_faults(run: &mut Run<'_>, seed: u64) -> Outcome {
 /// Lets a few nodes take turns, mostly from a situation of the archive. Such runs share most of their answers, so the
 /// cache makes many of them affordable.
 pub(super) fn with_turns(run: &mut Run<'_>, seed: u64, archive: &mut Archive) -> Outcome {
+    archive.renew(run.context.solution.generation);
     let mut player = Player::new(run, seed, Traffic::for_quorums);
     player.mix.partition = 100;
     player.mix.crash = player.dice.pick(&[0, 0, 40, 65]);

@@ -70,6 +70,7 @@ fn unusual_but_valid_output_reaches_the_same_verdict() {
     let statements = [
         "print('\\ufeff' + json.dumps(answer), end='\\r\\n', flush=True); continue",
         "print('noise' * 200000, file=sys.stderr)",
+        "body['in_reply_to'] *= 1.0",
         "answer['disk'] = 'x' * 200000",
         "answer['disk'] = json.loads('[' * 300 + ']' * 300)",
         "answer['disk'] = dict.fromkeys(random.sample('stuvw', 5))",

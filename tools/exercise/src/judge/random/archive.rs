@@ -24,6 +24,8 @@ const SITUATIONS_MAX: usize = 1000;
 pub(crate) struct Archive {
     situations: Vec<Situation>,
     indexes: HashMap<u64, usize>,
+    /// The generation of the cache that has the answers of these runs.
+    generation: u64,
 }
 
 struct Situation {
@@ -44,6 +46,13 @@ impl Situation {
 }
 
 impl Archive {
+    /// Starts over if the archive is full, or its runs couldn't be replayed after a fault of the program.
+    pub(super) fn renew(&mut self, generation: u64) {
+        if self.situations.len() >= SITUATIONS_MAX || self.generation != generation {
+            *self = Archive { generation, ..Archive::default() };
+        }
+    }
+
     /// Puts a run into an earlier situation. Prefers those that are new.
     pub(super) fn resume(&mut self, run: &mut Run<'_>, dice: &mut Dice) {
         let count = self.situations.len();
@@ -58,8 +67,6 @@ impl Archive {
     pub(super) fn keep(&mut self, run: &Run<'_>, dice: &mut Dice) {
         if run.world.history.calls.len() > CALLS_MAX || run.commands.len() > COMMANDS_MAX {
             return;
-        } else if self.situations.len() == SITUATIONS_MAX {
-            *self = Archive::default();
         }
         let index = *self.indexes.entry(situation(&run.world)).or_insert_with(|| {
             self.situations.push(Situation {
