@@ -7,7 +7,7 @@ use tests::nodes::{Nodes, Plan, TIMEOUT, until};
 
 const VALUE_BYTES: usize = 1_000_000;
 
-fn key(n: u32) -> Vec<u8> {
+pub(crate) fn key(n: u32) -> Vec<u8> {
     format!("large-{n}").into_bytes()
 }
 

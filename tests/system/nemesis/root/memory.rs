@@ -1,17 +1,19 @@
 //! Tests that nodes that have filled a small cgroup can restart within the same memory limit.
 
-use tests::nodes::{Nodes, Plan, TIMEOUT};
+use client::Consistency;
+use tests::nodes::{Nodes, Plan, TIMEOUT, until};
 use tests::root::Cgroup;
 
-use crate::nemesis::memory::{assert_is_full, fill, make_room};
+use crate::nemesis::memory::{assert_is_full, fill, key, make_room};
 
 const MIB: u64 = 1 << 20;
 
 #[test]
 #[ignore = "root: needs cgroups"]
 fn a_full_node_starts_again_in_its_memory() {
-    let mut nodes = Nodes::plan(Plan::new(3));
+    // A cgroup can be removed only after its node.
     let mut cgroups = Vec::new();
+    let mut nodes = Nodes::plan(Plan::new(3));
     for id in nodes.ids() {
         let cgroup = Cgroup::with_memory(200 * MIB).unwrap();
         nodes.node_mut(id).within = cgroup.command_prefix();
@@ -23,12 +25,16 @@ fn a_full_node_starts_again_in_its_memory() {
     let client = runtime.block_on(crate::nemesis::connect(&nodes));
     let (written, error) = runtime.block_on(fill(&client));
     println!("{written} MB in nodes of 200 MiB, then: {error}");
-    assert!(written >= 40, "{written} MB are too few for 200 MiB");
+    assert!(written >= 70, "{written} MB are too few for 200 MiB");
     assert_is_full(&mut nodes, 1, &error);
     for _ in 0..2 {
         nodes.kill(&nodes.ids());
         nodes.start_all();
-        nodes.await_serving(TIMEOUT);
+        // Two leaders may have exceeded the limit together, and then even small writes are refused.
+        for n in 0..written {
+            let read = || runtime.block_on(client.get(&key(n), Consistency::Linearizable)).ok();
+            assert!(until("a read", TIMEOUT, read).is_some(), "value {n} is lost");
+        }
     }
     runtime.block_on(make_room(&client, written));
     nodes.await_agreement(&nodes.ids());
