@@ -126,7 +126,7 @@ fn basic() -> Vec<Named> {
             name: "snapshot",
             about: "a vote that isn't chosen, then two slots by the next leader; checkpoints, trims, snapshots, a crash",
             kind: Kind::Replicas(snapshot()),
-            states: 2_456_158,
+            states: 1_904_566,
         },
         Named {
             name: "lease",
