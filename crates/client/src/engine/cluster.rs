@@ -637,7 +637,9 @@ impl Cluster {
 
     /// The link for a call to this group: the one to its leader or, for a stale read, to any member,
     /// preferably a connected one.
-    pub(super) fn route(&mut self, group: GroupIndex, stale: bool) -> Result<LinkId, NoRoute> {
+    ///
+    /// For a stale read, `skipped` is the number of members that have refused it.
+    pub(super) fn route(&mut self, group: GroupIndex, skipped: Option<usize>) -> Result<LinkId, NoRoute> {
         if !self.router.is_reachable(group) {
             // The group is known only from a redirect.
             self.want_refresh();
@@ -646,12 +648,12 @@ impl Cluster {
         let route = self.router.group(group);
         let link_to = |node: &NodeId| self.link_to(*node);
         let may_queue = |link: &LinkId| self.links[link.0].may_queue();
-        if !stale {
+        let Some(skipped) = skipped else {
             return route.leader.as_ref().and_then(link_to).filter(may_queue).ok_or(NoRoute::Leaderless);
-        }
-        let mut members = route.members.iter().filter_map(link_to);
-        let up = members.clone().find(|link| self.links[link.0].is_usable());
-        if let Some(link) = up.or_else(|| members.find(may_queue)) {
+        };
+        let members = route.members.iter().filter_map(link_to);
+        let up = members.clone().find(|link| skipped == 0 && self.links[link.0].is_usable());
+        if let Some(link) = up.or_else(|| members.filter(may_queue).cycle().nth(skipped)) {
             return Ok(link);
         }
         self.member_links(group).into_iter().for_each(|link| self.want(link));

@@ -505,8 +505,8 @@ impl Engine {
             };
         };
         call.group = group;
-        let needs_leader = call.retries.as_ref().is_some_and(|retries| retries.needs_leader);
-        match self.cluster.route(group, call.kind == Kind::Read(Consistency::Stale) && !needs_leader) {
+        let skipped = || call.retries.as_ref().map_or(0, |retries| retries.skipped_members);
+        match self.cluster.route(group, (call.kind == Kind::Read(Consistency::Stale)).then(skipped)) {
             Ok(_) if self.overload.holds(key, call, now) => call.phase = Phase::Held,
             Ok(link) => match call.retries.as_mut().and_then(|retries| retries.awaited.take()) {
                 Some((of, since)) if of == group && call.attempts.is_open_at(link) => {
@@ -837,7 +837,8 @@ impl Engine {
                 if refused.code == Code::Stopping {
                     self.cluster.drains(link);
                 } else if call.kind == Kind::Read(Consistency::Stale) {
-                    call.retries().needs_leader = true;
+                    call.retries().skipped_members += 1;
+                    return self.retry(key, Setback::Unrouted, now);
                 }
                 self.cluster.denied(call.group, link, refused.leader, now);
                 return self.dispatch(key, now);

@@ -115,8 +115,8 @@ pub(super) enum Setback {
 /// The failures that a call has met so far.
 #[derive(Debug, Default)]
 pub(super) struct Retries {
-    /// Whether a member has refused this stale read, as it does while it loads a snapshot.
-    pub(super) needs_leader: bool,
+    /// Number of members that have refused this stale read, as they do while they load a snapshot.
+    pub(super) skipped_members: usize,
     /// Number of refusals.
     refusals: u32,
     /// Number of consecutive redirects.
@@ -225,7 +225,7 @@ pub(super) fn due(call: &Call, options: &ClientOptions, now: Instant) -> Option<
     }
 }
 
-/// How long the caller still waits for a write that is sent now. 0 for a read.
+/// The remaining timeout of a write that is sent now. 0 for a read.
 pub(super) fn timeout_ms(call: &Call, now: Instant) -> u32 {
     if call.kind != Kind::Write {
         return 0;

@@ -238,13 +238,14 @@ async fn a_timeout_during_an_outage_fails_no_other_call() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stale_read_goes_to_the_leader_if_its_node_is_loading_a_snapshot() {
+async fn a_stale_read_goes_to_another_member_if_its_node_is_loading_a_snapshot() {
     for loading in 1..=3 {
         let fake = Fake::in_memory(1);
         fake.elect(loading % 3 + 1);
         *fake.world.loading.lock() = Some(loading);
         let client = fake.client().await;
         client.put(b"a", b"1").await.unwrap();
+        fake.elect(0);
         assert!(client.get(b"a", client::Consistency::Stale).await.unwrap().is_some());
     }
 }
