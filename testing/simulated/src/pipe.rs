@@ -195,7 +195,7 @@ pub(crate) struct Reader {
     timer: Option<Pin<Box<Sleep>>>,
     /// Number of unread bytes of this pipe's last turn on the link.
     turn_bytes: usize,
-    /// When these bytes have passed the link.
+    /// The time at which these bytes have passed the link.
     turn_end: Instant,
 }
 

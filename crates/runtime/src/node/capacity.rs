@@ -16,10 +16,9 @@
 
 use std::sync::Arc;
 
-use paxos::ids::MonotonicTime;
+use paxos::ids::{MonotonicTime, Slot};
 use paxos::message::{CaughtUpEntry, Message, Payload};
 use paxos::quorum::Voters;
-use paxos::replica::Replica;
 use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::StateMachine;
 
@@ -424,10 +423,11 @@ impl Capacity {
 
     /// Whether an incoming message has entries that this node can't store, because the disk is full or too
     /// much of the log is unsynced.
-    pub(crate) fn has_no_room_for(
+    pub(crate) fn has_no_room_for<S: StateMachine>(
         &self,
         log: &Log,
-        replica: &Replica<Payload>,
+        hosted: &[GroupReplica<S>],
+        index: usize,
         message: &Message<Payload>,
     ) -> bool {
         let bytes = match message {
@@ -452,7 +452,7 @@ impl Capacity {
         };
         let excess = log.unsynced_bytes().saturating_sub(self.options.bounds.unsynced_bytes);
         let was_admitted = matches!(message, Message::CatchUpResponse { .. }) && log.room() == Room::Plenty;
-        !fits || (excess > 0 && !was_admitted && excess > bytes_in_flight(replica, message))
+        !fits || (excess > 0 && !was_admitted && excess > bytes_in_flight(hosted, index, message))
     }
 
     /// Whether an outgoing message requests entries while too much of the log is unsynced. The replica repeats it
@@ -600,12 +600,24 @@ pub(super) fn reclaimable_bytes(machine: &impl StateMachine, links: &Links) -> u
     if bytes > 0 && links.peer_below(Formats::CHANGELOG_TRIMS, None).is_some() { 0 } else { bytes }
 }
 
-/// The size of a replica's votes that the sender of an Accept still waits for. The leader's window limits them, and
-/// the group would stall if they made its followers drop the Accept (P18).
-fn bytes_in_flight(replica: &Replica<Payload>, message: &Message<Payload>) -> u64 {
+/// The size of the votes that leaders still wait for, when an Accept for `hosted[index]` arrives. Their windows limit
+/// these votes, and a group would stall if they made its followers drop the Accept (P18).
+fn bytes_in_flight<S: StateMachine>(
+    hosted: &[GroupReplica<S>],
+    index: usize,
+    message: &Message<Payload>,
+) -> u64 {
     let Message::Accept { slot, chosen_end, .. } = *message else { return 0 };
-    let votes = replica.log().range(chosen_end.min(slot)..slot).filter_map(|(_, held)| held.vote.as_ref());
-    votes.map(|(_, entry)| entry.bytes()).sum()
+    let of_group = |(group, GroupReplica { replica, catch_up, .. }): (usize, &GroupReplica<S>)| {
+        let slots = if group == index {
+            chosen_end.min(slot)..slot
+        } else {
+            replica.chosen_end().max(catch_up.leader_end)..Slot(u64::MAX)
+        };
+        let votes = replica.log().range(slots).filter_map(|(_, held)| held.vote.as_ref());
+        votes.map(|(_, entry)| entry.bytes()).sum::<u64>()
+    };
+    hosted.iter().enumerate().map(of_group).sum()
 }
 
 #[cfg(test)]

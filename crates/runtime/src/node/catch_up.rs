@@ -45,9 +45,9 @@ pub(crate) enum Stage {
 #[derive(Default)]
 pub(crate) struct CatchUp {
     pub(crate) stage: Stage,
-    /// When the wait or the fetch began.
+    /// The start of the wait or the fetch.
     pub(crate) since: MonotonicTime,
-    /// When the replica last applied an entry or installed a snapshot.
+    /// The last time that the replica applied an entry or installed a snapshot.
     pub(crate) advanced_at: MonotonicTime,
     /// Set while the state is only on disk, to its size in bytes.
     pub(crate) unloaded: Option<u64>,
@@ -56,7 +56,7 @@ pub(crate) struct CatchUp {
     /// Whether the lag hasn't become smaller lately.
     pub(crate) is_losing: bool,
     /// The `chosen_end` of the last heartbeat.
-    leader_end: Slot,
+    pub(crate) leader_end: Slot,
     sample: Sample,
 }
 

@@ -37,7 +37,7 @@ pub(crate) struct Checkpoints {
     covered_bytes: u64,
     /// The newest segment when the latest checkpoint was started.
     covered_segment: SegmentNo,
-    /// When the node had loaded its states.
+    /// The time at which the node had loaded its states.
     pub(crate) loaded_at: MonotonicTime,
 }
 

@@ -230,11 +230,7 @@ impl<S: StateMachine> Node<S> {
                     if let Some(claim) = vouched_for(&envelope.message) {
                         self.network.memory.lock().vouch(envelope.from, instance, claim);
                     }
-                    if self.capacity.has_no_room_for(
-                        &self.log,
-                        &self.hosted[index].replica,
-                        &envelope.message,
-                    ) {
+                    if self.capacity.has_no_room_for(&self.log, &self.hosted, index, &envelope.message) {
                         self.drop_for_lack_of_room(index, envelope.from);
                         continue;
                     }
@@ -508,8 +504,9 @@ impl<S: StateMachine> Node<S> {
             if self.capacity.postpones(&self.log, &envelope.message) {
                 continue;
             }
-            let GroupReplica { instance, replica, supplier, .. } = &self.hosted[index];
-            supplier.redirect(&mut envelope, replica, || self.env().now());
+            let GroupReplica { instance, replica, supplier, catch_up, .. } = &mut self.hosted[index];
+            let gets_accepts = matches!(catch_up.stage, catch_up::Stage::Idle);
+            supplier.redirect(&mut envelope, replica, gets_accepts, || self.options.env.now());
             supply::trim_response(&mut envelope, *instance, replica.promised(), &self.links);
             // Consecutive messages often have the same content for each peer, which is then encoded only
             // once.

@@ -2,9 +2,10 @@
 //!
 //! On a slow link, heartbeats overtake Accepts. The follower then asks for the missing entries, and soon asks the next
 //! peer. Only the sender knows what is on its way. So it leaves those entries out of its response, and reports that it
-//! supplies them. While such reports arrive, the follower asks no other peer.
+//! supplies them. While such reports arrive, the follower asks no other peer. Another follower knows nothing of the
+//! leader's Accepts, so it supplies only one response before the leader is asked again.
 //!
-//! Neither affects safety: a response may end at any slot, and any member may be asked.
+//! None of this affects safety: a response may end at any slot, and any member may be asked.
 
 use paxos::ids::{Ballot, MonotonicTime, NodeId, Slot};
 use paxos::message::{CaughtUpEntry, Envelope, Message, Payload};
@@ -18,29 +19,46 @@ use crate::record::GroupInstance;
 /// Number of requests without a report after which a follower asks other peers again.
 const UNANSWERED_MAX: u64 = 5;
 
-/// The peer that last reported entries on their way to a replica, and until when the report counts.
+/// The peer that has reported entries on their way to a follower.
 #[derive(Default)]
-pub(super) struct Supplier(Option<(NodeId, MonotonicTime)>);
+pub(super) struct Supplier {
+    /// The peer, and the time at which its report expires.
+    report: Option<(NodeId, MonotonicTime)>,
+    /// The first slot of the last request.
+    requested: Slot,
+}
 
 impl Supplier {
     pub(super) fn on_report(&mut self, from: NodeId, now: MonotonicTime, resend_us: u64) {
-        self.0 = Some((from, now.plus(UNANSWERED_MAX * resend_us)));
+        self.report = Some((from, now.plus(UNANSWERED_MAX * resend_us)));
     }
 
-    /// Addresses a follower's request for entries to the supplier.
+    /// Addresses a follower's request for entries to the supplier. The leader sends no Accepts during the replay
+    /// after a snapshot, so any peer may supply all of it.
     pub(super) fn redirect(
-        &self,
+        &mut self,
         envelope: &mut Envelope<Payload>,
         replica: &Replica<Payload>,
+        gets_accepts: bool,
         now: impl FnOnce() -> MonotonicTime,
     ) {
-        if let (Message::CatchUp { .. }, Some((supplier, until))) = (&envelope.message, self.0)
-            && now() < until
+        if let Message::CatchUp { from, .. } = envelope.message
             && replica.leading().is_none()
             && !replica.state_lost()
         {
-            envelope.to = supplier;
+            let leader = replica.leader_hint().filter(|leader| gets_accepts && *leader != replica.node());
+            envelope.to = self.choose(from, leader, now()).unwrap_or(envelope.to);
         }
+    }
+
+    fn choose(&mut self, from: Slot, leader: Option<NodeId>, now: MonotonicTime) -> Option<NodeId> {
+        let is_new = std::mem::replace(&mut self.requested, from) != from;
+        let (supplier, _) = self.report.filter(|(_, expiry)| now < *expiry)?;
+        if is_new && leader.is_some_and(|leader| leader != supplier) {
+            self.report = None;
+            return leader;
+        }
+        Some(supplier)
     }
 }
 
@@ -72,5 +90,22 @@ pub(super) fn trim_response(
         entries.iter().rposition(|entry| matches!(entry, CaughtUpEntry::Same(_))).map_or(0, |last| last + 1);
     if is_large && let Some(end) = (voted_end..entries.len()).find(|offset| is_on_its_way(*offset)) {
         entries.truncate(end);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn another_follower_supplies_one_response_before_the_leader_is_asked_again() {
+        let (leader, follower, now) = (Some(NodeId(1)), NodeId(2), MonotonicTime(0));
+        let mut supplier = Supplier::default();
+        assert_eq!(supplier.choose(Slot(5), leader, now), None);
+        supplier.on_report(follower, now, 100);
+        assert_eq!(supplier.choose(Slot(5), leader, now), Some(follower));
+        assert_eq!(supplier.choose(Slot(7), None, now), Some(follower), "no Accepts arrive");
+        assert_eq!(supplier.choose(Slot(9), leader, now), leader);
+        assert_eq!(supplier.choose(Slot(9), leader, now), None, "a silent leader isn't waited for");
     }
 }

@@ -36,12 +36,20 @@ pub struct P18 {
     snapshots: BTreeMap<At, u64>,
     /// The nodes that have lagged too far to take an Accept. They get entries twice, since they fetch them later.
     far_behind: BTreeSet<NodeId>,
+    /// Whether the leadership was transferred. The entries that were on their way then travel again.
+    has_transfer: bool,
 }
 
 impl P18 {
     /// Creates the checker for a cluster with these resources.
     pub fn new(resources: Resources) -> P18 {
-        P18 { resources, stores: BTreeMap::new(), snapshots: BTreeMap::new(), far_behind: BTreeSet::new() }
+        P18 {
+            resources,
+            stores: BTreeMap::new(),
+            snapshots: BTreeMap::new(),
+            far_behind: BTreeSet::new(),
+            has_transfer: false,
+        }
     }
 
     fn find_waste(&self, cost: &Cost) -> Option<String> {
@@ -54,13 +62,13 @@ impl P18 {
         for (node, received) in received {
             let snapshot_bytes = self.snapshot_bytes(*node);
             snapshot_time += self.resources.transfer_time(snapshot_bytes);
-            let copies = if self.far_behind.contains(node) { 2 } else { 1 };
+            let copies = if self.has_transfer || self.far_behind.contains(node) { 2 } else { 1 };
             let needed = copies * puts * bytes + snapshot_bytes;
             if *received as f64 > BYTES_FACTOR_MAX * needed as f64 + background {
                 return Some(format!("{node} has received {received} bytes, and needed {needed}"));
             }
         }
-        let copies = if self.far_behind.is_empty() { 1 } else { 2 };
+        let copies = if self.has_transfer || !self.far_behind.is_empty() { 2 } else { 1 };
         let needed = self.resources.write_time(copies * puts, *bytes) + snapshot_time;
         if *took > TIME_FACTOR_MAX * needed + RECOVERY_MAX {
             return Some(format!("they took {took:.1?}, and needed {needed:.1?}"));
@@ -93,6 +101,7 @@ impl Checker for P18 {
                 *self.snapshots.entry(at).or_default() += 1
             }
             Observation::Stepped { at, input: Input::Receive(envelope), replica, .. } => {
+                self.has_transfer |= matches!(envelope.message, Message::Transfer { .. });
                 if let Message::Accept { slot, chosen_end, .. } = envelope.message
                     && replica.chosen_end() < chosen_end
                     && replica.log().vote(slot).is_none()
@@ -103,6 +112,7 @@ impl Checker for P18 {
             Observation::LoadBegan => {
                 self.snapshots.clear();
                 self.far_behind.clear();
+                self.has_transfer = false;
             }
             Observation::LoadEnded(cost) => {
                 if let Some(waste) = self.find_waste(cost) {
