@@ -9,7 +9,7 @@ use std::ops::ControlFlow;
 use paxos::codec;
 use paxos::ids::{LogTime, Sequence, Slot};
 use paxos::mutants::{self, Mutant};
-use paxos::rsm::batch::{BatchError, BatchView};
+use paxos::rsm::batch::BatchView;
 use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::{Counts, Page, RequestId, RestoreError, StateMachine};
 use shardmaster::ids::ShardId;
@@ -20,6 +20,7 @@ use crate::extensions;
 use crate::extensions::types::MirrorQuery;
 use crate::handoff::NotServing;
 use crate::limits::CHANGELOG_BYTES_MAX;
+use crate::prefetch::{prefetch_queries, prefetch_requests};
 use crate::query::{Answer, LARGE_BYTES, Query, ShardChanges};
 use crate::session::{Context, Head};
 use crate::store::Store;
@@ -260,36 +261,6 @@ fn expire_waiters(store: &mut Store, step: &mut Step<'_>) {
             }
         }
     }
-}
-
-/// Prefetches the keys of the next requests in a batch, and the changelogs that will record their changes.
-fn prefetch_requests<'a>(store: &Store, requests: impl Iterator<Item = Result<&'a [u8], BatchError>>) {
-    let keys = requests.filter_map(|bytes| Request::peek_key(bytes.ok()?));
-    let (is_watched, mut changelogs) = (store.changelog_bytes() > 0, Vec::new());
-    let keys = keys.inspect(|(id, _)| {
-        if is_watched {
-            changelogs.extend(store.changelog(*id).inspect(|changelog| changelog.prefetch()));
-        }
-    });
-    store.prefetch_keys(keys);
-    for changelog in &changelogs {
-        changelog.prefetch_end();
-    }
-}
-
-/// Prefetches the keys of the next queries.
-fn prefetch_queries<'a>(store: &Store, queries: impl Iterator<Item = &'a Query>) {
-    store.prefetch_keys(queries.filter_map(|query| match query {
-        Query::Get { shard, key } | Query::Ttl { shard, key } => Some((*shard, &key[..])),
-        Query::Scan { .. } | Query::ScanTtls { .. } | Query::Pull { .. } => None,
-        Query::Changes { .. }
-        | Query::State { .. }
-        | Query::ClusterSnapshotCount
-        | Query::Mirror(_)
-        | Query::InClusterSnapshot(..) => None,
-        Query::Duties | Query::Copies | Query::TxnDuties | Query::Txns | Query::Activity => None,
-        Query::QuotaCounters | Query::QuotaCountersAndRounds | Query::Usage(_) | Query::Accounts => None,
-    }));
 }
 
 impl StateMachine for Store {

@@ -94,17 +94,17 @@ impl<'a> Request<&'a [u8]> {
         RequestId { client: self.client, sequence: self.sequence }
     }
 
-    /// The shard and the key of an encoded request on one key. The rest isn't decoded or checked.
-    pub(crate) fn peek_key(bytes: &'a [u8]) -> Option<(ShardId, &'a [u8])> {
+    /// The client, the shard and the key of an encoded request on one key. The rest isn't decoded or checked.
+    pub(crate) fn peek(bytes: &'a [u8]) -> Option<(ClientId, ShardId, &'a [u8])> {
         type Start = (ClientId, Sequence, Sequence, LogTime, ShardId, u32);
         if is_group_request(bytes) {
             return None;
         }
-        let ((.., shard, variant), used) = codec::decode_next::<Start>(bytes).ok()?;
+        let ((client, .., shard, variant), used) = codec::decode_next::<Start>(bytes).ok()?;
         if WITHOUT_KEY.contains(&variant) {
             return None;
         }
-        codec::decode_next(&bytes[used..]).ok().map(|(key, _)| (shard, key))
+        codec::decode_next(&bytes[used..]).ok().map(|(key, _)| (client, shard, key))
     }
 }
 
@@ -520,7 +520,10 @@ mod tests {
                 shard,
                 op,
             };
-            assert_eq!(Request::peek_key(&codec::encode(&request)), request.op.key().map(|key| (shard, key)));
+            assert_eq!(
+                Request::peek(&codec::encode(&request)),
+                request.op.key().map(|key| (request.client, shard, key))
+            );
         }
     }
 }

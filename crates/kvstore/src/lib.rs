@@ -19,6 +19,7 @@
 //! - `store`: the state of a group, with a state for each shard.
 //! - `txn::commit`, `handoff::apply`: apply the commands of transactions and of moves to a store.
 //! - `scan`, `snapshot`: answer reads of keys, and convert a store to pages and back.
+//! - `prefetch`: loads what the next requests need into the processor's cache.
 //! - `apply`: applies the log entries of a shard group.
 //! - `explain`: describes log entries as text.
 //! - `machine`: the state machine of any group, either a store or the shardmaster.
@@ -41,6 +42,7 @@ pub mod key;
 pub mod limits;
 pub mod machine;
 pub mod pacer;
+mod prefetch;
 pub mod query;
 pub mod routing;
 pub mod salvage;

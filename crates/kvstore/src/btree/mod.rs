@@ -39,6 +39,12 @@ pub(crate) struct Pairs {
     deadline: Option<u64>,
 }
 
+/// Prefetches the beginning of a value.
+#[inline]
+pub(crate) fn prefetch<T>(value: &T) {
+    prefetch_index::prefetch_index(std::slice::from_ref(value), 0);
+}
+
 impl Pairs {
     /// Number of pairs.
     pub(crate) fn len(&self) -> usize {
@@ -86,10 +92,12 @@ impl Pairs {
     /// prefetches in a loop that does nothing else, since a processor overlaps only those memory accesses
     /// that are close together in its instruction stream.
     pub(crate) fn prefetch<'a, 'b>(keys: impl Iterator<Item = (&'a Pairs, &'b [u8])>) {
+        let keys = keys.inspect(|(pairs, _)| pairs.branches.prefetch_first());
         let found = keys.filter_map(|(pairs, key)| Some((&**pairs.branches.covering(key)?, key)));
         let branches: Vec<(&Branch, &[u8])> = found.collect();
         branches.iter().for_each(|(branch, _)| branch.prefetch());
 
+        branches.iter().for_each(|(branch, _)| branch.prefetch_first());
         let parts: Vec<_> = branches.iter().filter_map(|(branch, key)| branch.part_of(key)).collect();
         parts.into_iter().for_each(siblings::prefetch_part);
 
@@ -99,6 +107,12 @@ impl Pairs {
 
         let pairs: Vec<&[u8]> = leaves.into_iter().filter_map(|(leaf, key)| leaf.likely_pair(key)).collect();
         pairs.into_iter().for_each(leaf::prefetch_pair);
+    }
+
+    pub(crate) fn prefetch_root(&self) {
+        prefetch(&self.branches.children);
+        prefetch(&self.branches.lows);
+        prefetch(&self.len);
     }
 
     /// The highest key.
@@ -236,9 +250,9 @@ impl Pairs {
             self.move_deadline(above, at, old_deadline, deadline);
         }
 
-        let branch = Arc::make_mut(&mut self.branches.children[above].node);
-        let leaves = branch.children.len();
         if is_over || len < before || len == 0 {
+            let branch = Arc::make_mut(&mut self.branches.children[above].node);
+            let leaves = branch.children.len();
             // Only the leaf and its two neighbours change.
             let (first, following) = (at.saturating_sub(1), leaves.saturating_sub(at + 2));
             let allocated = |branch: &Branch| -> usize {
@@ -252,10 +266,10 @@ impl Pairs {
                 branch.join_leaf(at);
             }
             self.allocated += allocated(branch);
-        }
-        if branch.children.len() != leaves {
-            branch.index();
-            self.branches.split_or_join(above);
+            if branch.children.len() != leaves {
+                branch.index();
+                self.branches.split_or_join(above);
+            }
         }
         result
     }

@@ -115,6 +115,12 @@ impl<T: Clone + Default> Siblings<T> {
         prefetch_index(slice::from_ref(&self.deadlines), 0);
     }
 
+    /// Prefetches the first child and its bound, which is all that a small node has.
+    pub(super) fn prefetch_first(&self) {
+        prefetch_index(self.children.as_slice(), 0);
+        prefetch_index(self.lows.as_slice(), 0);
+    }
+
     /// The range of children in which the search for a key ends. `None` if the key is outside the common
     /// prefix. Prefetches their deadlines.
     pub(super) fn part_of(&self, key: &[u8]) -> Option<&[Child<T>]> {
