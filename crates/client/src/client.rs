@@ -717,6 +717,7 @@ fn failed(reply: &Reply) -> Error {
         | Reply::Expires { .. }
         | Reply::ClusterSnapshot(_)
         | Reply::Restore(_)
+        | Reply::BetweenEach(_)
         | Reply::Mirror(_)
         | Reply::TxnFailed { .. }
         | Reply::Between(_)

@@ -69,8 +69,9 @@ impl Store {
         if mutants::is_on(Mutant::ExpiresBeforeRequests) {
             extensions::remove_expired(self);
         }
+        let mut step = Step::new(&mut reply, led_ms_before);
         if before.0 / EXPIRE_EVERY_MS != self.log_time.0 / EXPIRE_EVERY_MS && !self.is_idle() {
-            expire_waiters(self, &mut Step::new(&mut reply));
+            expire_waiters(self, &mut step);
         }
         let mut next = view;
         for (at, request) in view.enumerate() {
@@ -78,32 +79,44 @@ impl Store {
                 prefetch_requests(self, next.by_ref().take(PREFETCHED));
             }
             match request {
-                Ok(bytes) => apply_entry(self, bytes, view.formats, &mut reply),
+                Ok(bytes) => apply_entry(self, bytes, view.formats, &mut step),
                 Err(_) => {
                     self.unreadable = self.unreadable.saturating_add(1);
-                    reply(NOBODY, Reply::Refused(Refusal::Invalid));
+                    step.reply(NOBODY, Reply::Refused(Refusal::Invalid));
                 }
             }
         }
         if view.tick.is_some() {
-            let mut step = Step::new(&mut reply);
             extensions::end_mirror_pauses(self, &mut step);
             settle(self, &mut step);
             extensions::on_tick(self, led_ms_before);
+        }
+        loop {
+            let has_begun = txn::begin_bundle(self, &mut step);
+            settle(self, &mut step);
+            if !has_begun {
+                break;
+            }
+        }
+        if self.has_bundles() {
+            limit_changelogs(self);
         }
     }
 }
 
 /// Applies an entry. If it needs newer formats than its batch declares, it is invalid: the releases that
 /// wrote such batches couldn't read it either.
-fn apply_entry(store: &mut Store, bytes: &[u8], formats: Formats, reply: &mut dyn FnMut(RequestId, Reply)) {
-    let mut step = Step::new(reply);
+fn apply_entry(store: &mut Store, bytes: &[u8], formats: Formats, step: &mut Step<'_>) {
     if is_group_request(bytes) {
-        apply_group_request(store, bytes, formats, &mut step);
+        apply_group_request(store, bytes, formats, step);
     } else {
-        apply_request(store, bytes, formats, &mut step);
+        apply_request(store, bytes, formats, step);
     }
-    settle(store, &mut step);
+    settle(store, step);
+    limit_changelogs(store);
+}
+
+fn limit_changelogs(store: &mut Store) {
     if store.changelog_bytes() > CHANGELOG_BYTES_MAX {
         extensions::shrink_changelogs(store);
     }
@@ -117,10 +130,18 @@ fn apply_group_request(store: &mut Store, bytes: &[u8], formats: Formats, step: 
     let id = request.id();
     let reply = match request.command {
         GroupCommand::Handoff(command) => Reply::Handoff(handoff::apply(store, command, step)),
-        GroupCommand::Txn(command) => match txn::apply_between(store, command, step) {
-            Some(answer) => Reply::Between(Box::new(answer)),
-            None => Reply::Refused(Refusal::Invalid),
-        },
+        GroupCommand::Txn(command) if txn::is_well_formed(store, &command) => {
+            Reply::Between(Box::new(txn::apply_between(store, command, step)))
+        }
+        GroupCommand::Txns(commands) if commands.iter().all(|it| txn::is_well_formed(store, it)) => {
+            step.joins_responses = true;
+            Reply::BetweenEach(commands.into_iter().map(|it| txn::apply_between(store, it, step)).collect())
+        }
+        GroupCommand::Txn(_) | GroupCommand::Txns(_) => Reply::Refused(Refusal::Invalid),
+        GroupCommand::StartBundles => {
+            store.queue_mut();
+            Reply::Acked
+        }
         GroupCommand::Watch { shards, previous } => {
             extensions::begin_changelogs(store, &shards, previous);
             Reply::Acked
@@ -156,9 +177,9 @@ fn apply_request(store: &mut Store, bytes: &[u8], formats: Formats, step: &mut S
         return step.reply(id, Reply::Refused(Refusal::Invalid));
     }
     let head = Head::of(&mut request, bytes);
-    let reply = match &request.op {
-        Op::Txn(txn) => txn::apply_txn(store, &request, txn, bytes, &head, step),
-        op if op.key().is_some_and(|key| is_locked(store, request.shard, key)) => {
+    let reply = match request.op {
+        Op::Txn(txn) => txn::apply_txn(store, *txn, head, bytes, step),
+        ref op if op.key().is_some_and(|key| is_locked(store, request.shard, key)) => {
             apply_to_locked(store, &request, bytes, &head, step)
         }
         _ => apply_unlocked(store, &request, &head).map(Some),
@@ -221,32 +242,58 @@ fn apply_to_locked(
 /// Lets all transactions and requests continue that waited for something that this step has unlocked, until
 /// none can continue.
 fn settle(store: &mut Store, step: &mut Step<'_>) {
-    while let Some(shard) = step.next() {
-        store.last_batch.unlock();
-        if !store.shard(shard).is_ok_and(|tables| tables.txns().has_waiters()) {
-            store.freeze_if_drained(shard);
-            continue;
+    step.joins_responses |= store.has_bundles();
+    loop {
+        while let Some(shard) = step.next() {
+            resume_waiters(store, shard, step);
         }
-        while let Ok(Some(lock)) =
-            store.open(shard, |open| open.change_txns(|id, txns, digest| txns.grant_next(id, digest)))
-        {
-            store.last_batch.grant(shard, lock);
-            txn::deliver_grant(store, shard, lock, step);
-        }
-        let parked = store.open(shard, |open| open.change_txns(|id, txns, digest| txns.unpark(id, digest)));
-        for parked in parked.unwrap_or_default() {
-            step.waited_since = Some(parked.since);
-            // The request was checked against the formats of its batch when it arrived.
-            apply_request(store, &parked.request, Formats::NEWEST, step);
-        }
-        step.waited_since = None;
-        store.freeze_if_drained(shard);
+        let Some((attempt, responses)) = step.responses.pop_first() else { break };
+        txn::count_responses(store, &attempt, responses, step);
     }
+    step.joins_responses = false;
+}
+
+fn resume_waiters(store: &mut Store, shard: ShardId, step: &mut Step<'_>) {
+    store.last_batch.unlock();
+    if store.has_bundles() {
+        // One bundle after another may lock a hot key, so this is the only moment at which it is free (P10, P12).
+        run_parked(store, shard, step);
+        extensions::remove_overdue(store, shard, step.led_ms_before);
+        grant_locks(store, shard, step);
+    } else {
+        grant_locks(store, shard, step);
+        run_parked(store, shard, step);
+    }
+    store.freeze_if_drained(shard);
+}
+
+fn grant_locks(store: &mut Store, shard: ShardId, step: &mut Step<'_>) {
+    while store.shard(shard).is_ok_and(|tables| tables.txns().locks().has_waiters())
+        && let Ok(Some(lock)) =
+            store.open(shard, |open| open.change_txns(|id, txns, digest| txns.grant_next(id, digest)))
+    {
+        store.last_batch.grant(shard, lock);
+        txn::deliver_grant(store, shard, lock, step);
+    }
+}
+
+fn run_parked(store: &mut Store, shard: ShardId, step: &mut Step<'_>) {
+    if !store.shard(shard).is_ok_and(|tables| tables.txns().first_parked().is_some()) {
+        return;
+    }
+    let parked = store.open(shard, |open| open.change_txns(|id, txns, digest| txns.unpark(id, digest)));
+    for parked in parked.unwrap_or_default() {
+        step.waited_since = Some(parked.since);
+        // The request was checked against the formats of its batch when it arrived.
+        apply_request(store, &parked.request, Formats::NEWEST, step);
+    }
+    step.waited_since = None;
 }
 
 /// Refuses requests that have waited too long for locked keys, so that their clients learn that the requests
 /// had no effect.
 fn expire_waiters(store: &mut Store, step: &mut Step<'_>) {
+    txn::expire_queued(store, step);
     let (now, wait_ms) = (store.log_time.0, store.limits.parked_ms);
     let is_over = |first: &Parked| now > first.since.0.saturating_add(wait_ms);
     let shards: Vec<ShardId> = store.busy().collect();
@@ -388,7 +435,7 @@ impl StateMachine for Store {
     }
 
     fn wakes_in_ms(&self) -> Option<u64> {
-        extensions::wakes_in_ms(self)
+        extensions::wakes_in_ms(self).into_iter().chain(txn::wakes_in_ms(self)).min()
     }
 
     fn counts_time(&self) -> bool {

@@ -258,7 +258,7 @@ pub enum Reply {
         /// New version of the value.
         version: u64,
     },
-    /// To an ack, and to commands about watches and quotas.
+    /// To an ack, and to commands about watches, quotas and bundles.
     Acked,
     /// To a cas whose value wasn't as expected, and to a claim of a key that exists. The request was executed
     /// without a change.
@@ -297,6 +297,8 @@ pub enum Reply {
     Restore(Box<RestoreReply>),
     /// To a command of a mirror.
     Mirror(Box<MirrorReply>),
+    /// To joined commands about transactions: the answer to each.
+    BetweenEach(Vec<TxnAnswer>),
 }
 
 /// The reply to a [`RestoreCommand`](crate::backup::RestoreCommand).

@@ -43,6 +43,8 @@ pub(crate) enum Table {
     Mirror = 14,
     /// The accounts of tenants.
     Quotas = 15,
+    /// Transactions that wait for a bundle.
+    Queue = 16,
 }
 
 impl Table {

@@ -57,6 +57,10 @@ pub enum GroupCommand {
     Mirror(MirrorCommand),
     /// From the coordinator of quotas.
     Quota(QuotaCommand),
+    /// From the leader of a coordinator, once all nodes can read it: turns bundles on for good.
+    StartBundles,
+    /// Commands about transactions, joined into one entry. Votes, refusals and acknowledgements count at its end.
+    Txns(Vec<TxnCommand>),
 }
 
 impl From<HandoffCommand> for GroupCommand {
@@ -116,7 +120,13 @@ impl GroupRequest {
             GroupCommand::TrimChangelogs(_) => Formats::CHANGELOG_TRIMS,
             GroupCommand::Quota(QuotaCommand::GrantInRound(..)) => Formats::ROUND_GRANTS,
             GroupCommand::Quota(_) => Formats::TENANTS,
+            GroupCommand::StartBundles | GroupCommand::Txns(_) => Formats::BUNDLES,
         }
+    }
+
+    /// Whether the request exists only because a group has turned bundles on. All nodes could read its formats then.
+    pub fn follows_switch(&self) -> bool {
+        self.command != GroupCommand::StartBundles && self.formats() == Formats::BUNDLES
     }
 
     /// The id that matches a reply to this request.

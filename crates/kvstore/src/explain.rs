@@ -15,7 +15,7 @@ use crate::command::{NOBODY, Op, Request, is_group_request};
 use crate::entry::{GroupCommand, GroupRequest};
 use crate::extensions::types::{ClusterSnapshotCommand, MirrorCommand, QuotaCommand, RestoreCommand};
 use crate::handoff::{HandoffCommand, Item};
-use crate::txn::{Decision, Txn, TxnCommand, TxnOp};
+use crate::txn::{Txn, TxnCommand, TxnOp};
 
 /// Maximum number of bytes shown of a key or value.
 const SHOWN_BYTES: usize = 40;
@@ -127,6 +127,10 @@ fn step(is_shardmaster: bool, request: &[u8]) -> Option<Step> {
     }
     Some(match GroupRequest::decode(request).ok()?.command {
         GroupCommand::Txn(command) => txn_step(&command),
+        GroupCommand::Txns(commands) => Step {
+            keys: commands.iter().map(|command| txn_step(command).keys).sum(),
+            ..txn_step(commands.first()?)
+        },
         GroupCommand::Handoff(command) => match command {
             HandoffCommand::Order(Order::Stage { shard, epoch, .. }) => of_move("stage", shard, epoch),
             HandoffCommand::Order(Order::Release { shard, epoch }) => of_move("release", shard, epoch),
@@ -158,12 +162,9 @@ fn txn_step(command: &TxnCommand) -> Step {
         TxnCommand::Vote { shard, .. } => ("vote", shard.0, 0),
         TxnCommand::Refuse { shard, .. } => ("refuse", shard.0, 0),
         TxnCommand::Expire { .. } => ("expire", 0, 0),
-        TxnCommand::Decide { shard, decision, .. } => match decision {
-            Decision::Commit { writes, .. } | Decision::Install { writes, .. } => {
-                ("commit", shard.0, writes.len())
-            }
-            Decision::Abort => ("abort", shard.0, 0),
-        },
+        TxnCommand::Decide { shard, decision, .. } => {
+            (if decision.lock().is_some() { "commit" } else { "abort" }, shard.0, decision.writes().count())
+        }
         TxnCommand::Acked { shard, .. } => ("done", shard.0, 0),
     };
     let attempt = command.attempt();
@@ -225,15 +226,20 @@ impl Written<'_> {
             });
         }
         match GroupRequest::decode(request).map(|request| request.command) {
-            Ok(GroupCommand::Txn(TxnCommand::Decide {
-                decision: Decision::Commit { writes, .. } | Decision::Install { writes, .. },
-                ..
-            })) => writes.iter().any(|(key, value)| self.is(key, value.as_deref())),
+            Ok(GroupCommand::Txn(command)) => self.can_be_of_command(&command),
+            Ok(GroupCommand::Txns(commands)) => {
+                commands.iter().any(|command| self.can_be_of_command(command))
+            }
             Ok(GroupCommand::Handoff(HandoffCommand::Chunk(chunk))) => {
                 chunk.items.iter().any(|item| matches!(item, Item::Key { key, .. } if key == self.key))
             }
             _ => false,
         }
+    }
+
+    fn can_be_of_command(&self, command: &TxnCommand) -> bool {
+        let TxnCommand::Decide { decision, .. } = command else { return false };
+        decision.writes().any(|(key, value, _)| self.is(key, value))
     }
 
     fn can_be_of_op(&self, op: &TxnOp) -> bool {
@@ -313,6 +319,11 @@ fn group_line(request: &[u8]) -> String {
     match request.command {
         GroupCommand::Handoff(command) => handoff_line(command),
         GroupCommand::Txn(command) => txn_line(&command),
+        GroupCommand::Txns(commands) => match commands.split_first() {
+            Some((first, others)) => format!("{}, and {} more shards", txn_line(first), others.len()),
+            None => "no command".to_owned(),
+        },
+        GroupCommand::StartBundles => "start bundles".to_owned(),
         GroupCommand::Watch { shards, .. } => format!("watch {} shards", shards.len()),
         GroupCommand::TrimChangelogs(shards) => format!("trim the histories of {} shards", shards.len()),
         GroupCommand::ClusterSnapshot(
@@ -357,14 +368,10 @@ fn txn_line(command: &TxnCommand) -> String {
         TxnCommand::Vote { shard, grant, .. } => format!("{txn}: {shard} has voted, lock {}", grant.lock),
         TxnCommand::Refuse { shard, conflict, .. } => format!("{txn}: {shard} refused, {conflict}"),
         TxnCommand::Expire { .. } => format!("{txn}: too late"),
-        TxnCommand::Decide {
-            shard,
-            decision: Decision::Commit { lock, writes } | Decision::Install { lock, writes, .. },
-            ..
-        } => {
-            format!("{txn}: commit {shard}, {} writes, lock {lock}", writes.len())
-        }
-        TxnCommand::Decide { shard, decision: Decision::Abort, .. } => format!("{txn}: abort {shard}"),
+        TxnCommand::Decide { shard, decision, .. } => match decision.lock() {
+            Some(lock) => format!("{txn}: commit {shard}, {} writes, lock {lock}", decision.writes().count()),
+            None => format!("{txn}: abort {shard}"),
+        },
         TxnCommand::Acked { shard, .. } => format!("{txn}: {shard} is done"),
     }
 }
@@ -436,6 +443,7 @@ mod tests {
 
     use super::*;
     use crate::command::{Op, Request};
+    use crate::txn::Decision;
     use crate::txn::{Access, Age, Attempt, Conflict, PreparedVote};
 
     fn explained(ops: Vec<Op>) -> Vec<String> {

@@ -17,7 +17,7 @@
 //! - `shard`: one shard with its data, sessions and transactions.
 //! - `handoff::state`: a group's state for one shard, and the phases of a move.
 //! - `store`: the state of a group, with a state for each shard.
-//! - `txn::commit`, `handoff::apply`: apply the commands of transactions and of moves to a store.
+//! - `txn::admit`, `txn::bundle`, `txn::commit`, `handoff::apply`: apply transactions and moves to a store.
 //! - `scan`, `snapshot`: answer reads of keys, and convert a store to pages and back.
 //! - `prefetch`: loads what the next requests need into the processor's cache.
 //! - `apply`: applies the log entries of a shard group.

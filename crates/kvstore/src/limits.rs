@@ -25,6 +25,13 @@ pub const TXN_KEYS_MAX: u64 = 128;
 pub const TXN_BYTES_MAX: u64 = 8 << 20;
 /// Maximum number of compares in a transaction, and of operations in each branch.
 pub const TXN_OPS_MAX: usize = 256;
+/// Maximum number of transactions in a bundle. `apply` uses it, so it is the same in all releases.
+pub const BUNDLE_MEMBERS_MAX: usize = 256;
+/// Maximum number of keys in a bundle, counted for each member. `apply` uses it, so it is the same in all releases.
+pub(crate) const BUNDLE_KEYS_MAX: usize = 4096;
+/// Maximum time for which an undecided bundle delays the next one, in ms of log time. `apply` uses it, so it is the
+/// same in all releases.
+pub const BUNDLE_WAIT_MS: u64 = 50;
 /// Maximum time until a key expires, in ms: ten years. `apply` uses it, so it is the same in all releases.
 pub const TTL_MS_MAX: u64 = 10 * 365 * 24 * 3_600_000;
 /// Maximum number of expired keys that one batch removes, so that requests needn't wait for long while many
@@ -87,7 +94,7 @@ pub struct Limits {
     /// it holds. Above it, new transactions are refused.
     pub txns_per_shard: u64,
     /// Maximum number of requests in one shard that wait for keys locked by transactions. Above it, they are
-    /// refused as busy.
+    /// refused as busy. This limit and the next two also apply to its transactions that wait for a bundle.
     pub parked_per_shard: u64,
     /// Maximum total size of these waiting requests, in bytes. One request may always wait.
     pub parked_bytes_per_shard: u64,

@@ -48,6 +48,8 @@ pub enum Query {
     /// A query for a store on this node, from its leader: the number of bytes in the votes that an attempt
     /// has received.
     ReadSoFar(Attempt),
+    /// A query for a store on this node: the numbers of transactions in these attempts.
+    Members(Vec<Attempt>),
     /// A query for a store on this node: which changes its changelogs contain.
     Changelogs,
 }
@@ -68,6 +70,8 @@ pub enum Answer {
     },
     /// To [`Query::ReadSoFar`], in bytes.
     ReadSoFar(u64),
+    /// To [`Query::Members`]. Decided attempts have 0.
+    Members(Vec<usize>),
     /// To [`Query::Changelogs`]: for each shard with recorded changes, the version before the first of them and that of
     /// the last.
     Changelogs(Vec<(ShardId, Range<u64>)>),
@@ -92,7 +96,11 @@ impl Query {
             Query::Master(query) => codec::encode(query),
             Query::Store(query) => codec::encode(query),
             // These queries are never sent to another node.
-            Query::SizeLimited(_) | Query::Large(_) | Query::ReadSoFar(_) | Query::Changelogs => Vec::new(),
+            Query::SizeLimited(_)
+            | Query::Large(_)
+            | Query::ReadSoFar(_)
+            | Query::Members(_)
+            | Query::Changelogs => Vec::new(),
         }
     }
 
@@ -129,7 +137,9 @@ impl Answer {
         match self {
             Answer::Master(answer) => codec::encode(answer),
             Answer::Store(answer) => codec::encode(answer),
-            Answer::Large { .. } | Answer::ReadSoFar(_) | Answer::Changelogs(_) => Vec::new(),
+            Answer::Large { .. } | Answer::ReadSoFar(_) | Answer::Members(_) | Answer::Changelogs(_) => {
+                Vec::new()
+            }
         }
     }
 
@@ -239,7 +249,7 @@ impl StateMachine for Machine {
             Query::Master(query) => Master::is_long(query),
             Query::Store(query) | Query::SizeLimited(query) => Store::is_long(query),
             Query::Large(_) => true,
-            Query::ReadSoFar(_) | Query::Changelogs => false,
+            Query::ReadSoFar(_) | Query::Members(_) | Query::Changelogs => false,
         }
     }
 
@@ -247,7 +257,11 @@ impl StateMachine for Machine {
         if let Machine::Store(store) = self {
             store.prefetch(&mut queries.filter_map(|query| match query {
                 Query::Store(query) | Query::SizeLimited(query) => Some(query),
-                Query::Master(_) | Query::Large(_) | Query::ReadSoFar(_) | Query::Changelogs => None,
+                Query::Master(_)
+                | Query::Large(_)
+                | Query::ReadSoFar(_)
+                | Query::Members(_)
+                | Query::Changelogs => None,
             }));
         }
     }
@@ -264,6 +278,9 @@ impl StateMachine for Machine {
             (Machine::Store(store), Query::ReadSoFar(attempt)) => {
                 Answer::ReadSoFar(store.read_so_far(attempt))
             }
+            (Machine::Store(store), Query::Members(attempts)) => {
+                Answer::Members(attempts.iter().map(|attempt| store.members(attempt).len()).collect())
+            }
             (Machine::Store(store), Query::Changelogs) => {
                 Answer::Changelogs(extensions::changelog_spans(store))
             }
@@ -274,6 +291,7 @@ impl StateMachine for Machine {
                 | Query::SizeLimited(_)
                 | Query::Large(_)
                 | Query::ReadSoFar(_)
+                | Query::Members(_)
                 | Query::Changelogs,
             ) => Answer::Store(query::Answer::Invalid),
             (Machine::Store(_), Query::Master(_)) => Answer::Store(query::Answer::Invalid),

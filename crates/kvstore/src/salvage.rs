@@ -189,9 +189,8 @@ impl FoundCopy {
     fn take_decision(&mut self, attempt: &Attempt, decision: Decision) {
         let txns = self.shard.txns();
         let (held, tickets) = (txns.locks().of_attempt(attempt), txns.tickets());
-        if let Some((lock, changes)) = decision.committed()
-            && (held == Some(lock) || lock > tickets)
-        {
+        let is_missing = decision.lock().is_some_and(|lock| held == Some(lock) || lock > tickets);
+        for changes in decision.changes().filter(|_| is_missing) {
             for (key, value, expiry) in changes.writes() {
                 self.shard.install_write(key, value, expiry, self.led_ms);
             }

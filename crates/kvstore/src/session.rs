@@ -91,7 +91,7 @@ pub(crate) struct Sessions {
 }
 
 /// The fields of a request that the session table uses.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Head {
     pub(crate) client: ClientId,
     pub(crate) sequence: Sequence,
@@ -169,6 +169,7 @@ fn reply_numbers(reply: &Reply) -> [u64; 3] {
         | Reply::Handoff(_)
         | Reply::Between(_)
         | Reply::ClusterSnapshot(_)
+        | Reply::BetweenEach(_)
         | Reply::Mirror(_)
         | Reply::Restore(_) => [7, 0, 0],
         Reply::TxnFailed { op, error } => [9, u64::from(op), error as u64],

@@ -75,7 +75,7 @@ impl Shard {
             row.add_to(id, *client, &mut digest);
         }
         txns.add_to(id, &mut digest);
-        digest.add(scalars_hash(id, &data, &sessions, &txns), 0);
+        digest.add(scalars_hash(id, &data, &sessions, txns.tickets()), 0);
         Shard { id, data, sessions, txns, digest, offset_ms: 0 }
     }
 
@@ -125,7 +125,7 @@ impl Shard {
     ) -> (Reply, Changed) {
         let shard_ms = self.time_ms(context.led_ms);
         let Shard { id, data, sessions, txns, digest, .. } = self;
-        let before = scalars_hash(*id, data, sessions, txns);
+        let before = scalars_hash(*id, data, sessions, txns.tickets());
         let revision = data.revision;
         let swept = sessions.sweep(*id, context, digest);
         let value_bytes_max = context.limits.value_bytes_max;
@@ -134,7 +134,7 @@ impl Shard {
             data.execute(*id, &request.op, value_bytes_max, shard_ms, digest)
         });
         digest.remove(before, 0);
-        digest.add(scalars_hash(*id, data, sessions, txns), 0);
+        digest.add(scalars_hash(*id, data, sessions, txns.tickets()), 0);
         let key = data.revision != revision || reply == Reply::Expires { exists: true };
         (reply, Changed { swept, row: executed, key })
     }
@@ -224,7 +224,7 @@ impl Shard {
     ) -> bool {
         let deadline = self.deadline(key, expiry, led_ms);
         let Shard { id, data, sessions, txns, digest, .. } = self;
-        let before = scalars_hash(*id, data, sessions, txns);
+        let before = scalars_hash(*id, data, sessions, txns.tickets());
         let revision = data.revision;
         match value {
             Some(value) => {
@@ -235,16 +235,16 @@ impl Shard {
             }
         }
         digest.remove(before, 0);
-        digest.add(scalars_hash(*id, data, sessions, txns), 0);
+        digest.add(scalars_hash(*id, data, sessions, txns.tickets()), 0);
         data.revision != revision
     }
 
     /// Removes a key that has expired.
     pub(crate) fn remove_expired(&mut self, key: &[u8]) {
         let Shard { id, data, sessions, txns, digest, .. } = self;
-        digest.remove(scalars_hash(*id, data, sessions, txns), 0);
+        digest.remove(scalars_hash(*id, data, sessions, txns.tickets()), 0);
         data.delete(*id, key, ChangeKind::Expired, digest);
-        digest.add(scalars_hash(*id, data, sessions, txns), 0);
+        digest.add(scalars_hash(*id, data, sessions, txns.tickets()), 0);
     }
 
     /// Changes when a key expires, for a committed transaction. Returns whether the key exists.
@@ -266,10 +266,10 @@ impl Shard {
     /// the client's row.
     pub(crate) fn record(&mut self, head: &Head, context: &Context<'_>, reply: Option<&Reply>) {
         let Shard { id, data, sessions, txns, digest, .. } = self;
-        let before = scalars_hash(*id, data, sessions, txns);
+        let before = scalars_hash(*id, data, sessions, txns.tickets());
         sessions.record(*id, head, context, reply, digest);
         digest.remove(before, 0);
-        digest.add(scalars_hash(*id, data, sessions, txns), 0);
+        digest.add(scalars_hash(*id, data, sessions, txns.tickets()), 0);
     }
 
     /// Changes the shard's transaction table.
@@ -281,8 +281,8 @@ impl Shard {
         let tickets = txns.tickets();
         let result = change(*id, txns, digest);
         if txns.tickets() != tickets {
-            digest.remove(scalars_hash(*id, data, sessions, &Txns::with_tickets(tickets)), 0);
-            digest.add(scalars_hash(*id, data, sessions, txns), 0);
+            digest.remove(scalars_hash(*id, data, sessions, tickets), 0);
+            digest.add(scalars_hash(*id, data, sessions, txns.tickets()), 0);
         }
         result
     }
@@ -294,11 +294,11 @@ impl Shard {
     /// Sets the counters of a staged copy, which aren't sent as items.
     pub(crate) fn set_scalars(&mut self, revision: u64, sweep: Sweep, tickets: u64) {
         let Shard { id, data, sessions, txns, digest, .. } = self;
-        digest.remove(scalars_hash(*id, data, sessions, txns), 0);
+        digest.remove(scalars_hash(*id, data, sessions, txns.tickets()), 0);
         data.revision = revision;
         sessions.sweep = sweep;
         txns.set_tickets(tickets);
-        digest.add(scalars_hash(*id, data, sessions, txns), 0);
+        digest.add(scalars_hash(*id, data, sessions, txns.tickets()), 0);
     }
 
     pub(crate) fn id(&self) -> ShardId {
@@ -321,7 +321,7 @@ impl Shard {
     pub(crate) fn records_hash(&self) -> u128 {
         let mut others = StateDigest::default();
         self.txns.add_to(self.id, &mut others);
-        others.add(scalars_hash(self.id, &self.data, &self.sessions, &self.txns), 0);
+        others.add(scalars_hash(self.id, &self.data, &self.sessions, self.txns.tickets()), 0);
         let revision = hash_numbers(Table::Shard, self.id, [self.data.revision]);
         self.digest.hash.wrapping_sub(others.hash).wrapping_add(revision)
     }
@@ -336,11 +336,11 @@ impl Shard {
     }
 }
 
-fn scalars_hash(id: ShardId, data: &Data, sessions: &Sessions, txns: &Txns) -> u128 {
+fn scalars_hash(id: ShardId, data: &Data, sessions: &Sessions, tickets: u64) -> u128 {
     let sweep = &sessions.sweep;
     let [high, low] = halves(sweep.after.map_or(0, |ClientId(client)| client));
     let swept = u64::from(sweep.after.is_some());
-    let numbers = [data.revision, swept, high, low, sweep.lowest.0, sweep.oldest.0, txns.tickets()];
+    let numbers = [data.revision, swept, high, low, sweep.lowest.0, sweep.oldest.0, tickets];
     hash_numbers(Table::Shard, id, numbers)
 }
 

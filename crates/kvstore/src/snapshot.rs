@@ -14,7 +14,8 @@
 //! | `00` | format version, limits, shard count, log time, unreadable batches, retired flag, state hash |
 //! | `00 01` | led time and the offsets of shard times; from format version 4 |
 //! | `00 02` | ids and deadlines of cluster snapshots, and the restored backup; from version 6 |
-//! | `00 03` | the tenants and their accounts; from version 8. In version 9, the round of their grant follows |
+//! | `00 03` | the tenants and their accounts; from version 8. From version 9, the round of their grant may follow |
+//! | `00 04 index(4)` | one transaction that waits for a bundle; from version 10, which means that bundles are on |
 //! | `01 shard(2) 00 index(4)` | the `ShardState`, and the scalars of its copy |
 //! | `01 shard(2) 01 index(4)` | pairs: key, version, value |
 //! | `01 shard(2) 02 index(4)` | session rows |
@@ -55,7 +56,7 @@ use crate::limits::{KEY_BYTES_MAX, Limits, VALUE_BYTES_MAX};
 use crate::session::{Row, SessionRow, Sessions, Sweep};
 use crate::shard::{COUNT_MAX, Data, Shard};
 use crate::store::Store;
-use crate::txn::{Lock, Parked, Record, Txns};
+use crate::txn::{Lock, Member, Parked, Record, Txns};
 
 /// Version of the page format for a group that has never had keys that expire. All releases can read it.
 const FIRST_VERSION: u16 = 3;
@@ -70,7 +71,11 @@ const MIRRORS_VERSION: u16 = 7;
 /// Version of the page format with tenants.
 const TENANTS_VERSION: u16 = 8;
 /// Version of the page format with the round of the tenants' last grant.
-const SNAPSHOT_VERSION: u16 = 9;
+const ROUNDS_VERSION: u16 = 9;
+/// Version of the page format for a group with bundles.
+const BUNDLES_VERSION: u16 = 10;
+/// The newest version that this release reads.
+const SNAPSHOT_VERSION: u16 = BUNDLES_VERSION;
 /// Maximum size of the records in a page, in bytes. A page may always hold one record.
 const PAGE_BYTES: usize = 4 << 10;
 
@@ -99,6 +104,7 @@ enum PageKey {
     Times,
     ClusterSnapshots,
     Quotas,
+    Queue(u32),
     Slot(ShardId),
     Data(ShardId, u32),
     Sessions(ShardId, u32),
@@ -150,6 +156,7 @@ impl PageKey {
             PageKey::Times => return vec![0, 1],
             PageKey::ClusterSnapshots => return vec![0, 2],
             PageKey::Quotas => return vec![0, 3],
+            PageKey::Queue(index) => return [&[0, 4][..], &index.to_be_bytes()].concat(),
             PageKey::Slot(shard) => (shard, 0, 0),
             PageKey::Data(shard, index) => (shard, 1, index),
             PageKey::Sessions(shard, index) => (shard, 2, index),
@@ -169,6 +176,7 @@ impl PageKey {
             [0, 1] => Some(PageKey::Times),
             [0, 2] => Some(PageKey::ClusterSnapshots),
             [0, 3] => Some(PageKey::Quotas),
+            [0, 4, i0, i1, i2, i3] => Some(PageKey::Queue(u32::from_be_bytes([i0, i1, i2, i3]))),
             [1, s0, s1, table, i0, i1, i2, i3] => {
                 let shard = ShardId(u16::from_be_bytes([s0, s1]));
                 let index = u32::from_be_bytes([i0, i1, i2, i3]);
@@ -207,7 +215,7 @@ pub(crate) fn into_pages(store: Store, put: &mut dyn FnMut(Page) -> ControlFlow<
     }
 }
 
-/// The header, and the times, cluster snapshots and tenants if there are any.
+/// The header, and the times, cluster snapshots, tenants and queued transactions if there are any.
 fn first_pages(store: &Store) -> impl Iterator<Item = Page> + use<> {
     let offset = |(id, state): (ShardId, &ShardState)| Some((id, state.copy.as_ref()?.shard.offset_ms()));
     let offsets_ms =
@@ -220,8 +228,10 @@ fn first_pages(store: &Store) -> impl Iterator<Item = Page> + use<> {
     let cluster_snapshots =
         store.cluster_snapshots_record().map(|body| Page { key: PageKey::ClusterSnapshots.encode(), body });
     let quotas = store.quotas_record().map(|body| Page { key: PageKey::Quotas.encode(), body });
-    let version = if store.granted_round.is_some() {
-        SNAPSHOT_VERSION
+    let version = if store.has_bundles() {
+        BUNDLES_VERSION
+    } else if store.granted_round.is_some() {
+        ROUNDS_VERSION
     } else if quotas.is_some() {
         TENANTS_VERSION
     } else if store
@@ -239,10 +249,12 @@ fn first_pages(store: &Store) -> impl Iterator<Item = Page> + use<> {
         FIRST_VERSION
     };
     let header = header_page(store, version);
+    let queued: Vec<_> = store.queued_members().cloned().collect();
     iter::once(header)
         .chain(has_times.then(|| page(PageKey::Times, &times)))
         .chain(cluster_snapshots)
         .chain(quotas)
+        .chain((0..).zip(queued).map(|(index, member)| page(PageKey::Queue(index), &*member)))
 }
 
 fn header_page(store: &Store, version: u16) -> Page {
@@ -374,6 +386,9 @@ pub(crate) fn restore(empty: Store, pages: &mut dyn Iterator<Item = Page>) -> Re
     let first = first.ok_or_else(|| refused("no header"))?;
     let header = read_header(&empty, &first.body)?;
     let mut store = Store::new(header.limits, header.shards, &[]);
+    if header.version >= BUNDLES_VERSION {
+        store.queue_mut();
+    }
     let mut last = first.key;
     let mut shard: Option<StateBuilder> = None;
     let mut offsets_ms = BTreeMap::new();
@@ -392,14 +407,18 @@ pub(crate) fn restore(empty: Store, pages: &mut dyn Iterator<Item = Page>) -> Re
             store.cluster_snapshots = ClusterSnapshots::new(table);
             store.origin = origin;
         } else if key == PageKey::Quotas {
-            if header.version > TENANTS_VERSION {
-                let (quotas, round) = codec::decode(&page.body).map_err(malformed(key))?;
+            if header.version >= ROUNDS_VERSION
+                && let Ok((quotas, round)) = codec::decode(&page.body)
+            {
                 store.quotas = quotas;
                 store.granted_round = Some(round);
             } else {
                 store.quotas = codec::decode(&page.body).map_err(malformed(key))?;
             }
             in_place(store.quotas.accounts.len() == store.quotas.table.tenants.len(), key)?;
+        } else if let PageKey::Queue(_) = key {
+            let member: Member = codec::decode(&page.body).map_err(malformed(key))?;
+            store.queue_mut().push(member);
         } else if let PageKey::Slot(id) = key {
             finish(&mut store, shard.take())?;
             let body: StatePage = codec::decode(&page.body).map_err(malformed(key))?;
@@ -534,6 +553,7 @@ impl StateBuilder {
             | PageKey::Mirror(..)
             | PageKey::Times
             | PageKey::Quotas
+            | PageKey::Queue(_)
             | PageKey::ClusterSnapshots
             | PageKey::Slot(_)
             | PageKey::Data(..)

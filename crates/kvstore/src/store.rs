@@ -1,7 +1,7 @@
 //! The replicated state of a shard group: its log time, and a state for each shard of the cluster, with the
 //! group's copy of the shard if it has one.
 //!
-//! The modules `apply`, `handoff::apply` and `txn::commit` change the state. After a clone, a write copies
+//! The modules `apply`, `handoff::apply` and `txn` change the state. After a clone, a write copies
 //! only the nodes that it changes.
 
 use std::collections::BTreeSet;
@@ -13,6 +13,7 @@ use paxos::codec;
 use paxos::ids::{ClientId, LogTime};
 use paxos::mutants::{self, Mutant};
 use paxos::rsm::led_time::LedTime;
+use paxos::rsm::state_machine::RequestId;
 use shardmaster::ids::{Epoch, ShardId};
 
 use crate::btree::Pairs;
@@ -27,8 +28,8 @@ use crate::query::{CopyStatus, Duty, Pair, TXNS_MAX};
 use crate::session::{Context, Head, SessionRow};
 use crate::shard::Shard;
 use crate::txn::{
-    Attempt, Decision, Due, LastBatch, Lock, PreparedVote, Record, RecordState, TxnCommand, TxnDuty,
-    TxnState, TxnStatus,
+    Attempt, Due, Hashed, LastBatch, Lock, Member, PreparedVote, Queue, Record, RecordState, TxnCommand,
+    TxnDuty, TxnState, TxnStatus,
 };
 
 /// Maximum size of a state for which reads prefetch nothing, in bytes. It is mostly in the processor's cache
@@ -73,6 +74,8 @@ pub struct Store {
     pub(crate) quotas: Arc<Accounts>,
     /// The last round of a mirror that the allowances have counted. `None` if their grant has named no round.
     pub(crate) granted_round: Option<u64>,
+    /// The transactions that wait for a bundle. `None` until bundles are turned on.
+    pub(crate) queue: Option<Arc<Queue>>,
     /// The shard states, indexed by shard.
     states: Arc<Vec<ShardState>>,
     /// Shards that are being staged. An idle group needn't search all shard states for them.
@@ -106,6 +109,7 @@ impl Store {
             origin: None,
             quotas: Arc::default(),
             granted_round: None,
+            queue: None,
             states: Arc::new(vec![ShardState::default(); usize::from(shards)]),
             staging: Arc::default(),
             busy: Arc::default(),
@@ -206,7 +210,7 @@ impl Store {
 
     /// Memory of all transactions and waiting requests, in bytes.
     pub(crate) fn txn_bytes(&self) -> u64 {
-        self.digest.txn_bytes
+        self.digest.txn_bytes + self.queue_digest().txn_bytes
     }
 
     /// Drops the oldest changes of a watched shard, to free this many bytes. `apply` does it when the
@@ -309,7 +313,37 @@ impl Store {
 
     /// Whether the shards served here have no transactions in progress and no waiting requests.
     pub fn is_idle(&self) -> bool {
-        self.busy.is_empty()
+        self.busy.is_empty() && self.queued_members().next().is_none()
+    }
+
+    /// Whether the group gathers its transactions into bundles.
+    pub fn has_bundles(&self) -> bool {
+        self.queue.is_some()
+    }
+
+    /// The transactions that wait for a bundle, oldest first.
+    pub fn queued(&self) -> Vec<RequestId> {
+        self.queued_members().map(|member| member.head.id()).collect()
+    }
+
+    /// The transactions of an undecided attempt, in the order in which they run.
+    pub fn members(&self, attempt: &Attempt) -> Vec<RequestId> {
+        let undecided = self.record_of(attempt).and_then(Record::undecided);
+        undecided.into_iter().flat_map(|it| it.members.iter()).map(|member| member.head.id()).collect()
+    }
+
+    pub(crate) fn queued_members(&self) -> impl Iterator<Item = &Hashed<Member>> {
+        self.queue.iter().flat_map(|queue| queue.members())
+    }
+
+    /// The queue, for changes. The first call turns bundles on.
+    pub(crate) fn queue_mut(&mut self) -> &mut Queue {
+        let shards = self.shard_count();
+        Arc::make_mut(self.queue.get_or_insert_with(|| Arc::new(Queue::new(shards))))
+    }
+
+    fn queue_digest(&self) -> StateDigest {
+        self.queue.as_ref().map(|queue| queue.digest()).unwrap_or_default()
     }
 
     /// Whether the group is closed for a cluster snapshot. Nothing that happened after the cluster snapshot
@@ -358,7 +392,8 @@ impl Store {
         let sum = self
             .shard_states()
             .fold(0_u128, |sum, (id, state)| sum.wrapping_add(state.recomputed().digest(id).hash));
-        sum.wrapping_add(self.scalars_hash())
+        let queue = self.queue.as_ref().map_or(0, |queue| queue.recomputed().digest().hash);
+        sum.wrapping_add(queue).wrapping_add(self.scalars_hash())
     }
 
     /// All shard states with their shards.
@@ -472,7 +507,7 @@ impl Store {
                 shard,
                 state: match &record.state {
                     RecordState::Undecided(_) => TxnState::Undecided,
-                    RecordState::Decided { pending } if pending.values().any(|d| *d == Decision::Abort) => {
+                    RecordState::Decided { pending } if pending.values().all(|it| it.lock().is_none()) => {
                         TxnState::Aborted
                     }
                     RecordState::Decided { .. } => TxnState::Committed,
@@ -511,10 +546,7 @@ impl Store {
 
     /// Total size of the values in the votes that this attempt has received, in bytes.
     pub(crate) fn read_so_far(&self, attempt: &Attempt) -> u64 {
-        let Some(record) = self.record_of(attempt) else { return 0 };
-        let RecordState::Undecided(undecided) = &record.state else { return 0 };
-        let grants = undecided.votes.values().filter_map(|asked| asked.grant.as_ref());
-        grants.flat_map(|grant| grant.found.iter().flatten()).map(|(value, _)| value.len() as u64).sum()
+        self.record_of(attempt).and_then(Record::undecided).map_or(0, |undecided| undecided.read_bytes())
     }
 
     pub(crate) fn record(&self, home: ShardId, number: u64) -> Option<&Record> {
@@ -523,12 +555,13 @@ impl Store {
 
     /// The record of an attempt, if its home shard is served here.
     pub(crate) fn record_of(&self, attempt: &Attempt) -> Option<&Record> {
-        self.record(attempt.home, attempt.number).filter(|record| record.attempt == *attempt)
+        self.record(attempt.home, attempt.number)
+            .filter(|record| record.attempt == *attempt || mutants::is_on(Mutant::AgePerShard))
     }
 
     /// The state hash. Its time doesn't depend on the data.
     pub(crate) fn digest(&self) -> u128 {
-        self.digest.hash.wrapping_add(self.scalars_hash())
+        self.digest.hash.wrapping_add(self.queue_digest().hash).wrapping_add(self.scalars_hash())
     }
 
     fn scalars_hash(&self) -> u128 {
@@ -611,7 +644,7 @@ impl Store {
 
     /// Approximate memory of the state, in bytes.
     pub(crate) fn digest_bytes(&self) -> u64 {
-        self.digest.bytes
+        self.digest.bytes + self.queue_digest().bytes
     }
 
     /// Prefetches the memory that the searches for these keys read.

@@ -238,6 +238,42 @@ seeded! {
         "Replicas drop the entries that a follower needs after its snapshot." against "P18: a catch-up ends under steady writes";
     92 EarlyCatchUp "early-catch-up" in "crates/runtime/src/node/supply.rs":
         "A follower fetches entries whose Accepts are still on their way." against "P18: an entry passes a link once";
+    93 AgePerShard "age-per-shard" in "crates/kvstore/src/txn/record.rs":
+        "In each shard, a bundle has the age of its oldest member there." against "P10: bundles never wait for each other in a cycle";
+    94 AgeOfYoungest "age-of-youngest" in "crates/kvstore/src/txn/commit.rs":
+        "A bundle has the age of its youngest member." against "P10: the oldest transaction wins";
+    95 FirstAccess "first-access" in "crates/kvstore/src/txn/member.rs":
+        "A bundle locks a key only for its first use." against "P7: a key is locked for the uses of all members";
+    96 RefusalIgnored "refusal-ignored" in "crates/kvstore/src/txn/run.rs":
+        "A member runs although one of its shards has refused." against "P17: a transaction uses only locked keys";
+    97 PausedHomeRuns "paused-home-runs" in "crates/kvstore/src/txn/run.rs":
+        "A member runs although its home shard doesn't serve." against "P9: a reply is stored in the step that executes its request";
+    98 CheckedOnArrival "checked-on-arrival" in "crates/kvstore/src/txn/run.rs":
+        "The session of a member is checked only when it arrives." against "P9: a retry in another bundle doesn't run again";
+    99 SessionInAnchor "session-in-anchor" in "crates/kvstore/src/txn/run.rs":
+        "The replies of all members are stored in the shard with the record." against "P9: a reply is stored in the home shard of its request";
+    100 NoOverlay "no-overlay" in "crates/kvstore/src/txn/run.rs":
+        "All members read the values in the votes." against "P7: a member sees the writes of earlier members";
+    101 VotedVersion "voted-version" in "crates/kvstore/src/txn/overlay.rs":
+        "A key that a member has written keeps the version in its vote." against "P7: only the shard assigns a version";
+    102 LastWriteOnly "last-write-only" in "crates/kvstore/src/txn/run.rs":
+        "A commit contains only the last write of each key." against "P11: a watch reports the changes of every member";
+    103 SeriesLockIgnored "series-lock-ignored" in "crates/kvstore/src/txn/commit.rs":
+        "A late Prepare locks again, and a repeated series is installed under that lock." against "P9: a series names the lock that it was voted under";
+    104 SnapshotFirstStep "snapshot-first-step" in "crates/kvstore/src/extensions/cluster_snapshot/read.rs":
+        "A cluster snapshot contains only the first step of a series." against "P14: a snapshot contains all committed transactions";
+    105 OverlayDropsDeadline "overlay-drops-deadline" in "crates/kvstore/src/txn/overlay.rs":
+        "Later members don't see that a written key expires." against "P12: appends and additions keep the deadline";
+    106 ExpiryNotDeferred "expiry-not-deferred" in "crates/kvstore/src/txn/overlay.rs":
+        "Two members of a bundle set the value and the deadline of one key." against "P14: the last pending write of a key is complete";
+    107 TooLargeFailsAll "too-large-fails-all" in "crates/kvstore/src/txn/run.rs":
+        "If a bundle reads too much in a shard, all members with keys there fail." against "P7: a transaction fails only because of its own size";
+    108 FailedMemberWrites "failed-member-writes" in "crates/kvstore/src/txn/run.rs":
+        "Later members see the writes of a member that has failed." against "P17: a failed transaction changes nothing";
+    109 QuotaVotedLength "quota-voted-length" in "crates/kvstore/src/txn/overlay.rs":
+        "A member is charged for its growth over the value in the vote." against "P16: each member pays for its own growth";
+    110 BundlesBeforeSwitch "bundles-before-switch" in "crates/kvstore/src/txn/admit.rs":
+        "A group bundles transactions before its log says so." against "P5: all releases reach the same state from the same log";
     0 Canary "canary" in "crates/paxos/src/replica.rs":
         "Every step of a replica fails." against "whoever runs the suite notices failures";
 }
@@ -320,7 +356,7 @@ mod tests {
         assert_eq!(numbers.pop(), Some(0));
         assert!(numbers.is_sorted());
         numbers.dedup();
-        assert_eq!(numbers, (1..=92).collect::<Vec<_>>());
+        assert_eq!(numbers, (1..=110).collect::<Vec<_>>());
         for mutant in Mutant::ALL {
             assert_eq!(Mutant::named(mutant.name()), Some(*mutant), "names are unique");
         }

@@ -53,6 +53,7 @@ pub(crate) fn status_of_reply(reply: &Reply, only_try: bool) -> Status {
         | Reply::Expires { .. }
         | Reply::ClusterSnapshot(_)
         | Reply::Restore(_)
+        | Reply::BetweenEach(_)
         | Reply::Mirror(_)
         | Reply::Between(_)
         | Reply::Handoff(_) => status(

@@ -71,7 +71,12 @@ impl Responder {
             let decoded = GroupRequest::decode(&request);
             let decoded = decoded.map_err(|_| Rejected::Invalid("not a request between groups"))?;
             let mut prepares = None;
-            if let GroupCommand::Txn(command) = &decoded.command {
+            let commands = match &decoded.command {
+                GroupCommand::Txn(command) => std::slice::from_ref(command),
+                GroupCommand::Txns(commands) => commands,
+                _ => &[],
+            };
+            for command in commands {
                 self.crash.reached(Point::received(command));
                 logged.push(Point::logged(command));
                 if let TxnCommand::Prepare { attempt, shard, .. } = command {
@@ -80,7 +85,7 @@ impl Responder {
                 }
             }
             attempts.push(prepares);
-            let flags = WriteFlags { formats: decoded.formats(), ..WriteFlags::default() };
+            let flags = flags_of(&decoded);
             admitted.push((group, Call::Write { id: decoded.id(), request, sent_at: 0, flags }));
             Ok(())
         };
@@ -97,6 +102,15 @@ impl Responder {
             Err(rejected) => Answered::Refusal(refusal_of(&rejected)),
         };
         results.into_iter().map(answer).map(answered).collect()
+    }
+}
+
+/// The flags of a request about transactions.
+pub(super) fn flags_of(request: &GroupRequest) -> WriteFlags {
+    WriteFlags {
+        formats: request.formats(),
+        formats_in_use: request.follows_switch(),
+        ..WriteFlags::default()
     }
 }
 

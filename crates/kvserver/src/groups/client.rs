@@ -10,7 +10,7 @@
 //! only lock the keys of others until it is aborted. So it is refused, and transactions in progress are
 //! aborted at once instead of after `timing.prepare`.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -25,13 +25,13 @@ use kvstore::handoff::{HandoffCommand, HandoffReply};
 use kvstore::key::shard_of;
 use kvstore::machine::{self, Machine};
 use kvstore::query::{Answer, Query};
-use kvstore::txn::{TxnAnswer, TxnCommand, TxnDuty};
+use kvstore::txn::TxnAnswer;
 use parking_lot::Mutex;
 use paxos::ids::{ClientId, GroupId, NodeId, Sequence};
 use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::RequestId;
 use rand::RngExt;
-use runtime::api::{Call, CallResult, Sink, WriteFlags};
+use runtime::api::{Call, CallResult, Sink};
 use shardmaster::ids::{GroupRef, SHARDMASTER};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Endpoint;
@@ -44,8 +44,10 @@ use wire::v1::group_call::Kind;
 use wire::v1::groups_client::GroupsClient;
 
 use crate::extensions::{ClusterSnapshotAnswer, ClusterSnapshotId, ClusterSnapshotQuery, Limiter};
-use crate::groups::answer::Responder;
+use crate::groups::answer::{Responder, flags_of};
+use crate::groups::bundles::{BundleSwitch, entry_of};
 use crate::groups::failpoints::{Crash, Point};
+use crate::groups::outbox::{OutboundMessage, Queue};
 use crate::groups::search::LeaderSearch;
 use crate::load::LoadReporter;
 use crate::node::context::{NodeContext, cluster_bytes};
@@ -66,14 +68,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
 /// Maximum number of calls with messages in flight to one group. A message that waits for a call keeps keys locked.
 const CALLS_MAX: usize = 8;
-/// Maximum number of messages per call.
-const CALL_MESSAGES: usize = 1024;
-/// Maximum size of the messages in a call, in bytes. A single message may be larger.
-const CALL_BYTES: usize = 4 << 20;
-/// Maximum number of messages queued for one group.
-const QUEUE_MESSAGES: usize = 16_384;
-/// Maximum size of the messages queued for one group, in bytes. A single message may be larger.
-const QUEUE_BYTES: usize = 64 << 20;
 /// Time without an answer after which a group counts as down. An election takes less.
 const DOWN_AFTER: Duration = Duration::from_millis(1000);
 /// How often a group that is down is probed.
@@ -91,14 +85,6 @@ pub(crate) enum GroupClientError {
     /// The group's leader refused the call. The outcome covers all tries.
     #[error("{}", .0.message)]
     Refused(Box<v1::Refusal>),
-}
-
-/// A message about a transaction, from a group that this node leads to the group of a shard.
-#[derive(Debug)]
-pub(crate) struct OutboundMessage {
-    /// The sending group.
-    pub(crate) by: GroupId,
-    pub(crate) duty: TxnDuty,
 }
 
 /// Receives the messages that were sent, each with its answer if there was one.
@@ -145,6 +131,7 @@ pub(crate) struct GroupClient {
     named_master: Mutex<Option<(NodeId, String)>>,
     queues: Mutex<HashMap<GroupRef, Queue>>,
     pub(super) reachability: Reachability,
+    pub(super) bundles: BundleSwitch,
 }
 
 impl GroupClient {
@@ -162,6 +149,7 @@ impl GroupClient {
             named_master: Mutex::default(),
             queues: Mutex::default(),
             reachability: Reachability::default(),
+            bundles: BundleSwitch::default(),
         })
     }
 
@@ -610,25 +598,25 @@ impl GroupClient {
     /// Messages without an answer must be sent again.
     pub(crate) fn send(self: &Arc<GroupClient>, messages: Vec<OutboundMessage>, take: &TakeAnswers) {
         let (table, led) = (self.context.directory.table(), self.context.led());
-        let (mut here, mut there, mut unsent) = (Vec::new(), BTreeSet::new(), Vec::new());
+        let (mut by_group, mut here, mut unsent) = (BTreeMap::<_, Vec<_>>::new(), Vec::new(), Vec::new());
         for message in messages {
-            let Some(to) = table.owner(message.duty.to).map(|owner| owner.group) else {
-                unsent.push((message, None));
-                continue;
-            };
-            if led.contains(&to.group) && self.context.node.generation(to.group) == Some(to.generation) {
-                here.push((to.group, message));
-                continue;
-            }
-            let request = self.request(message.duty.command.clone()).encode_for_retries().into();
-            match self.queues.lock().entry(to).or_default().push(message, request) {
-                Ok(()) => {
-                    there.insert(to);
-                }
-                Err(message) => unsent.push((message, None)),
+            match table.owner(message.duty.to) {
+                Some(owner) => by_group.entry(owner.group).or_default().push(message),
+                None => unsent.push((message, None)),
             }
         }
-        for to in there {
+        for (to, messages) in by_group {
+            let entries = self.bundles.join(to, messages, |message| &message.duty.command);
+            if led.contains(&to.group) && self.context.node.generation(to.group) == Some(to.generation) {
+                here.extend(entries.into_iter().map(|messages| (to.group, messages)));
+                continue;
+            }
+            for messages in entries {
+                let request = self.request(command_of(&messages)).encode_for_retries().into();
+                if let Err(messages) = self.queues.lock().entry(to).or_default().push(messages, request) {
+                    unsent.extend(with_answers(messages, None));
+                }
+            }
             self.send_queue(to, take);
         }
         self.submit_here(here, take);
@@ -644,15 +632,20 @@ impl GroupClient {
         }
         let (client, take) = (self.clone(), take.clone());
         self.context.env.spawn(async move {
-            while let Some((messages, requests)) = client.next_batch(to) {
-                let answers = client.exchange(to, requests).await.into_iter();
-                take(messages.into_iter().zip(answers.chain(std::iter::repeat(None))).collect());
+            while let Some((entries, requests)) = client.next_batch(to) {
+                let mut replies = client.exchange(to, requests).await.into_iter();
+                take(
+                    entries
+                        .into_iter()
+                        .flat_map(|entry| with_answers(entry, replies.next().flatten()))
+                        .collect(),
+                );
             }
         });
     }
 
     /// Returns the messages of the next call; `None` if the queue is empty, which ends the series of calls.
-    fn next_batch(&self, to: GroupRef) -> Option<(Vec<OutboundMessage>, Vec<Bytes>)> {
+    fn next_batch(&self, to: GroupRef) -> Option<(Vec<Vec<OutboundMessage>>, Vec<Bytes>)> {
         let mut queues = self.queues.lock();
         let queue = queues.get_mut(&to)?;
         let batch = queue.next_batch();
@@ -666,12 +659,16 @@ impl GroupClient {
     }
 
     /// Sends requests to a group. Returns their answers in order, or nothing if the group doesn't answer.
-    async fn exchange(self: &Arc<GroupClient>, to: GroupRef, requests: Vec<Bytes>) -> Vec<Option<TxnAnswer>> {
+    async fn exchange(
+        self: &Arc<GroupClient>,
+        to: GroupRef,
+        requests: Vec<Bytes>,
+    ) -> Vec<Option<machine::Reply>> {
         self.reachability.asked(to, Instant::now());
         match self.call(to, &GroupCall::Writes(requests), Duration::ZERO).await {
             Ok(answers) => {
                 self.reachability.answered(to);
-                answers.into_iter().map(|answer| reply_in(to.group, answer).and_then(answer_in)).collect()
+                answers.into_iter().map(|answer| reply_in(to.group, answer)).collect()
             }
             Err(error) => {
                 tracing::debug!(%to, %error, "a group doesn't answer");
@@ -682,15 +679,19 @@ impl GroupClient {
     }
 
     /// Submits messages to the logs of groups that this node leads. The answers are passed to `take`.
-    fn submit_here(self: &Arc<GroupClient>, messages: Vec<(GroupId, OutboundMessage)>, take: &TakeAnswers) {
-        if messages.is_empty() {
+    fn submit_here(
+        self: &Arc<GroupClient>,
+        entries: Vec<(GroupId, Vec<OutboundMessage>)>,
+        take: &TakeAnswers,
+    ) {
+        if entries.is_empty() {
             return;
         }
         let (mut calls, mut waiting) = (Vec::new(), Vec::new());
-        for ((to, message), number) in messages.into_iter().zip(0..) {
-            self.responder.crash.reached(Point::received(&message.duty.command));
-            calls.push((to, self.write_call(message.duty.command.clone()), number));
-            waiting.push(Some(message));
+        for ((to, messages), number) in entries.into_iter().zip(0..) {
+            self.responder.crash.reached(Point::received(&messages[0].duty.command));
+            calls.push((to, self.write_call(command_of(&messages)), number));
+            waiting.push(Some(messages));
         }
 
         let sink: Arc<dyn Sink<Machine>> = Arc::new(MessageSink {
@@ -715,10 +716,10 @@ impl GroupClient {
     }
 
     /// Creates a write to a group that this node leads.
-    pub(crate) fn write_call(&self, command: TxnCommand) -> Call<Machine> {
+    pub(crate) fn write_call(&self, command: GroupCommand) -> Call<Machine> {
         let mut request = self.request(command);
         let bytes = request.encode_for_retries();
-        let flags = WriteFlags { formats: request.formats(), ..WriteFlags::default() };
+        let flags = flags_of(&request);
         Call::Write { id: request.id(), request: bytes.into(), sent_at: 0, flags }
     }
 
@@ -788,72 +789,45 @@ fn reply_in(group: GroupId, answer: v1::GroupAnswer) -> Option<machine::Reply> {
     }
 }
 
-/// Extracts the answer to a message about a transaction from a reply.
-fn answer_in(reply: machine::Reply) -> Option<TxnAnswer> {
-    match reply {
-        machine::Reply::Store(Reply::Between(answer)) => Some(*answer),
-        machine::Reply::Store(_) | machine::Reply::Master(_) => None,
-    }
+fn command_of(messages: &[OutboundMessage]) -> GroupCommand {
+    entry_of(messages.iter().map(|message| message.duty.command.clone()).collect())
+}
+
+/// Pairs the messages of an entry with the answers in its reply.
+fn with_answers(
+    messages: Vec<OutboundMessage>,
+    reply: Option<machine::Reply>,
+) -> impl Iterator<Item = (OutboundMessage, Option<TxnAnswer>)> {
+    let answers = match reply {
+        Some(machine::Reply::Store(Reply::Between(answer))) => vec![*answer],
+        Some(machine::Reply::Store(Reply::BetweenEach(answers))) => answers,
+        Some(_) | None => Vec::new(),
+    };
+    let mut answers = answers.into_iter();
+    messages.into_iter().map(move |message| (message, answers.next()))
 }
 
 /// Receives the answers of groups that this node leads, and passes them on at once, so that the resulting
 /// commands are logged without delay.
 struct MessageSink {
     crash: Arc<Crash>,
-    waiting: Mutex<Vec<Option<OutboundMessage>>>,
+    waiting: Mutex<Vec<Option<Vec<OutboundMessage>>>>,
     take: TakeAnswers,
 }
 
 impl Sink<Machine> for MessageSink {
     fn answer(&self, call: u64, result: CallResult<Machine>, _log_time: u64) {
         let at = usize::try_from(call).ok();
-        let message = at.and_then(|at| self.waiting.lock().get_mut(at).and_then(Option::take));
-        let Some(message) = message else { return };
-        let answer = match result {
-            CallResult::Reply(reply) => answer_in(reply),
+        let messages = at.and_then(|at| self.waiting.lock().get_mut(at).and_then(Option::take));
+        let Some(messages) = messages else { return };
+        let reply = match result {
+            CallResult::Reply(reply) => Some(reply),
             CallResult::Found(_) | CallResult::Refused(_) => None,
         };
-        if answer.is_some() {
-            self.crash.reached(Point::logged(&message.duty.command));
+        if reply.is_some() {
+            self.crash.reached(Point::logged(&messages[0].duty.command));
         }
-        (self.take)(vec![(message, answer)]);
-    }
-}
-
-/// Messages queued for a group, each with its encoded request.
-#[derive(Default)]
-struct Queue {
-    messages: VecDeque<(OutboundMessage, Bytes)>,
-    bytes: usize,
-    /// Number of calls in flight.
-    calls: usize,
-}
-
-impl Queue {
-    /// Adds a message, or returns it if the queue is full.
-    #[expect(clippy::result_large_err, reason = "the caller fails the message that comes back")]
-    fn push(&mut self, message: OutboundMessage, request: Bytes) -> Result<(), OutboundMessage> {
-        let is_full = self.messages.len() >= QUEUE_MESSAGES
-            || (self.bytes > 0 && self.bytes + request.len() > QUEUE_BYTES);
-        if is_full {
-            return Err(message);
-        }
-        self.bytes += request.len();
-        self.messages.push_back((message, request));
-        Ok(())
-    }
-
-    fn next_batch(&mut self) -> Option<(Vec<OutboundMessage>, Vec<Bytes>)> {
-        let (mut messages, mut requests, mut bytes) = (Vec::new(), Vec::new(), 0);
-        while let Some((message, request)) = self.messages.pop_front_if(|(_, request)| {
-            messages.is_empty() || (messages.len() < CALL_MESSAGES && bytes + request.len() <= CALL_BYTES)
-        }) {
-            self.bytes -= request.len();
-            bytes += request.len();
-            messages.push(message);
-            requests.push(request);
-        }
-        (!messages.is_empty()).then_some((messages, requests))
+        (self.take)(with_answers(messages, reply).collect());
     }
 }
 
@@ -904,50 +878,11 @@ impl Silence {
 
 #[cfg(test)]
 mod tests {
-    use kvstore::txn::{Age, Attempt};
-    use paxos::ids::{Generation, LogTime};
+    use std::collections::BTreeSet;
+
+    use paxos::ids::Generation;
 
     use super::*;
-
-    fn message(number: u64) -> OutboundMessage {
-        let age = Age { sent_at: LogTime(1), client: ClientId(7), sequence: Sequence(1) };
-        let command = TxnCommand::Expire { attempt: Attempt { home: ShardId(3), number, age } };
-        OutboundMessage { by: GroupId(1), duty: TxnDuty { to: ShardId(200), urgent: true, command } }
-    }
-
-    fn number(message: &OutboundMessage) -> u64 {
-        message.duty.command.attempt().number
-    }
-
-    #[test]
-    fn a_call_takes_what_waits_in_order_up_to_its_bounds() {
-        let mut queue = Queue::default();
-        for n in 0..3 {
-            queue.push(message(n), vec![0; CALL_BYTES / 2].into()).unwrap();
-        }
-        let small = (3..).take(CALL_MESSAGES + 1);
-        for n in small {
-            queue.push(message(n), Bytes::new()).unwrap();
-        }
-        let batches: Vec<_> = std::iter::from_fn(|| queue.next_batch()).collect();
-        let sizes: Vec<usize> = batches.iter().map(|(_, requests)| requests.len()).collect();
-        assert_eq!(sizes, [2, CALL_MESSAGES, 2]);
-        assert!(
-            batches.iter().flat_map(|(messages, _)| messages).map(number).eq(0..4 + CALL_MESSAGES as u64)
-        );
-    }
-
-    #[test]
-    fn one_message_of_any_size_is_taken_and_what_is_too_much_is_given_back() {
-        let mut queue = Queue::default();
-        queue.push(message(1), vec![0; QUEUE_BYTES + 1].into()).unwrap();
-        assert_eq!(queue.push(message(2), vec![0].into()).as_ref().map_err(number), Err(2));
-        assert_eq!(queue.next_batch().map(|(messages, _)| number(&messages[0])), Some(1));
-        for n in 0..QUEUE_MESSAGES as u64 {
-            queue.push(message(n), Bytes::new()).unwrap();
-        }
-        assert!(queue.push(message(0), Bytes::new()).is_err());
-    }
 
     #[test]
     fn a_group_is_down_once_it_was_silent_for_a_while_and_until_it_answers() {

@@ -11,26 +11,31 @@
 //! The node reports new duties of transactions immediately, and their messages are sent at once: no timer
 //! runs between the apply of an entry and the message that it requires.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
 use daemon::config::Serving;
 use daemon::lifecycle::Phase;
+use kvstore::command::Reply;
+use kvstore::entry::GroupCommand;
 use kvstore::machine::{self, Machine};
 use kvstore::query::{Answer, Query};
 use kvstore::txn::{TxnAnswer, TxnCommand, TxnDuty};
 use parking_lot::Mutex;
 use paxos::ids::GroupId;
+use paxos::rsm::formats::Formats;
 use runtime::api::{Call, CallResult, ReadConsistency, Sink};
 use shardmaster::ids::{Epoch, GroupRef, SHARDMASTER, ShardId};
 use shardmaster::orders::Order;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
-use crate::groups::client::{GroupClient, OutboundMessage, TakeAnswers};
+use crate::groups::bundles::entry_of;
+use crate::groups::client::{GroupClient, TakeAnswers};
 use crate::groups::failpoints::{Crash, Point};
 use crate::groups::moves::Moves;
+use crate::groups::outbox::OutboundMessage;
 use crate::groups::votes::take_large;
 use crate::node::context::NodeContext;
 
@@ -241,7 +246,34 @@ impl Duties {
         }
         let duties = self.clone();
         let take: TakeAnswers = Arc::new(move |answered| duties.take_answers(answered));
+        self.start_bundles(&messages);
         self.groups.send(messages, &take);
+    }
+
+    /// Turns bundles on in the groups that send and receive these messages, once all nodes can read them. Other groups
+    /// write no new format.
+    fn start_bundles(&self, messages: &[OutboundMessage]) {
+        let table = self.context.directory.table();
+        let mut involved = BTreeSet::new();
+        for OutboundMessage { duty, .. } in messages {
+            let shards = match duty.command {
+                TxnCommand::Prepare { attempt, shard, .. } | TxnCommand::Vote { attempt, shard, .. } => {
+                    [attempt.home, shard]
+                }
+                _ => continue,
+            };
+            involved.extend(shards.into_iter().filter_map(|shard| Some(table.owner(shard)?.group)));
+        }
+        for group in involved {
+            if self.groups.bundles.begin(group, || self.context.too_old_for(Formats::BUNDLES, None).is_none())
+            {
+                let groups = self.groups.clone();
+                self.context.env.spawn(async move {
+                    let reply = groups.command(group, GroupCommand::StartBundles).await;
+                    groups.bundles.end(group, reply == Ok(Reply::Acked));
+                });
+            }
+        }
     }
 
     /// Converts answers into commands, and logs them in the groups that sent the messages. A message without
@@ -269,9 +301,16 @@ impl Duties {
 
     /// Submits commands to the groups' own logs.
     fn log(&self, commands: Vec<(GroupId, TxnCommand)>) {
-        if !commands.is_empty() {
-            let call = |(by, command)| (by, self.groups.write_call(command), 0);
-            self.context.node.submit(&mut commands.into_iter().map(call).collect(), &self.nobody);
+        let mut by_group = BTreeMap::<_, Vec<_>>::new();
+        for (group, command) in commands {
+            by_group.entry(group).or_default().push(command);
+        }
+        for (group, commands) in by_group {
+            let Some(generation) = self.context.node.generation(group) else { continue };
+            let entries =
+                self.groups.bundles.join(GroupRef { group, generation }, commands, |command| command);
+            let call = |commands| (group, self.groups.write_call(entry_of(commands)), 0);
+            self.context.node.submit(&mut entries.into_iter().map(call).collect(), &self.nobody);
         }
     }
 

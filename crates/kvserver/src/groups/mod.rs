@@ -2,10 +2,12 @@
 //! responder that answers them.
 
 pub(crate) mod answer;
+mod bundles;
 pub(crate) mod client;
 pub(crate) mod duties;
 pub(crate) mod failpoints;
 pub(crate) mod members;
 mod moves;
+mod outbox;
 mod search;
 mod votes;

@@ -8,13 +8,13 @@ use kvstore::command::{Reply, ShardId};
 use kvstore::limits::TXN_BYTES_MAX;
 use kvstore::machine::{self, Machine};
 use kvstore::query::LARGE_BYTES;
-use kvstore::txn::{Attempt, Conflict, PreparedVote, TxnAnswer, TxnCommand};
+use kvstore::txn::{Attempt, Conflict, TxnAnswer, TxnCommand};
 use paxos::ids::GroupId;
-use runtime::api::{CallResult, Refused, RefusedReason};
+use runtime::api::CallResult;
 
 use crate::node::context::NodeContext;
 
-/// Maximum size of the values in the answers to one call, in bytes. Further votes are refused as busy, and
+/// Maximum size of the values in the answers to one call, in bytes. Further votes are left out, and
 /// requested again. The limit is well below the maximum size of a message.
 const CALL_BYTES_MAX: u64 = 32 << 20;
 
@@ -25,11 +25,6 @@ fn name_of(attempt: &Attempt) -> Name {
     (attempt.home, attempt.number)
 }
 
-/// Size of the values in a vote, in bytes.
-fn bytes_of(grant: &PreparedVote) -> u64 {
-    grant.found.iter().flatten().map(|(value, _)| value.len() as u64).sum()
-}
-
 /// Sizes of the votes in the answers to one call.
 #[derive(Default)]
 pub(crate) struct Granted {
@@ -38,30 +33,33 @@ pub(crate) struct Granted {
 }
 
 impl Granted {
-    /// Checks the answer to a Prepare of this attempt. Replaces it by a refusal if the values are too large.
+    /// Checks the answers to Prepares of this attempt. Replaces those whose values are too large.
     pub(crate) fn weigh(
         &mut self,
         attempt: Option<Attempt>,
-        result: CallResult<Machine>,
+        mut result: CallResult<Machine>,
     ) -> CallResult<Machine> {
-        let (Some(attempt), CallResult::Reply(machine::Reply::Store(Reply::Between(answer)))) =
-            (attempt, &result)
-        else {
-            return result;
+        let Some(attempt) = attempt else { return result };
+        let answers = match &mut result {
+            CallResult::Reply(machine::Reply::Store(Reply::Between(answer))) => {
+                std::slice::from_mut(&mut **answer)
+            }
+            CallResult::Reply(machine::Reply::Store(Reply::BetweenEach(answers))) => answers,
+            _ => return result,
         };
-        let TxnAnswer::Granted(grant) = &**answer else { return result };
-        let bytes = bytes_of(grant);
         let of_attempt = self.by_attempt.entry(name_of(&attempt)).or_default();
-        *of_attempt += bytes;
-        if *of_attempt > TXN_BYTES_MAX {
-            let refused = TxnAnswer::Refused(Conflict::TooLarge);
-            return CallResult::Reply(machine::Reply::Store(Reply::Between(Box::new(refused))));
+        for answer in answers {
+            let TxnAnswer::Granted(grant) = answer else { continue };
+            let bytes = grant.bytes();
+            *of_attempt += bytes;
+            if *of_attempt > TXN_BYTES_MAX {
+                *answer = TxnAnswer::Refused(Conflict::TooLarge);
+            } else if self.bytes > 0 && self.bytes + bytes > CALL_BYTES_MAX {
+                *answer = TxnAnswer::Later;
+            } else {
+                self.bytes += bytes;
+            }
         }
-        if self.bytes > 0 && self.bytes + bytes > CALL_BYTES_MAX {
-            let (leader, outcome_unknown) = (None, false);
-            return CallResult::Refused(Refused { reason: RefusedReason::Busy, leader, outcome_unknown });
-        }
-        self.bytes += bytes;
         result
     }
 }
@@ -77,7 +75,7 @@ pub(crate) struct LargeVotes {
 /// Removes the votes of attempts that read large values from `commands`, and returns them.
 pub(crate) fn take_large(commands: &mut Vec<(GroupId, TxnCommand)>) -> Vec<LargeVotes> {
     let vote = |command: &TxnCommand| match command {
-        TxnCommand::Vote { attempt, grant, .. } => Some((*attempt, bytes_of(grant))),
+        TxnCommand::Vote { attempt, grant, .. } => Some((*attempt, grant.bytes())),
         _ => None,
     };
     let mut read: BTreeMap<(GroupId, Name), LargeVotes> = BTreeMap::new();
@@ -100,7 +98,7 @@ pub(crate) fn take_large(commands: &mut Vec<(GroupId, TxnCommand)>) -> Vec<Large
 }
 
 impl LargeVotes {
-    /// Returns the commands for the log of the attempt's group: the votes, or a refusal if the attempt reads
+    /// Returns the commands for the log of the attempt's group: the votes, or refusals if the attempt reads
     /// too much.
     pub(crate) async fn checked(self, context: &NodeContext) -> Vec<(GroupId, TxnCommand)> {
         let LargeVotes { by, attempt, bytes, mut votes } = self;
@@ -108,10 +106,12 @@ impl LargeVotes {
             Some(machine::Answer::ReadSoFar(bytes)) => bytes,
             _ => 0,
         };
-        if before + bytes > TXN_BYTES_MAX
-            && let Some(TxnCommand::Vote { shard, .. }) = votes.first()
-        {
-            votes = vec![TxnCommand::Refuse { attempt, shard: *shard, conflict: Conflict::TooLarge }];
+        if before + bytes > TXN_BYTES_MAX {
+            for vote in &mut votes {
+                if let TxnCommand::Vote { shard, .. } = *vote {
+                    *vote = TxnCommand::Refuse { attempt, shard, conflict: Conflict::TooLarge };
+                }
+            }
         }
         votes.into_iter().map(|vote| (by, vote)).collect()
     }
@@ -119,7 +119,7 @@ impl LargeVotes {
 
 #[cfg(test)]
 mod tests {
-    use kvstore::txn::Age;
+    use kvstore::txn::{Age, PreparedVote};
     use paxos::ids::{ClientId, LogTime, Sequence};
 
     use super::*;
@@ -139,9 +139,8 @@ mod tests {
         let answer = TxnAnswer::Granted(grant(bytes));
         let result = CallResult::Reply(machine::Reply::Store(Reply::Between(Box::new(answer))));
         match granted.weigh(Some(attempt(number)), result) {
-            CallResult::Refused(_) => Some(false),
             CallResult::Reply(machine::Reply::Store(Reply::Between(answer))) => {
-                matches!(*answer, TxnAnswer::Granted(_)).then_some(true)
+                (*answer != TxnAnswer::Refused(Conflict::TooLarge)).then_some(*answer != TxnAnswer::Later)
             }
             _ => panic!("another answer"),
         }

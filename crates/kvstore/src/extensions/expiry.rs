@@ -11,6 +11,7 @@
 use std::collections::BTreeSet;
 
 use paxos::mutants::{self, Mutant};
+use shardmaster::ids::ShardId;
 
 use crate::limits::EXPIRED_MAX;
 use crate::query::ExpiringKey;
@@ -19,6 +20,8 @@ use crate::store::Store;
 
 /// Delay before the leader's next empty batch if expired keys can't be removed yet, in ms.
 const RETRY_MS: u64 = 100;
+/// Maximum number of overdue keys that one unlock removes. `apply` uses it, so it is the same in all releases.
+const OVERDUE_MAX: usize = 16;
 /// Maximum number of keys in a sample, and maximum size of a value in it.
 const SAMPLE_KEYS: usize = 8;
 const SAMPLE_VALUE_BYTES: usize = 128;
@@ -27,23 +30,35 @@ const SAMPLE_VALUE_BYTES: usize = 128;
 pub(crate) fn remove_expired(store: &mut Store) {
     let (led_ms, mut left) = (store.led_time.ms, EXPIRED_MAX);
     for shard in store.with_expired_keys() {
-        let removed = store.open(shard, |open| {
-            let keys = removable(open.shard(), led_ms, left);
-            let mut removed = 0;
-            for key in &keys {
-                if !open.has_room(1) {
-                    break;
-                }
-                open.remove_expired(key);
-                removed += 1;
-            }
-            removed
-        });
-        left -= removed.unwrap_or(0);
+        left -= remove(store, shard, led_ms, left);
         if left == 0 {
             return;
         }
     }
+}
+
+/// Removes keys that the previous batch would have removed if they hadn't been locked.
+pub(crate) fn remove_overdue(store: &mut Store, shard: ShardId, led_ms_before: u64) {
+    if store.next_expiry().is_some_and(|at| at <= led_ms_before) {
+        remove(store, shard, led_ms_before, OVERDUE_MAX);
+    }
+}
+
+/// Removes at most `max` keys of a shard that had expired at a led time. Returns their number.
+fn remove(store: &mut Store, shard: ShardId, led_ms: u64, max: usize) -> usize {
+    let removed = store.open(shard, |open| {
+        let keys = removable(open.shard(), led_ms, max);
+        let mut removed = 0;
+        for key in &keys {
+            if !open.has_room(1) {
+                break;
+            }
+            open.remove_expired(key);
+            removed += 1;
+        }
+        removed
+    });
+    removed.unwrap_or(0)
 }
 
 /// The first expired keys of a shard, at most `max`. Locked keys stay until their transaction has ended: it may

@@ -8,6 +8,7 @@ use shardmaster::orders::Order;
 
 use crate::extensions::types::{Change, MirrorState};
 use crate::session::SessionRow;
+use crate::txn::has_series;
 
 /// A handoff command. It names the epoch of its move, and has no effect unless the group holds a copy of that
 /// epoch in the right phase.
@@ -131,6 +132,13 @@ impl Chunk {
 
     /// The formats that a release must support to read the chunk.
     fn formats(&self) -> Formats {
+        if self
+            .items
+            .iter()
+            .any(|item| matches!(item, Item::Record { record: Some(it), .. } if has_series(it)))
+        {
+            return Formats::BUNDLES;
+        }
         if self.items.iter().any(|item| matches!(item, Item::Mirror(_))) {
             return Formats::MIRRORS;
         }

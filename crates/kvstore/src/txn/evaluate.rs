@@ -39,6 +39,18 @@ pub(crate) struct Evaluated<'t> {
     pub(crate) expiries: BTreeMap<Vec<u8>, Expiry>,
 }
 
+impl Evaluated<'_> {
+    /// Size of the changed keys, their values and the returned values, in bytes.
+    pub(crate) fn bytes(&self) -> u64 {
+        let written = self.writes.iter().map(|(key, value)| size(key) + value.as_deref().map_or(0, size));
+        let returned = self.reply.results.iter().map(|result| match result {
+            TxnResult::Value(Some((value, _))) => size(value),
+            _ => 0,
+        });
+        written.chain(returned).chain(self.expiries.keys().map(|key| size(key))).sum()
+    }
+}
+
 /// Evaluates `txn`. `lookup` returns the value and version that a key had before the transaction. The version
 /// contains [`HAS_DEADLINE`] if the key expires. An error names the failed operation in the branch that ran. It
 /// names the first one if the transaction reads too much in total, whichever branch runs.
@@ -66,19 +78,19 @@ pub(crate) fn evaluate<'a, 't>(
     let results = branch.iter().zip(0_u32..).map(|(op, index)| run.step(op).map_err(|error| (index, error)));
     let results = results.collect::<Result<Vec<TxnResult>, _>>()?;
     let mut expiries = BTreeMap::new();
-    for key in &expiring {
-        // Appends and additions keep the deadline, and all other writes remove it.
-        let is_replaced = || branch.iter().any(|op| op.key() == *key && replaces(op));
-        if matches!(run.overlay.get(key), Some(Some(_))) && !is_replaced() {
-            expiries.insert(key.to_vec(), Expiry::Unchanged);
-        }
+    // Appends and additions keep the deadline, and all other writes remove it.
+    for key in expiring.iter().filter(|key| matches!(run.overlay.get(*key), Some(Some(_)))) {
+        expiries.insert(key.to_vec(), Expiry::Unchanged);
+    }
+    for op in branch.iter().filter(|op| replaces(op)) {
+        expiries.remove(op.key());
     }
     for (key, ttl_ms) in txn.expiries(held).filter(|(key, _)| run.present(key).is_some()) {
         match ttl_ms {
             Some(ttl_ms) => {
                 expiries.insert(key.to_vec(), Expiry::In(ttl_ms));
             }
-            None if run.overlay.contains_key(key) || !expiring.contains(&key) => {
+            None if run.overlay.contains_key(key) || expiring.binary_search(&key).is_err() => {
                 expiries.remove(key);
             }
             None => {

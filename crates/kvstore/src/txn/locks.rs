@@ -8,11 +8,11 @@
 //! keys.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::sync::Arc;
+use std::slice;
 
 use bincode::{Decode, Encode};
-use imbl::OrdMap;
 use paxos::ids::LogTime;
 
 use crate::digest::{StateDigest, Table};
@@ -43,22 +43,23 @@ fn rank(attempt: &Attempt) -> Rank {
     (attempt.age, attempt.home, Reverse(attempt.number))
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Holder {
-    lock: u64,
-    writes: bool,
+/// The granted locks of a key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Holders {
+    Writer(u64),
+    /// In ascending order.
+    Readers(Vec<u64>),
 }
 
-/// All locks of a shard, by number. Clones share them.
+/// All locks of a shard, by number. They change far more often than the shard is cloned, so the maps are plain ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Locks {
-    all: OrdMap<u64, Hashed<Lock>>,
+    all: BTreeMap<u64, Hashed<Lock>>,
     // The following fields are derived from `all`.
-    by_attempt: OrdMap<(ShardId, u64), u64>,
-    /// Granted locks of each key, in ascending order.
-    by_key: OrdMap<Key, Arc<Vec<Holder>>>,
+    by_attempt: BTreeMap<(ShardId, u64), u64>,
+    by_key: BTreeMap<Key, Holders>,
     /// Waiting locks, oldest first.
-    waiting: OrdMap<Rank, u64>,
+    waiting: BTreeMap<Rank, u64>,
 }
 
 /// The result of a Prepare.
@@ -106,7 +107,7 @@ impl Locks {
 
     /// The lock of a transaction that is about to change the key and may already be decided.
     pub(crate) fn writer(&self, key: &[u8]) -> Option<u64> {
-        self.by_key.get(key).and_then(|holders| writer_among(holders))
+        self.by_key.get(key).and_then(writer_among)
     }
 
     /// The keys with a prefix, after a given key, that transactions are about to change. In ascending order,
@@ -116,18 +117,15 @@ impl Locks {
         prefix: &'a [u8],
         after: Option<&'a [u8]>,
     ) -> impl Iterator<Item = (&'a [u8], u64)> {
-        let keys = self.by_key.range::<_, [u8]>((first_after(prefix, after), Bound::Unbounded));
+        let keys = self.by_key.range::<[u8], _>((first_after(prefix, after), Bound::Unbounded));
         let keys = keys.map(|(key, holders)| (key.as_bytes(), holders));
         let keys = keys.take_while(move |(key, _)| has_prefix(key, prefix));
         keys.filter_map(|(key, holders)| Some((key, writer_among(holders)?)))
     }
 
     /// Whether a transaction without locks could use these keys now.
-    pub(crate) fn allows(&self, keys: &[(Vec<u8>, Access)]) -> bool {
-        let is_free = |(key, access): &(Vec<u8>, Access)| {
-            if access.writes { !self.blocks_write(key) } else { self.writer(key).is_none() }
-        };
-        self.by_key.is_empty() || keys.iter().all(is_free)
+    pub(crate) fn allows(&self, keys: &[(impl AsRef<[u8]>, Access)]) -> bool {
+        self.holders(keys).next().is_none()
     }
 
     /// Locks all keys of an attempt, makes it wait, or refuses it. A new attempt gets the lock number
@@ -157,25 +155,26 @@ impl Locks {
     }
 
     /// Whether an older attempt holds these keys or waits for them.
-    pub(crate) fn refuses(&self, attempt: &Attempt, keys: &[(Vec<u8>, Access)]) -> bool {
+    pub(crate) fn refuses(&self, attempt: &Attempt, keys: &[(impl AsRef<[u8]>, Access)]) -> bool {
         let older = |number: &u64| self.get(*number).is_some_and(|lock| rank(&lock.attempt) < rank(attempt));
         self.holders(keys).any(older) || self.waiters(keys).iter().any(older)
     }
 
     /// The granted locks that conflict with these keys.
-    fn holders(&self, keys: &[(Vec<u8>, Access)]) -> impl Iterator<Item = &u64> {
-        keys.iter().flat_map(|(key, access)| {
-            let holders = self.by_key.get(&key[..]).map_or(&[][..], |all| all);
-            holders.iter().filter(|holder| access.writes || holder.writes).map(|holder| &holder.lock)
+    fn holders(&self, keys: &[(impl AsRef<[u8]>, Access)]) -> impl Iterator<Item = &u64> {
+        keys.iter().flat_map(|(key, access)| match self.by_key.get(key.as_ref()) {
+            Some(Holders::Writer(lock)) => slice::from_ref(lock),
+            Some(Holders::Readers(locks)) if access.writes => locks,
+            Some(Holders::Readers(_)) | None => &[],
         })
     }
 
     /// The waiters that conflict with these keys.
-    fn waiters(&self, keys: &[(Vec<u8>, Access)]) -> Vec<u64> {
+    fn waiters(&self, keys: &[(impl AsRef<[u8]>, Access)]) -> Vec<u64> {
         if !self.has_waiters() {
             return Vec::new();
         }
-        let conflicts = |number: &&u64| self.get(**number).is_some_and(|lock| overlap(&lock.keys, keys));
+        let conflicts = |number: &&u64| self.get(**number).is_some_and(|lock| overlap(keys, &lock.keys));
         self.waiting.values().filter(conflicts).copied().collect()
     }
 
@@ -197,11 +196,11 @@ impl Locks {
         self.by_attempt.remove(&(lock.attempt.home, lock.attempt.number));
         self.waiting.remove(&rank(&lock.attempt));
         for (key, _) in lock.keys.iter().filter(|_| lock.granted) {
-            if let Some(mut holders) = self.by_key.remove(&key[..])
-                && holders.len() > 1
+            if let Some((key, Holders::Readers(mut locks))) = self.by_key.remove_entry(&key[..])
+                && locks.len() > 1
             {
-                Arc::make_mut(&mut holders).retain(|holder| holder.lock != number);
-                self.by_key.insert(Key::from(&key[..]), holders);
+                locks.retain(|lock| *lock != number);
+                self.by_key.insert(key, Holders::Readers(locks));
             }
         }
         Some(lock.attempt)
@@ -213,11 +212,12 @@ impl Locks {
         self.by_attempt.insert((lock.attempt.home, lock.attempt.number), number);
         if lock.granted {
             for (key, access) in &lock.keys {
-                let mut holders = self.by_key.get(&key[..]).map_or(Vec::new(), |all| all.to_vec());
-                // Sorted by number, as after a restore from a snapshot. Waiters are granted in another order.
-                let at = holders.partition_point(|holder| holder.lock < number);
-                holders.insert(at, Holder { lock: number, writes: access.writes });
-                self.by_key.insert(Key::from(&key[..]), Arc::new(holders));
+                let first =
+                    if access.writes { Holders::Writer(number) } else { Holders::Readers(Vec::new()) };
+                if let Holders::Readers(locks) = self.by_key.entry(Key::from(&key[..])).or_insert(first) {
+                    // Sorted by number, as after a restore from a snapshot. Waiters are granted in another order.
+                    locks.insert(locks.partition_point(|lock| *lock < number), number);
+                }
             }
         } else {
             self.waiting.insert(rank(&lock.attempt), number);
@@ -234,7 +234,7 @@ impl Locks {
         lock: Lock,
         digest: &mut StateDigest,
     ) -> bool {
-        let in_order = self.all.get_max().is_none_or(|(last, _)| *last < number);
+        let in_order = self.all.last_key_value().is_none_or(|(last, _)| *last < number);
         let fits = in_order
             && self.of_attempt(&lock.attempt).is_none()
             && lock.keys.is_sorted_by(|a, b| a.0 < b.0)
@@ -251,14 +251,18 @@ impl Locks {
     }
 }
 
-fn writer_among(holders: &[Holder]) -> Option<u64> {
-    holders.iter().find(|holder| holder.writes).map(|holder| holder.lock)
+fn writer_among(holders: &Holders) -> Option<u64> {
+    match holders {
+        Holders::Writer(lock) => Some(*lock),
+        Holders::Readers(_) => None,
+    }
 }
 
-/// Whether the two lists have a key in common that one of them writes. Both must be in ascending order.
-fn overlap(a: &[(Vec<u8>, Access)], b: &[(Vec<u8>, Access)]) -> bool {
+/// Whether the two lists have a key in common that one of them writes. `b` must be in ascending order.
+fn overlap(a: &[(impl AsRef<[u8]>, Access)], b: &[(Vec<u8>, Access)]) -> bool {
     a.iter().any(|(key, access)| {
-        let found = b.binary_search_by(|(other, _)| other.cmp(key)).ok().and_then(|at| b.get(at));
+        let found =
+            b.binary_search_by(|(other, _)| other[..].cmp(key.as_ref())).ok().and_then(|at| b.get(at));
         found.is_some_and(|(_, other)| access.writes || other.writes)
     })
 }

@@ -19,7 +19,7 @@ pub struct Attempt {
     pub home: ShardId,
     /// Number of the attempt in the home shard.
     pub number: u64,
-    /// Age of the transaction, the same in all its attempts.
+    /// Age of the transaction, the same in all its attempts. A bundle has the age of its oldest member.
     pub age: Age,
 }
 
@@ -57,7 +57,8 @@ pub enum TxnCommand {
         /// The participant's promise.
         grant: PreparedVote,
     },
-    /// Proposed by the coordinator's leader to its own group when a Prepare was refused: abort the attempt.
+    /// Proposed by the coordinator's leader to its own group when a Prepare was refused: abort the
+    /// transactions that need this shard.
     Refuse {
         /// The attempt.
         attempt: Attempt,
@@ -66,8 +67,8 @@ pub enum TxnCommand {
         /// The reason.
         conflict: Conflict,
     },
-    /// Proposed by the coordinator's leader to its own group when an attempt takes too long: abort it, unless
-    /// it is decided.
+    /// Proposed by the coordinator's leader to its own group when an attempt takes too long: abort the
+    /// transactions that still lack a vote.
     Expire {
         /// The attempt.
         attempt: Attempt,
@@ -128,6 +129,29 @@ pub enum Decision {
         /// aren't in the list never expire.
         expiries: Vec<(Vec<u8>, Expiry)>,
     },
+    /// Install the changes of several members of a bundle in one step, and unlock.
+    Series {
+        /// Number of the lock that the participant granted.
+        lock: u64,
+        /// The changes of each member, in the order in which the members ran. Watchers see all of them (P11).
+        steps: Vec<Changes>,
+    },
+}
+
+/// The changes of one transaction in one shard. Both lists are in ascending order, without duplicates.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Encode, Decode)]
+pub struct Changes {
+    /// Each written key with its new value, or `None` to remove it.
+    pub writes: Vec<(Vec<u8>, Option<Vec<u8>>)>,
+    /// When keys expire, written ones and others. Written keys that aren't in the list never expire.
+    pub expiries: Vec<(Vec<u8>, Expiry)>,
+}
+
+/// Borrowed [`Changes`].
+#[derive(Clone, Copy)]
+pub(crate) struct ChangesView<'a> {
+    pub(crate) writes: &'a [(Vec<u8>, Option<Vec<u8>>)],
+    pub(crate) expiries: &'a [(Vec<u8>, Expiry)],
 }
 
 /// When a key expires after a transaction. This is a duration, because each group counts its own time.
@@ -141,13 +165,91 @@ pub enum Expiry {
     In(u64),
 }
 
+impl PreparedVote {
+    /// Size of the values, in bytes.
+    pub fn bytes(&self) -> u64 {
+        self.found.iter().flatten().map(|(value, _)| value.len() as u64).sum()
+    }
+}
+
 impl Decision {
-    /// Number of the lock that a commit names.
-    pub(crate) fn lock(&self) -> Option<u64> {
+    /// The commit of these changes, in the oldest format that can hold them.
+    pub(crate) fn commit(lock: u64, mut steps: Vec<Changes>) -> Decision {
+        if steps.len() > 1 {
+            return Decision::Series { lock, steps };
+        }
+        let Changes { writes, expiries } = steps.pop().unwrap_or_default();
+        if expiries.is_empty() {
+            Decision::Commit { lock, writes }
+        } else {
+            Decision::Install { lock, writes, expiries }
+        }
+    }
+
+    /// Number of the lock that a commit names. `None` for an abort.
+    pub fn lock(&self) -> Option<u64> {
         match self {
-            Decision::Commit { lock, .. } | Decision::Install { lock, .. } => Some(*lock),
+            Decision::Commit { lock, .. }
+            | Decision::Install { lock, .. }
+            | Decision::Series { lock, .. } => Some(*lock),
             Decision::Abort => None,
         }
+    }
+
+    /// One decision for each step of a series, in order. Any other decision stays as it is.
+    pub fn expand(&self) -> Vec<Decision> {
+        let Decision::Series { lock, steps } = self else { return vec![self.clone()] };
+        steps.iter().map(|changes| Decision::commit(*lock, vec![changes.clone()])).collect()
+    }
+
+    /// The changes of each transaction, in order.
+    pub(crate) fn changes(&self) -> impl Iterator<Item = ChangesView<'_>> {
+        let (single, steps) = match self {
+            Decision::Commit { writes, .. } => (Some(ChangesView { writes, expiries: &[] }), &[][..]),
+            Decision::Install { writes, expiries, .. } => (Some(ChangesView { writes, expiries }), &[][..]),
+            Decision::Series { steps, .. } => (None, &steps[..]),
+            Decision::Abort => (None, &[][..]),
+        };
+        single.into_iter().chain(steps.iter().map(Changes::view))
+    }
+
+    /// All written keys with their new values and expiries, in order. A series may write a key several times.
+    pub(crate) fn writes(&self) -> impl Iterator<Item = (&[u8], Option<&[u8]>, Expiry)> {
+        self.changes().flat_map(ChangesView::writes)
+    }
+
+    /// The formats that a release must support to read the decision.
+    pub(crate) fn formats(&self) -> Formats {
+        match self {
+            Decision::Commit { .. } | Decision::Abort => Formats::BASE,
+            Decision::Install { .. } => Formats::EXPIRY,
+            Decision::Series { .. } => Formats::BUNDLES,
+        }
+    }
+}
+
+impl Changes {
+    pub(crate) fn view(&self) -> ChangesView<'_> {
+        ChangesView { writes: &self.writes, expiries: &self.expiries }
+    }
+}
+
+impl<'a> ChangesView<'a> {
+    /// The written keys with their new values, and when they expire.
+    pub(crate) fn writes(self) -> impl Iterator<Item = (&'a [u8], Option<&'a [u8]>, Expiry)> {
+        self.writes.iter().map(move |(key, value)| {
+            let at = self.expiries.binary_search_by(|(other, _)| other.cmp(key));
+            let expiry = at.ok().and_then(|at| self.expiries.get(at));
+            (&key[..], value.as_deref(), expiry.map_or(Expiry::Never, |(_, expiry)| *expiry))
+        })
+    }
+
+    /// When keys expire that aren't written.
+    pub(crate) fn other_expiries(self) -> impl Iterator<Item = (&'a [u8], Expiry)> {
+        let is_written =
+            move |key: &Vec<u8>| self.writes.binary_search_by(|(written, _)| written.cmp(key)).is_ok();
+        let others = self.expiries.iter().filter(move |(key, _)| !is_written(key));
+        others.map(|(key, expiry)| (&key[..], *expiry))
     }
 }
 
@@ -216,13 +318,27 @@ impl TxnCommand {
     /// The formats that a release must support to read the command.
     pub(crate) fn formats(&self) -> Formats {
         match self {
-            TxnCommand::Decide { decision: Decision::Install { .. }, .. } => Formats::EXPIRY,
-            TxnCommand::Decide { decision: Decision::Commit { .. } | Decision::Abort, .. } => Formats::BASE,
+            TxnCommand::Decide { decision, .. } => decision.formats(),
             TxnCommand::Prepare { .. }
             | TxnCommand::Vote { .. }
             | TxnCommand::Refuse { .. }
             | TxnCommand::Expire { .. }
             | TxnCommand::Acked { .. } => Formats::BASE,
+        }
+    }
+
+    /// Size of the keys and values, in bytes.
+    pub fn bytes(&self) -> u64 {
+        match self {
+            TxnCommand::Prepare { keys, .. } => keys.iter().map(|(key, _)| key.len() as u64).sum(),
+            TxnCommand::Vote { grant, .. } => grant.bytes(),
+            TxnCommand::Decide { decision, .. } => {
+                let writes =
+                    decision.writes().map(|(key, value, _)| key.len() + value.map_or(0, <[u8]>::len));
+                let expiries = decision.changes().flat_map(|changes| changes.expiries);
+                writes.chain(expiries.map(|(key, _)| key.len())).sum::<usize>() as u64
+            }
+            TxnCommand::Refuse { .. } | TxnCommand::Expire { .. } | TxnCommand::Acked { .. } => 0,
         }
     }
 

@@ -18,7 +18,7 @@ use shardmaster::ids::ShardId;
 /// Memory of a parked request in addition to its bytes.
 const PARKED_BYTES: usize = 80;
 
-/// The transaction table. Clones share its content.
+/// The transaction table. Clones share its records, locks and requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Txns {
     /// The last number given to an attempt, a lock or a parked request. Moves with the shard.
@@ -86,11 +86,6 @@ impl Txns {
         self.records.is_empty() && self.locks.is_empty() && self.parked.is_empty()
     }
 
-    /// Whether a transaction or a request waits for a lock.
-    pub(crate) fn has_waiters(&self) -> bool {
-        self.locks.has_waiters() || !self.parked.is_empty()
-    }
-
     /// Whether nothing is in progress that can't move with the shard.
     pub(crate) fn may_freeze(&self) -> bool {
         self.undecided.is_empty() && self.locks.is_empty() && self.parked.is_empty()
@@ -99,6 +94,14 @@ impl Txns {
     /// Number of the undecided attempt for this request.
     pub(crate) fn undecided(&self, client: ClientId, sequence: Sequence) -> Option<u64> {
         self.undecided.get(&(client, sequence)).copied()
+    }
+
+    /// Log time at which the last undecided attempt began.
+    pub(crate) fn newest_undecided(&self) -> Option<LogTime> {
+        if self.undecided.is_empty() {
+            return None;
+        }
+        self.records.values().rev().find(|record| record.is_undecided()).map(|record| record.since)
     }
 
     /// A number that was never used in this shard.

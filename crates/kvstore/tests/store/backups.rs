@@ -33,7 +33,7 @@ pub(crate) fn close(id: u128, after: u64) -> ClusterSnapshotCommand {
 }
 
 /// A cluster snapshot of groups, which are numbered from 0.
-struct Snapshot {
+pub(crate) struct Snapshot {
     stores: Vec<Store>,
     manifest: Manifest,
 }
@@ -46,7 +46,7 @@ fn read(stores: &[Store], at: GroupRef, query: ClusterSnapshotQuery) -> ClusterS
 }
 
 impl Snapshot {
-    fn of(groups: &mut [Group]) -> Snapshot {
+    pub(crate) fn of(groups: &mut [Group]) -> Snapshot {
         groups
             .iter_mut()
             .for_each(|group| assert_eq!(command(group, close(1, 0)), ClusterSnapshotReply::Closed));
@@ -72,7 +72,7 @@ impl Snapshot {
         Snapshot { stores, manifest }
     }
 
-    fn scan(&self) -> Vec<Entry> {
+    pub(crate) fn scan(&self) -> Vec<Entry> {
         let (mut reader, mut all) = (Reader::of_prefix(&self.manifest, b"", false), Vec::new());
         loop {
             while let Some((at, query)) = reader.request() {

@@ -16,7 +16,7 @@ use paxos::ids::{Ballot, ClientId, Generation, GroupId, LogTime, MonotonicTime, 
 use paxos::rsm::batch::BatchBuilder;
 use paxos::rsm::formats::Formats;
 use paxos::rsm::led_time::LeaderClock;
-use paxos::rsm::state_machine::StateMachine;
+use paxos::rsm::state_machine::{RequestId, StateMachine};
 use proptest::prelude::*;
 use shardmaster::ids::{Epoch, GroupRef};
 use shardmaster::orders::Order;
@@ -28,6 +28,7 @@ pub(crate) struct Group {
     pub(crate) store: Store,
     /// Another replica, which must have the same state.
     pub(crate) other: Option<Store>,
+    pub(crate) log_time: LogTime,
     clock: LeaderClock,
     ballot: Ballot,
     now_ms: u64,
@@ -37,7 +38,15 @@ pub(crate) struct Group {
 impl Group {
     pub(crate) fn new(store: Store) -> Group {
         let ballot = Ballot { round: 1, node: NodeId(1) };
-        Group { store, other: None, clock: LeaderClock::default(), ballot, now_ms: 1_000, sequence: 0 }
+        Group {
+            store,
+            other: None,
+            log_time: LogTime(0),
+            clock: LeaderClock::default(),
+            ballot,
+            now_ms: 1_000,
+            sequence: 0,
+        }
     }
 
     /// A group that serves all shards.
@@ -53,6 +62,10 @@ impl Group {
 
     /// Applies a batch of entries `after_ms` after the last one.
     pub(crate) fn log(&mut self, after_ms: u64, entries: &[Vec<u8>]) -> Vec<Reply> {
+        self.log_with_ids(after_ms, entries).into_iter().map(|(_, reply)| reply).collect()
+    }
+
+    pub(crate) fn log_with_ids(&mut self, after_ms: u64, entries: &[Vec<u8>]) -> Vec<(RequestId, Reply)> {
         self.now_ms += after_ms;
         let mut batch = BatchBuilder::default();
         for entry in entries.iter() {
@@ -60,14 +73,14 @@ impl Group {
         }
         batch.need(Formats::NEWEST);
         batch.tick(self.clock.read(self.ballot, MonotonicTime(self.now_ms * 1000)));
-        let (batch, mut replies) = (batch.finish(LogTime(0)), Vec::new());
+        let (batch, mut replies) = (batch.finish(self.log_time), Vec::new());
         self.store.apply(Slot(0), &batch, &mut replies);
         assert_eq!(self.store.state_hash(), self.store.recomputed_hash(), "P5");
         if let Some(other) = &mut self.other {
             other.apply(Slot(0), &batch, &mut Vec::new());
             assert!(*other == self.store && other.state_hash() == self.store.state_hash(), "P5");
         }
-        replies.into_iter().map(|(_, reply)| reply).collect()
+        replies
     }
 
     /// An empty batch.

@@ -7,6 +7,7 @@
 mod common;
 
 mod backups;
+mod bundles;
 mod decoders;
 mod draining;
 mod exactly_once;

@@ -196,7 +196,7 @@ fn an_allowance_ends_with_the_next_round_of_a_mirror_even_if_it_arrives_late() {
     );
 }
 
-fn grants_up_to(ceiling: u64) -> Vec<Grant> {
+pub(crate) fn grants_up_to(ceiling: u64) -> Vec<Grant> {
     let grant = StorageGrant { ceiling, is_full: ceiling == 0 };
     vec![Grant { storage: PerResource { keys: grant, bytes: grant }, rates: [0; 2] }]
 }

@@ -156,8 +156,8 @@ fn snapshots_of_other_limits_or_versions_are_refused_by_name() {
     let refused = restore(Limits::default(), pages(&store)).unwrap_err();
     assert_eq!(refused.0, "written with different replicated limits");
     let mut pages = pages(&store);
-    pages[0].body[0] = 10;
-    assert_eq!(restore(small_limits(), pages).unwrap_err().0, "version 10, this release reads 9");
+    pages[0].body[0] = 11;
+    assert_eq!(restore(small_limits(), pages).unwrap_err().0, "version 11, this release reads 10");
     assert_eq!(restore(small_limits(), vec![]).unwrap_err().0, "no header");
 }
 

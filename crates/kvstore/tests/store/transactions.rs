@@ -54,19 +54,19 @@ fn between(store: &mut Store, command: TxnCommand) -> TxnAnswer {
     }
 }
 
-fn put(key: &[u8], value: &[u8]) -> TxnOp {
+pub(crate) fn put(key: &[u8], value: &[u8]) -> TxnOp {
     TxnOp::Put { key: key.to_vec(), value: value.to_vec() }
 }
 
-fn get(key: &[u8]) -> TxnOp {
+pub(crate) fn get(key: &[u8]) -> TxnOp {
     TxnOp::Get { key: key.to_vec() }
 }
 
-fn incr(key: &[u8], by: i64) -> TxnOp {
+pub(crate) fn incr(key: &[u8], by: i64) -> TxnOp {
     TxnOp::Incr { key: key.to_vec(), by }
 }
 
-fn txn(then: Vec<TxnOp>) -> Op {
+pub(crate) fn txn(then: Vec<TxnOp>) -> Op {
     Op::Txn(Box::new(Txn { then, ..Txn::default() }))
 }
 
@@ -74,12 +74,12 @@ fn ran(held: bool, results: Vec<TxnResult>) -> [(u128, Reply); 1] {
     [(1, Reply::Txn(Box::new(TxnReply { held, results })))]
 }
 
-fn stranger(age: u64, number: u64) -> Attempt {
+pub(crate) fn stranger(age: u64, number: u64) -> Attempt {
     let age = Age { sent_at: LogTime(age), client: ClientId(77), sequence: Sequence(1) };
     Attempt { home: ShardId(3), number, age }
 }
 
-fn prepare(attempt: Attempt, shard: u16, count: usize) -> TxnCommand {
+pub(crate) fn prepare(attempt: Attempt, shard: u16, count: usize) -> TxnCommand {
     let mut keys: Vec<_> = (0..count).map(|n| (key(shard, n), WRITES)).collect();
     keys.sort_by(|a, b| a.0.cmp(&b.0));
     TxnCommand::Prepare { attempt, shard: ShardId(shard), keys }

@@ -45,7 +45,7 @@ fn read_changes(
     }
 }
 
-fn changes(store: &Store, shard: ShardId, after: u64) -> Vec<Change> {
+pub(crate) fn changes(store: &Store, shard: ShardId, after: u64) -> Vec<Change> {
     match read_changes(store, shard, after, everything(), false) {
         ShardChanges::Changes { changes, .. } => changes,
         other => panic!("{other:?}"),

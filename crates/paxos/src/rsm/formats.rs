@@ -44,8 +44,10 @@ impl Formats {
     pub const TENANTS: Formats = Formats(8);
     /// Adds grants of quotas that end with the next round of a mirror.
     pub const ROUND_GRANTS: Formats = Formats(9);
+    /// Adds bundles of transactions, and joined commands of two-phase commit.
+    pub const BUNDLES: Formats = Formats(10);
     /// The newest formats that this release can read.
-    pub const NEWEST: Formats = Formats::ROUND_GRANTS;
+    pub const NEWEST: Formats = Formats::BUNDLES;
 
     /// Returns the formats of a batch version, and whether the batch begins with a piece of a long request.
     /// Returns `None` for a version that this release can't read.

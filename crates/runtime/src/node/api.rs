@@ -60,6 +60,9 @@ pub enum Call<S: StateMachine> {
 pub struct WriteFlags {
     /// The log entry formats that every node of the cluster must be able to read.
     pub formats: Formats,
+    /// Whether the cluster already depends on these formats. A new node whose formats are unknown then doesn't block
+    /// the request.
+    pub formats_in_use: bool,
     /// Whether the request may grow the state. Such requests are rejected when memory or disk are full.
     /// Requests that free space, and requests between groups, are still accepted.
     pub grows: bool,

@@ -635,7 +635,9 @@ impl<S: StateMachine> Node<S> {
             self.capacity.take_room(&self.log, index, voters, queued.flags, queued.request.len())
         {
             self.refuse_write(index, &queued.caller, reason);
-        } else if let Some(node) = self.links.peer_below(queued.flags.formats, queued.flags.replaces) {
+        } else if !queued.flags.formats_in_use
+            && let Some(node) = self.links.peer_below(queued.flags.formats, queued.flags.replaces)
+        {
             self.refuse_write(index, &queued.caller, RefusedReason::OldRelease(node));
         } else {
             while let Some(other) = self.hosted[index].queue.evict_for(&queued, &self.options.bounds) {

@@ -291,6 +291,7 @@ fn decision(decision: &Decision) -> String {
         Decision::Commit { lock, writes } => (lock, writes, &[][..]),
         Decision::Install { lock, writes, expiries } => (lock, writes, &expiries[..]),
         Decision::Abort => return " abort".to_string(),
+        Decision::Series { .. } => return decision.expand().iter().map(self::decision).collect(),
     };
     let write = |(key, value): &(Vec<u8>, Option<Vec<u8>>)| match value {
         Some(value) => format!("{}={}", text::name(key), lossy(value)),

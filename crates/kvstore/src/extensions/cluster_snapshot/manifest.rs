@@ -17,7 +17,7 @@ pub struct Manifest {
     /// The copy with the highest epoch, indexed by shard.
     copies: Vec<(GroupRef, CopySummary)>,
     log_time: LogTime,
-    /// By key. A transaction had locked each of these keys, so there is only one write for each.
+    /// The last write of each key. It doesn't depend on the earlier ones of its bundle.
     writes: BTreeMap<Vec<u8>, PendingWrite>,
 }
 
@@ -55,11 +55,9 @@ impl Manifest {
     /// The decisions of these transactions whose participant still holds the lock that they name. If the lock is gone,
     /// the participant has installed the writes.
     pub fn uninstalled(&self, commits: Vec<Commit>) -> Vec<(ShardId, Decision)> {
-        let is_locked = |(shard, decision): &(ShardId, Decision)| match decision {
-            Decision::Commit { lock, .. } | Decision::Install { lock, .. } => {
-                self.copies.get(usize::from(shard.0)).is_some_and(|(_, copy)| copy.locks.contains(lock))
-            }
-            Decision::Abort => false,
+        let is_locked = |(shard, decision): &(ShardId, Decision)| {
+            let named = self.copies.get(usize::from(shard.0)).zip(decision.lock());
+            named.is_some_and(|((_, copy), lock)| copy.locks.contains(&lock))
         };
         commits.into_iter().flat_map(|commit| commit.pending).filter(is_locked).collect()
     }
@@ -69,9 +67,7 @@ impl Manifest {
         if mutants::is_on(Mutant::HalvesLeftOut) {
             return;
         }
-        for (_, changes) in
-            self.uninstalled(commits).into_iter().filter_map(|(_, decision)| decision.committed())
-        {
+        for changes in self.uninstalled(commits).iter().flat_map(|(_, decision)| decision.changes()) {
             for (key, value, expiry) in changes.writes() {
                 let write =
                     value.map_or(PendingWrite::Delete, |value| PendingWrite::Put(value.to_vec(), expiry));

@@ -5,6 +5,7 @@ use std::collections::BinaryHeap;
 use std::ops::Bound;
 
 use paxos::ids::ClientId;
+use paxos::mutants::{self, Mutant};
 use shardmaster::ids::ShardId;
 
 use crate::extensions::cluster_snapshot::{
@@ -65,7 +66,12 @@ fn commits(state: &Store, after: Option<(ShardId, u64)>) -> ClusterSnapshotAnswe
     let decided = later.filter_map(|(home, number, record)| match &record.state {
         RecordState::Undecided(_) => None,
         RecordState::Decided { pending } => {
-            Some((record.bytes(), Commit { home, number, pending: pending.clone().into_iter().collect() }))
+            // Clients and mirrors of all releases can read ordinary decisions.
+            let steps = if mutants::is_on(Mutant::SnapshotFirstStep) { 1 } else { usize::MAX };
+            let pending = pending.iter().flat_map(|(shard, decision)| {
+                decision.expand().into_iter().take(steps).map(|decision| (*shard, decision))
+            });
+            Some((record.bytes(), Commit { home, number, pending: pending.collect() }))
         }
     });
     let (commits, end) = page(decided, ITEMS_MAX);

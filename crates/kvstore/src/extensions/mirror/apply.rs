@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use paxos::codec;
 use paxos::mutants::{self, Mutant};
+use paxos::rsm::formats::Formats;
 use shardmaster::ids::ShardId;
 
 use crate::extensions::mirror::read::{changed_keys, report};
@@ -169,9 +170,10 @@ fn fits(store: &Store, shard: ShardId, action: &Action) -> bool {
 fn item_fits(store: &Store, shard: ShardId, item: &Item) -> bool {
     if let Item::Record { record: Some(bytes), .. } = item
         && let Ok(Record { attempt, state: RecordState::Decided { pending }, .. }) = codec::decode(bytes)
-        && !pending
-            .into_values()
-            .all(|decision| is_well_formed(store, &TxnCommand::Decide { attempt, shard, decision }))
+        && !pending.into_values().all(|decision| {
+            decision.formats() <= Formats::MIRRORS
+                && is_well_formed(store, &TxnCommand::Decide { attempt, shard, decision })
+        })
     {
         return false;
     }

@@ -120,8 +120,8 @@ fn install_pending_writes(copy: &mut ShardCopy, led_ms: u64) {
     let mut open = copy.open();
     for (number, record) in txns.records() {
         if let RecordState::Decided { pending } = &record.state {
-            for (_, changes) in pending.values().cloned().filter_map(Decision::committed) {
-                changes.install(&mut open, led_ms);
+            for changes in pending.values().flat_map(Decision::changes) {
+                open.install(changes, led_ms);
             }
         }
         open.set_record(number, None);
@@ -136,8 +136,8 @@ fn refuse_waiters(copy: &mut ShardCopy, step: &mut Step<'_>) {
     for (number, record) in txns.records() {
         if let RecordState::Undecided(undecided) = &record.state {
             open.set_record(number, None);
-            for _ in 0..undecided.attached {
-                step.reply(record.head(undecided).id(), Reply::Refused(Refusal::Awaiting));
+            for member in undecided.members.iter() {
+                step.reply_to(member, Reply::Refused(Refusal::Awaiting));
             }
         }
     }

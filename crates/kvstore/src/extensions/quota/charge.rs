@@ -65,23 +65,21 @@ fn written_length(op: &Op<&[u8]>, present: Option<&[u8]>) -> Option<usize> {
     }
 }
 
-/// Charges all writes of a transaction, or none. `home` is the shard that decides it, and `voted` returns the length of a
-/// value in another group.
+/// Charges all writes of a transaction, or none. `home` is the shard that decides it. `replaced` returns the length of
+/// the value that a write replaces. It gets the key, and the length of its value if this group stores one.
 pub(crate) fn charge_writes<'a>(
     store: &mut Store,
     home: ShardId,
     writes: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)>,
-    voted: impl Fn(&[u8]) -> Option<usize>,
+    replaced: impl Fn(&[u8], Option<usize>) -> Option<usize>,
 ) -> Result<(), Refusal> {
     // Shards install their writes at different times, so a delete makes room only in its own shard.
     let mut changes: BTreeMap<_, (Usage, Usage)> = BTreeMap::new();
     for (key, value) in writes {
         let Some(tenant) = store.quotas.limited(key) else { continue };
         let shard = shard_of(key, store.shard_count());
-        let present = match store.shard(shard) {
-            Ok(here) => here.data().pairs.get(key).map(|value| value.as_bytes().len()),
-            Err(_) => voted(key),
-        };
+        let stored = store.shard(shard).ok().and_then(|here| here.data().pairs.get(key));
+        let present = replaced(key, stored.map(|value| value.as_bytes().len()));
         let (before, after) = changes.entry((tenant, shard)).or_default();
         *before += Usage::of(key, present);
         *after += Usage::of(key, value.map(<[u8]>::len));

@@ -1,10 +1,12 @@
 //! Measures a group. Usage is computed from the trees of the shards, so no move or restore can make it wrong.
 
+use std::collections::BTreeMap;
+
 use super::messages::{Counters, GroupUsage, PendingWrite, Rounds};
 use crate::handoff::ShardCopy;
 use crate::key::shard_of;
 use crate::store::Store;
-use crate::txn::{Decision, RecordState};
+use crate::txn::RecordState;
 use crate::usage::Usage;
 
 /// Maximum size of the list of pending writes, in bytes.
@@ -18,14 +20,14 @@ pub(crate) fn counters(store: &Store) -> Counters {
     for (_, record) in store.owned_copies().flat_map(|copy| copy.shard.txns().records()) {
         let RecordState::Decided { pending } = &record.state else { continue };
         for decision in pending.values() {
-            let (Decision::Commit { writes, .. } | Decision::Install { writes, .. }) = decision else {
-                continue;
-            };
+            // A series is installed in one step, so only the last write of a key counts.
+            let mut writes = BTreeMap::new();
+            writes.extend(decision.writes().map(|(key, value, _)| (key, value)));
             for (key, value) in writes {
-                let Some((tenant, value)) = accounts.limited(key).zip(value.as_ref()) else { continue };
+                let Some((tenant, value)) = accounts.limited(key).zip(value) else { continue };
                 bytes += key.len() + size_of::<usize>();
                 if bytes <= PENDING_BYTES_MAX {
-                    listed.push((key.clone(), value.len()));
+                    listed.push((key.to_vec(), value.len()));
                 } else {
                     unlisted[tenant] += Usage::of(key, Some(value.len()));
                 }

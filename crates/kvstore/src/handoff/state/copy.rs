@@ -13,7 +13,7 @@ use crate::handoff::DirtyItem;
 use crate::key::Key;
 use crate::session::{Context, Head};
 use crate::shard::Shard;
-use crate::txn::{Expiry, Record, Txns};
+use crate::txn::{ChangesView, Record, Txns};
 
 /// A copy of the shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -108,10 +108,17 @@ impl Open<'_> {
         self.moving.as_ref().is_none_or(|moving| moving.has_room(changes))
     }
 
-    /// Sets or removes a key for a transaction. `led_ms` is the group's led time.
-    pub(crate) fn install_write(&mut self, key: &[u8], value: Option<&[u8]>, expiry: Expiry, led_ms: u64) {
-        if self.shard.install_write(key, value, expiry, led_ms) {
-            self.touch(|| DirtyItem::Key(Key::from(key)));
+    /// Makes the changes of a transaction. `led_ms` is the group's led time.
+    pub(crate) fn install(&mut self, changes: ChangesView<'_>, led_ms: u64) {
+        for (key, value, expiry) in changes.writes() {
+            if self.shard.install_write(key, value, expiry, led_ms) {
+                self.touch(|| DirtyItem::Key(Key::from(key)));
+            }
+        }
+        for (key, expiry) in changes.other_expiries() {
+            if self.shard.expire(key, expiry, led_ms) {
+                self.touch(|| DirtyItem::Key(Key::from(key)));
+            }
         }
     }
 
@@ -124,13 +131,6 @@ impl Open<'_> {
     /// Records the changes of the shard until a led time.
     pub(crate) fn watch(&mut self, until_ms: u64, previous: bool) {
         self.shard.watch(until_ms, previous);
-    }
-
-    /// Changes when a key expires, for a transaction. `led_ms` is the group's led time.
-    pub(crate) fn expire(&mut self, key: &[u8], expiry: Expiry, led_ms: u64) {
-        if self.shard.expire(key, expiry, led_ms) {
-            self.touch(|| DirtyItem::Key(Key::from(key)));
-        }
     }
 
     /// Records the reply to a transaction. Without a reply, it only updates the floor and the newest stamp of

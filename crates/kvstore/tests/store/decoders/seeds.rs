@@ -11,7 +11,7 @@ use kvstore::mirror::{self, Action, Era, MirrorCommand, Pair, RoleChange, Side};
 use kvstore::query::{Change, ChangeKind};
 use kvstore::quota::{Grant, GrantNumber, PerResource, QuotaCommand, StorageGrant};
 use kvstore::store::Store;
-use kvstore::txn::{Compare, Condition, Relation, Txn, TxnOp};
+use kvstore::txn::{Changes, Compare, Condition, Decision, Relation, Txn, TxnCommand, TxnOp};
 use paxos::codec;
 use paxos::ids::{ClientId, Generation, GroupId, LogTime};
 use paxos::rsm::batch::BatchBuilder;
@@ -147,7 +147,15 @@ pub(crate) fn entries() -> Vec<Vec<u8>> {
         backup: SNAPSHOT,
         part: part.into(),
     })));
-    entries.extend(groups().iter().flat_map(Store::txn_duties).map(|duty| between_groups(duty.command)));
+    let mut commands: Vec<_> = groups().iter().flat_map(Store::txn_duties).map(|duty| duty.command).collect();
+    let steps = vec![Changes { writes: vec![(key(0, 0), Some(b"v".to_vec()))], expiries: Vec::new() }; 2];
+    commands.push(TxnCommand::Decide {
+        attempt: commands[0].attempt(),
+        shard,
+        decision: Decision::Series { lock: 1, steps },
+    });
+    entries.extend(commands.iter().cloned().map(between_groups));
+    entries.extend([GroupCommand::StartBundles, GroupCommand::Txns(commands)].map(between_groups));
     entries
 }
 
@@ -218,6 +226,14 @@ pub(crate) fn groups() -> Vec<Store> {
     for duty in duties {
         log(&mut stores[1], between_groups(duty.command));
     }
+    // Two transactions form a bundle, and the third stays in the queue.
+    let mut batch = BatchBuilder::default();
+    batch.push(&between_groups(GroupCommand::StartBundles));
+    for (client, n) in [(10, 1), (11, 1), (12, 0)] {
+        batch.push(&codec::encode(&request(client, 1, 0, 2, transfer(key(3, n), key(2, 0)))));
+    }
+    batch.need(Formats::NEWEST);
+    apply_bytes(&mut stores[1], &batch.finish(LogTime(2)));
     let mut batch = BatchBuilder::default();
     for command in [CLOSE, ClusterSnapshotCommand::Open(SNAPSHOT)] {
         batch.push(&between_groups(GroupCommand::ClusterSnapshot(command)));

@@ -1,0 +1,310 @@
+//! Bundles of transactions: when they begin, their limits, and that no member fails because of another.
+
+mod serial;
+
+use std::ops::Range;
+
+use kvstore::command::{BusyReason, Op, Refusal, Reply, ShardId};
+use kvstore::entry::GroupCommand;
+use kvstore::limits::{BUNDLE_MEMBERS_MAX, BUNDLE_WAIT_MS, Limits};
+use kvstore::query::{Answer, Query};
+use kvstore::quota::{GrantNumber, QuotaCommand};
+use kvstore::store::Store;
+use kvstore::txn::{
+    Compare, Condition, Conflict, Decision, Relation, Txn, TxnCommand, TxnDuty, TxnError, TxnOp, TxnState,
+};
+use paxos::codec;
+use paxos::rsm::state_machine::StateMachine;
+use shardmaster::tenants::{Tenant, TenantTable};
+
+use crate::common::{AGENT, SHARDS, between_groups, key, request};
+use crate::expiry::{Group, put_for};
+use crate::quotas::grants_up_to;
+use crate::transactions::{get, incr, prepare, put, stranger, txn};
+
+/// Two groups with two shards each.
+struct Cluster {
+    groups: [Group; 2],
+    /// The replies so far, with their clients.
+    replies: Vec<(u128, Reply)>,
+}
+
+fn owner(shard: ShardId) -> usize {
+    usize::from(shard.0 / 2)
+}
+
+/// The only request of a client. Clients with lower numbers are older.
+fn entry(client: u128, op: Op) -> Vec<u8> {
+    codec::encode(&request(client, 1, 0, 10, op))
+}
+
+/// A transaction that counts in the first key of two shards.
+fn count(from: u16, to: u16) -> Op {
+    txn(vec![incr(&key(from, 0), 1), incr(&key(to, 0), 1)])
+}
+
+impl Cluster {
+    fn without_bundles(limits: &Limits) -> Cluster {
+        let group = |shards: [u16; 2]| Group::new(Store::new(limits.clone(), SHARDS, &shards.map(ShardId)));
+        Cluster { groups: [[0, 1], [2, 3]].map(group), replies: Vec::new() }
+    }
+
+    fn new(limits: &Limits) -> Cluster {
+        let mut cluster = Cluster::without_bundles(limits);
+        cluster.broadcast(&GroupCommand::StartBundles);
+        cluster
+    }
+
+    fn broadcast(&mut self, command: &GroupCommand) {
+        for at in 0..2 {
+            self.log(at, &[between_groups(command.clone())]);
+        }
+    }
+
+    /// Applies a batch. Returns the reply to its last command.
+    fn log(&mut self, at: usize, entries: &[Vec<u8>]) -> Option<Reply> {
+        let replies =
+            self.groups[at].log_with_ids(0, entries).into_iter().map(|(id, reply)| (id.client.0, reply));
+        let (mut answers, replies): (Vec<_>, _) = replies.partition(|(client, _)| *client == AGENT.0);
+        self.replies.extend(replies);
+        answers.pop().map(|(_, answer)| answer)
+    }
+
+    /// Sends one batch of transactions to the first group.
+    fn submit(&mut self, clients: Range<u128>, op: impl Fn(u128) -> Op) {
+        self.log(0, &clients.map(|client| entry(client, op(client))).collect::<Vec<_>>());
+    }
+
+    fn pass(&mut self, at: usize, ms: u64) {
+        self.groups[at].log_time.0 += ms;
+        self.log(at, &[]);
+    }
+
+    /// Logs commands for one group as one entry. Returns the commands that result from the answers.
+    fn deliver(&mut self, commands: Vec<TxnCommand>) -> Vec<TxnCommand> {
+        let entry = match &commands[..] {
+            [] => return Vec::new(),
+            [single] => between_groups(single.clone()),
+            _ => between_groups(GroupCommand::Txns(commands.clone())),
+        };
+        let answers = match self.log(owner(commands[0].to()), &[entry]) {
+            Some(Reply::Between(answer)) => vec![*answer],
+            Some(Reply::BetweenEach(answers)) => answers,
+            other => panic!("{other:?}"),
+        };
+        let duties = commands.into_iter().map(|command| TxnDuty { to: command.to(), urgent: true, command });
+        duties.zip(answers).filter_map(|(duty, answer)| duty.take(answer)).collect()
+    }
+
+    /// Delivers the new messages of a group, and their answers. Returns whether there were any.
+    fn exchange(&mut self, by: usize) -> bool {
+        let due: Vec<_> = self.groups[by].store.due().into_iter().map(|duty| duty.command).collect();
+        let results = self.deliver(due.clone());
+        self.deliver(results);
+        !due.is_empty()
+    }
+
+    fn settle(&mut self) {
+        assert!((0..100).any(|_| !(self.exchange(0) | self.exchange(1))), "the messages end");
+    }
+
+    /// The numbers of members in the undecided attempts of the first group.
+    fn sizes(&self) -> Vec<usize> {
+        let store = &self.groups[0].store;
+        let undecided = store.txns().into_iter().filter(|txn| txn.state == TxnState::Undecided);
+        undecided.map(|txn| store.members(&txn.attempt).len()).collect()
+    }
+
+    /// The clients whose comparisons held, in order.
+    fn winners(&self) -> Vec<u128> {
+        let won = self.replies.iter().filter(|(_, reply)| matches!(reply, Reply::Txn(reply) if reply.held));
+        won.map(|(client, _)| *client).collect()
+    }
+
+    /// The first value of a shard.
+    fn value(&self, shard: u16) -> Option<String> {
+        let (pair, _) = self.groups[owner(ShardId(shard))].store.copy_pairs(ShardId(shard)).next()?;
+        String::from_utf8(pair.value).ok()
+    }
+}
+
+#[test]
+fn a_single_transaction_sends_the_same_messages_with_and_without_bundles() {
+    let [with, without] = [Cluster::new, Cluster::without_bundles].map(|new| {
+        let mut cluster = new(&Limits::default());
+        cluster.submit(1..2, |_| count(0, 2));
+        let prepares = cluster.groups[0].store.txn_duties();
+        cluster.exchange(0);
+        assert_eq!(cluster.winners(), [1]);
+        (prepares, cluster.groups[0].store.txn_duties(), cluster.replies)
+    });
+    assert_eq!(with, without);
+}
+
+#[test]
+fn bundles_begin_only_after_the_switch_and_take_over_the_parked_transactions() {
+    let mut cluster = Cluster::without_bundles(&Limits::default());
+    cluster.submit(1..5, |_| count(0, 2));
+    assert_eq!((cluster.sizes(), cluster.groups[0].store.parked().len()), (vec![1], 3));
+    cluster.log(0, &[between_groups(GroupCommand::StartBundles)]);
+    cluster.exchange(0);
+    assert_eq!(cluster.sizes(), [3]);
+    cluster.settle();
+    assert_eq!((cluster.winners(), cluster.value(2).unwrap()), (vec![1, 2, 3, 4], "4".into()));
+}
+
+#[test]
+fn a_silent_participant_delays_the_next_bundle_only_briefly() {
+    let mut cluster = Cluster::new(&Limits::default());
+    cluster.submit(1..2, |_| count(0, 2));
+    cluster.groups[0].store.due();
+    cluster.submit(2..4, |_| count(1, 3));
+    cluster.pass(0, BUNDLE_WAIT_MS - 1);
+    assert_eq!((cluster.sizes(), cluster.groups[0].store.wakes_in_ms()), (vec![1], Some(1)));
+    cluster.pass(0, 1);
+    cluster.settle();
+    assert_eq!((cluster.winners(), cluster.groups[0].store.wakes_in_ms()), (vec![2, 3], None));
+}
+
+#[test]
+fn a_refusal_or_a_timeout_affects_only_the_members_that_need_the_shard() {
+    for (age, conflict) in [(1, Conflict::Older), (99, Conflict::TimedOut)] {
+        let mut cluster = Cluster::new(&Limits::default());
+        cluster.deliver(vec![prepare(stranger(age, 1), 1, 1)]);
+        cluster.log(1, &[entry(1, count(2, 1)), entry(2, count(2, 0))]);
+        cluster.settle();
+        cluster.deliver(cluster.groups[1].store.txn_duties().iter().filter_map(TxnDuty::expire).collect());
+        assert!(cluster.replies.contains(&(1, Reply::Refused(Refusal::Conflict(conflict)))));
+        assert_eq!((cluster.winners(), cluster.value(2).unwrap()), (vec![2], "1".into()));
+    }
+}
+
+#[test]
+fn transactions_on_a_stuck_key_time_out_and_leave_room_for_others() {
+    let mut cluster = Cluster::new(&Limits { parked_per_shard: 2, ..Limits::default() });
+    cluster.deliver(vec![prepare(stranger(1, 1), 0, 1)]);
+    cluster.submit(1..5, |client| if client < 4 { count(0, 2) } else { count(1, 3) });
+    cluster.settle();
+    let busy = |client| (client, Reply::Refused(Refusal::Busy(BusyReason::Locked)));
+    assert_eq!((&cluster.replies[0], cluster.winners()), (&busy(3), vec![4]));
+    assert!(cluster.groups[0].store.wakes_in_ms().is_some());
+    cluster.pass(0, 1001);
+    assert_eq!(cluster.replies[2..], [busy(1), busy(2)]);
+}
+
+#[test]
+fn a_bundle_is_limited_in_members_keys_and_bytes() {
+    let few_keys = Limits { txn_keys: 3, ..Limits::default() };
+    let few_bytes = Limits { txn_bytes: 250, ..Limits::default() };
+    for (limits, size) in [(Limits::default(), BUNDLE_MEMBERS_MAX), (few_keys, 3), (few_bytes, 2)] {
+        let mut cluster = Cluster::new(&limits);
+        let clients = 1..size as u128 + 2;
+        cluster.submit(clients.clone(), |n| {
+            txn(vec![incr(&key(0, 0), 1), put(&key(2, n as usize % 4), &[7; 100])])
+        });
+        assert_eq!(cluster.sizes(), [size]);
+        cluster.settle();
+        assert_eq!(cluster.winners(), Vec::from_iter(clients));
+    }
+}
+
+#[test]
+fn only_the_member_that_reads_too_much_fails() {
+    for shard in [1, 2] {
+        let mut cluster = Cluster::new(&Limits { txn_bytes: 100, ..Limits::default() });
+        for n in 0..2 {
+            cluster.groups[owner(ShardId(shard))].ask(0, Op::Put { key: key(shard, n), value: vec![7; 60] });
+        }
+        let read =
+            |a, b| txn([key(0, 0), key(3, 0), key(shard, a), key(shard, b)].map(|key| get(&key)).into());
+        cluster.log(0, &[entry(1, read(0, 2)), entry(2, read(0, 1)), entry(3, read(1, 2))]);
+        cluster.settle();
+        assert_eq!(cluster.winners(), [1, 3]);
+        assert!(cluster.replies.contains(&(2, Reply::TxnFailed { op: 0, error: TxnError::TooLarge })));
+    }
+}
+
+#[test]
+fn large_writes_and_replies_are_spread_over_bundles() {
+    for op in [get(&key(2, 0)), TxnOp::Append { key: key(2, 0), value: vec![7] }] {
+        let mut cluster = Cluster::new(&Limits { txn_bytes: 1000, ..Limits::default() });
+        cluster.groups[1].ask(0, Op::Put { key: key(2, 0), value: vec![7; 400] });
+        cluster.submit(1..6, |_| txn(vec![incr(&key(0, 0), 1), op.clone()]));
+        cluster.exchange(0);
+        assert_eq!(cluster.winners(), [1, 2]);
+        cluster.settle();
+        assert_eq!(cluster.winners(), [1, 2, 3, 4, 5]);
+    }
+}
+
+#[test]
+fn of_several_swaps_of_one_value_or_version_only_the_first_wins() {
+    let by_value = (Condition::Value(Relation::Equal, b"old".to_vec()), b"new");
+    // A write changes the version even if the value stays.
+    for (condition, value) in [by_value, (Condition::Version(Relation::Equal, 1), b"old")] {
+        let mut cluster = Cluster::new(&Limits::default());
+        cluster.groups[0].ask(0, Op::Put { key: key(0, 0), value: b"old".to_vec() });
+        let then = vec![put(&key(0, 0), value), incr(&key(2, 0), 1)];
+        let swap = Txn { compares: vec![Compare { key: key(0, 0), condition }], then, otherwise: Vec::new() };
+        cluster.submit(1..4, |_| Op::Txn(swap.clone().into()));
+        cluster.settle();
+        assert_eq!((cluster.winners(), cluster.replies.len()), (vec![1], 3));
+    }
+}
+
+#[test]
+fn members_that_each_need_the_last_version_stop_joining_every_bundle() {
+    let mut cluster = Cluster::new(&Limits::default());
+    cluster.submit(1..7, |_| txn(vec![get(&key(0, 0)), incr(&key(0, 0), 1), incr(&key(2, 0), 1)]));
+    for size in [6, 5, 1, 1, 1, 1] {
+        assert_eq!(cluster.sizes(), [size]);
+        cluster.exchange(0);
+    }
+    assert_eq!(cluster.winners(), [1, 2, 3, 4, 5, 6]);
+}
+
+#[test]
+fn retries_in_the_queue_and_during_a_bundle_run_once_and_all_get_the_reply() {
+    let mut cluster = Cluster::new(&Limits::default());
+    for _ in 0..2 {
+        cluster.log(0, &[1, 2, 1, 2].map(|client| entry(client, count(client as u16 - 1, 2))));
+    }
+    cluster.settle();
+    assert_eq!((cluster.winners().len(), cluster.value(2).unwrap()), (8, "2".into()));
+}
+
+#[test]
+fn a_key_that_is_always_locked_still_gets_puts_and_expires() {
+    let mut cluster = Cluster::new(&Limits::default());
+    let hand_over = |cluster: &mut Cluster, age: u64| {
+        let abort =
+            TxnCommand::Decide { attempt: stranger(age, age), shard: ShardId(0), decision: Decision::Abort };
+        cluster.deliver(vec![prepare(stranger(age - 1, age - 1), 0, 1), abort]);
+    };
+    hand_over(&mut cluster, 9);
+    cluster.log(0, &[entry(1, put_for(key(0, 0), 100))]);
+    assert_eq!(cluster.value(0), None);
+    hand_over(&mut cluster, 8);
+    cluster.groups[0].pass(100);
+    assert!(cluster.value(0).is_some());
+    hand_over(&mut cluster, 7);
+    assert_eq!(cluster.value(0), None);
+}
+
+#[test]
+fn each_member_is_charged_and_refused_by_itself() {
+    let mut cluster = Cluster::new(&Limits::default());
+    let tenants =
+        vec![Tenant { name: "t".into(), prefix: "k".into(), storage: [Some(2), None], rates: [None; 2] }];
+    let table = TenantTable { version: 1, tenants: tenants.into() };
+    let number = |step| GrantNumber { term: 1, step };
+    cluster.broadcast(&GroupCommand::Quota(QuotaCommand::Install(number(1), table)));
+    cluster.broadcast(&GroupCommand::Quota(QuotaCommand::Grant(number(2), grants_up_to(2))));
+    cluster.submit(1..5, |client| count(0, if client == 3 { 3 } else { 2 }));
+    cluster.exchange(0);
+    assert_eq!((cluster.winners(), cluster.value(0).unwrap()), (vec![1, 2, 4], "3".into()));
+    let Answer::QuotaCounters(counters) = cluster.groups[0].store.query(&Query::QuotaCounters) else {
+        panic!()
+    };
+    assert_eq!(counters.pending, [(key(2, 0), 1)]);
+}
