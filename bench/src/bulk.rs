@@ -21,13 +21,8 @@ use crate::store::{Caller, Cluster, KEY_BYTES, Kind, Place, Via};
 const VALUE_BYTES: usize = 100;
 /// The records are the keys that begin with 1.
 const FIRST_RECORD: u64 = 10_u64.pow(KEY_BYTES as u32 - 1);
-/// Duration of a load of transactions, and of the other callers alone.
+/// Duration of the load of the other callers alone.
 const LOAD_TIME: Duration = Duration::from_secs(4);
-/// The name, the callers and the keys of each load of transactions.
-const TRANSACTIONS: [(&str, usize, u64); 2] = [
-    ("transactions a second, 256 callers", 256, 10_000),
-    ("transactions a second, 16 keys, 64 callers", 64, 16),
-];
 const IMPORT: &str = "import";
 const DELETE: &str = "del --prefix";
 
@@ -46,7 +41,7 @@ pub(crate) struct BulkArgs {
     /// Compare with etcd
     #[arg(long, conflicts_with = "beside")]
     etcd: bool,
-    /// Let this many other callers put meanwhile, and measure their latency instead of transactions
+    /// Let this many other callers put meanwhile, and measure their latency
     #[arg(long, value_name = "CALLERS", default_value_t = 0)]
     beside: usize,
 }
@@ -66,8 +61,7 @@ pub(crate) async fn run(args: &BulkArgs, place: &Place, out: &Path) -> Result<()
 
     let mut sides = vec![("this build", Some(place.clone()))];
     if let Some(baseline) = &args.baseline {
-        let kvserver = baseline.join("kvserver").canonicalize().context("--baseline")?;
-        sides.push(("baseline", Some(Place { kvserver, ..place.clone() })));
+        sides.push(("baseline", Some(place.with_build(baseline)?)));
     }
     sides.extend(args.etcd.then_some(("etcd", None)));
     let mut results: Vec<_> = sides.iter().map(|(name, _)| (*name, Vec::new())).collect();
@@ -95,19 +89,8 @@ fn record_key(number: u64, keys: u64) -> [u8; KEY_BYTES] {
 }
 
 async fn of_synod(args: &BulkArgs, place: &Place, input: &Path) -> Result<Figures> {
-    let cluster = Cluster::start(Kind::Synod { groups: 2, nodes: 3 }, place, &[]).await?;
-    cluster.spread_leaders(2).await?;
-    // Otherwise the cluster might move a leader, which would look like an election.
-    cluster.move_shardmaster(2).await?;
+    let cluster = Cluster::start_two_groups(place).await?;
     let mut figures = Figures::new();
-    for (name, callers, keys) in TRANSACTIONS.into_iter().filter(|_| args.beside == 0) {
-        let seconds = LOAD_TIME.as_secs();
-        let command =
-            format!("bench --workload txn --across --clients {callers} --keys {keys} --seconds {seconds}");
-        let (json, _) = kvctl(&cluster, place, &command.split(' ').collect::<Vec<_>>()).await?;
-        ensure!(json["errors"] == 0, "{command}: {json}");
-        figures.push((name.into(), json["ops_per_s"].as_f64().context("no rate")?));
-    }
     let others = if args.beside > 0 { cluster.callers(args.beside, 1, Via::Best).await? } else { Vec::new() };
     let value = value(VALUE_BYTES);
     let put = async |caller: &Caller| caller.put(key(rand::random_range(0..10_000)), &value).await;
@@ -166,22 +149,14 @@ async fn of_etcd(args: &BulkArgs, place: &Place) -> Result<Figures> {
     const LOADERS: usize = 32;
     const BATCH: u64 = 128;
     let cluster = Cluster::start(Kind::Etcd, place, &[]).await?;
-    let callers = cluster.callers(256, 8, Via::Best).await?.into_iter();
+    let callers = cluster.callers(LOADERS, 8, Via::Best).await?.into_iter();
     let callers: Vec<_> = callers
         .filter_map(|caller| if let Caller::Etcd(etcd) = caller { Some(etcd) } else { None })
         .collect();
-    let (number, value) = (value(4), value(VALUE_BYTES));
+    let value = value(VALUE_BYTES);
     let mut figures = Figures::new();
-    for (name, count, keys) in TRANSACTIONS {
-        let two_keys = || [0..keys / 2, keys / 2..keys].into_iter().map(|half| key(rand::random_range(half)));
-        let time = tokio::time::sleep(LOAD_TIME);
-        let ((), done) =
-            repeat_during(time, &callers[..count], async |caller| caller.put_all(two_keys(), &number).await)
-                .await?;
-        figures.push((name.into(), done.len() as f64 / LOAD_TIME.as_secs_f64()));
-    }
     let (next, began) = (Cell::new(0), Instant::now());
-    try_join_all(callers[..LOADERS].iter().map(async |caller| {
+    try_join_all(callers.iter().map(async |caller| {
         while next.get() < args.keys {
             let numbers = next.replace(next.get() + BATCH)..next.get().min(args.keys);
             caller.put_all(numbers.map(|number| record_key(number, args.keys)), &value).await?;
@@ -248,10 +223,7 @@ fn table(sides: &[(&str, Vec<Figures>)]) -> Result<String> {
         let values = |rounds: &[Figures]| -> Vec<f64> {
             rounds.iter().flatten().filter(|(name, _)| name == row).map(|(_, value)| *value).collect()
         };
-        let is_rate = TRANSACTIONS.iter().any(|(name, ..)| name == row);
-        let speedup = |(ours, theirs)| {
-            if is_rate { Some(ours / theirs) } else { row.ends_with("seconds").then(|| theirs / ours) }
-        };
+        let speedup = |(ours, theirs): (f64, f64)| row.ends_with("seconds").then(|| theirs / ours);
         write!(table, "| {row} | {} |", cell(values(ours)))?;
         for (_, theirs) in others {
             let speedups = values(ours).into_iter().zip(values(theirs)).filter_map(speedup).collect();
@@ -267,10 +239,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn less_time_and_a_higher_rate_are_both_speedups() {
-        let round =
-            |seconds, rate| vec![vec![("a: seconds".into(), seconds), (TRANSACTIONS[0].0.into(), rate)]];
-        let table = table(&[("new", round(2.0, 400.0)), ("old", round(8.0, 100.0))]).expect("a table");
-        assert_eq!(table.matches("| 4.00 (4.00 to 4.00) |\n").count(), 2, "{table}");
+    fn only_times_have_a_speedup() {
+        let round = |seconds, memory| vec![vec![("a: seconds".into(), seconds), ("a: MB".into(), memory)]];
+        let table = table(&[("new", round(2.0, 100.0)), ("old", round(8.0, 400.0))]).expect("a table");
+        assert_eq!(table.matches("| 4.00 (4.00 to 4.00) |\n").count(), 1, "{table}");
     }
 }

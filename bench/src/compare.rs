@@ -1,7 +1,7 @@
 //! Compares stores. In every round, each store gets a new cluster and runs the same cells, one store after
 //! the other.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -11,6 +11,7 @@ use crate::load::{self, Load};
 use crate::outage;
 use crate::report::{Figures, Report};
 use crate::store::{Cluster, Kind, Place, Read, Via};
+use crate::transfers::{ALL, Accounts, HOT, Transfer};
 
 const KEYS: u64 = 10_000;
 const VALUE_BYTES: usize = 100;
@@ -21,12 +22,18 @@ pub(crate) struct CompareArgs {
     /// The stores to compare with Synod
     #[arg(long, value_delimiter = ',', default_value = "etcd,etcd-tuned,zookeeper", value_parser = Kind::parse)]
     with: Vec<Kind>,
+    /// Also compare with the kvserver in this directory. It gets the same load, from this build's client library
+    #[arg(long, value_name = "DIR")]
+    baseline: Option<PathBuf>,
     /// Number of rounds. The ratio of a cell is the median of the ratios of all rounds
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
     /// Duration of a cell, in seconds
-    #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u64).range(1..))]
-    seconds: u64,
+    #[arg(long, default_value = "4", value_parser = seconds)]
+    seconds: Duration,
+    /// Duration of the load before each measurement, in seconds
+    #[arg(long, default_value = "1", value_parser = seconds)]
+    warm_up: Duration,
     /// Only run cells whose name contains one of these texts, separated by semicolons
     #[arg(long, value_delimiter = ';')]
     cells: Vec<String>,
@@ -38,6 +45,25 @@ pub(crate) struct CompareArgs {
     connections: u16,
 }
 
+fn seconds(text: &str) -> Result<Duration> {
+    let seconds: f64 = text.parse()?;
+    ensure!((0.1..=86_400.0).contains(&seconds), "it must be from 0.1 to 86400");
+    Ok(Duration::from_secs_f64(seconds))
+}
+
+impl CompareArgs {
+    fn selects(&self, cell: &str) -> bool {
+        self.cells.is_empty() || self.cells.iter().any(|part| cell.contains(part))
+    }
+}
+
+/// A store, or a build of Synod.
+struct Side {
+    name: String,
+    kind: Kind,
+    place: Place,
+}
+
 /// A row of the table.
 struct Cell {
     name: &'static str,
@@ -47,7 +73,7 @@ struct Cell {
     via: Via,
 }
 
-/// All cells, in order.
+/// The cells of puts and gets, in order.
 const CELLS: [Cell; 13] = [
     cell("put, 1 caller", 1, 0.0, Read::Lease, Via::Best),
     cell("put, 64", 64, 0.0, Read::Lease, Via::Best),
@@ -64,54 +90,69 @@ const CELLS: [Cell; 13] = [
     cell("put, 4096", 4096, 0.0, Read::Lease, Via::Best),
 ];
 
+/// The cells of transactions, with their numbers of accounts and callers.
+const TRANSACTIONS: [(&str, Transfer, usize, usize); 7] = [
+    ("txn of two puts, 1 caller", Transfer::Puts, ALL, 1),
+    ("txn of two puts, 256", Transfer::Puts, ALL, 256),
+    ("txn of two puts, 16 keys, 64", Transfer::Puts, HOT, 64),
+    ("txn of two incr, 256", Transfer::Increments, ALL, 256),
+    ("txn of two incr, 16 keys, 64", Transfer::Increments, HOT, 64),
+    ("txn that compares, 256", Transfer::Optimistic, ALL, 256),
+    ("txn that compares, 16 keys, 64", Transfer::Optimistic, HOT, 64),
+];
+
 const fn cell(name: &'static str, callers: usize, reads: f64, read: Read, via: Via) -> Cell {
     Cell { name, callers, reads, read, via }
 }
 
 pub(crate) async fn run(args: &CompareArgs, place: &Place, out: &Path) -> Result<()> {
-    let is_meant =
-        |cell: &&Cell| args.cells.is_empty() || args.cells.iter().any(|part| cell.name.contains(part));
-    let cells: Vec<&Cell> = CELLS.iter().filter(is_meant).collect();
-    ensure!(!cells.is_empty(), "--cells names none of: {}", CELLS.map(|cell| cell.name).join("; "));
-    let mut kinds = vec![Kind::SYNOD];
-    kinds.extend(args.with.iter().filter(|kind| **kind != Kind::SYNOD));
-    let mut report = Report::new(kinds.iter().map(|kind| kind.name()).collect());
+    let names = [&CELLS.map(|cell| cell.name)[..], &TRANSACTIONS.map(|(name, ..)| name)].concat();
+    ensure!(names.iter().any(|name| args.selects(name)), "--cells names none of: {}", names.join("; "));
+    let side = |kind: &Kind| Side { name: kind.name(), kind: *kind, place: place.clone() };
+    let mut sides = vec![side(&Kind::SYNOD)];
+    if let Some(dir) = &args.baseline {
+        sides.push(Side { name: "baseline".to_owned(), kind: Kind::SYNOD, place: place.with_build(dir)? });
+    }
+    sides.extend(args.with.iter().filter(|kind| **kind != Kind::SYNOD).map(side));
+    let mut report = Report::new(sides.iter().map(|side| side.name.clone()).collect());
     for round in 1..=args.rounds {
+        eprintln!("round {round} of {}", args.rounds);
         // The order changes from round to round, so that no store always finds the disk as the same other
         // store left it.
-        let first = (round as usize - 1) % kinds.len();
-        for kind in kinds.iter().cycle().skip(first).take(kinds.len()) {
-            eprintln!("round {round} of {}: {}", args.rounds, kind.name());
-            measure(args, &cells, *kind, place, &mut report).await?;
+        let in_turn = || sides.iter().cycle().skip(round as usize - 1).take(sides.len());
+        for side in in_turn() {
+            measure(args, side, &mut report).await?;
+        }
+        for side in in_turn() {
+            measure_transactions(args, side, &mut report).await?;
         }
     }
     report.write(out, "compare")
 }
 
-async fn measure(
-    args: &CompareArgs,
-    cells: &[&Cell],
-    kind: Kind,
-    place: &Place,
-    report: &mut Report,
-) -> Result<()> {
-    let mut cluster = Cluster::start(kind, place, &[]).await?;
+async fn measure(args: &CompareArgs, side: &Side, report: &mut Report) -> Result<()> {
+    let cells: Vec<&Cell> = CELLS.iter().filter(|cell| args.selects(cell.name)).collect();
+    if cells.is_empty() {
+        return Ok(());
+    }
+    eprintln!("{}", side.name);
+    let mut cluster = Cluster::start(side.kind, &side.place, &[]).await?;
     load::fill(&cluster, KEYS, VALUE_BYTES).await?;
     for cell in cells {
         let load = Load {
             callers: cell.callers,
-            connections: connections(kind, cell, usize::from(args.connections)),
+            connections: connections(side.kind, cell.via, cell.callers, usize::from(args.connections)),
             via: cell.via,
             read: cell.read,
             reads: cell.reads,
             keys: KEYS,
             value_bytes: VALUE_BYTES,
-            warm_up: Duration::from_secs(1),
-            time: Duration::from_secs(args.seconds),
+            warm_up: args.warm_up,
+            time: args.seconds,
         };
         let figures = Figures::of(load::run(&cluster, &load).await?)?;
         eprintln!("  {:36} {figures}", cell.name);
-        report.add(cell.name, &kind.name(), figures);
+        report.add(cell.name, &side.name, figures);
     }
     if !args.no_outages {
         let gap = outage::gap_ms(&mut cluster).await?;
@@ -119,18 +160,45 @@ async fn measure(
         eprintln!(
             "  writes stand still for {gap:.0} ms when the leader is killed; {restart:.0} ms from the start of all nodes to a write"
         );
-        report.add("gap in writes when the leader is killed", &kind.name(), Figures::of_time(gap));
-        report.add("from the start of all nodes to a write", &kind.name(), Figures::of_time(restart));
+        report.add("gap in writes when the leader is killed", &side.name, Figures::of_time(gap));
+        report.add("from the start of all nodes to a write", &side.name, Figures::of_time(restart));
+    }
+    Ok(())
+}
+
+async fn measure_transactions(args: &CompareArgs, side: &Side, report: &mut Report) -> Result<()> {
+    let mut cells = TRANSACTIONS.to_vec();
+    cells.retain(|(name, transfer, ..)| {
+        args.selects(name) && (side.kind == Kind::SYNOD || *transfer != Transfer::Increments)
+    });
+    if cells.is_empty() {
+        return Ok(());
+    }
+    let cluster = match side.kind {
+        Kind::Synod { .. } => Cluster::start_two_groups(&side.place).await?,
+        Kind::Etcd | Kind::EtcdTuned => Cluster::start(side.kind, &side.place, &[]).await?,
+        Kind::ZooKeeper => return Ok(()),
+    };
+    eprintln!("{}", side.name);
+    let accounts = Accounts::open(&cluster).await?;
+    for (name, transfer, count, callers) in cells {
+        let connections = connections(side.kind, Via::Best, callers, usize::from(args.connections));
+        let callers = cluster.callers(callers, connections, Via::Best).await?;
+        let measured =
+            accounts.first(count).measure(&cluster, callers, transfer, (args.warm_up, args.seconds)).await?;
+        let figures = Figures::of(measured)?;
+        eprintln!("  {name:36} {figures}");
+        report.add(name, &side.name, figures);
     }
     Ok(())
 }
 
 /// Returns the number of connections for a cell. One connection carries all of Synod's frames. Other stores
 /// are faster with several, and ZooKeeper with as many sessions as it would have clients.
-fn connections(kind: Kind, cell: &Cell, most: usize) -> usize {
-    match (kind, cell.via) {
+fn connections(kind: Kind, via: Via, callers: usize, most: usize) -> usize {
+    match (kind, via) {
         (Kind::Synod { .. }, Via::Best) => 1,
-        (Kind::ZooKeeper, _) => cell.callers.min(8 * most),
-        _ => cell.callers.min(most),
+        (Kind::ZooKeeper, _) => callers.min(8 * most),
+        _ => callers.min(most),
     }
 }

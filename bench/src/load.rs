@@ -103,62 +103,84 @@ struct Tally {
     first: Option<anyhow::Error>,
 }
 
-/// Runs a load on a cluster. Only operations that end between the warm-up and the end are counted.
+/// Runs a load on a cluster.
 pub(crate) async fn run(cluster: &Cluster, load: &Load) -> Result<Measured> {
     let callers = cluster.callers(load.callers, load.connections, load.via).await?;
-    let tally = Arc::new(Mutex::new(Tally { latency_us: histogram()?, errors: 0, first: None }));
     let value = value(load.value_bytes);
-    let start = Instant::now() + load.warm_up;
-    let end = start + load.time;
-    // Spawned on the runtime instead of a `LocalSet`. A `LocalSet` polls only 61 tasks at a time, so each of
-    // the client's frames would contain only 61 calls.
-    let mut calling = JoinSet::new();
-    for (seed, caller) in (0..).zip(callers) {
-        let random = SmallRng::seed_from_u64(seed);
-        let work = Work { load: *load, value: value.clone(), random, start, end, tally: tally.clone() };
+    let mut measurement = Measurement::begin(load.warm_up, load.time)?;
+    for caller in callers {
+        let (load, value) = (*load, value.clone());
         // Each store has its own task type. A common one would be as large as the largest of them, and
         // thousands of tasks would fill the CPU caches.
         match caller {
-            Caller::Synod(caller) => calling.spawn(work.run(caller)),
-            Caller::SynodUnary(caller) => calling.spawn(work.run(caller)),
-            Caller::Etcd(caller) => calling.spawn(work.run(caller)),
-            Caller::ZooKeeper(caller) => calling.spawn(work.run(caller)),
-        };
+            Caller::Synod(caller) => measurement.repeat(PutOrGet { caller, load, value }),
+            Caller::SynodUnary(caller) => measurement.repeat(PutOrGet { caller, load, value }),
+            Caller::Etcd(caller) => measurement.repeat(PutOrGet { caller, load, value }),
+            Caller::ZooKeeper(caller) => measurement.repeat(PutOrGet { caller, load, value }),
+        }
     }
-    let sampling = async {
-        tokio::time::sleep_until(start.into()).await;
-        let before = cluster.sample();
-        tokio::time::sleep_until(end.into()).await;
-        anyhow::Ok(cluster.sample()?.since(&before?))
-    };
-    let used = sampling.await;
-    while let Some(ended) = calling.join_next().await {
-        ended?;
-    }
-    let tally = Arc::into_inner(tally).context("a caller lives on")?;
-    let tally = tally.into_inner().unwrap_or_else(PoisonError::into_inner);
-    if let Some(error) = tally.first {
-        eprintln!("{} operations failed, the first: {error:#}", tally.errors);
-    }
-    let seconds = load.time.as_secs_f64();
-    Ok(Measured { latency_us: tally.latency_us, errors: tally.errors, seconds, used: used? })
+    measurement.finish(cluster).await
 }
 
-/// A caller and its load.
-struct Work {
-    load: Load,
-    value: Bytes,
-    random: SmallRng,
+/// The operation that a caller repeats.
+pub(crate) trait Operation: Send + Sync + 'static {
+    fn once(&self, random: &mut SmallRng) -> impl Future<Output = Result<()>> + Send;
+}
+
+/// Running callers. Only operations that end between the warm-up and the end are counted.
+pub(crate) struct Measurement {
+    window: Window,
+    // Not a `LocalSet`, which polls only 61 tasks at a time. Each of the client's frames would then contain only
+    // 61 calls.
+    calling: JoinSet<()>,
+}
+
+impl Measurement {
+    pub(crate) fn begin(warm_up: Duration, time: Duration) -> Result<Measurement> {
+        let tally = Arc::new(Mutex::new(Tally { latency_us: histogram()?, errors: 0, first: None }));
+        let start = Instant::now() + warm_up;
+        Ok(Measurement { window: Window { start, end: start + time, tally }, calling: JoinSet::new() })
+    }
+
+    /// Adds a caller.
+    pub(crate) fn repeat(&mut self, operation: impl Operation) {
+        let random = SmallRng::seed_from_u64(self.calling.len() as u64);
+        self.calling.spawn(self.window.clone().run(operation, random));
+    }
+
+    /// Waits until the time is over and all callers have ended.
+    pub(crate) async fn finish(mut self, cluster: &Cluster) -> Result<Measured> {
+        let Window { start, end, tally } = self.window;
+        tokio::time::sleep_until(start.into()).await;
+        let before = cluster.sample()?;
+        tokio::time::sleep_until(end.into()).await;
+        let used = cluster.sample()?.since(&before);
+        while let Some(ended) = self.calling.join_next().await {
+            ended?;
+        }
+        let tally = Arc::into_inner(tally).context("a caller lives on")?;
+        let tally = tally.into_inner().unwrap_or_else(PoisonError::into_inner);
+        if let Some(error) = tally.first {
+            eprintln!("{} operations failed, the first: {error:#}", tally.errors);
+        }
+        let seconds = (end - start).as_secs_f64();
+        Ok(Measured { latency_us: tally.latency_us, errors: tally.errors, seconds, used })
+    }
+}
+
+/// The measured time, and its results so far.
+#[derive(Clone)]
+struct Window {
     start: Instant,
     end: Instant,
     tally: Arc<Mutex<Tally>>,
 }
 
-impl Work {
-    async fn run(mut self, caller: impl Calls) {
+impl Window {
+    async fn run(self, operation: impl Operation, mut random: SmallRng) {
         let mut before = Instant::now();
         while before < self.end {
-            let done = self.once(&caller).await;
+            let done = operation.once(&mut random).await;
             let now = Instant::now();
             let failed = done.is_err();
             if now >= self.start && now < self.end {
@@ -181,14 +203,22 @@ impl Work {
             }
         }
     }
+}
 
-    async fn once(&mut self, caller: &impl Calls) -> Result<()> {
-        let key = key(self.random.random_range(0..self.load.keys));
-        if !self.random.random_bool(self.load.reads) {
-            return caller.put(key, &self.value).await;
+struct PutOrGet<C> {
+    caller: C,
+    load: Load,
+    value: Bytes,
+}
+
+impl<C: Calls> Operation for PutOrGet<C> {
+    async fn once(&self, random: &mut SmallRng) -> Result<()> {
+        let key = key(random.random_range(0..self.load.keys));
+        if !random.random_bool(self.load.reads) {
+            return self.caller.put(key, &self.value).await;
         }
         // All keys exist, because the store was filled before.
-        ensure!(caller.get(key, self.load.read).await?, "a key is gone");
+        ensure!(self.caller.get(key, self.load.read).await?, "a key is gone");
         Ok(())
     }
 }

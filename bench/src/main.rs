@@ -18,6 +18,7 @@ mod report;
 mod sample;
 mod spread;
 mod store;
+mod transfers;
 
 use std::path::PathBuf;
 
@@ -53,7 +54,7 @@ enum Command {
     Grow(grow::GrowArgs),
     /// Measure the speed of checkpoints, snapshots and shard moves
     Rates(rates::RatesArgs),
-    /// Compare imports, deletes of a prefix, shard moves and transactions with another build and with etcd
+    /// Compare imports, deletes of a prefix and shard moves with another build and with etcd
     Bulk(bulk::BulkArgs),
     /// Measure consensus alone, in memory, on one thread
     Core(core::CoreArgs),

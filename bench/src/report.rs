@@ -125,7 +125,9 @@ impl Report {
         let Some(own) = self.stores.first().and_then(|name| rounds.get(name)) else { return Vec::new() };
         let ratio = |name: &'a String| {
             let others = rounds.get(name)?;
-            let spread = Spread::of(own.iter().zip(others).map(|(own, other)| own.score() / other.score()))?;
+            let ratios = own.iter().zip(others).map(|(own, other)| own.score() / other.score());
+            // A round in which a store finished nothing has no ratio, and no place on a logarithmic axis.
+            let spread = Spread::of(ratios.filter(|ratio| ratio.is_normal()))?;
             Some((name.as_str(), spread))
         };
         self.stores.iter().skip(1).filter_map(ratio).collect()
@@ -197,7 +199,7 @@ mod tests {
     #[test]
     fn ratios_go_round_against_round_and_times_the_other_way() {
         let mut report = Report::new(vec!["synod".to_owned(), "other".to_owned()]);
-        for (own, other) in [(300.0, 100.0), (200.0, 100.0), (100.0, 100.0)] {
+        for (own, other) in [(300.0, 100.0), (200.0, 100.0), (100.0, 100.0), (0.0, 100.0), (100.0, 0.0)] {
             report.add("put", "synod", Figures { ops_per_s: own, ..Figures::default() });
             report.add("put", "other", Figures { ops_per_s: other, ..Figures::default() });
         }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::nodes::{Node, addresses};
 use super::plain::{self, Plain};
-use super::{Calls, KEY_BYTES, Place, Read};
+use super::{Calls, KEY_BYTES, Place, Read, Transacts};
 use proto::kv_client::KvClient;
 use proto::maintenance_client::MaintenanceClient;
 
@@ -85,7 +85,7 @@ impl Caller {
             value: value.clone(),
         };
         let success = keys.map(|key| proto::RequestOp { request_put: Some(put(key)) }).collect();
-        self.0.clone().txn(proto::TxnRequest { success }).await?;
+        self.0.clone().txn(proto::TxnRequest { compare: Vec::new(), success }).await?;
         Ok(())
     }
 
@@ -109,5 +109,36 @@ impl Calls for Caller {
     async fn get(&self, key: [u8; KEY_BYTES], _: Read) -> Result<bool> {
         let request = proto::RangeRequest { key: Bytes::copy_from_slice(&key) };
         Ok(!self.0.clone().range(request).await?.into_inner().kvs.is_empty())
+    }
+}
+
+impl Transacts for Caller {
+    async fn read(&self, key: [u8; KEY_BYTES]) -> Result<(i64, u64)> {
+        let request = proto::RangeRequest { key: Bytes::copy_from_slice(&key) };
+        let found = self.0.clone().range(request).await?.into_inner().kvs.pop().context("a key is gone")?;
+        Ok((str::from_utf8(&found.value)?.parse()?, found.version.try_into()?))
+    }
+
+    async fn write_if(
+        &self,
+        versions: &[([u8; KEY_BYTES], u64)],
+        numbers: [([u8; KEY_BYTES], i64); 2],
+    ) -> Result<bool> {
+        let mut request = proto::TxnRequest::default();
+        for (key, version) in versions {
+            request
+                .compare
+                .push(proto::Compare { key: Bytes::copy_from_slice(key), version: version.cast_signed() });
+        }
+        for (key, number) in numbers {
+            let put =
+                proto::PutRequest { key: Bytes::copy_from_slice(&key), value: number.to_string().into() };
+            request.success.push(proto::RequestOp { request_put: Some(put) });
+        }
+        Ok(self.0.clone().txn(request).await?.into_inner().succeeded)
+    }
+
+    async fn add(&self, _: [([u8; KEY_BYTES], i64); 2]) -> Result<()> {
+        bail!("etcd can't add")
     }
 }

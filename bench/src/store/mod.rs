@@ -6,7 +6,7 @@ mod plain;
 mod synod;
 mod zookeeper;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
@@ -58,6 +58,13 @@ pub(crate) struct Place {
     pub(crate) data: PathBuf,
     pub(crate) kvserver: PathBuf,
     pub(crate) peers: PathBuf,
+}
+
+impl Place {
+    /// Returns the same place with the programs of another build.
+    pub(crate) fn with_build(&self, dir: &Path) -> Result<Place> {
+        Ok(Place { kvserver: dir.join("kvserver").canonicalize().context("--baseline")?, ..self.clone() })
+    }
 }
 
 /// How callers reach a store.
@@ -136,9 +143,13 @@ impl Cluster {
         Ok(())
     }
 
-    /// Lets a Synod node lead the shardmaster.
-    pub(crate) async fn move_shardmaster(&self, node: usize) -> Result<()> {
-        synod::hand_over(&self.nodes, 0, node).await
+    /// Starts Synod with two groups, whose leaders are on different nodes.
+    pub(crate) async fn start_two_groups(place: &Place) -> Result<Cluster> {
+        let cluster = Cluster::start(Kind::Synod { groups: 2, nodes: 3 }, place, &[]).await?;
+        cluster.spread_leaders(2).await?;
+        // Unless the third node leads the shardmaster, the cluster might move a leader.
+        synod::hand_over(&cluster.nodes, 0, 2).await?;
+        Ok(cluster)
     }
 
     /// Returns the status of a Synod node's replica of a group.
@@ -221,6 +232,22 @@ pub(crate) trait Calls: Clone + Send + Sync + 'static {
 
     /// Returns whether the key exists.
     fn get(&self, key: [u8; KEY_BYTES], read: Read) -> impl Future<Output = Result<bool>> + Send;
+}
+
+/// The client of a store with transactions. Values are decimal numbers.
+pub(crate) trait Transacts: Calls {
+    /// Returns the number and the version of a key. A quorum confirms the read.
+    fn read(&self, key: [u8; KEY_BYTES]) -> impl Future<Output = Result<(i64, u64)>> + Send;
+
+    /// Writes both numbers if the keys have these versions. Returns whether they have.
+    fn write_if(
+        &self,
+        versions: &[([u8; KEY_BYTES], u64)],
+        numbers: [([u8; KEY_BYTES], i64); 2],
+    ) -> impl Future<Output = Result<bool>> + Send;
+
+    /// Adds to both keys in one transaction.
+    fn add(&self, numbers: [([u8; KEY_BYTES], i64); 2]) -> impl Future<Output = Result<()>> + Send;
 }
 
 /// A caller with one operation in flight.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
-use client::{Client, ClientOptions, Consistency};
+use client::{Client, ClientOptions, Consistency, Transaction};
 use tonic::transport::{Channel, Endpoint};
 use wire::v1;
 use wire::v1::admin_client::AdminClient;
@@ -13,7 +13,7 @@ use wire::v1::kv_client::KvClient;
 
 use super::nodes::{Node, addresses};
 use super::plain::{self, Plain};
-use super::{Calls, KEY_BYTES, Place, Read};
+use super::{Calls, KEY_BYTES, Place, Read, Transacts};
 
 pub(super) fn nodes(
     place: &Place,
@@ -63,6 +63,30 @@ impl Calls for Client {
             Read::Quorum => Consistency::Linearizable,
         };
         Ok(Client::get(self, &key, consistency).await?.is_some())
+    }
+}
+
+impl Transacts for Client {
+    async fn read(&self, key: [u8; KEY_BYTES]) -> Result<(i64, u64)> {
+        let found = Client::get(self, &key, Consistency::Linearizable).await?.context("a key is gone")?;
+        Ok((str::from_utf8(&found.value)?.parse()?, found.version))
+    }
+
+    async fn write_if(
+        &self,
+        versions: &[([u8; KEY_BYTES], u64)],
+        numbers: [([u8; KEY_BYTES], i64); 2],
+    ) -> Result<bool> {
+        let txn =
+            versions.iter().fold(Transaction::new(), |txn, (key, version)| txn.when_version(key, *version));
+        let txn = numbers.iter().fold(txn, |txn, (key, number)| txn.put(key, number.to_string()));
+        Ok(self.transact(txn).await?.held)
+    }
+
+    async fn add(&self, numbers: [([u8; KEY_BYTES], i64); 2]) -> Result<()> {
+        let txn = numbers.iter().fold(Transaction::new(), |txn, (key, by)| txn.incr(key, *by));
+        self.transact(txn).await?;
+        Ok(())
     }
 }
 

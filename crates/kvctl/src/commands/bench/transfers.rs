@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use client::{Routing, Transaction};
 use rand::RngExt as _;
 use rand::rngs::SmallRng;
+use rand::seq::SliceRandom as _;
 use rand::seq::index::sample;
 
 /// Maximum number of hash tags for single-shard transactions. All keys with the same tag are in one shard.
@@ -96,6 +97,8 @@ impl Transfers {
                 sample(random, group.len(), count).into_iter().map(|at| key(&self.prefix, group[at])),
             );
         }
+        // The group of the first key coordinates.
+        picked.shuffle(random);
         picked
     }
 }
@@ -164,18 +167,14 @@ mod tests {
     }
 
     #[test]
-    fn the_groups_are_those_of_the_routing_table() {
+    fn a_transfer_spans_the_groups_of_the_routing_table_and_either_coordinates() {
         let owners = vec![GroupId(1), GroupId(2), GroupId(2), GroupId(1)];
         let routing = Routing { shards: 4, owners, ..Routing::default() };
         let mut random = SmallRng::seed_from_u64(1);
         let transfers = Transfers::across("txn/", &routing, 100, 2);
-        for _ in 0..100 {
-            let groups: BTreeSet<_> = transfers
-                .pick(&mut random)
-                .iter()
-                .filter_map(|key| routing.locate(key.as_bytes()).map(|place| place.group))
-                .collect();
-            assert_eq!(groups.len(), 2);
-        }
+        let group = |key: &String| routing.locate(key.as_bytes()).unwrap().group.0;
+        let orders: BTreeSet<Vec<u32>> =
+            (0..100).map(|_| transfers.pick(&mut random).iter().map(group).collect()).collect();
+        assert_eq!(orders, [vec![1, 2], vec![2, 1]].into());
     }
 }
