@@ -166,7 +166,11 @@ fn kv() -> Vec<Call> {
         consistency: 2,
         max_response_bytes: 1,
     };
+    let operations = [Some(v1::batch_operation::Request::Put(put.clone())), None];
+    let operations = operations.map(|request| v1::BatchOperation { request }).into();
+    let batch = v1::BatchRequest { operations, session: session(), max_response_bytes: 1 };
     vec![
+        call("/synod.v1.Kv/Batch", vec![batch.encode_to_vec()]),
         call("/synod.v1.Kv/Get", vec![v1::GetRequest { key: key(), consistency: 1 }.encode_to_vec()]),
         call("/synod.v1.Kv/GetChunks", vec![v1::GetRequest { key: key(), consistency: 1 }.encode_to_vec()]),
         call("/synod.v1.Kv/Put", vec![put.encode_to_vec()]),
@@ -338,6 +342,8 @@ fn peers(cluster: &Bytes) -> Vec<Call> {
     let put = v1::call::Kind::Write(request(Op::Put { key: key().to_vec(), value: b"value".to_vec() }));
     let put = v1::Call { id: 1, group: 1, kind: Some(put), consistency: 0, lock_token: 0, timeout_ms: 0 };
     let forwarded = v1::ForwardedCall { call: Some(put), generation: 1, from: 2, cluster: cluster.clone() };
+    let forwarded_many =
+        v1::ForwardManyRequest { calls: vec![forwarded.clone()], from: 2, cluster: cluster.clone() };
     let load = v1::LoadRequest { cluster: cluster.clone(), from: 2, ..Default::default() };
     let transfer =
         v1::GroupTransferRequest { group: 1, generation: 1, to: 3, from: 2, cluster: cluster.clone() };
@@ -364,6 +370,7 @@ fn peers(cluster: &Bytes) -> Vec<Call> {
         call("/synod.v1.Groups/Submit", submit),
         call("/synod.v1.Groups/SubmitMany", vec![many.encode_to_vec()]),
         call("/synod.v1.Groups/Forward", vec![forwarded.encode_to_vec()]),
+        call("/synod.v1.Groups/ForwardMany", vec![forwarded_many.encode_to_vec()]),
         call("/synod.v1.Groups/Load", vec![load.encode_to_vec()]),
         call(
             "/synod.v1.Groups/LogTime",

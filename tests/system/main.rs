@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers, too")]
 
 mod backup;
+mod batches;
 mod bulk;
 mod bursts;
 mod calls;
@@ -37,6 +38,7 @@ mod situations;
 mod small_limits;
 mod strangers;
 mod tenants;
+mod threads;
 mod transactions;
 mod turns;
 mod upgrade;

@@ -34,6 +34,7 @@ const MAY: &[&str] = &[
     "crates/daemon/src/ports/http.rs",
     "crates/daemon/src/ports/mod.rs",
     "crates/daemon/src/ports/startup.rs",
+    "crates/daemon/src/ports/threads.rs",
     "crates/daemon/src/process.rs",
     "crates/service/src/cli/mod.rs",
 ];

@@ -99,7 +99,7 @@ impl Starting {
         config.validate().map_err(wrong)?;
         let sources = config.security().read().map_err(wrong)?;
         let security = Security::new(Loaded::new(sources, env.unix_ms() / 1000).map_err(wrong)?);
-        let env = env.with_transport(Arc::new(PeerTransport(security.clone())));
+        let env = env.with_transport(Arc::new(PeerTransport::new(security.clone())));
         if env.platform().is_some() {
             let client_addr = simulated("listen.client", &config.listen.client)?;
             let http_addr = simulated("listen.http", &config.listen.http)?;
@@ -138,7 +138,8 @@ impl Starting {
             (Some((bound, startup)), _) => {
                 drop(startup);
                 services.all = with_reflection(services.all, names, descriptors)?;
-                bound.serve(context, services, pages)?
+                let threads = if program == Program::Store { config.serving.threads } else { 1 };
+                bound.serve(context, services, pages, threads)?
             }
             (None, Some(machine)) => Ports::simulated(&**machine, &config.listen.client, services.all)?,
             (None, None) => Ports::Simulated(None),

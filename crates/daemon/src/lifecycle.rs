@@ -1,6 +1,7 @@
 //! The phases through which a server goes when it stops. Ports, streams and background tasks follow them.
 
-use tokio::sync::watch;
+use parking_lot::RwLock;
+use tokio::sync::Notify;
 
 /// The phases of a process, in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -17,30 +18,37 @@ pub enum Phase {
 
 /// The current phase of a server.
 pub struct Lifecycle {
-    phase: watch::Sender<Phase>,
+    phase: RwLock<Phase>,
+    /// Not a `watch` channel: that wakes its receivers in random order, so a seed wouldn't determine a simulation.
+    changed: Notify,
 }
 
 impl Default for Lifecycle {
     fn default() -> Lifecycle {
-        Lifecycle { phase: watch::Sender::new(Phase::Serving) }
+        Lifecycle { phase: RwLock::new(Phase::Serving), changed: Notify::new() }
     }
 }
 
 impl Lifecycle {
     /// The current phase.
     pub fn phase(&self) -> Phase {
-        *self.phase.borrow()
+        *self.phase.read()
     }
 
     /// Begins a phase.
     pub fn enter(&self, phase: Phase) {
-        self.phase.send_replace(phase);
+        *self.phase.write() = phase;
+        self.changed.notify_waiters();
     }
 
     /// Returns once the process has reached `phase`.
     pub async fn reached(&self, phase: Phase) {
-        let mut phases = self.phase.subscribe();
-        // The sender lives as long as `self`.
-        let _always = phases.wait_for(|now| *now >= phase).await;
+        loop {
+            let changed = self.changed.notified();
+            if self.phase() >= phase {
+                return;
+            }
+            changed.await;
+        }
     }
 }

@@ -157,7 +157,14 @@ impl Parts {
         let per_node = Routes::new(relay.clone().around(streams)).add_service(relay.around(admin));
         relayed.begin(context.clone(), ports.connections.clone(), per_node.clone());
         let all = per_node.add_service(shardmaster).add_service(snapshots).add_service(unary.clone());
-        Services { unary, all, is_stream, streams_max: WATCHERS_MAX as u32, rule: rules::of_call }
+        Services {
+            unary,
+            all,
+            is_stream,
+            is_parallel,
+            streams_max: WATCHERS_MAX as u32,
+            rule: rules::of_call,
+        }
     }
 
     pub(crate) fn unary(&self) -> Unary {
@@ -173,4 +180,11 @@ impl Parts {
 /// Whether the call with this path has an endless stream of answers.
 fn is_stream(path: &str) -> bool {
     service_of(path) == v1::client_server::SERVICE_NAME || path == WATCH
+}
+
+/// Whether the call with this path may run on a client thread. Watches and administration share state with background
+/// tasks, and rely on running between their steps.
+fn is_parallel(path: &str) -> bool {
+    [v1::kv_server::SERVICE_NAME, v1::client_server::SERVICE_NAME].contains(&service_of(path))
+        && path != WATCH
 }

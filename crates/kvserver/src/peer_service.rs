@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use daemon::ports::backlog::{BacklogPermit, Unfinished};
 use daemon::refusal::{Rejected, leader_in, refusal_of, transfer_response};
 use kvstore::machine;
 use paxos::ids::{Generation, GroupId, NodeId};
@@ -9,6 +10,7 @@ use runtime::api::CallResult;
 use runtime::transport::Sender;
 use shardmaster::ids::SHARDMASTER;
 use tonic::{Request, Response, Status};
+use wire::codec::size::field_bytes;
 use wire::v1;
 use wire::v1::group_answer::Result as Answered;
 use wire::v1::groups_server::Groups;
@@ -16,6 +18,7 @@ use wire::v1::groups_server::Groups;
 use crate::clients::admission::{self, Admitted};
 use crate::clients::executor::Executor;
 use crate::clients::large::{LargeAnswers, with_room};
+use crate::clients::results::{self, Finished, Results};
 use crate::groups::answer::{Responder, answered_by, check_group};
 use crate::groups::members;
 use crate::load::LoadReporter;
@@ -27,7 +30,7 @@ use crate::stats::spans::CallSpan;
 /// The service between groups. It is on the port before the node has started.
 #[derive(Clone, Default)]
 pub(crate) struct InterGroupService {
-    handlers: Arc<OnceLock<Handlers>>,
+    handlers: Arc<OnceLock<Arc<Handlers>>>,
 }
 
 /// The parts of a started node that answer the calls.
@@ -41,15 +44,47 @@ pub(crate) struct Handlers {
     pub(crate) large: Arc<LargeAnswers>,
 }
 
+impl Handlers {
+    /// Executes a client's call. Returns the answer, with its reserved memory if it is large.
+    async fn on_forward(
+        &self,
+        call: v1::ForwardedCall,
+        traceparent: Option<&str>,
+    ) -> Result<(v1::GroupAnswer, Option<BacklogPermit>), Status> {
+        let context = &*self.context;
+        let (group, Admitted { call, op, cost, .. }) = match admit(context, &self.stats, call) {
+            Ok(admitted) => admitted,
+            Err(rejected) => {
+                let result = Some(Answered::Refusal(refusal_of(&rejected)));
+                return Ok((v1::GroupAnswer { result, ..Default::default() }, None));
+            }
+        };
+        let span = traceparent.and_then(|header| self.stats.spans.begin(&context.env, op, header));
+        let result = CallSpan::scope(span.clone(), self.executor.execute(group, call, cost)).await;
+        if let Some(span) = span {
+            span.end(result.as_ref().map_or(ResultCode::Unavailable, ResultCode::of_result));
+        }
+        let (result, held) = match result {
+            Some(CallResult::Found(machine::Answer::Large { query, bytes })) => {
+                let (result, held) = self.large.fetch(group, (query, bytes), None).await?;
+                (result, Some(held))
+            }
+            result => (result, None),
+        };
+        let result = Some(answered_by(context, result));
+        Ok((v1::GroupAnswer { result, log_time: context.log_time(), ..Default::default() }, held))
+    }
+}
+
 impl InterGroupService {
     /// Starts to answer calls.
     pub(crate) fn begin(&self, handlers: Handlers) {
         // Called once, when the node has started.
-        let _first = self.handlers.set(handlers);
+        let _first = self.handlers.set(Arc::new(handlers));
     }
 
     /// Returns the handlers if the call comes from the node that it names, and is meant for this cluster.
-    fn handlers(&self, sender: Sender, from: u32, cluster: &[u8]) -> Result<&Handlers, Status> {
+    fn handlers(&self, sender: Sender, from: u32, cluster: &[u8]) -> Result<&Arc<Handlers>, Status> {
         sender.check(from)?;
         let handlers = self.handlers.get().ok_or_else(|| Status::unavailable("the node is starting"))?;
         check_cluster(&handlers.context, from, cluster)?;
@@ -57,7 +92,7 @@ impl InterGroupService {
     }
 
     /// Like `handlers`, for calls that injected faults can cut off.
-    fn linked(&self, sender: Sender, from: u32, cluster: &[u8]) -> Result<&Handlers, Status> {
+    fn linked(&self, sender: Sender, from: u32, cluster: &[u8]) -> Result<&Arc<Handlers>, Status> {
         let handlers = self.handlers(sender, from, cluster)?;
         if handlers.context.is_partitioned_from(NodeId(from)) || handlers.context.is_lost() {
             return Err(Status::unavailable("the link is cut"));
@@ -99,29 +134,33 @@ impl Groups for InterGroupService {
         let sender = Sender::of(&request);
         let (headers, _, call) = request.into_parts();
         let handlers = self.linked(sender, call.from, &call.cluster)?;
-        let context = &*handlers.context;
-        let (group, Admitted { call, op, cost, .. }) = match admit(context, &handlers.stats, call) {
-            Ok(admitted) => admitted,
-            Err(rejected) => {
-                let result = Some(Answered::Refusal(refusal_of(&rejected)));
-                return Ok(Response::new(v1::GroupAnswer { result, ..Default::default() }));
-            }
-        };
         let header = headers.get(wire::traceparent::KEY).and_then(|value| value.to_str().ok());
-        let span = header.and_then(|header| handlers.stats.spans.begin(&context.env, op, header));
-        let result = CallSpan::scope(span.clone(), handlers.executor.execute(group, call, cost)).await;
-        if let Some(span) = span {
-            span.end(result.as_ref().map_or(ResultCode::Unavailable, ResultCode::of_result));
-        }
-        let (result, held) = match result {
-            Some(CallResult::Found(machine::Answer::Large { query, bytes })) => {
-                let (result, held) = handlers.large.fetch(group, (query, bytes), None).await?;
-                (result, Some(held))
+        let (answer, held) = handlers.on_forward(call, header).await?;
+        Ok(with_room(answer, held))
+    }
+
+    type ForwardManyStream = Results<v1::ForwardManyResponse>;
+
+    async fn forward_many(
+        &self,
+        request: Request<v1::ForwardManyRequest>,
+    ) -> Result<Response<Self::ForwardManyStream>, Status> {
+        let sender = Sender::of(&request);
+        let request = request.into_inner();
+        let handlers = self.linked(sender, request.from, &request.cluster)?;
+        let calls = (0..).zip(request.calls).map(|(index, call)| {
+            let handlers = handlers.clone();
+            async move {
+                // The other node repeats a call whose answer is empty.
+                let (answer, held) = handlers.on_forward(call, None).await.unwrap_or_default();
+                let result = v1::ForwardedAnswer { index, answer: Some(answer) };
+                Finished { bytes: field_bytes(&result), result, held }
             }
-            result => (result, None),
-        };
-        let result = Some(answered_by(context, result));
-        Ok(with_room(v1::GroupAnswer { result, log_time: context.log_time(), ..Default::default() }, held))
+        });
+        let respond = |answers| v1::ForwardManyResponse { answers };
+        let mut response = Response::new(results::run(&handlers.context.env, calls.collect(), respond));
+        response.extensions_mut().insert(Unfinished);
+        Ok(response)
     }
 
     async fn transfer_leader(

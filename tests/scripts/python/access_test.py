@@ -44,6 +44,7 @@ AUDIENCES = [
     (USERS, "Client", "Connect"),
     ({"admin", "writer", "reader"}, "Kv", "BorrowSession"),
     (USERS, "Kv", "ReturnSession"),
+    (USERS, "Kv", "Batch"),
     (USERS, "Admin", "GetRouting WhoAmI"),
     (MONITORS, "Admin", "Status GetFaults Spans Usage"),
     (MONITORS, "Shardmaster", "Query History Migrations Nodes Members Tenants"),
@@ -87,7 +88,7 @@ class Client:
         message = b"" if request is None else request.SerializeToString()
         responses = channel.stream_stream(path)(iter([message]), TIMEOUT_S, self.headers())
         try:
-            return "OK", next(responses)
+            return "OK", next(responses, b"")
         except grpc.RpcError as error:
             code = dict(error.trailing_metadata() or []).get("synod-code")
             return code or error.code().name, error.details().encode()

@@ -124,6 +124,8 @@ pub struct NodeEntry {
 pub struct Serving {
     /// Maximum number of connections per port.
     pub connections: usize,
+    /// Number of threads for consensus and the client port together; 0 chooses it by the number of cores.
+    pub threads: usize,
     /// Maximum number of calls in flight per stream and group.
     pub stream_calls: u32,
     /// Maximum size of the answers that wait for a stream, in bytes.
@@ -138,6 +140,7 @@ impl Default for Serving {
     fn default() -> Serving {
         Serving {
             connections: 1024,
+            threads: 0,
             stream_calls: 4096,
             answer_bytes: 64 << 20,
             copy_bytes_per_s: 1 << 30,

@@ -4,13 +4,14 @@ use super::Config;
 use super::keys::{KEYS, Key};
 
 /// The keys that only the key-value store has.
-const STORE_KEYS: [&str; 11] = [
+const STORE_KEYS: [&str; 12] = [
     "shards",
     "groups",
     "awaits_backup",
     "spread_leaders",
     "spread_after",
     "replace_after",
+    "limits.threads",
     "limits.stream_calls",
     "limits.answers",
     "limits.copy_rate",

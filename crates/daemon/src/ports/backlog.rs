@@ -43,6 +43,10 @@ pub struct BacklogPermit {
     _room: Arc<Room>,
 }
 
+/// Marks a response whose operations are still running. Its body is a stream of their results, which may be large.
+#[derive(Clone, Copy, Debug)]
+pub struct Unfinished;
+
 #[derive(Debug)]
 struct Room {
     _of_node: Option<OwnedSemaphorePermit>,
@@ -192,7 +196,7 @@ pub fn keep_room(
     is_stream: bool,
 ) -> Response<Body> {
     let held = response.extensions_mut().remove::<BacklogPermit>();
-    if held.is_some() || is_stream {
+    if held.is_some() || is_stream || response.extensions().get::<Unfinished>().is_some() {
         response.map(|body| Body::new(Slices::new(body, connection, held)))
     } else {
         response

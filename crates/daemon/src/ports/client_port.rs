@@ -5,7 +5,10 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use bytes::Bytes;
+use hyper::body::{Body as HttpBody, Frame};
 use security::Security;
+use tokio::runtime::Handle;
 use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::codegen::http::{Request, Response};
@@ -14,10 +17,11 @@ use tonic::{Code, Status};
 use wire::v1;
 
 use crate::ports::access::{self, AuditedCall, Rule};
-use crate::ports::backlog::keep_room;
+use crate::ports::backlog::{Unfinished, keep_room};
 use crate::ports::call_queue::Turn;
 use crate::ports::connections::{Connection, UnderWay};
 use crate::ports::middleware::{GrpcService, ResponseFuture};
+use crate::ports::threads::answer_on;
 use crate::refusal::{CODE_KEY, status, status_denied, status_invalid};
 
 /// Maximum number of characters in the message of an error. Each may take 12 bytes in a header, and gRPC libraries
@@ -36,6 +40,8 @@ pub struct Services<U> {
     pub is_stream: fn(&str) -> bool,
     /// Maximum number of such calls that the services accept.
     pub streams_max: u32,
+    /// Whether the call with this path may run on a client thread. All others run on the node's thread.
+    pub is_parallel: fn(&str) -> bool,
     /// The rule for the call with this path.
     pub rule: fn(&str) -> Rule,
 }
@@ -45,14 +51,16 @@ pub struct Services<U> {
 pub(crate) struct ClientPortService<U> {
     pub(crate) security: Arc<Security>,
     pub(crate) services: Services<U>,
+    /// The runtime of the node's thread, if other threads serve the port.
+    pub(crate) node: Option<Handle>,
 }
 
 /// A pending response. Its connection is in use until the response is complete.
 pub(crate) struct Answering {
     answer: ResponseFuture,
     connection: Option<Arc<Connection>>,
-    _under_way: Option<UnderWay>,
-    _turn: Option<Turn>,
+    under_way: Option<UnderWay>,
+    turn: Option<Turn>,
     /// Whether the response is a stream of answers, each of which may be large.
     is_stream: bool,
     /// Whether the call is one of the unary service, which gives a code to each of its own errors.
@@ -66,7 +74,33 @@ impl Future for Answering {
         let mut response = ready!(self.answer.as_mut().poll(cx))?;
         name_library_error(&mut response, self.is_unary);
         shorten_error(&mut response);
-        Poll::Ready(Ok(keep_room(response, self.connection.take(), self.is_stream)))
+        let response = keep_room(response, self.connection.take(), self.is_stream);
+        Poll::Ready(Ok(keep_until_finished(response, (self.under_way.take(), self.turn.take()))))
+    }
+}
+
+/// Lets an [`Unfinished`] response keep its place on the connection until its body ends.
+fn keep_until_finished(response: Response<Body>, place: impl Send + Unpin + 'static) -> Response<Body> {
+    if response.extensions().get::<Unfinished>().is_none() {
+        return response;
+    }
+    response.map(|body| Body::new(PlacedBody { body, _place: place }))
+}
+
+struct PlacedBody<T> {
+    body: Body,
+    _place: T,
+}
+
+impl<T: Unpin> HttpBody for PlacedBody<T> {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        Pin::new(&mut self.body).poll_frame(cx)
     }
 }
 
@@ -130,7 +164,8 @@ impl<U: GrpcService> Service<Request<Body>> for ClientPortService<U> {
         let over = connection.as_ref().and_then(|connection| connection.over());
         let is_stream = (self.services.is_stream)(request.uri().path());
         let is_unary = service_of(request.uri().path()) == U::NAME;
-        let (answer, turn) = match over {
+        let needs_node = self.node.is_some() && !(self.services.is_parallel)(request.uri().path());
+        let (mut answer, turn) = match over {
             Some(max) => {
                 if let Some(connection) = &connection {
                     connection.close_soon();
@@ -139,8 +174,11 @@ impl<U: GrpcService> Service<Request<Body>> for ClientPortService<U> {
             }
             None => self.admit(request, connection.as_ref().filter(|_| !is_stream)),
         };
+        if needs_node && let Some(node) = &self.node {
+            answer = answer_on(node, answer);
+        }
         let under_way = connection.clone().map(UnderWay::new);
-        Answering { answer, _under_way: under_way, _turn: turn, connection, is_stream, is_unary }
+        Answering { answer, under_way, turn, connection, is_stream, is_unary }
     }
 }
 
@@ -161,7 +199,7 @@ async fn answer_in_turn(
 ) -> Result<Response<Body>, Infallible> {
     let (head, body) = request.into_parts();
     match connection.queue.wait(body).await {
-        Ok((body, _turn)) => unary.call(Request::from_parts(head, body)).await,
+        Ok((body, turn)) => Ok(keep_until_finished(unary.call(Request::from_parts(head, body)).await?, turn)),
         Err(status) => Ok(status.into_http()),
     }
 }

@@ -14,6 +14,7 @@ pub(crate) mod listener;
 pub mod middleware;
 pub(crate) mod peer_port;
 pub(crate) mod startup;
+mod threads;
 
 use std::io;
 use std::net::SocketAddr;
@@ -23,6 +24,7 @@ use std::time::Duration;
 use axum::Router;
 use runtime::env::{Listening, Platform};
 use tokio::net::TcpListener;
+use tokio::runtime::Handle;
 use tokio::task::{AbortHandle, JoinHandle, JoinSet};
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
@@ -35,6 +37,7 @@ use crate::ports::client_port::{ClientPortService, Services};
 use crate::ports::context::PortContext;
 use crate::ports::listener::{PortListener, Protocol};
 use crate::ports::middleware::GrpcService;
+use crate::ports::threads::ClientThreads;
 
 /// Flow control window of an HTTP/2 stream, in bytes.
 const STREAM_WINDOW: u32 = 4 << 20;
@@ -84,6 +87,7 @@ pub(crate) enum Ports {
         grpc: JoinHandle<()>,
         /// The task that serves the HTTP port.
         http: AbortHandle,
+        _threads: ClientThreads,
     },
     Simulated(Option<Listening>),
 }
@@ -97,18 +101,25 @@ impl Bound {
         Ok(Bound { client, http: (http, address) })
     }
 
-    /// Serves the services of the client port, and the pages of the HTTP port.
+    /// Serves the services of the client port, and the pages of the HTTP port. `threads` is `limits.threads`.
     pub(crate) fn serve(
         self,
         context: &Arc<PortContext>,
         mut services: Services<impl GrpcService>,
         pages: Router,
+        threads: usize,
     ) -> Result<Ports, PortError> {
+        let failed = |error| listen_error("listen.client", &self.client.1.to_string(), error);
+        let threads = ClientThreads::start(threads).map_err(failed)?;
+        let node = threads.handle().map(|_| Handle::current());
+        // Sockets and tasks belong to the runtime in which they are created.
+        let on_client_threads = threads.handle().map(Handle::enter);
+        let listener = self.client.0.into_std().and_then(TcpListener::from_std).map_err(failed)?;
         let (connections, incoming) = tokio::sync::mpsc::channel(1);
-        let client = PortListener::new(self.client.0, Protocol::Grpc, context.clone());
+        let client = PortListener::new(listener, Protocol::Grpc, context.clone());
         let server = server(services.streams_max + CONNECTION_CALLS);
         services.all = services.all.prepare();
-        let front = ClientPortService { security: context.security.clone(), services };
+        let front = ClientPortService { security: context.security.clone(), services, node };
         let acceptor = tokio::spawn(async move {
             // The limit of connections also limits the handshakes.
             let mut handshakes = JoinSet::new();
@@ -131,10 +142,16 @@ impl Bound {
                 tracing::warn!(target: "server::ports", %error, "client port");
             }
         });
+        drop(on_client_threads);
         let failed = |error| listen_error("listen.http", &self.http.1.to_string(), error);
         let listener = TcpListener::from_std(self.http.0).map_err(failed)?;
         let http = tokio::spawn(http::serve(listener, context.clone(), pages));
-        Ok(Ports::Tcp { acceptor: acceptor.abort_handle(), grpc, http: http.abort_handle() })
+        Ok(Ports::Tcp {
+            acceptor: acceptor.abort_handle(),
+            grpc,
+            http: http.abort_handle(),
+            _threads: threads,
+        })
     }
 }
 
@@ -174,7 +191,7 @@ impl Ports {
     /// Closes all connections.
     pub(crate) fn abort(&mut self) {
         match self {
-            Ports::Tcp { acceptor, grpc, http } => {
+            Ports::Tcp { acceptor, grpc, http, .. } => {
                 acceptor.abort();
                 grpc.abort();
                 http.abort();

@@ -14,6 +14,7 @@ use security::link::Served;
 use security::settings::Port;
 use security::{Security, handshake};
 use tokio::net::TcpStream;
+use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
@@ -32,12 +33,16 @@ const PAUSE: Duration = Duration::from_millis(100);
 type Dialing = BoxFuture<TokioIo<Served<()>>, io::Error>;
 
 /// Connections in the mode that `tls.peers` has at the moment.
-pub(crate) struct PeerTransport(pub(crate) Arc<Security>);
+pub(crate) struct PeerTransport {
+    security: Arc<Security>,
+    /// The runtime of the node's thread.
+    node: Handle,
+}
 
 impl Transport for PeerTransport {
     fn serve(&self, server: Router, incoming: TcpIncoming) -> BoxFuture<(), Error> {
         let (opened, connections) = mpsc::channel(1);
-        let accepting = accept_all(self.0.clone(), incoming, opened);
+        let accepting = accept_all(self.security.clone(), incoming, opened);
         Box::pin(async move {
             tokio::select! {
                 biased;
@@ -54,18 +59,25 @@ impl Transport for PeerTransport {
 
     fn connect_lazily(&self, node: NodeId, endpoint: Endpoint) -> Channel {
         let (endpoint, dial) = self.dialer(node, endpoint);
+        // A client thread may be the first to need the channel, but messages between groups mustn't wait for clients.
+        let _entered = self.node.enter();
         endpoint.connect_with_connector_lazy(service_fn(dial))
     }
 }
 
 impl PeerTransport {
+    /// Must be called on the node's thread.
+    pub(crate) fn new(security: Arc<Security>) -> PeerTransport {
+        PeerTransport { security, node: Handle::current() }
+    }
+
     /// Returns a function that connects to `node`. The endpoint's short timeout applies only to TCP, because a
     /// handshake takes further round trips, and waits for the other node's thread.
     fn dialer(&self, node: NodeId, endpoint: Endpoint) -> (Endpoint, impl Fn(Uri) -> Dialing + use<>) {
         let mut connector = HttpConnector::new();
         connector.set_nodelay(true);
         connector.set_connect_timeout(endpoint.get_connect_timeout());
-        let security = self.0.clone();
+        let security = self.security.clone();
         let dial = move |uri: Uri| -> Dialing {
             let (security, connector) = (security.clone(), connector.clone());
             Box::pin(async move {

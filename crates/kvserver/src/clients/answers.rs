@@ -377,23 +377,27 @@ pub(crate) struct Outgoing {
     stats: Arc<Stats>,
     /// Number of calls that the node had received before the stream began.
     calls_before: u64,
+    /// Number of calls of other clients since then. It never decreases.
+    other_calls: u64,
 }
 
 impl Outgoing {
     pub(crate) fn new(answers: Arc<Answers>, stats: Arc<Stats>) -> Outgoing {
         count(&stats.traffic.streams_opened, 1);
-        Outgoing { answers, calls_before: stats.traffic.client_calls(), stats }
+        Outgoing { answers, calls_before: stats.traffic.client_calls(), other_calls: 0, stats }
     }
 }
 
 impl Stream for Outgoing {
     type Item = Result<v1::ServerFrame, Status>;
 
-    fn poll_next(self: Pin<&mut Self>, cx: &mut TaskContext<'_>) -> Poll<Option<Self::Item>> {
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut TaskContext<'_>) -> Poll<Option<Self::Item>> {
         let mut next = self.answers.poll(cx);
         if let Poll::Ready(Some(Ok(frame))) = &mut next {
+            let all = self.stats.traffic.client_calls();
             let known = self.calls_before + self.answers.calls.load(Ordering::Relaxed);
-            frame.other_calls = Some(self.stats.traffic.client_calls().saturating_sub(known));
+            self.other_calls = self.other_calls.max(all.saturating_sub(known));
+            frame.other_calls = Some(self.other_calls);
             count(&self.stats.traffic.frames_sent, 1);
         }
         next

@@ -28,6 +28,7 @@ use wire::v1::group_answer::Result as Answered;
 
 use crate::clients::admission::Admitted;
 use crate::clients::executor::Executor;
+use crate::clients::forward_queue::{ForwardQueue, Forwarded};
 use crate::extensions::not_primary;
 use crate::groups::client::GroupClient;
 use crate::node::context::{NodeContext, cluster_bytes};
@@ -71,7 +72,7 @@ pub(crate) enum GroupAnswer {
 }
 
 /// The time limit of a call, and the state of its tries.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct CallBudget {
     until: Instant,
     /// Whether a try may have been executed, or may still be.
@@ -80,6 +81,8 @@ pub(crate) struct CallBudget {
     sent_before: bool,
     /// The token with which the holder of a lock has marked the call, or 0.
     pub(crate) lock_token: u64,
+    /// The queue of the call's batch, if it is part of one.
+    queue: Option<Arc<ForwardQueue>>,
 }
 
 /// The result of a try.
@@ -142,7 +145,13 @@ impl CallBudget {
             unsure: false,
             sent_before: text(ATTEMPTS_KEY).is_some_and(|attempts| attempts != "0"),
             lock_token: text(wire::LOCK_TOKEN_KEY).and_then(|token| token.parse().ok()).unwrap_or(0),
+            queue: None,
         }
+    }
+
+    /// The budget of each operation of a batch.
+    pub(super) fn of_batch(headers: &MetadataMap, queue: Arc<ForwardQueue>) -> CallBudget {
+        CallBudget { queue: Some(queue), ..CallBudget::new(headers) }
     }
 
     /// Marks the call as part of the caller's own session. Such a call can be repeated, so the outcome of the
@@ -203,6 +212,7 @@ impl GroupAnswer {
 }
 
 /// Forwards calls to the node that can answer them.
+#[derive(Clone)]
 pub(crate) struct Forwarder {
     groups: Arc<GroupClient>,
     executor: Arc<Executor>,
@@ -227,7 +237,8 @@ impl Forwarder {
         let here = self.context.directory.node;
         let call = &admitted.call;
         let began = Instant::now();
-        let (mut node, mut turn, mut pause, mut time_limit) = (here, 0, PAUSE_MIN, TRY);
+        let (mut node, mut turn, mut pause, mut time_limit) =
+            (self.first_node(to, call, budget), 0, PAUSE_MIN, TRY);
         let mut last_answer = None;
         loop {
             let group = match to {
@@ -274,6 +285,18 @@ impl Forwarder {
             }
             node = next.unwrap_or_else(|| self.any_of(group, &mut turn));
         }
+    }
+
+    /// The operations of a batch begin at the known leader. Otherwise the replica here would have to redirect each.
+    fn first_node(&self, to: Destination, call: &Call<Machine>, budget: &CallBudget) -> NodeId {
+        let is_stale = matches!(call, Call::Read { consistency: ReadConsistency::Stale, .. });
+        let group = match to {
+            Destination::Shard(shard) if budget.queue.is_some() && !is_stale => {
+                self.context.directory.group_of(shard)
+            }
+            Destination::Shard(_) | Destination::Group(_) => None,
+        };
+        group.and_then(|group| self.context.leader_of(group)).unwrap_or(self.context.directory.node)
     }
 
     fn time_left(&self, budget: &CallBudget, began: Instant, pause: Duration) -> TimeLeft {
@@ -342,27 +365,29 @@ impl Forwarder {
             Call::Write { request, .. } => request.len(),
             Call::Read { .. } => 0,
         };
-        let forwarded = v1::ForwardedCall {
-            call: Some(on_the_wire(admitted, group)),
-            generation,
-            from: self.context.directory.node.0,
-            cluster: cluster_bytes(self.context.node.cluster()),
-        };
-        let mut forwarded = tonic::Request::new(forwarded);
-        let span = CallSpan::current().map(|span| span.forward(group));
-        if let Some(span) = &span {
-            insert_text(forwarded.metadata_mut(), wire::traceparent::KEY, &span.traceparent().to_string());
-        }
+        let bytes = budget.queue.as_ref().map_or(bytes, |queue| queue.bytes);
         let time_limit = time_limit + wire::transfer_time(bytes);
         let time_limit = time_limit.min(budget.until.saturating_duration_since(Instant::now()));
+        let call = || v1::ForwardedCall {
+            call: Some(on_the_wire(admitted, group)),
+            generation,
+            ..Default::default()
+        };
         let answer = timeout(time_limit, async {
-            let mut node = self.groups.reach(node).await?;
-            Some(node.forward(forwarded).await)
+            if let Some(queue) = &budget.queue {
+                match queue.forward(&self.groups, node, call()).await {
+                    // An older release takes only single calls.
+                    Some(Err(status)) if status.code() == Code::Unimplemented => {}
+                    answer => return answer,
+                }
+            }
+            // Otherwise every call would need the memory of this large future.
+            Box::pin(self.forward_alone(node, group, call())).await
         });
         let result = match answer.await {
             Ok(None) => return unreachable(),
             Ok(Some(Ok(answer))) => {
-                let v1::GroupAnswer { result, log_time, .. } = answer.into_inner();
+                let v1::GroupAnswer { result, log_time, .. } = answer;
                 self.context.raise_log_time(log_time);
                 result
             }
@@ -387,6 +412,17 @@ impl Forwarder {
             None => None,
         };
         Ok(self.tried(group, result))
+    }
+
+    async fn forward_alone(&self, node: NodeId, group: GroupId, call: v1::ForwardedCall) -> Forwarded {
+        let cluster = cluster_bytes(self.context.node.cluster());
+        let mut request =
+            tonic::Request::new(v1::ForwardedCall { from: self.context.directory.node.0, cluster, ..call });
+        let span = CallSpan::current().map(|span| span.forward(group));
+        if let Some(span) = &span {
+            insert_text(request.metadata_mut(), wire::traceparent::KEY, &span.traceparent().to_string());
+        }
+        Some(self.groups.reach(node).await?.forward(request).await.map(tonic::Response::into_inner))
     }
 
     fn tried(&self, group: GroupId, result: Option<CallResult<Machine>>) -> Tried {

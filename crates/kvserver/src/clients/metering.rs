@@ -56,7 +56,7 @@ impl<S: Sink<Machine>> Sink<Machine> for MeteredSink<S> {
     }
 }
 
-/// The middleware of the unary service. Of a watch, it sees only the start.
+/// The middleware of the unary service. Of a watch or a batch, it sees only the start.
 #[derive(Clone)]
 pub(crate) struct Metering {
     pub(crate) context: Arc<NodeContext>,
@@ -69,13 +69,7 @@ impl Middleware for Metering {
         let header = request.headers().get(traceparent::KEY).and_then(|value| value.to_str().ok());
         let span = header.and_then(|header| self.stats.spans.begin(&self.context.env, op, header));
         let response = CallSpan::scope(span.clone(), service.call(request));
-        let call = UnaryCall {
-            stats: self.stats.clone(),
-            op,
-            code: ResultCode::Cancelled,
-            began: Instant::now(),
-            span,
-        };
+        let call = UnaryCall::begin(self.stats.clone(), op, span);
         Box::pin(async move {
             let response = response.await?;
             call.end(code_of(response.headers()));
@@ -84,8 +78,8 @@ impl Middleware for Metering {
     }
 }
 
-/// A unary call in progress. It is recorded when it is dropped, which also happens if its caller gives up.
-struct UnaryCall {
+/// A unary call, or an operation of a batch. It is recorded when it is dropped, also if its caller gives up.
+pub(super) struct UnaryCall {
     stats: Arc<Stats>,
     op: Operation,
     code: ResultCode,
@@ -94,6 +88,16 @@ struct UnaryCall {
 }
 
 impl UnaryCall {
+    pub(super) fn begin(stats: Arc<Stats>, op: Operation, span: Option<Arc<CallSpan>>) -> UnaryCall {
+        UnaryCall { stats, op, code: ResultCode::Cancelled, began: Instant::now(), span }
+    }
+
+    pub(super) fn end_with(self, failure: Option<&tonic::Status>) {
+        self.end(
+            failure.map_or(ResultCode::Ok, |status| classify(status.code(), status.metadata().as_ref())),
+        );
+    }
+
     fn end(mut self, code: ResultCode) {
         self.code = code;
     }
@@ -121,8 +125,12 @@ fn operation_of(path: &str) -> Operation {
 /// Only a failed call has its status in the headers of the response.
 fn code_of(headers: &HeaderMap) -> ResultCode {
     let Some(status) = headers.get(tonic::Status::GRPC_STATUS) else { return ResultCode::Ok };
+    classify(Code::from_bytes(status.as_bytes()), headers)
+}
+
+fn classify(code: Code, headers: &HeaderMap) -> ResultCode {
     let name = headers.get(CODE_KEY).and_then(|name| name.to_str().ok());
-    match (Code::from_bytes(status.as_bytes()), name) {
+    match (code, name) {
         (Code::Ok, _) => ResultCode::Ok,
         (_, Some("STOPPING" | "NOT_PRIMARY")) => ResultCode::Redirected,
         (_, Some("DISK_FULL" | "STATE_FULL")) => ResultCode::Full,

@@ -1,16 +1,18 @@
-//! Handles client calls, as streams and as unary calls: validation, forwarding, sessions and answers.
+//! Handles client calls, as streams, unary calls and batches: validation, forwarding, sessions and answers.
 //! `relay` serves clients that can't reach all nodes.
 
 pub(crate) mod admission;
 pub(crate) mod answers;
 pub(crate) mod executor;
 pub(crate) mod forward;
+mod forward_queue;
 pub(crate) mod large;
 pub(crate) mod metering;
 pub(crate) mod page;
 mod rate_limit;
 pub(crate) mod relay;
 pub(crate) mod reply_status;
+pub(crate) mod results;
 pub(crate) mod sessions;
 pub(crate) mod stream;
 pub(crate) mod ticket;

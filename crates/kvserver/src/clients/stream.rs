@@ -239,8 +239,9 @@ impl Incoming {
     /// Submits the calls of a frame to the node, and refuses those that can't be executed.
     fn on_frame(&mut self, frame: v1::ClientFrame) {
         count(&self.stats.traffic.frames_received, 1);
-        count(&self.stats.traffic.calls, frame.calls.len() as u64);
+        // In this order, the writer on another thread never takes the stream's calls for those of other clients.
         count(&self.answers.calls, frame.calls.len() as u64);
+        self.stats.traffic.calls.fetch_add(frame.calls.len() as u64, Ordering::Release);
         let stopping = self.context.lifecycle.phase() > Phase::Serving;
         let mut traced = frame.traced.into_iter().peekable();
         for call in frame.calls {

@@ -2,13 +2,15 @@
 //! call, it forwards the call to a node that can. If there is none, the call fails with a status whose
 //! metadata tells whether the call had an effect.
 
+mod batch;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use daemon::lifecycle::Phase;
 use daemon::ports::access::{caller_of, restricted_caller};
-use daemon::ports::backlog::BacklogPermit;
+use daemon::ports::backlog::{BacklogPermit, Unfinished};
 use daemon::ports::connections::Connection;
 use daemon::refusal::{Rejected, refusal_of, retry_after, status, status_denied, status_invalid, status_of};
 use kvstore::command::{BusyReason, Op, Refusal, Reply, Request as Write, ShardId};
@@ -35,6 +37,7 @@ use crate::clients::large::{LargeAnswers, bytes_of, connection_of, with_room};
 use crate::clients::page::{Merge, fit_page, scan_response};
 use crate::clients::rate_limit::Large;
 use crate::clients::reply_status::{status_of_reply, status_of_session};
+use crate::clients::results::Results;
 use crate::clients::sessions::{
     LENT_FOR, Lender, Lent, PendingRequest, Sessions, other_stamps, random_client, stamp,
 };
@@ -59,14 +62,16 @@ const GRANT_TIMEOUT: Duration = Duration::from_secs(1);
 const CALLS_MAX: usize = 4096;
 
 /// The unary service.
+#[derive(Clone)]
 pub(crate) struct Unary {
     context: Arc<NodeContext>,
     stats: Arc<Stats>,
     large: Arc<LargeAnswers>,
     forwarder: Forwarder,
-    sessions: Sessions,
-    lender: Lender,
-    room: Semaphore,
+    sessions: Arc<Sessions>,
+    lender: Arc<Lender>,
+    room: Arc<Semaphore>,
+    batched: Arc<batch::Places>,
     feeds: Arc<Feeds>,
 }
 
@@ -74,12 +79,22 @@ pub(crate) struct Unary {
 struct Head {
     headers: MetadataMap,
     extensions: Extensions,
+    /// In a batch, the budget with which each operation begins.
+    batch_budget: Option<CallBudget>,
 }
 
 impl Head {
     fn split<T>(request: Request<T>) -> (Head, T) {
         let (headers, extensions, message) = request.into_parts();
-        (Head { headers, extensions }, message)
+        (Head { headers, extensions, batch_budget: None }, message)
+    }
+
+    fn budget(&self) -> CallBudget {
+        self.batch_budget.clone().unwrap_or_else(|| CallBudget::new(&self.headers))
+    }
+
+    fn connection(&self) -> Option<Arc<Connection>> {
+        self.extensions.get().cloned()
     }
 }
 
@@ -91,24 +106,44 @@ impl Unary {
         large: Arc<LargeAnswers>,
     ) -> Unary {
         let context = feeds.context.clone();
-        let sessions = Sessions::new(SHARDS_MAX, context.env.rng());
-
-        let (lender, room) = (Lender::default(), Semaphore::new(CALLS_MAX));
-        Unary { context, stats, large, forwarder, sessions, lender, room, feeds }
+        let sessions = Arc::new(Sessions::new(SHARDS_MAX, context.env.rng()));
+        let room = Arc::new(Semaphore::new(CALLS_MAX));
+        Unary {
+            context,
+            stats,
+            large,
+            forwarder,
+            sessions,
+            lender: Arc::default(),
+            room,
+            batched: Arc::default(),
+            feeds,
+        }
     }
 
     fn rejected(&self, rejected: &Rejected) -> Status {
         status_of(&refusal_of(rejected))
     }
 
-    /// Admits a call with these headers.
-    fn enter(&self, headers: &MetadataMap) -> Result<(SemaphorePermit<'_>, CallBudget), Status> {
+    /// Fails while the number of shards is unknown. A later check may come too late, since another thread sets it.
+    fn shard_of(&self, key: &[u8]) -> Result<ShardId, Status> {
+        match self.context.directory.shards() {
+            0 => Err(self.rejected(&Rejected::UnknownGroup)),
+            shards => Ok(shard_of(key, shards)),
+        }
+    }
+
+    /// Admits a call. A batch has admitted its operations itself.
+    fn enter(&self, head: &Head) -> Result<(Option<SemaphorePermit<'_>>, CallBudget), Status> {
+        if head.batch_budget.is_some() {
+            return Ok((None, head.budget()));
+        }
         count(&self.stats.traffic.unary_calls, 1);
         if self.context.lifecycle.phase() > Phase::Serving {
             return Err(self.rejected(&Rejected::Stopping));
         }
         let place = self.room.try_acquire().map_err(|_| self.rejected(&Rejected::Busy))?;
-        Ok((place, CallBudget::new(headers)))
+        Ok((Some(place), head.budget()))
     }
 
     /// Reads from the group of `to`. Returns the answer, with its reserved memory if it is large.
@@ -166,14 +201,13 @@ impl Unary {
 
     /// Executes a write. Fails unless it took effect.
     async fn write(&self, head: &Head, op: Op, session: Option<v1::Session>) -> Result<Reply, Status> {
-        let (_place, mut budget) = self.enter(&head.headers)?;
+        let (_place, mut budget) = self.enter(head)?;
         if let Some(caller) = restricted_caller(&head.extensions) {
             check_write(caller, &op).map_err(|denied| budget.end(status_denied(denied)))?;
         }
-        let shards = self.context.directory.shards();
         let shard = match &op {
-            Op::Txn(txn) => shard_of(txn.first_key().unwrap_or_default(), shards),
-            op => shard_of(op.key().unwrap_or_default(), shards),
+            Op::Txn(txn) => self.shard_of(txn.first_key().unwrap_or_default())?,
+            op => self.shard_of(op.key().unwrap_or_default())?,
         };
         let has_session = session.is_some();
         let reply = match session {
@@ -190,7 +224,7 @@ impl Unary {
                 let (reply, _) = self.execute_in_time(request, |log_time| log_time, &mut budget).await?;
                 drop(ticket);
                 if is_stored && reply.is_large() {
-                    self.acknowledge(shard, CallBudget::new(&head.headers)).await;
+                    self.acknowledge(shard, head.budget()).await;
                 }
                 reply
             }
@@ -386,6 +420,175 @@ impl Unary {
     }
 }
 
+/// The operations that single calls and batches share.
+impl Unary {
+    async fn on_get(
+        &self,
+        head: &Head,
+        request: v1::GetRequest,
+    ) -> Result<Response<v1::GetResponse>, Status> {
+        require(&head.extensions, Right::Read(&request.key), "get")?;
+        let (_place, mut budget) = self.enter(head)?;
+        let connection = head.connection();
+        let v1::GetRequest { key, consistency } = request;
+        let shard = self.shard_of(&key)?;
+        let query = Query::Get { shard, key: key.into() };
+        let (answer, held) =
+            self.read(Destination::Shard(shard), query, consistency, connection, &mut budget).await?;
+        match answer {
+            Answer::Value(Some((value, version))) => Ok(with_room(
+                v1::GetResponse { found: true, value: value.into(), version, omitted: false },
+                held,
+            )),
+            Answer::Value(None) => Ok(Response::new(v1::GetResponse::default())),
+            Answer::WrongGroup { .. } => Err(status_of_session(&Refusal::WrongGroup { owner: None }, true)),
+            Answer::Awaiting { .. } => Err(status_of_session(&Refusal::Awaiting, true)),
+            _ => Err(mismatched()),
+        }
+    }
+
+    async fn on_put(
+        &self,
+        head: &Head,
+        request: v1::PutRequest,
+    ) -> Result<Response<v1::WriteResponse>, Status> {
+        let v1::PutRequest { key, value, session, ttl_ms } = request;
+        let (key, value) = (key.into(), value.into());
+        let op = match ttl_ms {
+            Some(ttl_ms) => Op::PutFor { key, value, ttl_ms },
+            None => Op::Put { key, value },
+        };
+        self.written(head, op, session).await
+    }
+
+    async fn on_append(
+        &self,
+        head: &Head,
+        request: v1::AppendRequest,
+    ) -> Result<Response<v1::WriteResponse>, Status> {
+        let v1::AppendRequest { key, value, session } = request;
+        self.written(head, Op::Append { key: key.into(), value: value.into() }, session).await
+    }
+
+    async fn on_delete(
+        &self,
+        head: &Head,
+        request: v1::DeleteRequest,
+    ) -> Result<Response<v1::DeleteResponse>, Status> {
+        let v1::DeleteRequest { key, session } = request;
+        match self.write(head, Op::Delete { key: key.into() }, session).await? {
+            Reply::Deleted { existed } => {
+                Ok(Response::new(v1::DeleteResponse { existed, log_time: self.context.log_time() }))
+            }
+            _ => Err(mismatched()),
+        }
+    }
+
+    async fn on_cas(
+        &self,
+        head: &Head,
+        request: v1::CasRequest,
+    ) -> Result<Response<v1::WriteResponse>, Status> {
+        let v1::CasRequest { key, expected, value, session, ttl_ms } = request;
+        let (key, value) = (key.into(), value.into());
+        let op = match (expected.map(Vec::from), ttl_ms) {
+            (expected, None) => Op::Cas { key, expected, value },
+            (None, Some(ttl_ms)) => Op::Claim { key, value, ttl_ms },
+            (Some(_), Some(_)) => return Err(status_invalid("ttl_ms is only for keys that must be absent")),
+        };
+        self.written(head, op, session).await
+    }
+
+    async fn on_incr(
+        &self,
+        head: &Head,
+        request: v1::IncrRequest,
+    ) -> Result<Response<v1::IncrResponse>, Status> {
+        let v1::IncrRequest { key, by, session } = request;
+        match self.write(head, Op::Incr { key: key.into(), by }, session).await? {
+            Reply::Number { value, version } => {
+                Ok(Response::new(v1::IncrResponse { value, version, log_time: self.context.log_time() }))
+            }
+            _ => Err(mismatched()),
+        }
+    }
+
+    async fn on_expire(
+        &self,
+        head: &Head,
+        request: v1::ExpireRequest,
+    ) -> Result<Response<v1::ExpireResponse>, Status> {
+        let v1::ExpireRequest { key, ttl_ms, session } = request;
+        match self.write(head, Op::Expire { key: key.into(), ttl_ms }, session).await? {
+            Reply::Expires { exists } => {
+                Ok(Response::new(v1::ExpireResponse { exists, log_time: self.context.log_time() }))
+            }
+            _ => Err(mismatched()),
+        }
+    }
+
+    async fn on_ttl(
+        &self,
+        head: &Head,
+        request: v1::TtlRequest,
+    ) -> Result<Response<v1::TtlResponse>, Status> {
+        require(&head.extensions, Right::Read(&request.key), "ttl")?;
+        let (_place, mut budget) = self.enter(head)?;
+        let connection = head.connection();
+        let v1::TtlRequest { key, consistency } = request;
+        let shard = self.shard_of(&key)?;
+        let query = Query::Ttl { shard, key: key.into() };
+        let (answer, _) =
+            self.read(Destination::Shard(shard), query, consistency, connection, &mut budget).await?;
+        match answer {
+            Answer::Ttl(ttl) => Ok(Response::new(match ttl {
+                Ttl::Absent => v1::TtlResponse::default(),
+                Ttl::Never => v1::TtlResponse { exists: true, ttl_ms: None },
+                Ttl::In(ttl_ms) => v1::TtlResponse { exists: true, ttl_ms: Some(ttl_ms) },
+            })),
+            Answer::WrongGroup { .. } => Err(status_of_session(&Refusal::WrongGroup { owner: None }, true)),
+            Answer::Awaiting { .. } => Err(status_of_session(&Refusal::Awaiting, true)),
+            _ => Err(mismatched()),
+        }
+    }
+
+    async fn on_txn(
+        &self,
+        head: &Head,
+        mut request: v1::TxnRequest,
+    ) -> Result<Response<v1::TxnResponse>, Status> {
+        let connection = head.connection();
+        let session = request.session.take();
+        let options = TxnOptions::of(&request);
+        let respond = |reply| response_of(reply, options, self.context.log_time());
+        let txn = txn_of(request)?;
+        // A read-only transaction can be repeated when there is memory for its result.
+        let again = txn.is_read_only().then(|| txn.clone());
+        let mut reply = self.run(head, txn, session.clone()).await?;
+        let bytes = bytes_of(&reply);
+        if bytes <= LARGE_BYTES {
+            return Ok(Response::new(respond(reply)));
+        }
+        let wait = self.large.delay_of(Large::Txn, bytes);
+        if let Some(held) = self.large.backlog.try_hold(bytes, connection.clone()) {
+            sleep(wait).await;
+            return Ok(with_room(respond(reply), Some(held)));
+        }
+        let held = match again {
+            // The transaction was executed, and its caller must get the reply even if there is no memory for
+            // it.
+            None => self.large.room(bytes, connection).await.ok(),
+            Some(txn) => {
+                reply.results = Vec::new();
+                let held = self.large.room(bytes, connection).await?;
+                reply = self.run(head, txn, session).await?;
+                Some(held)
+            }
+        };
+        Ok(with_room(respond(reply), held))
+    }
+}
+
 /// A value in chunks.
 type Chunks = tokio_stream::Iter<std::vec::IntoIter<Result<v1::GetChunk, Status>>>;
 
@@ -448,24 +651,8 @@ fn request_of(session: v1::Session, shard: ShardId, op: Op) -> Result<Write, Sta
 #[tonic::async_trait]
 impl Kv for Unary {
     async fn get(&self, request: Request<v1::GetRequest>) -> Result<Response<v1::GetResponse>, Status> {
-        require(request.extensions(), Right::Read(&request.get_ref().key), "get")?;
-        let (_place, mut budget) = self.enter(request.metadata())?;
-        let connection = connection_of(&request);
-        let v1::GetRequest { key, consistency } = request.into_inner();
-        let shard = shard_of(&key, self.context.directory.shards());
-        let query = Query::Get { shard, key: key.into() };
-        let (answer, held) =
-            self.read(Destination::Shard(shard), query, consistency, connection, &mut budget).await?;
-        match answer {
-            Answer::Value(Some((value, version))) => Ok(with_room(
-                v1::GetResponse { found: true, value: value.into(), version, omitted: false },
-                held,
-            )),
-            Answer::Value(None) => Ok(Response::new(v1::GetResponse::default())),
-            Answer::WrongGroup { .. } => Err(status_of_session(&Refusal::WrongGroup { owner: None }, true)),
-            Answer::Awaiting { .. } => Err(status_of_session(&Refusal::Awaiting, true)),
-            _ => Err(mismatched()),
-        }
+        let (head, request) = Head::split(request);
+        self.on_get(&head, request).await
     }
 
     type GetChunksStream = Chunks;
@@ -476,122 +663,60 @@ impl Kv for Unary {
     }
 
     async fn put(&self, request: Request<v1::PutRequest>) -> Result<Response<v1::WriteResponse>, Status> {
-        let (head, v1::PutRequest { key, value, session, ttl_ms }) = Head::split(request);
-        let (key, value) = (key.into(), value.into());
-        let op = match ttl_ms {
-            Some(ttl_ms) => Op::PutFor { key, value, ttl_ms },
-            None => Op::Put { key, value },
-        };
-        self.written(&head, op, session).await
+        let (head, request) = Head::split(request);
+        self.on_put(&head, request).await
     }
 
     async fn append(
         &self,
         request: Request<v1::AppendRequest>,
     ) -> Result<Response<v1::WriteResponse>, Status> {
-        let (head, v1::AppendRequest { key, value, session }) = Head::split(request);
-        self.written(&head, Op::Append { key: key.into(), value: value.into() }, session).await
+        let (head, request) = Head::split(request);
+        self.on_append(&head, request).await
     }
 
     async fn delete(
         &self,
         request: Request<v1::DeleteRequest>,
     ) -> Result<Response<v1::DeleteResponse>, Status> {
-        let (head, v1::DeleteRequest { key, session }) = Head::split(request);
-        match self.write(&head, Op::Delete { key: key.into() }, session).await? {
-            Reply::Deleted { existed } => {
-                Ok(Response::new(v1::DeleteResponse { existed, log_time: self.context.log_time() }))
-            }
-            _ => Err(mismatched()),
-        }
+        let (head, request) = Head::split(request);
+        self.on_delete(&head, request).await
     }
 
     async fn cas(&self, request: Request<v1::CasRequest>) -> Result<Response<v1::WriteResponse>, Status> {
-        let (head, v1::CasRequest { key, expected, value, session, ttl_ms }) = Head::split(request);
-        let (key, value) = (key.into(), value.into());
-        let op = match (expected.map(Vec::from), ttl_ms) {
-            (expected, None) => Op::Cas { key, expected, value },
-            (None, Some(ttl_ms)) => Op::Claim { key, value, ttl_ms },
-            (Some(_), Some(_)) => return Err(status_invalid("ttl_ms is only for keys that must be absent")),
-        };
-        self.written(&head, op, session).await
+        let (head, request) = Head::split(request);
+        self.on_cas(&head, request).await
     }
 
     async fn incr(&self, request: Request<v1::IncrRequest>) -> Result<Response<v1::IncrResponse>, Status> {
-        let (head, v1::IncrRequest { key, by, session }) = Head::split(request);
-        match self.write(&head, Op::Incr { key: key.into(), by }, session).await? {
-            Reply::Number { value, version } => {
-                Ok(Response::new(v1::IncrResponse { value, version, log_time: self.context.log_time() }))
-            }
-            _ => Err(mismatched()),
-        }
+        let (head, request) = Head::split(request);
+        self.on_incr(&head, request).await
     }
 
     async fn expire(
         &self,
         request: Request<v1::ExpireRequest>,
     ) -> Result<Response<v1::ExpireResponse>, Status> {
-        let (head, v1::ExpireRequest { key, ttl_ms, session }) = Head::split(request);
-        match self.write(&head, Op::Expire { key: key.into(), ttl_ms }, session).await? {
-            Reply::Expires { exists } => {
-                Ok(Response::new(v1::ExpireResponse { exists, log_time: self.context.log_time() }))
-            }
-            _ => Err(mismatched()),
-        }
+        let (head, request) = Head::split(request);
+        self.on_expire(&head, request).await
     }
 
     async fn ttl(&self, request: Request<v1::TtlRequest>) -> Result<Response<v1::TtlResponse>, Status> {
-        require(request.extensions(), Right::Read(&request.get_ref().key), "ttl")?;
-        let (_place, mut budget) = self.enter(request.metadata())?;
-        let connection = connection_of(&request);
-        let v1::TtlRequest { key, consistency } = request.into_inner();
-        let shard = shard_of(&key, self.context.directory.shards());
-        let query = Query::Ttl { shard, key: key.into() };
-        let (answer, _) =
-            self.read(Destination::Shard(shard), query, consistency, connection, &mut budget).await?;
-        match answer {
-            Answer::Ttl(ttl) => Ok(Response::new(match ttl {
-                Ttl::Absent => v1::TtlResponse::default(),
-                Ttl::Never => v1::TtlResponse { exists: true, ttl_ms: None },
-                Ttl::In(ttl_ms) => v1::TtlResponse { exists: true, ttl_ms: Some(ttl_ms) },
-            })),
-            Answer::WrongGroup { .. } => Err(status_of_session(&Refusal::WrongGroup { owner: None }, true)),
-            Answer::Awaiting { .. } => Err(status_of_session(&Refusal::Awaiting, true)),
-            _ => Err(mismatched()),
-        }
+        let (head, request) = Head::split(request);
+        self.on_ttl(&head, request).await
     }
 
     async fn txn(&self, request: Request<v1::TxnRequest>) -> Result<Response<v1::TxnResponse>, Status> {
-        let connection = connection_of(&request);
-        let (head, mut request) = Head::split(request);
-        let session = request.session.take();
-        let options = TxnOptions::of(&request);
-        let respond = |reply| response_of(reply, options, self.context.log_time());
-        let txn = txn_of(request)?;
-        // A read-only transaction can be repeated when there is memory for its result.
-        let again = txn.is_read_only().then(|| txn.clone());
-        let mut reply = self.run(&head, txn, session.clone()).await?;
-        let bytes = bytes_of(&reply);
-        if bytes <= LARGE_BYTES {
-            return Ok(Response::new(respond(reply)));
-        }
-        let wait = self.large.delay_of(Large::Txn, bytes);
-        if let Some(held) = self.large.backlog.try_hold(bytes, connection.clone()) {
-            sleep(wait).await;
-            return Ok(with_room(respond(reply), Some(held)));
-        }
-        let held = match again {
-            // The transaction was executed, and its caller must get the reply even if there is no memory for
-            // it.
-            None => self.large.room(bytes, connection).await.ok(),
-            Some(txn) => {
-                reply.results = Vec::new();
-                let held = self.large.room(bytes, connection).await?;
-                reply = self.run(&head, txn, session).await?;
-                Some(held)
-            }
-        };
-        Ok(with_room(respond(reply), held))
+        let (head, request) = Head::split(request);
+        self.on_txn(&head, request).await
+    }
+
+    type BatchStream = Results<v1::BatchResponse>;
+
+    async fn batch(&self, request: Request<v1::BatchRequest>) -> Result<Response<Self::BatchStream>, Status> {
+        let mut response = Response::new(batch::begin(self, request)?);
+        response.extensions_mut().insert(Unfinished);
+        Ok(response)
     }
 
     /// Returns a page in key order over all groups. Only the last page may end with the empty key, which
@@ -599,8 +724,8 @@ impl Kv for Unary {
     async fn scan(&self, request: Request<v1::ScanRequest>) -> Result<Response<v1::ScanResponse>, Status> {
         require(request.extensions(), Right::Read(&request.get_ref().prefix), "scan")?;
         let held = self.large.room(SCAN_BYTES_MAX, connection_of(&request)).await?;
-        let (_place, mut budget) = self.enter(request.metadata())?;
-        let scan = request.into_inner();
+        let (head, scan) = Head::split(request);
+        let (_place, mut budget) = self.enter(&head)?;
         let limit = if scan.limit == 0 { SCAN_PAIRS_MAX } else { scan.limit.min(SCAN_PAIRS_MAX) };
         let after = (!scan.after.is_empty()).then_some(scan.after.as_ref());
         let (mut pairs, mut done) = self.page(&scan, after, limit, &mut budget).await?;

@@ -215,6 +215,7 @@ fn transaction(group: GroupId, txn: TxnStatus) -> v1::Transaction {
         since_ms,
         waits_for: waits_for.into_iter().map(|shard| u32::from(shard.0)).collect(),
         keys: keys.into_iter().map(Into::into).collect(),
+        members: 0,
     }
 }
 

@@ -22,14 +22,19 @@ pub(crate) struct Traffic {
     pub(crate) calls: AtomicU64,
     pub(crate) calls_rejected: AtomicU64,
     pub(crate) unary_calls: AtomicU64,
+    pub(crate) batch_calls: AtomicU64,
+    pub(crate) batch_operations: AtomicU64,
     pub(crate) group_calls: AtomicU64,
     pub(crate) group_entries: AtomicU64,
 }
 
 impl Traffic {
-    /// Number of calls of clients, in streams and unary.
+    /// Number of calls of clients, in streams, unary and in batches.
     pub(crate) fn client_calls(&self) -> u64 {
-        self.calls.load(Ordering::Relaxed) + self.unary_calls.load(Ordering::Relaxed)
+        [&self.calls, &self.unary_calls, &self.batch_operations]
+            .iter()
+            .map(|it| it.load(Ordering::Acquire))
+            .sum()
     }
 }
 

@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -666,8 +666,14 @@ pub(crate) struct Inbox<S: StateMachine> {
     pub(super) calls: Mutex<Option<VecDeque<Submitted<S>>>>,
     pub(super) tasks: Mutex<Option<VecDeque<Task<S>>>>,
     pub(crate) wake: Notify,
+    /// Size of the calls since the last turn, in bytes. It changes only under the lock of `calls`.
+    new_bytes: AtomicUsize,
 }
 
+/// Maximum size of the calls between two turns, in bytes. Other threads go on submitting while the node's thread stalls.
+const NEW_BYTES_MAX: usize = 256 << 20;
+/// Estimated memory of a call beside a write's request, in bytes.
+const CALL_BYTES: usize = 512;
 /// Maximum number of unblocked reads answered per turn. Replies are sent before the next turn, so that
 /// clients can continue.
 const READS_PER_TURN: usize = 32;
@@ -675,7 +681,12 @@ const READS_PER_TURN: usize = 32;
 impl<S: StateMachine> Inbox<S> {
     pub(crate) fn new() -> Inbox<S> {
         let (calls, tasks) = (Some(VecDeque::new()), Some(VecDeque::new()));
-        Inbox { calls: Mutex::new(calls), tasks: Mutex::new(tasks), wake: Notify::new() }
+        Inbox {
+            calls: Mutex::new(calls),
+            tasks: Mutex::new(tasks),
+            wake: Notify::new(),
+            new_bytes: AtomicUsize::new(0),
+        }
     }
 
     /// Takes the calls for one turn. If there are too many reads, the rest stays in the inbox and another
@@ -683,6 +694,7 @@ impl<S: StateMachine> Inbox<S> {
     pub(crate) fn take_calls(&self) -> VecDeque<Submitted<S>> {
         let mut calls = self.calls.lock();
         let Some(waiting) = calls.as_mut() else { return VecDeque::new() };
+        self.new_bytes.store(0, Ordering::Relaxed);
         let mut reads = waiting.iter().enumerate().filter(|(_, submitted)| match submitted.call {
             Call::Read { consistency: ReadConsistency::Lease | ReadConsistency::Stale, .. } => true,
             // One round of heartbeats confirms all waiting reads.
@@ -693,16 +705,22 @@ impl<S: StateMachine> Inbox<S> {
         waiting.drain(..next).collect()
     }
 
-    /// Submits calls, or rejects them if the node has ended.
+    /// Submits calls, or rejects them if the node has ended or doesn't take any.
     pub(crate) fn submit(&self, submitted: impl Iterator<Item = Submitted<S>>) {
         let mut calls = self.calls.lock();
-        if let Some(waiting) = calls.as_mut() {
-            waiting.extend(submitted);
+        let mut bytes = self.new_bytes.load(Ordering::Relaxed);
+        if let Some(waiting) = calls.as_mut().filter(|_| bytes < NEW_BYTES_MAX) {
+            waiting.extend(submitted.inspect(|submitted| match &submitted.call {
+                Call::Write { request, .. } => bytes += CALL_BYTES + request.len(),
+                Call::Read { .. } => bytes += CALL_BYTES,
+            }));
+            self.new_bytes.store(bytes, Ordering::Relaxed);
             drop(calls);
             return self.wake.notify_one();
         }
+        let reason = if calls.is_some() { RefusedReason::Busy } else { RefusedReason::Stopping };
         drop(calls);
-        let refused = Refused { reason: RefusedReason::Stopping, leader: None, outcome_unknown: false };
+        let refused = Refused { reason, leader: None, outcome_unknown: false };
         for Submitted { number, sink, .. } in submitted {
             sink.answer(number, CallResult::Refused(refused), 0);
         }
@@ -737,6 +755,21 @@ mod tests {
 
     impl Sink<Machine> for () {
         fn answer(&self, _call: u64, _result: CallResult<Machine>, _log_time: u64) {}
+    }
+
+    #[test]
+    fn the_inbox_of_a_stalled_node_is_bounded() {
+        let inbox = Inbox::<Machine>::new();
+        let id = RequestId { client: paxos::ids::ClientId(1), sequence: paxos::ids::Sequence(1) };
+        let request = Bytes::from(vec![0; 1 << 20]);
+        for _turn in 0..2 {
+            for number in 0..300 {
+                let call =
+                    Call::Write { id, request: request.clone(), sent_at: 0, flags: WriteFlags::default() };
+                inbox.submit([Submitted { group: GroupId(1), call, number, sink: Arc::new(()) }].into_iter());
+            }
+            assert_eq!(inbox.take_calls().len(), 256);
+        }
     }
 
     /// Without another turn the remaining reads would wait for the next timer.

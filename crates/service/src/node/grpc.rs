@@ -23,7 +23,14 @@ use crate::retry::{CALLS_MAX, KEYED, encode_result};
 
 pub(super) fn client_services(router: Arc<Router>) -> Services<impl GrpcService> {
     let unary = ReplicatedServer::new(ClientService(router)).max_decoding_message_size(CALL_BYTES_MAX);
-    Services { all: Routes::new(unary.clone()), unary, is_stream: |_| false, streams_max: 0, rule }
+    Services {
+        all: Routes::new(unary.clone()),
+        unary,
+        is_stream: |_| false,
+        is_parallel: |_| false,
+        streams_max: 0,
+        rule,
+    }
 }
 
 fn rule(path: &str) -> Rule {

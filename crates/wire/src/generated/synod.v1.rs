@@ -225,6 +225,108 @@ pub struct Session {
     #[prost(uint64, tag = "4")]
     pub sent_at: u64,
 }
+/// Limits: 1,024 operations, 18 MiB, and 65,536 protobuf fields, which only transactions can reach. A larger request
+/// is refused as a whole with TOO_LARGE. A node runs 8,192 operations of batches per group, and as many transactions.
+/// Further ones fail with BUSY.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BatchRequest {
+    #[prost(message, repeated, tag = "1")]
+    pub operations: ::prost::alloc::vec::Vec<BatchOperation>,
+    /// For the writes without a session of their own. The operation with index i has the number `sequence` + i.
+    #[prost(message, optional, tag = "2")]
+    pub session: ::core::option::Option<Session>,
+    /// Maximum size of a response, at least 4 MiB, which is the default. A get that doesn't fit fails with TOO_LARGE. A
+    /// transaction leaves out the values that don't fit, see `GetResponse.omitted`.
+    #[prost(uint32, tag = "3")]
+    pub max_response_bytes: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BatchOperation {
+    #[prost(oneof = "batch_operation::Request", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
+    pub request: ::core::option::Option<batch_operation::Request>,
+}
+/// Nested message and enum types in `BatchOperation`.
+pub mod batch_operation {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Request {
+        #[prost(message, tag = "1")]
+        Get(super::GetRequest),
+        #[prost(message, tag = "2")]
+        Put(super::PutRequest),
+        #[prost(message, tag = "3")]
+        Append(super::AppendRequest),
+        #[prost(message, tag = "4")]
+        Delete(super::DeleteRequest),
+        #[prost(message, tag = "5")]
+        Cas(super::CasRequest),
+        #[prost(message, tag = "6")]
+        Incr(super::IncrRequest),
+        #[prost(message, tag = "7")]
+        Expire(super::ExpireRequest),
+        #[prost(message, tag = "8")]
+        Ttl(super::TtlRequest),
+        #[prost(message, tag = "9")]
+        Txn(super::TxnRequest),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BatchResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub results: ::prost::alloc::vec::Vec<BatchResult>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BatchResult {
+    /// of the operation, from 0
+    #[prost(uint32, tag = "15")]
+    pub index: u32,
+    #[prost(oneof = "batch_result::Response", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 14")]
+    pub response: ::core::option::Option<batch_result::Response>,
+}
+/// Nested message and enum types in `BatchResult`.
+pub mod batch_result {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Response {
+        #[prost(message, tag = "1")]
+        Get(super::GetResponse),
+        #[prost(message, tag = "2")]
+        Put(super::WriteResponse),
+        #[prost(message, tag = "3")]
+        Append(super::WriteResponse),
+        #[prost(message, tag = "4")]
+        Delete(super::DeleteResponse),
+        #[prost(message, tag = "5")]
+        Cas(super::WriteResponse),
+        #[prost(message, tag = "6")]
+        Incr(super::IncrResponse),
+        #[prost(message, tag = "7")]
+        Expire(super::ExpireResponse),
+        #[prost(message, tag = "8")]
+        Ttl(super::TtlResponse),
+        #[prost(message, tag = "9")]
+        Txn(super::TxnResponse),
+        #[prost(message, tag = "14")]
+        Failure(super::BatchFailure),
+    }
+}
+/// The error that a single call would have returned.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BatchFailure {
+    /// the gRPC status code
+    #[prost(uint32, tag = "1")]
+    pub status: u32,
+    #[prost(string, tag = "2")]
+    pub message: ::prost::alloc::string::String,
+    /// synod-code, synod-outcome and the others, see Kv
+    #[prost(message, repeated, tag = "3")]
+    pub metadata: ::prost::alloc::vec::Vec<FailureDetail>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FailureDetail {
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub value: ::prost::alloc::string::String,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BorrowSessionRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1234,6 +1336,9 @@ pub struct Transaction {
     /// keys that it has locked or waits for
     #[prost(bytes = "bytes", repeated, tag = "10")]
     pub keys: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// For an undecided coordinator: the number of transactions in its bundle. Otherwise 0.
+    #[prost(uint32, tag = "11")]
+    pub members: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ActivityRequest {}
@@ -1795,6 +1900,31 @@ pub struct ForwardedCall {
     /// as in GroupCall
     #[prost(bytes = "bytes", tag = "4")]
     pub cluster: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ForwardManyRequest {
+    /// without `from` and `cluster`
+    #[prost(message, repeated, tag = "1")]
+    pub calls: ::prost::alloc::vec::Vec<ForwardedCall>,
+    /// the calling node
+    #[prost(uint32, tag = "2")]
+    pub from: u32,
+    /// as in GroupCall
+    #[prost(bytes = "bytes", tag = "3")]
+    pub cluster: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ForwardManyResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub answers: ::prost::alloc::vec::Vec<ForwardedAnswer>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForwardedAnswer {
+    /// of the call, from 0
+    #[prost(uint32, tag = "1")]
+    pub index: u32,
+    #[prost(message, optional, tag = "2")]
+    pub answer: ::core::option::Option<GroupAnswer>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LoadRequest {
@@ -3316,6 +3446,34 @@ pub mod kv_client {
             req.extensions_mut().insert(GrpcMethod::new("synod.v1.Kv", "Txn"));
             self.inner.unary(req, path, codec).await
         }
+        /// Executes many independent operations, at a fraction of the cost of single calls. Each one behaves like the call
+        /// of its name, with the same rights, limits and errors. They run concurrently and in no order, even on one key.
+        ///
+        /// Each operation gets one result, as soon as it has ended. If the call itself fails, the status applies to the
+        /// operations without a result. With sessions, you can repeat any of them, in a batch or as single calls.
+        ///
+        /// A node without this call answers UNIMPLEMENTED, or PERMISSION_DENIED if it has roles. Send single calls then.
+        pub async fn batch(
+            &mut self,
+            request: impl tonic::IntoRequest<super::BatchRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::BatchResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::PlainCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/synod.v1.Kv/Batch");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("synod.v1.Kv", "Batch"));
+            self.inner.server_streaming(req, path, codec).await
+        }
         /// Lends a session to a short-lived client. Each shard remembers every session that wrote to it for an hour,
         /// and has room for 100,000 of them. A lent session is used by one client after another and takes only one
         /// place.
@@ -3472,6 +3630,23 @@ pub mod kv_server {
             &self,
             request: tonic::Request<super::TxnRequest>,
         ) -> std::result::Result<tonic::Response<super::TxnResponse>, tonic::Status>;
+        /// Server streaming response type for the Batch method.
+        type BatchStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::BatchResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Executes many independent operations, at a fraction of the cost of single calls. Each one behaves like the call
+        /// of its name, with the same rights, limits and errors. They run concurrently and in no order, even on one key.
+        ///
+        /// Each operation gets one result, as soon as it has ended. If the call itself fails, the status applies to the
+        /// operations without a result. With sessions, you can repeat any of them, in a batch or as single calls.
+        ///
+        /// A node without this call answers UNIMPLEMENTED, or PERMISSION_DENIED if it has roles. Send single calls then.
+        async fn batch(
+            &self,
+            request: tonic::Request<super::BatchRequest>,
+        ) -> std::result::Result<tonic::Response<Self::BatchStream>, tonic::Status>;
         /// Lends a session to a short-lived client. Each shard remembers every session that wrote to it for an hour,
         /// and has room for 100,000 of them. A lent session is used by one client after another and takes only one
         /// place.
@@ -4136,6 +4311,52 @@ pub mod kv_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/synod.v1.Kv/Batch" => {
+                    #[allow(non_camel_case_types)]
+                    struct BatchSvc<T: Kv>(pub Arc<T>);
+                    impl<
+                        T: Kv,
+                    > tonic::server::ServerStreamingService<super::BatchRequest>
+                    for BatchSvc<T> {
+                        type Response = super::BatchResponse;
+                        type ResponseStream = T::BatchStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::BatchRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Kv>::batch(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = BatchSvc(inner);
+                        let codec = crate::codec::PlainCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -7467,6 +7688,31 @@ pub mod groups_client {
             req.extensions_mut().insert(GrpcMethod::new("synod.v1.Groups", "Forward"));
             self.inner.unary(req, path, codec).await
         }
+        /// Forwards operations of a client's batch. Each is answered as soon as it has ended.
+        pub async fn forward_many(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ForwardManyRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::ForwardManyResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::PlainCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/synod.v1.Groups/ForwardMany",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("synod.v1.Groups", "ForwardMany"));
+            self.inner.server_streaming(req, path, codec).await
+        }
         /// Starts a leadership transfer, if this node leads the group.
         pub async fn transfer_leader(
             &mut self,
@@ -7573,6 +7819,20 @@ pub mod groups_server {
             &self,
             request: tonic::Request<super::ForwardedCall>,
         ) -> std::result::Result<tonic::Response<super::GroupAnswer>, tonic::Status>;
+        /// Server streaming response type for the ForwardMany method.
+        type ForwardManyStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::ForwardManyResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Forwards operations of a client's batch. Each is answered as soon as it has ended.
+        async fn forward_many(
+            &self,
+            request: tonic::Request<super::ForwardManyRequest>,
+        ) -> std::result::Result<
+            tonic::Response<Self::ForwardManyStream>,
+            tonic::Status,
+        >;
         /// Starts a leadership transfer, if this node leads the group.
         async fn transfer_leader(
             &self,
@@ -7841,6 +8101,52 @@ pub mod groups_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/synod.v1.Groups/ForwardMany" => {
+                    #[allow(non_camel_case_types)]
+                    struct ForwardManySvc<T: Groups>(pub Arc<T>);
+                    impl<
+                        T: Groups,
+                    > tonic::server::ServerStreamingService<super::ForwardManyRequest>
+                    for ForwardManySvc<T> {
+                        type Response = super::ForwardManyResponse;
+                        type ResponseStream = T::ForwardManyStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ForwardManyRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Groups>::forward_many(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ForwardManySvc(inner);
+                        let codec = crate::codec::PlainCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

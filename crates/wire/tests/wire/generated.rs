@@ -20,9 +20,13 @@ impl ServiceGenerator for ByKind {
     fn generate(&mut self, service: Service, code: &mut String) {
         let has_stream =
             service.methods.iter().any(|method| method.client_streaming || method.server_streaming);
-        // `Kv` has one streaming call, but nearly all of its traffic is unary.
-        if has_stream && service.name != "Kv" { &mut self.streams } else { &mut self.plain }
-            .generate(service, code);
+        // `Kv` and `Groups` have streaming calls, but most of their traffic is unary.
+        if has_stream && !matches!(service.name.as_str(), "Kv" | "Groups") {
+            &mut self.streams
+        } else {
+            &mut self.plain
+        }
+        .generate(service, code);
     }
 }
 
@@ -34,6 +38,7 @@ const MESSAGE: i32 = 11;
 fn fields_max(message: &str) -> &'static str {
     match message {
         "ClientFrame" => "5 * 16_384",
+        "BatchRequest" => "65_536",
         "Faults" => "16_384",
         name if name.ends_with("Request") => "16_384",
         _ => "usize::MAX",

@@ -276,6 +276,88 @@ class Session(_message.Message):
     sent_at: int
     def __init__(self, client: _Optional[bytes] = ..., sequence: _Optional[int] = ..., ack_through: _Optional[int] = ..., sent_at: _Optional[int] = ...) -> None: ...
 
+class BatchRequest(_message.Message):
+    __slots__ = ("operations", "session", "max_response_bytes")
+    OPERATIONS_FIELD_NUMBER: _ClassVar[int]
+    SESSION_FIELD_NUMBER: _ClassVar[int]
+    MAX_RESPONSE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    operations: _containers.RepeatedCompositeFieldContainer[BatchOperation]
+    session: Session
+    max_response_bytes: int
+    def __init__(self, operations: _Optional[_Iterable[_Union[BatchOperation, _Mapping]]] = ..., session: _Optional[_Union[Session, _Mapping]] = ..., max_response_bytes: _Optional[int] = ...) -> None: ...
+
+class BatchOperation(_message.Message):
+    __slots__ = ("get", "put", "append", "delete", "cas", "incr", "expire", "ttl", "txn")
+    GET_FIELD_NUMBER: _ClassVar[int]
+    PUT_FIELD_NUMBER: _ClassVar[int]
+    APPEND_FIELD_NUMBER: _ClassVar[int]
+    DELETE_FIELD_NUMBER: _ClassVar[int]
+    CAS_FIELD_NUMBER: _ClassVar[int]
+    INCR_FIELD_NUMBER: _ClassVar[int]
+    EXPIRE_FIELD_NUMBER: _ClassVar[int]
+    TTL_FIELD_NUMBER: _ClassVar[int]
+    TXN_FIELD_NUMBER: _ClassVar[int]
+    get: GetRequest
+    put: PutRequest
+    append: AppendRequest
+    delete: DeleteRequest
+    cas: CasRequest
+    incr: IncrRequest
+    expire: ExpireRequest
+    ttl: TtlRequest
+    txn: TxnRequest
+    def __init__(self, get: _Optional[_Union[GetRequest, _Mapping]] = ..., put: _Optional[_Union[PutRequest, _Mapping]] = ..., append: _Optional[_Union[AppendRequest, _Mapping]] = ..., delete: _Optional[_Union[DeleteRequest, _Mapping]] = ..., cas: _Optional[_Union[CasRequest, _Mapping]] = ..., incr: _Optional[_Union[IncrRequest, _Mapping]] = ..., expire: _Optional[_Union[ExpireRequest, _Mapping]] = ..., ttl: _Optional[_Union[TtlRequest, _Mapping]] = ..., txn: _Optional[_Union[TxnRequest, _Mapping]] = ...) -> None: ...
+
+class BatchResponse(_message.Message):
+    __slots__ = ("results",)
+    RESULTS_FIELD_NUMBER: _ClassVar[int]
+    results: _containers.RepeatedCompositeFieldContainer[BatchResult]
+    def __init__(self, results: _Optional[_Iterable[_Union[BatchResult, _Mapping]]] = ...) -> None: ...
+
+class BatchResult(_message.Message):
+    __slots__ = ("get", "put", "append", "delete", "cas", "incr", "expire", "ttl", "txn", "failure", "index")
+    GET_FIELD_NUMBER: _ClassVar[int]
+    PUT_FIELD_NUMBER: _ClassVar[int]
+    APPEND_FIELD_NUMBER: _ClassVar[int]
+    DELETE_FIELD_NUMBER: _ClassVar[int]
+    CAS_FIELD_NUMBER: _ClassVar[int]
+    INCR_FIELD_NUMBER: _ClassVar[int]
+    EXPIRE_FIELD_NUMBER: _ClassVar[int]
+    TTL_FIELD_NUMBER: _ClassVar[int]
+    TXN_FIELD_NUMBER: _ClassVar[int]
+    FAILURE_FIELD_NUMBER: _ClassVar[int]
+    INDEX_FIELD_NUMBER: _ClassVar[int]
+    get: GetResponse
+    put: WriteResponse
+    append: WriteResponse
+    delete: DeleteResponse
+    cas: WriteResponse
+    incr: IncrResponse
+    expire: ExpireResponse
+    ttl: TtlResponse
+    txn: TxnResponse
+    failure: BatchFailure
+    index: int
+    def __init__(self, get: _Optional[_Union[GetResponse, _Mapping]] = ..., put: _Optional[_Union[WriteResponse, _Mapping]] = ..., append: _Optional[_Union[WriteResponse, _Mapping]] = ..., delete: _Optional[_Union[DeleteResponse, _Mapping]] = ..., cas: _Optional[_Union[WriteResponse, _Mapping]] = ..., incr: _Optional[_Union[IncrResponse, _Mapping]] = ..., expire: _Optional[_Union[ExpireResponse, _Mapping]] = ..., ttl: _Optional[_Union[TtlResponse, _Mapping]] = ..., txn: _Optional[_Union[TxnResponse, _Mapping]] = ..., failure: _Optional[_Union[BatchFailure, _Mapping]] = ..., index: _Optional[int] = ...) -> None: ...
+
+class BatchFailure(_message.Message):
+    __slots__ = ("status", "message", "metadata")
+    STATUS_FIELD_NUMBER: _ClassVar[int]
+    MESSAGE_FIELD_NUMBER: _ClassVar[int]
+    METADATA_FIELD_NUMBER: _ClassVar[int]
+    status: int
+    message: str
+    metadata: _containers.RepeatedCompositeFieldContainer[FailureDetail]
+    def __init__(self, status: _Optional[int] = ..., message: _Optional[str] = ..., metadata: _Optional[_Iterable[_Union[FailureDetail, _Mapping]]] = ...) -> None: ...
+
+class FailureDetail(_message.Message):
+    __slots__ = ("key", "value")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    key: str
+    value: str
+    def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+
 class BorrowSessionRequest(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
@@ -1149,7 +1231,7 @@ class TransactionsResponse(_message.Message):
     def __init__(self, transactions: _Optional[_Iterable[_Union[Transaction, _Mapping]]] = ..., groups: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class Transaction(_message.Message):
-    __slots__ = ("group", "shard", "client", "sequence", "home", "attempt", "state", "since_ms", "waits_for", "keys")
+    __slots__ = ("group", "shard", "client", "sequence", "home", "attempt", "state", "since_ms", "waits_for", "keys", "members")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     SHARD_FIELD_NUMBER: _ClassVar[int]
     CLIENT_FIELD_NUMBER: _ClassVar[int]
@@ -1160,6 +1242,7 @@ class Transaction(_message.Message):
     SINCE_MS_FIELD_NUMBER: _ClassVar[int]
     WAITS_FOR_FIELD_NUMBER: _ClassVar[int]
     KEYS_FIELD_NUMBER: _ClassVar[int]
+    MEMBERS_FIELD_NUMBER: _ClassVar[int]
     group: int
     shard: int
     client: bytes
@@ -1170,7 +1253,8 @@ class Transaction(_message.Message):
     since_ms: int
     waits_for: _containers.RepeatedScalarFieldContainer[int]
     keys: _containers.RepeatedScalarFieldContainer[bytes]
-    def __init__(self, group: _Optional[int] = ..., shard: _Optional[int] = ..., client: _Optional[bytes] = ..., sequence: _Optional[int] = ..., home: _Optional[int] = ..., attempt: _Optional[int] = ..., state: _Optional[str] = ..., since_ms: _Optional[int] = ..., waits_for: _Optional[_Iterable[int]] = ..., keys: _Optional[_Iterable[bytes]] = ...) -> None: ...
+    members: int
+    def __init__(self, group: _Optional[int] = ..., shard: _Optional[int] = ..., client: _Optional[bytes] = ..., sequence: _Optional[int] = ..., home: _Optional[int] = ..., attempt: _Optional[int] = ..., state: _Optional[str] = ..., since_ms: _Optional[int] = ..., waits_for: _Optional[_Iterable[int]] = ..., keys: _Optional[_Iterable[bytes]] = ..., members: _Optional[int] = ...) -> None: ...
 
 class ActivityRequest(_message.Message):
     __slots__ = ()
@@ -1700,6 +1784,29 @@ class ForwardedCall(_message.Message):
     generation: int
     cluster: bytes
     def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., generation: _Optional[int] = ..., cluster: _Optional[bytes] = ..., **kwargs) -> None: ...
+
+class ForwardManyRequest(_message.Message):
+    __slots__ = ("calls", "cluster")
+    CALLS_FIELD_NUMBER: _ClassVar[int]
+    FROM_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_FIELD_NUMBER: _ClassVar[int]
+    calls: _containers.RepeatedCompositeFieldContainer[ForwardedCall]
+    cluster: bytes
+    def __init__(self, calls: _Optional[_Iterable[_Union[ForwardedCall, _Mapping]]] = ..., cluster: _Optional[bytes] = ..., **kwargs) -> None: ...
+
+class ForwardManyResponse(_message.Message):
+    __slots__ = ("answers",)
+    ANSWERS_FIELD_NUMBER: _ClassVar[int]
+    answers: _containers.RepeatedCompositeFieldContainer[ForwardedAnswer]
+    def __init__(self, answers: _Optional[_Iterable[_Union[ForwardedAnswer, _Mapping]]] = ...) -> None: ...
+
+class ForwardedAnswer(_message.Message):
+    __slots__ = ("index", "answer")
+    INDEX_FIELD_NUMBER: _ClassVar[int]
+    ANSWER_FIELD_NUMBER: _ClassVar[int]
+    index: int
+    answer: GroupAnswer
+    def __init__(self, index: _Optional[int] = ..., answer: _Optional[_Union[GroupAnswer, _Mapping]] = ...) -> None: ...
 
 class LoadRequest(_message.Message):
     __slots__ = ("cluster", "unsaved")

@@ -91,7 +91,8 @@ impl Bucket {
 
     fn fill(&mut self, now: Instant) {
         self.tokens = (self.tokens + (now - self.filled).as_secs_f64() * self.rate).min(self.rate * BURST_S);
-        self.filled = now;
+        // Another thread may have read the clock later, but taken the lock first.
+        self.filled = self.filled.max(now);
     }
 }
 
