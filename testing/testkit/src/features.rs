@@ -20,13 +20,14 @@ pub enum Feature {
     MemberChanges,
     Restores,
     LargeValues,
+    BatchCalls,
 }
 
 const COUNT: usize = Feature::ALL.len();
 
 impl Feature {
     /// All features.
-    pub const ALL: [Feature; 12] = [
+    pub const ALL: [Feature; 13] = [
         Feature::Mirror,
         Feature::StorageLimits,
         Feature::Rates,
@@ -39,6 +40,7 @@ impl Feature {
         Feature::MemberChanges,
         Feature::Restores,
         Feature::LargeValues,
+        Feature::BatchCalls,
     ];
 
     /// The name in a summary.
@@ -56,6 +58,7 @@ impl Feature {
             Feature::MemberChanges => "members",
             Feature::Restores => "restore",
             Feature::LargeValues => "large",
+            Feature::BatchCalls => "batch",
         }
     }
 }
@@ -117,6 +120,6 @@ mod tests {
         pairs.add(&Pairs::of_run(|feature| feature == Feature::Rates));
         let occurred: Vec<_> = pairs.all().filter(|(.., runs)| *runs > 0).collect();
         assert_eq!(occurred, [(Feature::Mirror, Feature::Locks, 1)]);
-        assert!(pairs.to_string().starts_with("1 of 66 pairs"), "{pairs}");
+        assert!(pairs.to_string().starts_with("1 of 78 pairs"), "{pairs}");
     }
 }

@@ -78,6 +78,8 @@ pub struct Figures {
     pub batches: u64,
     /// Number of large values that the clients of plans have written.
     pub large_values: u64,
+    /// Number of operations that succeeded in calls of `Kv.Batch`.
+    pub batched_operations: u64,
     /// Number of loads whose cost was checked.
     pub loads: u64,
     /// Number of rounds of a mirror.
@@ -112,6 +114,7 @@ impl Figures {
             Feature::MemberChanges => self.member_changes,
             Feature::Restores => self.restores,
             Feature::LargeValues => self.large_values,
+            Feature::BatchCalls => self.batched_operations,
         };
         count > 0
     }
@@ -154,6 +157,7 @@ impl Figures {
         self.throttled_calls += other.throttled_calls;
         self.batches += other.batches;
         self.large_values += other.large_values;
+        self.batched_operations += other.batched_operations;
         self.loads += other.loads;
         self.pairs.add(&other.pairs);
         self.mirror_kills += other.mirror_kills;

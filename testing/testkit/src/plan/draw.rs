@@ -11,6 +11,7 @@ use testcluster::TXN_STEPS;
 
 use super::text::watched_keys;
 use super::{Action, Event, Log, Network, Plan, Resources, Shape, Step, Target, Watching};
+use crate::features::Feature;
 
 /// Maximum deviation of a clock, in parts per million. Leases tolerate it.
 const DRIFT_PPM_MAX: u64 = 9_000;
@@ -18,7 +19,8 @@ const DRIFT_PPM_MAX: u64 = 9_000;
 const CHANGING_MEMBERS: u64 = scripted::random::CHANGING_MEMBERS;
 /// From this seed on, each seed chooses a subset of all features.
 pub const COMBINING: u64 = 2_000_000_000_000_000;
-/// From this seed on, a third of the seeds also have slow links and disks, other limits, and large values.
+/// From this seed on, a third of the seeds also have slow links and disks, other limits, and large values. Half of them
+/// have calls of `Kv.Batch`.
 pub const CONSTRAINED: u64 = 4_000_000_000_000_000;
 
 /// The kinds of events, each with the function that generates one. A plan has only some of the kinds.
@@ -133,6 +135,9 @@ pub fn draw(seed: u64) -> Plan {
         add_jumps(&mut plan, rng);
         if seed >= CONSTRAINED && seed.is_multiple_of(3) {
             constrain::constrain(&mut plan, rng);
+        }
+        if seed >= CONSTRAINED && rng.chance(500) {
+            combine::add(Feature::BatchCalls, &mut plan, rng);
         }
     } else if seed >= CHANGING_MEMBERS && seed % 4 != 2 {
         add_watchers(&mut plan, rng);

@@ -201,6 +201,8 @@ pub enum Step {
     Swap(String, String),
     /// Reads several keys in a transaction.
     Look(Vec<String>),
+    /// Sends independent steps in one call of `Kv.Batch`.
+    Together(Vec<Step>),
     /// Sets this number of keys with a prefix in one request, as an import does.
     PutBatch(String, u64),
     /// Deletes these keys in one request.
@@ -223,6 +225,21 @@ pub enum Step {
     /// Takes a backup. After the run, the last backup is restored into a cluster with one more group, which suffers
     /// the same faults.
     Backup,
+}
+
+impl Step {
+    /// Whether the step may be a part of [`Step::Together`].
+    fn fits_into_batch(&self) -> bool {
+        matches!(
+            self,
+            Step::Get(_)
+                | Step::Put(_)
+                | Step::Append(_)
+                | Step::Delete(_)
+                | Step::Incr(..)
+                | Step::Transfer(..)
+        )
+    }
 }
 
 /// The options of a client's watch.

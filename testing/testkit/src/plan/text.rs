@@ -60,6 +60,7 @@
 //! - `put-large K 120000`: sets a value of this size, in bytes.
 //! - `create K`: sets a key that has no value.
 //! - `transfer K K 3`, `swap K K`, `look K K`: transactions. The last one only reads.
+//! - `together get r0 + incr n0 2`: one call of `Kv.Batch`. It also takes `put`, `append`, `delete` and `transfer`.
 //! - `put-batch P 128`, `delete-batch P 128`: sets or deletes the keys from `P0` to `P127` in one request.
 //! - `lend K 300ms`, `renew K 300ms`: sets a key that expires, and reads it until it is gone. `renew` extends
 //!   its life once.
@@ -154,6 +155,9 @@ impl fmt::Display for Step {
             Step::Transfer(from, to, by) => write!(f, "transfer {from} {to} {by}"),
             Step::Swap(a, b) => write!(f, "swap {a} {b}"),
             Step::Look(keys) => write!(f, "look {}", keys.join(" ")),
+            Step::Together(steps) => {
+                write!(f, "together {}", steps.iter().map(Step::to_string).collect::<Vec<_>>().join(" + "))
+            }
             Step::PutBatch(prefix, count) => write!(f, "put-batch {prefix} {count}"),
             Step::DeleteBatch(prefix, count) => write!(f, "delete-batch {prefix} {count}"),
             Step::Lend(key, ttl_ms) => write!(f, "lend {key} {ttl_ms}ms"),
@@ -358,6 +362,15 @@ pub(super) fn watched_keys(word: &str) -> WatchedKeys {
     }
 }
 
+fn together(words: Words<'_>) -> Read<Step> {
+    let text = words.words.collect::<Vec<_>>().join(" ");
+    let steps = text.split(" + ").map(|part| match step(Words { words: part.split_whitespace() })? {
+        step if step.fits_into_batch() => Ok(step),
+        step => Err(format!("`{step}` can't be sent together with other steps")),
+    });
+    steps.collect::<Read<_>>().map(Step::Together)
+}
+
 fn step(mut words: Words<'_>) -> Read<Step> {
     let step = match words.word()? {
         "wait" => Step::Wait(words.with_unit("ms")?),
@@ -384,6 +397,7 @@ fn step(mut words: Words<'_>) -> Read<Step> {
         "unwatch" => Step::Unwatch,
         "snapshot" => Step::Snapshot(words.with_unit("ms")?),
         "backup" => Step::Backup,
+        "together" => return together(words),
         "look" => return Ok(Step::Look(words.words.map(str::to_string).collect())),
         other => return Err(format!("`{other}` is nothing that a client does")),
     };

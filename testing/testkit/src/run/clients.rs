@@ -11,6 +11,7 @@ use testcluster::{Recorded, Recorder};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use super::batches;
 use super::cluster::Cluster;
 use super::holders::{self, Holders};
 use super::snapshots::{Backup, Snapshots};
@@ -107,6 +108,7 @@ impl Clients {
             let name = format!("client {number}: connect");
             let Some(client) = calls.call(&cluster, None, name, cluster.client()).await else { continue };
             let client = recorder.wrap(client);
+            let recorder = recorder.clone();
             let holders = holders.clone();
             let watchers = watchers.clone();
             let snapshots = snapshots.clone();
@@ -123,6 +125,7 @@ impl Clients {
                             renew(&calls, &cluster, client.client(), what, key, *ttl_ms).await;
                         }
                         Step::Watch(watching) => watchers.start(&cluster, number, watching),
+                        Step::Together(steps) => batches::run(&cluster, &recorder, steps, &token).await,
                         Step::Unwatch => watchers.stop(&cluster, number),
                         Step::Snapshot(ms) => {
                             snapshots.take(&cluster, Duration::from_millis(*ms), false).await
@@ -242,6 +245,7 @@ fn keys_of(step: &Step) -> Vec<&str> {
         Step::Get(key) | Step::GetLeased(key) | Step::Put(key) | Step::Append(key) => vec![key],
         Step::Delete(key) | Step::Create(key) | Step::Incr(key, _) | Step::PutLarge(key, _) => vec![key],
         Step::Transfer(a, b, _) | Step::Swap(a, b) => vec![a, b],
+        Step::Together(steps) => steps.iter().flat_map(keys_of).collect(),
         Step::Look(keys) => keys.iter().map(String::as_str).collect(),
     }
 }
@@ -256,6 +260,7 @@ async fn act(client: &Recorded, step: &Step, token: &[u8]) -> Result<(), Error> 
         | Step::Watch(_)
         | Step::Unwatch
         | Step::Snapshot(_)
+        | Step::Together(_)
         | Step::Backup => Ok(()),
         Step::Get(key) => client.get(key.as_bytes()).await.map(drop),
         Step::GetLeased(key) => client.get_by(key.as_bytes(), Consistency::Lease).await.map(drop),

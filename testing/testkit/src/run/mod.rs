@@ -1,6 +1,7 @@
 //! Runs a plan with the shipped nodes and clients in a simulated world, and checks all properties. The run
 //! has one thread and a simulated clock, and its seed decides everything that is random.
 
+mod batches;
 mod clients;
 mod cluster;
 mod ending;

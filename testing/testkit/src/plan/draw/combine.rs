@@ -11,7 +11,9 @@ use crate::plan::{Action, Plan, Step};
 /// Chooses the features, adds what the plan lacks of them, and removes all others.
 pub(super) fn combine(plan: &mut Plan, rng: &mut Prng) {
     let per_mille = *rng.pick(&[250, 500, 500, 850]);
-    let optional = Feature::ALL.into_iter().filter(|feature| *feature != Feature::LargeValues);
+    let optional = Feature::ALL
+        .into_iter()
+        .filter(|feature| !matches!(feature, Feature::LargeValues | Feature::BatchCalls));
     let chosen: BTreeSet<Feature> = optional.filter(|_| rng.chance(per_mille)).collect();
     plan.events.retain(|event| match event.action {
         Action::Move { .. } | Action::Join(_) | Action::Leave(_) => chosen.contains(&Feature::Moves),
@@ -31,7 +33,7 @@ pub(super) fn combine(plan: &mut Plan, rng: &mut Prng) {
     }
 }
 
-fn add(feature: Feature, plan: &mut Plan, rng: &mut Prng) {
+pub(super) fn add(feature: Feature, plan: &mut Plan, rng: &mut Prng) {
     match feature {
         Feature::Mirror => plan.is_mirrored = true,
         Feature::StorageLimits => plan.keys_max = Some(rng.between(1, 7)),
@@ -50,6 +52,7 @@ fn add(feature: Feature, plan: &mut Plan, rng: &mut Prng) {
             plan.clients.insert(7, steps.collect());
         }
         Feature::BulkRequests => add_batches(plan, rng),
+        Feature::BatchCalls => add_batch_calls(plan, rng),
         Feature::Moves => {
             let mut drawing = Drawing { rng, shape: plan.shape, calm_ms: plan.calm_ms, events: Vec::new() };
             drawing.push(|it| Action::Join(u32::from(it.shape.groups) + 1));
@@ -91,6 +94,19 @@ fn add_batches(plan: &mut Plan, rng: &mut Prng) {
         }
         plan.clients.insert(client, steps);
     }
+}
+
+/// Adds a client that sends its steps together, on the keys of the other clients.
+fn add_batch_calls(plan: &mut Plan, rng: &mut Prng) {
+    let transactions = if plan.has_step(|step| matches!(step, Step::Transfer(..))) { 400 } else { 0 };
+    let mut steps = Vec::new();
+    for _ in 0..5 {
+        let count = *rng.pick(&[1, 4, 8]);
+        let together = std::iter::repeat_with(|| step(rng, 2, transactions)).filter(Step::fits_into_batch);
+        let together = Step::Together(together.take(count).collect());
+        steps.extend([Step::Wait(rng.between(1, plan.calm_ms / 3)), together]);
+    }
+    plan.clients.insert(90, steps);
 }
 
 #[cfg(test)]
