@@ -64,10 +64,12 @@ class Fault:
     executes: bool = False
     hangs: bool = False
     metadata: tuple[tuple[str, str], ...] = ()
+    # Number of results of an executed batch that arrive before the error.
+    results: int = 0
 
 
 class Relay(grpc.GenericRpcHandler):
-    """Passes unary calls on to a node. Each write takes the next fault, and all calls of `broken` methods fail."""
+    """Passes calls on to a node. Each write takes the next fault, and all calls of `broken` methods fail."""
 
     def __init__(self, node: str) -> None:
         self.faults: deque[Fault] = deque()
@@ -82,21 +84,25 @@ class Relay(grpc.GenericRpcHandler):
         return {pb.IncrRequest.FromString(write).session.client for write in self.writes}
 
     def service(self, details: grpc.HandlerCallDetails) -> Any:
-        return grpc.unary_unary_rpc_method_handler(
+        return grpc.unary_stream_rpc_method_handler(
             lambda request, context: self.relay(details.method, request, context)
         )
 
-    def relay(self, path: str, request: bytes, context: grpc.ServicerContext) -> bytes:
+    def relay(self, path: str, request: bytes, context: grpc.ServicerContext) -> Iterator[bytes]:
         method = path.rpartition("/")[2]
         fault = self.broken.get(method)
         if method not in ("Check", "Get"):
             self.writes.append(request)
             fault = self.faults.popleft() if self.faults else fault
-        call: grpc.UnaryUnaryMultiCallable[bytes, bytes] = self.channel.unary_unary(path)
+        call: grpc.UnaryStreamMultiCallable[bytes, bytes] = self.channel.unary_stream(path)
         if not fault:
-            return call(request)
+            yield from call(request)
+            return
         if fault.executes:
-            call(request)
+            responses = b"".join(call(request))
+            if fault.results:
+                results = pb.BatchResponse.FromString(responses).results[: fault.results]
+                yield pb.BatchResponse(results=results).SerializeToString()
         if fault.hangs:
             until(lambda: not context.is_active())
         if fault.code:

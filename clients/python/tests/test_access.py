@@ -48,6 +48,14 @@ def test_a_certificate_has_the_rights_of_its_user(secure: Cluster) -> None:
                 call("secret")
 
 
+def test_each_operation_of_a_batch_needs_its_own_right(secure: Cluster) -> None:
+    tls = Tls(*(secure.directory / "certs" / name for name in ("ca.pem", "shop.pem", "shop.key")))
+    with Client(secure.endpoints, tls=tls, timeout=TIMEOUT_S) as client, pytest.raises(synod.BatchError) as raised:
+        client.batch(synod.Batch().incr("cart/batch").put("catalog/tea", "0").get("secret"))
+    allowed, *denied = raised.value.results
+    assert (allowed, [error.code for error in denied]) == (1, ["NOT_ALLOWED"] * 2)
+
+
 def test_a_token_works_until_it_is_revoked(secure: Cluster, tmp_path: Path) -> None:
     digest = secure.kvctl("token", "create", str(tmp_path / "token")).strip()
     access = (secure.directory / "access.toml").read_text()

@@ -56,6 +56,26 @@ def test_a_full_tenant_fails_at_once(
     assert pauses == []
 
 
+def test_limits_apply_to_each_operation_of_a_batch(client: Client, shared: Cluster, key: bytes) -> None:
+    full, slow = key + b"full", key + b"slow"
+    set_tenants(
+        shared, pb.Tenant(name="full", prefix=full, max_keys=0), pb.Tenant(name="slow", prefix=slow, write_rate=1)
+    )
+    client._caller.retries_throttled = False
+    batch = synod.Batch().append(key, "").put(full, "x")
+    for _ in range(100):
+        batch.incr(slow)
+
+    def is_throttled() -> bool:
+        with pytest.raises(synod.BatchError) as raised:
+            client.batch(batch)
+        free, refused, *limited = raised.value.results
+        assert (free, refused.code, refused.tenant) == (0, "QUOTA_EXCEEDED", "full")
+        return any(isinstance(it, synod.Error) and it.tenant == "slow" and it.retry_after for it in limited)
+
+    until(is_throttled)
+
+
 def test_a_throttled_write_waits_as_told_at_the_same_node(
     relay: Relay, shared: Cluster, key: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -63,7 +83,7 @@ def test_a_throttled_write_waits_as_told_at_the_same_node(
     with Client([relay.address, *shared.endpoints], timeout=TIMEOUT_S) as client:
         pauses = skip_pauses(client, monkeypatch)
         assert client.incr(key) == 1
-    assert (pauses, len(relay.writes)) == ([0.7, 0.03], 3)
+    assert pauses == pytest.approx([0.7, 0.03]) and len(relay.writes) == 3
 
 
 def test_a_throttled_write_makes_no_attempt_just_before_its_deadline(

@@ -1,8 +1,10 @@
 """Client for Synod, a replicated, sharded key-value store. Begin with `Client`."""
 
+from ._batch import Batch
 from ._client import Client
 from ._errors import (
     AccessError,
+    BatchError,
     ClosedError,
     Error,
     InvalidError,
@@ -23,6 +25,8 @@ __version__ = "0.4.0"
 
 __all__ = [
     "AccessError",
+    "Batch",
+    "BatchError",
     "Client",
     "ClosedError",
     "Entry",

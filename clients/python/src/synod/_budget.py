@@ -31,7 +31,7 @@ class RetryBudget:
             self._tokens -= 1
             return True
 
-    def record_success(self, *, took_token: bool) -> None:
+    def record_success(self, *, took_token: bool, count: int = 1) -> None:
         """A successful retry gets its token back, so that a backlog drains quickly after a stall."""
         with self._mutex:
-            self._tokens += TOKENS_PER_SUCCESS + took_token
+            self._tokens += count * TOKENS_PER_SUCCESS + took_token

@@ -1,13 +1,12 @@
 """Retries unary calls, and tracks the outcome of a write over all its attempts."""
 
-from contextlib import nullcontext
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TypeVar
 
 import grpc
 from google.protobuf.message import Message
 
-from . import _sessions
+from . import _gather, _sessions
 from ._clock import backoff, now
 from ._errors import Error, LimitError, Outcome
 from ._retries import Retries
@@ -24,6 +23,8 @@ _TRANSFER_S_PER_BYTE = 2e-6
 # the timeout.
 _THROTTLED_ATTEMPT_S_MIN = 1.0
 _REFUSED_ATTEMPT_S_MIN = 0.05
+# Minimum number of concurrent calls that are gathered. For fewer, a batch costs more than it saves.
+_GATHERED_CALLS_MIN = 5
 
 Response = TypeVar("Response", bound=Message)
 Write = pb.PutRequest | pb.AppendRequest | pb.DeleteRequest | pb.CasRequest | pb.IncrRequest | pb.ExpireRequest
@@ -41,65 +42,76 @@ class Caller:
     session: _sessions.Session | None = None
     lock_token: int | None = None
     retries_throttled: bool = True
+    _gatherer: _gather.Gatherer = field(init=False)
+    # One item for each call in progress. Changes of a list are atomic.
+    _running: list[None] = field(init=False, default_factory=list)
 
     def __post_init__(self) -> None:
         if not 0 < self.timeout <= TIMEOUT_S_MAX:
             raise ValueError(f"timeout must be above 0 and at most {TIMEOUT_S_MAX} seconds, not {self.timeout}")
+        self._gatherer = _gather.Gatherer(self.transport)
 
     def read(self, method: str, request: Message, response: type[Response]) -> Response:
         try:
-            return response.FromString(self._call(method, request.SerializeToString()))
+            return self._call(method, request, response)
         except Error as error:
             error.outcome = Outcome.NOT_EXECUTED
             raise
 
     def write(self, method: str, request: Write | pb.TxnRequest, response: type[Response]) -> Response:
-        with nullcontext(self.session) if self.session else _sessions.borrow() as session:
-            request.session.CopyFrom(session.begin_write())
-            return response.FromString(self._call(method, request.SerializeToString()))
+        session = self.session or _sessions.take()
+        try:
+            session.begin_writes(request.session, 1)
+            return self._call(method, request, response)
+        finally:
+            if not self.session:
+                _sessions.give_back(session)
 
-    def _call(self, method: str, request: bytes) -> bytes:
-        if len(request) > MESSAGE_BYTES_MAX:
-            raise LimitError("TOO_LARGE", f"the request has {len(request)} bytes, but a value may have only 8 MiB")
+    def first_attempt_s(self, size: int) -> float:
+        return min(ATTEMPT_S + size * _TRANSFER_S_PER_BYTE, self.timeout / 2)
+
+    def _call(self, method: str, request: Message, response: type[Response]) -> Response:
+        encoded = request.SerializeToString()
+        size = len(encoded)
+        if size > MESSAGE_BYTES_MAX:
+            raise LimitError("TOO_LARGE", f"the request has {size} bytes, but a value may have only 8 MiB")
         deadline = now() + self.timeout
-        attempt_s = min(ATTEMPT_S + len(request) * _TRANSFER_S_PER_BYTE, self.timeout / 2)
-        retries = Retries(self.transport.endpoint_count)
-        may_be_executed = needs_token = False
-        while True:
-            try:
-                response = self._attempt(method, request, attempt_s, deadline)
-            except Error as failure:
-                error = failure
-            else:
-                self.transport.retry_budget.record_success(took_token=needs_token)
-                return response
-            # A refusal says nothing about earlier attempts. Only the result of the execution does.
-            may_be_executed |= error.outcome is Outcome.UNKNOWN
-            is_throttled = error.code == "THROTTLED"
-            pause = retries.choose_pause(error)
-            if pause is None or (is_throttled and not self.retries_throttled):
-                break
-            self.transport.closed.wait(min(pause, deadline - now()))
-            # An attempt that the deadline cuts off would make the outcome unknown.
-            needed_s = _THROTTLED_ATTEMPT_S_MIN if is_throttled else _REFUSED_ATTEMPT_S_MIN
-            last_start = deadline - (0 if may_be_executed else min(needed_s, self.timeout / 4))
-            needs_token = error.code == "BUSY" and not self.lock_token
-            if needs_token:
-                self._wait_for_token(last_start)
-            if now() >= last_start:
-                break
-            if error.code == "TIMEOUT":
-                attempt_s *= 2
-        reason = retries.reason
-        if may_be_executed and reason.outcome is Outcome.NOT_EXECUTED:
-            reason.outcome = Outcome.UNKNOWN
-        raise reason
+        timeout = self.first_attempt_s(size)
+        result: Response | None = None
+        self._running.append(None)
+        try:
+            if self._should_gather(method, size):
+                result = self._gatherer.attempt(method, request, size, timeout, deadline)
+            if result is None:
+                result = response.FromString(self._attempt(method, encoded, timeout, deadline))
+        except Error as error:
+            attempts = Attempts(self, timeout, deadline)
+            attempts.record_failure(error)
+        else:
+            self.transport.retry_budget.record_success(took_token=False)
+            return result
+        finally:
+            self._running.pop()
+        return response.FromString(self._retry(method, encoded, attempts))
 
-    def _wait_for_token(self, until: float) -> None:
-        for pause in backoff():
-            if now() >= until or self.transport.closed.is_set() or self.transport.retry_budget.take():
-                return
-            self.transport.closed.wait(min(pause, until - now()))
+    def _should_gather(self, method: str, size: int) -> bool:
+        fits = size <= _gather.REQUEST_BYTES_MAX and method != "Scan" and not self.lock_token
+        return fits and len(self._running) >= _GATHERED_CALLS_MIN and self.transport.knows_batches()
+
+    def _retry(self, method: str, request: bytes, attempts: "Attempts") -> bytes:
+        while True:
+            if (pause := attempts.next_start - now()) > 0:
+                self.transport.closed.wait(pause)
+            if attempts.is_over():
+                raise attempts.final_error()
+            if attempts.try_begin():
+                try:
+                    response = self._attempt(method, request, attempts.timeout, attempts.deadline)
+                except Error as error:
+                    attempts.record_failure(error)
+                else:
+                    attempts.record_success()
+                    return response
 
     def _attempt(self, method: str, request: bytes, timeout: float, deadline: float) -> bytes:
         mark = (("synod-lock-token", str(self.lock_token)),) if self.lock_token else ()
@@ -108,3 +120,59 @@ class Caller:
             response, finished = call.with_call(request, min(timeout, deadline - now()), self.transport.metadata + mark)
             self.transport.adopt_timeline(finished)
             return response
+
+
+class Attempts:
+    """The retries of one operation. Its caller waits until `next_start`, and then asks whether to go on."""
+
+    def __init__(self, caller: Caller, timeout: float, deadline: float) -> None:
+        self.timeout = timeout
+        self.deadline = deadline
+        self.next_start = 0.0
+        self._last_start = deadline
+        self._caller = caller
+        self._retries = Retries(caller.transport.endpoint_count)
+        self._may_be_executed = False
+        self._needs_token = False
+        self._token_pauses = backoff()
+
+    def record_failure(self, error: Error) -> None:
+        # A refusal says nothing about earlier attempts. Only the result of the execution does.
+        self._may_be_executed |= error.outcome is Outcome.UNKNOWN
+        is_throttled = error.code == "THROTTLED"
+        pause = self._retries.choose_pause(error)
+        if pause is None or (is_throttled and not self._caller.retries_throttled):
+            self.next_start = self._last_start = now()
+            return
+        self.next_start = min(now() + pause, self.deadline)
+        # An attempt that the deadline cuts off would make the outcome unknown.
+        needed_s = _THROTTLED_ATTEMPT_S_MIN if is_throttled else _REFUSED_ATTEMPT_S_MIN
+        self._last_start = self.deadline - (0 if self._may_be_executed else min(needed_s, self._caller.timeout / 4))
+        self._needs_token = error.code == "BUSY" and not self._caller.lock_token
+        self._token_pauses = backoff()
+        if error.code == "TIMEOUT":
+            self.timeout *= 2
+
+    def record_success(self) -> None:
+        self._caller.transport.retry_budget.record_success(took_token=self._needs_token)
+
+    def is_over(self) -> bool:
+        return now() >= self._last_start
+
+    def try_begin(self) -> bool:
+        """Whether the next attempt may begin now. That of a closed client fails at once."""
+        transport = self._caller.transport
+        if transport.closed.is_set():
+            return True
+        if now() < self.next_start:
+            return False
+        if self._needs_token and not transport.retry_budget.take():
+            self.next_start = min(now() + next(self._token_pauses), self._last_start)
+            return False
+        return True
+
+    def final_error(self) -> Error:
+        reason = self._retries.reason
+        if self._may_be_executed and reason.outcome is Outcome.NOT_EXECUTED:
+            reason.outcome = Outcome.UNKNOWN
+        return reason

@@ -6,7 +6,10 @@ import math
 import sys
 from collections.abc import Iterable, Iterator
 from pathlib import Path
+from typing import Any
 
+from . import _batch
+from ._batch import Batch
 from ._calls import Caller
 from ._errors import PreconditionError
 from ._lock import Lock, acquire
@@ -105,6 +108,13 @@ class Client:
     def txn(self, txn: Txn) -> TxnResult:
         """Executes a transaction atomically."""
         return execute(self._caller, txn)
+
+    def batch(self, batch: Batch) -> list[Any]:
+        """Executes independent operations concurrently and in no order. Returns their results in the batch's order.
+
+        If some fail, the others still run, and `BatchError` has the result or the error of each.
+        """
+        return _batch.execute(self._caller, batch)
 
     def scan(
         self, prefix: Data = "", *, after: Data = "", keys_only: bool = False, limit: int | None = None

@@ -1,6 +1,8 @@
 """The client's exceptions, and their translation from gRPC."""
 
 import enum
+from collections.abc import Iterable
+from typing import Any
 
 import grpc
 
@@ -59,6 +61,12 @@ class ClosedError(Error):
     """The client or the watch is closed, or can't be used in this process."""
 
 
+class BatchError(Error):
+    """Operations of a batch failed. `results` has the result or the `Error` of each, with its own outcome."""
+
+    results: list[Any]
+
+
 class LockHeldError(Error):
     """Another client held the lock until the end of the wait."""
 
@@ -84,14 +92,13 @@ _BY_STATUS: dict[grpc.StatusCode, type[Error]] = {
 }
 
 
-def translate(failure: grpc.RpcError, address: str) -> Error:
+def translate(status: grpc.StatusCode, message: str | None, details: Iterable[Any] | None, address: str) -> Error:
     """Returns the error of one attempt."""
-    status = failure.code()
-    metadata = {item.key: str(item.value) for item in failure.trailing_metadata() or ()}
+    metadata = {item.key: str(item.value) for item in details or ()}
     code = metadata.get("synod-code", "TIMEOUT" if status is grpc.StatusCode.DEADLINE_EXCEEDED else status.name)
     outcome = next((known for known in Outcome if known.value == metadata.get("synod-outcome")), Outcome.UNKNOWN)
     kind = _BY_CODE.get(code) or _BY_STATUS.get(status, UnavailableError)
-    error = kind(code, f"{address}: {failure.details()}", outcome)
+    error = kind(code, f"{address}: {message}", outcome)
     if "synod-operation" in metadata:
         error.operation = int(metadata["synod-operation"])
     error.tenant = metadata.get("synod-tenant")

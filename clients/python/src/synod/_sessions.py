@@ -1,14 +1,12 @@
 """Sessions, which let the cluster execute a retried write only once.
 
-A session carries one write at a time, so a stuck write delays no other. All clients of a process share the pool,
-because a shard has room for only 100,000 sessions an hour.
+A session carries one write or batch at a time, so a stuck one delays no other. All clients of a process share the
+pool, because a shard has room for only 100,000 sessions an hour.
 """
 
 import itertools
 import os
 from collections import deque
-from collections.abc import Iterator
-from contextlib import contextmanager
 
 from .generated import synod_pb2 as pb
 
@@ -20,10 +18,14 @@ class Session:
         self._client = os.urandom(16)
         self._sequences = itertools.count(1)
 
-    def begin_write(self) -> pb.Session:
-        """Uses up a number for all attempts of one write, which acknowledges the earlier writes."""
+    def begin_writes(self, session: pb.Session, count: int) -> None:
+        """Uses up numbers for all attempts of `count` writes, and sets the first. It acknowledges earlier writes."""
         sequence = next(self._sequences)
-        return pb.Session(client=self._client, sequence=sequence, ack_through=sequence - 1)
+        for _ in range(1, count):
+            next(self._sequences)
+        session.client = self._client
+        session.sequence = sequence
+        session.ack_through = sequence - 1
 
 
 # A deque's append and pop are atomic.
@@ -41,12 +43,3 @@ def take() -> Session:
 
 def give_back(session: Session) -> None:
     _idle.append(session)
-
-
-@contextmanager
-def borrow() -> Iterator[Session]:
-    session = take()
-    try:
-        yield session
-    finally:
-        give_back(session)

@@ -7,16 +7,19 @@ import weakref
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, nullcontext
 from pathlib import Path
-from typing import NoReturn
+from typing import Any, NoReturn
 
 import grpc
 
 from ._budget import RetryBudget
+from ._clock import now
 from ._errors import AccessError, ClosedError, Error, Outcome, PreconditionError, UnavailableError, translate
 from ._tls import Tls, read_pems
 
 # Maximum size of a message, as in the nodes. Every valid request and response fits.
 MESSAGE_BYTES_MAX = 18 << 20
+# Time after which a node that didn't know batches is asked again. It may have been upgraded.
+_UNBATCHED_S = 300
 _FORK_VARIABLE = "GRPC_ENABLE_FORK_SUPPORT"
 _TIMELINE_KEY = "synod-timeline"
 _FAILED_OVER = "the mirror has failed over, and may lack writes that this client has seen: create a new client"
@@ -58,8 +61,10 @@ class Transport:
         self._mutex = threading.RLock()
         self._turn = 0
         self._current: grpc.Channel | None = None
-        # A replaced channel lives until its last call ends.
-        self._channels: weakref.WeakSet[grpc.Channel] = weakref.WeakSet()
+        # The turn of each channel. A replaced channel lives until its last call ends.
+        self._channels: weakref.WeakKeyDictionary[grpc.Channel, int] = weakref.WeakKeyDictionary()
+        self._unbatched_turn = -1
+        self._unbatched_until = 0.0
 
     def __reduce__(self) -> NoReturn:
         raise TypeError("a client, lock or watch can't be pickled: create a Client in each process")
@@ -100,11 +105,11 @@ class Transport:
         self.check_open()
         with self._mutex:
             turn, channel = self._turn, self._current
-        address = self._addresses[turn % len(self._addresses)]
+        is_new = channel is None
+        channel = channel or self._open(turn)
         outcome = Outcome.NOT_EXECUTED
         try:
-            if channel is None or probe:
-                channel = channel or self._open(address)
+            if is_new or probe:
                 check: grpc.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary("/grpc.health.v1.Health/Check")
                 check(b"", connect_timeout)
                 with self._mutex:
@@ -113,23 +118,39 @@ class Transport:
             outcome = Outcome.UNKNOWN
             yield channel
         except grpc.RpcError as failure:
-            error: Error = translate(failure, address)
+            error = self.record_failure(channel, failure.code(), failure.details(), failure.trailing_metadata())
             if outcome is Outcome.NOT_EXECUTED:
                 error.outcome = outcome
-            if error.code == "ANOTHER_CLUSTER":
-                self.has_failed_over = True
-            with self._mutex:
-                # A tenant's rate is the same through every node, but new credentials reach the nodes one by one.
-                may_pass_elsewhere = isinstance(error, UnavailableError | AccessError) and error.code != "THROTTLED"
-                if may_pass_elsewhere and turn == self._turn:
-                    self._turn += 1
-                    self._current = None
             raise error from None
         except ValueError:
             # This is how gRPC reports a closed channel.
             if not self.closed.is_set():
                 raise
             raise ClosedError("CANCELLED", "the client is closed", outcome) from None
+
+    def record_failure(
+        self, channel: grpc.Channel, status: grpc.StatusCode, message: str | None, details: Iterable[Any] | None
+    ) -> Error:
+        """Returns the error of an attempt, and moves on to the next node if that may help."""
+        turn = self._channels[channel]
+        error = translate(status, message, details, self._addresses[turn % self.endpoint_count])
+        if error.code == "ANOTHER_CLUSTER":
+            self.has_failed_over = True
+        with self._mutex:
+            # A tenant's rate is the same through every node, but new credentials reach the nodes one by one.
+            may_pass_elsewhere = isinstance(error, UnavailableError | AccessError) and error.code != "THROTTLED"
+            if may_pass_elsewhere and turn == self._turn:
+                self._turn += 1
+                self._current = None
+        return error
+
+    def knows_batches(self) -> bool:
+        """Whether the current node may know `Kv.Batch`."""
+        return self._turn != self._unbatched_turn or now() >= self._unbatched_until
+
+    def avoid_batches(self, channel: grpc.Channel) -> None:
+        self._unbatched_until = now() + _UNBATCHED_S
+        self._unbatched_turn = self._channels[channel]
 
     def close(self) -> None:
         if self.is_forked():
@@ -140,7 +161,8 @@ class Transport:
         for channel in channels:
             channel.close()
 
-    def _open(self, address: str) -> grpc.Channel:
+    def _open(self, turn: int) -> grpc.Channel:
+        address = self._addresses[turn % self.endpoint_count]
         with self._mutex, nullcontext() if Transport._grpc_pid else _without_fork_handlers():
             self.check_open()
             Transport._grpc_pid = os.getpid()
@@ -148,7 +170,7 @@ class Transport:
                 channel = grpc.secure_channel(address, grpc.ssl_channel_credentials(*self._pems), _OPTIONS)
             else:
                 channel = grpc.insecure_channel(address, _OPTIONS)
-            self._channels.add(channel)
+            self._channels[channel] = turn
             return channel
 
 

@@ -1,0 +1,147 @@
+"""Builds batches, retries their failed operations, and decodes their results."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from operator import attrgetter
+from typing import Any
+
+from . import _sessions
+from ._calls import Attempts, Caller
+from ._clock import now
+from ._errors import BatchError, Error, LimitError, Outcome
+from ._exchange import OPERATIONS_MAX, exchange, set_session
+from ._values import Data, Seconds, encode, to_ms
+from .generated import synod_pb2 as pb
+
+# Maximum size of a batch. With its sessions, it fits into one message.
+_BYTES_MAX = 17 << 20
+# Maximum time for which a retry waits for others. Their random pauses would otherwise split a batch into many calls.
+_RETRY_SPREAD_S = 0.25
+_DECODERS: dict[str, Callable[[Any], Any]] = {
+    "get": lambda response: response.value if response.found else None,
+    "put": attrgetter("version"),
+    "append": attrgetter("length"),
+    "incr": attrgetter("value"),
+    "delete": attrgetter("existed"),
+    "cas": lambda _: True,
+    "expire": attrgetter("exists"),
+}
+
+
+class Batch:
+    """Up to 1,024 independent operations for `Client.batch`. Each method adds one, and returns the batch.
+
+    An operation has the same result as the method of `Client` with its name.
+    """
+
+    def __init__(self) -> None:
+        self._operations: list[tuple[str, dict[str, object]]] = []
+
+    def __len__(self) -> int:
+        return len(self._operations)
+
+    def get(self, key: Data) -> Batch:
+        """Reads a value."""
+        return self._add("get", {"key": encode(key)})
+
+    def put(self, key: Data, value: Data, *, ttl: Seconds | None = None) -> Batch:
+        """Sets a key."""
+        return self._add("put", {"key": encode(key), "value": encode(value), "ttl_ms": to_ms(ttl)})
+
+    def append(self, key: Data, value: Data) -> Batch:
+        """Appends to a value."""
+        return self._add("append", {"key": encode(key), "value": encode(value)})
+
+    def incr(self, key: Data, by: int = 1) -> Batch:
+        """Adds to a number."""
+        return self._add("incr", {"key": encode(key), "by": by})
+
+    def delete(self, key: Data) -> Batch:
+        """Removes a key."""
+        return self._add("delete", {"key": encode(key)})
+
+    def cas(self, key: Data, expected: Data | None, value: Data) -> Batch:
+        """Sets a key if it has the value `expected`, where `None` means absent."""
+        old = None if expected is None else encode(expected)
+        return self._add("cas", {"key": encode(key), "expected": old, "value": encode(value)})
+
+    def expire(self, key: Data, ttl: Seconds | None) -> Batch:
+        """Lets a key expire after `ttl`, or never."""
+        return self._add("expire", {"key": encode(key), "ttl_ms": to_ms(ttl)})
+
+    def _add(self, name: str, fields: dict[str, object]) -> Batch:
+        self._operations.append((name, fields))
+        return self
+
+
+def execute(caller: Caller, batch: Batch) -> list[Any]:
+    if len(batch) > OPERATIONS_MAX:
+        raise LimitError("TOO_LARGE", f"the batch has {len(batch)} operations, but may have only {OPERATIONS_MAX}")
+    request = pb.BatchRequest()
+    add = request.operations.add
+    for name, fields in batch._operations:
+        add(**{name: fields})
+    if (size := request.ByteSize()) > _BYTES_MAX:
+        raise LimitError("TOO_LARGE", f"the batch has {size} bytes, but may have only 17 MiB")
+    session = _sessions.take()
+    try:
+        session.begin_writes(request.session, len(batch))
+        results = _run(caller, request, size) if batch else []
+    finally:
+        _sessions.give_back(session)
+    failed = []
+    for index, ((name, _), result) in enumerate(zip(batch._operations, results, strict=True)):
+        if not isinstance(result, Error):
+            results[index] = _DECODERS[name](result)
+        elif result.code == "MISMATCH":
+            results[index] = False
+        else:
+            failed.append(index)
+            if name == "get":
+                result.outcome = Outcome.NOT_EXECUTED
+    if failed:
+        first = results[failed[0]]
+        message = f"{len(failed)} of {len(batch)} operations failed, first operation {failed[0]}: {first.message}"
+        error = BatchError(first.code, message, Outcome.UNKNOWN)
+        error.operation = failed[0]
+        error.results = results
+        raise error
+    return results
+
+
+def _run(caller: Caller, request: pb.BatchRequest, size: int) -> list[Any]:
+    """Returns the response or the last error of each operation. Retries that are due together share a call."""
+    transport = caller.transport
+    deadline = now() + caller.timeout
+    timeout = caller.first_attempt_s(size)
+    results: list[Any] = [None] * len(request.operations)
+    exchange(transport, request, timeout, deadline, results.__setitem__)
+    pending = {index: Attempts(caller, timeout, deadline) for index, it in enumerate(results) if isinstance(it, Error)}
+    transport.retry_budget.record_success(took_token=False, count=len(results) - len(pending))
+    for index, attempts in pending.items():
+        attempts.record_failure(results[index])
+        set_session(request.operations[index], request.session, index)
+
+    def record(sent: list[int], at: int, result: object) -> None:
+        if isinstance(result, Error):
+            pending[sent[at]].record_failure(result)
+        else:
+            pending.pop(sent[at]).record_success()
+            results[sent[at]] = result
+
+    while pending:
+        starts = [attempts.next_start for attempts in pending.values()]
+        latest = min(starts) + min(_RETRY_SPREAD_S, caller.timeout / 8)
+        transport.closed.wait(max(start for start in starts if start <= latest) - now())
+        due = []
+        for index, attempts in list(pending.items()):
+            if attempts.is_over():
+                results[index] = pending.pop(index).final_error()
+            elif attempts.try_begin():
+                due.append(index)
+        if due:
+            again = pb.BatchRequest(operations=[request.operations[index] for index in due])
+            exchange(transport, again, max(pending[index].timeout for index in due), deadline, partial(record, due))
+    return results

@@ -1,0 +1,126 @@
+"""Explicit batches, and the gathering of concurrent calls."""
+
+import pickle
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import grpc
+import pytest
+from support import TIMEOUT_S, Fault, Relay, until
+
+import synod
+from synod import Batch, Client, Outcome, Txn
+from synod.generated import synod_pb2 as pb
+
+
+@pytest.fixture(autouse=True)
+def gather_every_call(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("synod._calls._GATHERED_CALLS_MIN", 1)
+    monkeypatch.setattr("synod._calls.ATTEMPT_S", TIMEOUT_S)
+    monkeypatch.setattr("synod._batch._RETRY_SPREAD_S", TIMEOUT_S)
+    monkeypatch.setattr("synod._gather._START_S", TIMEOUT_S)
+
+
+@pytest.fixture
+def relayed(relay: Relay) -> Iterator[Client]:
+    with Client(relay.address, timeout=TIMEOUT_S) as client:
+        yield client
+
+
+def test_each_operation_has_the_result_of_its_single_call(client: Client, key: bytes) -> None:
+    a, b, c, d, e = (key + bytes([n]) for n in range(5))
+    results = client.batch(Batch().put(a, "x", ttl=900).append(b, "yz").incr(c, 7).cas(d, None, "").get(e))
+    entry = client.get_entry(a)
+    assert entry and results == [entry.version, 2, 7, True, None]
+    assert 0 < (client.ttl(a) or 0) <= 900
+    assert client.batch(Batch().expire(a, None).delete(b).cas(c, "", "x").get(d)) == [True, True, False, b""]
+    assert client.batch(Batch().get("")) == [client.get("")]
+    assert client.batch(Batch()) == []
+
+
+def test_a_failure_leaves_the_other_operations_alone(client: Client, key: bytes) -> None:
+    client.put(key, "text")
+    with pytest.raises(synod.BatchError, match="2 of 3") as raised:
+        client.batch(Batch().incr(key + b"n").incr(key).put(key, bytes(9 << 20)))
+    number, text, huge = pickle.loads(pickle.dumps(raised.value)).results
+    assert (number, raised.value.operation, raised.value.outcome) == (1, 1, Outcome.UNKNOWN)
+    assert (type(text), text.outcome) == (synod.PreconditionError, Outcome.EXECUTED)
+    assert (type(huge), huge.outcome) == (synod.LimitError, Outcome.NOT_EXECUTED)
+
+
+def test_a_full_batch_can_run_again_and_a_larger_one_is_refused(client: Client, key: bytes) -> None:
+    batch = Batch()
+    for _ in range(1024):
+        batch.incr(key)
+    assert sorted(client.batch(batch) + client.batch(batch)) == list(range(1, 2049))
+    for larger in (batch.incr(key), Batch().incr(key).put(key, bytes(17 << 20))):
+        with pytest.raises(synod.LimitError):
+            client.batch(larger)
+    assert client.incr(key) == 2049
+
+
+def test_only_operations_without_a_result_are_repeated_and_run_once(relay: Relay, relayed: Client, key: bytes) -> None:
+    relay.faults.append(Fault(executes=True, results=1))
+    assert sorted(relayed.batch(Batch().incr(key).incr(key).incr(key))) == [1, 2, 3]
+    assert [len(pb.BatchRequest.FromString(write).operations) for write in relay.writes] == [3, 2]
+    relay.faults.append(Fault(executes=True))
+    assert relayed.incr(key) == 4
+
+
+@pytest.mark.parametrize("status", [grpc.StatusCode.UNIMPLEMENTED, grpc.StatusCode.PERMISSION_DENIED])
+def test_an_older_node_gets_single_calls(relay: Relay, relayed: Client, key: bytes, status: grpc.StatusCode) -> None:
+    relay.broken["Batch"] = Fault(status)
+    assert relayed.incr(key) == 1
+    assert sorted(relayed.batch(Batch().incr(key).incr(key))) == [2, 3]
+    assert len(relay.writes) == 1 + 3
+    relay.faults.append(Fault(executes=True))
+    assert relayed.batch(Batch().get(key + b"absent").incr(key)) == [None, 4]
+
+
+def test_each_thread_gets_its_own_result_whatever_the_sizes(client: Client, key: bytes) -> None:
+    def work(number: int) -> None:
+        own = key + bytes([number])
+        value = b"x" * (8000 + number if number else 8 << 20)
+        client.put(own, value)
+        assert client.get(own) == value
+        with pytest.raises(synod.PreconditionError):
+            client.incr(own)
+        assert client.txn(Txn().delete(own).incr(own, number)).results == [True, number]
+
+    with ThreadPoolExecutor(64) as pool:
+        list(pool.map(work, range(64)))
+
+
+def test_a_stuck_call_delays_no_other_and_ends_with_its_client(
+    relay: Relay, relayed: Client, key: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    gatherer = relayed._caller._gatherer
+    relay.faults.append(Fault(executes=True, hangs=True, results=1))
+    with ThreadPoolExecutor(3) as pool:
+        with monkeypatch.context() as patch:
+            patch.setattr(gatherer, "_ensure_sender", lambda _: True)
+            calls = [pool.submit(relayed.incr, key) for _ in range(2)]
+            until(lambda: len(gatherer._queue) == 2)
+        gatherer._ensure_sender(TIMEOUT_S)
+        until(lambda: any(call.done() for call in calls))
+        assert relayed.incr(key) == 3
+        [stuck] = [call for call in calls if not call.done()]
+        relayed.close()
+        error = stuck.exception()
+    assert isinstance(error, synod.ClosedError) and error.outcome is Outcome.UNKNOWN
+
+
+@pytest.mark.parametrize("broken", ["synod._gather.exchange", "threading.Thread.start"])
+def test_a_call_survives_its_sender(client: Client, key: bytes, monkeypatch: pytest.MonkeyPatch, broken: str) -> None:
+    def fail(*_: Any) -> None:
+        raise RuntimeError("injected")
+
+    monkeypatch.setattr(broken, fail)
+    assert client.incr(key) == 1
+
+
+def test_an_idle_client_keeps_no_sender(client: Client, key: bytes) -> None:
+    assert client.incr(key) == 1
+    until(lambda: all(thread.name != "synod-batch" for thread in threading.enumerate()))
