@@ -5,7 +5,7 @@
 
 use paxos::rsm::batch::BatchError;
 
-use crate::btree::Pairs;
+use crate::btree::{Pairs, gather};
 use crate::command::Request;
 use crate::query::Query;
 use crate::store::Store;
@@ -16,16 +16,14 @@ pub(crate) fn prefetch_requests<'a>(
     requests: impl Iterator<Item = Result<&'a [u8], BatchError>>,
 ) {
     let peeked = requests.filter_map(|bytes| Request::peek(bytes.ok()?));
-    let writes: Vec<_> =
-        peeked.filter_map(|(client, id, key)| Some((client, store.shard(id).ok()?, key))).collect();
+    let writes = gather(peeked.filter_map(|(client, id, key)| Some((client, store.shard(id).ok()?, key))));
     if writes.len() < 2 {
         return;
     }
     writes.iter().for_each(|(_, shard, _)| shard.prefetch());
     let changelogs = writes.iter().filter_map(|(_, shard, _)| shard.data().changelog.as_ref());
     changelogs.clone().for_each(|changelog| changelog.prefetch());
-    let rows: Vec<_> =
-        writes.iter().filter_map(|(client, shard, _)| shard.sessions().rows.get(client)).collect();
+    let rows = gather(writes.iter().filter_map(|(client, shard, _)| shard.sessions().rows.get(client)));
     rows.iter().for_each(|row| row.prefetch());
     Pairs::prefetch(writes.iter().map(|(_, shard, key)| (&shard.data().pairs, *key)));
     rows.iter().for_each(|row| row.prefetch_outcomes());

@@ -45,6 +45,13 @@ pub(crate) fn prefetch<T>(value: &T) {
     prefetch_index::prefetch_index(std::slice::from_ref(value), 0);
 }
 
+/// Collects the results of one step of prefetching, with a single allocation.
+pub(crate) fn gather<T>(items: impl Iterator<Item = T>) -> Vec<T> {
+    let mut all = Vec::with_capacity(items.size_hint().1.unwrap_or_default());
+    all.extend(items);
+    all
+}
+
 impl Pairs {
     /// Number of pairs.
     pub(crate) fn len(&self) -> usize {
@@ -94,18 +101,18 @@ impl Pairs {
     pub(crate) fn prefetch<'a, 'b>(keys: impl Iterator<Item = (&'a Pairs, &'b [u8])>) {
         let keys = keys.inspect(|(pairs, _)| pairs.branches.prefetch_first());
         let found = keys.filter_map(|(pairs, key)| Some((&**pairs.branches.covering(key)?, key)));
-        let branches: Vec<(&Branch, &[u8])> = found.collect();
+        let branches = gather(found);
         branches.iter().for_each(|(branch, _)| branch.prefetch());
 
         branches.iter().for_each(|(branch, _)| branch.prefetch_first());
-        let parts: Vec<_> = branches.iter().filter_map(|(branch, key)| branch.part_of(key)).collect();
+        let parts = gather(branches.iter().filter_map(|(branch, key)| branch.part_of(key)));
         parts.into_iter().for_each(siblings::prefetch_part);
 
         let found = branches.into_iter().filter_map(|(branch, key)| Some((branch.covering(key)?, key)));
-        let leaves: Vec<(&Leaf, &[u8])> = found.collect();
+        let leaves = gather(found);
         leaves.iter().for_each(|(leaf, _)| leaf.prefetch());
 
-        let pairs: Vec<&[u8]> = leaves.into_iter().filter_map(|(leaf, key)| leaf.likely_pair(key)).collect();
+        let pairs = gather(leaves.into_iter().filter_map(|(leaf, key)| leaf.likely_pair(key)));
         pairs.into_iter().for_each(leaf::prefetch_pair);
     }
 

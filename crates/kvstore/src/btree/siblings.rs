@@ -112,6 +112,7 @@ impl<T: Clone + Default> Siblings<T> {
         prefetch_index(self.guide.as_slice(), GUIDE - 1);
         prefetch_index(slice::from_ref(&self.prefix), 0);
         prefetch_index(slice::from_ref(&self.children), 0);
+        prefetch_index(slice::from_ref(&self.lows), 0);
         prefetch_index(slice::from_ref(&self.deadlines), 0);
     }
 
