@@ -249,3 +249,20 @@ async fn a_stale_read_goes_to_another_member_if_its_node_is_loading_a_snapshot()
         assert!(client.get(b"a", client::Consistency::Stale).await.unwrap().is_some());
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_call_that_finds_no_leader_does_not_make_waiting_calls_give_up() {
+    let fake = Fake::in_memory(1);
+    let options = ClientOptions { in_flight_max: 1, timeout: Duration::from_secs(5), ..fake.options() };
+    let client = Client::connect(options).await.unwrap();
+    fake.elect(0);
+    let put_after = async |seconds| {
+        sleep(Duration::from_secs(seconds)).await;
+        client.put(b"a", b"1").await.is_ok()
+    };
+    let election = async {
+        sleep(Duration::from_secs(6)).await;
+        fake.elect(1);
+    };
+    assert_eq!(tokio::join!(put_after(0), put_after(4), put_after(4), election), (false, true, true, ()));
+}
