@@ -2,18 +2,22 @@
 //!
 //! The changes of a shard come from its changelog after each chosen entry. They must lead from the pairs
 //! before the entry to those after it. No run is long enough to fill a changelog or to outlast it, so a gap
-//! is a violation, and so is a resync of a watcher that has a position in all its shards.
+//! is a violation, and so is a resync of a watcher that has a position in all its shards. The exception is a trim, which
+//! a node with a full disk logs after large values.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use client::{Versioned, WatchEvent, WatchKind};
-use kvstore::command::ShardId;
+use kvstore::command::{ShardId, is_group_request};
 use kvstore::cursor::Cursor;
+use kvstore::entry::{GroupCommand, GroupRequest};
 use kvstore::key::shard_of;
 use kvstore::query::{Answer, Change, ChangeKind, Query, ShardChanges, WatchedKeys};
 use kvstore::store::Store;
 use paxos::invariants::Violation;
+use paxos::message::Entry;
+use paxos::rsm::batch::BatchView;
 use paxos::rsm::state_machine::StateMachine;
 
 use super::{Checker, serving};
@@ -29,6 +33,8 @@ pub struct P11 {
     shard_count: u16,
     shards: BTreeMap<ShardId, ShardLog>,
     watchers: BTreeMap<u32, Watcher>,
+    /// The version through which each shard's changelog was trimmed.
+    trimmed: BTreeMap<ShardId, u64>,
 }
 
 /// The changes of a shard since it was first watched, according to the chosen entries.
@@ -61,6 +67,10 @@ impl Checker for P11 {
                 let store = store.visible().unwrap_or(store);
                 serving(store).try_for_each(|shard| self.follow(store, shard))
             }
+            Observation::Chosen { entry: Entry::Batch(batch), .. } if !self.shards.is_empty() => {
+                self.note_trims(&batch.0);
+                Ok(())
+            }
             Observation::Watched { client, what } => {
                 self.on_watched(client, what).map_err(|detail| format!("client {client} {detail}"))
             }
@@ -81,6 +91,19 @@ impl P11 {
             let next = self.shards.iter().find_map(|(shard, log)| watcher.next(*shard, log, u64::MAX))?;
             Some(format!("client {client} doesn't get {}", shown(&next)))
         })
+    }
+
+    fn note_trims(&mut self, batch: &[u8]) {
+        let Ok(requests) = BatchView::new(batch) else { return };
+        for request in
+            requests.flatten().filter(|bytes| is_group_request(bytes)).flat_map(GroupRequest::decode)
+        {
+            let GroupCommand::TrimChangelogs(through) = request.command else { continue };
+            for (shard, version) in through {
+                let trimmed = self.trimmed.entry(shard).or_default();
+                *trimmed = version.max(*trimmed);
+            }
+        }
     }
 
     /// Adds the new changes of a shard to its log.
@@ -146,7 +169,10 @@ impl P11 {
             (Watched::Stopped, Some(watcher)) => watcher.is_open = false,
             (Watched::Got(event, cursor), Some(watcher)) => match (event.kind, &mut watcher.resync) {
                 (WatchKind::Resync, Some(pairs)) => pairs.clear(),
-                (WatchKind::Resync, None) if watcher.is_incomplete => {
+                (WatchKind::Resync, None)
+                    if watcher.is_incomplete
+                        || self.trimmed.iter().any(|(shard, end)| watcher.seen.get(shard) < Some(end)) =>
+                {
                     watcher.resync = Some(Pairs::new());
                     watcher.is_incomplete = false;
                 }
