@@ -104,6 +104,8 @@ pub fn replica_problem(replica: Option<&ReplicaStatus>) -> Option<&'static str> 
         Some(replica) if replica.waits_after_restart => {
             Some("can't be led here for one lease after the restart")
         }
+        // It accepts few new entries, so the group would stall without the next node of a rolling restart.
+        Some(replica) if replica.catch_up.is_some() => Some("is catching up here"),
         Some(_) => None,
     }
 }

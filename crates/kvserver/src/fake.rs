@@ -49,6 +49,7 @@ pub(crate) struct FakeNode {
     pub(crate) leader: Mutex<Option<NodeId>>,
     /// Whether the node restarted less than a lease ago.
     pub(crate) restarted: Mutex<bool>,
+    pub(crate) catch_up: Mutex<Option<wire::v1::CatchUp>>,
     /// The peer address of all other nodes.
     pub(crate) address: Option<String>,
     pub(crate) updates: watch::Sender<()>,
@@ -67,6 +68,7 @@ impl Default for FakeNode {
             health: Mutex::new((Health::Ok, "ok")),
             leader: Mutex::new(Some(NodeId(2))),
             restarted: Mutex::default(),
+            catch_up: Mutex::default(),
             address: None,
             updates: watch::Sender::default(),
             trace: Trace::new(4),
@@ -119,7 +121,7 @@ impl FakeNode {
             state_bytes: 200,
             reclaimable_bytes: 0,
             room_bytes: Some(800),
-            catch_up: None,
+            catch_up: *self.catch_up.lock(),
             not_gaining: false,
             slowdown: None,
             queue_wait_ms: 0,

@@ -177,7 +177,9 @@ fn judge_replicas(statuses: &Statuses) -> Vec<(Verdict, String)> {
             return Some((Verdict::Unavailable, format!("{name} has no leader")));
         };
         let is_current = |replica: &&&v1::ReplicaStatus| {
-            replica.leader != 0 && replica.applied_end + LAG_MAX >= newest.chosen_end
+            replica.leader != 0
+                && replica.catch_up.is_none()
+                && replica.applied_end + LAG_MAX >= newest.chosen_end
         };
         let current = newest.voters.iter().filter_map(|voter| replicas.get(voter)).filter(is_current).count();
         let voters = newest.voters.len();

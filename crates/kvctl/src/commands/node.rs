@@ -279,7 +279,8 @@ impl Leaders {
         let (_, leading) = replicas.iter().find(|(node, _)| *node == leader)?;
         let can_lead = |replica: &ReplicaStatus| {
             let lag = leading.applied_end.saturating_sub(replica.applied_end);
-            role_of(replica) == Role::Follower && replica.leader == leader && lag <= LAG_SLOTS
+            let is_current = lag <= LAG_SLOTS && replica.catch_up.is_none();
+            role_of(replica) == Role::Follower && replica.leader == leader && is_current
         };
         let successors = replicas.iter().filter(|(_, replica)| can_lead(replica));
         Some(GroupLeadership {
@@ -455,6 +456,10 @@ mod tests {
         let risk = "group 1 would lose its majority without n2 (down or behind: n3)";
         assert_eq!(texts(&without_3.before_stop(2)), [risk]);
         assert!(without_3.before_stop(3).is_empty(), "the group runs without it");
+
+        let mut fetching = leaders(&[(1, 1, 3)], &[]);
+        fetching.answers[2].as_mut().unwrap().replicas[0].catch_up = Some(wire::v1::CatchUp::default());
+        assert_eq!(texts(&fetching.before_stop(2)), [risk]);
     }
 
     #[test]

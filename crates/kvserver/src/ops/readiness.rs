@@ -104,6 +104,8 @@ mod tests {
     fn a_node_that_cant_lead_yet_isnt_ready() {
         let reasons = reasons_of(|node, _| *node.restarted.lock() = true);
         assert_eq!(reasons[0], "group 1 can't be led here for one lease after the restart");
+        let reasons = reasons_of(|node, _| *node.catch_up.lock() = Some(wire::v1::CatchUp::default()));
+        assert_eq!(reasons[0], "group 1 is catching up here");
     }
 
     #[test]

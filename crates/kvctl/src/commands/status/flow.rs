@@ -25,8 +25,9 @@ fn replica_warnings(node: u32, replica: &ReplicaStatus) -> Vec<String> {
         warnings.push(format!("n{node} is catching up in {group}: {}", progress(catch_up)));
     }
     if replica.not_gaining {
-        warnings
-            .push(format!("n{node} isn't gaining on the leader of {group}: check its disk and its network"));
+        warnings.push(format!(
+            "n{node} isn't gaining on the leader of {group}: check its disk, its network and its source"
+        ));
     }
     if let Some(slowdown) = replica.slowdown {
         let rate = human_bytes(slowdown.bytes_per_s);
@@ -92,7 +93,7 @@ mod tests {
         };
         let expected = [
             "n1 is catching up in group 1: receiving a snapshot from n2, 100 B of about 400 B",
-            "n1 isn't gaining on the leader of group 1: check its disk and its network",
+            "n1 isn't gaining on the leader of group 1: check its disk, its network and its source",
             "writes to group 2 are limited to 500 B/s until n3 has caught up",
             "group 2 has a long queue on n1: 9 writes, waiting for up to 300 ms",
             "the link from n1 to n3 is saturated: 700 B wait to be sent",

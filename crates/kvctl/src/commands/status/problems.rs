@@ -54,7 +54,10 @@ impl ClusterStatus {
             } else {
                 failed.join(", ")
             };
-            (working <= majority)
+            if working < majority {
+                return Some(format!("writes to {} may stall ({why})", group_name(group)));
+            }
+            (working == majority)
                 .then(|| format!("one more failure would stop {} ({why})", group_name(group)))
         };
         let unhealthy = self.answers.iter().flatten().filter(|status| !is_healthy(status));
@@ -66,6 +69,9 @@ impl ClusterStatus {
     fn impairment(&self, node: u32, replica: Option<&&ReplicaStatus>, leader: u32) -> Option<String> {
         let is_up = self.answers.iter().flatten().any(|status| status.node == node);
         match replica {
+            Some(replica) if node != leader && replica.catch_up.is_some() => {
+                Some(format!("n{node} is catching up"))
+            }
             Some(replica) if node == leader || replica.leader == leader => None,
             Some(_) => Some(format!("n{node} doesn't follow the leader")),
             None if is_up => Some(format!("n{node} isn't running its replica")),
@@ -202,6 +208,15 @@ mod tests {
         third.node = 3;
         picture.answers[2] = Ok(third);
         assert!(picture.risks().is_empty());
+
+        let fetch = |picture: &mut ClusterStatus, index: usize, is_on: bool| {
+            picture.answers[index].as_mut().unwrap().replicas[0].catch_up = is_on.then(Default::default);
+            picture.risks()
+        };
+        assert_eq!(fetch(&mut picture, 2, true), ["one more failure would stop group 1 (n3 is catching up)"]);
+        assert!(fetch(&mut picture, 0, true)[0].starts_with("writes to group 1 may stall"));
+        fetch(&mut picture, 0, false);
+        fetch(&mut picture, 2, false);
 
         picture.answers[2].as_mut().unwrap().replicas[0].leader = 0;
         assert!(picture.risks()[0].contains("n3 doesn't follow the leader"));
