@@ -167,9 +167,11 @@ impl List {
         if keys.len() > KEYS_SHOWN {
             shown.push(format!("and {} more", keys.len() - KEYS_SHOWN));
         }
+        let bundle = entry.members().filter(|members| *members > 1);
+        let bundle = bundle.map_or(String::new(), |members| format!(", bundle of {members}"));
         [
             // The end of a client's id is enough to distinguish clients.
-            format!("{}:{sequence} try {attempt}", hex(&client[client.len().saturating_sub(4)..])),
+            format!("{}:{sequence} try {attempt}{bundle}", hex(&client[client.len().saturating_sub(4)..])),
             entry.state().to_owned(),
             human_duration(Duration::from_millis(entry.age_ms())),
             place(home),
@@ -220,6 +222,7 @@ impl List {
                 "coordinator": { "shard": home, "group": self.group(entry, *home) },
                 "participants": participants.collect::<Vec<_>>(),
                 "waits_for": entry.waits_for(),
+"members": entry.members(),
             })
         });
         json!({ "transactions": tries.collect::<Vec<_>>(), "problems": self.problems })
@@ -237,6 +240,11 @@ impl Try {
         let waits = || self.participants.values().find(|report| txn_state(report) == TxnState::Waiting);
         let report = self.coordinator.as_ref().or_else(waits).or_else(|| self.participants.values().next());
         report.map_or("", |report| &report.state)
+    }
+
+    /// Returns the number of transactions in the attempt. The coordinator knows it until the decision.
+    fn members(&self) -> Option<u32> {
+        self.coordinator.as_ref().map(|report| report.members).filter(|members| *members > 0)
     }
 
     fn age_ms(&self) -> u64 {
@@ -272,6 +280,7 @@ mod tests {
             sequence: 9,
             home: 5,
             attempt: 77,
+            members: if state == "undecided" { 3 } else { 0 },
             state: state.to_owned(),
             since_ms: u64::from(shard) * 100,
             waits_for: waits_for.to_vec(),
@@ -303,7 +312,7 @@ mod tests {
         let list = list();
         let text = list.text();
         for part in [
-            "abababab:9 try 77",
+            "abababab:9 try 77, bundle of 3",
             "undecided",
             "0.7s",
             "5 (group 1)",
@@ -316,6 +325,7 @@ mod tests {
         let json = list.json();
         assert_eq!(json["transactions"].as_array().unwrap().len(), 1);
         let first = &json["transactions"][0];
+        assert_eq!(first["members"], 3);
         assert_eq!((first["age_ms"].as_u64(), first["coordinator"]["group"].as_u64()), (Some(700), Some(1)));
         assert_eq!(first["participants"][0]["keys"], json!(["a", "b"]));
         assert_eq!(

@@ -9,7 +9,7 @@ use daemon::ports::access::{caller_of, restricted_caller};
 use daemon::refusal::transfer_response;
 use kvstore::handoff::CopyPhase;
 use kvstore::query::{Answer, Query};
-use kvstore::txn::TxnStatus;
+use kvstore::txn::{TxnState, TxnStatus};
 use kvstore::{explain, machine};
 use monitoring::process::memory_bytes;
 use paxos::ids::{GroupId, NodeId, Slot};
@@ -202,7 +202,7 @@ fn first_lines(mut lines: Vec<String>) -> Vec<String> {
     lines
 }
 
-fn transaction(group: GroupId, txn: TxnStatus) -> v1::Transaction {
+fn transaction(group: GroupId, txn: TxnStatus, members: usize) -> v1::Transaction {
     let TxnStatus { attempt, shard, state, since_ms, waits_for, keys } = txn;
     v1::Transaction {
         group: group.0,
@@ -215,7 +215,7 @@ fn transaction(group: GroupId, txn: TxnStatus) -> v1::Transaction {
         since_ms,
         waits_for: waits_for.into_iter().map(|shard| u32::from(shard.0)).collect(),
         keys: keys.into_iter().map(Into::into).collect(),
-        members: 0,
+        members: if state == TxnState::Undecided { u32::try_from(members).unwrap_or(u32::MAX) } else { 0 },
     }
 }
 
@@ -413,10 +413,15 @@ impl Admin for Administration {
             }
             let found = self.context.read(group, machine::Query::Store(Query::Txns)).await;
             let Some(machine::Answer::Store(Answer::Txns(txns))) = found else { continue };
+            let attempts = txns.iter().map(|txn| txn.attempt).collect();
+            let found = self.context.read(group, machine::Query::Members(attempts)).await;
+            let Some(machine::Answer::Members(members)) = found else { continue };
             response.groups.push(group.0);
             // The group measures time by its log, which doesn't advance while the group is idle.
             let age = |txn: TxnStatus| TxnStatus { since_ms: txn.since_ms + replica.idle_ms, ..txn };
-            response.transactions.extend(txns.into_iter().map(|txn| transaction(group, age(txn))));
+            response.transactions.extend(
+                txns.into_iter().zip(members).map(|(txn, members)| transaction(group, age(txn), members)),
+            );
         }
         response.transactions.truncate(fitting(&response.transactions, LIST_BYTES_MAX));
         Ok(Response::new(response))
@@ -451,7 +456,7 @@ impl Admin for Administration {
 #[cfg(test)]
 mod tests {
     use kvstore::command::ShardId;
-    use kvstore::txn::{Age, Attempt, TxnState};
+    use kvstore::txn::{Age, Attempt};
     use paxos::ids::{ClientId, LogTime, Sequence};
     use runtime::api::CallResult;
     use tonic::Code;
@@ -535,15 +540,20 @@ mod tests {
             waits_for: Vec::new(),
             keys: vec![b"k".to_vec()],
         };
-        *node.respond.lock() = Some(Box::new(move |(group, _, _)| {
-            let txns = if *group == GroupId(2) { vec![status.clone()] } else { Vec::new() };
+        *node.respond.lock() = Some(Box::new(move |(group, call, _)| {
+            if let runtime::api::Call::Read { query: machine::Query::Members(attempts), .. } = call {
+                return CallResult::Found(machine::Answer::Members(vec![3; attempts.len()]));
+            }
+            let record = TxnStatus { state: TxnState::Undecided, ..status.clone() };
+            let txns = if *group == GroupId(2) { vec![status.clone(), record] } else { Vec::new() };
             CallResult::Found(machine::Answer::Store(Answer::Txns(txns)))
         }));
         let ask = || run(admin.transactions(Request::new(v1::TransactionsRequest {}))).unwrap().into_inner();
         assert_eq!(ask(), v1::TransactionsResponse::default(), "another node leads");
         *node.leader.lock() = Some(NodeId(1));
         let response = ask();
-        assert_eq!((response.groups, response.transactions.len()), (vec![1, 2], 1));
+        assert_eq!((response.groups, response.transactions.len()), (vec![1, 2], 2));
+        assert_eq!([0, 1].map(|at| response.transactions[at].members), [0, 3]);
         let txn = &response.transactions[0];
         assert_eq!((txn.group, txn.shard, txn.home, txn.attempt), (2, 200, 3, 5));
         assert_eq!((txn.state.as_str(), txn.since_ms, txn.sequence), ("prepared", 100, 9));

@@ -7,6 +7,7 @@ use std::ops::Range;
 use kvstore::command::{BusyReason, Op, Refusal, Reply, ShardId};
 use kvstore::entry::GroupCommand;
 use kvstore::limits::{BUNDLE_MEMBERS_MAX, BUNDLE_WAIT_MS, Limits};
+use kvstore::mirror::{Action, Era, MirrorCommand, Pair, RoleChange, Side};
 use kvstore::query::{Answer, Query};
 use kvstore::quota::{GrantNumber, QuotaCommand};
 use kvstore::store::Store;
@@ -14,9 +15,11 @@ use kvstore::txn::{
     Compare, Condition, Conflict, Decision, Relation, Txn, TxnCommand, TxnDuty, TxnError, TxnOp, TxnState,
 };
 use paxos::codec;
+use paxos::ids::LogTime;
 use paxos::rsm::state_machine::StateMachine;
 use shardmaster::tenants::{Tenant, TenantTable};
 
+use crate::backups::Snapshot;
 use crate::common::{AGENT, SHARDS, between_groups, key, request};
 use crate::expiry::{Group, put_for};
 use crate::quotas::grants_up_to;
@@ -307,4 +310,61 @@ fn each_member_is_charged_and_refused_by_itself() {
         panic!()
     };
     assert_eq!(counters.pending, [(key(2, 0), 1)]);
+}
+
+#[test]
+fn a_bundle_has_the_age_and_the_home_of_its_oldest_member() {
+    let mut cluster = Cluster::new(&Limits::default());
+    cluster.log(0, &[entry(2, count(0, 2)), entry(1, count(1, 3))]);
+    let attempts = cluster.groups[0].store.due().into_iter().map(|duty| duty.command.attempt());
+    assert_eq!(Vec::from_iter(attempts.map(|it| (it.age.client.0, it.home.0))), [(1, 1); 2]);
+}
+
+#[test]
+fn a_series_is_installed_once_despite_a_late_prepare() {
+    let mut cluster = Cluster::new(&Limits::default());
+    cluster.submit(1..3, |_| count(0, 2));
+    let mut late = Vec::new();
+    for _ in 0..2 {
+        late.push(cluster.groups[0].store.txn_duties().remove(0).command);
+        cluster.exchange(0);
+    }
+    cluster.deliver(late);
+    assert_eq!(cluster.groups[1].store.shard_status(ShardId(2)).unwrap().revision, 2);
+}
+
+#[test]
+fn a_paused_home_refuses_its_member_and_a_demoted_anchor_refuses_all() {
+    let pair = RoleChange::Pair(Pair { id: 1, peer: 1, side: Side::Source }, Era::default().next());
+    let changes = [pair, RoleChange::Pause(1000), RoleChange::Demote(0)];
+    for (shard, changes, winners) in [(1, &changes[..2], vec![1]), (0, &changes, Vec::new())] {
+        let mut cluster = Cluster::new(&Limits::default());
+        cluster.submit(1..3, |client| count(client as u16 - 1, 2));
+        let actions = (0..).zip(changes).map(|(version, it)| (ShardId(shard), Action::Change(version, *it)));
+        let command = MirrorCommand { peer: 1, ballot: 1, log_time: LogTime(0), actions: actions.collect() };
+        cluster.broadcast(&GroupCommand::Mirror(command));
+        cluster.exchange(0);
+        assert_eq!(cluster.winners(), winners);
+        assert_eq!(cluster.replies[1], (2, Reply::Refused(Refusal::Awaiting)));
+    }
+}
+
+#[test]
+fn a_snapshot_has_the_value_of_one_member_and_the_deadline_of_another() {
+    let compare = |key, condition| Compare { key, condition };
+    let compares = vec![
+        compare(key(1, 0), Condition::Present(false)),
+        compare(key(2, 0), Condition::ThenExpires { held: true, ttl_ms: Some(500) }),
+    ];
+    for (counter, expirer) in [(1, 2), (2, 1)] {
+        let mut cluster = Cluster::new(&Limits::default());
+        cluster.groups[1].ask(0, Op::Incr { key: key(2, 0), by: 1 });
+        let expire = Op::Txn(Txn { compares: compares.clone(), ..Txn::default() }.into());
+        cluster.log(0, &[entry(counter, count(0, 2)), entry(expirer, expire)]);
+        while cluster.winners().len() < 2 {
+            assert!(cluster.exchange(0));
+        }
+        let found = Snapshot::of(&mut cluster.groups).scan().into_iter().find(|it| it.key == key(2, 0));
+        assert_eq!(found.map(|it| (it.value, it.ttl_ms)), Some((b"2".to_vec(), Some(500))));
+    }
 }
