@@ -44,6 +44,10 @@ impl BundleSwitch {
         }
     }
 
+    pub(super) fn is_on(&self, group: GroupRef) -> bool {
+        self.0.lock().get(&group) == Some(&State::On)
+    }
+
     /// Divides commands for a group into log entries. Their order stays, because a Prepare that overtakes the Decide of
     /// the last bundle would be refused.
     pub(super) fn join<T>(
@@ -52,7 +56,7 @@ impl BundleSwitch {
         items: Vec<T>,
         command: impl Fn(&T) -> &TxnCommand,
     ) -> Vec<Vec<T>> {
-        let is_on = self.0.lock().get(&to) == Some(&State::On);
+        let is_on = self.is_on(to);
         let (mut items, mut entries) = (items.into_iter().peekable(), Vec::new());
         while let Some(first) = items.next() {
             let mut bytes = command(&first).bytes();

@@ -29,7 +29,7 @@ use runtime::api::{Call, CallResult, ReadConsistency, Sink};
 use shardmaster::ids::{Epoch, GroupRef, SHARDMASTER, ShardId};
 use shardmaster::orders::Order;
 use tokio::sync::Notify;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::groups::bundles::entry_of;
 use crate::groups::client::{GroupClient, TakeAnswers};
@@ -47,6 +47,8 @@ const RETRY: Duration = Duration::from_millis(60);
 /// How long it may take until an answer is applied from the group's own log. If the duty still exists
 /// afterwards, the answer was lost.
 const LOGGED: Duration = Duration::from_millis(250);
+/// Maximum time for which acknowledgements wait to share a batch with other commands. No client or lock waits for them.
+const ACK_DELAY: Duration = Duration::from_millis(5);
 /// Delay before a duty that isn't urgent is performed, and before a group that got the answer `Waiting` sends its
 /// message again.
 const LATER: Duration = Duration::from_millis(500);
@@ -93,6 +95,8 @@ pub(crate) struct Duties {
     /// Maximum time that an attempt of a transaction waits for its votes.
     prepare_timeout: Duration,
     tasks: Mutex<HashMap<Task, RetryState>>,
+    /// Acknowledgements that aren't submitted yet. A group is listed while a timer runs for it.
+    acks: Mutex<BTreeMap<GroupRef, Vec<TxnCommand>>>,
     /// Notified when a move can continue.
     wake: Notify,
     nobody: Arc<dyn Sink<Machine>>,
@@ -114,6 +118,7 @@ impl Duties {
             prepare_timeout: Duration::from_micros(serving.prepare_timeout_us),
             groups,
             tasks: Mutex::default(),
+            acks: Mutex::default(),
             wake: Notify::new(),
             nobody: Arc::new(NullSink),
         })
@@ -300,16 +305,42 @@ impl Duties {
     }
 
     /// Submits commands to the groups' own logs.
-    fn log(&self, commands: Vec<(GroupId, TxnCommand)>) {
+    fn log(self: &Arc<Duties>, commands: Vec<(GroupId, TxnCommand)>) {
         let mut by_group = BTreeMap::<_, Vec<_>>::new();
         for (group, command) in commands {
             by_group.entry(group).or_default().push(command);
         }
-        for (group, commands) in by_group {
+        for (group, mut commands) in by_group {
             let Some(generation) = self.context.node.generation(group) else { continue };
-            let entries =
-                self.groups.bundles.join(GroupRef { group, generation }, commands, |command| command);
-            let call = |commands| (group, self.groups.write_call(entry_of(commands)), 0);
+            let own = GroupRef { group, generation };
+            if self.groups.bundles.is_on(own)
+                && commands.iter().all(|it| matches!(it, TxnCommand::Acked { .. }))
+            {
+                self.delay_acks(own, commands);
+            } else {
+                commands.extend(self.acks.lock().get_mut(&own).map(std::mem::take).unwrap_or_default());
+                self.submit(own, commands);
+            }
+        }
+    }
+
+    fn delay_acks(self: &Arc<Duties>, own: GroupRef, acks: Vec<TxnCommand>) {
+        let mut delayed = self.acks.lock();
+        if !delayed.contains_key(&own) {
+            let duties = self.clone();
+            self.context.env.spawn(async move {
+                sleep(ACK_DELAY).await;
+                let acks = duties.acks.lock().remove(&own);
+                duties.submit(own, acks.unwrap_or_default());
+            });
+        }
+        delayed.entry(own).or_default().extend(acks);
+    }
+
+    fn submit(&self, own: GroupRef, commands: Vec<TxnCommand>) {
+        if !commands.is_empty() {
+            let entries = self.groups.bundles.join(own, commands, |command| command);
+            let call = |commands| (own.group, self.groups.write_call(entry_of(commands)), 0);
             self.context.node.submit(&mut entries.into_iter().map(call).collect(), &self.nobody);
         }
     }

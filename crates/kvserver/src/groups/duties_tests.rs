@@ -329,3 +329,18 @@ async fn groups_that_owe_nothing_are_asked_again_only_when_there_is_news() {
     }
     running.abort();
 }
+
+#[tokio::test(start_paused = true)]
+async fn acknowledgements_wait_briefly_for_the_next_vote() {
+    let rig = rig(|_, _| Some(TxnAnswer::Done));
+    let generation = rig.duties.context.node.generation(HOME).unwrap();
+    rig.duties.groups.bundles.end(GroupRef { group: HOME, generation }, true);
+    let acked = |number| (HOME, TxnCommand::Acked { attempt: attempt(number), shard: THERE });
+    let vote = (HOME, TxnCommand::Vote { attempt: attempt(2), shard: THERE, grant: grant() });
+    for command in [acked(1), vote.clone(), acked(2)] {
+        rig.duties.log(vec![command]);
+    }
+    assert_eq!(rig.take_logged(), [vote, acked(1)]);
+    sleep(2 * ACK_DELAY).await;
+    assert_eq!(rig.take_logged(), [acked(2)]);
+}

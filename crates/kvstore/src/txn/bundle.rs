@@ -12,6 +12,7 @@ use shardmaster::ids::ShardId;
 use crate::command::{BusyReason, Reply};
 use crate::handoff::NotServing;
 use crate::limits::{BUNDLE_KEYS_MAX, BUNDLE_MEMBERS_MAX, BUNDLE_WAIT_MS, Limits};
+use crate::prefetch::prefetch_members;
 use crate::store::Store;
 use crate::txn::Step;
 use crate::txn::admit::{Plan, attach, busy, plan, undecided_original};
@@ -31,7 +32,8 @@ pub(crate) fn begin_bundle(store: &mut Store, step: &mut Step<'_>) -> bool {
     // No attempt is decided before the caller counts the responses, so nothing returns to the queue during the loop.
     step.joins_responses = true;
     let queued: Vec<_> = store.queued_members().cloned().collect();
-    let mut bundle = Bundle::default();
+    prefetch_members(store, queued.iter().take(BUNDLE_MEMBERS_MAX).map(|member| &**member));
+    let mut bundle = Bundle { counts: vec![0; usize::from(store.shard_count())], ..Bundle::default() };
     for member in &queued {
         match offer(store, member, &mut bundle, step) {
             Ok(Offered::Stays) => continue,
@@ -129,8 +131,8 @@ struct Bundle<'a> {
     members: Vec<Member>,
     /// The keys, each with whether a member may write it.
     keys: BTreeMap<(ShardId, &'a [u8]), bool>,
-    /// Number of keys in each shard.
-    counts: BTreeMap<ShardId, u64>,
+    /// Number of keys, indexed by shard.
+    counts: Vec<u64>,
     /// Sum of the members' numbers of keys.
     uses: usize,
     bytes: u64,
@@ -152,7 +154,7 @@ impl<'a> Bundle<'a> {
         }
         for it in keys {
             let is_written = self.keys.entry((it.shard, it.key)).or_insert_with(|| {
-                *self.counts.entry(it.shard).or_default() += 1;
+                self.counts[usize::from(it.shard.0)] += 1;
                 false
             });
             *is_written |= it.access.writes;
@@ -164,7 +166,7 @@ impl<'a> Bundle<'a> {
 
     /// Whether a participant would still accept the Prepare with these further keys.
     fn has_room(&self, shard: ShardId, keys: &[KeyUse<'a>], limits: &Limits) -> bool {
-        let room = limits.txn_keys.saturating_sub(self.counts.get(&shard).copied().unwrap_or(0));
+        let room = limits.txn_keys.saturating_sub(self.counts[usize::from(shard.0)]);
         let new = keys.iter().filter(|it| !self.keys.contains_key(&(shard, it.key)));
         keys.len() as u64 <= room || new.count() as u64 <= room
     }

@@ -51,12 +51,14 @@ fn few<C, D: Decoder<Context = C>, T: Decode<C>>(decoder: &mut D) -> Result<Vec<
     if count > DECODED_OPS_MAX {
         return Err(DecodeError::Other("more compares or operations than any transaction may have"));
     }
-    decoder.claim_container_read::<T>(usize::try_from(count).unwrap_or(usize::MAX))?;
-    let one = |_| {
+    let count = usize::try_from(count).unwrap_or(usize::MAX);
+    decoder.claim_container_read::<T>(count)?;
+    let mut all = Vec::with_capacity(count);
+    for _ in 0..count {
         decoder.unclaim_bytes_read(size_of::<T>());
-        T::decode(decoder)
-    };
-    (0..count).map(one).collect()
+        all.push(T::decode(decoder)?);
+    }
+    Ok(all)
 }
 
 /// A condition on one key, checked before any operation runs.

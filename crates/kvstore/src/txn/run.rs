@@ -164,7 +164,7 @@ impl Run<'_> {
             overlay.apply(&evaluated);
         }
         for (shard, changes) in split(evaluated.writes, evaluated.expiries, store.shard_count()) {
-            self.changes.entry(shard).or_default().push(changes);
+            self.changes.entry(shard).or_insert_with(|| Vec::with_capacity(1)).push(changes);
         }
         self.commits = true;
         Outcome::Executed(Reply::Txn(Box::new(evaluated.reply)))
@@ -239,7 +239,9 @@ fn borrowed<'a>(writes: &'a Writes<'_>) -> impl Iterator<Item = (&'a [u8], Optio
 fn split(writes: Writes<'_>, expiries: BTreeMap<Vec<u8>, Expiry>, shards: u16) -> BTreeMap<ShardId, Changes> {
     let mut parts: BTreeMap<ShardId, Changes> = BTreeMap::new();
     for (key, value) in writes {
-        parts.entry(shard_of(key, shards)).or_default().writes.push((key.to_vec(), value));
+        // Most transactions write one key in a shard.
+        let first = || Changes { writes: Vec::with_capacity(1), expiries: Vec::new() };
+        parts.entry(shard_of(key, shards)).or_insert_with(first).writes.push((key.to_vec(), value));
     }
     for (key, expiry) in expiries {
         parts.entry(shard_of(&key, shards)).or_default().expiries.push((key, expiry));

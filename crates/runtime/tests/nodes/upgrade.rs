@@ -33,6 +33,26 @@ async fn batch_versions(cluster: &Cluster) -> Vec<u8> {
 }
 
 #[tokio::test]
+async fn an_old_node_does_not_block_formats_that_are_in_use() {
+    let mut cluster = Cluster::simulated(Bounds::default()).await;
+    let old = cluster.leader().await % 3 + 1;
+    cluster.formats = Formats::BASE;
+    cluster.stop_node(old).await;
+    cluster.start_node(old).await;
+    cluster.write(1, 10).await;
+    cluster.settle().await;
+    cluster.stop_node(old).await;
+    assert_eq!(write_new(&cluster, 2).await, Err(RefusedReason::OldRelease(NodeId(old))));
+    let (id, request) = (id_of(3), 3_u64.to_le_bytes().to_vec().into());
+    let flags = WriteFlags { formats: Formats::NUMBERS, formats_in_use: true, ..WriteFlags::default() };
+    let result =
+        ask(cluster.handle(cluster.leader().await), GROUP, Call::Write { id, request, sent_at: 0, flags })
+            .await;
+    assert!(matches!(result, CallResult::Reply(_)));
+    cluster.finish().await;
+}
+
+#[tokio::test]
 async fn a_new_kind_of_entry_waits_for_the_last_node_of_an_old_release() {
     let mut cluster = Cluster::simulated(Bounds::default()).await;
     cluster.write(1, 10).await;
