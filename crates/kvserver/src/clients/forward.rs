@@ -20,6 +20,7 @@ use paxos::codec;
 use paxos::ids::{GroupId, NodeId};
 use paxos::rsm::formats::Formats;
 use runtime::api::{Call, CallResult, FIRST_START, ReadConsistency};
+use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
@@ -340,6 +341,10 @@ impl Forwarder {
     }
 
     async fn try_here(&self, group: GroupId, admitted: &Admitted, budget: &CallBudget) -> Tried {
+        // A client thread first decodes the other calls that have arrived. The node's thread then takes them in one turn.
+        if budget.queue.is_none() && Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread {
+            tokio::task::yield_now().await;
+        }
         let answer = tokio::select! {
             biased;
             answer = timeout_at(budget.until, self.executor.execute(group, admitted.call.clone(), admitted.cost)) => answer,
