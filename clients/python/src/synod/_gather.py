@@ -1,6 +1,6 @@
 """Gathers the concurrent calls of many threads into batches.
 
-Each batch has a thread of its own, so a caller returns as soon as its result arrives, and no batch waits for another.
+Each batch has a thread of its own, so a caller returns as soon as its result arrives.
 Callers share no lock, since a signal handler may interrupt one of them and make a call itself.
 """
 
@@ -23,6 +23,8 @@ REQUEST_BYTES_MAX = 8 << 10
 _BATCH_BYTES_MAX = 96 << 10
 # Maximum time for which callers rely on a sender that hasn't begun. The caller that starts it may be interrupted.
 _START_S = 0.1
+# Maximum time for which a batch grows while the previous one runs. A stuck operation delays others no longer.
+_LINGER_S = 0.005
 
 
 class _Call:
@@ -50,6 +52,8 @@ class Gatherer:
         self._transport = transport
         self._queue: deque[_Call] = deque()
         self._sender_expected_until = 0.0
+        self._last_ended = threading.Event()
+        self._last_ended.set()
 
     def attempt(self, method: str, request: Message, size: int, timeout: float, deadline: float) -> Any:
         """Makes one attempt. Returns the response, or `None` if no thread has sent the request."""
@@ -66,24 +70,30 @@ class Gatherer:
             raise call.result
         return call.result
 
-    def _ensure_sender(self, timeout: float) -> bool:
+    def _ensure_sender(self, timeout: float, *, waits: bool = True) -> bool:
         """Returns `False` if the process can't start a thread. A second sender is harmless."""
         if now() >= self._sender_expected_until:
             self._sender_expected_until = now() + _START_S
             try:
-                threading.Thread(target=self._send, args=(timeout,), name="synod-batch", daemon=True).start()
+                threading.Thread(target=self._send, args=(timeout, waits), name="synod-batch", daemon=True).start()
             except RuntimeError:
                 self._sender_expected_until = 0.0
                 return False
         return True
 
-    def _send(self, timeout: float) -> None:
+    def _send(self, timeout: float, waits: bool) -> None:
+        if waits:
+            self._last_ended.wait(_LINGER_S)
+        ended = self._last_ended = threading.Event()
         self._sender_expected_until = 0.0
         calls = self._take()
         if self._queue:
-            self._ensure_sender(timeout)
-        if not calls:
-            return
+            self._ensure_sender(timeout, waits=False)
+        if calls:
+            self._exchange(calls, timeout)
+        ended.set()
+
+    def _exchange(self, calls: list[_Call], timeout: float) -> None:
         try:
             request = pb.BatchRequest()
             add = request.operations.add
