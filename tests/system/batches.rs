@@ -1,11 +1,11 @@
-//! Tests `Kv.Batch` in virtual time: each operation has its own result, runs once, and waits for no other.
+//! Tests `Kv.Batch` and its limits: each operation has its own result, runs once, and waits for no other.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use kvstore::key::shard_of;
 use kvstore::routing::group_of;
-use testcluster::TestCluster;
+use testcluster::{Mode, TestCluster};
 use tests::cluster::{lead, simulated};
 use tests::nodes::TIMEOUT;
 use tokio::time::{Instant, sleep};
@@ -140,7 +140,7 @@ async fn a_stuck_group_neither_delays_others_nor_takes_their_places() {
     let results = mixed.message().await.unwrap().unwrap().results;
     assert!(matches!(results[..], [v1::BatchResult { index: 1, response: Some(Response::Incr(_)) }]));
     let mut stuck = Vec::new();
-    for client in 2..10 {
+    for client in 2..6 {
         stuck.push(kv.batch(batch(client, vec![get(key_of(2)); 1024])).await.unwrap());
     }
     let both = batch(10, [get(key_of(2)), incr(key_of(1))]);
@@ -150,4 +150,18 @@ async fn a_stuck_group_neither_delays_others_nor_takes_their_places() {
     drop(stuck);
     sleep(Duration::from_millis(50)).await;
     assert_ne!(shown(&mut kv, both).await[0], "BUSY, not executed", "cancelled batches free their places");
+}
+
+#[tokio::test]
+async fn a_connection_that_reads_nothing_leaves_places_for_others() {
+    let builder = TestCluster::builder().mode(Mode::Live).seed(1).replicas(1).groups(1).timeout(TIMEOUT);
+    let cluster = builder.configure(|config| config.serving.answer_bytes = 1 << 20).start().await.unwrap();
+    cluster.client().await.unwrap().put(b"value", &[0; 20_000]).await.unwrap();
+    let mut idle = connect(&cluster, 1).await;
+    let mut unread = Vec::new();
+    for _ in 0..10 {
+        unread.push(idle.batch(batch(1, vec![get("value"); 1024])).await.unwrap());
+    }
+    let results = shown(&mut connect(&cluster, 1).await, batch(2, vec![get("absent"); 1024])).await;
+    assert!(!results.iter().any(|result| result.starts_with("BUSY")));
 }

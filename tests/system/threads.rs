@@ -4,6 +4,7 @@ use client::Consistency;
 use testcluster::{Mode, TestCluster};
 use tests::nodes::TIMEOUT;
 use tokio::task::JoinSet;
+use tokio::time::timeout;
 use wire::v1;
 use wire::v1::batch_result::Response;
 
@@ -33,7 +34,7 @@ async fn streams_stay_linearizable_and_a_crash_frees_the_port() {
 async fn concurrent_copies_of_batches_run_once_and_a_watch_sees_each_change() {
     let cluster = start().await;
     let mut watch = connect(&cluster, 1).await.watch(v1::WatchRequest::default()).await.unwrap().into_inner();
-    watch.message().await.unwrap();
+    timeout(TIMEOUT, watch.message()).await.unwrap().unwrap();
     let mut copies = JoinSet::new();
     for (client, node) in (1..=8).flat_map(|client| [1, 2, 3].map(|node| (client, node))) {
         let mut kv = connect(&cluster, node).await;
@@ -42,12 +43,15 @@ async fn concurrent_copies_of_batches_run_once_and_a_watch_sees_each_change() {
             while run(&mut kv, batch(client, vec![incr("n"); 25])).await.iter().any(has_failed) {}
         });
     }
-    tokio::time::timeout(TIMEOUT, copies.join_all()).await.unwrap();
+    timeout(TIMEOUT, copies.join_all()).await.unwrap();
     let sum = cluster.client().await.unwrap().get(b"n", Consistency::Linearizable).await.unwrap();
     assert_eq!(sum.unwrap().value, b"200");
+    let began = std::time::Instant::now();
     let mut values = Vec::new();
     while values.len() < 200 {
-        values.extend(watch.message().await.unwrap().unwrap().events.into_iter().map(|event| event.value));
+        assert!(began.elapsed() < TIMEOUT, "{values:?}");
+        let response = timeout(TIMEOUT, watch.message()).await.unwrap().unwrap().unwrap();
+        values.extend(response.events.into_iter().map(|event| event.value));
     }
     assert_eq!(values, (1..=200).map(|sum| sum.to_string()).collect::<Vec<_>>());
 }

@@ -1,5 +1,7 @@
 """Explicit batches, and the gathering of concurrent calls."""
 
+import http.client
+import json
 import pickle
 import threading
 from collections.abc import Iterator
@@ -13,6 +15,7 @@ from support import TIMEOUT_S, Fault, Relay, until
 import synod
 from synod import Batch, Client, Outcome, Txn
 from synod.generated import synod_pb2 as pb
+from synod.testing import Cluster
 
 
 @pytest.fixture(autouse=True)
@@ -48,6 +51,20 @@ def test_a_failure_leaves_the_other_operations_alone(client: Client, key: bytes)
     assert (number, raised.value.operation, raised.value.outcome) == (1, 1, Outcome.UNKNOWN)
     assert (type(text), text.outcome) == (synod.PreconditionError, Outcome.EXECUTED)
     assert (type(huge), huge.outcome) == (synod.LimitError, Outcome.NOT_EXECUTED)
+
+
+def test_metrics_count_operations_instead_of_batches(client: Client, shared: Cluster, key: bytes) -> None:
+    def read() -> list[int]:
+        node = http.client.HTTPConnection(json.loads((shared.directory / "demo.json").read_text())["nodes"][0]["http"])
+        node.request("GET", "/metrics")
+        lines = node.getresponse().read().decode().splitlines()
+        node.close()
+        labels = ['op="append",code="ok"', 'op="cas",code="failed"', 'op="other",code="ok"']
+        return [int(line.split()[-1]) for label in labels for line in lines if label in line]
+
+    appends, mismatches, others = read()
+    client.batch(Batch().append(key, "a").append(key, "b").cas(key, "c", ""))
+    assert read() == [appends + 2, mismatches + 1, others]
 
 
 def test_a_full_batch_can_run_again_and_a_larger_one_is_refused(client: Client, key: bytes) -> None:
@@ -119,6 +136,16 @@ def test_a_call_survives_its_sender(client: Client, key: bytes, monkeypatch: pyt
 
     monkeypatch.setattr(broken, fail)
     assert client.incr(key) == 1
+
+
+def test_an_interrupted_call_is_not_sent_later(client: Client, key: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
+    def interrupt(*_: Any) -> None:
+        raise KeyboardInterrupt
+
+    with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
+        patch.setattr(client._caller._gatherer, "_ensure_sender", interrupt)
+        client.incr(key)
+    assert [client.get(key), client.get(key)] == [None, None]
 
 
 def test_an_idle_client_keeps_no_sender(client: Client, key: bytes) -> None:

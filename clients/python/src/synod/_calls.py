@@ -24,7 +24,7 @@ _TRANSFER_S_PER_BYTE = 2e-6
 _THROTTLED_ATTEMPT_S_MIN = 1.0
 _REFUSED_ATTEMPT_S_MIN = 0.05
 # Minimum number of concurrent calls that are gathered. For fewer, a batch costs more than it saves.
-_GATHERED_CALLS_MIN = 5
+_GATHERED_CALLS_MIN = 8
 
 Response = TypeVar("Response", bound=Message)
 Write = pb.PutRequest | pb.AppendRequest | pb.DeleteRequest | pb.CasRequest | pb.IncrRequest | pb.ExpireRequest

@@ -110,7 +110,7 @@ class Client:
         return execute(self._caller, txn)
 
     def batch(self, batch: Batch) -> list[Any]:
-        """Executes independent operations concurrently and in no order. Returns their results in the batch's order.
+        """Executes independent operations concurrently and in any order. Returns their results in the batch's order.
 
         If some fail, the others still run, and `BatchError` has the result or the error of each.
         """

@@ -19,7 +19,7 @@ class Outcome(enum.Enum):
 
 
 class Error(Exception):
-    """A failed call. `code` is stable, and `message` isn't. `operation` is the index in a failed transaction.
+    """A failed call. `code` is stable, and `message` isn't. `operation` is the index in a transaction or batch.
 
     `tenant` names the tenant whose limit refused the call, and `retry_after` is the pause in seconds after `THROTTLED`.
     """

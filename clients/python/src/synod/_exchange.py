@@ -85,18 +85,22 @@ def _send_singly(
 ) -> None:
     ended: SimpleQueue[Any] = SimpleQueue()
     calls = {}
-    for index, operation in enumerate(request.operations):
-        set_session(operation, request.session, index)
-        name = operation.WhichOneof("request")
-        method: grpc.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary(f"/synod.v1.Kv/{name.title()}")
-        call = method.future(getattr(operation, name).SerializeToString(), end - now(), transport.metadata)
-        calls[call] = index, getattr(pb.BatchResult(), name)
-        call.add_done_callback(ended.put)
-    for _ in calls:
-        call = ended.get()
-        index, response = calls[call]
-        if call.code() is grpc.StatusCode.OK:
-            transport.adopt_timeline(call)
-            deliver(index, response.FromString(call.result()))
-        else:
-            deliver(index, transport.record_failure(channel, call.code(), call.details(), call.trailing_metadata()))
+    try:
+        for index, operation in enumerate(request.operations):
+            set_session(operation, request.session, index)
+            name = operation.WhichOneof("request")
+            method: grpc.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary(f"/synod.v1.Kv/{name.title()}")
+            call = method.future(getattr(operation, name).SerializeToString(), end - now(), transport.metadata)
+            calls[call] = index, getattr(pb.BatchResult(), name)
+            call.add_done_callback(ended.put)
+        for _ in calls:
+            call = ended.get()
+            index, response = calls[call]
+            if call.code() is grpc.StatusCode.OK:
+                transport.adopt_timeline(call)
+                deliver(index, response.FromString(call.result()))
+            else:
+                deliver(index, transport.record_failure(channel, call.code(), call.details(), call.trailing_metadata()))
+    finally:
+        for call in calls:
+            call.cancel()

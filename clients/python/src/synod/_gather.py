@@ -59,13 +59,19 @@ class Gatherer:
         """Makes one attempt. Returns the response, or `None` if no thread has sent the request."""
         self._transport.check_open()
         call = _Call(method.lower(), request, size, deadline)
-        self._queue.append(call)
-        if not (self._ensure_sender(timeout) and call.done.acquire(timeout=min(_START_S, timeout))):
+        try:
+            self._queue.append(call)
+            if not (self._ensure_sender(timeout) and call.done.acquire(timeout=min(_START_S, timeout))):
+                with suppress(ValueError):
+                    self._queue.remove(call)
+                    return None
+                if not call.done.acquire(timeout=max(deadline - now(), 0)):
+                    raise UnavailableError("TIMEOUT", "no answer in time", Outcome.UNKNOWN)
+        except BaseException:
+            # Otherwise the sender of a much later call might take this one.
             with suppress(ValueError):
                 self._queue.remove(call)
-                return None
-            if not call.done.acquire(timeout=max(deadline - now(), 0)):
-                raise UnavailableError("TIMEOUT", "no answer in time", Outcome.UNKNOWN)
+            raise
         if isinstance(call.result, Error):
             raise call.result
         return call.result
@@ -101,7 +107,7 @@ class Gatherer:
                 add(**{call.name: call.request})
             exchange(self._transport, request, timeout, calls[-1].deadline, lambda at, it: calls[at].finish(it))
         except Exception as failure:
-            # The callers retry by themselves, and meet the cause there if it lasts.
+            # Each caller retries with a unary call, which raises the error if it persists.
             for call in calls:
                 if call.result is None:
                     call.finish(UnavailableError("UNAVAILABLE", f"the batch failed: {failure!r}", Outcome.UNKNOWN))

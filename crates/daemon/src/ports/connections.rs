@@ -65,6 +65,11 @@ impl Connection {
         Duration::from_millis(self.ms().saturating_sub(ms.load(Ordering::Relaxed)))
     }
 
+    /// A number that no other connection of the port has.
+    pub fn number(&self) -> u64 {
+        self.number
+    }
+
     /// Records that a call has arrived.
     pub fn used(&self) {
         self.used_ms.store(self.ms(), Ordering::Relaxed);

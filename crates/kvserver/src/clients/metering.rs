@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use daemon::ports::backlog::Unfinished;
 use daemon::ports::middleware::{GrpcService, Middleware, ResponseFuture};
 use daemon::refusal::CODE_KEY;
 use kvstore::machine::Machine;
@@ -69,9 +70,10 @@ impl Middleware for Metering {
         let header = request.headers().get(traceparent::KEY).and_then(|value| value.to_str().ok());
         let span = header.and_then(|header| self.stats.spans.begin(&self.context.env, op, header));
         let response = CallSpan::scope(span.clone(), service.call(request));
-        let call = UnaryCall::begin(self.stats.clone(), op, span);
+        let mut call = UnaryCall::begin(self.stats.clone(), op, span);
         Box::pin(async move {
             let response = response.await?;
+            call.is_counted = response.extensions().get::<Unfinished>().is_none();
             call.end(code_of(response.headers()));
             Ok(response)
         })
@@ -83,13 +85,15 @@ pub(super) struct UnaryCall {
     stats: Arc<Stats>,
     op: Operation,
     code: ResultCode,
+    /// False for a batch that has begun: its operations count instead.
+    is_counted: bool,
     began: Instant,
     span: Option<Arc<CallSpan>>,
 }
 
 impl UnaryCall {
     pub(super) fn begin(stats: Arc<Stats>, op: Operation, span: Option<Arc<CallSpan>>) -> UnaryCall {
-        UnaryCall { stats, op, code: ResultCode::Cancelled, began: Instant::now(), span }
+        UnaryCall { stats, op, code: ResultCode::Cancelled, is_counted: true, began: Instant::now(), span }
     }
 
     pub(super) fn end_with(self, failure: Option<&tonic::Status>) {
@@ -105,7 +109,9 @@ impl UnaryCall {
 
 impl Drop for UnaryCall {
     fn drop(&mut self) {
-        self.stats.calls.record(self.op, self.code, self.began.elapsed());
+        if self.is_counted {
+            self.stats.calls.record(self.op, self.code, self.began.elapsed());
+        }
         if let Some(span) = &self.span {
             span.end(self.code);
         }

@@ -225,9 +225,11 @@ pub struct Session {
     #[prost(uint64, tag = "4")]
     pub sent_at: u64,
 }
-/// Limits: 1,024 operations, 18 MiB, and 65,536 protobuf fields, which only transactions can reach. A larger request
-/// is refused as a whole with TOO_LARGE. A node runs 8,192 operations of batches per group, and as many transactions.
-/// Further ones fail with BUSY.
+/// Limits: 1,024 operations, 18 MiB, and 65,536 protobuf fields. A larger request is refused as a whole with TOO_LARGE.
+///
+/// A node runs 8,192 operations of batches per group, and as many transactions, at most half of them for one connection.
+/// It runs 1,024 writes without a session per shard. Further operations fail with BUSY. So does one whose result waits
+/// for memory for 10 s (limits.answers); the outcome of a transaction is then unknown.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BatchRequest {
     #[prost(message, repeated, tag = "1")]
@@ -3446,8 +3448,8 @@ pub mod kv_client {
             req.extensions_mut().insert(GrpcMethod::new("synod.v1.Kv", "Txn"));
             self.inner.unary(req, path, codec).await
         }
-        /// Executes many independent operations, at a fraction of the cost of single calls. Each one behaves like the call
-        /// of its name, with the same rights, limits and errors. They run concurrently and in no order, even on one key.
+        /// Executes many independent operations, at a fraction of the cost of single calls. Each one behaves like its unary
+        /// call, with the same rights, limits and errors. They run concurrently and in any order, even on one key.
         ///
         /// Each operation gets one result, as soon as it has ended. If the call itself fails, the status applies to the
         /// operations without a result. With sessions, you can repeat any of them, in a batch or as single calls.
@@ -3636,8 +3638,8 @@ pub mod kv_server {
             >
             + std::marker::Send
             + 'static;
-        /// Executes many independent operations, at a fraction of the cost of single calls. Each one behaves like the call
-        /// of its name, with the same rights, limits and errors. They run concurrently and in no order, even on one key.
+        /// Executes many independent operations, at a fraction of the cost of single calls. Each one behaves like its unary
+        /// call, with the same rights, limits and errors. They run concurrently and in any order, even on one key.
         ///
         /// Each operation gets one result, as soon as it has ended. If the call itself fails, the status applies to the
         /// operations without a result. With sessions, you can repeat any of them, in a batch or as single calls.

@@ -10,8 +10,7 @@ use daemon::ports::backlog::BacklogPermit;
 use daemon::refusal::{Rejected, status_invalid, unsure};
 use parking_lot::Mutex;
 use paxos::ids::GroupId;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tonic::{Request, Response, Status};
+use tonic::{Request, Status};
 use wire::codec::size::{RESPONSE_BYTES, field_bytes, message_bytes};
 use wire::v1;
 use wire::v1::batch_operation::Request as Asked;
@@ -37,13 +36,47 @@ const OVERHEAD_BYTES: usize = 16;
 /// Limits the operations of batches that are in progress. Each group has its own limit, so a stuck one can't take the
 /// places of others. Transactions may wait for any group, and share the limit of `None`.
 #[derive(Default)]
-pub(super) struct Places(Mutex<BTreeMap<Option<GroupId>, Arc<Semaphore>>>);
+pub(super) struct Places(Mutex<BTreeMap<Option<GroupId>, Running>>);
+
+/// Number of operations in progress for a group: in total, and by the number of their connection.
+#[derive(Default)]
+struct Running {
+    total: usize,
+    by_connection: BTreeMap<Option<u64>, usize>,
+}
+
+/// The place of an operation. It is released when this is dropped.
+struct Place<'a> {
+    places: &'a Places,
+    group: Option<GroupId>,
+    connection: Option<u64>,
+}
 
 impl Places {
-    fn take(&self, group: Option<GroupId>) -> Option<OwnedSemaphorePermit> {
+    /// A connection gets at most half of the places, since its operations wait if it doesn't read.
+    fn take(&self, group: Option<GroupId>, connection: Option<u64>) -> Option<Place<'_>> {
         let mut groups = self.0.lock();
-        let places = groups.entry(group).or_insert_with(|| Arc::new(Semaphore::new(RUNNING_MAX)));
-        places.clone().try_acquire_owned().ok()
+        let running = groups.entry(group).or_default();
+        let own = running.by_connection.get(&connection).copied().unwrap_or(0);
+        if running.total >= RUNNING_MAX || own >= RUNNING_MAX / 2 {
+            return None;
+        }
+        running.total += 1;
+        running.by_connection.insert(connection, own + 1);
+        Some(Place { places: self, group, connection })
+    }
+}
+
+impl Drop for Place<'_> {
+    fn drop(&mut self) {
+        let mut groups = self.places.0.lock();
+        let running = groups.entry(self.group).or_default();
+        running.total -= 1;
+        let own = running.by_connection.entry(self.connection).or_default();
+        *own -= 1;
+        if *own == 0 {
+            running.by_connection.remove(&self.connection);
+        }
     }
 }
 
@@ -117,7 +150,8 @@ impl Batch {
         }
         let shard = key.map(|key| unary.shard_of(key)).transpose()?;
         let group = shard.and_then(|shard| unary.context.directory.group_of(shard));
-        let _place = unary.batched.take(group).ok_or_else(|| unary.rejected(&Rejected::Busy))?;
+        let connection = head.connection().map(|connection| connection.number());
+        let _place = unary.batched.take(group, connection).ok_or_else(|| unary.rejected(&Rejected::Busy))?;
         let answered = match asked {
             Asked::Get(request) => return self.get(request).await,
             // Otherwise each operation would need the memory of this large future.
@@ -134,14 +168,22 @@ impl Batch {
     }
 
     async fn get(&self, request: v1::GetRequest) -> Result<(Answered, Option<BacklogPermit>), Status> {
-        let mut response = self.unary.on_get(&self.head, request).await?;
-        let bytes = message_bytes(response.get_ref());
-        if bytes > self.result_bytes_max {
-            let message = "the value exceeds max_response_bytes: raise that, or use GetChunks";
-            return Err(self.unary.rejected(&Rejected::TooLarge(message)));
+        let mut reserved = None;
+        loop {
+            let mut response = self.unary.on_get(&self.head, request.clone()).await?;
+            let bytes = message_bytes(response.get_ref());
+            if bytes > self.result_bytes_max {
+                let message = "the value exceeds max_response_bytes: raise that, or use GetChunks";
+                return Err(self.unary.rejected(&Rejected::TooLarge(message)));
+            }
+            let mut held = response.extensions_mut().remove::<BacklogPermit>().or(reserved);
+            if self.try_reserve(&mut held, bytes) {
+                return Ok((Answered::Get(response.into_inner()), held));
+            }
+            // The value isn't kept while this operation waits for memory. It is read again afterwards.
+            drop(response);
+            reserved = Some(self.unary.large.room(bytes, self.head.connection()).await?);
         }
-        let held = self.reserve(&mut response, bytes).await?;
-        Ok((Answered::Get(response.into_inner()), held))
     }
 
     async fn txn(&self, mut request: v1::TxnRequest) -> Result<(Answered, Option<BacklogPermit>), Status> {
@@ -150,24 +192,24 @@ impl Batch {
         }
         let mut response = self.unary.on_txn(&self.head, request).await?;
         let bytes = message_bytes(response.get_ref());
-        // The transaction has run. A retry in its session gets the reply that found no memory.
-        let held = self.reserve(&mut response, bytes).await.map_err(|status| unsure(status, true))?;
+        let mut held = response.extensions_mut().remove::<BacklogPermit>();
+        if !self.try_reserve(&mut held, bytes) {
+            // The transaction has run. If no memory becomes free, only a retry in its session gets the reply.
+            let room = self.unary.large.room(bytes, self.head.connection()).await;
+            held = Some(room.map_err(|status| unsure(status, true))?);
+        }
         Ok((Answered::Txn(response.into_inner()), held))
     }
 
-    /// Returns the memory for a response. A large one has it already, but many small ones need it too.
-    async fn reserve<T>(
-        &self,
-        response: &mut Response<T>,
-        bytes: usize,
-    ) -> Result<Option<BacklogPermit>, Status> {
-        let held = response.extensions_mut().remove::<BacklogPermit>();
+    /// Returns whether there is memory for a result. A large one has it already, but many small ones need it too.
+    fn try_reserve(&self, held: &mut Option<BacklogPermit>, bytes: usize) -> bool {
         if held.is_some()
             || self.read_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes <= UNRESERVED_BYTES_MAX
         {
-            return Ok(held);
+            return true;
         }
-        self.unary.large.room(bytes, self.head.connection()).await.map(Some)
+        *held = self.unary.large.backlog.try_hold(bytes, self.head.connection());
+        held.is_some()
     }
 }
 
