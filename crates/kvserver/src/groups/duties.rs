@@ -21,7 +21,7 @@ use kvstore::command::Reply;
 use kvstore::entry::GroupCommand;
 use kvstore::machine::{self, Machine};
 use kvstore::query::{Answer, Query};
-use kvstore::txn::{TxnAnswer, TxnCommand, TxnDuty};
+use kvstore::txn::{Conflict, TxnAnswer, TxnCommand, TxnDuty};
 use parking_lot::Mutex;
 use paxos::ids::GroupId;
 use paxos::rsm::formats::Formats;
@@ -358,10 +358,15 @@ impl Duties {
         for (by, duty) in pending {
             let Some(state) = tasks.get_mut(&task_of(*by, duty)) else { continue };
             let lately = state.expired.is_some_and(|last| now - last < LOGGED);
-            if lately || (now - state.since < self.prepare_timeout && !is_down(duty)) {
+            let has_time = now - state.since < self.prepare_timeout;
+            if lately || (has_time && !is_down(duty)) {
                 continue;
             }
-            if let Some(command) = duty.expire() {
+            if has_time && let Some(refusal) = duty.take(TxnAnswer::Refused(Conflict::TimedOut)) {
+                // Other members of a bundle may still get the votes of other groups.
+                state.expired = Some(now);
+                expired.push((*by, refusal));
+            } else if let Some(command) = duty.expire() {
                 state.expired = Some(now);
                 // One command aborts an attempt, regardless of the number of participants.
                 if aborted.insert((*by, command.attempt())) {

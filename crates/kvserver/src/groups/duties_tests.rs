@@ -162,7 +162,7 @@ async fn a_question_waits_and_who_has_to_wait_is_not_asked_at_once() {
     assert_eq!(rig.take_logged(), []);
     rig.pass(Duration::from_millis(150));
     rig.poll().await;
-    assert_eq!(rig.take_logged(), [(OTHER, prepare(2)), (HOME, vote.clone())]);
+    assert_eq!(rig.take_logged(), [(HOME, vote.clone()), (OTHER, prepare(2))]);
     // A late vote is sent at once, even though the query for the decision was sent a moment ago.
     rig.duties.send_due(vec![(OTHER, duty(vote.clone()))], Instant::now());
     assert_eq!(rig.take_logged(), [(HOME, vote)]);
@@ -246,7 +246,7 @@ async fn nobody_waits_for_a_group_that_does_not_answer() {
     groups.reachability.answered(there);
     groups.reachability.asked(there, Instant::now().checked_sub(Duration::from_secs(1)).unwrap());
     rig.poll().await;
-    let expire = TxnCommand::Expire { attempt: attempt(1) };
+    let expire = TxnCommand::Refuse { attempt: attempt(1), shard: THERE, conflict: Conflict::TimedOut };
     let forget = TxnCommand::Acked { attempt: attempt(2), shard: THERE };
     assert_eq!(rig.take_logged(), [(HOME, expire), (HOME, forget)]);
     assert_eq!((groups.unreachable(&both), groups.unreachable(&here)), (Some(OTHER), None));

@@ -52,6 +52,10 @@ pub(crate) fn apply_txn(
     match plan(store, &keys, &next_attempt(store, &member)) {
         Plan::RunHere => run_here(store, &member, &keys).map(Some),
         Plan::Refuse(reason) => Ok(Some(busy(reason))),
+        // Like a put, it runs in the step that unlocks its key. So the renewal of a lock comes before its expiry (P12).
+        Plan::Begin | Plan::Wait(_) if has_bundles && keys.len() == 1 => {
+            park(store, keys[0].shard, bytes, step)
+        }
         Plan::Begin | Plan::Wait(_) if has_bundles => Ok(enqueue(store, member)),
         Plan::Wait(shard) => park(store, shard, bytes, step),
         Plan::Begin => {

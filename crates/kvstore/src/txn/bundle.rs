@@ -20,8 +20,8 @@ use crate::txn::commit::{begin, next_attempt};
 use crate::txn::member::{KeyUse, Member, by_shard, keys_of};
 use crate::txn::run::{check_again, run_here};
 
-/// Number of returns to the queue after which a transaction no longer follows a writer of its keys. Otherwise, of many
-/// that each need the last one's version, all would join every bundle although only one can run.
+/// Number of returns to the queue after which a transaction no longer joins a bundle that writes its keys.
+/// Otherwise, of many that each need the last one's version, all would join every bundle although only one can run.
 const RETURNS_MAX: u8 = 2;
 
 /// Begins the next bundle, if it is due. Returns whether one has begun.
@@ -29,7 +29,7 @@ pub(crate) fn begin_bundle(store: &mut Store, step: &mut Step<'_>) -> bool {
     if wait_ms(store) != Some(0) {
         return false;
     }
-    // No attempt is decided before the caller counts the responses, so nothing returns to the queue during the loop.
+    // No bundle is decided before the caller counts the responses, so nothing returns to the queue during the loop.
     step.joins_responses = true;
     let queued: Vec<_> = store.queued_members().cloned().collect();
     prefetch_members(store, queued.iter().take(BUNDLE_MEMBERS_MAX).map(|member| &**member));

@@ -74,7 +74,8 @@ pub(super) fn begin(store: &mut Store, mut members: Vec<Member>, step: &mut Step
             store.due.push(duty);
         }
     } else if undecided.refusals.values().all(|conflict| *conflict != Conflict::TooLarge) {
-        // No other group knows of the attempt, so none needs the decision. After `TooLarge` all releases send it (P5).
+        // No other group knows of the attempt, so none needs the decision. Earlier releases send it anyway after
+        // `TooLarge`, and replicas must agree (P5).
         undecided.votes.retain(|shard, _| store.shard(*shard).is_ok());
     }
     decide_or_wait(store, attempt, store.log_time, undecided, step);

@@ -29,7 +29,7 @@ pub(crate) struct Wait {
     pub(crate) since: LogTime,
     /// Number of bundles from which it has returned.
     pub(crate) returns: u8,
-    /// Whether it gets an attempt of its own, because its last bundle read too much.
+    /// Whether it gets an attempt of its own, because other members may have caused its refusal.
     pub(crate) runs_alone: bool,
 }
 

@@ -84,7 +84,7 @@ impl<'a> Overlay<'a> {
     }
 
     /// Whether a result can follow those of the earlier members. It must not return an unknown version. And a cluster
-    /// snapshot keeps only the last change of a key, so that must not need an earlier value or deadline (P14).
+    /// snapshot keeps only the last change of a key, which therefore must not depend on an earlier one (P14).
     pub(super) fn accepts(&self, Evaluated { reply, writes, expiries }: &Evaluated<'_>) -> bool {
         let needs_earlier = |(key, expiry): (&Vec<u8>, &Expiry)| {
             self.cell(key).is_some_and(|cell| match expiry {

@@ -20,6 +20,9 @@ use crate::txn::{Changes, ChangesView, Conflict, Decision, Expiry, Step, Txn, Tx
 
 /// Minimum number of operations for which prefetching pays.
 const PREFETCHED_MIN: usize = 8;
+/// Age from which a refused member gets an attempt of its own, in ms of log time. `apply` uses it, so it is the same in
+/// all releases.
+const ALONE_AFTER_MS: u64 = 250;
 
 /// Runs a transaction in one step. All its shards are served here, and none of its keys is locked.
 pub(super) fn run_here(store: &mut Store, member: &Member, keys: &[KeyUse<'_>]) -> Result<Reply, NotServing> {
@@ -113,6 +116,7 @@ enum Outcome {
 impl Run<'_> {
     fn member(&mut self, store: &mut Store, home: ShardId, member: &Member) -> Outcome {
         let is_bundle = self.undecided.is_bundle();
+        let is_old = store.log_time.0.saturating_sub(member.head.sent_at.0) > ALONE_AFTER_MS;
         let too_large = Outcome::Executed(Reply::TxnFailed { op: 0, error: TxnError::TooLarge });
         match self.undecided.refusal_of(member, store.shard_count()) {
             Some(_) if is_bundle && mutants::is_on(Mutant::RefusalIgnored) => {
@@ -124,6 +128,8 @@ impl Run<'_> {
             }
             Some(Conflict::TooLarge) if !store.has_bundles() => too_large,
             Some(Conflict::TooLarge) => check_again(store, member).map_or(too_large, Outcome::Skipped),
+            // The shard may refuse every bundle because of other members, whose key is stuck (P10).
+            Some(Conflict::Older) if is_bundle && is_old => Outcome::Deferred { runs_alone: true },
             Some(conflict) => Outcome::Skipped(Reply::Refused(Refusal::Conflict(conflict))),
             None => {
                 check_again(store, member).map_or_else(|| self.execute(store, home, member), Outcome::Skipped)

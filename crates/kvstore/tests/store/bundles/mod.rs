@@ -368,3 +368,29 @@ fn a_snapshot_has_the_value_of_one_member_and_the_deadline_of_another() {
         assert_eq!(found.map(|it| (it.value, it.ttl_ms)), Some((b"2".to_vec(), Some(500))));
     }
 }
+
+#[test]
+fn a_renewal_that_waits_for_a_transaction_comes_before_the_expiry() {
+    let mut cluster = Cluster::new(&Limits::default());
+    cluster.groups[0].ask(0, put_for(key(0, 0), 100));
+    cluster.submit(1..2, |_| count(0, 2));
+    let condition = Condition::ThenExpires { held: true, ttl_ms: Some(100) };
+    let renewal = Txn { compares: vec![Compare { key: key(0, 0), condition }], ..Txn::default() };
+    cluster.log(0, &[entry(2, Op::Txn(renewal.into()))]);
+    cluster.groups[0].pass(100);
+    cluster.settle();
+    assert_eq!((cluster.winners(), cluster.value(0)), (vec![1, 2], Some("2".into())));
+}
+
+#[test]
+fn a_stuck_key_does_not_starve_the_other_keys_of_its_shard() {
+    let mut cluster = Cluster::new(&Limits::default());
+    cluster.deliver(vec![prepare(stranger(1, 1), 1, 1)]);
+    let transfer = |n| txn(vec![incr(&key(2, n), 1), incr(&key(1, n), 1)]);
+    for winners in [Vec::new(), vec![2]] {
+        cluster.log(1, &[entry(1, transfer(0)), entry(2, transfer(1))]);
+        cluster.settle();
+        assert_eq!(cluster.winners(), winners);
+        cluster.pass(1, 300);
+    }
+}
