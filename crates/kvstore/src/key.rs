@@ -98,11 +98,8 @@ impl fmt::Debug for Key {
 /// non-empty `{…}`, or else the whole key.
 pub fn shard_of(key: &[u8], shards: u16) -> ShardId {
     let hash = xxhash_rust::xxh3::xxh3_64(hashed_part(key));
-    let shards = u64::from(shards.max(1));
-    // A division takes longer than the hash.
-    let remainder = if shards.is_power_of_two() { hash & (shards - 1) } else { hash % shards };
     // The remainder is below `shards`, so it fits.
-    ShardId(u16::try_from(remainder).unwrap_or(0))
+    ShardId(u16::try_from(hash % u64::from(shards.max(1))).unwrap_or(0))
 }
 
 /// The shard of all keys with this prefix, if the prefix contains a whole `{…}`. Otherwise they may be in any
