@@ -11,6 +11,7 @@ use crate::replicas::bounds::{Before, Bounds, FIXED};
 use crate::txn::bounds::{append_to, get, single, transaction};
 use crate::{claims, expiry, handoff, lease, once, pair, txn, watch};
 
+pub mod bundles;
 pub mod cluster_snapshots;
 pub mod members;
 pub mod mirrors;
@@ -37,7 +38,8 @@ const UNHEEDED: &[&str] = &["Heartbeat", "HeartbeatAck", "Preempted"];
 
 /// All models.
 pub fn all() -> Vec<Named> {
-    [basic(), members::all(), cluster_snapshots::all(), mirrors::all(), quotas::all()].concat()
+    [basic(), members::all(), bundles::all(), cluster_snapshots::all(), mirrors::all(), quotas::all()]
+        .concat()
 }
 
 /// The models that have no module of their own.
@@ -199,6 +201,12 @@ fn basic() -> Vec<Named> {
                 ..expiry()
             }),
             states: 30_213,
+        },
+        Named {
+            name: "expiry-bundle",
+            about: "as expiry with one election, and two members of a bundle append to the locked key",
+            kind: Kind::Expiry(expiry::bounds::Bounds { elections: 1, commits: true, ..expiry() }),
+            states: 10_848,
         },
         Named {
             name: "claims",
@@ -461,6 +469,7 @@ pub fn expiry() -> expiry::bounds::Bounds {
         locks: true,
         moves: false,
         ahead: 0,
+        commits: false,
     }
 }
 

@@ -60,10 +60,17 @@ pub fn is_answer(reply: &Reply) -> bool {
 /// Applies an entry with one request. Returns everything that is answered in this step, also to requests that
 /// waited.
 pub(crate) fn enter(store: &mut Store, request: &[u8]) -> Vec<(RequestId, Reply)> {
+    apply_batch(store, batch_of([request]))
+}
+
+/// A batch of these entries, with the formats that its commands of groups need.
+pub(crate) fn batch_of(entries: impl IntoIterator<Item = impl AsRef<[u8]>>) -> BatchBuilder {
     let mut batch = BatchBuilder::default();
-    batch.push(request);
-    batch.need(GroupRequest::decode(request).map_or(Formats::BASE, |request| request.formats()));
-    apply_batch(store, batch)
+    for entry in entries {
+        batch.push(entry.as_ref());
+        batch.need(GroupRequest::decode(entry.as_ref()).map_or(Formats::BASE, |request| request.formats()));
+    }
+    batch
 }
 
 /// Applies a batch without advancing the log time. Returns all replies of this step.
@@ -82,10 +89,7 @@ pub(crate) fn tick_of(round: u64, step_ms: Option<u64>) -> Tick {
 
 /// Applies a batch with this tick, and with one entry or none. Returns the last reply.
 pub(crate) fn enter_at(store: &mut Store, tick: Tick, entry: Option<&[u8]>) -> Option<Reply> {
-    let mut batch = BatchBuilder::default();
-    if let Some(entry) = entry {
-        batch.push(entry);
-    }
+    let mut batch = batch_of(entry);
     batch.tick(tick);
     apply_batch(store, batch).pop().map(|(_, reply)| reply)
 }

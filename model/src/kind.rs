@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use crate::bundle::{self, Bundles};
 use crate::check::{self, Options, Outcome};
 use crate::claims::{self, Claims};
 use crate::cluster_snapshot::{self, ClusterSnapshot};
@@ -35,6 +36,8 @@ pub enum Kind {
     Handoff(handoff::bounds::Bounds),
     /// Two groups and transactions over them.
     Commit(txn::bounds::Bounds),
+    /// Two groups, and transactions in bundles.
+    Bundles(bundle::bounds::Bounds),
     /// Two groups, and cluster snapshots of them.
     ClusterSnapshot(cluster_snapshot::bounds::Bounds),
     /// Two clusters, and a mirror between them.
@@ -61,6 +64,7 @@ impl Kind {
             Kind::Commit(bounds) => check::run::<Commit>(bounds, options),
             Kind::ClusterSnapshot(bounds) => check::run::<ClusterSnapshot>(bounds, options),
             Kind::Mirror(bounds) => check::run::<Mirror>(bounds, options),
+            Kind::Bundles(bounds) => check::run::<Bundles>(bounds, options),
             Kind::Quota(bounds) => check::run::<Quota>(bounds, options),
             Kind::Naive(bounds) => check::run::<Naive>(bounds, options),
             Kind::Backup(bounds) => check::run::<Backup>(bounds, options),
@@ -80,6 +84,7 @@ impl Kind {
             Kind::Commit(bounds) => check::explore::<Commit>(bounds, address),
             Kind::ClusterSnapshot(bounds) => check::explore::<ClusterSnapshot>(bounds, address),
             Kind::Mirror(bounds) => check::explore::<Mirror>(bounds, address),
+            Kind::Bundles(bounds) => check::explore::<Bundles>(bounds, address),
             Kind::Quota(bounds) => check::explore::<Quota>(bounds, address),
             Kind::Naive(bounds) => check::explore::<Naive>(bounds, address),
             Kind::Backup(bounds) => check::explore::<Backup>(bounds, address),
@@ -99,6 +104,7 @@ impl Kind {
             | Kind::Commit(_)
             | Kind::ClusterSnapshot(_)
             | Kind::Mirror(_)
+            | Kind::Bundles(_)
             | Kind::Quota(_)
             | Kind::Naive(_)
             | Kind::Backup(_) => None,

@@ -5,7 +5,7 @@
 //! - [`expiry`] has a key that expires, while leaders change and its shard moves;
 //! - [`watch`] has a client that follows the changes of a shard;
 //! - [`handoff`] has two groups and the shardmaster, while a shard moves;
-//! - [`txn`] has two groups and transactions over them;
+//! - [`txn`] has two groups and transactions over them, and [`bundle`] the same in bundles;
 //! - [`cluster_snapshot`] has two groups, of which a cluster snapshot is taken (the models named `cut`);
 //! - [`mirror`] has two clusters, and the processes that mirror one to the other;
 //! - [`quota`] has two groups, a tenant, and the coordinators that grant its room;
@@ -21,6 +21,7 @@
 //! show that the models can fail.
 
 pub mod bugs;
+pub mod bundle;
 pub mod catalog;
 pub mod check;
 pub mod claims;

@@ -69,7 +69,7 @@ fn every_bug_is_caught() {
         .filter(|row| row["name"].is_null() != row["caught"].as_array().is_none_or(Vec::is_empty))
         .collect();
     assert!(missed.is_empty(), "false alarms, or not caught: {missed:#?}");
-    assert_eq!((output["caught"].as_u64(), output["of"].as_u64(), code), (Some(92), Some(92), Some(0)));
+    assert_eq!((output["caught"].as_u64(), output["of"].as_u64(), code), (Some(110), Some(110), Some(0)));
 
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../model/mutants.md");
     let recorded = std::fs::read_to_string(&path).expect("model/mutants.md");
@@ -137,6 +137,8 @@ fn the_models_of_members_watches_and_cluster_snapshots_find_the_bugs_of_their_ru
         (Mutant::NoSecondLook, "cut-join", P14),
         (Mutant::ReopenedCounts, "cut", P14),
         (Mutant::HalvesLeftOut, "cut-commit", P14),
+        (Mutant::SnapshotFirstStep, "cut-bundle", P14),
+        (Mutant::SnapshotFirstStep, "mirror-bundle", model::mirror::properties::RECOVERS),
     ];
     let _alone = alone();
     for (mutant, name, property) in cases {

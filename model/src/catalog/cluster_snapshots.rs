@@ -30,6 +30,16 @@ pub(super) fn all() -> Vec<Named> {
             states: 726_534,
         },
         Named {
+            name: "cut-bundle",
+            about: "a snapshot during a bundle of two transactions and a read; a Prepare comes late",
+            kind: Kind::ClusterSnapshot(Bounds {
+                ops: &[AppendBoth, AppendBoth, Get(1)],
+                late: 1,
+                ..writes_and_reads()
+            }),
+            states: 64_597,
+        },
+        Named {
             name: "cut-join",
             about: "a snapshot while the second group joins and gets a shard, with a write to each shard",
             kind: Kind::ClusterSnapshot(Bounds { joins: true, moves: Some(1), ..two_writes() }),

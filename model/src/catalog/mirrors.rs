@@ -47,6 +47,12 @@ pub(super) fn all() -> Vec<Named> {
             141_274,
         ),
         named(
+            "mirror-bundle",
+            "a switchover during a bundle of two transactions; a pause ends early",
+            Bounds { ops: &[AppendBoth; 2], ..switchover() },
+            6_335,
+        ),
+        named(
             "mirror-move-source",
             "a switchover during a transaction, while a shard of the source moves",
             Bounds { moves: Some(Source), ..transaction(&[FORTH]) },

@@ -3,7 +3,7 @@
 use super::Named;
 use crate::kind::Kind;
 use crate::quota::bounds::Bounds;
-use crate::quota::bounds::Write::{Delete, Put, PutFrom, PutTwo};
+use crate::quota::bounds::Write::{BundleFrom, Delete, Put, PutFrom, PutTwo};
 
 /// Three keys and a delete, with one round.
 pub const BASE: Bounds =
@@ -24,6 +24,12 @@ pub(super) fn all() -> Vec<Named> {
             "a round during a transaction whose home shard moves there and back",
             Bounds { moves: 2, ..COMMIT },
             84_360,
+        ),
+        named(
+            "quota-bundle",
+            "a round during a bundle of three members, whose home shard moves",
+            Bounds { writes: &[Put(0), BundleFrom(1), Delete], moves: 1, ..BASE },
+            5_132,
         ),
         named(
             "quota-join",

@@ -1,9 +1,12 @@
 //! The bounds of the models of cluster snapshots, and the operations of clients.
 
 use kvstore::command::{Request, ShardId};
+use kvstore::entry::GroupCommand;
 use kvstore::limits::Limits;
 use kvstore::store::Store;
+use paxos::codec;
 
+use crate::groups::entry;
 use crate::txn::bounds::{SHARDS, append_to, single, transaction};
 
 /// The keys, by shard.
@@ -17,7 +20,8 @@ pub const HOLD_MS: u64 = 1;
 pub enum Operation {
     /// Appends to the key of a shard.
     Append(usize),
-    /// Appends to both keys in one transaction, whose home is shard 0.
+    /// Appends to both keys in one transaction, whose home is shard 0. Several of these arrive in one batch,
+    /// and form a bundle.
     AppendBoth,
     /// Reads the key of a shard.
     Get(usize),
@@ -43,6 +47,26 @@ impl Operation {
             Operation::AppendBoth => 0,
         }
     }
+}
+
+/// The numbers of the operations that arrive in one batch with this one, including its own.
+pub(crate) fn batch_with(ops: &[Operation], number: usize) -> impl Iterator<Item = usize> {
+    (0..ops.len())
+        .filter(move |other| *other == number || [ops[number], ops[*other]] == [Operation::AppendBoth; 2])
+}
+
+/// The log entries of that batch.
+pub(crate) fn entries_with(ops: &[Operation], number: usize) -> Vec<Vec<u8>> {
+    batch_with(ops, number)
+        .filter_map(|number| ops[number].request(number))
+        .map(|request| codec::encode(&request))
+        .collect()
+}
+
+/// The entry that turns bundles on, if the operations form one.
+pub(crate) fn bundle_switch(ops: &[Operation]) -> Option<Vec<u8>> {
+    (ops.iter().filter(|op| **op == Operation::AppendBoth).count() > 1)
+        .then(|| entry(GroupCommand::StartBundles))
 }
 
 /// The digit that the operation with this number appends.

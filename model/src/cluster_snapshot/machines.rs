@@ -13,15 +13,14 @@ use kvstore::handoff::{Duty, HandoffCommand};
 use kvstore::query::{Answer, Query};
 use kvstore::store::Store;
 use kvstore::txn::{TxnCommand, TxnState};
-use paxos::codec;
 use paxos::rsm::batch::BatchBuilder;
 use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::{RequestId, StateMachine};
 use shardmaster::orders::{Order, Report};
 
-use crate::cluster_snapshot::bounds::{Bounds, KEYS};
+use crate::cluster_snapshot::bounds::{Bounds, KEYS, bundle_switch, entries_with};
 use crate::groups::{
-    apply_batch, check, enter_at, entry, group, hash_of_store, is_answer, tick_of, txn_duty,
+    apply_batch, batch_of, check, enter_at, entry, group, hash_of_store, is_answer, tick_of, txn_duty,
 };
 use crate::hashed::{Hashed, Shared, hash_of};
 use crate::memo::Memo;
@@ -89,7 +88,7 @@ impl Machines {
     /// A group whose leader has begun to count time.
     pub(super) fn first(&self, at: usize) -> Shared<Group> {
         let mut store = self.bounds.store(at);
-        enter_at(&mut store, tick_of(1, None), None);
+        enter_at(&mut store, tick_of(1, None), bundle_switch(self.bounds.ops).as_deref());
         self.group(at, store).expect("P5: an empty group equals its snapshot")
     }
 
@@ -129,15 +128,15 @@ impl Machines {
         match input {
             Input::Operation(number) => {
                 let op = self.bounds.ops[*number];
-                let Some(request) = op.request(*number) else {
+                if op.request(*number).is_none() {
                     let query =
                         Query::Get { shard: ShardId(op.shard() as u16), key: KEYS[op.shard()].into() };
                     if let Some(Answer::Value(found)) = read(query) {
                         out.answers.push((*number, found.unwrap_or_default().0));
                     }
                     return Vec::new();
-                };
-                batch.push(&codec::encode(&request));
+                }
+                batch = batch_of(entries_with(self.bounds.ops, *number));
             }
             Input::Pull(duty) => {
                 let chunk = read(duty.pull()).and_then(|answer| duty.take(answer));

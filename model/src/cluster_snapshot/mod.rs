@@ -28,7 +28,7 @@ use shardmaster::ids::{Epoch, GroupRef};
 use shardmaster::orders::Order;
 use stateright::Property;
 
-use crate::cluster_snapshot::bounds::{Bounds, HOLD_MS, KEYS};
+use crate::cluster_snapshot::bounds::{Bounds, HOLD_MS, KEYS, batch_with};
 use crate::cluster_snapshot::history::{Call, History, Set, answered};
 use crate::cluster_snapshot::machines::{Group, Input, Machines, Message, snapshot_id};
 use crate::groups::{self, GROUPS, group, index};
@@ -122,12 +122,14 @@ impl ClusterSnapshot {
         next.groups[*at] = after.clone();
         match (input, reply) {
             (Input::Operation(number), _) => {
-                let call = &mut next.calls[*number];
+                let call = &next.calls[*number];
                 // A retry may only fetch the answer. The models of transactions have further attempts.
                 if call.answer.is_some() || (changes && call.after.is_some()) {
                     return Ok(None);
                 }
-                call.after.get_or_insert(answered(&state.calls));
+                for number in batch_with(self.bounds.ops, *number) {
+                    next.calls[number].after.get_or_insert(answered(&state.calls));
+                }
             }
             (Input::Txn(TxnCommand::Prepare { .. }), _) => {
                 next.late += u8::from(changes && !state.groups.iter().any(|group| group.is_undecided));

@@ -22,6 +22,8 @@ pub struct Bounds {
     pub elections: u64,
     /// Whether a transaction locks the key for a while.
     pub locks: bool,
+    /// Whether that is a bundle of two members that append to the key, if it exists. Otherwise it is aborted.
+    pub commits: bool,
     /// Whether the shard moves to the other group.
     pub moves: bool,
     /// The initial led time of the other group, in ms.

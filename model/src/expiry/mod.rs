@@ -11,10 +11,11 @@ use std::hash::Hash;
 use std::sync::Arc;
 
 use kvstore::command::{Op, Reply, ShardId};
+use kvstore::entry::GroupCommand;
 use kvstore::handoff::HandoffCommand;
 use kvstore::query::{Answer, Query};
 use kvstore::store::Store;
-use kvstore::txn::{Access, Age, Attempt, Decision, TxnCommand};
+use kvstore::txn::{self, Access, Age, Attempt, Changes, Decision, TxnCommand};
 use paxos::codec;
 use paxos::ids::{ClientId, LogTime, Sequence};
 use paxos::rsm::state_machine::StateMachine;
@@ -53,7 +54,7 @@ pub enum Action {
     },
     /// A transaction locks the key.
     Lock,
-    /// The transaction is aborted.
+    /// The transaction is decided.
     Unlock,
     /// The shard moves to the other group.
     Move,
@@ -125,6 +126,14 @@ fn attempt() -> Attempt {
     let age = Age { sent_at: LogTime(0), client: ClientId(9), sequence: Sequence(1) };
     // No group serves the home shard, so only this model ends the attempt.
     Attempt { home: ShardId(1), number: 1, age }
+}
+
+fn two_appends() -> Decision {
+    let append = |value: &str| Changes {
+        writes: vec![(KEY.into(), Some(value.into()))],
+        expiries: vec![(KEY.into(), txn::Expiry::Unchanged)],
+    };
+    Decision::Series { lock: 1, steps: vec![append("12"), append("123")] }
 }
 
 /// Moves the shard from group 0 to group 1, with the shipped commands of the handoff. All entries are logged at the
@@ -250,7 +259,8 @@ impl World for Expiry {
     fn start(&self) -> State {
         let mut stores = [0, 1].map(|at| self.bounds.store(at));
         for store in &mut stores {
-            enter_at(store, tick_of(1, None), None);
+            let switch = self.bounds.commits.then(|| entry(GroupCommand::StartBundles));
+            enter_at(store, tick_of(1, None), switch.as_deref());
         }
         enter_at(&mut stores[1], tick_of(1, Some(self.bounds.ahead)), None);
         let mut at = 0..;
@@ -303,7 +313,7 @@ impl World for Expiry {
             }
             Action::Elect { late } => self.elect(&mut next, late)?,
             Action::Lock => {
-                let keys = vec![(KEY.into(), Access { reads: true, writes: false })];
+                let keys = vec![(KEY.into(), Access { reads: true, writes: self.bounds.commits })];
                 self.log(
                     &mut next,
                     at,
@@ -312,7 +322,11 @@ impl World for Expiry {
                 next.locked = (true, true);
             }
             Action::Unlock => {
-                let decision = Decision::Abort;
+                let mut decision = Decision::Abort;
+                if let Some(expected) = next.expected.as_mut().filter(|_| self.bounds.commits) {
+                    expected.version += 2;
+                    decision = two_appends();
+                }
                 self.log(
                     &mut next,
                     at,
@@ -371,7 +385,7 @@ impl World for Expiry {
                 "another leader begins, and adopts a late batch of a deposed one".to_string()
             }
             Action::Lock => "a transaction locks the key".to_string(),
-            Action::Unlock => "the transaction is aborted".to_string(),
+            Action::Unlock => "the transaction is decided".to_string(),
             Action::Move => "the shard moves to the other group".to_string(),
         }
     }

@@ -17,13 +17,14 @@ use kvstore::limits::Limits;
 use kvstore::mirror::{MirrorAnswer, MirrorQuery, Part, ShardReport, Side};
 use kvstore::query::{Answer, Query};
 use kvstore::store::Store;
-use paxos::rsm::batch::BatchBuilder;
 use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::{RequestId, StateMachine};
 use shardmaster::ids::GroupRef;
 
 use crate::cluster_snapshot::bounds::KEYS;
-use crate::groups::{GROUPS, apply_batch, check, enter_command, group, hash_of_store, index, tick_of};
+use crate::groups::{
+    GROUPS, apply_batch, batch_of, check, enter_command, group, hash_of_store, index, tick_of,
+};
 use crate::hashed::{Hashed, Shared};
 use crate::memo::Memo;
 use crate::steps::{Checked, Panics, Steps};
@@ -61,20 +62,17 @@ impl Machines {
         Machines { steps: Steps::new(panics), groups: Memo::default() }
     }
 
-    /// Applies a batch with one entry, or an empty one after some led time.
+    /// Applies a batch after some led time.
     pub(super) fn log(
         &self,
         clusters: &mut Clusters,
         (side, at): (Side, usize),
-        entry: &[u8],
+        entries: &[Vec<u8>],
         step_ms: u64,
     ) -> Checked<Replies> {
         let group = &mut clusters.0[side as usize][at];
-        let (after, replies) = self.steps.take(&(&*group, entry, step_ms), || {
-            let (mut store, mut batch) = (group.store.clone(), BatchBuilder::default());
-            if !entry.is_empty() {
-                batch.push(entry);
-            }
+        let (after, replies) = self.steps.take(&(&*group, entries, step_ms), || {
+            let (mut store, mut batch) = (group.store.clone(), batch_of(entries));
             batch.need(Formats::NEWEST);
             batch.tick(tick_of(1, Some(step_ms)));
             let replies = apply_batch(&mut store, batch).into();

@@ -29,7 +29,7 @@ use shardmaster::ids::Epoch;
 use shardmaster::orders::Order;
 use stateright::Property;
 
-use crate::cluster_snapshot::bounds::KEYS;
+use crate::cluster_snapshot::bounds::{KEYS, batch_with, bundle_switch, entries_with};
 use crate::groups::{self, GROUPS, enter_at, entry, group, is_answer, request, tick_of, txn_duty};
 use crate::hashed::{Hashed, Shared, hash_of};
 use crate::memo::Memo;
@@ -125,15 +125,15 @@ impl Mirror {
         state.processes.push(process);
     }
 
-    /// Logs an entry in a group, and records the writes that it acknowledges.
+    /// Logs a batch in a group, and records the writes that it acknowledges.
     fn log(
         &self,
         state: &mut State,
         (side, at): (Side, usize),
-        entry: &[u8],
+        entries: &[Vec<u8>],
         step_ms: u64,
     ) -> Checked<Replies> {
-        let replies = self.machines.log(&mut state.clusters, (side, at), entry, step_ms)?;
+        let replies = self.machines.log(&mut state.clusters, (side, at), entries, step_ms)?;
         for (id, _) in replies.iter().filter(|(id, reply)| *id != groups::SENDER && is_answer(reply)) {
             let is_its = |number: &usize| {
                 self.bounds.ops[*number].request(*number).is_some_and(|it| it.client == id.client)
@@ -160,7 +160,7 @@ impl Mirror {
         let (side, shard) = destination(command);
         let Some((at, before)) = state.clusters.owner(side, shard) else { return Ok(()) };
         let displaces = before.state.role != Role::Unpaired && before.state.ballot < command.1.ballot;
-        let replies = self.log(state, (side, at), &entry(GroupCommand::Mirror(command.1.clone())), 0)?;
+        let replies = self.log(state, (side, at), &[entry(GroupCommand::Mirror(command.1.clone()))], 0)?;
         let reply = replies
             .iter()
             .find_map(|(_, reply)| if let Reply::Mirror(reply) = reply { Some(reply) } else { None });
@@ -236,7 +236,11 @@ impl Mirror {
         if write.tries > TRIES_MAX || *write.timeline.get_or_insert(timeline) != timeline || is_waiting {
             return Ok(false);
         }
-        self.log(state, (side, at), &codec::encode(&request), 0)?;
+        let Write { tries, timeline, .. } = *write;
+        for other in batch_with(self.bounds.ops, number) {
+            state.writes[other] = Write { tries, timeline, ..state.writes[other] };
+        }
+        self.log(state, (side, at), &entries_with(self.bounds.ops, number), 0)?;
         Ok(state.clusters != before)
     }
 
@@ -244,7 +248,7 @@ impl Mirror {
     fn commit(&self, state: &mut State, (side, command): &(Side, TxnCommand)) -> Checked<bool> {
         let Some((at, _)) = state.clusters.owner(*side, command.to()) else { return Ok(false) };
         let before = state.clusters.clone();
-        for (_, reply) in self.log(state, (*side, at), &entry(command.clone()), 0)?.iter() {
+        for (_, reply) in self.log(state, (*side, at), &[entry(command.clone())], 0)?.iter() {
             if let Reply::Between(answer) = reply {
                 self.send_txns(state, *side, txn_duty(command).take((**answer).clone()));
             }
@@ -265,7 +269,7 @@ impl Mirror {
             for (at, command) in duty.messages(group(0)).into_iter().map(|command| (1, command)).chain(chunk)
             {
                 if state.clusters == before {
-                    self.log(state, (side, at), &entry(command), 0)?;
+                    self.log(state, (side, at), &[entry(command)], 0)?;
                 }
             }
         }
@@ -276,12 +280,12 @@ impl Mirror {
         let mut state = State::new(self.first.clone(), vec![Write::default(); self.bounds.ops.len()]);
         if self.bounds.paired {
             let lease = request(99, 1, Op::PutFor { key: lease_key(), value: Vec::new(), ttl_ms: TTL_MS });
-            self.log(&mut state, (Side::Source, 0), &codec::encode(&lease), 0)?;
+            self.log(&mut state, (Side::Source, 0), &[codec::encode(&lease)], 0)?;
             state = self.run_alone(&state, Goal::Start, 1)?.ok_or("the first copy fails")?.1;
         }
         if let Some(side) = self.bounds.moves {
             let order = Order::Stage { shard: ShardId(1), epoch: Epoch(2), from: group(1) };
-            self.log(&mut state, (side, 0), &entry(HandoffCommand::Order(order)), 0)?;
+            self.log(&mut state, (side, 0), &[entry(HandoffCommand::Order(order))], 0)?;
         }
         for (ballot, goal) in (2..).zip(self.bounds.processes) {
             self.add_process(&mut state, *goal, ballot);
@@ -308,7 +312,7 @@ impl World for Mirror {
         let first = |side, at| {
             let mut store = clusters::empty(at);
             groups::tick(&mut store, if side == Side::Source { LOG_TIME } else { LogTime(0) });
-            enter_at(&mut store, tick_of(1, None), None);
+            enter_at(&mut store, tick_of(1, None), bundle_switch(bounds.ops).as_deref());
             enter_at(&mut store, tick_of(1, Some(if side == Side::Source { 0 } else { TTL_MS + 1 })), None);
             machines.group(at, store).expect("P5: an empty group equals its snapshot")
         };
@@ -327,7 +331,9 @@ impl World for Mirror {
         actions.extend((0..state.processes.len()).map(Action::Read));
         actions.extend(self.bounds.moves.map(Action::Move));
         for side in Side::BOTH {
-            actions.extend((0..state.writes.len()).map(|number| Action::Write(number, side)));
+            let is_first = |number: &usize| batch_with(self.bounds.ops, *number).next() == Some(*number);
+            actions
+                .extend((0..state.writes.len()).filter(is_first).map(|number| Action::Write(number, side)));
             let is_due = |at: &usize| state.clusters.of(side)[*at].store.wakes_in_ms() == Some(PAUSE_MS);
             let due = (0..GROUPS).filter(|at| state.timeouts < self.bounds.timeouts && is_due(at));
             actions.extend(due.map(|at| Action::Timeout(side, at)));

@@ -9,11 +9,13 @@ use scripted::shard::random::{moves, transactions};
 use scripted::{random, script, shard};
 use testkit::plan::{COMBINING, Plan, Step, draw};
 
+use crate::bundle::Bundles;
 use crate::catalog::{self, named};
 use crate::check::{self, Options, Outcome};
 use crate::claims::{self, Claims};
 use crate::expiry::Expiry;
 use crate::handoff::{self, Handoff};
+use crate::kind::Kind;
 use crate::mirror::Mirror;
 use crate::quota::Quota;
 use crate::replicas::Replicas;
@@ -66,6 +68,7 @@ pub const LAYERS: &[Layer] = &[
     Layer { name: "watch", unit: "states", about: "a small model of a watch, exhausted", run: watches },
     Layer { name: "mirror", unit: "states", about: "small models of a mirror, exhausted", run: mirrors },
     Layer { name: "quota", unit: "states", about: "small models of quotas, exhausted", run: quotas },
+    Layer { name: "bundles", unit: "states", about: "small models of bundles, exhausted", run: bundles },
     Layer {
         name: "log",
         unit: "seeds",
@@ -340,6 +343,16 @@ fn quotas(at: At<'_>) -> Result<u64, Found> {
     let mut states = 0;
     for (name, bounds) in catalog::quotas::small() {
         search::<Quota>(name, bounds, &mut states, at)?;
+    }
+    Ok(states)
+}
+
+fn bundles(at: At<'_>) -> Result<u64, Found> {
+    let mut states = 0;
+    for model in catalog::bundles::small() {
+        if let Kind::Bundles(bounds) = model.kind {
+            search::<Bundles>(model.name, bounds, &mut states, at)?;
+        }
     }
     Ok(states)
 }

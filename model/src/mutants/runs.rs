@@ -1,6 +1,7 @@
 //! Runs each layer in a process of its own, with a bug or without.
 
 use std::io::{self, Write};
+use std::ops::RangeInclusive;
 use std::process::{Command, Output};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
@@ -14,6 +15,8 @@ use super::layers::{Found, LAYERS, Layer};
 
 /// Maximum duration of a layer. Layers take seconds, so one that takes longer than this never ends.
 const LIMIT: Duration = Duration::from_secs(1200);
+/// The numbers of the bugs in bundles.
+const OF_BUNDLES: RangeInclusive<u8> = 93..=110;
 
 /// A layer that noticed a bug.
 #[derive(Clone, Debug)]
@@ -117,7 +120,7 @@ fn assertion(stderr: &str) -> Result<String> {
 fn row(mutant: Option<Mutant>, every_layer: bool) -> Result<Row> {
     let began = Instant::now();
     let (mut caught, mut passed) = (Vec::new(), Vec::new());
-    // The models of mirrors and of quotas take seconds, and are only needed for their own bugs.
+    // The models of mirrors, quotas and bundles take seconds, and are only needed for their own bugs.
     let is_needed = |layer: &&Layer| match (layer.name, mutant.filter(|_| !every_layer)) {
         // No other layer combines features.
         (
@@ -125,6 +128,8 @@ fn row(mutant: Option<Mutant>, every_layer: bool) -> Result<Row> {
             Some(Mutant::AllowanceOutlivesRound | Mutant::LostExpiryIgnored | Mutant::FailoverAheadOfRestore),
         ) => name == "features",
         (name, Some(mutant)) if mutant.rule().starts_with("P18") => name == "waste",
+        (name, Some(mutant)) if OF_BUNDLES.contains(&mutant.number()) => name == "bundles",
+        ("bundles", Some(_)) => false,
         ("mirror", Some(mutant)) => mutant.rule().starts_with("P15"),
         ("quota", Some(mutant)) => mutant.rule().starts_with("P16") || mutant.name().contains("quota"),
         _ => true,

@@ -1,10 +1,12 @@
 //! The bounds of a model of quotas.
 
 use kvstore::command::{Op, Request, ShardId};
+use kvstore::entry::GroupCommand;
 use kvstore::txn::{Txn, TxnOp};
+use paxos::codec;
 
 use crate::cluster_snapshot::bounds::KEYS;
-use crate::groups::{GROUPS, request};
+use crate::groups::{GROUPS, entry, request};
 
 /// The prefix of the tenant.
 pub(super) const PREFIX: &str = "t/";
@@ -33,6 +35,8 @@ pub enum Write {
     PutTwo(u16),
     /// Adds a key to the other shard, in a transaction with this home shard.
     PutFrom(u16),
+    /// The same in a bundle of three members. The second overwrites the key, and the third adds another one.
+    BundleFrom(u16),
     /// Deletes the key of the first write, which is in shard 0.
     Delete,
 }
@@ -49,12 +53,24 @@ impl Write {
         let (home, op) = match self {
             Write::Put(shard) => (shard, Op::Put { key: key(shard, number), value: Vec::new() }),
             Write::PutTwo(shard) => (shard, txn(vec![put(shard, number), put(shard, number + 10)])),
-            Write::PutFrom(home) => {
+            Write::PutFrom(home) | Write::BundleFrom(home) => {
                 (home, txn(vec![TxnOp::Get { key: key(home, number) }, put(1 - home, number)]))
             }
             Write::Delete => (0, Op::Delete { key: key(0, 0) }),
         };
         Request { shard: ShardId(home), ..request(10 + number as u128, 1, op) }
+    }
+
+    /// The entries of the batch in which the write arrives.
+    pub(super) fn entries(self, number: usize) -> Vec<Vec<u8>> {
+        let first = self.request(number);
+        let mut entries = vec![codec::encode(&first)];
+        if let Write::BundleFrom(_) = self {
+            let second = Request { op: first.op, ..self.request(number + 10) };
+            entries.extend([second, self.request(number + 20)].iter().map(codec::encode));
+            entries.insert(0, entry(GroupCommand::StartBundles));
+        }
+        entries
     }
 }
 

@@ -20,7 +20,7 @@ use shardmaster::master::Master;
 use shardmaster::query::{Answer, Query};
 use shardmaster::tenants::Tenancy;
 
-use crate::groups::{GROUPS, SENDER, check, enter, entry, group, hash_of_store};
+use crate::groups::{GROUPS, SENDER, apply_batch, batch_of, check, entry, group, hash_of_store};
 use crate::hashed::{Hashed, Shared};
 use crate::steps::{Checked, Panics, Steps};
 use crate::txn::bounds::SHARDS;
@@ -104,9 +104,18 @@ impl Machines {
     }
 
     pub(super) fn log(&self, cluster: &mut Cluster, at: usize, entry: &[u8]) -> Checked<Replies> {
-        let (after, replies) = self.stores.take(&(&cluster.stores[at], entry), || {
+        self.log_batch(cluster, at, &[entry.to_vec()])
+    }
+
+    pub(super) fn log_batch(
+        &self,
+        cluster: &mut Cluster,
+        at: usize,
+        entries: &[Vec<u8>],
+    ) -> Checked<Replies> {
+        let (after, replies) = self.stores.take(&(&cluster.stores[at], entries), || {
             let mut store = cluster.stores[at].value.clone();
-            let replies = enter(&mut store, entry).into();
+            let replies = apply_batch(&mut store, batch_of(entries)).into();
             check(Store::new(Limits::default(), SHARDS, &[]), &store)?;
             Ok((shared(at, store), replies))
         })?;

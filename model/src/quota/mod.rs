@@ -16,7 +16,6 @@ use kvstore::entry::GroupCommand;
 use kvstore::query::{Answer, Query};
 use kvstore::quota::{Accounts, Coordinator, GrantNumber, Message, QuotaCommand};
 use kvstore::store::Store;
-use paxos::codec;
 use paxos::ids::NodeId;
 use paxos::mutants::{self, Mutant};
 use paxos::rsm::state_machine::StateMachine;
@@ -205,7 +204,7 @@ impl Quota {
     fn write(&self, state: &mut State, write: Write, number: usize) -> Checked<Option<Reply>> {
         let (request, stored) = (write.request(number), state.stored_reply(write, number));
         let Some(at) = state.cluster.owner(request.shard) else { return Ok(None) };
-        if matches!(write, Write::PutFrom(_)) && stored.is_none() {
+        if matches!((write, &stored), (Write::PutFrom(_), None) | (Write::BundleFrom(_), _)) {
             if state.attempts == ATTEMPTS_MAX {
                 return Ok(None);
             }
@@ -213,7 +212,7 @@ impl Quota {
         }
         let reply = self
             .machines
-            .log(&mut state.cluster, at, &codec::encode(&request))?
+            .log_batch(&mut state.cluster, at, &write.entries(number))?
             .first()
             .map(|(_, reply)| reply.clone());
         if matches!(state.stored_reply(write, number), Some(Reply::Refused(_))) {

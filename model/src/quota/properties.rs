@@ -47,7 +47,7 @@ pub(super) fn all(bounds: &Bounds) -> Vec<P> {
 fn is_atomic(bounds: &Bounds, state: &State) -> bool {
     let cluster = &state.cluster;
     bounds.writes.iter().enumerate().all(|(number, write)| match *write {
-        Write::PutFrom(home)
+        Write::PutFrom(home) | Write::BundleFrom(home)
             if cluster.owner(ShardId(home)).is_some_and(|at| cluster.stores[at].is_idle()) =>
         {
             state.stored_reply(*write, number).is_some() == cluster.keys().contains(&key(1 - home, number))

@@ -232,7 +232,7 @@ impl Machines {
             if self.bounds.bug == Some(Bug::RecordLeftBehind) {
                 forget_decisions(&mut stores[first_owner(shard)], |attempt| attempt.home == shard);
             }
-            moves::advance_move(stores, shard);
+            moves::advance_move(stores, shard, first_owner(shard));
         })
     }
 

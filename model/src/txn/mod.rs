@@ -39,7 +39,7 @@ use crate::txn::replays::{Replay, Replays};
 pub mod bounds;
 mod completion;
 pub mod machines;
-mod moves;
+pub(crate) mod moves;
 pub mod properties;
 pub mod replays;
 
@@ -293,7 +293,7 @@ fn is_late(state: &State, command: &TxnCommand) -> bool {
 }
 
 /// Whether a reply asks the client to try again.
-fn is_retried(reply: &Reply) -> bool {
+pub(crate) fn is_retried(reply: &Reply) -> bool {
     matches!(
         reply,
         Reply::Refused(

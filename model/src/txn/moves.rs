@@ -2,14 +2,14 @@
 //! the handoff show what may happen between them. If locks keep the shard from freezing, the move stops and
 //! continues in a later step.
 
-use kvstore::command::ShardId;
+use kvstore::command::{Reply, ShardId};
 use kvstore::handoff::HandoffCommand;
 use kvstore::store::Store;
-use paxos::rsm::state_machine::StateMachine;
+use paxos::rsm::state_machine::{RequestId, StateMachine};
 use shardmaster::ids::Epoch;
 use shardmaster::orders::Order;
 
-use crate::groups::{GROUPS, apply, group};
+use crate::groups::{GROUPS, apply, enter_command, group};
 use crate::txn::bounds::first_owner;
 
 /// Epoch of the only move.
@@ -17,10 +17,16 @@ const EPOCH: Epoch = Epoch(2);
 /// More messages than a move takes.
 const MESSAGES_MAX: usize = 100;
 
-/// Moves a shard away from its first owner, as far as possible.
-pub(super) fn advance_move(stores: &mut [Store; GROUPS], shard: ShardId) {
-    let from = first_owner(shard);
+/// Moves a shard away from the group with the index `from`, as far as possible. Returns the replies of all entries.
+pub(crate) fn advance_move(
+    stores: &mut [Store; GROUPS],
+    shard: ShardId,
+    from: usize,
+) -> Vec<(RequestId, Reply)> {
+    let mut replies = Vec::new();
     let to = 1 - from;
+    let mut apply =
+        |store: &mut Store, command: HandoffCommand| replies.extend(enter_command(store, command.into()));
     let order = |order| HandoffCommand::Order(order);
     apply(&mut stores[to], order(Order::Stage { shard, epoch: EPOCH, from: group(from) }));
     for _ in 0..MESSAGES_MAX {
@@ -39,6 +45,7 @@ pub(super) fn advance_move(stores: &mut [Store; GROUPS], shard: ShardId) {
     if stores[to].shards().any(|served| served == shard) {
         apply(&mut stores[from], order(Order::Release { shard, epoch: EPOCH }));
     }
+    replies
 }
 
 /// Cancels the move, unless the shard is frozen already.
