@@ -15,6 +15,8 @@ pub enum Feature {
     Locks,
     Watches,
     Transactions,
+    /// Bundles with several members, with a loser, and with a deferred member, all in one run.
+    Bundles,
     BulkRequests,
     Moves,
     MemberChanges,
@@ -27,7 +29,7 @@ const COUNT: usize = Feature::ALL.len();
 
 impl Feature {
     /// All features.
-    pub const ALL: [Feature; 13] = [
+    pub const ALL: [Feature; 14] = [
         Feature::Mirror,
         Feature::StorageLimits,
         Feature::Rates,
@@ -35,6 +37,7 @@ impl Feature {
         Feature::Locks,
         Feature::Watches,
         Feature::Transactions,
+        Feature::Bundles,
         Feature::BulkRequests,
         Feature::Moves,
         Feature::MemberChanges,
@@ -53,6 +56,7 @@ impl Feature {
             Feature::Locks => "locks",
             Feature::Watches => "watches",
             Feature::Transactions => "txns",
+            Feature::Bundles => "bundles",
             Feature::BulkRequests => "bulk",
             Feature::Moves => "moves",
             Feature::MemberChanges => "members",
@@ -120,6 +124,6 @@ mod tests {
         pairs.add(&Pairs::of_run(|feature| feature == Feature::Rates));
         let occurred: Vec<_> = pairs.all().filter(|(.., runs)| *runs > 0).collect();
         assert_eq!(occurred, [(Feature::Mirror, Feature::Locks, 1)]);
-        assert!(pairs.to_string().starts_with("1 of 78 pairs"), "{pairs}");
+        assert!(pairs.to_string().starts_with("1 of 91 pairs"), "{pairs}");
     }
 }

@@ -45,6 +45,8 @@ pub struct Figures {
     pub unknown: u64,
     /// Number of those that are transactions.
     pub transactions: u64,
+    /// The bundles with several members.
+    pub bundles: BundleFigures,
     /// Number of chosen entries that changed the members of a group.
     pub member_changes: u64,
     /// Number of jumps of clocks.
@@ -98,6 +100,25 @@ pub struct Figures {
     pub violations: u64,
 }
 
+/// Totals of decided bundles.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct BundleFigures {
+    /// Number of bundles in which several members ran.
+    pub shared: u64,
+    /// Number of members that were refused while another member ran.
+    pub losers: u64,
+    /// Number of members that returned to the queue.
+    pub deferred: u64,
+}
+
+impl BundleFigures {
+    pub(crate) fn add(&mut self, other: &BundleFigures) {
+        self.shared += other.shared;
+        self.losers += other.losers;
+        self.deferred += other.deferred;
+    }
+}
+
 impl Figures {
     /// Whether a feature has had an effect. It isn't enough that a plan has it.
     pub fn has(&self, feature: Feature) -> bool {
@@ -109,6 +130,7 @@ impl Figures {
             Feature::Locks => self.locks,
             Feature::Watches => self.watch_events,
             Feature::Transactions => self.transactions,
+            Feature::Bundles => self.bundles.shared.min(self.bundles.losers).min(self.bundles.deferred),
             Feature::BulkRequests => self.batches,
             Feature::Moves => self.moves,
             Feature::MemberChanges => self.member_changes,
@@ -139,6 +161,7 @@ impl Figures {
         self.operations += other.operations;
         self.unknown += other.unknown;
         self.transactions += other.transactions;
+        self.bundles.add(&other.bundles);
         self.member_changes += other.member_changes;
         self.jumps += other.jumps;
         self.expired += other.expired;
@@ -182,6 +205,11 @@ impl fmt::Display for Figures {
         writeln!(
             f,
             "{operations} operations checked, {transactions} of them transactions, {unknown} of unknown outcome"
+        )?;
+        let BundleFigures { shared, losers, deferred } = self.bundles;
+        writeln!(
+            f,
+            "{shared} bundles ran several members, {losers} members lost beside a winner, {deferred} were deferred"
         )?;
         let Figures { member_changes, jumps, expired, locks, fenced, .. } = self;
         writeln!(f, "{member_changes} changes of members, {jumps} clock jumps, {expired} keys expired")?;

@@ -199,6 +199,7 @@ impl Checkers {
     /// Sets the figures that follow from the logs.
     pub fn count(&self, figures: &mut Figures) {
         figures.chosen += self.chosen;
+        figures.bundles.add(&self.reference.bundles);
         figures.moves += self.moves;
         figures.member_changes += self.member_changes;
         figures.expired += std::mem::take(&mut self.pair.lock().p12.expired);

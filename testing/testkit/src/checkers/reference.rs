@@ -1,5 +1,6 @@
 //! Applies the chosen entries of the shard groups to the shipped state machine, one request at a time, so
-//! that each phase change of a copy and each answer becomes an event of its own.
+//! that each phase change of a copy and each answer becomes an event of its own. Batches whose end has an effect are
+//! applied whole.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,16 +9,19 @@ use kvstore::command::{Op, Reply, Request, ShardId};
 use kvstore::genesis::Genesis;
 use kvstore::handoff::CopyPhase;
 use kvstore::store::Store;
+use kvstore::txn::{Attempt, TxnState};
 use paxos::codec;
 use paxos::ids::{Generation, Slot};
 use paxos::message::{Entry, Payload};
 use paxos::quorum::Membership;
 use paxos::rsm::assembled::BatchedStateMachine;
 use paxos::rsm::batch::{BatchBuilder, BatchView};
+use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::{RequestId, StateMachine};
 use shardmaster::ids::{Epoch, GroupRef, SHARDMASTER};
 
 use crate::checkers::p8::serves;
+use crate::figures::BundleFigures;
 use crate::observation::Observation;
 
 type Copies = BTreeMap<ShardId, (Epoch, CopyPhase)>;
@@ -30,6 +34,7 @@ pub struct Reference {
     requests: BTreeMap<RequestId, (ShardId, bool)>,
     /// The operations of those that haven't been executed yet.
     pending: BTreeMap<RequestId, Op>,
+    pub(super) bundles: BundleFigures,
 }
 
 struct Group {
@@ -89,7 +94,13 @@ fn copies(store: &Store) -> Copies {
 impl Reference {
     /// Creates the initial state.
     pub fn new(genesis: Genesis) -> Reference {
-        Reference { genesis, groups: BTreeMap::new(), requests: BTreeMap::new(), pending: BTreeMap::new() }
+        Reference {
+            genesis,
+            groups: BTreeMap::new(),
+            requests: BTreeMap::new(),
+            pending: BTreeMap::new(),
+            bundles: BundleFigures::default(),
+        }
     }
 
     /// Applies the entry of the next slot. Entries of the shardmaster are ignored. `first` is the membership with
@@ -154,10 +165,13 @@ impl Reference {
         let Some(Group { state, .. }) = self.groups.get_mut(&group) else { return };
         let batch = state.whole(batch);
         // A batch that can't be decoded is applied as a whole, because the store counts it. So is one with a
-        // tick, because keys expire only at its end.
+        // tick, because keys expire only at its end. Bundles begin only there, too.
+        let has_bundles = state.machine().has_bundles();
+        let is_divisible =
+            |view: &BatchView<'_>| view.tick.is_none() && view.formats < Formats::BUNDLES && !has_bundles;
         let whole = BatchView::new(&batch).and_then(|view| Ok((view, view.collect::<Result<Vec<_>, _>>()?)));
         match whole {
-            Ok((view, requests)) if view.tick.is_none() && !requests.is_empty() => {
+            Ok((view, requests)) if is_divisible(&view) && !requests.is_empty() => {
                 for request in requests {
                     self.note(request);
                     let mut alone = BatchBuilder::default();
@@ -198,7 +212,11 @@ impl Reference {
     fn apply_bytes(&mut self, group: GroupRef, slot: Slot, batch: &[u8], derived: &mut Vec<Derived>) {
         let Some(Group { state, .. }) = self.groups.get_mut(&group) else { return };
         let (store, mut replies) = (state.machine_mut(), Vec::new());
+        let undecided = bundles(store);
         store.apply(slot, batch, &mut replies);
+        for (_, members) in undecided.iter().filter(|(attempt, _)| store.members(attempt).is_empty()) {
+            self.bundles.add(&fates(members, &replies));
+        }
         // Leaders use the first value, and the second one is only dropped.
         drop((store.due(), store.discarded()));
         let from = derived.len();
@@ -231,6 +249,32 @@ impl Reference {
             }
         }
         *known = now;
+    }
+}
+
+/// The undecided attempts with several members.
+fn bundles(store: &Store) -> Vec<(Attempt, Vec<RequestId>)> {
+    let undecided = store.txns().into_iter().filter(|txn| txn.state == TxnState::Undecided);
+    undecided
+        .map(|txn| (txn.attempt, store.members(&txn.attempt)))
+        .filter(|(_, members)| members.len() > 1)
+        .collect()
+}
+
+/// Counts a bundle, from the replies of the batch that decided it.
+fn fates(members: &[RequestId], replies: &[(RequestId, Reply)]) -> BundleFigures {
+    let (mut executed, mut refused, mut deferred) = (0, 0, 0);
+    for member in members {
+        match replies.iter().find(|(id, _)| id == member) {
+            Some((_, Reply::Refused(_))) => refused += 1,
+            Some(_) => executed += 1,
+            None => deferred += 1,
+        }
+    }
+    BundleFigures {
+        shared: u64::from(executed > 1),
+        losers: if executed > 0 { refused } else { 0 },
+        deferred,
     }
 }
 

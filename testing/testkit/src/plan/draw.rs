@@ -22,6 +22,8 @@ pub const COMBINING: u64 = 2_000_000_000_000_000;
 /// From this seed on, a third of the seeds also have slow links and disks, other limits, and large values. Half of them
 /// have calls of `Kv.Batch`.
 pub const CONSTRAINED: u64 = 4_000_000_000_000_000;
+/// From this seed on, half of the seeds also have bursts of transactions on the same keys.
+pub const CONTENDED: u64 = 6_000_000_000_000_000;
 
 /// The kinds of events, each with the function that generates one. A plan has only some of the kinds.
 const KINDS: [fn(&mut Drawing<'_>) -> Action; 20] = [
@@ -144,6 +146,9 @@ pub fn draw(seed: u64) -> Plan {
         add_renewals(&mut plan, rng);
         add_jumps(&mut plan, rng);
         add_snapshots(&mut plan, rng);
+    }
+    if seed >= CONTENDED && rng.chance(500) {
+        combine::add(Feature::Bundles, &mut plan, rng);
     }
     plan
 }

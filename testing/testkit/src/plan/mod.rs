@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use kvstore::query::WatchedKeys;
 
-pub use draw::{COMBINING, CONSTRAINED, draw};
+pub use draw::{COMBINING, CONSTRAINED, CONTENDED, draw};
 pub use resources::{Load, Resources, Speeds};
 pub use text::PlanError;
 
@@ -197,6 +197,9 @@ pub enum Step {
     Incr(String, i64),
     /// Moves an amount from one counter to another in a transaction.
     Transfer(String, String, i64),
+    /// Runs this number of transactions at once, on a few keys that all bursts share. The second number is the seed
+    /// that chooses them.
+    Burst(u8, u64),
     /// Swaps the values of two keys in a transaction.
     Swap(String, String),
     /// Reads several keys in a transaction.

@@ -12,6 +12,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::batches;
+use super::bursts;
 use super::cluster::Cluster;
 use super::holders::{self, Holders};
 use super::snapshots::{Backup, Snapshots};
@@ -242,6 +243,7 @@ fn keys_of(step: &Step) -> Vec<&str> {
         | Step::PutBatch(..)
         | Step::DeleteBatch(..)
         | Step::Backup => Vec::new(),
+        Step::Burst(..) => bursts::KEYS.into(),
         Step::Get(key) | Step::GetLeased(key) | Step::Put(key) | Step::Append(key) => vec![key],
         Step::Delete(key) | Step::Create(key) | Step::Incr(key, _) | Step::PutLarge(key, _) => vec![key],
         Step::Transfer(a, b, _) | Step::Swap(a, b) => vec![a, b],
@@ -277,6 +279,7 @@ async fn act(client: &Recorded, step: &Step, token: &[u8]) -> Result<(), Error> 
         Step::Transfer(from, to, by) => {
             client.transact(Transaction::new().incr(from, -by).incr(to, *by)).await.map(drop)
         }
+        Step::Burst(count, seed) => bursts::run(client, *count, *seed, token).await,
         Step::Swap(a, b) => client.transact(Transaction::new().copy(b, a).copy(a, b)).await.map(drop),
         Step::PutBatch(prefix, count) => {
             let puts =

@@ -2,6 +2,7 @@
 //! has one thread and a simulated clock, and its seed decides everything that is random.
 
 mod batches;
+mod bursts;
 mod clients;
 mod cluster;
 mod ending;

@@ -6,8 +6,9 @@ use std::sync::mpsc;
 use std::time::Duration;
 use std::{fs, thread};
 
+use testkit::features::Feature;
 use testkit::observer::Trace;
-use testkit::plan::{COMBINING, Plan, draw};
+use testkit::plan::{COMBINING, CONTENDED, Plan, draw};
 use testkit::run::{Options, Report, replay, run};
 
 /// Number of trace lines printed for a failed run.
@@ -101,6 +102,21 @@ fn a_plan_decides_its_run() {
 fn a_plan_with_a_mirror_and_tenants_decides_its_run() {
     let plan = draw(COMBINING + 1).with(true, true);
     assert_eq!(run_with_timeout(&plan).hash, run_with_timeout(&plan).hash);
+}
+
+#[test]
+#[ignore = "slow: simulates several clusters"]
+fn bundles_with_losers_and_deferred_members_meet_every_other_feature() {
+    let mut unmet = Feature::ALL.to_vec();
+    let has_bursts = |plan: &Plan| plan.shape.groups > 1 && plan.to_string().contains(" burst ");
+    for plan in (CONTENDED..).map(draw).filter(has_bursts).take(100) {
+        let figures = assert_right(&plan.seed.to_string(), &plan).figures;
+        unmet.retain(|feature| !(figures.has(Feature::Bundles) && figures.has(*feature)));
+        if unmet.is_empty() {
+            return;
+        }
+    }
+    panic!("no run has bundles together with {unmet:?}");
 }
 
 /// A limit that `docs/contributing/storage.md` states: no other node can notice the copy.

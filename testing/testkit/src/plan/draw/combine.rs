@@ -13,7 +13,7 @@ pub(super) fn combine(plan: &mut Plan, rng: &mut Prng) {
     let per_mille = *rng.pick(&[250, 500, 500, 850]);
     let optional = Feature::ALL
         .into_iter()
-        .filter(|feature| !matches!(feature, Feature::LargeValues | Feature::BatchCalls));
+        .filter(|feature| !matches!(feature, Feature::LargeValues | Feature::BatchCalls | Feature::Bundles));
     let chosen: BTreeSet<Feature> = optional.filter(|_| rng.chance(per_mille)).collect();
     plan.events.retain(|event| match event.action {
         Action::Move { .. } | Action::Join(_) | Action::Leave(_) => chosen.contains(&Feature::Moves),
@@ -59,6 +59,7 @@ pub(super) fn add(feature: Feature, plan: &mut Plan, rng: &mut Prng) {
             plan.events.extend(drawing.events);
             plan.events.sort_by_key(|event| event.at_ms);
         }
+        Feature::Bundles => add_bursts(plan, rng),
         // All later seeds have such events.
         Feature::MemberChanges => {}
         // `constrain` adds them.
@@ -68,6 +69,15 @@ pub(super) fn add(feature: Feature, plan: &mut Plan, rng: &mut Prng) {
             plan.clients.entry(30).or_default().push(Step::Backup);
         }
     }
+}
+
+/// Adds a client whose transactions meet in bundles.
+fn add_bursts(plan: &mut Plan, rng: &mut Prng) {
+    let pause_ms = plan.calm_ms / 4;
+    let steps = (0..8).flat_map(|_| {
+        [Step::Wait(rng.between(1, pause_ms)), Step::Burst(*rng.pick(&[6, 8, 10]), rng.below(1_000_000))]
+    });
+    plan.clients.insert(80, steps.collect());
 }
 
 /// Repeats a random choice until it adds a client.

@@ -1,0 +1,34 @@
+//! Runs several transactions at once, so that they meet in bundles. Those with different home groups compete for locks,
+//! and a read after a write is deferred.
+
+use client::{Error, Transaction};
+use history::prng::Prng;
+use testcluster::Recorded;
+use tokio::task::JoinSet;
+
+/// The keys of all bursts. They are only appended to, so their values show the order of all writes.
+pub(super) const KEYS: [&str; 6] = ["log4", "log5", "log6", "log7", "log8", "log9"];
+
+/// Runs this number of transactions. `token` is unique to the burst.
+pub(super) async fn run(client: &Recorded, count: u8, seed: u64, token: &[u8]) -> Result<(), Error> {
+    let mut rng = Prng::new(seed);
+    let mut running = JoinSet::new();
+    for number in 0..count {
+        let first = rng.below(KEYS.len() as u64);
+        let [a, b] =
+            [first, first + rng.between(1, KEYS.len() as u64 - 1)].map(|at| KEYS[at as usize % KEYS.len()]);
+        let value = [format!("<{number}/").as_bytes(), token].concat();
+        let txn = match rng.below(8) {
+            0 => Transaction::new().get(a).get(b),
+            1 | 2 => Transaction::new().append(a, &value).get(b),
+            // It fails after its first write.
+            3 => Transaction::new().append(a, &value).cas("lacking", Some(b"never"), ""),
+            _ => Transaction::new().append(a, &value).append(b, &value),
+        };
+        let client = client.clone();
+        running.spawn(async move { client.transact(txn).await.err() });
+    }
+    let errors = running.join_all().await.into_iter().flatten().filter(|error| error.failed_step().is_none());
+    // The checkers excuse a throttled call, so it must not hide another error.
+    errors.min_by_key(Error::is_throttled).map_or(Ok(()), Err)
+}
