@@ -6,6 +6,7 @@
 mod backup;
 mod batches;
 mod bulk;
+mod bundles;
 mod bursts;
 mod calls;
 mod check;

@@ -18,8 +18,8 @@ use paxos::rsm::state_machine::StateMachine as _;
 use tests::mirror::Mirror;
 use tests::nodes::{Nodes, Plan, TIMEOUT, until};
 use tests::released::{self, Profile};
-use tests::work::{Load, connect, runtime};
-use tests::{kvctl, kvctl_alone};
+use tests::work::{Load, Running, Worker, connect, runtime};
+use tests::{key_of_group, kvctl, kvctl_alone};
 
 /// The log of a group: its id, its generation, and all entries with the state hash after each one.
 type Log = (u32, u64, Vec<(Vec<u8>, u128)>);
@@ -183,6 +183,68 @@ fn a_released_cluster_is_upgraded_node_by_node_under_load() {
     nodes.await_agreement(&nodes.ids());
     kvctl(&nodes.endpoints(), &["node", "drain", "3", "--wait"]);
     nodes.await_agreement(&nodes.ids());
+}
+
+/// Both groups coordinate transfers between a few accounts. They turn bundles on after the last node, in the middle of
+/// the transfers.
+#[test]
+#[ignore = "slow: builds the previous release"]
+fn a_released_cluster_is_upgraded_node_by_node_under_bank_transfers() {
+    let old = released::binaries(Profile::Dev).join("kvserver");
+    let mut nodes = released_cluster(Plan::new(3));
+    nodes.await_serving(TIMEOUT);
+    let (runtime, endpoints) = (runtime(), nodes.endpoints());
+    let client = runtime.block_on(connect(endpoints.clone()));
+    let routing = runtime.block_on(client.routing());
+    let accounts =
+        [1, 2].map(|group| [0, 1, 2].map(|number| key_of_group(&routing, group, number).into_bytes()));
+    let work = |worker| transfer_or_audit(worker, accounts.clone());
+    let running = runtime.block_on(Running::start_with(
+        async || connect(endpoints.clone()).await,
+        10,
+        accounts.concat(),
+        work,
+    ));
+    runtime.block_on(running.await_answers(3));
+
+    // One node goes back to the release. At the end, one recovers a log with bundles.
+    for (id, program) in [(1, None), (2, None), (1, Some(old)), (1, None), (3, None)] {
+        restart(&mut nodes, id, program);
+        runtime.block_on(running.await_answers(3));
+    }
+    until("a bundle has several members", TIMEOUT, || runtime.block_on(has_bundle(&endpoints)).then_some(()));
+    restart(&mut nodes, 2, None);
+    runtime.block_on(running.await_answers(3));
+    let seen = runtime.block_on(running.finish_with(client));
+    println!("{}", seen.summary());
+    seen.assert_right();
+    nodes.await_agreement(&nodes.ids());
+}
+
+/// The first worker reads all accounts. The others transfer between the groups, in both directions.
+async fn transfer_or_audit(mut worker: Worker, accounts: [[Vec<u8>; 3]; 2]) {
+    while !worker.is_stopped() {
+        let [from, to] = [worker.index, worker.index + 1].map(|side| worker.rng.pick(&accounts[side % 2]));
+        let amount = worker.rng.between(1, 1_000_000).cast_signed();
+        let txn = if worker.index == 0 {
+            accounts.iter().flatten().fold(Transaction::new(), Transaction::get)
+        } else {
+            Transaction::new().incr(from, -amount).incr(to, amount)
+        };
+        let _recorded = worker.client.transact(txn).await;
+    }
+}
+
+async fn has_bundle(endpoints: &[String]) -> bool {
+    for address in endpoints {
+        let mut admin = client::admin(address, TIMEOUT, &client::Access::default()).await.unwrap();
+        let listed =
+            admin.transactions(client::v1::TransactionsRequest::default()).await.unwrap().into_inner();
+        if listed.transactions.iter().any(|txn| txn.members > 1) {
+            return true;
+        }
+    }
+    false
 }
 
 /// Writes a watched key, which must be the next event: nothing is missing or repeated, and there is no resync.
