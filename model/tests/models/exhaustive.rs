@@ -72,8 +72,9 @@ fn two_steps_may_wait_for_the_disk() {
 
 #[test]
 fn few_full_models_are_small() {
-    // The models of a mirror also run five recoveries from each state.
-    let is_small = |model: &&catalog::Named| model.states <= 50_000 && !model.name.starts_with("mirror-");
+    // The models of a mirror also run five recoveries from each state. Each model of bundles is one scenario.
+    let is_exempt = |name: &str| name.starts_with("mirror-") || name.contains("bundle");
+    let is_small = |model: &&catalog::Named| model.states <= 50_000 && !is_exempt(model.name);
     let small: Vec<&str> = catalog::all().iter().filter(is_small).map(|model| model.name).collect();
     assert_eq!(small, ["expiry", "expiry-move", "naive-replication", "members-shrink-twice", "cut"]);
 }
