@@ -35,11 +35,11 @@ WARM_UP_S = 0.4
 DATA, HEADERS, RESET, SETTINGS, GO_AWAY, WINDOW_UPDATE = 0, 1, 3, 4, 7, 8
 
 
-def put_from_python(endpoint, threads, batch_size, seconds):
+def put_from_python(endpoint: str, threads: int, batch_size: int, seconds: float) -> float:
     """Returns puts per second. With a `batch_size` of 1, the threads call `put`."""
     start = time.monotonic() + WARM_UP_S
 
-    def work(_):
+    def work(_: int) -> int:
         count = 0
         while True:
             if batch_size == 1:
@@ -59,14 +59,14 @@ def put_from_python(endpoint, threads, batch_size, seconds):
         return sum(pool.map(work, range(threads))) / seconds
 
 
-def frame(kind, flags, stream, payload=b""):
+def frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
     return struct.pack(">IBI", len(payload) << 8 | kind, flags, stream) + payload
 
 
 class Connection:
     """Keeps 32 unary puts in flight. It writes HTTP/2 itself, because grpcio is too slow to load a node."""
 
-    def __init__(self, endpoint, messages):
+    def __init__(self, endpoint: str, messages: list[bytes]) -> None:
         host, port = endpoint.rsplit(":", 1)
         self.socket = socket.create_connection((host, int(port)))
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -81,14 +81,14 @@ class Connection:
         self.send(1, literals.encode())
         self.send(31)
 
-    def send(self, count, fields=b"\xc1\xc0\xbf\xbe"):
-        frames = []
+    def send(self, count: int, fields: bytes = b"\xc1\xc0\xbf\xbe") -> None:
+        frames: list[bytes] = []
         for message in random.choices(self.messages, k=count):
             self.stream += 2
             frames += frame(HEADERS, 4, self.stream, b"\x83\x86" + fields), frame(DATA, 1, self.stream, message)
         self.socket.sendall(b"".join(frames))
 
-    def receive(self):
+    def receive(self) -> int:
         """Replaces the calls that have ended. Returns the number of successful ones: only they have a message."""
         data = self.unread + self.socket.recv(1 << 16)
         at = ended = succeeded = 0
@@ -105,13 +105,13 @@ class Connection:
         return succeeded
 
 
-def put_unary(endpoint, pid, seconds):
+def put_unary(endpoint: str, pid: int, seconds: float) -> tuple[float, float]:
     """Returns the µs of the node's main thread per put of 256 callers, and the puts per second."""
     requests = (pb.PutRequest(key=key, value=VALUE).SerializeToString() for key in KEYS)
     messages = [struct.pack(">BI", 0, len(request)) + request for request in requests]
     connections = [Connection(endpoint, messages) for _ in range(8)]
 
-    def load(seconds):
+    def load(seconds: float) -> tuple[int, int]:
         count, end = 0, time.monotonic() + seconds
         while time.monotonic() < end:
             count += sum(key.data.receive() for key, _ in selector.select(1))
@@ -127,7 +127,7 @@ def put_unary(endpoint, pid, seconds):
     return (after_ns - before_ns) / 1000 / count, count / seconds
 
 
-def start(directory, programs, groups, threads=None):
+def start(directory: str, programs: Path, groups: int, threads: int | None = None) -> Cluster:
     launcher = Path(directory, "kvctl")
     setting = f"KVSERVER_LIMITS__THREADS={threads}" if threads else ""
     launcher.write_text(f'#!/bin/sh\nexec env {setting} "{programs.resolve()}/kvctl" "$@"\n')
@@ -136,7 +136,7 @@ def start(directory, programs, groups, threads=None):
     return Cluster(Path(directory, "data"), "--groups", str(groups))
 
 
-def measure_python(args, is_new):
+def measure_python(args: argparse.Namespace, is_new: bool) -> dict[str, float]:
     """The client's node leads one of two groups, and forwards the other half of the puts."""
     programs, package = (args.programs, PACKAGE) if is_new else (args.baseline, args.baseline_package)
     with tempfile.TemporaryDirectory() as directory, start(directory, programs, 2) as cluster:
@@ -144,7 +144,7 @@ def measure_python(args, is_new):
         if cluster.leader(2) == node:
             cluster.kvctl("member", "transfer-leader", "--group", "2", "--to", str(node % 3 + 1))
 
-        def run(threads, batch_size, seconds):
+        def run(threads: int, batch_size: int, seconds: float) -> float:
             arguments = (cluster.endpoints[node - 1], threads, batch_size, seconds)
             command = [sys.executable, "-c", f"import calls; print(calls.put_from_python{arguments})"]
             env = os.environ | {"MEASURED_PACKAGE": str(package.resolve())}
@@ -160,7 +160,7 @@ def measure_python(args, is_new):
         }
 
 
-def measure_unary(args, is_new):
+def measure_unary(args: argparse.Namespace, is_new: bool) -> dict[str, float]:
     programs, threads = (args.programs, 2) if is_new else (args.baseline, None)
     with tempfile.TemporaryDirectory() as directory, start(directory, programs, 1, threads) as cluster:
         index = cluster.leader() - 1
@@ -169,12 +169,12 @@ def measure_unary(args, is_new):
         return {"µs of the consensus thread per unary put, one client thread": us, "unary puts/s meanwhile": rate}
 
 
-def summarize(values):
+def summarize(values: list[float]) -> str:
     digits = 0 if min(values) >= 100 else 2
     return f"{statistics.median(values):,.{digits}f} ({min(values):,.{digits}f} to {max(values):,.{digits}f})"
 
 
-def main():
+def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     for name in ("programs", "baseline", "baseline_package"):
         parser.add_argument(name, type=Path)
@@ -182,7 +182,7 @@ def main():
     parser.add_argument("--seconds", type=float, default=2)
     parser.add_argument("--only", choices=["python", "unary"])
     args = parser.parse_args()
-    rows = defaultdict(lambda: ([], []))
+    rows: dict[str, tuple[list[float], list[float]]] = defaultdict(lambda: ([], []))
     for name, measure in (("python", measure_python), ("unary", measure_unary)):
         for number in range(args.rounds if args.only in (None, name) else 0):
             for is_new in (True, False) if number % 2 else (False, True):

@@ -40,8 +40,8 @@ block Python sh | PIP_DISABLE_PIP_VERSION_CHECK=1 bash -e
 block Python python >store.py
 expect Python "$(python3 store.py "$addresses")" $'hello\n1'
 pip install --quiet --disable-pip-version-check ruff==0.14.0 mypy==1.18.2
-ruff check --no-cache --line-length 120 "$root/tests/scripts/python"
-mypy --disallow-untyped-defs --ignore-missing-imports --follow-imports=skip "$root/tests/scripts/python"
+ruff check --no-cache --line-length 120 "$root/tests/scripts/python" "$root/bench/calls.py"
+mypy --disallow-untyped-defs --ignore-missing-imports --follow-imports=skip "$root/tests/scripts/python" "$root/bench/calls.py"
 PYTHONPATH=$PWD python3 -B "$root/tests/scripts/python/watch_test.py"
 
 # Debian installs Go libraries in a GOPATH, not as modules.
