@@ -25,7 +25,6 @@ use paxos::io::{Input, Output, Write};
 use paxos::message::{Entry, Envelope, Payload};
 use paxos::replica::Replica;
 use paxos::rsm::assembled::BatchedStateMachine;
-use paxos::rsm::batch::{BatchBuilder, BatchView};
 use paxos::rsm::state_machine::StateMachine;
 use runtime::observe::{GroupInstance, Observer};
 use serde_json::Value;
@@ -91,9 +90,8 @@ fn contents(store: &Store) -> BTreeMap<ShardId, (u64, Pairs)> {
 }
 
 impl Logs {
-    /// Applies all entries again, one request at a time, and compares the pairs before and after each of them. Some
-    /// changes are `None`, because they were overwritten in the same step, or because their shard froze in it: a
-    /// request may let others run that waited for it.
+    /// Applies all batches again, and compares the pairs before and after each of them. Some changes are `None`, because
+    /// they were overwritten in the same batch, or because their shard froze in it.
     fn changes(&self) -> Changes<Option<Change>> {
         let groups: Vec<GroupId> = routing::groups(2).collect();
         let genesis = Genesis::spread(Limits::default(), SHARDS, &groups).unwrap();
@@ -105,31 +103,24 @@ impl Logs {
             for (slot, entry) in entries {
                 let Entry::Batch(Payload(batch)) = entry else { continue };
                 let batch = state.whole(batch);
-                let view = BatchView::new(&batch).unwrap();
-                for request in view {
-                    let mut alone = BatchBuilder::default();
-                    alone.push(request.unwrap());
-                    alone.need(view.formats);
-                    state.machine_mut().apply(*slot, &alone.finish(view.time), &mut Vec::new());
-                    let after = contents(state.machine());
-                    for (shard, (revision, pairs)) in &after {
-                        let Some((last, old)) = before.get(shard) else { continue };
-                        let new = pairs.iter().filter(|(_, (version, _))| version > last);
-                        let new =
-                            new.map(|(key, (version, value))| (version, (key.clone(), Some(value.clone()))));
-                        let mut step: BTreeMap<u64, Option<Change>> =
-                            (last + 1..=*revision).map(|version| (version, None)).collect();
-                        step.extend(new.map(|(version, change)| (*version, Some(change))));
-                        let removed: Vec<_> = old.keys().filter(|key| !pairs.contains_key(*key)).collect();
-                        let mut unknown: Vec<_> =
-                            step.values_mut().filter(|change| change.is_none()).collect();
-                        if let ([removed], [unknown]) = (&removed[..], &mut unknown[..]) {
-                            **unknown = Some(((*removed).clone(), None));
-                        }
-                        changes.extend(step.into_iter().map(|(version, change)| ((*shard, version), change)));
+                state.machine_mut().apply(*slot, &batch, &mut Vec::new());
+                let after = contents(state.machine());
+                for (shard, (revision, pairs)) in &after {
+                    let Some((last, old)) = before.get(shard) else { continue };
+                    let new = pairs.iter().filter(|(_, (version, _))| version > last);
+                    let new =
+                        new.map(|(key, (version, value))| (version, (key.clone(), Some(value.clone()))));
+                    let mut step: BTreeMap<u64, Option<Change>> =
+                        (last + 1..=*revision).map(|version| (version, None)).collect();
+                    step.extend(new.map(|(version, change)| (*version, Some(change))));
+                    let removed: Vec<_> = old.keys().filter(|key| !pairs.contains_key(*key)).collect();
+                    let mut unknown: Vec<_> = step.values_mut().filter(|change| change.is_none()).collect();
+                    if let ([removed], [unknown]) = (&removed[..], &mut unknown[..]) {
+                        **unknown = Some(((*removed).clone(), None));
                     }
-                    before = after;
+                    changes.extend(step.into_iter().map(|(version, change)| ((*shard, version), change)));
                 }
+                before = after;
             }
         }
         for shard in (0..SHARDS).map(ShardId) {
@@ -221,7 +212,8 @@ async fn watchers_under_faults(seed: u64) {
     assert!(summary.done > 500, "{summary:?}");
     cluster.wait().quiescent().await.unwrap();
     let expected = logs.changes();
-    assert!(expected.len() > 300, "{}", expected.len());
+    let known = expected.values().flatten().count();
+    assert!(known > 300 && known > expected.len() * 3 / 4, "{known} of {}", expected.len());
     for (keys, seen, task) in watchers {
         let is_mine = |change: &Option<Change>| match change {
             Some((key, _)) => keys.contains(key),
