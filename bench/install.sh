@@ -10,7 +10,7 @@ cd "$(dirname "$0")/.."
 
 mkdir -p "${1:-target/peers}"
 DIR=$(cd "${1:-target/peers}" && pwd)
-readonly DIR
+readonly DIR ETCD=3.5.16-4
 as_root() {
   if [ "$(id -u)" = 0 ]; then env DEBIAN_FRONTEND=noninteractive "$@"; else sudo DEBIAN_FRONTEND=noninteractive "$@"; fi
 }
@@ -20,8 +20,11 @@ work=$(mktemp -d "$DIR/fetch.XXXXXX")
 trap 'rm -rf "$work"' EXIT
 
 if [ ! -x "$DIR/etcd/etcd" ]; then
-  mkdir "$work/etcd"
-  (cd "$work/etcd" && apt-get -q -o APT::Sandbox::User=root download etcd-server >/dev/null && dpkg-deb -x ./*.deb .)
+  # Debian 12 has only etcd 3.4, whose reads and transactions are much slower. The package of Debian 13 runs there, too.
+  pool=$(cd "$work" && apt-get download --print-uris etcd-server | cut -d "'" -f 2)
+  pool=${pool/#http:/https:}
+  curl -fsSL -o "$work/etcd.package" "${pool%/*}/etcd-server_${ETCD}_$(dpkg --print-architecture).deb"
+  dpkg-deb -x "$work/etcd.package" "$work/etcd"
   install -D "$work/etcd/usr/bin/etcd" "$DIR/etcd/etcd"
 fi
 "$DIR/etcd/etcd" --version | head -n 1

@@ -108,10 +108,10 @@ pub(super) async fn channel(address: &str) -> Result<Channel> {
     Ok(endpoint.connect_timeout(Duration::from_secs(1)).connect().await?)
 }
 
-/// Returns the index of the leader.
+/// Returns the index of the node that leads group 1. A put would succeed at any node, since followers forward it.
 pub(super) async fn leader(nodes: &[Node]) -> Result<usize> {
     for (at, node) in nodes.iter().enumerate().filter(|(_, node)| node.pid().is_some()) {
-        if unary(node).await?.put([b'0'; KEY_BYTES], &Bytes::from_static(b"who leads")).await.is_ok() {
+        if replica(node, 1).await.is_ok_and(|replica| replica.leader == at as u32 + 1) {
             return Ok(at);
         }
     }
