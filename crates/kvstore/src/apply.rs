@@ -20,7 +20,7 @@ use crate::extensions;
 use crate::extensions::types::MirrorQuery;
 use crate::handoff::NotServing;
 use crate::limits::CHANGELOG_BYTES_MAX;
-use crate::prefetch::{prefetch_commands, prefetch_queries, prefetch_requests};
+use crate::prefetch::{prefetch_queries, prefetch_requests};
 use crate::query::{Answer, LARGE_BYTES, Query, ShardChanges};
 use crate::session::{Context, Head};
 use crate::store::Store;
@@ -134,7 +134,6 @@ fn apply_group_request(store: &mut Store, bytes: &[u8], formats: Formats, step: 
             Reply::Between(Box::new(txn::apply_between(store, command, step)))
         }
         GroupCommand::Txns(commands) if commands.iter().all(|it| txn::is_well_formed(store, it)) => {
-            prefetch_commands(store, &commands);
             step.joins_responses = true;
             Reply::BetweenEach(commands.into_iter().map(|it| txn::apply_between(store, it, step)).collect())
         }

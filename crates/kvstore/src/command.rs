@@ -94,17 +94,17 @@ impl<'a> Request<&'a [u8]> {
         RequestId { client: self.client, sequence: self.sequence }
     }
 
-    /// The client, the shard and, if it has just one, the key of an encoded request. The rest isn't decoded or checked.
-    pub(crate) fn peek(bytes: &'a [u8]) -> Option<(ClientId, ShardId, Option<&'a [u8]>)> {
+    /// The shard and the key of an encoded request on one key. The rest isn't decoded or checked.
+    pub(crate) fn peek_key(bytes: &'a [u8]) -> Option<(ShardId, &'a [u8])> {
         type Start = (ClientId, Sequence, Sequence, LogTime, ShardId, u32);
         if is_group_request(bytes) {
             return None;
         }
-        let ((client, .., shard, variant), used) = codec::decode_next::<Start>(bytes).ok()?;
+        let ((.., shard, variant), used) = codec::decode_next::<Start>(bytes).ok()?;
         if WITHOUT_KEY.contains(&variant) {
-            return Some((client, shard, None));
+            return None;
         }
-        codec::decode_next(&bytes[used..]).ok().map(|(key, _)| (client, shard, Some(key)))
+        codec::decode_next(&bytes[used..]).ok().map(|(key, _)| (shard, key))
     }
 }
 
@@ -522,10 +522,7 @@ mod tests {
                 shard,
                 op,
             };
-            assert_eq!(
-                Request::peek(&codec::encode(&request)),
-                Some((request.client, shard, request.op.key()))
-            );
+            assert_eq!(Request::peek_key(&codec::encode(&request)), request.op.key().map(|key| (shard, key)));
         }
     }
 }

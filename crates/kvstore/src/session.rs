@@ -22,7 +22,6 @@ use paxos::rsm::state_machine::RequestId;
 use shardmaster::ids::ShardId;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
-use crate::btree::prefetch;
 use crate::command::{BusyReason, Op, Refusal, Reply, Request};
 use crate::digest::{StateDigest, Table, halves, hash_numbers};
 use crate::limits::{Limits, OUTCOME_BYTES, SESSION_BYTES_MAX};
@@ -205,19 +204,6 @@ impl Row {
     pub(crate) fn record(&self) -> SessionRow {
         let outcomes = self.outcomes.iter().cloned().collect();
         SessionRow { ack_through: self.ack_through, newest_sent_at: self.newest_sent_at, outcomes }
-    }
-
-    pub(crate) fn prefetch(&self) {
-        prefetch(&self.outcomes);
-        prefetch(&self.reply_bytes);
-    }
-
-    /// Prefetches the outcomes that the next request drops or follows.
-    pub(crate) fn prefetch_outcomes(&self) {
-        for outcome in self.outcomes.front().into_iter().chain(self.outcomes.back()) {
-            prefetch(&outcome.reply);
-            prefetch(&outcome.request_hash);
-        }
     }
 
     /// Memory of the outcomes, in bytes.

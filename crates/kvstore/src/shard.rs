@@ -10,7 +10,7 @@ use paxos::ids::ClientId;
 use paxos::mutants::{self, Mutant};
 use shardmaster::ids::ShardId;
 
-use crate::btree::{Entry, Pairs, Value, prefetch};
+use crate::btree::{Entry, Pairs, Value};
 use crate::command::{Op, Reply, Request, number};
 use crate::digest::{StateDigest, Table, halves, hash_numbers, hash_pair, pair_bytes};
 use crate::extensions::types::{Change, ChangeKind, Changelog, Previous, Recorded};
@@ -96,19 +96,6 @@ impl Shard {
     pub(crate) fn expires_at(&self) -> Option<u64> {
         let deadline = self.data.pairs.deadline()?;
         Some(deadline.saturating_add_signed(self.offset_ms.saturating_neg()))
-    }
-
-    /// Prefetches the fields that a write reads.
-    pub(crate) fn prefetch(&self) {
-        prefetch(self);
-        prefetch(&self.digest);
-        prefetch(&self.sessions.rows);
-        prefetch(&self.sessions.sweep);
-        prefetch(&self.data.revision);
-        prefetch(&self.txns);
-        prefetch(self.txns.locks());
-        prefetch(&self.offset_ms);
-        self.data.pairs.prefetch_root();
     }
 
     /// Executes a request at most once (P9), and drops a few expired sessions.

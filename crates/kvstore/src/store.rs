@@ -32,7 +32,7 @@ use crate::txn::{
     TxnDuty, TxnState, TxnStatus,
 };
 
-/// Maximum size of a state for which reads prefetch nothing, in bytes. It is mostly in the processor's cache
+/// Maximum size of a state for which nothing is prefetched, in bytes. It is mostly in the processor's cache
 /// anyway.
 pub(crate) const CACHED_BYTES: u64 = 16 << 20;
 

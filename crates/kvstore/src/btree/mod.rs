@@ -39,19 +39,6 @@ pub(crate) struct Pairs {
     deadline: Option<u64>,
 }
 
-/// Prefetches the beginning of a value.
-#[inline]
-pub(crate) fn prefetch<T>(value: &T) {
-    prefetch_index::prefetch_index(std::slice::from_ref(value), 0);
-}
-
-/// Collects the results of one step of prefetching, with a single allocation.
-pub(crate) fn gather<T>(items: impl Iterator<Item = T>) -> Vec<T> {
-    let mut all = Vec::with_capacity(items.size_hint().1.unwrap_or_default());
-    all.extend(items);
-    all
-}
-
 impl Pairs {
     /// Number of pairs.
     pub(crate) fn len(&self) -> usize {
@@ -99,27 +86,19 @@ impl Pairs {
     /// prefetches in a loop that does nothing else, since a processor overlaps only those memory accesses
     /// that are close together in its instruction stream.
     pub(crate) fn prefetch<'a, 'b>(keys: impl Iterator<Item = (&'a Pairs, &'b [u8])>) {
-        let keys = keys.inspect(|(pairs, _)| pairs.branches.prefetch_first());
         let found = keys.filter_map(|(pairs, key)| Some((&**pairs.branches.covering(key)?, key)));
-        let branches = gather(found);
+        let branches: Vec<(&Branch, &[u8])> = found.collect();
         branches.iter().for_each(|(branch, _)| branch.prefetch());
 
-        branches.iter().for_each(|(branch, _)| branch.prefetch_first());
-        let parts = gather(branches.iter().filter_map(|(branch, key)| branch.part_of(key)));
+        let parts: Vec<_> = branches.iter().filter_map(|(branch, key)| branch.part_of(key)).collect();
         parts.into_iter().for_each(siblings::prefetch_part);
 
         let found = branches.into_iter().filter_map(|(branch, key)| Some((branch.covering(key)?, key)));
-        let leaves = gather(found);
+        let leaves: Vec<(&Leaf, &[u8])> = found.collect();
         leaves.iter().for_each(|(leaf, _)| leaf.prefetch());
 
-        let pairs = gather(leaves.into_iter().filter_map(|(leaf, key)| leaf.likely_pair(key)));
+        let pairs: Vec<&[u8]> = leaves.into_iter().filter_map(|(leaf, key)| leaf.likely_pair(key)).collect();
         pairs.into_iter().for_each(leaf::prefetch_pair);
-    }
-
-    pub(crate) fn prefetch_root(&self) {
-        prefetch(&self.branches.children);
-        prefetch(&self.branches.lows);
-        prefetch(&self.len);
     }
 
     /// The highest key.

@@ -112,14 +112,7 @@ impl<T: Clone + Default> Siblings<T> {
         prefetch_index(self.guide.as_slice(), GUIDE - 1);
         prefetch_index(slice::from_ref(&self.prefix), 0);
         prefetch_index(slice::from_ref(&self.children), 0);
-        prefetch_index(slice::from_ref(&self.lows), 0);
         prefetch_index(slice::from_ref(&self.deadlines), 0);
-    }
-
-    /// Prefetches the first child and its bound, which is all that a small node has.
-    pub(super) fn prefetch_first(&self) {
-        prefetch_index(self.children.as_slice(), 0);
-        prefetch_index(self.lows.as_slice(), 0);
     }
 
     /// The range of children in which the search for a key ends. `None` if the key is outside the common

@@ -12,7 +12,6 @@ use shardmaster::ids::ShardId;
 use crate::command::{BusyReason, Reply};
 use crate::handoff::NotServing;
 use crate::limits::{BUNDLE_KEYS_MAX, BUNDLE_MEMBERS_MAX, BUNDLE_WAIT_MS, Limits};
-use crate::prefetch::prefetch_members;
 use crate::store::Store;
 use crate::txn::Step;
 use crate::txn::admit::{Plan, attach, busy, plan, undecided_original};
@@ -32,7 +31,6 @@ pub(crate) fn begin_bundle(store: &mut Store, step: &mut Step<'_>) -> bool {
     // No bundle is decided before the caller counts the responses, so nothing returns to the queue during the loop.
     step.joins_responses = true;
     let queued: Vec<_> = store.queued_members().cloned().collect();
-    prefetch_members(store, queued.iter().take(BUNDLE_MEMBERS_MAX).map(|member| &**member));
     let mut bundle = Bundle { counts: vec![0; usize::from(store.shard_count())], ..Bundle::default() };
     for member in &queued {
         match offer(store, member, &mut bundle, step) {

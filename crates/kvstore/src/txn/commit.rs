@@ -18,7 +18,6 @@ use shardmaster::ids::ShardId;
 use crate::extensions;
 use crate::key::shard_of;
 use crate::limits::{BUNDLE_MEMBERS_MAX, KEY_BYTES_MAX};
-use crate::prefetch::{prefetch_locked, prefetch_members};
 use crate::store::Store;
 use crate::txn::locks::Prepared;
 use crate::txn::member::{Member, Wait, by_shard, keys_of, owned};
@@ -49,7 +48,6 @@ pub(super) fn begin(store: &mut Store, mut members: Vec<Member>, step: &mut Step
         store.open(attempt.home, |open| open.change_txns(|_, txns, _| txns.set_tickets(attempt.number)));
     let (members, shards) = (Arc::<[Member]>::from(members), store.shard_count());
     let keys = keys_of(&members, shards);
-    prefetch_locked(store, keys.iter().map(|it| (it.shard, it.key)));
     let votes = by_shard(&keys).map(|(shard, keys)| (shard, ParticipantVote::new(keys.len()))).collect();
     let mut undecided = Undecided { members: members.clone(), votes, refusals: BTreeMap::new() };
     let (mut remote, mut bytes_left) = (Vec::new(), store.limits.txn_bytes);
@@ -200,7 +198,6 @@ fn decide_or_wait(
 /// Decides an attempt: runs its members, applies the decisions for shards that are served here, and keeps the others
 /// until their participants know them.
 fn decide(store: &mut Store, attempt: Attempt, since: LogTime, undecided: &Undecided, step: &mut Step<'_>) {
-    prefetch_members(store, undecided.members.iter());
     let decisions = run_members(store, attempt.home, undecided, step);
     // A shard with locks can't move, so the shards that were locked here are still served here.
     let (here, pending): (Vec<_>, _) =
@@ -212,7 +209,6 @@ fn decide(store: &mut Store, attempt: Attempt, since: LogTime, undecided: &Undec
         store.due.push(duty);
     }
     set_record(store, &attempt, (!is_over).then_some(record));
-    prefetch_locked(store, here.iter().flat_map(|(shard, it)| it.writes().map(|(key, ..)| (*shard, key))));
     for (shard, decision) in here {
         apply_decision(store, &attempt, shard, &decision, step);
     }

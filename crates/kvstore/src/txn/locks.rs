@@ -15,7 +15,6 @@ use std::slice;
 use bincode::{Decode, Encode};
 use paxos::ids::LogTime;
 
-use crate::btree::prefetch;
 use crate::digest::{StateDigest, Table};
 use crate::key::first_after;
 use crate::key::{Key, has_prefix};
@@ -85,20 +84,6 @@ impl Locks {
 
     pub(crate) fn len(&self) -> usize {
         self.all.len()
-    }
-
-    /// Prefetches the oldest lock, which is usually the next to go.
-    pub(crate) fn prefetch(&self) {
-        if let Some((attempt, _)) = self.by_attempt.first_key_value() {
-            prefetch(attempt);
-        }
-        if let Some((key, holders)) = self.by_key.first_key_value() {
-            prefetch(key);
-            prefetch(holders);
-        }
-        if let Some((_, lock)) = self.all.first_key_value() {
-            prefetch(&lock.keys);
-        }
     }
 
     /// All locks, in ascending order of their numbers.
