@@ -140,7 +140,7 @@ impl Default for Serving {
     fn default() -> Serving {
         Serving {
             connections: 1024,
-            threads: 0,
+            threads: 1,
             stream_calls: 4096,
             answer_bytes: 64 << 20,
             copy_bytes_per_s: 1 << 30,

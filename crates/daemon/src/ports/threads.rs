@@ -9,10 +9,10 @@ use tonic::Status;
 
 use crate::ports::middleware::ResponseFuture;
 
-/// Minimum number of cores for client threads by default. On fewer, they would only displace the node and its log.
+/// Minimum number of cores for automatic client threads. On fewer, they would only displace the node and its log.
 const CORES_MIN: usize = 4;
-/// Maximum number of client threads by default. They suffice to keep the node's thread busy.
-const DEFAULT_MAX: usize = 4;
+/// Maximum number of automatic client threads.
+const AUTOMATIC_MAX: usize = 4;
 /// Maximum time for the threads to close their sockets.
 const STOP_TIMEOUT: Duration = Duration::from_millis(200);
 
@@ -55,7 +55,7 @@ pub(crate) fn answer_on(node: &Handle, response: ResponseFuture) -> ResponseFutu
 fn count(configured: usize, cores: usize) -> usize {
     match configured {
         0 if cores < CORES_MIN => 0,
-        0 => (cores / 2).min(DEFAULT_MAX),
+        0 => (cores / 2).min(AUTOMATIC_MAX),
         _ => configured - 1,
     }
 }
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_larger_machines_get_client_threads_by_default() {
+    fn only_larger_machines_get_client_threads_automatically() {
         assert_eq!([1, 3, 4, 8, 96].map(|cores| count(0, cores)), [0, 0, 2, 4, 4]);
         assert_eq!([count(1, 96), count(3, 1)], [0, 2]);
     }
