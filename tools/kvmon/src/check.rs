@@ -245,6 +245,10 @@ mod tests {
 
     /// Judges a shardmaster from the leader and the progress that each answering node reports.
     fn judge(voters: u32, replicas: &[(u32, u64)]) -> Vec<(Verdict, String)> {
+        judge_replicas(&statuses(voters, replicas))
+    }
+
+    fn statuses(voters: u32, replicas: &[(u32, u64)]) -> Statuses {
         let status = |(node, &(leader, end))| {
             let replica = v1::ReplicaStatus {
                 leader,
@@ -255,7 +259,14 @@ mod tests {
             };
             (node, Ok(v1::StatusResponse { node, replicas: vec![replica], ..Default::default() }))
         };
-        judge_replicas(&(1..).zip(replicas).map(status).collect())
+        (1..).zip(replicas).map(status).collect()
+    }
+
+    #[test]
+    fn a_voter_that_fetches_a_snapshot_does_not_count() {
+        let mut statuses = statuses(5, &[(1, 9); 5]);
+        statuses.get_mut(&5).unwrap().as_mut().unwrap().replicas[0].catch_up = Some(Default::default());
+        assert_eq!(judge_replicas(&statuses)[0].1, "the shardmaster has 4 of 5 voters");
     }
 
     #[test]
