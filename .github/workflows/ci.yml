@@ -36,6 +36,8 @@ jobs:
             steps: tour examples page languages security alert-rules kvmon
           - name: laboratory
             steps: lab site lab-page exercises
+          - name: gateway
+            steps: redis
           - name: searches
             steps: mutants models schedules simulations
     steps:
@@ -53,7 +55,7 @@ jobs:
           workspaces: |
             . -> target
             tools/lab -> ../../target/lab
-      - if: matrix.name == 'lint' || matrix.name == 'laboratory'
+      - if: matrix.name == 'lint' || matrix.name == 'laboratory' || matrix.name == 'gateway'
         uses: mamba-org/setup-micromamba@v2
       - run: .ci/run ${{ matrix.steps }}
 

@@ -1,8 +1,9 @@
-# Builds an image with kvserver, kvctl, kvmon and kvmirror, without a shell. The build context is the repository.
+# Builds an image with all programs, without a shell. The build context is the repository.
 FROM rust:1.95-bookworm AS build
 WORKDIR /src
 COPY . .
 RUN cargo build --locked --profile dist -p kvserver -p kvctl -p kvmon -p kvmirror \
+    && cargo build --locked --profile dist --manifest-path tools/kvredis/Cargo.toml --target-dir target \
     && bash deploy/container/files.sh target/dist /image
 
 FROM scratch

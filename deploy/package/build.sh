@@ -9,7 +9,8 @@ mkdir -p "$work/out" "$out"
 
 name=synod-$version-linux-$(uname -m)
 mkdir -p "$work/$name/bin"
-for program in kvserver kvctl kvmon kvmirror; do
+for program in kvserver kvctl kvmon kvmirror kvredis; do
+  if [ "$program" = kvredis ] && [ ! -e "$programs/$program" ]; then continue; fi
   found=$("$programs/$program" --version)
   [ "$found" = "$program $version" ] || { echo "$programs has $found; build version $version" >&2; exit 1; }
   strip -o "$work/$name/bin/$program" "$programs/$program"
@@ -48,7 +49,7 @@ Section: database
 Priority: optional
 Description: sharded Multi-Paxos key-value store
  Contains the server kvserver, the client kvctl, the monitor kvmon, and
- kvmirror, which mirrors a cluster to a second one.
+ the tools that mirror a cluster and serve Redis clients.
 END
 dpkg-deb --root-owner-group -Zgzip -z6 --build "$root" "$work/out" >/dev/null
 

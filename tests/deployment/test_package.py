@@ -56,7 +56,8 @@ def test_the_package_uses_an_existing_group_and_restrains_needrestart(new_host):
 
 
 def test_the_image_runs_the_compose_services_without_root_or_a_shell(image, container, start, new_host):
-    assert {path.name for path in image.glob("rootfs/**/*bin/*")} == {"kvserver", "kvctl", "kvmon", "kvmirror"}
+    programs = {path.name for path in image.glob("rootfs/**/*bin/*")}
+    assert programs == {"kvserver", "kvctl", "kvmon", "kvmirror", "kvredis"}
     compose = run("docker-compose", "--file", ROOT / "deploy/compose/compose.yml", "config", "--format=json")
     services = json.loads(compose)["services"]
     hosts = "".join(f"127.0.1.{number} {name}\n" for number, name in enumerate(services, 1))
@@ -78,6 +79,7 @@ def test_the_image_runs_the_compose_services_without_root_or_a_shell(image, cont
     run("sh", "-c", 'cat "$0" | "$@"', inside[-1] / "tmp/backup", *restore)
     assert run(*inside, "kvctl", "get", "greeting") == "hello"
     assert run(*inside, "kvmirror", "--version") == f"kvmirror {VERSION}"
+    assert run(*inside, "kvredis", "--version") == f"kvredis {VERSION}"
     assert [Path(f"/proc/{process.pid}").stat().st_uid for process in processes] == [65532] * 4
 
     host = new_host()

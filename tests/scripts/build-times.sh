@@ -2,7 +2,7 @@
 # Measures the first builds of a commit in a fresh clone, in seconds.
 #
 #   tests/scripts/build-times.sh tests [COMMIT]     `cargo demo`, and then the build and the run of `cargo test`
-#   tests/scripts/build-times.sh install [COMMIT]   the installation of all four programs
+#   tests/scripts/build-times.sh install [COMMIT]   the installation of all programs
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 

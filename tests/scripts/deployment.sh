@@ -2,7 +2,7 @@
 # Lints and tests the packages, the image, the Ansible role and the Helm chart. Needs root, Debian, micromamba and
 # Python 3.11, and installs all other tools. Arguments go to pytest, such as `-k helm`.
 #
-# BIN is the directory of kvserver, kvctl, kvmon and kvmirror [default: target/debug].
+# BIN is the directory of kvserver, kvctl, kvmon, kvmirror and kvredis [default: target/debug].
 # PREVIOUS_BIN, if set, has the programs of release 0.3.0, from which Ansible then upgrades.
 set -euo pipefail
 cd "$(dirname "$0")/../.."

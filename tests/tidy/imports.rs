@@ -26,6 +26,7 @@ const OTHER_CRATES: &[&str] = &[
     "testing/simulated",
     "tools/kvmirror",
     "tools/kvmon",
+    "tools/kvredis",
     "tools/lab",
     "tools/lab/server",
     "tools/site",

@@ -1,14 +1,16 @@
-//! `cargo x install`: builds all programs at once, and copies them to where `cargo install` would.
+//! `cargo x install`: builds all programs, and copies them to where `cargo install` would.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::{env, fs, io, process};
 
-use crate::{cargo, say_to, target_dir, usage_error};
+use crate::{build_gateway, cargo, say_to, target_dir, usage_error};
 
 pub(crate) const HELP: &str =
     "  --root DIR   installs into DIR/bin [default: $CARGO_INSTALL_ROOT, $CARGO_HOME or ~/.cargo]";
 
+/// The programs of the main workspace.
 pub(crate) const PROGRAMS: [&str; 4] = ["kvserver", "kvctl", "kvmon", "kvmirror"];
 
 pub(crate) fn install(args: &[OsString]) -> Result<(), u8> {
@@ -31,12 +33,13 @@ pub(crate) fn install(args: &[OsString]) -> Result<(), u8> {
     fs::write(&temporary, "").and_then(|()| fs::remove_file(&temporary)).map_err(failed)?;
 
     let built = build()?;
-    for name in PROGRAMS {
+    let names: Vec<_> = PROGRAMS.into_iter().chain(has_cpp_compiler().then_some("kvredis")).collect();
+    for name in &names {
         // A running program can't be overwritten, but it can be replaced.
         fs::copy(built.join(name), &temporary).map_err(failed)?;
         fs::rename(&temporary, bin.join(name)).map_err(failed)?;
     }
-    say_to(io::stderr(), &format!("installed {} in {}\n", PROGRAMS.join(", "), bin.display()));
+    say_to(io::stderr(), &format!("installed {} in {}\n", names.join(", "), bin.display()));
     if !is_in_path(&bin) {
         say_to(io::stderr(), "add this directory to PATH to run them\n");
     }
@@ -48,7 +51,16 @@ pub(crate) fn build() -> Result<PathBuf, u8> {
     let mut args = vec!["build", "--locked", "--profile", "dist"];
     args.extend(PROGRAMS.iter().flat_map(|name| ["-p", name]));
     cargo(&args)?;
+    if has_cpp_compiler() {
+        build_gateway("dist")?;
+    } else {
+        say_to(io::stderr(), "xtask: leaving out kvredis, which needs a C++ compiler\n");
+    }
     Ok(target_dir().join("dist"))
+}
+
+fn has_cpp_compiler() -> bool {
+    env::var_os("CXX").is_some() || Command::new("c++").arg("--version").output().is_ok()
 }
 
 fn default_root() -> Option<PathBuf> {

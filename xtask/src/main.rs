@@ -65,6 +65,13 @@ const VERBS: &[Verb] = &[
         run: demo,
     },
     Verb {
+        name: "redis",
+        arguments: "[ARGS]",
+        about: "starts a demo cluster with a gateway for Redis clients (also: cargo redis)",
+        help: Some("ARGS are flags of kvredis, such as --listen 127.0.0.1:6380. Those after `--` go to `kvctl demo`."),
+        run: redis,
+    },
+    Verb {
         name: "lab",
         arguments: "[FILE] [ARGS]",
         about: "builds the laboratory, and opens it in a browser (also: cargo lab)",
@@ -88,7 +95,7 @@ const VERBS: &[Verb] = &[
     Verb {
         name: "install",
         arguments: "[--root DIR]",
-        about: "builds and installs kvserver, kvctl, kvmon and kvmirror",
+        about: "builds and installs kvserver, kvctl, kvmon, kvmirror and kvredis",
         help: Some(install::HELP),
         run: install::install,
     },
@@ -110,6 +117,8 @@ const VERBS: &[Verb] = &[
         run: ci,
     },
 ];
+
+const GATEWAY_MANIFEST: &str = "tools/kvredis/Cargo.toml";
 
 const REPLAY: &str = "\
 Kinds, as described in docs/contributing/testing.md:
@@ -196,6 +205,7 @@ fn lint() -> Result<(), u8> {
 fn fix() -> Result<(), u8> {
     cargo(&["clippy", "--fix", "--workspace", "--all-targets", "--allow-dirty", "--allow-staged"])?;
     cargo(&["fmt", "--all"])?;
+    cargo(&["fmt", "--manifest-path", GATEWAY_MANIFEST])?;
     cargo(&["fmt", "--all", "--manifest-path", "tools/lab/Cargo.toml"])
 }
 
@@ -237,11 +247,33 @@ fn replay(args: &[OsString]) -> Result<(), u8> {
 }
 
 fn demo(args: &[OsString]) -> Result<(), u8> {
-    cargo(&["build", "-p", "kvserver", "-p", "kvctl", "-p", "test-features"])?;
+    build_demo()?;
     // Runs in the user's directory, so that a relative --data-dir refers to it.
     let mut kvctl = Command::new(target_dir().join("debug").join("kvctl"));
     kvctl.arg("demo").args(args);
     replace_by(&mut kvctl)
+}
+
+fn redis(args: &[OsString]) -> Result<(), u8> {
+    build_demo()?;
+    build_gateway("dev")?;
+    let programs = target_dir().join("debug");
+    replace_by(Command::new(programs.join("kvredis")).arg("--demo").arg(programs.join("kvctl")).args(args))
+}
+
+fn build_demo() -> Result<(), u8> {
+    cargo(&["build", "-p", "kvserver", "-p", "kvctl", "-p", "test-features"])
+}
+
+/// Builds `kvredis`, which has its own workspace, into the directory of the other programs.
+fn build_gateway(profile: &str) -> Result<(), u8> {
+    let args = ["build", "--locked", "--profile", profile, "--manifest-path", GATEWAY_MANIFEST];
+    let mut directory = target_dir();
+    // With `build.target`, this is the folder of that platform, which Cargo appends again.
+    if directory.with_file_name(".rustc_info.json").exists() && !directory.join(".rustc_info.json").exists() {
+        directory.pop();
+    }
+    run(in_root(cargo_path(), &args).arg("--target-dir").arg(directory))
 }
 
 /// Builds and runs a program of the laboratory's workspace.

@@ -10,7 +10,7 @@ use crate::install::{PROGRAMS, build};
 use crate::{in_root, run, say_to, target_dir, usage_error};
 
 pub(crate) const HELP: &str = concat!(
-    "  --programs DIR   takes kvserver, kvctl, kvmon and kvmirror from DIR instead of building them\n",
+    "  --programs DIR   takes the programs from DIR instead of building them; kvredis is optional\n",
     "  --out DIR        writes to DIR [default: target/package]\n\n",
     "Needs Linux, Helm, and the Debian packages binutils and dpkg-dev. See docs/how-to/deploy.md."
 );

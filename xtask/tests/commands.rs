@@ -78,13 +78,13 @@ fn the_laboratory_and_the_site_are_built_in_their_own_workspace() {
 }
 
 #[test]
-fn install_builds_once_and_replaces_older_programs() {
+fn install_builds_each_workspace_once_and_replaces_older_programs() {
     // A target directory that only Cargo's configuration names.
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let xtask = dir.path().join("debug/xtask");
     fs::create_dir(dir.path().join("debug")).unwrap();
     fs::hard_link(env!("CARGO_BIN_EXE_xtask"), &xtask).unwrap();
-    let programs = ["kvctl", "kvmirror", "kvmon", "kvserver"];
+    let programs = ["kvctl", "kvmirror", "kvmon", "kvredis", "kvserver"];
     fs::create_dir(dir.path().join("dist")).unwrap();
     for version in ["old", "new"] {
         for name in programs {
@@ -92,9 +92,9 @@ fn install_builds_once_and_replaces_older_programs() {
         }
         let mut install = Command::new(&xtask);
         install.arg("install").env("CARGO", "true").env("CARGO_INSTALL_ROOT", dir.path().join("a b"));
-        let output = install.output().unwrap();
+        let output = install.env("CXX", "c++").output().unwrap();
         assert!(output.status.success(), "{output:?}");
-        assert_eq!(String::from_utf8_lossy(&output.stderr).matches(" build ").count(), 1);
+        assert_eq!(String::from_utf8_lossy(&output.stderr).matches(" build ").count(), 2);
     }
     let files = fs::read_dir(dir.path().join("a b/bin")).unwrap();
     let texts: BTreeSet<_> = files.map(|file| fs::read_to_string(file.unwrap().path()).unwrap()).collect();

@@ -1,0 +1,60 @@
+//! The failures that end a whole round, and their replies.
+
+use client::{ErrorKind, Outcome};
+
+use crate::resp::Reply;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Abort {
+    /// Nothing was executed, and a later attempt may succeed.
+    TryAgain(String),
+    /// The writes may have been executed, or may still be. Clients repeat `TRYAGAIN`, so this needs a code of its own.
+    Unknown(String),
+    /// Nothing was executed, because of a right, a quota or a size. The text begins with its code.
+    Refused(String),
+}
+
+impl Abort {
+    pub(crate) fn refused(text: &str) -> Abort {
+        Abort::Refused(text.to_owned())
+    }
+
+    pub(crate) fn timeout() -> Abort {
+        Abort::TryAgain("the cluster didn't answer in time, or other clients kept changing the keys".to_owned())
+    }
+
+    pub(crate) fn reply_too_large() -> Abort {
+        Abort::refused("ERR the reply would be larger than 64 MiB")
+    }
+
+    pub(crate) fn too_many_keys() -> Abort {
+        Abort::refused("ERR a command, MULTI or script may use at most 4096 keys")
+    }
+
+    pub(crate) fn too_many_bytes() -> Abort {
+        Abort::refused("ERR a command, MULTI or script may read 8 MiB and write 8 MiB at most")
+    }
+
+    pub(crate) fn reply(&self) -> Reply {
+        Reply::error(match self {
+            Abort::TryAgain(reason) => format!("TRYAGAIN not executed: {reason}"),
+            Abort::Unknown(reason) => format!("UNKNOWN the command may or may not take effect: {reason}"),
+            Abort::Refused(text) => text.clone(),
+        })
+    }
+}
+
+impl From<client::Error> for Abort {
+    fn from(error: client::Error) -> Abort {
+        let code = match error.kind {
+            _ if error.outcome == Outcome::Unknown => return Abort::Unknown(error.message),
+            ErrorKind::NotAllowed => "NOPERM",
+            ErrorKind::NotAuthenticated => "NOAUTH",
+            ErrorKind::DiskFull => "OOM",
+            _ if error.is_quota_exceeded() || error.is_state_full() => "OOM",
+            _ if error.is_temporary() || error.is_another_cluster() => return Abort::TryAgain(error.message),
+            _ => "ERR",
+        };
+        Abort::Refused(format!("{code} {error}"))
+    }
+}

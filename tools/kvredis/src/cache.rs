@@ -1,0 +1,81 @@
+//! A map that drops its oldest entries to stay within its own limit and the gateway's budget.
+
+use std::collections::{HashMap, VecDeque};
+use std::hash::Hash;
+
+use bytes::Bytes;
+
+use crate::abort::Abort;
+use crate::budget::Reservation;
+
+/// Memory of an entry besides its value, in bytes.
+const ENTRY_BYTES: usize = 160;
+
+pub(crate) struct Cache<K> {
+    entries: HashMap<K, Bytes>,
+    order: VecDeque<K>,
+    bytes: usize,
+    bytes_max: usize,
+    memory: Reservation,
+}
+
+impl<K: Clone + Eq + Hash> Cache<K> {
+    pub(crate) fn new(bytes_max: usize, memory: Reservation) -> Cache<K> {
+        Cache { entries: HashMap::new(), order: VecDeque::new(), bytes: 0, bytes_max, memory }
+    }
+
+    pub(crate) fn get(&self, key: &K) -> Option<Bytes> {
+        self.entries.get(key).cloned()
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// A key is the hash of its value, so an existing entry stays as it is.
+    pub(crate) fn insert(&mut self, key: K, value: Bytes) -> Result<(), Abort> {
+        if self.entries.contains_key(&key) {
+            return Ok(());
+        }
+        let size = ENTRY_BYTES + value.len();
+        self.shrink_to(self.bytes_max.saturating_sub(size));
+        if self.memory.resize(self.bytes + size).is_err() {
+            self.shrink_to(self.bytes.saturating_sub(size));
+            self.memory.resize(self.bytes + size)?;
+        }
+        self.bytes += size;
+        self.order.push_back(key.clone());
+        self.entries.insert(key, value);
+        Ok(())
+    }
+
+    pub(crate) fn clear(&mut self) -> Result<(), Abort> {
+        self.shrink_to(0);
+        self.memory.resize(0)
+    }
+
+    fn shrink_to(&mut self, bytes: usize) {
+        while self.bytes > bytes
+            && let Some(value) = self.order.pop_front().and_then(|key| self.entries.remove(&key))
+        {
+            self.bytes -= ENTRY_BYTES + value.len();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::budget::Budget;
+
+    #[test]
+    fn the_oldest_entries_make_room() {
+        for (limit, budget) in [(350_000, usize::MAX), (usize::MAX, 350_000)] {
+            let mut cache = Cache::new(limit, Budget::new(budget).reserve());
+            for key in 0..9 {
+                cache.insert(key, vec![0; 100_000].into()).unwrap();
+            }
+            assert_eq!(Vec::from_iter((0..9).filter(|key| cache.get(key).is_some())), [6, 7, 8]);
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! The command line.
+
+use std::ffi::OsString;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::{ClientOptions, Consistency};
+use cmdline::failure::Failure;
+use cmdline::settings::{self, Endpoints, Flags, ReadConsistency, Settings};
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+
+use crate::budget::Budget;
+use crate::gateway::{Gateway, Stats};
+use crate::logins::{Renewal, Upstream};
+
+/// Maximum size of a root, in bytes.
+const ROOT_BYTES_MAX: usize = 256;
+/// Minimum size of the budget. The largest command needs several copies.
+const MEMORY_MIN: u64 = 64 << 20;
+
+/// Lets Redis clients use a Synod cluster
+#[derive(clap::Parser)]
+#[command(
+    name = "kvredis",
+    version,
+    after_help = "The global options, KVCTL_* variables, kvctl.toml and exit codes are those of kvctl.\n\n\
+                  Example:\n  kvredis -e n1:7101,n2:7101 --metrics 127.0.0.1:7601"
+)]
+pub(crate) struct Cli {
+    /// Address for Redis clients; port 0 selects a free one
+    #[arg(long, env = "KVREDIS_LISTEN", value_name = "IP:PORT", default_value = "127.0.0.1:6379")]
+    pub(crate) listen: SocketAddr,
+    /// Address for /metrics, /livez and /readyz
+    #[arg(long, env = "KVREDIS_METRICS", value_name = "IP:PORT")]
+    pub(crate) metrics: Option<SocketAddr>,
+    /// Prefix of all keys in the cluster; with a tag, such as {jobs}, they share one shard
+    #[arg(long, env = "KVREDIS_ROOT", default_value = "redis", value_parser = root)]
+    root: String,
+    /// Another root for clients that give this name in AUTH; may be repeated
+    #[arg(long, value_name = "NAME=ROOT", value_parser = user_root)]
+    user_root: Vec<(String, String)>,
+    /// Certificate for TLS with Redis clients (PEM); SIGHUP reloads it
+    #[arg(long, env = "KVREDIS_TLS_CERT", value_name = "FILE", requires = "tls_key")]
+    pub(crate) tls_cert: Option<PathBuf>,
+    /// Private key of --tls-cert (PEM)
+    #[arg(long, env = "KVREDIS_TLS_KEY", value_name = "FILE", requires = "tls_cert")]
+    pub(crate) tls_key: Option<PathBuf>,
+    /// Listen without TLS on an address that other machines can reach
+    #[arg(long)]
+    pub(crate) allow_plaintext: bool,
+    /// Let every client use the rights of --cert and --token-file; otherwise these are ignored
+    #[arg(long)]
+    share_credentials: bool,
+    /// Time after which a command gets TRYAGAIN or UNKNOWN; keep it below the clients' own timeout
+    #[arg(long, value_name = "TIME", default_value = "1500ms", value_parser = settings::timeout)]
+    reply_timeout: Duration,
+    /// Maximum CPU time of a script
+    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = settings::timeout)]
+    script_time: Duration,
+    /// Maximum number of scripts that run at the same time
+    #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u8).range(1..))]
+    script_threads: u8,
+    /// Maximum number of connections
+    #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..))]
+    max_connections: u32,
+    /// Maximum size of all buffers and caches
+    #[arg(long, value_name = "SIZE", default_value = "512MiB", value_parser = memory)]
+    memory: usize,
+    /// For `cargo redis`: starts a demo cluster with this kvctl
+    #[arg(long, hide = true, conflicts_with = "endpoints")]
+    pub(crate) demo: Option<PathBuf>,
+    #[arg(last = true, hide = true, requires = "demo")]
+    pub(crate) demo_args: Vec<OsString>,
+    #[command(flatten)]
+    pub(crate) flags: Flags,
+}
+
+impl Cli {
+    pub(crate) fn gateway(&self) -> Gateway {
+        Gateway {
+            reply_timeout: self.reply_timeout,
+            script_time: self.script_time,
+            script_threads: Arc::new(Semaphore::new(self.script_threads.into())),
+            connections_max: self.max_connections as usize,
+            budget: Budget::new(self.memory),
+            started: Instant::now(),
+            stats: Mutex::new(Stats::new()),
+        }
+    }
+
+    /// `demo` is the directory of the gateway's own demo cluster.
+    pub(crate) fn upstream(&self, demo: Option<&Path>) -> Result<Upstream, Failure> {
+        let settings = Settings::load(&self.flags, demo)?;
+        let consistency = match settings.consistency {
+            ReadConsistency::Linearizable => Consistency::Linearizable,
+            ReadConsistency::Lease => Consistency::Lease,
+            ReadConsistency::Stale => {
+                let failure = Failure::usage("stale reads would break the order of a connection's commands");
+                return Err(failure.hint("use --consistency linearizable or lease"));
+            }
+        };
+        let endpoints = match settings.endpoints {
+            Endpoints::Listed(endpoints) => endpoints,
+            Endpoints::Demo(directory) => cmdline::demo::endpoints(&directory)?,
+        };
+        let flags = self.flags.clone();
+        let renewal: Renewal = Arc::new(move || Some(Settings::load(&flags, settings.demo.as_deref()).ok()?.access));
+        let timeout = settings.timeout.max(self.reply_timeout);
+        Ok(Upstream {
+            // Credentials have a dialer if their files can be read again.
+            renewal: settings.access.dialer.is_some().then_some(renewal),
+            options: ClientOptions { endpoints, timeout, access: settings.access, ..ClientOptions::default() },
+            consistency,
+            shares_credentials: self.share_credentials,
+            root: self.root.clone(),
+            user_roots: self.user_root.clone(),
+        })
+    }
+}
+
+fn root(text: &str) -> Result<String, String> {
+    let root = text.trim_end_matches('/');
+    if root.is_empty() || root.len() > ROOT_BYTES_MAX {
+        return Err(format!("a root has 1 to {ROOT_BYTES_MAX} bytes"));
+    }
+    Ok(root.to_owned())
+}
+
+fn user_root(text: &str) -> Result<(String, String), String> {
+    let (name, prefix) = text.split_once('=').ok_or("expected NAME=ROOT")?;
+    Ok((name.to_owned(), root(prefix)?))
+}
+
+fn memory(text: &str) -> Result<usize, String> {
+    let bytes = textfile::units::size(text).ok().filter(|bytes| *bytes >= MEMORY_MIN);
+    bytes.and_then(|bytes| bytes.try_into().ok()).ok_or_else(|| "expected a size of at least 64MiB".to_owned())
+}

@@ -1,0 +1,54 @@
+//! Reads arguments. The errors have Redis' words, because clients look for them.
+
+use crate::limits::{DATABASES, NAME_BYTES_MAX};
+use crate::resp::parse_integer;
+
+pub(crate) const SYNTAX: &str = "ERR syntax error";
+/// Maximum number of a user's bytes in an error message.
+const QUOTED_BYTES_MAX: usize = 128;
+
+/// Returns a user's bytes as printable text.
+pub(crate) fn quote(arg: &[u8]) -> String {
+    arg[..arg.len().min(QUOTED_BYTES_MAX)].escape_ascii().to_string()
+}
+
+/// Returns an option or a subcommand in lowercase.
+pub(crate) fn keyword(arg: &[u8]) -> String {
+    let mut keyword = quote(arg);
+    keyword.make_ascii_lowercase();
+    keyword
+}
+
+pub(crate) fn integer(arg: &[u8]) -> Result<i64, &'static str> {
+    parse_integer(arg).ok_or("ERR value is not an integer or out of range")
+}
+
+pub(super) fn float(arg: &[u8]) -> Result<f64, &'static str> {
+    let number = str::from_utf8(arg).ok().and_then(|text| text.parse::<f64>().ok());
+    number.filter(|number| !number.is_nan()).ok_or("ERR value is not a valid float")
+}
+
+pub(super) fn database(arg: &[u8]) -> Result<u8, &'static str> {
+    u8::try_from(integer(arg)?).ok().filter(|index| *index < DATABASES).ok_or("ERR DB index is out of range")
+}
+
+pub(super) fn pattern(arg: &[u8]) -> Result<&[u8], &'static str> {
+    if arg.len() > NAME_BYTES_MAX { Err("ERR a pattern has at most 4096 bytes") } else { Ok(arg) }
+}
+
+/// Checks the option of a flush. It has no effect: a flush is complete when it is answered.
+pub(crate) fn check_flush_mode(args: &[bytes::Bytes]) -> Result<(), &'static str> {
+    match args {
+        [] => Ok(()),
+        [mode] if matches!(keyword(mode).as_str(), "sync" | "async") => Ok(()),
+        _ => Err(SYNTAX),
+    }
+}
+
+pub(super) fn wrong_arity(command: &str) -> String {
+    format!("ERR wrong number of arguments for '{command}' command")
+}
+
+pub(crate) fn unknown_subcommand(command: &str, subcommand: &[u8]) -> String {
+    format!("ERR unknown subcommand '{}' of {command}, or wrong number of arguments", quote(subcommand))
+}

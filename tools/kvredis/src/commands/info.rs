@@ -1,0 +1,114 @@
+//! `INFO` and `COMMAND`, which describe the gateway to clients.
+
+use bytes::Bytes;
+
+use super::args::{keyword, unknown_subcommand};
+use super::{Command, GROUPS, Keys, Outcome, Run, Spec};
+use crate::gateway::REDIS_VERSION;
+use crate::limits::KEYS_MAX;
+use crate::resp::Reply;
+use crate::user::User;
+use crate::view::View;
+
+pub(super) fn info(view: &mut View, args: &[Bytes]) -> Outcome {
+    let is_named = |name: &str| args.iter().any(|arg| arg.eq_ignore_ascii_case(name.as_bytes()));
+    let wants_all = args.is_empty() || ["all", "default", "everything"].into_iter().any(is_named);
+    let wanted = sections(&view.user).into_iter().filter(|(name, _)| wants_all || is_named(name));
+    let texts: Vec<_> = wanted.map(|(name, lines)| format!("# {name}\n{lines}")).collect();
+    Ok(Reply::Verbatim(texts.join("\n").replace('\n', "\r\n").into()))
+}
+
+fn sections(user: &User) -> Vec<(&'static str, String)> {
+    let gateway = &user.gateway;
+    let stats = gateway.stats.lock().clone();
+    let server = format!(
+        "redis_version:{REDIS_VERSION}\nserver_name:kvredis\nsynod_version:{}\nredis_mode:standalone\n\
+         arch_bits:{}\nuptime_in_seconds:{}\n",
+        env!("CARGO_PKG_VERSION"),
+        usize::BITS,
+        gateway.started.elapsed().as_secs()
+    );
+    let clients =
+        format!("connected_clients:{}\nmaxclients:{}\nblocked_clients:0\n", stats.connections, gateway.connections_max);
+    let memory = format!(
+        "used_memory:{}\nnumber_of_cached_scripts:{}\nmaxmemory:0\nmaxmemory_policy:noeviction\n",
+        monitoring::process::memory_bytes(),
+        user.scripts.lock().len()
+    );
+    let totals = format!(
+        "total_connections_received:{}\nrejected_connections:{}\ntotal_commands_processed:{}\n\
+         total_error_replies:{}\nevicted_keys:0\n",
+        stats.accepted,
+        stats.rejected,
+        stats.commands.values().sum::<u64>(),
+        stats.errors.values().sum::<u64>()
+    );
+    vec![
+        ("Server", server),
+        ("Clients", clients),
+        ("Memory", memory),
+        ("Persistence", "loading:0\n".to_owned()),
+        ("Stats", totals),
+        ("Replication", "role:master\nconnected_slaves:0\n".to_owned()),
+        ("Cluster", "cluster_enabled:0\n".to_owned()),
+        // Counting the keys would need a scan.
+        ("Keyspace", String::new()),
+    ]
+}
+
+pub(super) fn command(_: &mut View, args: &[Bytes]) -> Outcome {
+    let subcommand = args.first().map_or_else(|| "info".to_owned(), |arg| keyword(arg));
+    Ok(match (subcommand.as_str(), args.get(1..).unwrap_or_default()) {
+        ("count", []) => Reply::count(Spec::all().count()),
+        ("list", []) => Reply::Array(Spec::all().map(|spec| Reply::bulk(spec.name)).collect()),
+        ("info", []) => Reply::Array(Spec::all().map(describe).collect()),
+        ("info", names) if names.len() <= KEYS_MAX => {
+            Reply::Array(names.iter().map(|name| Spec::find(name).map_or(Reply::Null, describe)).collect())
+        }
+        ("docs", names) => document(names),
+        ("getkeys", args @ [_, ..]) => {
+            let command = Command::parse(args.to_vec()).map_err(|invalid| invalid.message())?;
+            if matches!(command.spec.keys, Keys::None) {
+                return Err("ERR The command has no key arguments".into());
+            }
+            Reply::Array(command.names().cloned().map(Reply::Bulk).collect())
+        }
+        _ => return Err(unknown_subcommand("COMMAND", &args[0]).into()),
+    })
+}
+
+fn describe(spec: &Spec) -> Reply {
+    let flag = match spec.run {
+        Run::Eval { .. } => "movablekeys",
+        _ if spec.may_write() => "write",
+        Run::Local(_) => "fast",
+        Run::Script | Run::Control(_) => "noscript",
+        _ => "readonly",
+    };
+    let first_last_step = match spec.keys {
+        Keys::None | Keys::Counted => [0, 0, 0],
+        Keys::First => [1, 1, 1],
+        Keys::Second => [2, 2, 1],
+        Keys::Two => [1, 2, 1],
+        Keys::All => [1, -1, 1],
+        Keys::Pairs => [1, -1, 2],
+    };
+    let mut fields = vec![Reply::bulk(spec.name), Reply::Integer(spec.arity.into()), Reply::Set(vec![Reply::status(flag)])];
+    fields.extend(first_last_step.map(Reply::Integer));
+    // ACL categories, tips, key specifications and subcommands.
+    fields.resize(10, Reply::Array(Vec::new()));
+    Reply::Array(fields)
+}
+
+fn document(names: &[Bytes]) -> Reply {
+    let mut documents = Vec::new();
+    for (group, specs) in GROUPS {
+        for spec in *specs {
+            if names.is_empty() || names.iter().any(|name| name.eq_ignore_ascii_case(spec.name.as_bytes())) {
+                let summary = Reply::bulk(format!("{} {}", spec.name.to_uppercase(), spec.syntax));
+                documents.push((spec.name, Reply::map([("summary", summary), ("group", Reply::bulk(*group))])));
+            }
+        }
+    }
+    Reply::map(documents)
+}

@@ -1,0 +1,204 @@
+//! The commands. Each is written once, as a function over a [`View`], and works alone, in `MULTI` and in scripts.
+//!
+//! `table` lists them, and the other modules implement them.
+
+pub(crate) mod args;
+pub(crate) mod expiry;
+mod info;
+mod keys;
+pub(crate) mod scans;
+mod server;
+pub(crate) mod strings;
+mod table;
+
+use std::collections::HashMap;
+use std::sync::LazyLock;
+
+use bytes::Bytes;
+
+use crate::abort::Abort;
+use crate::layout;
+use crate::resp::{Reply, parse_integer};
+use crate::view::{Stop, View};
+pub(crate) use table::{GROUPS, UNSUPPORTED};
+
+/// Maximum length of a command's name.
+const NAME_BYTES_MAX: usize = 16;
+
+pub(crate) type Outcome = Result<Reply, Stop>;
+/// The arguments exclude the command's name.
+type Handler = fn(&mut View, &[Bytes]) -> Outcome;
+
+/// A row of the table of commands.
+pub(crate) struct Spec {
+    pub(crate) name: &'static str,
+    /// Number of arguments with the name. A negative number is a minimum.
+    pub(crate) arity: i8,
+    keys: Keys,
+    pub(crate) run: Run,
+    /// The arguments, for people.
+    pub(crate) syntax: &'static str,
+}
+
+/// The arguments that are keys.
+#[derive(Clone, Copy)]
+enum Keys {
+    None,
+    First,
+    Second,
+    Two,
+    All,
+    /// Keys and values in turn.
+    Pairs,
+    /// The second argument is their number.
+    Counted,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum Run {
+    /// It needs no call to the cluster.
+    Local(Handler),
+    Read(Handler),
+    Write(Handler),
+    Scan(scans::Kind),
+    Eval { by_hash: bool, may_write: bool },
+    /// The command `SCRIPT`.
+    Script,
+    Control(Control),
+}
+
+/// The commands that the connection runs itself.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Control {
+    Auth,
+    Hello,
+    Quit,
+    Reset,
+    Multi,
+    Exec,
+    Discard,
+    Watch,
+    Unwatch,
+}
+
+impl Spec {
+    pub(crate) fn all() -> impl Iterator<Item = &'static Spec> {
+        GROUPS.iter().flat_map(|(_, specs)| *specs)
+    }
+
+    pub(crate) fn find(name: &[u8]) -> Option<&'static Spec> {
+        static BY_NAME: LazyLock<HashMap<&[u8], &Spec>> =
+            LazyLock::new(|| Spec::all().map(|spec| (spec.name.as_bytes(), spec)).collect());
+        let mut buffer = [0; NAME_BYTES_MAX];
+        let lowercase = buffer.get_mut(..name.len())?;
+        lowercase.copy_from_slice(name);
+        lowercase.make_ascii_lowercase();
+        BY_NAME.get(&*lowercase).copied()
+    }
+
+    pub(crate) fn may_write(&self) -> bool {
+        matches!(self.run, Run::Write(_) | Run::Eval { may_write: true, .. } | Run::Scan(scans::Kind::Flush { .. }))
+    }
+}
+
+/// The reason why arguments aren't a command.
+pub(crate) enum Invalid {
+    /// The name, and the feature of Redis to which it belongs.
+    Unknown(String, Option<&'static str>),
+    Arity(&'static str),
+    Key(&'static str),
+}
+
+impl Invalid {
+    /// Clients fall back on other commands when they see the words "unknown command".
+    pub(crate) fn message(&self) -> String {
+        match self {
+            Invalid::Unknown(name, None) => format!("ERR unknown command '{name}'"),
+            Invalid::Unknown(name, Some(feature)) => format!("ERR unknown command '{name}': kvredis doesn't support {feature}"),
+            Invalid::Arity(name) => args::wrong_arity(name),
+            Invalid::Key(message) => (*message).to_owned(),
+        }
+    }
+}
+
+/// A known command with an allowed number of arguments, and valid keys.
+#[derive(Clone)]
+pub(crate) struct Command {
+    pub(crate) spec: &'static Spec,
+    /// The arguments after the name.
+    pub(crate) args: Vec<Bytes>,
+}
+
+impl Command {
+    pub(crate) fn parse(mut args: Vec<Bytes>) -> Result<Command, Invalid> {
+        let name = args.remove(0);
+        let spec = Spec::find(&name).ok_or_else(|| Invalid::Unknown(args::quote(&name), feature_of(&name)))?;
+        let required = usize::from(spec.arity.unsigned_abs()) - 1;
+        if args.len() < required || (spec.arity > 0 && args.len() > required) {
+            return Err(Invalid::Arity(spec.name));
+        }
+        let command = Command { spec, args };
+        command.names().try_for_each(|name| layout::check_name(name)).map_err(Invalid::Key)?;
+        Ok(command)
+    }
+
+    /// The names of the keys.
+    pub(crate) fn names(&self) -> impl Iterator<Item = &Bytes> {
+        let (first, step, count) = match self.spec.keys {
+            Keys::None => (0, 1, 0),
+            Keys::First => (0, 1, 1),
+            Keys::Second => (1, 1, 1),
+            Keys::Two => (0, 1, 2),
+            Keys::All => (0, 1, usize::MAX),
+            Keys::Pairs => (0, 2, usize::MAX),
+            Keys::Counted => (2, 1, parse_integer(&self.args[1]).and_then(|count| count.try_into().ok()).unwrap_or(0)),
+        };
+        self.args.iter().skip(first).step_by(step).take(count)
+    }
+
+    /// Whether fetching the keys in advance would probably be a waste.
+    pub(crate) fn only_overwrites(&self) -> bool {
+        match self.spec.name {
+            "mset" | "setex" | "psetex" => true,
+            "set" => strings::SetOptions::parse(&self.args[2..], 0).is_ok_and(|options| options.only_overwrites()),
+            _ => false,
+        }
+    }
+
+    pub(crate) fn memory(&self) -> usize {
+        size_of::<Command>() + self.args.capacity() * size_of::<Bytes>() + self.bytes()
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.args.iter().map(Bytes::len).sum()
+    }
+
+    /// Runs the command, and fetches the keys that the view lacks. Scripts are the caller's job.
+    pub(crate) async fn run(&self, view: &mut View) -> Result<Reply, Abort> {
+        loop {
+            let outcome = match self.spec.run {
+                Run::Local(handler) | Run::Read(handler) | Run::Write(handler) => handler(view, &self.args),
+                Run::Scan(kind) => scans::run(kind, view, &self.args).await,
+                Run::Eval { .. } | Run::Script | Run::Control(_) => Err("ERR This command is not allowed from script".into()),
+            };
+            let Err(Stop::Missing(key)) = outcome else { return finish(outcome) };
+            let keys = self.names().map(|name| view.key(name)).chain([key]).collect();
+            view.fetch(keys).await?;
+        }
+    }
+}
+
+/// Turns an ordinary error into a reply.
+pub(crate) fn finish(outcome: Outcome) -> Result<Reply, Abort> {
+    match outcome {
+        Ok(reply) => Ok(reply),
+        Err(Stop::Error(text)) => Ok(Reply::Error(text)),
+        Err(Stop::Abort(abort)) => Err(abort),
+        Err(Stop::Missing(_)) => unreachable!("`Command::run` fetches missing keys"),
+    }
+}
+
+fn feature_of(name: &[u8]) -> Option<&'static str> {
+    let lists = |names: &str| names.split(' ').any(|listed| listed.as_bytes().eq_ignore_ascii_case(name));
+    UNSUPPORTED.iter().find(|(_, names)| lists(names)).map(|(feature, _)| *feature)
+}

@@ -1,0 +1,147 @@
+//! The socket of a connection, with its buffers.
+//!
+//! It goes on reading while replies wait to be sent, because many clients send a whole pipeline before they read.
+
+use std::future::poll_fn;
+use std::io;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::{Buf, BufMut, BytesMut};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::time::timeout;
+
+use crate::budget::Reservation;
+use crate::gateway::Gateway;
+use crate::limits::STALL_TIMEOUT;
+use crate::peer::Peer;
+use crate::resp::Reply;
+
+/// Size of the buffers that an idle connection keeps, and maximum size of a read.
+const BUFFER_BYTES: usize = 16 << 10;
+/// Maximum size of a reply that is sent even without room in the budget. Acknowledgements and errors are smaller.
+const SMALL_REPLY_BYTES: usize = 512;
+/// Maximum time for which a closing connection discards input. Unread input would make TCP drop the last reply.
+const LINGER: Duration = Duration::from_secs(1);
+
+pub(crate) trait Socket: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> Socket for T {}
+
+pub(super) struct Link {
+    pub(super) gateway: Arc<Gateway>,
+    pub(super) peer: Arc<Peer>,
+    pub(super) input: BytesMut,
+    socket: Box<dyn Socket>,
+    output: BytesMut,
+    /// The largest size of `output` since it was empty.
+    output_peak: usize,
+    memory: Reservation,
+    is_over_budget: bool,
+}
+
+impl Link {
+    pub(super) fn new(socket: Box<dyn Socket>, gateway: Arc<Gateway>, peer: Peer) -> Link {
+        Link {
+            memory: gateway.budget.reserve(),
+            peer: Arc::new(peer),
+            input: BytesMut::new(),
+            output: BytesMut::new(),
+            output_peak: 0,
+            is_over_budget: false,
+            socket,
+            gateway,
+        }
+    }
+
+    pub(super) fn send(&mut self, reply: &Reply) {
+        let size = reply.size();
+        let peak = self.output_peak.max(self.output.len() + size);
+        if self.memory.resize(peak).is_err() {
+            self.is_over_budget = true;
+            if size > SMALL_REPLY_BYTES {
+                return self.send(&Reply::error("UNKNOWN the command ran, but the gateway has no memory for its reply"));
+            }
+        }
+        if let Reply::Error(text) = reply {
+            self.gateway.stats.lock().count_error(text);
+        }
+        self.output_peak = peak;
+        self.output.reserve(size);
+        reply.encode(self.peer.state.lock().protocol, &mut self.output);
+    }
+
+    /// Waits for more input. Returns `false` at its end.
+    pub(super) async fn read(&mut self) -> io::Result<bool> {
+        if self.input.capacity() - self.input.len() < BUFFER_BYTES / 4 {
+            self.input.reserve(BUFFER_BYTES);
+        }
+        match self.socket.read_buf(&mut (&mut self.input).limit(BUFFER_BYTES)).await {
+            // Many clients close TLS without a last message.
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(false),
+            result => Ok(result? > 0),
+        }
+    }
+
+    /// Like [`Link::read`], and sends replies meanwhile.
+    pub(super) async fn receive(&mut self) -> io::Result<bool> {
+        poll_fn(|context| {
+            let _is_sent = self.poll_send(context)?;
+            pin!(self.read()).poll(context)
+        })
+        .await
+    }
+
+    /// Sends replies while `work` runs. The next `receive` reports a broken socket.
+    pub(super) async fn send_during<F: Future + Unpin>(&mut self, mut work: F) -> F::Output {
+        poll_fn(|context| {
+            let _is_sent = self.poll_send(context);
+            Pin::new(&mut work).poll(context)
+        })
+        .await
+    }
+
+    /// Whether the client must read its replies before it may go on.
+    pub(super) fn is_congested(&self, bytes_max: usize) -> bool {
+        self.is_over_budget || self.output.len() > bytes_max
+    }
+
+    /// Sends all replies. Fails if the client stops reading.
+    pub(super) async fn drain(&mut self) -> io::Result<()> {
+        loop {
+            let before = self.output.len();
+            match timeout(STALL_TIMEOUT, poll_fn(|context| self.poll_send(context))).await {
+                Ok(result) => return result,
+                Err(elapsed) if self.output.len() == before => return Err(elapsed.into()),
+                Err(_) => {}
+            }
+        }
+    }
+
+    pub(super) async fn close(mut self) -> io::Result<()> {
+        self.drain().await?;
+        let linger = async {
+            self.socket.shutdown().await?;
+            tokio::io::copy(&mut self.socket, &mut tokio::io::sink()).await.map(drop)
+        };
+        timeout(LINGER, linger).await?
+    }
+
+    fn poll_send(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while !self.output.is_empty() {
+            match ready!(Pin::new(&mut self.socket).poll_write(context, &self.output))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                count => self.output.advance(count),
+            }
+        }
+        if self.output_peak > BUFFER_BYTES {
+            self.output = BytesMut::new();
+            self.memory = self.gateway.budget.reserve();
+        }
+        self.output_peak = 0;
+        self.is_over_budget = false;
+        Pin::new(&mut self.socket).poll_flush(context)
+    }
+}

@@ -1,0 +1,296 @@
+//! Decides what each command of a connection does, and keeps the connection's user, `MULTI` and `WATCH`.
+
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use super::link::Link;
+use super::multi::Multi;
+use super::pipeline::Pipeline;
+use crate::abort::Abort;
+use crate::commands::args::{SYNTAX, keyword, quote};
+use crate::commands::{self, Command, Control, Outcome, Run, scans};
+use crate::engine::{Engine, Unit};
+use crate::gateway::REDIS_VERSION;
+use crate::limits::{GUEST_TIMEOUT, KEYS_MAX};
+use crate::logins::Logins;
+use crate::peer::{Peer, PeerState, parse_label};
+use crate::resp::{Protocol, Reply};
+use crate::view::{Stamp, View};
+
+const DEFAULT_NAME: &[u8] = b"default";
+
+pub(super) struct Session {
+    pub(super) link: Link,
+    pub(super) pipeline: Pipeline,
+    /// The time by which a guest must have logged in.
+    pub(super) guest_deadline: Instant,
+    pub(super) has_quit: bool,
+    logins: Arc<Logins>,
+    member: Option<Member>,
+    /// The refusal of a login without a token. It is kept, because each attempt connects to the nodes.
+    refusal: Option<Abort>,
+    multi: Option<Multi>,
+    watched_bytes: usize,
+}
+
+impl Session {
+    pub(super) fn new(link: Link, logins: Arc<Logins>) -> Session {
+        Session { link, pipeline: Pipeline::default(), guest_deadline: Instant::now() + GUEST_TIMEOUT, has_quit: false, logins, member: None, refusal: None, multi: None, watched_bytes: 0 }
+    }
+
+    pub(super) fn is_guest(&self) -> bool {
+        self.member.is_none()
+    }
+
+    /// Whether the client needs a new connection to go on.
+    pub(super) fn is_stale(&self) -> bool {
+        self.pipeline.has_lost_commit() || self.member.as_ref().is_some_and(|member| member.engine.user.is_retired())
+    }
+
+    pub(super) fn memory(&self) -> usize {
+        self.pipeline.memory + self.watched_bytes + self.multi.as_ref().map_or(0, |multi| multi.memory)
+    }
+
+    /// Returns the user's engine. A connection without `AUTH` logs in without a token, if the cluster allows that.
+    pub(super) async fn engine(&mut self) -> Result<Arc<Engine>, Abort> {
+        match (&self.member, &self.refusal) {
+            (Some(member), _) => Ok(member.engine.clone()),
+            (None, Some(refusal)) => Err(refusal.clone()),
+            (None, None) => self.log_in(DEFAULT_NAME, None).await.inspect_err(|abort| self.refusal = Some(abort.clone())),
+        }
+    }
+
+    pub(super) async fn handle(&mut self, args: Vec<Bytes>) -> io::Result<()> {
+        match Command::parse(args) {
+            Ok(command) => self.dispatch(command).await?,
+            Err(invalid) => self.reject(Reply::error(invalid.message())),
+        }
+        if self.pipeline.is_full() { self.flush().await } else { Ok(()) }
+    }
+
+    pub(super) async fn flush(&mut self) -> io::Result<()> {
+        let Some(member) = &self.member else { return Ok(()) };
+        self.pipeline.flush(&member.engine, &mut self.link).await
+    }
+
+    pub(super) fn answer(&mut self, reply: Reply) {
+        self.pipeline.push(Unit::Answered(reply), &mut self.link);
+    }
+
+    fn reject(&mut self, error: Reply) {
+        if let Some(multi) = &mut self.multi {
+            multi.fail();
+        }
+        self.answer(error);
+    }
+
+    async fn dispatch(&mut self, command: Command) -> io::Result<()> {
+        *self.link.gateway.stats.lock().commands.entry(command.spec.name).or_default() += 1;
+        let run = command.spec.run;
+        if self.is_guest()
+            && !matches!(run, Run::Control(Control::Auth | Control::Hello | Control::Quit | Control::Reset))
+            && let Err(abort) = self.engine().await
+        {
+            self.answer(abort.reply());
+            return Ok(());
+        }
+        match (run, &mut self.multi) {
+            (Run::Control(Control::Exec), _) => self.exec().await?,
+            (Run::Control(Control::Discard | Control::Quit | Control::Reset), _) => self.run_alone(&command).await?,
+            (Run::Control(Control::Multi), None) => {
+                self.multi = Some(Multi::default());
+                self.answer(Reply::ok());
+            }
+            (_, Some(multi)) => {
+                let reply = multi.queue(command);
+                self.answer(reply);
+            }
+            (Run::Read(_) | Run::Write(_) | Run::Eval { .. }, None) => self.pipeline.push(Unit::Single(command), &mut self.link),
+            (Run::Local(_) | Run::Scan(_) | Run::Script | Run::Control(_), None) => self.run_alone(&command).await?,
+        }
+        Ok(())
+    }
+
+    async fn exec(&mut self) -> io::Result<()> {
+        let Some(multi) = self.multi.take() else {
+            self.answer(Reply::error("ERR EXEC without MULTI"));
+            return Ok(());
+        };
+        self.pipeline.push(multi.finish().map_or_else(Unit::Answered, Unit::Exec), &mut self.link);
+        if self.pipeline.watched.is_some() {
+            self.flush().await?;
+            self.unwatch();
+        }
+        Ok(())
+    }
+
+    /// Runs a command outside of a round, after all earlier ones.
+    async fn run_alone(&mut self, command: &Command) -> io::Result<()> {
+        self.flush().await?;
+        let reply = commands::finish(Box::pin(self.execute(command)).await).unwrap_or_else(|abort| {
+            self.pipeline.on_abort(&abort);
+            abort.reply()
+        });
+        self.answer(reply);
+        Ok(())
+    }
+
+    async fn execute(&mut self, command: &Command) -> Outcome {
+        let Run::Control(verb) = command.spec.run else { return self.execute_in_view(command).await };
+        match (verb, &command.args[..]) {
+            (Control::Auth, [token]) => _ = self.log_in(DEFAULT_NAME, Some(token)).await?,
+            (Control::Auth, [name, token]) => _ = self.log_in(name, Some(token)).await?,
+            (Control::Auth, _) => return Err(SYNTAX.into()),
+            (Control::Hello, args) => return self.hello(args).await,
+            (Control::Quit, _) => self.has_quit = true,
+            (Control::Reset, _) => return Ok(self.reset()),
+            (Control::Watch, names) => self.watch(names).await?,
+            (Control::Unwatch, _) => self.unwatch(),
+            (Control::Discard, _) => {
+                self.multi.take().ok_or("ERR DISCARD without MULTI")?;
+                self.unwatch();
+            }
+            (Control::Multi | Control::Exec, _) => unreachable!("`dispatch` handles them"),
+        }
+        Ok(Reply::ok())
+    }
+
+    async fn execute_in_view(&mut self, command: &Command) -> Outcome {
+        let engine = self.engine().await?;
+        let mut view = View::new(&engine.user, &self.link.peer, self.link.peer.state.lock().database);
+        if let Run::Scan(kind) = command.spec.run {
+            self.admit().await?;
+            if let scans::Kind::Flush { all } = kind {
+                return scans::flush(&view, &command.args, all).await;
+            }
+        }
+        let reply = engine.scripts.run(command, &mut view, engine.scripts.kills()).await?;
+        self.link.peer.state.lock().database = view.database;
+        Ok(reply)
+    }
+
+    async fn admit(&mut self) -> Result<(), Abort> {
+        self.pipeline.admit(Instant::now() + self.link.gateway.reply_timeout).await
+    }
+
+    async fn log_in(&mut self, name: &[u8], token: Option<&[u8]>) -> Result<Arc<Engine>, Abort> {
+        let result = self.logins.log_in(name, token).await;
+        // If the cluster came back, pipelined commands would run without their `AUTH`, `SELECT` or `MULTI`.
+        self.has_quit |= matches!(result, Err(Abort::TryAgain(_)));
+        let engine = result?;
+        if let Some(old) = self.member.take()
+            && !Arc::ptr_eq(&old.engine, &engine)
+            && let Some(watched) = &self.pipeline.watched
+        {
+            watched.lock().is_broken = true;
+        }
+        self.member = Some(Member::new(engine.clone(), &self.link.peer));
+        Ok(engine)
+    }
+
+    async fn hello(&mut self, args: &[Bytes]) -> Outcome {
+        let protocol = match args.first().map(|version| &version[..]) {
+            None => self.link.peer.state.lock().protocol,
+            Some(b"2") => Protocol::Resp2,
+            Some(b"3") => Protocol::Resp3,
+            Some(_) => return Err("NOPROTO unsupported protocol version".into()),
+        };
+        let mut label = self.link.peer.state.lock().name.clone();
+        let mut credentials = None;
+        let mut options = args.get(1..).unwrap_or_default();
+        while let [option, values @ ..] = options {
+            match (keyword(option).as_str(), values) {
+                ("auth", [name, token, rest @ ..]) => {
+                    credentials = Some((name, token));
+                    options = rest;
+                }
+                ("setname", [name, rest @ ..]) => {
+                    label = parse_label(name)?;
+                    options = rest;
+                }
+                _ => return Err(format!("ERR Syntax error in HELLO option '{}'", quote(option)).into()),
+            }
+        }
+        match credentials {
+            Some((name, token)) => self.log_in(name, Some(token)).await?,
+            None => self.engine().await?,
+        };
+        let mut state = self.link.peer.state.lock();
+        state.protocol = protocol;
+        state.name = label;
+        Ok(Reply::map([
+            ("server", Reply::bulk("redis")),
+            ("version", Reply::bulk(REDIS_VERSION)),
+            ("proto", Reply::Integer(protocol as i64)),
+            ("id", Reply::Integer(self.link.peer.id.cast_signed())),
+            ("mode", Reply::bulk("standalone")),
+            ("role", Reply::bulk("master")),
+            ("modules", Reply::Array(Vec::new())),
+        ]))
+    }
+
+    fn reset(&mut self) -> Reply {
+        self.unwatch();
+        self.multi = None;
+        if self.member.take().is_some() {
+ self.guest_deadline = Instant::now() + GUEST_TIMEOUT;
+}
+        *self.link.peer.state.lock() = PeerState::default();
+        Reply::status("RESET")
+    }
+
+    async fn watch(&mut self, names: &[Bytes]) -> Result<(), Abort> {
+        let read = self.read_stamps(names).await;
+        let mut watched = self.pipeline.watched.get_or_insert_default().lock();
+        // A client that misses the error must not get an unguarded `EXEC`.
+        watched.is_broken |= read.is_err();
+        for (key, stamp) in read? {
+            if let Some(first) = watched.stamps.get(&key).copied() {
+                watched.is_broken |= first != stamp;
+            } else if watched.stamps.len() == KEYS_MAX {
+                watched.is_broken = true;
+                return Err(Abort::too_many_keys());
+            } else {
+                self.watched_bytes += key.len() + size_of::<(Vec<u8>, Stamp)>();
+                watched.stamps.insert(key, stamp);
+            }
+        }
+        Ok(())
+    }
+
+    async fn read_stamps(&mut self, names: &[Bytes]) -> Result<Vec<(Vec<u8>, Stamp)>, Abort> {
+        self.admit().await?;
+        let user = &self.engine().await?.user;
+        let database = self.link.peer.state.lock().database;
+        let keys: Vec<_> = names.iter().map(|name| user.key(database, name)).collect();
+        let read = user.read(user.client.read_keys(&keys, user.consistency)).await?;
+        Ok(keys.into_iter().zip(read.states.iter().map(|state| Stamp::of(state.as_ref()))).collect())
+    }
+
+    fn unwatch(&mut self) {
+        self.pipeline.watched = None;
+        self.watched_bytes = 0;
+    }
+}
+
+/// A connection's entry in the `CLIENT LIST` of its user.
+struct Member {
+    engine: Arc<Engine>,
+    id: u64,
+}
+
+impl Member {
+    fn new(engine: Arc<Engine>, peer: &Arc<Peer>) -> Member {
+        engine.user.peers.lock().insert(peer.id, peer.clone());
+        Member { engine, id: peer.id }
+    }
+}
+
+impl Drop for Member {
+    fn drop(&mut self) {
+        self.engine.user.peers.lock().remove(&self.id);
+    }
+}

@@ -1,0 +1,113 @@
+//! A job: the commands of one connection that have arrived together. They commit together, which keeps their order.
+
+use std::collections::BTreeMap;
+use std::slice;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::abort::Abort;
+use crate::commands::{Command, Run};
+use crate::peer::Peer;
+use crate::resp::Reply;
+use crate::view::Stamp;
+
+/// A request with one reply.
+#[derive(Clone)]
+pub(crate) enum Unit {
+    /// Its reply is known, such as `QUEUED`, and only waits for its turn.
+    Answered(Reply),
+    Single(Command),
+    Exec(Arc<[Command]>),
+}
+
+impl Unit {
+    pub(crate) fn commands(&self) -> &[Command] {
+        match self {
+            Unit::Answered(_) => &[],
+            Unit::Single(command) => slice::from_ref(command),
+            Unit::Exec(commands) => commands,
+        }
+    }
+}
+
+/// The keys of `WATCH`.
+#[derive(Default)]
+pub(crate) struct Watched {
+    pub(crate) stamps: BTreeMap<Vec<u8>, Stamp>,
+    /// Whether the connection has seen a change. The stamp of a key that was created and deleted doesn't show one.
+    pub(crate) is_broken: bool,
+}
+
+pub(crate) struct Job {
+    pub(crate) units: Vec<Unit>,
+    pub(crate) peer: Arc<Peer>,
+    pub(crate) database: u8,
+    pub(crate) watched: Option<Arc<Mutex<Watched>>>,
+    /// Whether it needs a round of its own, because a merged one was refused.
+    pub(crate) runs_alone: bool,
+    /// Number of times that the user had killed scripts when the job began.
+    pub(crate) kills_before: u64,
+    pub(crate) progress: Mutex<Progress>,
+}
+
+/// Decides between `TRYAGAIN` and `UNKNOWN` when a job takes too long.
+#[derive(Default)]
+pub(crate) struct Progress {
+    is_committing: bool,
+    is_abandoned: bool,
+}
+
+#[derive(Clone)]
+pub(crate) enum Verdict {
+    /// The replies of the first units, and the selected database after them. The other units haven't run.
+    Done(Vec<Reply>, u8),
+    /// Nothing has run, because the round was refused. Each unit must run alone, or one would fail its neighbors.
+    Split,
+    Failed(Abort),
+}
+
+impl Job {
+    pub(super) fn commands(&self) -> impl Iterator<Item = &Command> {
+        self.units.iter().flat_map(Unit::commands)
+    }
+
+    pub(super) fn may_write(&self) -> bool {
+        self.commands().any(|command| command.spec.may_write())
+    }
+
+    /// The hashes of the named keys. A script that names none probably conflicts with itself, so it stands for them.
+    pub(super) fn key_hashes(&self) -> Vec<u64> {
+        let is_keyless_script = |command: &&Command| matches!(command.spec.run, Run::Eval { .. }) && command.args[1] == "0";
+        let scripts = self.commands().filter(is_keyless_script).map(|command| &command.args[0]);
+        let names = self.commands().flat_map(Command::names).chain(scripts);
+        let mut hashes: Vec<_> = names.map(|name| xxh3_64_with_seed(name, self.database.into())).collect();
+        hashes.sort_unstable();
+        hashes.dedup();
+        hashes
+    }
+
+    /// Forbids further attempts. Returns whether a commit is in flight, so that the outcome is unknown.
+    pub(crate) fn abandon(&self) -> bool {
+        let mut progress = self.progress.lock();
+        progress.is_abandoned = true;
+        progress.is_committing
+    }
+
+    pub(super) fn is_abandoned(&self) -> bool {
+        self.progress.lock().is_abandoned
+    }
+
+    /// Returns whether the job may still be committed.
+    pub(super) fn begin_commit(&self) -> bool {
+        let mut progress = self.progress.lock();
+        progress.is_committing = !progress.is_abandoned && self.may_write();
+        !progress.is_abandoned
+    }
+
+    /// Records that the commit had no effect.
+    pub(super) fn undo_commit(&self) {
+        self.progress.lock().is_committing = false;
+    }
+}

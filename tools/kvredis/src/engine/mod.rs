@@ -1,0 +1,119 @@
+//! Turns the jobs of one user into transactions.
+//!
+//! Simple jobs become a `direct` transaction, which can't conflict. All others run in a `round`: it reads, computes, and
+//! commits if nothing has changed. Rounds on the same keys would make each other fail, so their jobs wait in the `queue`
+//! and then share one round.
+
+mod direct;
+mod job;
+mod queue;
+mod round;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use crate::abort::Abort;
+use crate::commands::Command;
+use crate::scripts::Scripts;
+use crate::user::User;
+use direct::Plan;
+pub(crate) use job::{Job, Unit, Verdict, Watched};
+use queue::{Batch, Queue};
+
+/// Maximum pause after a conflict.
+const PAUSE_MAX: Duration = Duration::from_millis(20);
+
+type Waiter = (Arc<Job>, oneshot::Sender<Verdict>);
+
+pub(crate) struct Engine {
+    pub(crate) user: Arc<User>,
+    pub(crate) scripts: Scripts,
+    queue: Mutex<Queue<Waiter>>,
+}
+
+impl Engine {
+    pub(crate) fn new(user: User) -> Engine {
+        Engine { user: Arc::new(user), scripts: Scripts::default(), queue: Mutex::new(Queue::new()) }
+    }
+
+    pub(crate) async fn run(self: Arc<Engine>, job: Arc<Job>) -> Verdict {
+        let keys = job.key_hashes();
+        // Even a simple write joins an existing queue, or a hot `INCR` would starve a script.
+        let may_skip_queue = !job.may_write() || !self.queue.lock().is_busy(&keys);
+        if may_skip_queue && let Some(verdict) = self.run_at_once(&job).await {
+            return verdict;
+        }
+        let (sender, verdict) = oneshot::channel();
+        let bytes = job.commands().map(Command::bytes).sum();
+        let ready = self.queue.lock().push(Batch::new((job.clone(), sender), keys, bytes, job.runs_alone));
+        self.start(ready);
+        verdict.await.unwrap_or_else(|_| Verdict::Failed(Abort::Unknown("the gateway failed".to_owned())))
+    }
+
+    /// Returns `None` if the job needs a round in the queue.
+    async fn run_at_once(&self, job: &Job) -> Option<Verdict> {
+        let plan = Plan::of(&self.user, job);
+        // A query is cheaper than a transaction that only reads.
+        if !job.may_write()
+            && !plan.as_ref().is_some_and(Plan::is_one_operation)
+            && let Some(mut verdicts) = Box::pin(round::attempt(self, &[job])).await
+        {
+            return verdicts.pop();
+        }
+        plan?.run(&self.user, job).await
+    }
+
+    fn start(self: &Arc<Engine>, batches: impl IntoIterator<Item = Batch<Waiter>>) {
+        for Batch { jobs, keys, .. } in batches {
+            let held = HeldKeys { engine: self.clone(), keys };
+            tokio::spawn(held.run(jobs));
+        }
+    }
+
+    async fn run_rounds(&self, mut waiters: Vec<Waiter>) {
+        loop {
+            for (_, sender) in waiters.extract_if(.., |(job, _)| job.is_abandoned()) {
+                let _gone = sender.send(Verdict::Failed(Abort::timeout()));
+            }
+            if waiters.is_empty() {
+                return;
+            }
+            let began = Instant::now();
+            let jobs: Vec<&Job> = waiters.iter().map(|(job, _)| &**job).collect();
+            if let Some(verdicts) = round::attempt(self, &jobs).await {
+                for ((_, sender), verdict) in waiters.into_iter().zip(verdicts) {
+                    let _gone = sender.send(verdict);
+                }
+                return;
+            }
+            // The pause doesn't grow, because the loser would then starve while the winner goes on at full speed. For
+            // the same reason, half of the retries have none.
+            if rand::random() {
+                tokio::time::sleep(began.elapsed().min(PAUSE_MAX).mul_f64(rand::random())).await;
+            }
+        }
+    }
+}
+
+/// The keys of a running batch. Dropping it starts the next batches, even after a panic.
+struct HeldKeys {
+    engine: Arc<Engine>,
+    keys: Vec<u64>,
+}
+
+impl HeldKeys {
+    async fn run(self, waiters: Vec<Waiter>) {
+        self.engine.run_rounds(waiters).await;
+    }
+}
+
+impl Drop for HeldKeys {
+    fn drop(&mut self) {
+        let ready = self.engine.queue.lock().release(&self.keys);
+        self.engine.start(ready);
+    }
+}

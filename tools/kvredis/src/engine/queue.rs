@@ -1,0 +1,133 @@
+//! Orders the jobs that share keys, and merges them into batches. It only avoids conflicts; no guarantee depends on it.
+
+use std::collections::{HashMap, HashSet};
+use std::mem;
+
+use crate::limits::{BATCH_BYTES_MAX, KEYS_MAX};
+
+/// Maximum number of jobs in a batch.
+const BATCH_JOBS_MAX: usize = 256;
+
+pub(super) struct Batch<T> {
+    pub(super) jobs: Vec<T>,
+    /// Hashes of the keys of each job.
+    pub(super) keys: Vec<u64>,
+    bytes: usize,
+    runs_alone: bool,
+}
+
+impl<T> Batch<T> {
+    pub(super) fn new(job: T, keys: Vec<u64>, bytes: usize, runs_alone: bool) -> Batch<T> {
+        Batch { jobs: vec![job], keys, bytes, runs_alone }
+    }
+
+    fn has_room_for(&self, other: &Batch<T>) -> bool {
+        !self.runs_alone
+            && !other.runs_alone
+            && self.jobs.len() < BATCH_JOBS_MAX
+            && self.keys.len() + other.keys.len() <= KEYS_MAX
+            && self.bytes + other.bytes <= BATCH_BYTES_MAX
+    }
+
+    fn append(&mut self, other: Batch<T>) {
+        self.jobs.extend(other.jobs);
+        self.keys.extend(other.keys);
+        self.bytes += other.bytes;
+    }
+}
+
+pub(super) struct Queue<T> {
+    /// The keys of the running batches.
+    held: HashSet<u64>,
+    /// The keys of `waiting`. A later job doesn't take them, so no job starves.
+    wanted: HashSet<u64>,
+    waiting: Vec<Batch<T>>,
+}
+
+impl<T> Queue<T> {
+    pub(super) fn new() -> Queue<T> {
+        Queue { held: HashSet::new(), wanted: HashSet::new(), waiting: Vec::new() }
+    }
+
+    pub(super) fn is_busy(&self, keys: &[u64]) -> bool {
+        keys.iter().any(|key| self.held.contains(key) || self.wanted.contains(key))
+    }
+
+    /// Returns the job if it can start at once.
+    pub(super) fn push(&mut self, job: Batch<T>) -> Option<Batch<T>> {
+        if self.is_busy(&job.keys) {
+            self.wait(job);
+            return None;
+        }
+        self.held.extend(&job.keys);
+        Some(job)
+    }
+
+    /// Ends a batch, and returns those that can start now.
+    pub(super) fn release(&mut self, keys: &[u64]) -> Vec<Batch<T>> {
+        for key in keys {
+            self.held.remove(key);
+        }
+        let mut ready: Vec<Batch<T>> = Vec::new();
+        if !self.is_busy(keys) {
+            return ready;
+        }
+        self.wanted.clear();
+        // The index in `ready` of the batch that takes a key.
+        let mut takers: HashMap<u64, usize> = HashMap::new();
+        for job in mem::take(&mut self.waiting) {
+            let mut rivals = job.keys.iter().filter_map(|key| takers.get(key).copied());
+            let index = rivals.next().unwrap_or(ready.len());
+            let fits = rivals.all(|other| other == index) && ready.get(index).is_none_or(|batch| batch.has_room_for(&job));
+            if !fits || self.is_busy(&job.keys) {
+                self.wait(job);
+                continue;
+            }
+            takers.extend(job.keys.iter().map(|key| (*key, index)));
+            match ready.get_mut(index) {
+                Some(batch) => batch.append(job),
+                None => ready.push(job),
+            }
+        }
+        self.held.extend(takers.keys());
+        ready
+    }
+
+    fn wait(&mut self, job: Batch<T>) {
+        self.wanted.extend(&job.keys);
+        self.waiting.push(job);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn push(queue: &mut Queue<char>, job: char, keys: &[u64]) -> bool {
+        queue.push(Batch::new(job, keys.to_vec(), 0, job.is_uppercase())).is_some()
+    }
+
+    fn release(queue: &mut Queue<char>, keys: &[u64]) -> Vec<String> {
+        queue.release(keys).into_iter().map(|batch| String::from_iter(batch.jobs)).collect()
+    }
+
+    #[test]
+    fn jobs_on_a_hot_key_share_a_batch_unless_one_runs_alone() {
+        let mut queue = Queue::new();
+        assert_eq!(['a', 'b', 'c', 'D', 'e'].map(|job| push(&mut queue, job, &[1])), [true, false, false, false, false]);
+        assert!(push(&mut queue, 'x', &[2]));
+        for batch in ["bc", "D", "e"] {
+            assert_eq!(release(&mut queue, &[1]), [batch]);
+        }
+        assert!(release(&mut queue, &[1]).is_empty() && !queue.is_busy(&[1]));
+    }
+
+    #[test]
+    fn a_job_on_two_hot_keys_is_not_overtaken() {
+        let mut queue = Queue::new();
+        assert!(push(&mut queue, 'a', &[1]) && push(&mut queue, 'b', &[2]) && !push(&mut queue, 'c', &[1, 2]));
+        assert!(release(&mut queue, &[1]).is_empty());
+        assert!(!push(&mut queue, 'd', &[1]));
+        assert_eq!(release(&mut queue, &[2]), ["cd"]);
+    }
+}

@@ -1,0 +1,149 @@
+//! One attempt at a round: reads the keys, runs the commands, and commits if nothing that they saw has changed (P7).
+//!
+//! A round without writes validates its reads too, or a client could see a state that never existed.
+
+use tokio::time::Instant;
+
+use super::Engine;
+use super::job::{Job, Unit, Verdict};
+use crate::abort::Abort;
+use crate::budget::Reservation;
+use crate::commands::Command;
+use crate::limits::REPLY_BYTES_MAX;
+use crate::resp::Reply;
+use crate::view::View;
+
+/// Returns a verdict for each job, or `None` if nothing has happened and the round must begin again.
+pub(super) async fn attempt(engine: &Engine, jobs: &[&Job]) -> Option<Vec<Verdict>> {
+    let gateway = &engine.user.gateway;
+    gateway.stats.lock().rounds += 1;
+    let view = View::new(&engine.user, &jobs[0].peer, jobs[0].database);
+    let mut round = Round { engine, view, reply_bytes: 0, memory: gateway.budget.reserve() };
+    let is_merged = jobs.iter().flat_map(|job| &job.units).filter(|unit| !matches!(unit, Unit::Answered(_))).count() > 1;
+    let abort = match round.run(jobs).await {
+        Ok(verdicts) => return Some(verdicts),
+        Err(End::Retry) => {
+            for job in jobs {
+                job.undo_commit();
+            }
+            return None;
+        }
+        Err(End::Abort(abort)) => abort,
+    };
+    let verdict = if is_merged && matches!(abort, Abort::Refused(_)) { Verdict::Split } else { Verdict::Failed(abort) };
+    Some(vec![verdict; jobs.len()])
+}
+
+enum End {
+    /// Another client has changed a key, or a job was abandoned.
+    Retry,
+    Abort(Abort),
+}
+
+impl From<Abort> for End {
+    fn from(abort: Abort) -> End {
+        End::Abort(abort)
+    }
+}
+
+struct Round<'a> {
+    engine: &'a Engine,
+    view: View,
+    reply_bytes: usize,
+    memory: Reservation,
+}
+
+impl Round<'_> {
+    async fn run(&mut self, jobs: &[&Job]) -> Result<Vec<Verdict>, End> {
+        self.view.fetch(self.keys_to_read(jobs)).await?;
+        let gateway = &self.engine.user.gateway;
+        // Later units wait for the next round, so that a pipeline of slow scripts doesn't time out as a whole.
+        let cutoff = Instant::now() + gateway.reply_timeout / 8;
+        let mut is_late = false;
+        let mut verdicts = Vec::new();
+        for job in jobs {
+            self.view.peer = job.peer.clone();
+            self.view.database = job.database;
+            let mut replies = Vec::new();
+            while !is_late && let Some(unit) = job.units.get(replies.len()) {
+                replies.push(self.run_unit(job, unit).await?);
+                is_late = Instant::now() > cutoff;
+            }
+            verdicts.push(Verdict::Done(replies, self.view.database));
+        }
+        if self.view.has_changes() && !jobs.iter().all(|job| job.begin_commit()) {
+            return Err(End::Retry);
+        }
+        if self.view.commit().await? {
+            return Ok(verdicts);
+        }
+        gateway.stats.lock().conflicts += 1;
+        Err(End::Retry)
+    }
+
+    fn keys_to_read(&self, jobs: &[&Job]) -> Vec<Vec<u8>> {
+        let mut keys = Vec::new();
+        for job in jobs {
+            let in_this_database = job.commands().take_while(|command| command.spec.name != "select");
+            let names = in_this_database.filter(|command| !command.only_overwrites()).flat_map(Command::names);
+            keys.extend(names.map(|name| self.engine.user.key(job.database, name)));
+            if let Some(watched) = &job.watched
+                && job.units.iter().any(|unit| matches!(unit, Unit::Exec(_)))
+            {
+                keys.extend(watched.lock().stamps.keys().cloned());
+            }
+        }
+        keys
+    }
+
+    async fn run_unit(&mut self, job: &Job, unit: &Unit) -> Result<Reply, End> {
+        match unit {
+            Unit::Answered(reply) => Ok(reply.clone()),
+            Unit::Single(command) => {
+                let reply = self.run_command(job, command).await?;
+                if let Some(watched) = &job.watched {
+                    let mut watched = watched.lock();
+                    watched.is_broken |= watched.stamps.iter().any(|(key, stamp)| self.view.has_changed(key, *stamp));
+                }
+                Ok(reply)
+            }
+            Unit::Exec(commands) => {
+                if !self.check_watched(job) {
+                    return Ok(Reply::NullArray);
+                }
+                let mut replies = Vec::new();
+                for command in commands.iter() {
+                    replies.push(self.run_command(job, command).await?);
+                }
+                Ok(Reply::Array(replies))
+            }
+        }
+    }
+
+    /// Returns whether the watched keys are unchanged. The commit then compares them.
+    fn check_watched(&mut self, job: &Job) -> bool {
+        let Some(watched) = &job.watched else { return true };
+        let watched = watched.lock();
+        if watched.is_broken || watched.stamps.iter().any(|(key, stamp)| self.view.has_changed(key, *stamp)) {
+            return false;
+        }
+        for key in watched.stamps.keys() {
+            self.view.observe_stamp(key);
+        }
+        true
+    }
+
+    async fn run_command(&mut self, job: &Job, command: &Command) -> Result<Reply, End> {
+        tokio::task::consume_budget().await;
+        if job.is_abandoned() {
+            return Err(End::Retry);
+        }
+        let reply = self.engine.scripts.run(command, &mut self.view, job.kills_before).await?;
+        self.reply_bytes += reply.size();
+        if self.reply_bytes > REPLY_BYTES_MAX {
+            return Err(Abort::reply_too_large().into());
+        }
+        self.memory.resize(self.reply_bytes)?;
+        Ok(reply)
+    }
+}

@@ -1,0 +1,53 @@
+//! The settings and counters that all connections share.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+
+use crate::budget::Budget;
+
+/// The release of Redis whose behavior the commands follow. Clients choose their commands by it.
+pub(crate) const REDIS_VERSION: &str = "7.2.4";
+/// Maximum number of error codes that are counted separately. Scripts can invent codes.
+const ERROR_CODES_MAX: usize = 64;
+
+pub(crate) struct Gateway {
+    pub(crate) reply_timeout: Duration,
+    pub(crate) script_time: Duration,
+    pub(crate) script_threads: Arc<Semaphore>,
+    pub(crate) connections_max: usize,
+    pub(crate) budget: Arc<Budget>,
+    pub(crate) started: Instant,
+    pub(crate) stats: Mutex<Stats>,
+}
+
+#[derive(Clone, Default)]
+pub(crate) struct Stats {
+    pub(crate) connections: usize,
+    pub(crate) accepted: u64,
+    pub(crate) rejected: u64,
+    pub(crate) commands: BTreeMap<&'static str, u64>,
+    pub(crate) errors: BTreeMap<String, u64>,
+    pub(crate) rounds: u64,
+    pub(crate) conflicts: u64,
+}
+
+impl Stats {
+    /// The gateway's own codes exist from the start, so that an alert sees their first increase.
+    pub(crate) fn new() -> Stats {
+        let codes = ["ERR", "NOAUTH", "NOPERM", "OOM", "TRYAGAIN", "UNKNOWN", "WRONGPASS"];
+        Stats { errors: codes.map(|code| (code.to_owned(), 0)).into(), ..Stats::default() }
+    }
+
+    pub(crate) fn count_error(&mut self, text: &[u8]) {
+        let code = text.split(|byte| *byte == b' ').next().unwrap_or_default();
+        let is_code = (1..=32).contains(&code.len()) && code.iter().all(|byte| matches!(byte, b'A'..=b'Z' | b'_'));
+        let has_room = |code: &&str| self.errors.len() < ERROR_CODES_MAX || self.errors.contains_key(*code);
+        let code = str::from_utf8(code).ok().filter(|_| is_code).filter(has_room).unwrap_or("ERR");
+        *self.errors.entry(code.to_owned()).or_default() += 1;
+    }
+}

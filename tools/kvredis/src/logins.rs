@@ -1,0 +1,109 @@
+//! Gives each token its own client of the cluster. The gateway checks no rights itself, so it can't grant too many.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use client::{Access, Client, ClientOptions, Consistency, ErrorKind, Tls, Token};
+use parking_lot::Mutex;
+use ring::digest;
+use tokio::sync::OnceCell;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use crate::abort::Abort;
+use crate::engine::Engine;
+use crate::gateway::Gateway;
+use crate::limits::USERS_MAX;
+use crate::user::User;
+
+/// The result of a login. Concurrent logins share one attempt, also if it fails.
+type Login = Arc<OnceCell<Result<Arc<Engine>, Abort>>>;
+/// Reads the gateway's credential files again.
+pub(crate) type Renewal = Arc<dyn Fn() -> Option<Access> + Send + Sync>;
+
+pub(crate) struct Upstream {
+    pub(crate) options: ClientOptions,
+    pub(crate) renewal: Option<Renewal>,
+    pub(crate) consistency: Consistency,
+    /// Whether users get the gateway's certificate, and its token unless they have their own.
+    pub(crate) shares_credentials: bool,
+    pub(crate) root: String,
+    /// Other roots, by the name in `AUTH`.
+    pub(crate) user_roots: Vec<(String, String)>,
+}
+
+pub(crate) struct Logins {
+    pub(crate) gateway: Arc<Gateway>,
+    upstream: Upstream,
+    /// By root and the token's hash, so that the duration of a search reveals nothing about a token.
+    known: Mutex<HashMap<(String, Vec<u8>), Login>>,
+}
+
+impl Logins {
+    pub(crate) fn new(gateway: Arc<Gateway>, upstream: Upstream) -> Logins {
+        Logins { gateway, upstream, known: Mutex::default() }
+    }
+
+    /// The name only selects a root. The token decides the rights.
+    pub(crate) async fn log_in(&self, name: &[u8], password: Option<&[u8]>) -> Result<Arc<Engine>, Abort> {
+        let token = password.map(|text| Token::new(&String::from_utf8_lossy(text))).transpose().map_err(|_| wrong_token())?;
+        let named = self.upstream.user_roots.iter().find(|(user, _)| user.as_bytes() == name);
+        let root = named.map_or(&self.upstream.root, |(_, root)| root);
+        let hash = digest::digest(&digest::SHA256, password.unwrap_or_default());
+        let id = (root.clone(), hash.as_ref().to_vec());
+        let deadline = Instant::now() + self.gateway.reply_timeout;
+        if let Some(Ok(engine)) = self.find(id.clone())?.get().filter(|_| token.is_some()) {
+            let _late = timeout(self.gateway.reply_timeout / 4, Box::pin(engine.user.check_token())).await;
+        }
+        let login = self.find(id)?;
+        let connected = timeout_at(deadline, login.get_or_init(|| Box::pin(self.connect(root, token)))).await;
+        connected.map_err(|_| Abort::TryAgain("no node of the cluster has accepted the login yet".to_owned()))?.clone()
+    }
+
+    fn find(&self, id: (String, Vec<u8>)) -> Result<Login, Abort> {
+        let mut known = self.known.lock();
+        let is_full = known.len() >= USERS_MAX;
+        known.retain(|_, login| match login.get() {
+            Some(Ok(engine)) => !engine.user.is_retired() && (!is_full || Arc::strong_count(engine) > 1),
+            Some(Err(_)) => false,
+            None => Arc::strong_count(login) > 1,
+        });
+        if known.len() >= USERS_MAX && !known.contains_key(&id) {
+            return Err(Abort::TryAgain(format!("the gateway already serves {USERS_MAX} different tokens")));
+        }
+        Ok(known.entry(id).or_default().clone())
+    }
+
+    async fn connect(&self, root: &str, token: Option<Token>) -> Result<Arc<Engine>, Abort> {
+        let has_token = token.is_some();
+        let options = ClientOptions { access: self.access(token), ..self.upstream.options.clone() };
+        match Client::connect(options).await {
+            Ok(client) => {
+                let user = User::new(self.gateway.clone(), client, self.upstream.consistency, root.to_owned());
+                Ok(Arc::new(Engine::new(user)))
+            }
+            Err(error) if error.kind == ErrorKind::NotAuthenticated => {
+                tracing::info!("a login was refused: {error}");
+                Err(if has_token { wrong_token() } else { Abort::refused("NOAUTH Authentication required.") })
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    fn access(&self, token: Option<Token>) -> Access {
+        let shares = self.upstream.shares_credentials;
+        let for_user = move |own: Access| Access {
+            tls: own.tls.map(|tls| Tls { identity: tls.identity.filter(|_| shares), ca: tls.ca }),
+            token: token.clone().or(own.token.filter(|_| shares)),
+            dialer: None,
+        };
+        let access = for_user(self.upstream.options.access.clone());
+        match self.upstream.renewal.clone() {
+            Some(read) => access.renewed_by(move || read().map(&for_user)),
+            None => access,
+        }
+    }
+}
+
+fn wrong_token() -> Abort {
+    Abort::refused("WRONGPASS invalid username-password pair: the password must be a token of the Synod cluster")
+}

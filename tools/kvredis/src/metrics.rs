@@ -1,0 +1,45 @@
+//! The HTTP port, with metrics and probes.
+
+use std::fmt;
+use std::sync::Arc;
+
+use monitoring::page::{self, Counter, Gauge, Page, label};
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::DescriptorEncoder;
+use tokio::net::TcpListener;
+
+use crate::gateway::Gateway;
+
+pub(crate) fn serve(listener: TcpListener, gateway: Arc<Gateway>) {
+    let mut registry = monitoring::process::registry();
+    registry.register_collector(Box::new(Metrics(gateway)));
+    let registry = Arc::new(registry);
+    let pages = page::of_tool("kvredis", move |headers| page::respond(&registry, headers));
+    tokio::spawn(axum::serve(listener, pages).into_future());
+}
+
+struct Metrics(Arc<Gateway>);
+
+impl fmt::Debug for Metrics {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("Metrics")
+    }
+}
+
+impl Collector for Metrics {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let Gateway { stats, budget, .. } = &*self.0;
+        let stats = stats.lock().clone();
+        let mut page = Page(encoder);
+        page.metric("kvredis_connections", "Open connections", Gauge(stats.connections as u64))?;
+        page.metric("kvredis_rejected_connections", "Connections above the limit", Counter(stats.rejected))?;
+        let commands = stats.commands.iter().map(|(name, count)| (vec![label("command", name)], Counter(*count)));
+        page.family("kvredis_commands", "Commands of clients", commands)?;
+        let errors = stats.errors.iter().map(|(code, count)| (vec![label("code", code)], Counter(*count)));
+        page.family("kvredis_errors", "Error replies", errors)?;
+        page.metric("kvredis_rounds", "Attempts to read, compute and commit", Counter(stats.rounds))?;
+        page.metric("kvredis_conflicts", "Attempts whose keys had changed", Counter(stats.conflicts))?;
+        page.metric("kvredis_buffer_bytes", "Size of buffers and caches", Gauge(budget.used() as u64))?;
+        page.metric("kvredis_buffer_limit_bytes", "The value of --memory", Gauge(budget.limit as u64))
+    }
+}

@@ -1,0 +1,41 @@
+//! Generates the end of `docs/reference/redis.md`. With `UPDATE_GENERATED=1`, the test writes it.
+
+use clap::CommandFactory;
+
+use crate::cli::Cli;
+use crate::commands::{GROUPS, UNSUPPORTED};
+
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/redis.md");
+const START: &str = "<!-- tools/kvredis/src/reference.rs generates the rest of this page. -->\n";
+
+fn generate() -> String {
+    let mut page = "\n## Flags\n\n| flag | variable | default | meaning |\n|---|---|---|---|\n".to_owned();
+    for flag in Cli::command().get_arguments().filter(|flag| !flag.is_global_set() && !flag.is_hide_set()) {
+        let variable = flag.get_env().unwrap_or_default().display();
+        let default = flag.get_default_values().first().map(|value| value.to_string_lossy()).unwrap_or_default();
+        page += &format!("| `--{}` | {variable} | {default} | {}. |\n", flag.get_long().unwrap(), flag.get_help().unwrap());
+    }
+    page += "\n## Commands\n\n| group | command |\n|---|---|\n";
+    for (group, specs) in GROUPS {
+        for spec in *specs {
+            let usage = format!("{} {}", spec.name.to_uppercase(), spec.syntax.replace('|', "\\|"));
+            page += &format!("| {group} | `{}` |\n", usage.trim_end());
+        }
+    }
+    page += "\n## Unsupported commands\n\nAll other commands get `ERR unknown command`.\n\n| feature | commands |\n|---|---|\n";
+    for (feature, names) in UNSUPPORTED {
+        page += &format!("| {feature} | {} |\n", names.to_uppercase().replace(' ', ", "));
+    }
+    page
+}
+
+#[test]
+fn the_reference_is_current() {
+    let page = std::fs::read_to_string(PAGE).unwrap();
+    let (written, generated) = page.split_once(START).unwrap();
+    if std::env::var_os("UPDATE_GENERATED").is_some() {
+        std::fs::write(PAGE, [written, START, &generate()].concat()).unwrap();
+    } else {
+        assert_eq!(generated, generate(), "UPDATE_GENERATED=1 rewrites the page");
+    }
+}

@@ -1,0 +1,39 @@
+//! Creates the globals of scripts. All are read-only, so a script leaves nothing behind for the next one.
+
+use mlua::{Function, Lua, LuaOptions, LuaString, StdLib, Table, Value};
+
+use super::{bit, host, json, msgpack, sha1_hex, watchdog};
+
+/// Returns an interpreter, and the function that calls a script in it.
+pub(super) fn create() -> mlua::Result<(Lua, Function)> {
+    let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH | StdLib::OS;
+    let lua = Lua::new_with(libraries, LuaOptions::new().catch_rust_panics(false))?;
+    let prelude = lua.load(include_str!("prelude.lua")).set_name("=prelude");
+    let enter = prelude.call(native_functions(&lua)?)?;
+    Ok((lua, enter))
+}
+
+fn native_functions(lua: &Lua) -> mlua::Result<Table> {
+    let native = lua.create_table()?;
+    native.set("execute", lua.create_function(host::execute)?)?;
+    native.set("setresp", lua.create_function(host::set_protocol)?)?;
+    native.set("sha1hex", lua.create_function(|_, text: LuaString| Ok(sha1_hex(&text.as_bytes())))?)?;
+    native.set("inspect", lua.create_function(inspect)?)?;
+    native.set("version", crate::gateway::REDIS_VERSION)?;
+    native.set("bit", bit::library(lua)?)?;
+    native.set("cjson", json::library(lua)?)?;
+    native.set("cmsgpack", msgpack::library(lua)?)?;
+    Ok(native)
+}
+
+/// Gets each error that `pcall` has caught. Turns those of native functions into text, and raises those of limits again.
+fn inspect(lua: &Lua, error: Value) -> mlua::Result<Value> {
+    let error = match error {
+        Value::Error(error) => Value::String(lua.create_string(watchdog::inspect(lua, &error))?),
+        // `pcall` reports a failed allocation only by this text.
+        Value::String(text) if text == "not enough memory" => return Err(watchdog::out_of_memory(lua)),
+        other => other,
+    };
+    watchdog::check(lua)?;
+    Ok(error)
+}

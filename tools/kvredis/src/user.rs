@@ -1,0 +1,77 @@
+//! The state that the connections with the same token and root share. Nothing in it is visible to other users.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+
+use client::{Client, Consistency, ErrorKind};
+use parking_lot::Mutex;
+
+use crate::abort::Abort;
+use crate::cache::Cache;
+use crate::gateway::Gateway;
+use crate::layout;
+use crate::peer::Peer;
+
+/// Maximum sizes of a user's caches.
+const SCRIPTS_BYTES_MAX: usize = 16 << 20;
+const CURSORS_BYTES_MAX: usize = 4 << 20;
+
+pub(crate) struct User {
+    pub(crate) gateway: Arc<Gateway>,
+    /// It sends the user's own token, so the nodes check all rights and quotas.
+    pub(crate) client: Client,
+    pub(crate) consistency: Consistency,
+    pub(crate) root: String,
+    /// The texts of scripts by their SHA-1.
+    pub(crate) scripts: Mutex<Cache<String>>,
+    /// The last keys of scans by their cursors.
+    pub(crate) cursors: Mutex<Cache<u64>>,
+    pub(crate) peers: Mutex<BTreeMap<u64, Arc<Peer>>>,
+    is_retired: AtomicBool,
+}
+
+impl User {
+    pub(crate) fn new(gateway: Arc<Gateway>, client: Client, consistency: Consistency, root: String) -> User {
+        User {
+            scripts: Mutex::new(Cache::new(SCRIPTS_BYTES_MAX, gateway.budget.reserve())),
+            cursors: Mutex::new(Cache::new(CURSORS_BYTES_MAX, gateway.budget.reserve())),
+            peers: Mutex::default(),
+            is_retired: AtomicBool::new(false),
+            gateway,
+            client,
+            consistency,
+            root,
+        }
+    }
+
+    pub(crate) fn key(&self, database: u8, name: &[u8]) -> Vec<u8> {
+        layout::key(&self.root, database, name)
+    }
+
+    /// Waits for a call that may be abandoned, until the client needs its reply.
+    pub(crate) async fn read<T>(&self, call: impl Future<Output = Result<T, client::Error>>) -> Result<T, Abort> {
+        let result = tokio::time::timeout(self.gateway.reply_timeout, call).await;
+        result.map_err(|_| Abort::timeout())?.map_err(|error| self.on_error(error))
+    }
+
+    /// Retires the user if the token was revoked. Any call shows that.
+    pub(crate) async fn check_token(&self) {
+        let _result = self.read(self.client.get(&layout::cursor_key(&self.root, 0), Consistency::Stale)).await;
+    }
+
+    pub(crate) fn on_error(&self, error: client::Error) -> Abort {
+        let is_final = error.is_another_cluster() || error.kind == ErrorKind::NotAuthenticated;
+        if is_final && !self.is_retired.swap(true, Relaxed) {
+            tracing::warn!(root = self.root, "closing the connections of a user: {error}");
+        }
+        error.into()
+    }
+
+    /// Whether the token was revoked, or another cluster has taken over. That cluster may repeat the versions which
+    /// connections watch, so they must end.
+    pub(crate) fn is_retired(&self) -> bool {
+        self.is_retired.load(Relaxed)
+    }
+}
