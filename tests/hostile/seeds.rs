@@ -183,6 +183,10 @@ fn kv() -> Vec<Call> {
             vec![v1::IncrRequest { key: key(), by: -1, session: session() }.encode_to_vec()],
         ),
         call("/synod.v1.Kv/Expire", vec![expire.encode_to_vec()]),
+        call(
+            "/synod.v1.Kv/ReadKeys",
+            vec![v1::ReadKeysRequest { keys: vec![key(); 2], consistency: 1 }.encode_to_vec()],
+        ),
         call("/synod.v1.Kv/Ttl", vec![v1::TtlRequest { key: key(), consistency: 1 }.encode_to_vec()]),
         call("/synod.v1.Kv/Scan", vec![scan.encode_to_vec()]),
         call("/synod.v1.Kv/Watch", vec![watch.encode_to_vec()]),

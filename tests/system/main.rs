@@ -28,6 +28,7 @@ mod moves;
 mod nemesis;
 mod outside;
 mod ports;
+mod read_keys;
 mod relay;
 mod replacements;
 mod roles;

@@ -7,7 +7,7 @@ use std::path::Path;
 use client::{Access, Client, ClientOptions, Consistency, ErrorKind, Identity, Tls};
 use kvstore::command::{Op, Request, ShardId};
 use kvstore::query::{Answer, Query, ShardCursor};
-use kvstore::txn::{Txn, TxnOp};
+use kvstore::txn::{Compare, Condition, Txn, TxnOp};
 use paxos::codec;
 use paxos::ids::{ClientId, LogTime, Sequence};
 use tests::nodes::{TIMEOUT, until};
@@ -108,7 +108,13 @@ fn write(op: Op, sent_at: u64) -> Kind {
 fn calls_with(key: &str) -> (Vec<Kind>, Vec<Kind>) {
     let (key, shards) = (|| Vec::from(key), || vec![ShardCursor { shard: SHARD, after: None }]);
     let txn = |op| Box::new(Txn { compares: Vec::new(), then: Vec::new(), otherwise: vec![op] });
+    let when = |condition| {
+        Op::Txn(Txn { compares: vec![Compare { key: key(), condition }], ..Txn::default() }.into())
+    };
     let reads = vec![
+        read(&Query::Keys(vec![(SHARD, "cart/1".into()), (SHARD, key())])),
+        write(when(Condition::Deadline(None)), 0),
+        write(when(Condition::ThenKeepsDeadline { held: true }), 0),
         read(&Query::Get { shard: SHARD, key: key() }),
         read(&Query::Ttl { shard: SHARD, key: key() }),
         read(&Query::Scan { shards: shards(), prefix: key(), limit: 1, keys_only: true }),
@@ -145,6 +151,8 @@ async fn direct_and_relayed_streams_check_every_key_and_end_with_their_user() {
             }
         }
     }
+    let read = v1::ReadKeysRequest { keys: vec!["cart/1".into(), "secret".into()], consistency: 0 };
+    assert_eq!(unary(&demo, "shop").await.read_keys(read).await.unwrap_err().code(), Code::PermissionDenied);
     let keys = Some(v1::watch_request::Keys::Prefix("cart/".into()));
     let watch = unary(&demo, "shop").await.watch(v1::WatchRequest { keys, ..Default::default() }).await;
     replace(&demo.dir().join("access.toml"), ONLY_ADMIN);

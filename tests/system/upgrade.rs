@@ -7,8 +7,8 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use client::{
-    ClaimOptions, Client, Condition, ErrorKind, Relation, ScanOptions, SnapshotOptions, Transaction, Watch,
-    WatchKind, WatchOptions, WatchedKeys,
+    ClaimOptions, Client, Condition, Consistency, ErrorKind, KeyExpiry, Relation, ScanOptions,
+    SnapshotOptions, Transaction, Watch, WatchKind, WatchOptions, WatchedKeys,
 };
 use kvstore::genesis::Genesis;
 use lzma_rust2::XzReader;
@@ -182,6 +182,32 @@ fn a_released_cluster_is_upgraded_node_by_node_under_load() {
     seen.assert_right();
     nodes.await_agreement(&nodes.ids());
     kvctl(&nodes.endpoints(), &["node", "drain", "3", "--wait"]);
+    nodes.await_agreement(&nodes.ids());
+}
+
+#[test]
+#[ignore = "slow: builds the previous release"]
+fn deadlines_and_large_transactions_work_once_the_last_node_is_upgraded() {
+    let mut nodes = released_cluster(Plan::new(3).with_long_leases());
+    nodes.await_serving(TIMEOUT);
+    let runtime = runtime();
+    let client = runtime.block_on(connect(nodes.endpoints()));
+    let pairs: Vec<_> = (0..4096).map(|number| (format!("key{number}"), "1")).collect();
+    let keep = || {
+        runtime.block_on(client.transact_with([], [KeyExpiry::keep("a")], Transaction::new().put("a", "1")))
+    };
+    let read = || runtime.block_on(client.read_keys(&["a", "key4095"], Consistency::Linearizable));
+    assert!(read().unwrap_err().is_old_release());
+    for id in nodes.ids() {
+        assert!(keep().unwrap_err().is_old_release());
+        let error = runtime.block_on(client.multi_put(&pairs)).unwrap_err();
+        assert!(error.is_old_release() || error.kind == ErrorKind::TooLarge, "{error}");
+        assert_eq!(runtime.block_on(client.multi_get(&["a", "{a}b"])).unwrap(), [None, None]);
+        restart(&mut nodes, id, None);
+    }
+    until("a deadline is kept", TIMEOUT, || keep().ok());
+    until("a large transaction commits", TIMEOUT, || runtime.block_on(client.multi_put(&pairs)).ok());
+    assert!(read().unwrap().states.iter().all(Option::is_some));
     nodes.await_agreement(&nodes.ids());
 }
 

@@ -119,6 +119,30 @@ def test_mget_reads_several_keys(client: Client, key: bytes) -> None:
     assert (client.mget(key), client.mget([])) == ([b"a"], [])
 
 
+def test_many_keys_are_read_from_all_groups(client: Client, key: bytes) -> None:
+    keys = [key + b"%d" % number for number in range(300)]
+    txn = Txn()
+    for name in keys[1:]:
+        txn.put(name, name)
+    client.txn(txn)
+    read = client.read_keys(keys)
+    assert [state and state.value for state in read.states] == client.mget(keys) == [None, *keys[1:]]
+    assert not read.is_atomic and client.read_keys([key, key]).is_atomic
+    assert client.read_keys([]).states == []
+    with pytest.raises(synod.LimitError):
+        client.read_keys([key] * 4097)
+
+
+def test_a_deadline_is_compared_and_kept(client: Client, key: bytes) -> None:
+    version = client.put(key, "a", ttl=86400)
+    [state] = client.read_keys(key).states
+    assert state and (state.version, state.ttl) == (version, pytest.approx(86400, abs=600))
+    assert client.txn(Txn().when_deadline(key, state.deadline).put(key, "b").keep_deadline(key))
+    assert not client.txn(Txn().when_deadline(key, None).otherwise().put(key, "c").keep_deadline(key))
+    assert client.txn(Txn().when_deadline(key, state.deadline).put(key, "d"))
+    assert client.txn(Txn().when_deadline(key, None))
+
+
 def test_a_scan_ends_at_its_limit(client: Client, key: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("synod._client._PAGE_ENTRIES_MAX", 2)
     keys = [key + bytes([letter]) for letter in b"abcde"]

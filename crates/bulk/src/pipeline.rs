@@ -13,12 +13,12 @@ use client::{Client, Contention};
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
-use kvstore::limits::TXN_KEYS_MAX;
+use kvstore::limits::BASE_TXN_KEYS_MAX;
 use kvstore::pacer::Pacer;
 use tokio::time::{Instant, sleep_until};
 
 /// Maximum number of keys in a batch.
-pub const BATCH_KEYS_MAX: usize = TXN_KEYS_MAX as usize;
+pub const BATCH_KEYS_MAX: usize = BASE_TXN_KEYS_MAX as usize;
 /// Maximum size of a batch with several keys, in bytes.
 pub const BATCH_BYTES_MAX: usize = 32 << 10;
 /// Default maximum number of keys in flight.

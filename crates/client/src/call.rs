@@ -171,10 +171,25 @@ fn ask<'a>(
     query: &Query,
     consistency: Consistency,
     lock: Option<Box<LockCall>>,
-) -> Result<impl Future<Output = Result<Response, Error>> + use<'a>, Error> {
+) -> Result<Calling<'a, impl FnMut(Option<RequestStamp>) -> Bytes + Unpin + use<>>, Error> {
     let mut body = Bytes::from(codec::encode(query));
     let cost = body.len();
     Calling::begin(shared, target, Kind::Read(consistency), cost, lock, move |_| std::mem::take(&mut body))
+}
+
+/// Sends a query to a group, and retries it until `deadline`.
+pub(crate) async fn ask_until(
+    shared: &Shared,
+    group: GroupId,
+    query: &Query,
+    consistency: Consistency,
+    deadline: Instant,
+) -> Result<Response, Error> {
+    let calling = ask(shared, Target::Group(group), query, consistency, None)?;
+    if let Some(key) = calling.key {
+        shared.with(|engine| engine.set_deadline(key, deadline));
+    }
+    calling.await
 }
 
 /// Reads a key. Returns its value and version, or `None` if it is absent.
@@ -236,7 +251,7 @@ pub(crate) async fn page(
 }
 
 /// The error for an answer to a read that doesn't fit the query.
-fn misfit(response: &Response) -> Error {
+pub(crate) fn misfit(response: &Response) -> Error {
     match response {
         Response::Found(Answer::Invalid) => {
             Error::not_executed(ErrorKind::Invalid, "the node rejected the query as invalid")

@@ -28,6 +28,7 @@ use crate::engine::{Engine, LinkId};
 use crate::error::{Error, ErrorKind, Outcome};
 use crate::expiry::{KeyExpiry, Ttl, millis};
 use crate::options::{ClientOptions, Consistency, ScanOptions};
+use crate::read_keys::{self, KeyState, KeysRead, KeysReader};
 use crate::results::{Number, Versioned, Written};
 use crate::routing::Routing;
 use crate::scan::Scan;
@@ -440,7 +441,7 @@ impl Client {
     /// # Errors
     /// [`ErrorKind::TxnFailed`] if an operation failed; the transaction then had no effect.
     /// [`ErrorKind::Conflict`] if other transactions blocked it until the deadline. [`ErrorKind::TooLarge`]
-    /// if it has more than 128 keys or 8 MiB. For others see [`Error`].
+    /// if it has more than 4,096 keys or 8 MiB. For others see [`Error`].
     pub async fn transact(&self, txn: impl Into<Txn>) -> Result<TxnReply, Error> {
         self.run(txn.into().into()).await
     }
@@ -470,8 +471,8 @@ impl Client {
         self.transact_with(numbers, [], txn).await
     }
 
-    /// Like [`Client::transact_if`], and also changes when keys expire, after the operations of the branch that
-    /// ran. For example, this takes a lock that ends by itself:
+    /// Like [`Client::transact_if`], and also compares deadlines, and changes when keys expire after the operations
+    /// of the branch that ran. For example, this takes a lock that ends by itself:
     ///
     /// ```no_run
     /// # async fn example(client: client::Client) -> Result<(), client::Error> {
@@ -530,15 +531,53 @@ impl Client {
         }
     }
 
-    /// Reads several keys atomically. Returns the values in the order of `keys`, with `None` for absent keys.
+    /// Reads the values, versions and deadlines of several keys, with one query for each of their groups. It writes
+    /// nothing to the log, and waits for the locks of transactions like [`Client::get`].
+    ///
+    /// Keys of one group are read at one moment, unless transactions keep locking some of them. [`KeysRead::is_atomic`]
+    /// says whether all were. If not, a transaction that compares the versions and deadlines can confirm the result.
     ///
     /// # Errors
-    /// See [`Error`]. [`ErrorKind::TooLarge`] if there are more than 128 keys or the values exceed 8 MiB in
+    /// See [`Error`]. [`ErrorKind::TooLarge`] above 4,096 keys, or 8 MiB of keys or of values. One for which
+    /// [`Error::is_old_release`] if a node that runs a release before 0.4.0 gets a query.
+    pub async fn read_keys<K: AsRef<[u8]>>(
+        &self,
+        keys: &[K],
+        consistency: Consistency,
+    ) -> Result<KeysRead, Error> {
+        KeysReader::new(self.shared(), keys, consistency)?.read_all().await
+    }
+
+    /// Reads several keys atomically. Returns the values in the order of `keys`, with `None` for absent keys. Keys of one
+    /// group usually need only a query, and others a transaction.
+    ///
+    /// # Errors
+    /// See [`Error`]. [`ErrorKind::TooLarge`] if there are more than 4,096 keys or the values exceed 8 MiB in
     /// total.
     pub async fn multi_get<K: AsRef<[u8]>>(&self, keys: &[K]) -> Result<Vec<Option<Versioned>>, Error> {
         if keys.is_empty() {
             return Ok(Vec::new());
         }
+        let reader = KeysReader::new(self.shared(), keys, Consistency::Linearizable)?;
+        if !reader.has_one_group() {
+            return self.get_in_transaction(keys).await;
+        }
+        let deadline = reader.deadline;
+        match reader.try_atomic().await {
+            Ok(Some(states)) => {
+                let versioned = |KeyState { value, version, .. }| Versioned { value, version };
+                Ok(states.into_iter().map(|state| state.map(versioned)).collect())
+            }
+            // For too large values, programs get the error of the transaction, wherever their keys are.
+            Err(error) if !error.is_old_release() && error.kind != ErrorKind::TooLarge => Err(error),
+            Ok(None) | Err(_) => {
+                let found = tokio::time::timeout_at(deadline, self.get_in_transaction(keys)).await;
+                found.map_err(|_| read_keys::timed_out())?
+            }
+        }
+    }
+
+    async fn get_in_transaction<K: AsRef<[u8]>>(&self, keys: &[K]) -> Result<Vec<Option<Versioned>>, Error> {
         let reply = self.transact(keys.iter().fold(Transaction::new(), Transaction::get)).await?;
         let found = reply.results.into_iter().map(|result| match result {
             TxnResult::Value(found) => Ok(found.map(|(value, version)| Versioned { value, version })),
@@ -557,7 +596,7 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// See [`Error`]. [`ErrorKind::TooLarge`] if there are more than 128 keys, or more than 8 MiB of keys and
+    /// See [`Error`]. [`ErrorKind::TooLarge`] if there are more than 4,096 keys, or more than 8 MiB of keys and
     /// values.
     pub async fn multi_put<K: AsRef<[u8]>, V: AsRef<[u8]>>(&self, pairs: &[(K, V)]) -> Result<(), Error> {
         if pairs.is_empty() {

@@ -19,30 +19,70 @@ pub enum Ttl {
     In(Duration),
 }
 
-/// A change of the time at which a key expires, as part of a transaction. See
-/// [`Client::transact_with`](crate::Client::transact_with).
+/// Identifies when a key expires, for [`KeyExpiry::when_deadline`]. It stays the same while time passes and while the
+/// key's shard moves. Its number is on a clock of that shard, and means nothing for other keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Deadline(u64);
+
+impl From<u64> for Deadline {
+    fn from(number: u64) -> Deadline {
+        Deadline(number)
+    }
+}
+
+impl From<Deadline> for u64 {
+    fn from(deadline: Deadline) -> u64 {
+        deadline.0
+    }
+}
+
+/// A change of the time at which a key expires, or a condition on it, as part of a transaction. Of several changes of
+/// one key, the last one counts. See [`Client::transact_with`](crate::Client::transact_with).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyExpiry {
-    pub(crate) key: Vec<u8>,
-    pub(crate) ttl: Option<Duration>,
-    pub(crate) held: bool,
+    key: Vec<u8>,
+    action: Action,
+    held: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Action {
+    Set(Option<Duration>),
+    Keep,
+    Compare(Option<Deadline>),
 }
 
 impl KeyExpiry {
     /// After the first branch, the key expires in `ttl`, or never if it is `None`. An absent key stays absent.
     pub fn new(key: impl AsRef<[u8]>, ttl: Option<Duration>) -> KeyExpiry {
-        KeyExpiry { key: key.as_ref().to_vec(), ttl, held: true }
+        KeyExpiry { key: key.as_ref().to_vec(), action: Action::Set(ttl), held: true }
     }
 
-    /// The same after the branch that runs if a condition doesn't hold.
+    /// After the first branch, the key has the deadline that it had before the transaction, even after a put.
+    pub fn keep(key: impl AsRef<[u8]>) -> KeyExpiry {
+        KeyExpiry { key: key.as_ref().to_vec(), action: Action::Keep, held: true }
+    }
+
+    /// Requires that the key has this deadline. `None` holds for absent and for permanent keys. A version can't show
+    /// this, because it stays the same when only the time to live changes.
+    pub fn when_deadline(key: impl AsRef<[u8]>, deadline: Option<Deadline>) -> KeyExpiry {
+        KeyExpiry { key: key.as_ref().to_vec(), action: Action::Compare(deadline), held: true }
+    }
+
+    /// The same after the branch that runs if a condition doesn't hold. A condition stays as it is.
     #[must_use]
     pub fn otherwise(self) -> KeyExpiry {
         KeyExpiry { held: false, ..self }
     }
 
     pub(crate) fn into_compare(self) -> Result<Compare, Error> {
-        let ttl_ms = self.ttl.map(millis).transpose()?;
-        Ok(Compare { key: self.key, condition: Condition::ThenExpires { held: self.held, ttl_ms } })
+        let KeyExpiry { key, action, held } = self;
+        let condition = match action {
+            Action::Set(ttl) => Condition::ThenExpires { held, ttl_ms: ttl.map(millis).transpose()? },
+            Action::Keep => Condition::ThenKeepsDeadline { held },
+            Action::Compare(deadline) => Condition::Deadline(deadline.map(u64::from)),
+        };
+        Ok(Compare { key, condition })
     }
 }
 

@@ -62,7 +62,7 @@
 //!
 //! # Transactions
 //!
-//! A [`Transaction`] reads and changes up to 128 keys atomically, on any shards:
+//! A [`Transaction`] reads and changes up to 4,096 keys atomically, on any shards:
 //!
 //! ```no_run
 //! # async fn example(client: client::Client) -> Result<(), client::Error> {
@@ -84,7 +84,7 @@
 //! The transaction keeps its age over all attempts, and older transactions win, so it can't starve.
 //!
 //! Conditions compare values byte by byte; [`Client::transact_if`] compares numbers. [`Client::multi_get`],
-//! [`Client::multi_put`] and [`Client::swap`] are transactions too.
+//! [`Client::multi_put`] and [`Client::swap`] are atomic too.
 //!
 //! # Watching keys
 //!
@@ -117,8 +117,8 @@
 //!
 //! # Limitations
 //!
-//! - A transaction can't choose its keys from values that it reads. Read first, then run a transaction that
-//!   checks with [`Transaction::when_version`] that nothing has changed.
+//! - A transaction can't choose its keys from values that it reads. Call [`Client::read_keys`] first, then run a
+//!   transaction that checks with [`Transaction::when_version`] and [`KeyExpiry::when_deadline`] that nothing has changed.
 
 mod access;
 mod admin;
@@ -136,6 +136,7 @@ mod expiry;
 mod metadata;
 mod options;
 mod overtime;
+mod read_keys;
 mod results;
 mod retry_budget;
 mod routing;
@@ -156,7 +157,7 @@ pub use borrowed::BorrowedSession;
 pub use client::{Claim, ClaimOptions, Client};
 pub use contention::Contention;
 pub use error::{Error, ErrorKind, Outcome};
-pub use expiry::{KeyExpiry, Ttl};
+pub use expiry::{Deadline, KeyExpiry, Ttl};
 pub use kvstore::backup::{Header as BackupHeader, Part as BackupPart, Position as BackupPosition};
 pub use kvstore::cluster_snapshot::{ClusterSnapshotId, Entry as SnapshotEntry};
 pub use kvstore::command::ShardId;
@@ -166,6 +167,7 @@ pub use kvstore::txn::{FirstCondition as Condition, Relation, TxnError, TxnOp, T
 pub use options::{ClientOptions, Consistency, Cursors, ScanOptions};
 pub use overtime::resolve_throttled_writes;
 pub use paxos::ids::{ClientId, Generation, GroupId, LogTime, NodeId, Sequence};
+pub use read_keys::{KeyState, KeysRead};
 pub use results::{Number, Versioned, Written};
 #[doc(hidden)]
 pub use retry_budget::RetryBudget;

@@ -223,7 +223,7 @@ mod tests {
     fn what_cannot_be_run_is_not_sent() {
         let kind = |txn: Transaction| fit(Txn::from(txn).into()).unwrap_err().kind;
         assert_eq!(kind(Transaction::new()), ErrorKind::Invalid);
-        let many = (0..129).fold(Transaction::new(), |txn, n: u32| txn.get(n.to_string()));
+        let many = (0..4097).fold(Transaction::new(), |txn, n: u32| txn.get(n.to_string()));
         assert_eq!(kind(many), ErrorKind::TooLarge);
         assert_eq!(kind(Transaction::new().get(vec![b'k'; KEY_BYTES_MAX + 1])), ErrorKind::TooLarge);
         let two = Transaction::new().put(b"a", vec![0; 5 << 20]).put(b"b", vec![0; 5 << 20]);

@@ -342,7 +342,7 @@ fn hint_of(kind: ErrorKind, outcome: Outcome) -> Option<&'static str> {
         (ErrorKind::DiskFull, _) => Some("the leader's disk is full: `kvctl status` shows which node"),
         (ErrorKind::Conflict, _) => Some("`kvctl txn list` shows the conflicting transactions"),
         (ErrorKind::TooLarge | ErrorKind::TxnFailed { error: TxnError::TooLarge, .. }, _) => Some(
-            "the limits are 16 KiB for a key, 8 MiB for a value, and 128 keys and 8 MiB for a transaction",
+            "the limits are 16 KiB for a key, 8 MiB for a value, and 4,096 keys and 8 MiB for a transaction",
         ),
         (ErrorKind::NotANumber | ErrorKind::TxnFailed { error: TxnError::NotANumber, .. }, _) => {
             Some("incr works on 64-bit integers, written in decimal")

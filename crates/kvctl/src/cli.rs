@@ -12,7 +12,7 @@ use crate::commands::backup::BackupCommand;
 use crate::commands::bench::BenchArgs;
 use crate::commands::certs::CertsCommand;
 use crate::commands::check::CheckCommand;
-use crate::commands::expiry::{ExpireArgs, KeyArgs};
+use crate::commands::expiry::{ExpireArgs, KeyArgs, TtlArgs};
 use crate::commands::export::ExportArgs;
 use crate::commands::fault::FaultArgs;
 use crate::commands::inspect::{ExplainArgs, LogCommand};
@@ -112,7 +112,7 @@ pub(crate) enum Command {
     Persist(KeyArgs),
     /// Show when a key expires
     #[command(after_help = "Example:\n  kvctl ttl session/42")]
-    Ttl(KeyArgs),
+    Ttl(TtlArgs),
     /// Run a command while holding a lock, so that only one instance runs at a time
     #[command(after_help = crate::commands::lock::LOCK_HELP)]
     Lock(LockArgs),

@@ -9,7 +9,7 @@ pub(crate) fn of_call(path: &str) -> Rule {
         ("grpc.health.v1.Health", "Check" | "Watch") => Audience::Public,
         // `extensions::roles` checks the keys of these calls.
         ("synod.v1.Client", "Connect")
-        | ("synod.v1.Kv", "Get" | "GetChunks" | "Ttl" | "Scan" | "Watch" | "Txn" | "Batch")
+        | ("synod.v1.Kv", "Get" | "GetChunks" | "Ttl" | "ReadKeys" | "Scan" | "Watch" | "Txn" | "Batch")
         | ("synod.v1.Kv", "Put" | "Append" | "Delete" | "Cas" | "Incr" | "Expire")
         | ("synod.v1.Kv", "BorrowSession" | "ReturnSession") => Audience::Users,
         ("synod.v1.Admin", "GetRouting" | "WhoAmI")

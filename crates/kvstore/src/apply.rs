@@ -24,8 +24,8 @@ use crate::prefetch::{prefetch_queries, prefetch_requests};
 use crate::query::{Answer, LARGE_BYTES, Query, ShardChanges};
 use crate::session::{Context, Head};
 use crate::store::Store;
-use crate::txn::{Parked, Step, TxnDuty};
-use crate::{handoff, scan, snapshot, txn};
+use crate::txn::{Parked, Step, TxnCommand, TxnDuty};
+use crate::{handoff, read_keys, scan, snapshot, txn};
 
 /// Interval between checks for requests that have waited too long for a lock, in ms of log time.
 const EXPIRE_EVERY_MS: u64 = 100;
@@ -37,6 +37,7 @@ impl Store {
     pub(crate) fn query_size_limited(&self, query: &Query) -> Result<Answer, usize> {
         match query {
             Query::Get { shard, key } => scan::get_up_to(LARGE_BYTES, self, *shard, key),
+            Query::Keys(keys) => read_keys::read_up_to(LARGE_BYTES, self, keys),
             _ => Ok(self.query(query)),
         }
     }
@@ -47,6 +48,9 @@ impl Store {
             Query::Get { shard, key } => self
                 .visible()
                 .map_or(Answer::Awaiting { shard: *shard }, |state| scan::get(state, *shard, key)),
+            Query::Keys(keys) if let Some((shard, _)) = keys.first() => self
+                .visible()
+                .map_or(Answer::Awaiting { shard: *shard }, |state| read_keys::read(state, keys)),
             _ => self.query(query),
         }
     }
@@ -131,11 +135,11 @@ fn apply_group_request(store: &mut Store, bytes: &[u8], formats: Formats, step: 
     let reply = match request.command {
         GroupCommand::Handoff(command) => Reply::Handoff(handoff::apply(store, command, step)),
         GroupCommand::Txn(command) if txn::is_well_formed(store, &command) => {
-            Reply::Between(Box::new(txn::apply_between(store, command, step)))
+            Reply::Between(Box::new(apply_between(store, command, step)))
         }
         GroupCommand::Txns(commands) if commands.iter().all(|it| txn::is_well_formed(store, it)) => {
             step.joins_responses = true;
-            Reply::BetweenEach(commands.into_iter().map(|it| txn::apply_between(store, it, step)).collect())
+            Reply::BetweenEach(commands.into_iter().map(|it| apply_between(store, it, step)).collect())
         }
         GroupCommand::Txn(_) | GroupCommand::Txns(_) => Reply::Refused(Refusal::Invalid),
         GroupCommand::StartBundles => {
@@ -166,6 +170,21 @@ fn apply_group_request(store: &mut Store, bytes: &[u8], formats: Formats, step: 
     step.reply(id, reply);
 }
 
+fn apply_between(store: &mut Store, command: TxnCommand, step: &mut Step<'_>) -> txn::TxnAnswer {
+    if matches!(command, TxnCommand::Prepare { .. }) {
+        start_bundles_for(store, command.formats());
+    }
+    txn::apply_between(store, command, step)
+}
+
+/// Turns bundles on before a transaction with their formats gets into the state. Snapshots then have a version that older
+/// releases refuse, which would otherwise treat that transaction differently (P5).
+fn start_bundles_for(store: &mut Store, formats: Formats) {
+    if formats >= Formats::BUNDLES && !store.has_bundles() {
+        store.queue_mut();
+    }
+}
+
 /// Applies a client's request, from the log or after it has waited. The reply may come in a later step.
 fn apply_request(store: &mut Store, bytes: &[u8], formats: Formats, step: &mut Step<'_>) {
     let mut request = match Request::read(bytes) {
@@ -173,9 +192,11 @@ fn apply_request(store: &mut Store, bytes: &[u8], formats: Formats, step: &mut S
         Err(id) => return step.reply(id, Reply::Refused(Refusal::Invalid)),
     };
     let id = request.id();
-    if request.op.formats() > formats || !request.is_valid(&store.limits, store.shard_count()) {
+    let needed = request.op.formats();
+    if needed > formats || !request.is_valid(&store.limits, store.shard_count()) {
         return step.reply(id, Reply::Refused(Refusal::Invalid));
     }
+    start_bundles_for(store, needed);
     let head = Head::of(&mut request, bytes);
     let reply = match request.op {
         Op::Txn(txn) => txn::apply_txn(store, *txn, head, bytes, step),
@@ -329,7 +350,7 @@ impl StateMachine for Store {
             Query::QuotaCounters | Query::QuotaCountersAndRounds | Query::Accounts => false,
             Query::Mirror(query) => **query != MirrorQuery::Newest,
             Query::Changes { .. } | Query::ClusterSnapshotCount => false,
-            Query::Get { .. } | Query::Ttl { .. } | Query::Duties | Query::Copies => false,
+            Query::Get { .. } | Query::Ttl { .. } | Query::Keys(_) | Query::Duties | Query::Copies => false,
             Query::TxnDuties | Query::Txns | Query::Activity => false,
         }
     }
@@ -338,6 +359,7 @@ impl StateMachine for Store {
         match query {
             Query::Get { shard, key } => scan::get(self, *shard, key),
             Query::Ttl { shard, key } => scan::ttl(self, *shard, key),
+            Query::Keys(keys) => read_keys::read(self, keys),
             Query::Scan { shards, prefix, limit, keys_only } => {
                 match scan::scan(self, shards, prefix, *limit, *keys_only) {
                     Ok((pages, _)) => Answer::Page(pages),
@@ -470,7 +492,8 @@ impl StateMachine for Store {
         if self.is_idle() {
             return false;
         }
-        if waits_already && self.last_batch.unlocked_none() {
+        let may_give_up = matches!(query, Query::Keys(_)) && !self.last_batch.granted_none();
+        if waits_already && self.last_batch.unlocked_none() && !may_give_up {
             return true;
         }
         let counts = |shard, lock| !waits_already || !self.last_batch.has_granted(shard, lock);
@@ -479,6 +502,7 @@ impl StateMachine for Store {
                 let writer = self.shard(*shard).ok().and_then(|tables| tables.txns().locks().writer(key));
                 writer.is_some_and(|lock| counts(*shard, lock))
             }
+            Query::Keys(keys) => read_keys::is_blocked(self, keys, waits_already),
             Query::Scan { shards, prefix, .. } | Query::ScanTtls { shards, prefix, .. } => {
                 scan::is_blocked(self, shards, prefix, counts)
             }

@@ -75,7 +75,7 @@ impl<'a> Request<&'a [u8]> {
     pub(crate) fn is_valid(&self, limits: &Limits, shards: u16) -> bool {
         if let Op::Txn(txn) | Op::TxnSince(_, txn) = &self.op {
             let ttls_fit = txn.ttls().all(|ttl_ms| (1..=TTL_MS_MAX).contains(&ttl_ms));
-            let fits = txn.check(limits.txn_keys, limits.txn_bytes).is_ok() && ttls_fit;
+            let fits = txn.check(limits.txn_keys_max(), limits.txn_bytes).is_ok() && ttls_fit;
             let small = || txn.uses().all(|(key, _)| key.len() as u64 <= limits.key_bytes_max);
             let home = || txn.first_key().map(|key| shard_of(key, shards));
             return fits && small() && home() == Some(self.shard) && self.ack_through < self.sequence;

@@ -18,7 +18,7 @@
 //! - `handoff::state`: a group's state for one shard, and the phases of a move.
 //! - `store`: the state of a group, with a state for each shard.
 //! - `txn::admit`, `txn::bundle`, `txn::commit`, `handoff::apply`: apply transactions and moves to a store.
-//! - `scan`, `snapshot`: answer reads of keys, and convert a store to pages and back.
+//! - `scan`, `read_keys`, `snapshot`: answer reads of keys, and convert a store to pages and back.
 //! - `prefetch`: loads what the next requests need into the processor's cache.
 //! - `apply`: applies the log entries of a shard group.
 //! - `explain`: describes log entries as text.
@@ -44,6 +44,7 @@ pub mod machine;
 pub mod pacer;
 mod prefetch;
 pub mod query;
+mod read_keys;
 pub mod routing;
 pub mod salvage;
 mod scan;

@@ -18,13 +18,19 @@ pub(crate) const SESSION_BYTES_MAX: usize = 16 << 20;
 const HANDOFF_CHUNK_BYTES_MAX: u64 = 1 << 20;
 /// Maximum `handoff_freeze_lag`. Each pull counts up to that many items.
 const HANDOFF_FREEZE_LAG_MAX: u64 = 1 << 16;
-/// Default maximum number of keys in one transaction, and the upper limit for the configured value.
-pub const TXN_KEYS_MAX: u64 = 128;
+/// Maximum number of keys in one transaction, and in one read of several keys.
+pub const TXN_KEYS_MAX: u64 = 4096;
+/// Maximum number of keys in a transaction that every release accepts.
+pub const BASE_TXN_KEYS_MAX: u64 = 128;
 /// Default maximum number of bytes that a transaction may carry, may read, and may write, each counted
 /// separately. Also the upper limit for the configured value.
 pub const TXN_BYTES_MAX: u64 = 8 << 20;
-/// Maximum number of compares in a transaction, and of operations in each branch.
-pub const TXN_OPS_MAX: usize = 256;
+/// Maximum number of operations in each branch of a transaction.
+pub const TXN_OPS_MAX: usize = 4096;
+/// Maximum number of compares in a transaction: a version, a deadline and an expiry for each key.
+pub const TXN_COMPARES_MAX: usize = 3 * TXN_KEYS_MAX as usize;
+/// Maximum number of compares, and of operations in each branch, that every release accepts.
+pub(crate) const BASE_TXN_OPS_MAX: usize = 256;
 /// Maximum number of transactions in a bundle. `apply` uses it, so it is the same in all releases.
 pub const BUNDLE_MEMBERS_MAX: usize = 256;
 /// Maximum number of keys in a bundle, counted for each member. `apply` uses it, so it is the same in all releases.
@@ -85,7 +91,8 @@ pub struct Limits {
     /// Number of passes over the changed items after which the destination asks for the freeze, however much
     /// is left. The source then slows down writes until little is left.
     pub handoff_rounds: u64,
-    /// Maximum number of keys in one transaction.
+    /// Maximum number of keys that a bundle of several transactions locks in one shard. A value below the default also
+    /// limits each transaction.
     pub txn_keys: u64,
     /// Maximum number of bytes that a transaction may carry, may read, and may write, each counted
     /// separately.
@@ -115,7 +122,7 @@ impl Default for Limits {
             handoff_chunk_bytes: 64 << 10,
             handoff_freeze_lag: 256,
             handoff_rounds: 8,
-            txn_keys: TXN_KEYS_MAX,
+            txn_keys: BASE_TXN_KEYS_MAX,
             txn_bytes: TXN_BYTES_MAX,
             txns_per_shard: 1024,
             parked_per_shard: 1024,
@@ -126,6 +133,12 @@ impl Default for Limits {
 }
 
 impl Limits {
+    /// Maximum number of keys in one transaction. The default of `txn_keys` can't grow, because it is part of the state
+    /// hash of existing clusters (P5).
+    pub(crate) fn txn_keys_max(&self) -> u64 {
+        if self.txn_keys < BASE_TXN_KEYS_MAX { self.txn_keys } else { TXN_KEYS_MAX }
+    }
+
     /// Checks that the limits are consistent and within what the encoding allows.
     ///
     /// # Errors
@@ -148,7 +161,7 @@ impl Limits {
             (self.handoff_freeze_lag <= HANDOFF_FREEZE_LAG_MAX, "handoff_freeze_lag is above 65536 items"),
             (self.handoff_rounds > 0, "handoff_rounds must not be zero"),
             (self.txn_keys > 0, "txn_keys must not be zero"),
-            (self.txn_keys <= TXN_KEYS_MAX, "txn_keys exceeds the limit for requests"),
+            (self.txn_keys <= BASE_TXN_KEYS_MAX, "txn_keys exceeds the limit for requests"),
             (self.txn_bytes > 0, "txn_bytes must not be zero"),
             (self.txn_bytes <= TXN_BYTES_MAX, "txn_bytes exceeds the limit for requests"),
             (self.txns_per_shard > 0, "txns_per_shard must not be zero"),

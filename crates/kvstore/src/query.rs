@@ -117,6 +117,8 @@ pub enum Query {
     Accounts,
     /// Like `QuotaCounters`, with the rounds of a mirror. Releases before 0.4.0 refuse it.
     QuotaCountersAndRounds,
+    /// Reads several keys of one group at one moment. Each comes with its shard. Releases before 0.4.0 refuse it.
+    Keys(Vec<(ShardId, Vec<u8>)>),
 }
 
 impl Query {
@@ -126,6 +128,14 @@ impl Query {
         const SCANS: [u32; 2] = [1, 8];
         let (variant, cursors): (u32, u64) = codec::decode_prefix(encoded).ok()?;
         SCANS.contains(&variant).then_some(cursors)
+    }
+
+    /// The number of keys in an encoded [`Query::Keys`], without decoding them. `None` for any other query.
+    pub fn peek_key_count(encoded: &[u8]) -> Option<u64> {
+        /// The position of `Keys` in the enum.
+        const KEYS: u32 = 19;
+        let (variant, keys): (u32, u64) = codec::decode_prefix(encoded).ok()?;
+        (variant == KEYS).then_some(keys)
     }
 }
 
@@ -258,6 +268,46 @@ pub enum Answer {
     Accounts(Box<Accounts>),
     /// To `QuotaCountersAndRounds`.
     QuotaCountersAndRounds(Box<Counters>, Rounds),
+    /// To `Keys`.
+    Keys(KeysAnswer),
+}
+
+/// The result of reading several keys.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum KeysAnswer {
+    /// The keys were read.
+    Found {
+        /// In the order of the query, with `None` for absent keys.
+        states: Vec<Option<KeyState>>,
+        /// False if the states may show only a part of a transaction. That can happen to stale reads and to large
+        /// answers, which are copied after the wait for locks.
+        is_atomic: bool,
+    },
+    /// While the query waited for one lock, another key was locked. Ask for fewer keys; one key never gets this answer.
+    Contended,
+    /// The values are larger in total than a transaction may read.
+    TooLarge,
+}
+
+impl KeysAnswer {
+    /// Total size of the values, in bytes.
+    pub fn value_bytes(&self) -> usize {
+        let KeysAnswer::Found { states, .. } = self else { return 0 };
+        states.iter().flatten().map(|state| state.value.len()).sum()
+    }
+}
+
+/// The state of a key that exists.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct KeyState {
+    /// The value.
+    pub value: Vec<u8>,
+    /// Version of the value.
+    pub version: u64,
+    /// When the key expires, in ms of shard time.
+    pub deadline: Option<u64>,
+    /// Time that was left at the last batch of the group, in ms.
+    pub ttl_ms: Option<u64>,
 }
 
 /// A key that expires.

@@ -56,7 +56,7 @@ pub(crate) fn ttl(store: &Store, id: ShardId, key: &[u8]) -> Answer {
 }
 
 /// Time until a value expires, in ms. `None` if it doesn't.
-fn ttl_ms(store: &Store, shard: &Shard, value: Value<'_>) -> Option<u64> {
+pub(crate) fn ttl_ms(store: &Store, shard: &Shard, value: Value<'_>) -> Option<u64> {
     Some(value.deadline()?.saturating_sub(shard.time_ms(store.led_time.ms)))
 }
 

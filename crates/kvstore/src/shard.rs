@@ -423,7 +423,7 @@ impl Data {
         }
     }
 
-    fn deadline(&self, key: &[u8]) -> Option<u64> {
+    pub(crate) fn deadline(&self, key: &[u8]) -> Option<u64> {
         self.pairs.get(key)?.deadline()
     }
 

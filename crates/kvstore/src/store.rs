@@ -541,7 +541,9 @@ impl Store {
         };
         let keys = &tables.txns().locks().get(number)?.keys;
         let found = keys.iter().map(|(key, access)| if access.reads { value(key) } else { length(key) });
-        Some(PreparedVote { lock: number, found: found.collect() })
+        let compared = keys.iter().filter(|(_, access)| access.reads_deadline);
+        let deadlines = compared.map(|(key, _)| Some((Vec::new(), tables.data().deadline(key)?)));
+        Some(PreparedVote { lock: number, found: found.chain(deadlines).collect() })
     }
 
     /// Total size of the values in the votes that this attempt has received, in bytes.

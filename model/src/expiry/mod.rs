@@ -313,7 +313,8 @@ impl World for Expiry {
             }
             Action::Elect { late } => self.elect(&mut next, late)?,
             Action::Lock => {
-                let keys = vec![(KEY.into(), Access { reads: true, writes: self.bounds.commits })];
+                let keys =
+                    vec![(KEY.into(), if self.bounds.commits { Access::READ_WRITE } else { Access::READ })];
                 self.log(
                     &mut next,
                     at,

@@ -100,6 +100,10 @@ pub struct World {
     pub awaited: Mutex<BTreeSet<u16>>,
     /// Whether refusals omit the new owner of a shard.
     pub is_terse: AtomicBool,
+    /// Whether every query for more than one key is contended.
+    pub is_contended: AtomicBool,
+    /// Whether the nodes can't decode the query for several keys, as in release 0.3.0.
+    pub is_old: AtomicBool,
     /// The state of the shardmaster.
     pub master: Mutex<Master>,
     /// Version of the routing table.
@@ -277,6 +281,8 @@ impl World {
             epochs: Mutex::new(vec![1; usize::from(SHARDS)]),
             awaited: Mutex::default(),
             is_terse: AtomicBool::new(false),
+            is_contended: AtomicBool::new(false),
+            is_old: AtomicBool::new(false),
             master: Mutex::default(),
             version: AtomicU64::new(1),
             seen: Mutex::default(),
@@ -440,6 +446,12 @@ impl World {
         let query: Query = codec::decode(bytes).unwrap();
         let shard = match &query {
             Query::Get { shard, .. } | Query::Ttl { shard, .. } => *shard,
+            Query::Keys(_) if self.is_old.load(Ordering::Relaxed) => {
+                return self.refuse(node, group, id, v1::Code::Invalid, false);
+            }
+            Query::Keys(keys) => {
+                keys.iter().find(|(shard, _)| self.owner_of(*shard) != group).unwrap_or(&keys[0]).0
+            }
             Query::Scan { shards, .. } | Query::ScanTtls { shards, .. } => {
                 let mut ids = shards.iter().map(|cursor| cursor.shard);
                 ids.find(|shard| self.owner_of(*shard) != group).unwrap_or(shards[0].shard)
@@ -464,7 +476,11 @@ impl World {
         };
         let stale = consistency == v1::Consistency::Stale as i32;
         self.stale_reads.fetch_add(usize::from(stale), Ordering::Relaxed);
+        let has_several_keys = matches!(&query, Query::Keys(keys) if keys.len() > 1);
         let answer = match self.turn_away(node, group, shard, stale) {
+            None if has_several_keys && self.is_contended.load(Ordering::Relaxed) => {
+                query::Answer::Keys(query::KeysAnswer::Contended)
+            }
             None => {
                 self.pass();
                 self.store.lock().query(&query)

@@ -19,7 +19,7 @@ use serde::Serialize;
 use testkit::figures::Figures;
 use testkit::minimize::minimize;
 use testkit::observer::Trace;
-use testkit::plan::{CONTENDED, Plan, draw};
+use testkit::plan::{OPTIMISTIC, Plan, draw};
 use testkit::run::{Options, Report, replay, run};
 
 const VIOLATED: u8 = 1;
@@ -181,7 +181,7 @@ fn read(path: &Path) -> Result<Plan> {
 /// Returns a seed from the current time in µs. It is small enough for an exact JSON number.
 fn fresh() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    CONTENDED + u64::try_from(now.as_micros()).unwrap_or(0)
+    OPTIMISTIC + u64::try_from(now.as_micros()).unwrap_or(0)
 }
 
 // ------------------------------------------------------------------------------------------------ many seeds

@@ -182,7 +182,9 @@ def calls_with(key: bytes) -> list[tuple[str, dict[str, Any], set[str]]]:
     for branch in ["then", "otherwise"]:
         calls += [("Txn", {**harmless, branch: [operation]}, users) for operation, users in operations]
         calls += [("Txn", {**harmless, "expiries": [{"key": key, "otherwise": branch != "then"}]}, writers)]
-    calls += [("Txn", {**harmless, "compares": [{"key": key, "present": True}]}, readers)]
+    conditions: list[dict[str, Any]] = [{"present": True}, {"deadline": {}}, {"keep_deadline": {}}]
+    calls += [("Txn", {**harmless, "compares": [{"key": key, **condition}]}, readers) for condition in conditions]
+    calls += [("ReadKeys", {"keys": [b"cart/k", key]}, readers)]
     return [*calls, ("Watch", {}, {"admin"})]
 
 

@@ -16,6 +16,7 @@ from ._errors import (
     UnavailableError,
 )
 from ._lock import Lock
+from ._read_keys import KeysRead, KeyState
 from ._tls import Tls
 from ._txn import Txn, TxnResult
 from ._values import Entry
@@ -34,6 +35,8 @@ __all__ = [
     "Event",
     "EventKind",
     "InvalidError",
+    "KeyState",
+    "KeysRead",
     "LimitError",
     "Lock",
     "LockHeldError",

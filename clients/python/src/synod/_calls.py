@@ -95,7 +95,7 @@ class Caller:
         return response.FromString(self._retry(method, encoded, attempts))
 
     def _should_gather(self, method: str, size: int) -> bool:
-        fits = size <= _gather.REQUEST_BYTES_MAX and method != "Scan" and not self.lock_token
+        fits = size <= _gather.REQUEST_BYTES_MAX and method not in ("Scan", "ReadKeys") and not self.lock_token
         return fits and len(self._running) >= _GATHERED_CALLS_MIN and self.transport.knows_batches()
 
     def _retry(self, method: str, request: bytes, attempts: "Attempts") -> bytes:

@@ -13,6 +13,7 @@ from ._batch import Batch
 from ._calls import Caller
 from ._errors import PreconditionError
 from ._lock import Lock, acquire
+from ._read_keys import KeysRead, read_keys
 from ._tls import Tls
 from ._transport import MESSAGE_BYTES_MAX, Transport
 from ._txn import Txn, TxnResult, execute
@@ -53,13 +54,18 @@ class Client:
         return Entry(encode(key), response.value, response.version) if response.found else None
 
     def mget(self, keys: Data | Iterable[Data], /, *more: Data) -> list[bytes | None]:
-        """Reads up to 128 keys atomically, given as a list or one by one. An absent key has `None` as its value."""
+        """Reads up to 4,096 keys atomically, given as a list or one by one. An absent key has `None` as its value."""
         txn = Txn()
         names = [encode(keys), *more] if isinstance(keys, str | bytes | bytearray) else [*keys, *more]
         for key in names:
             txn.get(key)
         results = self.txn(txn).results if names else []
         return [found.value if isinstance(found, Entry) else None for found in results]
+
+    def read_keys(self, keys: Data | Iterable[Data]) -> KeysRead:
+        """Reads up to 4,096 keys with their versions and deadlines. It makes one call for each of their groups."""
+        names = [keys] if isinstance(keys, str | bytes | bytearray) else keys
+        return read_keys(self._caller, [encode(key) for key in names])
 
     def put(self, key: Data, value: Data, *, ttl: Seconds | None = None) -> int:
         """Sets a key, and returns its version. Without `ttl`, the key becomes permanent."""

@@ -59,6 +59,10 @@ class Txn:
         """Compares the version. An absent key has version 0."""
         return self._when(key, version=pb.VersionCondition(relation=_parse(relation), version=version))
 
+    def when_deadline(self, key: Data, deadline: int | None) -> Txn:
+        """Requires the deadline that `Client.read_keys` returned. `None` holds for absent and for permanent keys."""
+        return self._when(key, deadline=pb.DeadlineCondition(deadline=deadline))
+
     def otherwise(self) -> Txn:
         """Begins the operations that run if a condition doesn't hold."""
         self._is_otherwise = True
@@ -95,6 +99,10 @@ class Txn:
         """Like `Client.expire`. It runs after all operations of its branch, and has no result."""
         self._request.expiries.add(key=encode(key), ttl_ms=to_ms(ttl), otherwise=self._is_otherwise)
         return self
+
+    def keep_deadline(self, key: Data) -> Txn:
+        """Keeps the key's deadline although this branch overwrites it. `expire` takes precedence. It has no result."""
+        return self._when(key, keep_deadline=pb.KeepDeadline(otherwise=self._is_otherwise))
 
     def _when(self, key: Data, **condition: object) -> Txn:
         self._request.compares.add(key=encode(key), **condition)

@@ -26,6 +26,7 @@ use kvstore::command::ShardId;
 use kvstore::query::{Answer, Query};
 use paxos::codec;
 use paxos::ids::NodeId;
+use paxos::rsm::formats::Formats;
 use rand::rngs::SmallRng;
 use shardmaster::ids::Owner;
 use tokio::time::Instant;
@@ -191,9 +192,9 @@ impl Cluster {
         self.links[link.0].is_up()
     }
 
-    /// Whether the node at a link runs an earlier release than this client.
-    pub(super) fn is_old(&self, link: LinkId) -> bool {
-        self.links[link.0].path == Some(Path::DirectToOld)
+    /// The formats that the node at a link certainly reads. Nodes relay from the release with tenants on.
+    pub(super) fn formats_min(&self, link: LinkId) -> Formats {
+        if self.links[link.0].path == Some(Path::DirectToOld) { Formats::BASE } else { Formats::TENANTS }
     }
 
     /// Addresses for calls that any node accepts, the best first: those of connected nodes, and the endpoints. Any

@@ -176,16 +176,15 @@ impl Call {
         }
     }
 
-    /// Whether a node of the first release can't decode the request, and no other request can replace it. A
-    /// scan falls back to the older query.
-    fn is_new_kind(&self) -> bool {
+    /// The formats of the first release that decodes the request. A scan falls back to an older query instead.
+    fn formats(&self) -> Formats {
         match self.kind {
-            Kind::Write => {
-                Request::read(&self.body).is_ok_and(|request| request.op.formats() > Formats::BASE)
-            }
-            Kind::Read(_) => {
-                matches!(codec::decode(&self.body), Ok(Query::Ttl { .. }))
-            }
+            Kind::Write => Request::read(&self.body).map_or(Formats::BASE, |request| request.op.formats()),
+            Kind::Read(_) => match codec::decode(&self.body) {
+                Ok(Query::Ttl { .. }) => Formats::EXPIRY,
+                Ok(Query::Keys(_)) => Formats::DEADLINES,
+                _ => Formats::BASE,
+            },
         }
     }
 
@@ -575,6 +574,13 @@ impl Engine {
         }
     }
 
+    /// Sets the deadline of a call that is part of a longer operation.
+    pub(crate) fn set_deadline(&mut self, key: Key, deadline: Instant) {
+        if let Some(call) = self.calls.get_mut(key) {
+            call.deadline = deadline;
+        }
+    }
+
     /// Makes each attempt of a call part of a trace.
     pub(crate) fn trace(&mut self, key: Key, parent: TraceParent) {
         if let Some(call) = self.calls.get_mut(key) {
@@ -823,7 +829,7 @@ impl Engine {
             }
             Code::TooLarge => return self.fail(key, ErrorKind::TooLarge, refused.message),
             // The client has validated the request, so the node doesn't know its kind.
-            Code::Invalid if self.cluster.is_old(link) && call.is_new_kind() => {
+            Code::Invalid if call.formats() > self.cluster.formats_min(link) => {
                 let node = self.cluster.node_at(link).unwrap_or_default();
                 let message = format!("{node} runs a release that can't read this request");
                 return self.fail_with(key, Cause::OldRelease, &message);

@@ -12,4 +12,5 @@ mod flow;
 mod moving;
 mod operations;
 mod outcomes;
+mod read_keys;
 mod transactions;

@@ -164,7 +164,7 @@ async fn who_gives_way_after_a_lost_try_is_unknown() {
     fake.forget();
     fake.script(1, &[Act::RefuseUnknown(Code::Busy)]);
     fake.script(1, &[Act::GiveWay(Conflict::Older); 300]);
-    let error = client.multi_get(&["k"]).await.unwrap_err();
+    let error = client.transact(Transaction::new().get("k")).await.unwrap_err();
     assert_eq!((error.kind, error.outcome), (ErrorKind::Conflict, Outcome::NotExecuted), "it only reads");
 }
 

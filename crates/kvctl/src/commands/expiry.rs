@@ -23,12 +23,23 @@ pub(crate) struct ExpireArgs {
     ttl: Duration,
 }
 
-/// Arguments of `persist` and `ttl`.
+/// Arguments of `persist`.
 #[derive(clap::Args, Debug)]
 pub(crate) struct KeyArgs {
     /// Name of the key
     #[arg(allow_negative_numbers = true)]
     key: Key,
+}
+
+/// Arguments of `ttl`.
+#[derive(clap::Args, Debug)]
+pub(crate) struct TtlArgs {
+    /// Name of the key
+    #[arg(allow_negative_numbers = true)]
+    key: Key,
+    /// Print the deadline instead, as `kvctl txn` compares it: a number, or none
+    #[arg(long)]
+    deadline: bool,
 }
 
 /// Parses the time until a key expires.
@@ -51,13 +62,26 @@ pub(crate) async fn persist(args: &KeyArgs, context: &Context) -> Result<(), Fai
     print_result(&args.key.0, exists, None, context)
 }
 
-pub(crate) async fn show(args: &KeyArgs, context: &Context) -> Result<(), Failure> {
+pub(crate) async fn show(args: &TtlArgs, context: &Context) -> Result<(), Failure> {
     let key = &args.key.0;
+    if args.deadline {
+        return show_deadline(key, context).await;
+    }
     match context.client().await?.ttl(key, context.consistency()).await? {
         Ttl::Absent => print_result(key, false, None, context),
         Ttl::Never => print_result(key, true, None, context),
         Ttl::In(ttl) => print_result(key, true, Some(ttl), context),
     }
+}
+
+async fn show_deadline(key: &[u8], context: &Context) -> Result<(), Failure> {
+    let mut read = context.client().await?.read_keys(&[key], context.consistency()).await?;
+    let Some(state) = read.states.pop().flatten() else { return print_result(key, false, None, context) };
+    let deadline = state.deadline.map(u64::from);
+    if context.is_json() {
+        return output::object(json!({ "key": json_bytes(key), "found": true, "deadline": deadline }));
+    }
+    output::line(deadline.map_or("none".to_owned(), |deadline| deadline.to_string()))
 }
 
 /// Writes a key that expires after `ttl` if its value is as expected, atomically.
@@ -88,7 +112,7 @@ pub(crate) async fn cas(
 /// whose time began anew with each increment would never be reset under steady traffic.
 pub(crate) async fn update(client: &Client, op: TxnOp, ttl: Duration) -> Result<TxnResult, Failure> {
     let key = op.key().to_vec();
-    // A transaction can test whether a key exists, but not whether it expires. If the key expires between this read
+    // Releases before 0.4.0 can't test in a transaction whether a key expires. If the key expires between this read
     // and the transaction, the transaction creates it with a new time.
     let txn = match client.ttl(&key, Consistency::Linearizable).await? {
         Ttl::Never => Transaction::new().run(op),

@@ -1,4 +1,4 @@
-//! Atomic commands on several keys: mget, mput and swap. Each is one transaction.
+//! Atomic commands on several keys: mget, mput and swap. Each is one transaction or query.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;

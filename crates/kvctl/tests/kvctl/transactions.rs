@@ -41,7 +41,7 @@ fn many_keys_at_once() {
     for args in [&["mget"][..], &["mput"], &["mput", "a"], &["mput", "a=-", "b=-"], &["swap", "a"]] {
         assert_eq!(run(&cluster, args).0, 2, "{args:?}");
     }
-    let many: Vec<String> = (0..129).map(|n| format!("k{n}=v")).collect();
+    let many: Vec<String> = (0..4097).map(|n| format!("k{n}=v")).collect();
     let args: Vec<&str> = ["mput"].into_iter().chain(many.iter().map(String::as_str)).collect();
     let (code, _, stderr) = run(&cluster, &args);
     assert!(code == 8 && stderr.contains("outcome: not executed"), "{stderr}");
@@ -166,4 +166,18 @@ fn transactions_under_way_are_listed_also_when_a_node_is_down() {
     assert_eq!(json["problems"].as_array().unwrap().len(), 2, "{json}");
     let (_, stdout, _) = run(&cluster, &["txn", "list"]);
     assert!(stdout.contains("prepared") && stdout.contains("group 1: no leader is reachable"), "{stdout}");
+}
+
+#[test]
+fn a_deadline_is_shown_compared_and_kept() {
+    let cluster = Fake::start(1);
+    let deadline = || run(&cluster, &["ttl", "--deadline", "a"]).1.trim().to_owned();
+    let txn = |text: &str| run(&cluster, &["txn", "-c", text]).0;
+    assert_eq!(run(&cluster, &["ttl", "--deadline", "a"]).0, 3);
+    assert_eq!(txn("deadline a = none; put a 1 --ttl 7d"), 0);
+    let first = deadline();
+    assert_eq!(txn("deadline a = none"), 4);
+    assert_eq!(txn(&format!("deadline a = {first}; put a 2 --keep-ttl")), 0);
+    assert_eq!(txn(&format!("deadline a = {first}; value a = 2; put a 3")), 0);
+    assert_eq!(deadline(), "none");
 }

@@ -26,6 +26,7 @@ const REQUEST_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX + KEY_BYTES_MAX + 256;
 const QUERY_BYTES_MAX: usize = 32 << 20;
 
 const TOO_MANY_CURSORS: Rejected = Rejected::Invalid("the scan has more cursors than there are shards");
+const TOO_MANY_KEYS: Rejected = Rejected::TooLarge("the read names more than 4,096 keys, or 8 MiB of keys");
 /// To find a leader, clients read this key in a call whose id has this bit. They ignore the value.
 const PROBE_KEY: [u8; 1] = [0];
 const PROBE_BIT: u64 = 1 << 63;
@@ -53,7 +54,7 @@ impl Admitted {
 pub(crate) struct TargetShards {
     /// The shard, if there is only one; the home shard of a transaction.
     shard: Option<ShardId>,
-    /// The other shards of a transaction.
+    /// The other shards of a transaction, or of a read of several keys.
     others: Vec<ShardId>,
     writes: bool,
 }
@@ -162,15 +163,16 @@ fn check_ttl(ttl_ms: u64) -> Result<(), Rejected> {
     fits.then_some(()).ok_or(Rejected::Invalid("the time to live must be between 1 ms and 10 years"))
 }
 
-fn check_txn(txn: &Txn) -> Result<(), Rejected> {
+/// Checks the limits of a transaction.
+pub(crate) fn check_txn(txn: &Txn) -> Result<(), Rejected> {
     txn.ttls().try_for_each(check_ttl)?;
     txn.check(TXN_KEYS_MAX, TXN_BYTES_MAX).map_err(|unfit| match unfit {
         InvalidTxn::NoKey => Rejected::Invalid("the transaction names no key"),
-        InvalidTxn::Operations => {
-            Rejected::TooLarge("the transaction has more than 256 comparisons or operations")
-        }
+        InvalidTxn::Operations => Rejected::TooLarge(
+            "the transaction has more than 12,288 comparisons, or 4,096 operations in a branch",
+        ),
         InvalidTxn::Key => Rejected::TooLarge("the key is larger than 16 KiB"),
-        InvalidTxn::Keys(_) => Rejected::TooLarge("the transaction names more than 128 keys"),
+        InvalidTxn::Keys(_) => Rejected::TooLarge("the transaction names more than 4,096 keys"),
         InvalidTxn::Bytes(_) => Rejected::TooLarge("the transaction carries more than 8 MiB"),
     })
 }
@@ -197,6 +199,18 @@ fn check_key(key: &[u8]) -> Result<(), Rejected> {
     Ok(())
 }
 
+/// Checks the limits of a read of several keys.
+pub(crate) fn check_keys(keys: &[(ShardId, Vec<u8>)]) -> Result<(), Rejected> {
+    if keys.is_empty() {
+        return Err(Rejected::Invalid("the read names no key"));
+    }
+    let bytes: u64 = keys.iter().map(|(_, key)| key.len() as u64).sum();
+    if keys.len() as u64 > TXN_KEYS_MAX || bytes > TXN_BYTES_MAX {
+        return Err(TOO_MANY_KEYS);
+    }
+    keys.iter().try_for_each(|(_, key)| check_key(key))
+}
+
 fn checked_shard(shards: u16, shard: ShardId) -> Result<ShardId, Rejected> {
     if shard.0 < shards { Ok(shard) } else { Err(Rejected::Invalid("no such shard")) }
 }
@@ -206,9 +220,12 @@ fn admit_read(shards: u16, query: &[u8], consistency: ReadConsistency) -> Result
     if query.len() > QUERY_BYTES_MAX {
         return Err(Rejected::TooLarge("the query exceeds the size limit"));
     }
-    // A decoded cursor takes more memory than its encoding, so their number is checked first.
+    // A decoded cursor or key takes more memory than its encoding, so their number is checked first.
     if Query::peek_cursor_count(query).is_some_and(|cursors| cursors > u64::from(shards)) {
         return Err(TOO_MANY_CURSORS);
+    }
+    if Query::peek_key_count(query).is_some_and(|keys| keys > TXN_KEYS_MAX) {
+        return Err(TOO_MANY_KEYS);
     }
     let query: Query = codec::decode(query)
         .map_err(|_| Rejected::Invalid("the node can't decode the query; it may be older than the client"))?;
@@ -222,7 +239,18 @@ pub(crate) fn admit_query(
     consistency: ReadConsistency,
 ) -> Result<Admitted, Rejected> {
     check_known(shards)?;
+    let mut others = Vec::new();
     let shard = match &query {
+        Query::Keys(keys) => {
+            check_keys(keys)?;
+            let first = checked_shard(shards, keys[0].0)?;
+            for (shard, _) in keys.iter().filter(|(shard, _)| *shard != first) {
+                others.push(checked_shard(shards, *shard)?);
+            }
+            others.sort_unstable();
+            others.dedup();
+            Some(first)
+        }
         Query::Get { shard, key } | Query::Ttl { shard, key } => {
             check_key(key)?;
             Some(checked_shard(shards, *shard)?)
@@ -241,18 +269,14 @@ pub(crate) fn admit_query(
         // Other queries are only sent between groups, through the peer port.
         _ => return Err(Rejected::Invalid("clients may not send this query")),
     };
+    let cost = Cost::of_read(shard, &query);
     let (op, query) = match query {
-        Query::Get { .. } => (Operation::Get, machine::Query::SizeLimited(query)),
+        Query::Get { .. } | Query::Keys(_) => (Operation::Get, machine::Query::SizeLimited(query)),
         Query::Ttl { .. } => (Operation::Ttl, machine::Query::Store(query)),
         _ => (Operation::Scan, machine::Query::Store(query)),
     };
     let call = Call::Read { query, consistency };
-    Ok(Admitted {
-        call,
-        op,
-        about: TargetShards { shard, others: Vec::new(), writes: false },
-        cost: Cost::of_read(shard),
-    })
+    Ok(Admitted { call, op, about: TargetShards { shard, others, writes: false }, cost })
 }
 
 #[cfg(test)]
@@ -356,9 +380,9 @@ mod tests {
         let put = Txn { then: vec![large.clone()], ..Txn::default() };
         assert!(admitted(put).ok().unwrap().about.writes);
         let twice = Txn { then: vec![large.clone()], otherwise: vec![large], ..Txn::default() };
-        let many = Txn { then: vec![TxnOp::Get { key: b"k".to_vec() }; 257], ..Txn::default() };
+        let many = Txn { then: vec![TxnOp::Get { key: b"k".to_vec() }; 4097], ..Txn::default() };
         let long = Txn { then: vec![TxnOp::Get { key: vec![0; KEY_BYTES_MAX + 1] }], ..Txn::default() };
-        for txn in [twice, many, long, gets(129)] {
+        for txn in [twice, many, long, Txn { otherwise: gets(4097).then.split_off(1), ..gets(1) }] {
             assert!(matches!(error(admitted(txn)), Rejected::TooLarge(_)));
         }
         assert!(matches!(error(admitted(Txn::default())), Rejected::Invalid(_)));
@@ -387,6 +411,22 @@ mod tests {
             let request = request(shard_of(b"k", SHARDS).0, op);
             let Call::Write { flags, .. } = write(&request).ok().unwrap().call else { panic!("a read") };
             assert_eq!(flags.grows, expected, "{:?}", request.op);
+        }
+    }
+
+    #[test]
+    fn a_read_of_several_keys_is_limited_and_counts_for_each() {
+        let keys = |shards: &[u16], bytes| {
+            Query::Keys(shards.iter().map(|it| (ShardId(*it), vec![7; bytes])).collect())
+        };
+        let Admitted { about, cost, .. } = read(&keys(&[2, 0, 2, 0], 1)).ok().unwrap();
+        assert_eq!((about.shard, about.others, cost.units), (Some(ShardId(2)), vec![ShardId(0)], 4));
+        assert!(read(&keys(&[0; 4096], 1)).is_ok());
+        for query in [keys(&[0; 4097], 1), keys(&[0], KEY_BYTES_MAX + 1), keys(&[0; 513], KEY_BYTES_MAX)] {
+            assert!(matches!(error(read(&query)), Rejected::TooLarge(_)));
+        }
+        for query in [keys(&[], 1), keys(&[0, SHARDS], 1)] {
+            assert!(matches!(error(read(&query)), Rejected::Invalid(_)));
         }
     }
 

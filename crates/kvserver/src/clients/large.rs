@@ -3,7 +3,8 @@
 //!
 //! The two steps together are as linearizable as the first one. The second step may read any later state of
 //! the same replica, since a replica applies only chosen entries. If the key is locked by then, it was
-//! unlocked after the call began, and its value doesn't change until the lock is released.
+//! unlocked after the call began, and its value doesn't change until the lock is released. This holds for each key by
+//! itself, so a read of several keys that meets such a lock says that it isn't atomic.
 
 use std::sync::Arc;
 use std::time::Duration;

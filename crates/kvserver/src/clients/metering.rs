@@ -120,7 +120,7 @@ impl Drop for UnaryCall {
 
 fn operation_of(path: &str) -> Operation {
     match path.rsplit('/').next().unwrap_or_default() {
-        "GetChunks" => Operation::Get,
+        "GetChunks" | "ReadKeys" => Operation::Get,
         method => Operation::ALL
             .into_iter()
             .find(|op| op.name().eq_ignore_ascii_case(method))

@@ -17,7 +17,7 @@ use daemon::refusal::{Rejected, refusal_of, status_of};
 use kvstore::command::{Refusal, Reply};
 use kvstore::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use kvstore::machine::{self, Machine};
-use kvstore::query::{Answer, LARGE_BYTES, Query};
+use kvstore::query::{Answer, KeysAnswer, LARGE_BYTES, Query};
 use parking_lot::Mutex;
 use paxos::codec;
 use paxos::ids::GroupId;
@@ -472,7 +472,10 @@ impl Sink<Machine> for LargeSink {
     fn answer(&self, call: u64, result: CallResult<Machine>, log_time: u64) {
         let held = self.held.lock().take();
         match (result, held) {
-            (CallResult::Found(machine::Answer::Store(answer @ Answer::Value(_))), Some((held, _turn))) => {
+            (
+                CallResult::Found(machine::Answer::Store(answer @ (Answer::Value(_) | Answer::Keys(_)))),
+                Some((held, _turn)),
+            ) => {
                 let encoded = codec::encode(&answer);
                 drop(answer);
                 self.sink.answered(call);
@@ -495,6 +498,7 @@ fn size_of_reply(reply: &Reply) -> usize {
 fn size_of_answer(answer: &Answer) -> usize {
     match answer {
         Answer::Value(value) => value.as_ref().map_or(0, |(value, _)| value.len()),
+        Answer::Keys(found @ KeysAnswer::Found { states, .. }) => found.value_bytes() + 16 * states.len(),
         Answer::Page(shards) | Answer::PageWithTtls { pages: shards, .. } => {
             let pairs = shards.iter().flat_map(|shard| &shard.pairs);
             pairs.map(|pair| pair.key.len() + pair.value.len() + 8).sum()
@@ -509,6 +513,7 @@ fn size_of_answer(answer: &Answer) -> usize {
         | Answer::Txns(_)
         | Answer::Activity { .. }
         | Answer::Ttl(_)
+        | Answer::Keys(KeysAnswer::Contended | KeysAnswer::TooLarge)
         | Answer::Changes(_)
         | Answer::State { .. }
         | Answer::ClusterSnapshotCount(_)

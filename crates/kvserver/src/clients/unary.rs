@@ -3,6 +3,7 @@
 //! metadata tells whether the call had an effect.
 
 mod batch;
+mod read_keys;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,7 +32,7 @@ use tonic::{Code, Extensions, Request, Response, Status};
 use wire::v1;
 use wire::v1::kv_server::Kv;
 
-use crate::clients::admission::{admit_query, admit_write, consistency};
+use crate::clients::admission::{admit_query, admit_write, check_txn, consistency};
 use crate::clients::forward::{CallBudget, Destination, Forwarder, GroupAnswer};
 use crate::clients::large::{LargeAnswers, bytes_of, connection_of, with_room};
 use crate::clients::page::{Merge, fit_page, scan_response};
@@ -168,6 +169,7 @@ impl Unary {
                     // A large value that another node sent is already in memory.
                     let bytes = match &answer {
                         Answer::Value(Some((value, _))) => value.len(),
+                        Answer::Keys(answer) => answer.value_bytes(),
                         _ => 0,
                     };
                     if bytes <= LARGE_BYTES {
@@ -206,7 +208,11 @@ impl Unary {
             check_write(caller, &op).map_err(|denied| budget.end(status_denied(denied)))?;
         }
         let shard = match &op {
-            Op::Txn(txn) => self.shard_of(txn.first_key().unwrap_or_default())?,
+            Op::Txn(txn) => {
+                // The later check couldn't decode a far too long list, and would call it invalid.
+                check_txn(txn).map_err(|rejected| self.rejected(&rejected))?;
+                self.shard_of(txn.first_key().unwrap_or_default())?
+            }
             op => self.shard_of(op.key().unwrap_or_default())?,
         };
         let has_session = session.is_some();
@@ -704,6 +710,14 @@ impl Kv for Unary {
     async fn ttl(&self, request: Request<v1::TtlRequest>) -> Result<Response<v1::TtlResponse>, Status> {
         let (head, request) = Head::split(request);
         self.on_ttl(&head, request).await
+    }
+
+    async fn read_keys(
+        &self,
+        request: Request<v1::ReadKeysRequest>,
+    ) -> Result<Response<v1::ReadKeysResponse>, Status> {
+        let (head, request) = Head::split(request);
+        read_keys::answer(self, &head, request).await
     }
 
     async fn txn(&self, request: Request<v1::TxnRequest>) -> Result<Response<v1::TxnResponse>, Status> {

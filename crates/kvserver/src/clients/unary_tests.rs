@@ -2,7 +2,7 @@
 
 use daemon::config::Config;
 use kvstore::machine::Machine;
-use kvstore::query::ShardPage;
+use kvstore::query::{KeysAnswer, ShardPage};
 use parking_lot::Mutex;
 use paxos::ids::{GroupId, NodeId};
 use runtime::api::{Call, Refused, RefusedReason};
@@ -326,4 +326,27 @@ fn a_transaction_that_cant_go_on_says_why() {
     let kv = service(|_| panic!("reached the node"));
     let status = run(kv.txn(Request::new(v1::TxnRequest::default()))).unwrap_err();
     assert_eq!(status.code(), Code::InvalidArgument, "no key");
+}
+
+#[tokio::test]
+async fn a_read_of_contended_keys_returns_the_first_ones() {
+    let kv = service(|(_, call, _)| {
+        let Call::Read { query: machine::Query::SizeLimited(Query::Keys(keys)), .. } = call else {
+            panic!("another call")
+        };
+        let all = KeysAnswer::Found { states: vec![None; keys.len()], is_atomic: true };
+        found(Answer::Keys(if keys.len() > 2 { KeysAnswer::Contended } else { all }))
+    });
+    let request = v1::ReadKeysRequest { keys: vec!["k".into(); 7], consistency: 0 };
+    let v1::ReadKeysResponse { states, atomic } =
+        kv.read_keys(Request::new(request)).await.unwrap().into_inner();
+    assert_eq!((Vec::from_iter(states.iter().map(|state| state.index)), atomic), (vec![0, 1], false));
+}
+
+#[tokio::test]
+async fn a_transaction_too_long_to_decode_is_too_large() {
+    let then = vec![v1::TxnOp { op: Some(v1::txn_op::Op::Get("k".into())) }; 20_000];
+    let request = Request::new(v1::TxnRequest { then, ..v1::TxnRequest::default() });
+    let status = service(|_| panic!("it isn't sent")).txn(request).await.unwrap_err();
+    assert_eq!(status.metadata().get("synod-code").unwrap(), "TOO_LARGE");
 }

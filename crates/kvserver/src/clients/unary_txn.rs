@@ -4,7 +4,7 @@ use bytes::Bytes;
 use daemon::refusal::status_invalid;
 use kvstore::txn::{Compare, Condition, Relation, Txn, TxnOp, TxnReply, TxnResult};
 use tonic::Status;
-use wire::codec::size::{message_bytes, requested_limit};
+use wire::codec::size::{field_bytes, message_bytes, requested_limit};
 use wire::v1;
 use wire::v1::txn_compare::Condition as WireCondition;
 use wire::v1::txn_op::Op as WireOp;
@@ -42,6 +42,8 @@ fn compare_of(compare: v1::TxnCompare) -> Result<Compare, Status> {
         Some(WireCondition::Value(of)) => Condition::Value(relation_of(of.relation)?, of.value.into()),
         Some(WireCondition::Version(of)) => Condition::Version(relation_of(of.relation)?, of.version),
         Some(WireCondition::Number(of)) => Condition::Number(relation_of(of.relation)?, of.number),
+        Some(WireCondition::Deadline(of)) => Condition::Deadline(of.deadline),
+        Some(WireCondition::KeepDeadline(of)) => Condition::ThenKeepsDeadline { held: !of.otherwise },
         None => return Err(status_invalid("a compare without a condition")),
     };
     Ok(Compare { key: compare.key.into(), condition })
@@ -97,21 +99,31 @@ pub(crate) fn response_of(reply: TxnReply, options: TxnOptions, log_time: u64) -
     let results = reply.results.into_iter().map(result).collect();
     let mut response = v1::TxnResponse { held: reply.held, results, log_time, expiries, max_response_bytes };
     if let Some(limit) = requested_limit(max_response_bytes) {
-        while message_bytes(&response) > limit && omit_largest(&mut response.results) {}
+        let excess = message_bytes(&response).saturating_sub(limit);
+        omit_largest(&mut response.results, excess);
     }
     response
 }
 
-/// Leaves out the largest value. Returns whether there was one.
-fn omit_largest(results: &mut [v1::TxnResult]) -> bool {
-    let values = results.iter_mut().filter_map(|result| match &mut result.result {
-        Some(WireResult::Value(found)) if !found.value.is_empty() => Some(found),
-        _ => None,
-    });
-    let Some(largest) = values.max_by_key(|found| found.value.len()) else { return false };
-    largest.value = Bytes::new();
-    largest.omitted = true;
-    true
+/// Leaves out the largest values, until the results are smaller by `excess` bytes.
+fn omit_largest(results: &mut [v1::TxnResult], mut excess: usize) {
+    if excess == 0 {
+        return;
+    }
+    let mut by_size: Vec<_> = results.iter_mut().collect();
+    by_size.sort_by_cached_key(|result| field_bytes(&**result));
+    while excess > 0
+        && let Some(result) = by_size.pop()
+    {
+        let before = field_bytes(result);
+        if let Some(WireResult::Value(found)) = &mut result.result
+            && !found.value.is_empty()
+        {
+            found.value = Bytes::new();
+            found.omitted = true;
+        }
+        excess = excess.saturating_sub(before - field_bytes(result));
+    }
 }
 
 #[cfg(test)]
@@ -133,6 +145,8 @@ mod tests {
                 compare(WireCondition::Value(value)),
                 compare(WireCondition::Version(version)),
                 compare(WireCondition::Number(number)),
+                compare(WireCondition::Deadline(v1::DeadlineCondition { deadline: Some(9) })),
+                compare(WireCondition::KeepDeadline(v1::KeepDeadline { otherwise: true })),
             ],
             then: vec![
                 op(WireOp::Get("k".into())),
@@ -164,6 +178,8 @@ mod tests {
                 compare(Condition::Value(Relation::Less, b"x".to_vec())),
                 compare(Condition::Version(Relation::Greater, 4)),
                 compare(Condition::Number(Relation::Greater, -30)),
+                compare(Condition::Deadline(Some(9))),
+                compare(Condition::ThenKeepsDeadline { held: false }),
                 compare(Condition::ThenExpires { held: true, ttl_ms: Some(5) }),
                 compare(Condition::ThenExpires { held: false, ttl_ms: None }),
             ],

@@ -6,7 +6,7 @@ use std::time::Duration;
 use daemon::refusal::Rejected;
 use kvstore::command::{Op, Refusal, Reply};
 use kvstore::machine::{self, Machine};
-use kvstore::query::Answer;
+use kvstore::query::{Answer, KeysAnswer};
 use runtime::api::{CallResult, RefusedReason};
 use runtime::histogram::Histogram;
 
@@ -76,6 +76,11 @@ impl ResultCode {
                 Answer::WrongGroup { .. } | Answer::Awaiting { .. },
             )) => ResultCode::Redirected,
             CallResult::Found(machine::Answer::Store(Answer::Invalid)) => ResultCode::Invalid,
+            CallResult::Found(machine::Answer::Store(Answer::Keys(answer))) => match answer {
+                KeysAnswer::Found { .. } => ResultCode::Ok,
+                KeysAnswer::Contended => ResultCode::Conflict,
+                KeysAnswer::TooLarge => ResultCode::Failed,
+            },
             CallResult::Reply(_) | CallResult::Found(_) => ResultCode::Ok,
             CallResult::Refused(refused) => match refused.reason {
                 RefusedReason::NotLeader if refused.leader.is_none() => ResultCode::NoLeader,

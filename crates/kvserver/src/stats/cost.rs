@@ -32,8 +32,9 @@ impl Cost {
         Cost { writes, shard: Some(request.shard), units, lock: None }
     }
 
-    pub(crate) fn of_read(shard: Option<ShardId>) -> Cost {
-        Cost { writes: false, shard, units: 1, lock: None }
+    pub(crate) fn of_read(shard: Option<ShardId>, query: &Query) -> Cost {
+        let units = if let Query::Keys(keys) = query { keys.len() as u32 } else { 1 };
+        Cost { writes: false, shard, units, lock: None }
     }
 
     /// For the calls with which clients look for a leader.
@@ -52,6 +53,11 @@ pub(crate) fn visit_keys(call: &Call<Machine>, mut visit: impl FnMut(&[u8], u32)
             match query {
                 Query::Get { key, .. } | Query::Ttl { key, .. } => visit(key, 1),
                 Query::Scan { prefix, .. } | Query::ScanTtls { prefix, .. } => visit(prefix, 1),
+                Query::Keys(keys) => {
+                    for (_, key) in keys {
+                        visit(key, 1);
+                    }
+                }
                 _ => {}
             }
         }
@@ -101,6 +107,7 @@ pub(crate) fn further_units(result: &CallResult<Machine>) -> u32 {
     let bytes = match result {
         CallResult::Found(machine::Answer::Large { bytes, .. }) => *bytes,
         CallResult::Found(machine::Answer::Store(Answer::Value(Some((value, _))))) => value.len(),
+        CallResult::Found(machine::Answer::Store(Answer::Keys(answer))) => answer.value_bytes(),
         CallResult::Found(machine::Answer::Store(
             Answer::Page(pages) | Answer::PageWithTtls { pages, .. },
         )) => pages.iter().flat_map(|page| &page.pairs).map(|pair| pair.key.len() + pair.value.len()).sum(),

@@ -48,7 +48,7 @@ pub(super) fn begin(store: &mut Store, mut members: Vec<Member>, step: &mut Step
         store.open(attempt.home, |open| open.change_txns(|_, txns, _| txns.set_tickets(attempt.number)));
     let (members, shards) = (Arc::<[Member]>::from(members), store.shard_count());
     let keys = keys_of(&members, shards);
-    let votes = by_shard(&keys).map(|(shard, keys)| (shard, ParticipantVote::new(keys.len()))).collect();
+    let votes = by_shard(&keys).map(|(shard, keys)| (shard, ParticipantVote::new(keys))).collect();
     let mut undecided = Undecided { members: members.clone(), votes, refusals: BTreeMap::new() };
     let (mut remote, mut bytes_left) = (Vec::new(), store.limits.txn_bytes);
     for (shard, keys) in by_shard(&keys) {
@@ -261,7 +261,7 @@ pub(crate) fn is_well_formed(store: &Store, command: &TxnCommand) -> bool {
     let fits = |shard: ShardId, key: &[u8]| key.len() <= KEY_BYTES_MAX && shard_of(key, shards) == shard;
     match command {
         TxnCommand::Prepare { shard, keys, .. } => {
-            let few = (1..=store.limits.txn_keys).contains(&(keys.len() as u64));
+            let few = (1..=store.limits.txn_keys_max()).contains(&(keys.len() as u64));
             few && keys.is_sorted_by(|a, b| a.0 < b.0) && keys.iter().all(|(key, _)| fits(*shard, key))
         }
         TxnCommand::Decide { shard, decision, .. } => {

@@ -61,6 +61,10 @@ impl LastBatch {
         self.0.unlocked_none
     }
 
+    pub(crate) fn granted_none(&self) -> bool {
+        self.0.granted.is_empty()
+    }
+
     pub(crate) fn has_granted(&self, shard: ShardId, lock: u64) -> bool {
         self.0.granted.contains(&(shard, lock))
     }

@@ -11,8 +11,13 @@ use paxos::mutants::{self, Mutant};
 
 use crate::btree::HAS_DEADLINE;
 use crate::command::number;
+use crate::limits::{BASE_TXN_KEYS_MAX, BASE_TXN_OPS_MAX, KEY_BYTES_MAX};
 use crate::txn::language::{Compare, Condition, Relation, Txn, TxnError, TxnOp, TxnReply, TxnResult};
 use crate::txn::messages::Expiry;
+
+/// Maximum size by which the changed keys may take the changes above `txn_bytes_max`, in bytes. So a decision always
+/// fits into a log entry. No transaction within the limits of the first release exceeds it (P5).
+const CHANGED_KEY_BYTES_MAX: u64 = 2 * BASE_TXN_KEYS_MAX * KEY_BYTES_MAX as u64;
 
 /// Size limits of a transaction.
 #[derive(Clone, Copy, Debug)]
@@ -52,12 +57,15 @@ impl Evaluated<'_> {
 }
 
 /// Evaluates `txn`. `lookup` returns the value and version that a key had before the transaction. The version
-/// contains [`HAS_DEADLINE`] if the key expires. An error names the failed operation in the branch that ran. It
-/// names the first one if the transaction reads too much in total, whichever branch runs.
+/// contains [`HAS_DEADLINE`] if the key expires. `deadline` returns the deadline of a key that a compare needs.
+///
+/// An error names the failed operation in the branch that ran. It names the first one if the transaction reads too much
+/// in total, whichever branch runs, or if its changes are too large with their keys.
 pub(crate) fn evaluate<'a, 't>(
     txn: &'t Txn,
     bounds: &Bounds,
     lookup: impl Fn(&[u8]) -> Option<(&'a [u8], u64)>,
+    deadline: impl Fn(&[u8]) -> Option<u64>,
 ) -> Result<Evaluated<'t>, (u32, TxnError)> {
     let (mut read, mut expiring) = (0, Vec::new());
     for (key, _) in txn.sorted_accesses().into_iter().filter(|(_, access)| access.reads) {
@@ -71,34 +79,62 @@ pub(crate) fn evaluate<'a, 't>(
         return Err((0, TxnError::TooLarge));
     }
     let lookup = |key: &[u8]| lookup(key).map(|(value, version)| (value, version & !HAS_DEADLINE));
-    let held = txn.compares.iter().all(|compare| holds(compare, lookup(&compare.key)));
+    let held = txn.compares.iter().all(|compare| holds(compare, lookup(&compare.key), &deadline));
     let held = held || (mutants::is_on(Mutant::UnlockWithoutToken) && is_release(txn));
     let branch = if held { &txn.then } else { &txn.otherwise };
-    let mut run = Run { lookup, bounds: *bounds, overlay: BTreeMap::new(), written: 0, returned: 0 };
+    let mut run =
+        Run { lookup, bounds: *bounds, overlay: BTreeMap::new(), written: 0, returned: 0, copied: 0 };
     let results = branch.iter().zip(0_u32..).map(|(op, index)| run.step(op).map_err(|error| (index, error)));
     let results = results.collect::<Result<Vec<TxnResult>, _>>()?;
+    let expiries = expiries_after(txn, held, &expiring, &run.overlay, &|key| run.present(key).is_some());
+    let changed_keys = run.overlay.keys().copied().chain(expiries.keys().map(Vec::as_slice));
+    if run.written + changed_keys.map(size).sum::<u64>()
+        > bounds.txn_bytes_max.saturating_add(CHANGED_KEY_BYTES_MAX)
+    {
+        return Err((0, TxnError::TooLarge));
+    }
+    Ok(Evaluated { reply: TxnReply { held, results }, writes: run.overlay, expiries })
+}
+
+/// When keys expire after a branch. `expiring` has the read keys that had a deadline before, in ascending order.
+fn expiries_after(
+    txn: &Txn,
+    held: bool,
+    expiring: &[&[u8]],
+    writes: &Writes<'_>,
+    exists: &dyn Fn(&[u8]) -> bool,
+) -> BTreeMap<Vec<u8>, Expiry> {
     let mut expiries = BTreeMap::new();
     // Appends and additions keep the deadline, and all other writes remove it.
-    for key in expiring.iter().filter(|key| matches!(run.overlay.get(*key), Some(Some(_)))) {
+    for key in expiring.iter().filter(|key| matches!(writes.get(**key), Some(Some(_)))) {
         expiries.insert(key.to_vec(), Expiry::Unchanged);
     }
+    let branch = if held { &txn.then } else { &txn.otherwise };
     for op in branch.iter().filter(|op| replaces(op)) {
         expiries.remove(op.key());
     }
-    for (key, ttl_ms) in txn.expiries(held).filter(|(key, _)| run.present(key).is_some()) {
-        match ttl_ms {
-            Some(ttl_ms) => {
-                expiries.insert(key.to_vec(), Expiry::In(ttl_ms));
+    for compare in &txn.compares {
+        let key = &compare.key[..];
+        let expiry = match compare.condition {
+            Condition::ThenExpires { held: after, ttl_ms } if after == held => {
+                ttl_ms.map_or(Expiry::Never, Expiry::In)
             }
-            None if run.overlay.contains_key(key) || expiring.binary_search(&key).is_err() => {
-                expiries.remove(key);
-            }
-            None => {
-                expiries.insert(key.to_vec(), Expiry::Never);
-            }
+            Condition::ThenKeepsDeadline { held: after } if after == held => Expiry::Unchanged,
+            _ => continue,
+        };
+        let had_deadline = expiring.binary_search(&key).is_ok();
+        let needs_entry = match expiry {
+            Expiry::In(_) => true,
+            Expiry::Never => had_deadline && !writes.contains_key(key),
+            Expiry::Unchanged => had_deadline && writes.contains_key(key),
+        };
+        if needs_entry && exists(key) {
+            expiries.insert(key.to_vec(), expiry);
+        } else {
+            expiries.remove(key);
         }
     }
-    Ok(Evaluated { reply: TxnReply { held, results }, writes: run.overlay, expiries })
+    expiries
 }
 
 /// Whether a transaction is the release of a lock: it compares the version of a key, and deletes the key.
@@ -116,7 +152,7 @@ fn replaces(op: &TxnOp) -> bool {
 }
 
 /// Whether a compare holds for the present value.
-fn holds(compare: &Compare, found: Option<(&[u8], u64)>) -> bool {
+fn holds(compare: &Compare, found: Option<(&[u8], u64)>, deadline: &dyn Fn(&[u8]) -> Option<u64>) -> bool {
     match &compare.condition {
         Condition::Present(present) => found.is_some() == *present,
         Condition::Value(relation, given) => match found {
@@ -130,7 +166,8 @@ fn holds(compare: &Compare, found: Option<(&[u8], u64)>) -> bool {
             let present = found.map_or(Some(0), |(value, _)| number(value));
             present.is_some_and(|present| relates(*relation, present.cmp(given)))
         }
-        Condition::ThenExpires { .. } => true,
+        Condition::Deadline(given) => deadline(&compare.key) == *given,
+        Condition::ThenExpires { .. } | Condition::ThenKeepsDeadline { .. } => true,
     }
 }
 
@@ -157,6 +194,8 @@ struct Run<'t, F> {
     written: u64,
     /// Size of the values in the results, in bytes.
     returned: u64,
+    /// Size of all copied values, including those that were overwritten since, in bytes.
+    copied: u64,
 }
 
 impl<'t, 'a, F: Fn(&[u8]) -> Option<(&'a [u8], u64)>> Run<'t, F> {
@@ -186,6 +225,11 @@ impl<'t, 'a, F: Fn(&[u8]) -> Option<(&'a [u8], u64)>> Run<'t, F> {
             }
             TxnOp::Copy { key, from } => {
                 let found = (self.lookup)(from).map(|(value, _)| value.to_vec());
+                // This bounds the time of a transaction that copies a large value again and again.
+                self.copied += found.as_deref().map_or(0, size);
+                if self.copied > self.bounds.txn_bytes_max.saturating_mul(BASE_TXN_OPS_MAX as u64) {
+                    return Err(TxnError::TooLarge);
+                }
                 let existed = found.is_some();
                 self.set(key, found)?;
                 Ok(TxnResult::Copied { existed })

@@ -27,13 +27,18 @@ struct Done {
 
 fn run(txn: &Txn, bounds: &Bounds, state: &State) -> Result<Done, (u32, TxnError)> {
     let accesses = txn.accesses();
-    let done = evaluate(txn, bounds, |key| {
-        assert!(
-            accesses.get(key).is_some_and(|access| access.reads),
-            "a key that is only written is unknown"
-        );
-        state.get(key).map(|(value, version)| (&value[..], *version))
-    })?;
+    let done = evaluate(
+        txn,
+        bounds,
+        |key| {
+            assert!(
+                accesses.get(key).is_some_and(|access| access.reads),
+                "a key that is only written is unknown"
+            );
+            state.get(key).map(|(value, version)| (&value[..], *version))
+        },
+        |_| None,
+    )?;
     Ok(Done {
         reply: done.reply,
         writes: done.writes.into_iter().map(|(key, value)| (key.to_vec(), value)).collect(),
@@ -121,7 +126,7 @@ fn a_compare_that_does_not_hold_runs_the_other_branch() {
 
 #[test]
 fn an_absent_key_has_no_value_and_version_0() {
-    let holds = |condition| holds(&Compare { key: bytes("a"), condition }, None);
+    let holds = |condition| holds(&Compare { key: bytes("a"), condition }, None, &|_| None);
     for relation in [Relation::Equal, Relation::NotEqual, Relation::Less, Relation::Greater] {
         assert_eq!(holds(Condition::Value(relation, Vec::new())), relation == Relation::NotEqual);
         assert_eq!(holds(Condition::Version(relation, 0)), relation == Relation::Equal);
@@ -135,7 +140,7 @@ fn an_absent_key_has_no_value_and_version_0() {
 fn numbers_are_compared_as_incr_reads_them() {
     let holds = |value: Option<&str>, relation, given| {
         let found = value.map(|value| (value.as_bytes(), 1));
-        holds(&Compare { key: bytes("a"), condition: Condition::Number(relation, given) }, found)
+        holds(&Compare { key: bytes("a"), condition: Condition::Number(relation, given) }, found, &|_| None)
     };
     let relations = [Relation::Equal, Relation::NotEqual, Relation::Less, Relation::Greater];
     let all = |value, given| relations.map(|relation| holds(value, relation, given));
@@ -215,6 +220,8 @@ fn naive(txn: &Txn, bounds: &Bounds, before: &State) -> Result<(TxnReply, State)
     for Compare { key, condition } in &txn.compares {
         let found = before.get(key);
         held &= match (condition, found) {
+            (Condition::Deadline(given), _) => given.is_none(),
+            (Condition::ThenKeepsDeadline { .. }, _) => true,
             (Condition::Present(wanted), _) => *wanted == found.is_some(),
             (Condition::ThenExpires { .. }, _) => true,
             (Condition::Value(Relation::NotEqual, given), _) => found.map(|(value, _)| value) != Some(given),

@@ -9,18 +9,19 @@
 use std::collections::BTreeMap;
 
 use bincode::de::{BorrowDecoder, Decoder};
-use bincode::error::DecodeError;
+use bincode::enc::Encoder;
+use bincode::error::{DecodeError, EncodeError};
 use bincode::{BorrowDecode, Decode, Encode};
 use paxos::rsm::formats::Formats;
 use shardmaster::ids::ShardId;
 
 use crate::key::shard_of;
-use crate::limits::{KEY_BYTES_MAX, TXN_OPS_MAX};
+use crate::limits::{BASE_TXN_KEYS_MAX, BASE_TXN_OPS_MAX, KEY_BYTES_MAX, TXN_COMPARES_MAX, TXN_OPS_MAX};
 
-/// Maximum length of a list that is decoded at all. It is above [`TXN_OPS_MAX`], so that a transaction
+/// Maximum length of a list that is decoded at all. It is above [`TXN_COMPARES_MAX`], so that a transaction
 /// slightly above that limit gets a specific error. When a transaction is applied, both are refused in the
 /// same way.
-const DECODED_OPS_MAX: u64 = 4096;
+const DECODED_OPS_MAX: u64 = 16_384;
 
 /// Reads and writes any keys in one atomic step.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Encode)]
@@ -70,7 +71,7 @@ pub struct Compare<C = Condition> {
     pub condition: C,
 }
 
-/// A condition on the value or version of a key.
+/// A condition on the value, version or deadline of a key.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
 pub enum Condition {
     /// Whether the key exists.
@@ -90,6 +91,14 @@ pub enum Condition {
         held: bool,
         /// Time until the key expires, in ms.
         ttl_ms: Option<u64>,
+    },
+    /// Whether the key has this deadline, in ms of shard time. `None` holds for absent and for permanent keys.
+    Deadline(Option<u64>),
+    /// Always holds. After the branch that `held` selects, the key has the deadline that it had before the transaction.
+    /// By itself it changes nothing.
+    ThenKeepsDeadline {
+        /// The branch: `then` if set, `otherwise` if not.
+        held: bool,
     },
 }
 
@@ -113,6 +122,11 @@ pub trait AnyCondition {
     fn writes(&self) -> bool {
         false
     }
+
+    /// Whether it compares the deadline of the key.
+    fn reads_deadline(&self) -> bool {
+        false
+    }
 }
 
 impl AnyCondition for Condition {
@@ -120,12 +134,16 @@ impl AnyCondition for Condition {
         match self {
             Condition::Value(_, value) => value.len(),
             Condition::Present(_) | Condition::Version(..) | Condition::Number(..) => 0,
-            Condition::ThenExpires { .. } => 0,
+            Condition::ThenExpires { .. } | Condition::Deadline(_) | Condition::ThenKeepsDeadline { .. } => 0,
         }
     }
 
     fn writes(&self) -> bool {
         matches!(self, Condition::ThenExpires { .. })
+    }
+
+    fn reads_deadline(&self) -> bool {
+        matches!(self, Condition::Deadline(_))
     }
 }
 
@@ -272,8 +290,10 @@ pub enum InvalidTxn {
     /// The transaction names no key.
     #[error("the transaction names no key")]
     NoKey,
-    /// There are more than [`TXN_OPS_MAX`] compares, or operations in a branch.
-    #[error("the transaction has more than {TXN_OPS_MAX} compares, or operations in a branch")]
+    /// There are more than [`TXN_COMPARES_MAX`] compares, or [`TXN_OPS_MAX`] operations in a branch.
+    #[error(
+        "the transaction has more than {TXN_COMPARES_MAX} compares, or {TXN_OPS_MAX} operations in a branch"
+    )]
     Operations,
     /// A key is larger than [`KEY_BYTES_MAX`].
     #[error("a key of the transaction is larger than {KEY_BYTES_MAX} bytes")]
@@ -287,13 +307,51 @@ pub enum InvalidTxn {
 }
 
 /// The way in which a transaction uses a key.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Encode, Decode)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
 pub struct Access {
     /// Whether the transaction depends on the value or on the existence of the key.
     pub reads: bool,
     /// Whether a branch may change the key.
     pub writes: bool,
+    /// Whether the transaction also depends on the key's deadline. Implies `reads`.
+    pub reads_deadline: bool,
 }
+
+impl Access {
+    /// Only reads the key.
+    pub const READ: Access = Access { reads: true, writes: false, reads_deadline: false };
+    /// Only overwrites the key.
+    pub const WRITE: Access = Access { reads: false, writes: true, reads_deadline: false };
+    /// Reads and changes the key.
+    pub const READ_WRITE: Access = Access { reads: true, writes: true, reads_deadline: false };
+
+    /// Adds another use of the same key.
+    pub(crate) fn merge(&mut self, other: Access) {
+        self.reads |= other.reads;
+        self.writes |= other.writes;
+        self.reads_deadline |= other.reads_deadline;
+    }
+}
+
+/// Every release reads two booleans. A 2 in place of the first one stands for `reads_deadline`.
+impl Encode for Access {
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+        (u8::from(self.reads) + u8::from(self.reads_deadline), self.writes).encode(encoder)
+    }
+}
+
+impl<X> Decode<X> for Access {
+    fn decode<D: Decoder<Context = X>>(decoder: &mut D) -> Result<Access, DecodeError> {
+        let (reads, writes): (u8, bool) = Decode::decode(decoder)?;
+        if reads > 2 {
+            return Err(DecodeError::Other("unknown use of a key"));
+        }
+        Ok(Access { reads: reads > 0, writes, reads_deadline: reads == 2 })
+    }
+}
+
+bincode::impl_borrow_decode!(Access);
 
 impl<C> Default for Txn<C> {
     fn default() -> Txn<C> {
@@ -312,28 +370,25 @@ impl From<Txn<FirstCondition>> for Txn {
 impl Txn {
     /// The formats that a release must support to read the transaction.
     pub(crate) fn formats(&self) -> Formats {
+        let longest = self.compares.len().max(self.then.len()).max(self.otherwise.len());
+        if longest > BASE_TXN_OPS_MAX || self.has_more_keys_than(BASE_TXN_KEYS_MAX) {
+            return Formats::LARGE_TXNS;
+        }
         let formats = |compare: &Compare| match compare.condition {
             Condition::Present(_) | Condition::Value(..) | Condition::Version(..) => Formats::BASE,
             Condition::Number(..) => Formats::NUMBERS,
             Condition::ThenExpires { .. } => Formats::EXPIRY,
+            Condition::Deadline(_) | Condition::ThenKeepsDeadline { .. } => Formats::DEADLINES,
         };
         self.compares.iter().map(formats).max().unwrap_or_default()
     }
 
-    /// When keys expire after a branch, with the keys.
-    pub(crate) fn expiries(&self, held: bool) -> impl Iterator<Item = (&[u8], Option<u64>)> {
-        self.compares.iter().filter_map(move |compare| match compare.condition {
-            Condition::ThenExpires { held: branch, ttl_ms } if branch == held => {
-                Some((&compare.key[..], ttl_ms))
-            }
-            _ => None,
-        })
-    }
-
     /// All times until keys expire, in ms.
     pub fn ttls(&self) -> impl Iterator<Item = u64> {
-        let both = [true, false].into_iter().flat_map(|held| self.expiries(held));
-        both.filter_map(|(_, ttl_ms)| ttl_ms)
+        self.compares.iter().filter_map(|compare| match compare.condition {
+            Condition::ThenExpires { ttl_ms, .. } => ttl_ms,
+            _ => None,
+        })
     }
 }
 
@@ -351,8 +406,7 @@ impl<C: AnyCondition> Txn<C> {
         keys.dedup_by(|(key, access), (first, merged)| {
             let is_same = key == first;
             if is_same {
-                merged.reads |= access.reads;
-                merged.writes |= access.writes;
+                merged.merge(*access);
             }
             is_same
         });
@@ -362,11 +416,19 @@ impl<C: AnyCondition> Txn<C> {
     /// Each use of a key by a compare or an operation. A key may come several times.
     pub fn uses(&self) -> impl Iterator<Item = (&[u8], Access)> {
         let compares = self.compares.iter();
-        let compared = compares
-            .map(|compare| (&compare.key[..], Access { reads: true, writes: compare.condition.writes() }));
+        let compared = compares.map(|Compare { key, condition }| {
+            (
+                &key[..],
+                Access {
+                    reads: true,
+                    writes: condition.writes(),
+                    reads_deadline: condition.reads_deadline(),
+                },
+            )
+        });
         let ops = self.then.iter().chain(&self.otherwise);
         let copied = ops.clone().filter_map(|op| match op {
-            TxnOp::Copy { from, .. } => Some((&from[..], Access { reads: true, writes: false })),
+            TxnOp::Copy { from, .. } => Some((&from[..], Access::READ)),
             _ => None,
         });
         compared.chain(ops.map(|op| (op.key(), op.access()))).chain(copied)
@@ -380,7 +442,7 @@ impl<C: AnyCondition> Txn<C> {
     /// The limit that the transaction breaks.
     pub fn check(&self, keys_max: u64, bytes_max: u64) -> Result<(), InvalidTxn> {
         // This check comes first, so that the others take a bounded time.
-        if [self.compares.len(), self.then.len(), self.otherwise.len()].iter().any(|n| *n > TXN_OPS_MAX) {
+        if self.compares.len() > TXN_COMPARES_MAX || self.then.len().max(self.otherwise.len()) > TXN_OPS_MAX {
             return Err(InvalidTxn::Operations);
         }
         if self.first_key().is_none() {
@@ -389,10 +451,14 @@ impl<C: AnyCondition> Txn<C> {
         if self.uses().any(|(key, _)| key.len() > KEY_BYTES_MAX) {
             return Err(InvalidTxn::Key);
         }
-        if self.uses().count() as u64 > keys_max && self.sorted_accesses().len() as u64 > keys_max {
+        if self.has_more_keys_than(keys_max) {
             return Err(InvalidTxn::Keys(keys_max));
         }
         if self.bytes() > bytes_max { Err(InvalidTxn::Bytes(bytes_max)) } else { Ok(()) }
+    }
+
+    fn has_more_keys_than(&self, count: u64) -> bool {
+        self.uses().count() as u64 > count && self.sorted_accesses().len() as u64 > count
     }
 
     /// Total size of all keys and values in the transaction, in bytes. Repeated ones count each time.
@@ -444,10 +510,10 @@ impl TxnOp {
     /// The way in which the operation uses its key.
     fn access(&self) -> Access {
         match self {
-            TxnOp::Get { .. } => Access { reads: true, writes: false },
-            TxnOp::Put { .. } | TxnOp::Copy { .. } => Access { reads: false, writes: true },
+            TxnOp::Get { .. } => Access::READ,
+            TxnOp::Put { .. } | TxnOp::Copy { .. } => Access::WRITE,
             TxnOp::Append { .. } | TxnOp::Delete { .. } | TxnOp::Incr { .. } | TxnOp::Cas { .. } => {
-                Access { reads: true, writes: true }
+                Access::READ_WRITE
             }
         }
     }
@@ -481,8 +547,12 @@ mod tests {
     fn what_breaks_a_bound_is_unfit() {
         let check = |txn: &Txn| txn.check(TXN_KEYS_MAX, TXN_BYTES_MAX);
         assert_eq!(check(&Txn::default()), Err(InvalidTxn::NoKey));
-        assert_eq!(check(&gets(128)), Ok(()));
-        assert_eq!(check(&gets(129)), Err(InvalidTxn::Keys(TXN_KEYS_MAX)));
+        assert_eq!(check(&gets(4096)), Ok(()));
+        let compares =
+            |count| vec![Compare { key: b"other".to_vec(), condition: Condition::Deadline(None) }; count];
+        assert_eq!(check(&Txn { compares: compares(1), ..gets(4096) }), Err(InvalidTxn::Keys(TXN_KEYS_MAX)));
+        assert_eq!(check(&Txn { compares: compares(3 * 4096), ..gets(1) }), Ok(()));
+        assert_eq!(check(&Txn { compares: compares(3 * 4096 + 1), ..gets(1) }), Err(InvalidTxn::Operations));
         assert_eq!(check(&gets(TXN_OPS_MAX + 1)), Err(InvalidTxn::Operations));
         let long = |bytes| Txn { then: vec![TxnOp::Get { key: vec![0; bytes] }], ..Txn::default() };
         assert_eq!(check(&long(KEY_BYTES_MAX)), Ok(()));
@@ -493,7 +563,7 @@ mod tests {
     fn a_list_that_is_far_too_long_isnt_decoded() {
         let decoded = |count| paxos::codec::decode::<Txn>(&paxos::codec::encode(&gets(count)));
         assert_eq!(decoded(TXN_OPS_MAX + 1), Ok(gets(TXN_OPS_MAX + 1)));
-        assert!(decoded(5000).is_err());
+        assert!(decoded(20_000).is_err());
     }
 
     #[test]

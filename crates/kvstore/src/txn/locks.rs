@@ -276,8 +276,8 @@ mod tests {
     use super::*;
 
     const SHARD: ShardId = ShardId(0);
-    const WRITE: Access = Access { reads: true, writes: true };
-    const READ: Access = Access { reads: true, writes: false };
+    const WRITE: Access = Access::READ_WRITE;
+    const READ: Access = Access::READ;
 
     fn attempt(age: u64, number: u64) -> Attempt {
         let age = Age { sent_at: LogTime(age), client: ClientId(1), sequence: Sequence(age) };

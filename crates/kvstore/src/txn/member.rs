@@ -68,8 +68,7 @@ pub(crate) fn keys_of(members: &[Member], shards: u16) -> Vec<KeyUse<'_>> {
     keys.dedup_by(|next, first| {
         let is_same = next.shard == first.shard && next.key == first.key;
         if is_same && merges {
-            first.access.reads |= next.access.reads;
-            first.access.writes |= next.access.writes;
+            first.access.merge(next.access);
         }
         is_same
     });

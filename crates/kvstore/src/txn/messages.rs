@@ -8,6 +8,7 @@ use paxos::ids::{ClientId, LogTime, Sequence};
 use paxos::rsm::formats::Formats;
 use shardmaster::ids::Owner;
 
+use crate::limits::BASE_TXN_KEYS_MAX;
 use crate::txn::language::Access;
 use shardmaster::ids::ShardId;
 
@@ -103,6 +104,8 @@ pub struct PreparedVote {
     /// version has its highest bit set.
     ///
     /// If a tenant with a storage limit only overwrites a key, it has no value here, and its length instead of its version.
+    ///
+    /// One more entry follows for each key with [`Access::reads_deadline`]: no value and the deadline, if it has one.
     pub found: Vec<Option<(Vec<u8>, u64)>>,
 }
 
@@ -319,6 +322,10 @@ impl TxnCommand {
     pub(crate) fn formats(&self) -> Formats {
         match self {
             TxnCommand::Decide { decision, .. } => decision.formats(),
+            TxnCommand::Prepare { keys, .. } if keys.len() as u64 > BASE_TXN_KEYS_MAX => Formats::LARGE_TXNS,
+            TxnCommand::Prepare { keys, .. } if keys.iter().any(|(_, access)| access.reads_deadline) => {
+                Formats::DEADLINES
+            }
             TxnCommand::Prepare { .. }
             | TxnCommand::Vote { .. }
             | TxnCommand::Refuse { .. }

@@ -10,7 +10,7 @@ use crate::key::shard_of;
 use crate::txn::evaluate::Evaluated;
 use crate::txn::member::{KeyUse, by_shard, keys_of};
 use crate::txn::record::Undecided;
-use crate::txn::{Condition, Expiry, Txn, TxnResult};
+use crate::txn::{Compare, Condition, Expiry, Txn, TxnResult};
 
 /// Stands for the version of a value that an earlier member wrote. The shard assigns the real one when it installs
 /// the value. No shard counts this far.
@@ -30,8 +30,16 @@ struct Cell<'a> {
     found: Option<(Cow<'a, [u8]>, u64)>,
     /// Length of the value in the shard, if the vote says it.
     voted_length: Option<usize>,
+    /// Deadline of the key in the shard, if a member compares it.
+    voted_deadline: Option<u64>,
     is_written: bool,
     has_new_deadline: bool,
+}
+
+impl Cell<'_> {
+    fn expires(&self) -> bool {
+        self.found.as_ref().is_some_and(|(_, version)| version & HAS_DEADLINE != 0)
+    }
 }
 
 impl<'a> Overlay<'a> {
@@ -42,6 +50,7 @@ impl<'a> Overlay<'a> {
             let Some(grant) = undecided.votes.get(&shard).and_then(|asked| asked.grant.as_ref()) else {
                 continue;
             };
+            let mut deadlines = grant.found.iter().skip(keys.len()).map(|found| Some(found.as_ref()?.1));
             for (&KeyUse { key, access, .. }, found) in keys.iter().zip(&grant.found) {
                 let voted_length = found.as_ref().and_then(|(value, number)| {
                     if access.reads { Some(value.len()) } else { usize::try_from(*number).ok() }
@@ -52,6 +61,7 @@ impl<'a> Overlay<'a> {
                     key,
                     found,
                     voted_length,
+                    voted_deadline: if access.reads_deadline { deadlines.next().flatten() } else { None },
                     is_written: false,
                     has_new_deadline: false,
                 });
@@ -65,6 +75,11 @@ impl<'a> Overlay<'a> {
         self.cell(key)?.found.as_ref().map(|(value, version)| (&value[..], *version))
     }
 
+    /// The deadline that the next member sees, unless it [lacks](Overlay::lacks_compared) it.
+    pub(super) fn deadline(&self, key: &[u8]) -> Option<u64> {
+        self.cell(key).filter(|cell| cell.expires())?.voted_deadline
+    }
+
     /// The length of the value that the next member replaces. `stored` is its length in a shard of this group.
     pub(super) fn length(&self, key: &[u8], stored: Option<usize>) -> Option<usize> {
         let cell = self.cell(key)?;
@@ -74,13 +89,17 @@ impl<'a> Overlay<'a> {
         stored.or(cell.voted_length)
     }
 
-    /// Whether a transaction compares a version that isn't assigned yet.
-    pub(super) fn lacks_version(&self, txn: &Txn) -> bool {
-        let versions =
-            txn.compares.iter().filter(|compare| matches!(compare.condition, Condition::Version(..)));
-        versions
-            .filter_map(|compare| self.get(&compare.key))
-            .any(|(_, version)| version & !HAS_DEADLINE == UNKNOWN_VERSION)
+    /// Whether a transaction compares a version or a deadline that the shard hasn't assigned yet.
+    pub(super) fn lacks_compared(&self, txn: &Txn) -> bool {
+        txn.compares.iter().any(|Compare { key, condition }| match condition {
+            Condition::Version(..) => {
+                self.get(key).is_some_and(|(_, version)| version & !HAS_DEADLINE == UNKNOWN_VERSION)
+            }
+            Condition::Deadline(_) => {
+                self.cell(key).is_some_and(|cell| cell.has_new_deadline && cell.expires())
+            }
+            _ => false,
+        })
     }
 
     /// Whether a result can follow those of the earlier members. It must not return an unknown version. And a cluster

@@ -13,7 +13,7 @@ use paxos::mutants::{self, Mutant};
 use shardmaster::ids::ShardId;
 
 use crate::session::Head;
-use crate::txn::member::{Member, Wait, by_shard, keys_of, owned};
+use crate::txn::member::{KeyUse, Member, Wait, by_shard, keys_of, owned};
 use crate::txn::{Age, Attempt, Conflict, Decision, PreparedVote, TxnCommand, TxnDuty};
 
 /// Tags of an encoded record. All releases read the first two.
@@ -52,8 +52,8 @@ pub(crate) struct Undecided {
 /// The vote of one participant.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct ParticipantVote {
-    /// Number of keys that the participant must lock.
-    pub(crate) keys: u32,
+    /// Number of entries that the vote must have.
+    pub(crate) entries: u32,
     /// `None` until the vote arrives.
     pub(crate) grant: Option<Arc<PreparedVote>>,
 }
@@ -121,8 +121,9 @@ pub(crate) fn attempt_in(shard: ShardId, attempt: Attempt, members: &[Member], s
 }
 
 impl ParticipantVote {
-    pub(crate) fn new(keys: usize) -> ParticipantVote {
-        ParticipantVote { keys: u32::try_from(keys).unwrap_or(u32::MAX), grant: None }
+    pub(crate) fn new(keys: &[KeyUse<'_>]) -> ParticipantVote {
+        let entries = keys.len() + keys.iter().filter(|it| it.access.reads_deadline).count();
+        ParticipantVote { entries: u32::try_from(entries).unwrap_or(u32::MAX), grant: None }
     }
 }
 
@@ -153,7 +154,7 @@ impl Undecided {
         let Some(asked) = self.votes.get_mut(&shard) else { return };
         let has_answered = asked.grant.is_some() || self.refusals.contains_key(&shard);
         // A vote that only asks for the decision contains no values.
-        if has_answered || usize::try_from(asked.keys) != Ok(grant.found.len()) {
+        if has_answered || usize::try_from(asked.entries) != Ok(grant.found.len()) {
             return;
         }
         if is_too_large {

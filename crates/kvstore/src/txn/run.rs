@@ -44,7 +44,8 @@ pub(super) fn run_here(store: &mut Store, member: &Member, keys: &[KeyUse<'_>]) 
         let value = store.shard(shard).ok()?.data().pairs.get(key)?;
         Some((value.as_bytes(), value.parts().0))
     };
-    let reply = match evaluate(&member.txn, &bounds(store), found) {
+    let deadline = |key: &[u8]| store.shard(shard_of(key, shards)).ok()?.data().deadline(key);
+    let reply = match evaluate(&member.txn, &bounds(store), found, deadline) {
         Ok(Evaluated { reply, writes, expiries }) => {
             if let Err(refusal) =
                 extensions::charge_writes(store, lowest, borrowed(&writes), |_, stored| stored)
@@ -141,18 +142,19 @@ impl Run<'_> {
     fn execute(&mut self, store: &mut Store, home: ShardId, member: &Member) -> Outcome {
         let deferred = Outcome::Deferred { runs_alone: false };
         let (bounds, overlay) = (bounds(store), &mut self.overlay);
-        if self.commits && (self.bytes > bounds.txn_bytes_max || overlay.lacks_version(&member.txn)) {
+        if self.commits && (self.bytes > bounds.txn_bytes_max || overlay.lacks_compared(&member.txn)) {
             return deferred;
         }
-        let evaluated = match evaluate(&member.txn, &bounds, |key| overlay.get(key)) {
-            Ok(evaluated) => evaluated,
-            Err((op, error)) => {
-                if mutants::is_on(Mutant::FailedMemberWrites) {
-                    apply_first_ops(overlay, &member.txn, op as usize, &bounds);
+        let evaluated =
+            match evaluate(&member.txn, &bounds, |key| overlay.get(key), |key| overlay.deadline(key)) {
+                Ok(evaluated) => evaluated,
+                Err((op, error)) => {
+                    if mutants::is_on(Mutant::FailedMemberWrites) {
+                        apply_first_ops(overlay, &member.txn, op as usize, &bounds);
+                    }
+                    return Outcome::Executed(Reply::TxnFailed { op, error });
                 }
-                return Outcome::Executed(Reply::TxnFailed { op, error });
-            }
-        };
+            };
         self.bytes += evaluated.bytes();
         if self.commits && (self.bytes > bounds.txn_bytes_max || !overlay.accepts(&evaluated)) {
             return deferred;
@@ -260,7 +262,7 @@ fn apply_first_ops(overlay: &mut Overlay<'_>, txn: &Txn, count: usize, bounds: &
     let mut first = txn.clone();
     first.then.truncate(count);
     first.otherwise.truncate(count);
-    if let Ok(evaluated) = evaluate(&first, bounds, |key| overlay.get(key)) {
+    if let Ok(evaluated) = evaluate(&first, bounds, |key| overlay.get(key), |key| overlay.deadline(key)) {
         overlay.apply(&evaluated);
     }
 }

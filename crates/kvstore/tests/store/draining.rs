@@ -35,7 +35,7 @@ fn a_second_freeze_of_a_draining_shard_changes_nothing() {
     let mut store = Store::new(Limits::default(), 2, &[HERE]);
     let age = Age { sent_at: LogTime(0), client: ClientId(7), sequence: Sequence(1) };
     let attempt = Attempt { home: ShardId(1), number: 1, age };
-    let keys = vec![(key.clone(), Access { reads: true, writes: true })];
+    let keys = vec![(key.clone(), Access::READ_WRITE)];
     command(&mut store, TxnCommand::Prepare { attempt, shard: HERE, keys });
     let write = codec::encode(&Request {
         client: ClientId(8),
@@ -66,7 +66,7 @@ fn a_transaction_that_could_not_lock_all_its_keys_turns_nobody_away() {
     let mut store = Store::new(Limits::default(), 3, &[HERE, ShardId(1)]);
     let age = Age { sent_at: LogTime(9), client: ClientId(7), sequence: Sequence(1) };
     let attempt = Attempt { home: ShardId(2), number: 1, age };
-    let (shard, access) = (ShardId(1), Access { reads: true, writes: true });
+    let (shard, access) = (ShardId(1), Access::READ_WRITE);
     command(&mut store, TxnCommand::Prepare { attempt, shard, keys: vec![(key(1), access)] });
     let to = GroupRef { group: GroupId(2), generation: Generation(1) };
     command(&mut store, HandoffCommand::Start { shard, epoch: EPOCH, to });
@@ -95,7 +95,7 @@ fn a_transaction_of_one_entry_goes_on_in_a_draining_shard() {
     let mut store = Store::new(Limits::default(), 2, &[HERE]);
     let age = Age { sent_at: LogTime(9), client: ClientId(7), sequence: Sequence(1) };
     let attempt = Attempt { home: ShardId(1), number: 1, age };
-    let locked = vec![(keys[0].clone(), Access { reads: true, writes: true })];
+    let locked = vec![(keys[0].clone(), Access::READ_WRITE)];
     command(&mut store, TxnCommand::Prepare { attempt, shard: HERE, keys: locked });
     let to = GroupRef { group: GroupId(2), generation: Generation(1) };
     command(&mut store, HandoffCommand::Start { shard: HERE, epoch: EPOCH, to });

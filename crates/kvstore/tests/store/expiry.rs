@@ -98,14 +98,14 @@ impl Group {
         self.log(after_ms, &[entry]).pop().unwrap()
     }
 
-    fn command(&mut self, command: TxnCommand) -> TxnAnswer {
+    pub(crate) fn command(&mut self, command: TxnCommand) -> TxnAnswer {
         match self.log(0, &[between_groups(command)]).pop() {
             Some(Reply::Between(answer)) => *answer,
             other => panic!("{other:?}"),
         }
     }
 
-    fn ttl(&self, key: &[u8]) -> Ttl {
+    pub(crate) fn ttl(&self, key: &[u8]) -> Ttl {
         let shard = kvstore::key::shard_of(key, SHARDS);
         match self.store.query(&Query::Ttl { shard, key: key.to_vec() }) {
             Answer::Ttl(ttl) => ttl,
@@ -118,7 +118,7 @@ pub(crate) fn put_for(key: impl Into<Vec<u8>>, ttl_ms: u64) -> Op {
     Op::PutFor { key: key.into(), value: b"1".to_vec(), ttl_ms }
 }
 
-fn expire(key: impl Into<Vec<u8>>, ttl_ms: impl Into<Option<u64>>) -> Op {
+pub(crate) fn expire(key: impl Into<Vec<u8>>, ttl_ms: impl Into<Option<u64>>) -> Op {
     Op::Expire { key: key.into(), ttl_ms: ttl_ms.into() }
 }
 
@@ -215,7 +215,7 @@ fn a_locked_key_stays_until_its_transaction_has_ended() {
     let age = Age { sent_at: LogTime(0), client: ClientId(5), sequence: Sequence(1) };
     // The home shard isn't served here.
     let attempt = Attempt { home: ShardId(SHARDS), number: 1, age };
-    let keys = vec![(locked.clone(), Access { reads: true, writes: false })];
+    let keys = vec![(locked.clone(), Access::READ)];
     let granted = group.command(TxnCommand::Prepare { attempt, shard, keys });
     assert!(matches!(granted, TxnAnswer::Granted(_)), "{granted:?}");
     group.pass(500);
@@ -234,7 +234,7 @@ fn a_decision_names_a_duration_and_each_group_adds_its_own_time() {
     let (shard, written) = (ShardId(2), key(2, 0));
     let age = Age { sent_at: LogTime(0), client: ClientId(5), sequence: Sequence(1) };
     let attempt = Attempt { home: ShardId(SHARDS), number: 1, age };
-    let keys = vec![(written.clone(), Access { reads: false, writes: true })];
+    let keys = vec![(written.clone(), Access::WRITE)];
     let TxnAnswer::Granted(vote) = group.command(TxnCommand::Prepare { attempt, shard, keys }) else {
         panic!("nobody else has locked it")
     };
@@ -249,7 +249,7 @@ fn a_decision_names_a_duration_and_each_group_adds_its_own_time() {
 }
 
 /// Moves a shard between groups whose led times differ by far.
-fn move_shard(source: &mut Group, destination: &mut Group, shard: ShardId, epoch: Epoch) {
+pub(crate) fn move_shard(source: &mut Group, destination: &mut Group, shard: ShardId, epoch: Epoch) {
     let [from, to] = [1, 2].map(|id| GroupRef { group: GroupId(id), generation: Generation(1) });
     destination.log(0, &[between_groups(HandoffCommand::Order(Order::Stage { shard, epoch, from }))]);
     for _ in 0..20 {

@@ -8,13 +8,16 @@ mod common;
 
 mod backups;
 mod bundles;
+mod deadlines;
 mod decoders;
 mod draining;
 mod exactly_once;
 mod expiry;
+mod large_transactions;
 mod mirror;
 mod operations;
 mod quotas;
+mod read_keys;
 mod salvage;
 mod scan;
 mod snapshots;

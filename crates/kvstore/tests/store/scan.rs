@@ -41,7 +41,7 @@ fn attempt(number: u64) -> Attempt {
 
 /// A Prepare of a transaction that writes one key.
 fn prepare(number: u64, key: &str) -> TxnCommand {
-    let keys = vec![(key.into(), Access { reads: false, writes: true })];
+    let keys = vec![(key.into(), Access::WRITE)];
     TxnCommand::Prepare { attempt: attempt(number), shard: shard_of(key.as_bytes(), SHARDS), keys }
 }
 

@@ -15,7 +15,7 @@ use paxos::rsm::batch::BatchBuilder;
 use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::StateMachine;
 
-const WRITES: Access = Access { reads: true, writes: true };
+const WRITES: Access = Access::READ_WRITE;
 
 /// A store that serves the first two shards of four.
 fn half(limits: &Limits) -> Store {

@@ -46,6 +46,10 @@ impl Formats {
     pub const ROUND_GRANTS: Formats = Formats(9);
     /// Adds bundles of transactions, and joined commands of two-phase commit.
     pub const BUNDLES: Formats = Formats(10);
+    /// Adds transactions that compare or keep deadlines.
+    pub const DEADLINES: Formats = Formats(10);
+    /// Adds transactions with more than 128 keys or 256 operations.
+    pub const LARGE_TXNS: Formats = Formats(10);
     /// The newest formats that this release can read.
     pub const NEWEST: Formats = Formats::BUNDLES;
 

@@ -252,7 +252,9 @@ impl Reference {
                 let number = number(held.map(|held| &held.value[..]));
                 number.is_some_and(|number| relates(relation, number.cmp(given)))
             }
-            Condition::ThenExpires { .. } => true,
+            Condition::ThenExpires { .. } | Condition::ThenKeepsDeadline { .. } => true,
+            // The map doesn't know the clocks of shards.
+            Condition::Deadline(_) => return None,
         })
     }
 

@@ -431,6 +431,40 @@ pub struct TtlResponse {
     #[prost(uint64, optional, tag = "2")]
     pub ttl_ms: ::core::option::Option<u64>,
 }
+/// Limits: 1 to 4,096 keys, and 8 MiB each for the keys and for the returned values.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadKeysRequest {
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub keys: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(enumeration = "Consistency", tag = "2")]
+    pub consistency: i32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReadKeysResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub states: ::prost::alloc::vec::Vec<KeyState>,
+    /// whether these are all requested keys, as they were at one moment
+    #[prost(bool, tag = "2")]
+    pub atomic: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyState {
+    /// of the key in the request, from 0
+    #[prost(uint32, tag = "1")]
+    pub index: u32,
+    #[prost(bool, tag = "2")]
+    pub found: bool,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub value: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "4")]
+    pub version: u64,
+    /// Identifies when the key expires, for DeadlineCondition. It isn't a time of day. Absent if the key is permanent.
+    #[prost(uint64, optional, tag = "5")]
+    pub deadline: ::core::option::Option<u64>,
+    /// as in TtlResponse
+    #[prost(uint64, optional, tag = "6")]
+    pub ttl_ms: ::core::option::Option<u64>,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AppendRequest {
     #[prost(bytes = "bytes", tag = "1")]
@@ -607,8 +641,8 @@ pub struct WatchPrevious {
     #[prost(uint64, tag = "2")]
     pub version: u64,
 }
-/// Limits: 128 keys, and 8 MiB each for the request, for the data that it reads, and for the data that it
-/// writes.
+/// Limits: 4,096 keys, 4,096 operations in each branch, 12,288 compares and expiries together, and 8 MiB each for
+/// the request, for the data that it reads, and for the data that it writes.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TxnRequest {
     /// conditions; an empty list holds
@@ -645,7 +679,7 @@ pub struct TxnExpiry {
 pub struct TxnCompare {
     #[prost(bytes = "bytes", tag = "1")]
     pub key: ::prost::bytes::Bytes,
-    #[prost(oneof = "txn_compare::Condition", tags = "2, 3, 4, 5")]
+    #[prost(oneof = "txn_compare::Condition", tags = "2, 3, 4, 5, 6, 7")]
     pub condition: ::core::option::Option<txn_compare::Condition>,
 }
 /// Nested message and enum types in `TxnCompare`.
@@ -660,7 +694,26 @@ pub mod txn_compare {
         Version(super::VersionCondition),
         #[prost(message, tag = "5")]
         Number(super::NumberCondition),
+        /// Releases before 0.4.0 refuse a transaction with these two.
+        #[prost(message, tag = "6")]
+        Deadline(super::DeadlineCondition),
+        #[prost(message, tag = "7")]
+        KeepDeadline(super::KeepDeadline),
     }
+}
+/// Holds if the key has this `KeyState.deadline`. Without one, it holds for absent and for permanent keys.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeadlineCondition {
+    #[prost(uint64, optional, tag = "1")]
+    pub deadline: ::core::option::Option<u64>,
+}
+/// Always holds. After the branch, the key has the deadline that it had before, even after a put. A TxnExpiry for the
+/// same key and branch takes precedence.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeepDeadline {
+    /// as in TxnExpiry
+    #[prost(bool, tag = "1")]
+    pub otherwise: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ValueCondition {
@@ -3112,7 +3165,7 @@ pub mod kv_client {
     /// `MaxCallRecvMsgSize`, `maxInboundMessageSize`), set the field to that limit. Less than 1 MiB counts as 1 MiB.
     ///
     /// Without that field, a value is never left out or cut off, because the client might take the rest for the value:
-    ///   Get, Txn  ask for whole values. The response is as large as these values are.
+    ///   Get, Txn  ask for whole values. The response is as large as these values are. So is that of ReadKeys.
     ///   Scan      ends a page before it exceeds 4 MiB. A larger pair comes whole, as a page of its own.
     ///   Watch     sends no response above 4 MiB, since the client could never get past it. A larger event comes in
     ///             pieces, see LARGE. Only clients whose user agent is tonic get it whole, because the Rust client of
@@ -3364,6 +3417,31 @@ pub mod kv_client {
             req.extensions_mut().insert(GrpcMethod::new("synod.v1.Kv", "Ttl"));
             self.inner.unary(req, path, codec).await
         }
+        /// Reads the values, versions and deadlines of several keys, without a log entry. One call reads from one group: it
+        /// returns the first key, and usually all others of its group. Call it again with the keys that are missing.
+        ///
+        /// A node without this call answers UNIMPLEMENTED, or PERMISSION_DENIED if it has roles.
+        pub async fn read_keys(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReadKeysRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReadKeysResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::PlainCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/synod.v1.Kv/ReadKeys");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("synod.v1.Kv", "ReadKeys"));
+            self.inner.unary(req, path, codec).await
+        }
         pub async fn scan(
             &mut self,
             request: impl tonic::IntoRequest<super::ScanRequest>,
@@ -3587,6 +3665,17 @@ pub mod kv_server {
             &self,
             request: tonic::Request<super::TtlRequest>,
         ) -> std::result::Result<tonic::Response<super::TtlResponse>, tonic::Status>;
+        /// Reads the values, versions and deadlines of several keys, without a log entry. One call reads from one group: it
+        /// returns the first key, and usually all others of its group. Call it again with the keys that are missing.
+        ///
+        /// A node without this call answers UNIMPLEMENTED, or PERMISSION_DENIED if it has roles.
+        async fn read_keys(
+            &self,
+            request: tonic::Request<super::ReadKeysRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReadKeysResponse>,
+            tonic::Status,
+        >;
         async fn scan(
             &self,
             request: tonic::Request<super::ScanRequest>,
@@ -3706,7 +3795,7 @@ pub mod kv_server {
     /// `MaxCallRecvMsgSize`, `maxInboundMessageSize`), set the field to that limit. Less than 1 MiB counts as 1 MiB.
     ///
     /// Without that field, a value is never left out or cut off, because the client might take the rest for the value:
-    ///   Get, Txn  ask for whole values. The response is as large as these values are.
+    ///   Get, Txn  ask for whole values. The response is as large as these values are. So is that of ReadKeys.
     ///   Scan      ends a page before it exceeds 4 MiB. A larger pair comes whole, as a page of its own.
     ///   Watch     sends no response above 4 MiB, since the client could never get past it. A larger event comes in
     ///             pieces, see LARGE. Only clients whose user agent is tonic get it whole, because the Rust client of
@@ -4170,6 +4259,49 @@ pub mod kv_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = TtlSvc(inner);
+                        let codec = crate::codec::PlainCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/synod.v1.Kv/ReadKeys" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReadKeysSvc<T: Kv>(pub Arc<T>);
+                    impl<T: Kv> tonic::server::UnaryService<super::ReadKeysRequest>
+                    for ReadKeysSvc<T> {
+                        type Response = super::ReadKeysResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReadKeysRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Kv>::read_keys(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReadKeysSvc(inner);
                         let codec = crate::codec::PlainCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -33,12 +33,13 @@ impl ServiceGenerator for ByKind {
 /// Number of the field type "message" in a descriptor.
 const MESSAGE: i32 = 11;
 
-/// Maximum number of fields in a client's message, including those of nested messages. A request within its
-/// limits has less than half of them. A frame has five fields for each of 16,384 calls.
+/// Maximum number of fields in a client's message, including those of nested messages. A frame has five fields
+/// for each of 16,384 calls, and a transaction for each of 20,480 compares and operations.
 fn fields_max(message: &str) -> &'static str {
     match message {
         "ClientFrame" => "5 * 16_384",
         "BatchRequest" => "65_536",
+        "TxnRequest" => "5 * 20_480 + 64",
         "Faults" => "16_384",
         name if name.ends_with("Request") => "16_384",
         _ => "usize::MAX",

@@ -12,15 +12,15 @@ fn gets(count: usize) -> Vec<v1::TxnOp> {
 #[test]
 fn the_largest_transaction_passes_and_one_of_many_more_operations_doesnt() {
     let cas = v1::TxnCas { key: "k".into(), expected: Some("e".into()), value: "v".into() };
-    let ops = vec![v1::TxnOp { op: Some(v1::txn_op::Op::Cas(cas)) }; 256];
-    let value = v1::ValueCondition { relation: 1, value: vec![7; 30_000].into() };
+    let ops = vec![v1::TxnOp { op: Some(v1::txn_op::Op::Cas(cas)) }; 4096];
+    let value = v1::ValueCondition { relation: 1, value: vec![7; 600].into() };
     let condition = Some(v1::txn_compare::Condition::Value(value));
-    let compares = vec![v1::TxnCompare { key: "k".into(), condition }; 256];
+    let compares = vec![v1::TxnCompare { key: "k".into(), condition }; 3 * 4096];
     let session = Some(v1::Session { client: "c".into(), sequence: 1, ack_through: 1, sent_at: 1 });
     let largest =
         v1::TxnRequest { compares, then: ops.clone(), otherwise: ops, session, ..v1::TxnRequest::default() };
     assert!(!has_too_many::<v1::TxnRequest>(&largest.encode_to_vec()));
-    let many = v1::TxnRequest { otherwise: gets(20_000), ..v1::TxnRequest::default() };
+    let many = v1::TxnRequest { otherwise: gets(60_000), ..v1::TxnRequest::default() };
     assert!(has_too_many::<v1::TxnRequest>(&many.encode_to_vec()));
 }
 

@@ -24,6 +24,8 @@ pub const COMBINING: u64 = 2_000_000_000_000_000;
 pub const CONSTRAINED: u64 = 4_000_000_000_000_000;
 /// From this seed on, half of the seeds also have bursts of transactions on the same keys.
 pub const CONTENDED: u64 = 6_000_000_000_000_000;
+/// From this seed on, queries for several keys accompany the bursts, and transactions compare and keep deadlines.
+pub const OPTIMISTIC: u64 = 8_000_000_000_000_000;
 
 /// The kinds of events, each with the function that generates one. A plan has only some of the kinds.
 const KINDS: [fn(&mut Drawing<'_>) -> Action; 20] = [
@@ -150,7 +152,23 @@ pub fn draw(seed: u64) -> Plan {
     if seed >= CONTENDED && rng.chance(500) {
         combine::add(Feature::Bundles, &mut plan, rng);
     }
+    if seed >= OPTIMISTIC {
+        make_optimistic(&mut plan, rng);
+    }
     plan
+}
+
+/// Replaces some steps by their variants with queries for several keys.
+fn make_optimistic(plan: &mut Plan, rng: &mut Prng) {
+    for step in plan.clients.values_mut().flatten() {
+        match step {
+            Step::Burst(count, seed) => *step = Step::ReadBurst(*count, *seed),
+            Step::Lend(key, ttl_ms) if rng.chance(500) => {
+                *step = Step::Keep(key.clone(), *ttl_ms, *rng.pick(&[0, 3, 200]))
+            }
+            _ => {}
+        }
+    }
 }
 
 /// Adds up to two watchers, which are killed and resume a few times. They watch until the run ends.

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use kvstore::query::WatchedKeys;
 
-pub use draw::{COMBINING, CONSTRAINED, CONTENDED, draw};
+pub use draw::{COMBINING, CONSTRAINED, CONTENDED, OPTIMISTIC, draw};
 pub use resources::{Load, Resources, Speeds};
 pub use text::PlanError;
 
@@ -200,6 +200,8 @@ pub enum Step {
     /// Runs this number of transactions at once, on a few keys that all bursts share. The second number is the seed
     /// that chooses them.
     Burst(u8, u64),
+    /// Like `Burst`, and meanwhile reads several of its keys at a time, without transactions.
+    ReadBurst(u8, u64),
     /// Swaps the values of two keys in a transaction.
     Swap(String, String),
     /// Reads several keys in a transaction.
@@ -215,6 +217,9 @@ pub enum Step {
     Lend(String, u64),
     /// Like `Lend`, but renews the key once, shortly before it expires.
     Renew(String, u64),
+    /// Like `Lend`, but overwrites the key in a transaction that compares and keeps its deadline. The last number is
+    /// that of the other keys in the transaction.
+    Keep(String, u64, u64),
     /// Takes a lock, and holds it for this time, in ms, unless it is lost before. No other kind of step may use the key.
     Hold(String, u64),
     /// Takes a lock, is paused for this time, in ms, and then writes with the token of the lock.

@@ -64,6 +64,8 @@
 //! - `put-batch P 128`, `delete-batch P 128`: sets or deletes the keys from `P0` to `P127` in one request.
 //! - `lend K 300ms`, `renew K 300ms`: sets a key that expires, and reads it until it is gone. `renew` extends
 //!   its life once.
+//! - `keep K 300ms 200`: like `lend`, but overwrites the key and keeps its deadline, in a transaction with 200 other keys.
+//! - `burst 6 1`, `read-burst 6 1`: six transactions at once, chosen by the seed 1. The second also queries their keys.
 //! - `hold L 5000ms`: takes a lock and holds it.
 //! - `nap L 9000ms`: takes a lock, is paused, and then writes with its token.
 //! - `watch K`, `watch P* start previous`: watches a key or a prefix in the background, optionally with all
@@ -153,6 +155,8 @@ impl fmt::Display for Step {
             Step::Create(key) => write!(f, "create {key}"),
             Step::Incr(key, by) => write!(f, "incr {key} {by}"),
             Step::Burst(count, seed) => write!(f, "burst {count} {seed}"),
+            Step::ReadBurst(count, seed) => write!(f, "read-burst {count} {seed}"),
+            Step::Keep(key, ttl_ms, others) => write!(f, "keep {key} {ttl_ms}ms {others}"),
             Step::Transfer(from, to, by) => write!(f, "transfer {from} {to} {by}"),
             Step::Swap(a, b) => write!(f, "swap {a} {b}"),
             Step::Look(keys) => write!(f, "look {}", keys.join(" ")),
@@ -385,6 +389,8 @@ fn step(mut words: Words<'_>) -> Read<Step> {
         "incr" => Step::Incr(words.key()?, words.number()?),
         "transfer" => Step::Transfer(words.key()?, words.key()?, words.number()?),
         "burst" => Step::Burst(words.number()?, words.number()?),
+        "read-burst" => Step::ReadBurst(words.number()?, words.number()?),
+        "keep" => Step::Keep(words.key()?, words.with_unit("ms")?, words.number()?),
         "swap" => Step::Swap(words.key()?, words.key()?),
         "put-batch" => Step::PutBatch(words.key()?, words.number()?),
         "delete-batch" => Step::DeleteBatch(words.key()?, words.number()?),
@@ -554,6 +560,7 @@ mod tests {
             client 1: wait 20ms\nclient 1: get a\nclient 1: get-leased a\nclient 1: put a\nclient 1: append log0\nclient 1: delete a\n\
             client 1: create a\nclient 2: incr n0 -3\nclient 2: transfer n0 n1 5\nclient 2: swap a b\n\
             client 2: look a b n0\nclient 2: lend e1 300ms\nclient 2: hold l 5000ms\nclient 3: nap l 9000ms\n\
+            client 3: keep e3 50ms 200\nclient 3: read-burst 6 1\n\
             client 3: renew e2 50ms\nclient 4: watch a\nclient 4: unwatch\nclient 4: watch * start previous\n";
         let plan: Plan = text.parse().unwrap();
         assert_eq!(plan.to_string(), text);

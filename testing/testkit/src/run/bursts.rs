@@ -1,9 +1,10 @@
 //! Runs several transactions at once, so that they meet in bundles. Those with different home groups compete for locks,
 //! and a read after a write is deferred.
 
-use client::{Error, Transaction};
+use client::{Consistency, Error, KeysRead, Transaction, TxnReply, TxnResult};
+use history::Outcome;
 use history::prng::Prng;
-use testcluster::Recorded;
+use testcluster::{Recorded, Recorder};
 use tokio::task::JoinSet;
 
 /// The keys of all bursts. They are only appended to, so their values show the order of all writes.
@@ -31,4 +32,29 @@ pub(super) async fn run(client: &Recorded, count: u8, seed: u64, token: &[u8]) -
     let errors = running.join_all().await.into_iter().flatten().filter(|error| error.failed_step().is_none());
     // The checkers excuse a throttled call, so it must not hide another error.
     errors.min_by_key(Error::is_throttled).map_or(Ok(()), Err)
+}
+
+/// Reads a few sets of the keys, one after the other. The history gets all states of an atomic read, and otherwise the
+/// first one.
+pub(super) async fn read(client: &Recorded, recorder: &Recorder, seed: u64) -> Result<(), Error> {
+    let mut rng = Prng::new(!seed);
+    for _ in 0..6 {
+        let keys: Vec<&str> = (0..rng.between(2, 3)).map(|_| *rng.pick(&KEYS)).collect();
+        let gets = |count: usize| keys[..count].iter().fold(Transaction::new(), Transaction::get).into();
+        let read =
+            client.client().read_keys(&keys, *rng.pick(&[Consistency::Linearizable, Consistency::Lease]));
+        let read = recorder.record(client.number(), gets(1), read, |read| outcome(read, 1));
+        recorder.record(client.number(), gets(keys.len()), read, |read| outcome(read, keys.len())).await?;
+    }
+    Ok(())
+}
+
+/// The outcome of a transaction that gets the first keys of a read. The history leaves out unknown reads.
+fn outcome(read: &Result<KeysRead, Error>, count: usize) -> Outcome {
+    let Some(read) = read.as_ref().ok().filter(|read| read.is_atomic || count == 1) else {
+        return Outcome::Unknown;
+    };
+    let found =
+        read.states[..count].iter().map(|state| state.as_ref().map(|it| (it.value.clone(), it.version)));
+    Outcome::Replied(TxnReply { held: true, results: found.map(TxnResult::Value).collect() })
 }

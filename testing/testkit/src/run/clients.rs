@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{Client, Consistency, Error, Transaction};
+use client::{Client, Consistency, Error, KeyExpiry, Transaction};
 use parking_lot::Mutex;
 use paxos::invariants::Violation;
 use testcluster::{Recorded, Recorder};
@@ -125,6 +125,9 @@ impl Clients {
                         Step::Renew(key, ttl_ms) => {
                             renew(&calls, &cluster, client.client(), what, key, *ttl_ms).await;
                         }
+                        Step::Keep(key, ttl_ms, others) => {
+                            keep(&calls, &cluster, client.client(), what, key, *ttl_ms, *others).await;
+                        }
                         Step::Watch(watching) => watchers.start(&cluster, number, watching),
                         Step::Together(steps) => batches::run(&cluster, &recorder, steps, &token).await,
                         Step::Unwatch => watchers.stop(&cluster, number),
@@ -138,7 +141,7 @@ impl Clients {
                             holders.hold(&cluster, (client.client(), number), lock, time, is_paused).await;
                         }
                         _ => {
-                            let operation = act(&client, step, token.as_bytes());
+                            let operation = act(&client, &recorder, step, token.as_bytes());
                             let done = calls.call(&cluster, Some(client.client()), what, operation).await;
                             if done.is_some() && matches!(step, Step::PutBatch(..) | Step::DeleteBatch(..)) {
                                 cluster.observer.count(|figures| figures.batches += 1);
@@ -212,6 +215,41 @@ async fn renew(calls: &Calls, cluster: &Cluster, client: &Client, what: String, 
     }
 }
 
+/// Like [`lend`], but overwrites the key if its deadline is unchanged. It must be, and must stay so until the key is
+/// gone (P12).
+async fn keep(
+    calls: &Calls,
+    cluster: &Cluster,
+    client: &Client,
+    what: String,
+    key: &str,
+    ttl_ms: u64,
+    others: u64,
+) -> Option<()> {
+    let put = client.put_for(key.as_bytes(), b"lent", Duration::from_millis(ttl_ms));
+    calls.call(cluster, Some(client), what.clone(), put).await?;
+    let keys = [key];
+    let read = || {
+        calls.call(cluster, Some(client), what.clone(), client.read_keys(&keys, Consistency::Linearizable))
+    };
+    let deadline = read().await?.states.pop()??.deadline;
+    // The shard of the first other key coordinates. The rest share a tag, so that they make one large Prepare.
+    let txn = (0..others)
+        .fold(Transaction::new(), |txn, at| txn.when_absent(format!("{{{key}/{}}}{at}", at.min(1))));
+    let expiries = [KeyExpiry::when_deadline(key, deadline), KeyExpiry::keep(key)];
+    let overwrite = client.transact_with([], expiries, txn.put(key, "kept"));
+    calls.call(cluster, Some(client), what.clone(), overwrite).await?;
+    let after = read().await?.states.pop()??;
+    if after.deadline != deadline || after.value != b"kept" {
+        cluster.violated(
+            "P12",
+            format!("{key} was to be overwritten and to keep {deadline:?}, but is {after:?}"),
+        );
+    }
+    until_gone(cluster, client, key, ttl_ms).await;
+    Some(())
+}
+
 /// Reads a key until it is gone. It must not stay for long after the last fault (P12).
 async fn until_gone(cluster: &Cluster, client: &Client, key: &str, ttl_ms: u64) {
     let began_us = cluster.now_us();
@@ -237,13 +275,14 @@ fn keys_of(step: &Step) -> Vec<&str> {
         | Step::Hold(..)
         | Step::Nap(..)
         | Step::Renew(..)
+        | Step::Keep(..)
         | Step::Watch(_)
         | Step::Unwatch
         | Step::Snapshot(_)
         | Step::PutBatch(..)
         | Step::DeleteBatch(..)
         | Step::Backup => Vec::new(),
-        Step::Burst(..) => bursts::KEYS.into(),
+        Step::Burst(..) | Step::ReadBurst(..) => bursts::KEYS.into(),
         Step::Get(key) | Step::GetLeased(key) | Step::Put(key) | Step::Append(key) => vec![key],
         Step::Delete(key) | Step::Create(key) | Step::Incr(key, _) | Step::PutLarge(key, _) => vec![key],
         Step::Transfer(a, b, _) | Step::Swap(a, b) => vec![a, b],
@@ -252,13 +291,14 @@ fn keys_of(step: &Step) -> Vec<&str> {
     }
 }
 
-async fn act(client: &Recorded, step: &Step, token: &[u8]) -> Result<(), Error> {
+async fn act(client: &Recorded, recorder: &Recorder, step: &Step, token: &[u8]) -> Result<(), Error> {
     match step {
         Step::Wait(_)
         | Step::Lend(..)
         | Step::Hold(..)
         | Step::Nap(..)
         | Step::Renew(..)
+        | Step::Keep(..)
         | Step::Watch(_)
         | Step::Unwatch
         | Step::Snapshot(_)
@@ -280,6 +320,13 @@ async fn act(client: &Recorded, step: &Step, token: &[u8]) -> Result<(), Error> 
             client.transact(Transaction::new().incr(from, -by).incr(to, *by)).await.map(drop)
         }
         Step::Burst(count, seed) => bursts::run(client, *count, *seed, token).await,
+        Step::ReadBurst(count, seed) => {
+            let (written, read) = tokio::join!(
+                bursts::run(client, *count, *seed, token),
+                bursts::read(client, recorder, *seed)
+            );
+            written.err().into_iter().chain(read.err()).min_by_key(Error::is_throttled).map_or(Ok(()), Err)
+        }
         Step::Swap(a, b) => client.transact(Transaction::new().copy(b, a).copy(a, b)).await.map(drop),
         Step::PutBatch(prefix, count) => {
             let puts =

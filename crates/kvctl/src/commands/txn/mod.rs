@@ -65,15 +65,16 @@ pub(crate) async fn run(args: &TxnArgs, context: &Context) -> Result<(), Failure
         (None, None) if is_terminal() => ask(context).await?,
         (None, _) => Script::parse(&read_stdin(context).await?, context).await?,
     };
-    let has_compares = !(script.txn.compares.is_empty() && script.numbers.is_empty());
+    let has_compares =
+        !(script.txn.compares.is_empty() && script.numbers.is_empty() && script.deadlines.is_empty());
     let is_empty =
         script.txn.then.is_empty() && script.txn.otherwise.is_empty() && script.expiries.is_empty();
     if is_empty && !has_compares {
         return Err(Failure::usage("the transaction is empty").hint("`kvctl txn --help` explains the syntax"));
     }
     let client = context.client().await?;
-    let Script { txn, numbers, expiries, .. } = script.clone();
-    let reply = client.transact_with(numbers, expiries, txn).await?;
+    let Script { txn, numbers, deadlines, expiries, .. } = script.clone();
+    let reply = client.transact_with(numbers, deadlines.into_iter().chain(expiries), txn).await?;
     show::reply(&script.txn, has_compares, &reply, context)?;
     if !reply.held && !script.has_else {
         // Like a `cas` that finds another value, the transaction ran but changed nothing.

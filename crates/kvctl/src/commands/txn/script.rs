@@ -22,9 +22,11 @@ otherwise those under `else` run. They run in order, as one atomic step. Without
     version K = N                put K V             swap A B
     present K                    append K V          incr K [N]
     absent K                     del K...            cas K OLD NEW
-                                                     cas --absent K NEW
+    deadline K = D                                   cas --absent K NEW
 
   `--ttl TIME` after put or cas, `expire K TIME` and `persist K` change when a key expires, at the end of their block.
+  `put K V --keep-ttl` keeps the key's deadline. `kvctl ttl --deadline K` prints D, which is `none` for a key that doesn't
+  expire, and can only be compared with =.
 
   Instead of =, you can write !=, < or >. An absent key has version 0 and no value, so only != holds for its value.
   `copy` reads the state before the transaction; all other operations see the effects of earlier ones. If an operation
@@ -83,6 +85,8 @@ pub(crate) struct Script {
     pub(crate) txn: Txn,
     /// The compares of numbers.
     pub(crate) numbers: Vec<NumberCompare>,
+    /// The compares of deadlines.
+    pub(crate) deadlines: Vec<KeyExpiry>,
     /// The expiry times of keys.
     pub(crate) expiries: Vec<KeyExpiry>,
     /// Whether there is an `else:` block, even an empty one.
@@ -96,7 +100,7 @@ impl Script {
     pub(crate) async fn parse(text: &str, context: &Context) -> Result<Script, Failure> {
         let mut script = Script::default();
         for (number, line) in (1..).zip(text.lines()) {
-            script.line(line, context).await.map_err(|failure| failure.at(format!("line {number}")))?;
+            script.add_line(line, context).await.map_err(|failure| failure.at(format!("line {number}")))?;
         }
         Ok(script)
     }
@@ -110,26 +114,35 @@ impl Script {
     /// Parses a line. If it contains an error, nothing of it is added.
     pub(crate) async fn line(&mut self, line: &str, context: &Context) -> Result<(), Failure> {
         let mut next = self.clone();
+        next.add_line(line, context).await?;
+        *self = next;
+        Ok(())
+    }
+
+    /// Parses a line up to its first error.
+    async fn add_line(&mut self, line: &str, context: &Context) -> Result<(), Failure> {
         for split in words::split_words(line)? {
             let is_quoted = split.last().is_some_and(|word| word.is_quoted);
             let mut words: Vec<&str> = split.iter().map(|word| word.text.as_str()).collect();
             if let Some(block) = Block::begun_by(words[0]) {
-                next.begin(block);
+                self.begin(block);
                 words.remove(0);
             }
             if !words.is_empty() {
-                next.part(&words, is_quoted, context).await?;
+                self.part(&words, is_quoted, context).await?;
             }
         }
-        *self = next;
         Ok(())
     }
 
     /// Parses a compare or an operation. `is_quoted` says whether its last word was quoted.
     async fn part(&mut self, words: &[&str], is_quoted: bool, context: &Context) -> Result<(), Failure> {
-        let is_compare = matches!(words[0], "value" | "version" | "present" | "absent");
+        let is_compare = matches!(words[0], "value" | "version" | "present" | "absent" | "deadline");
         match (self.block, is_compare) {
             // Before the first block, the first word determines the block.
+            (None | Some(Block::Compare), true) if words[0] == "deadline" => {
+                self.deadlines.push(deadline_compare(words)?)
+            }
             (None | Some(Block::Compare), true) => match number_compare(words, is_quoted)? {
                 Some(compare) => self.numbers.push(compare),
                 None => self.txn.compares.push(compare(words, context).await?),
@@ -151,7 +164,7 @@ impl Script {
             (Some(Block::Compare), false) => {
                 let message = format!("{} isn't a comparison", quoted(words[0].as_bytes()));
                 return Err(Failure::usage(message).hint(
-                    "comparisons are value, version, present and absent; operations go under `then:`",
+                    "comparisons are value, version, deadline, present and absent; operations go under `then:`",
                 ));
             }
         }
@@ -227,6 +240,14 @@ async fn compare(words: &[&str], context: &Context) -> Result<Compare<Condition>
     Ok(Compare { key: bytes(key), condition })
 }
 
+fn deadline_compare(words: &[&str]) -> Result<KeyExpiry, Failure> {
+    match words {
+        [_, key, "=", "none"] => Ok(KeyExpiry::when_deadline(key, None)),
+        [_, key, "=", given] => Ok(KeyExpiry::when_deadline(key, Some(number::<u64>(given)?.into()))),
+        _ => Err(misused(words[0])),
+    }
+}
+
 /// Splits an operation into one that doesn't change when its key expires, which may be empty, and the change.
 fn split_expiry<'a, 'b>(words: &'a [&'b str]) -> Result<(&'a [&'b str], Option<KeyExpiry>), Failure> {
     let after = |key: &str, time: &str| match expiry::ttl(time) {
@@ -240,6 +261,7 @@ fn split_expiry<'a, 'b>(words: &'a [&'b str]) -> Result<(&'a [&'b str], Option<K
         [cas @ .., "--ttl", time] if cas.first() == Some(&"cas") && cas.len() == 4 => {
             Ok((cas, after(if cas[1] == "--absent" { cas[2] } else { cas[1] }, time)?))
         }
+        ["put", key, _, "--keep-ttl"] => Ok((&words[..3], Some(KeyExpiry::keep(key)))),
         ["expire", key, time] => Ok((&[], after(key, time)?)),
         ["persist", key] => Ok((&[], Some(KeyExpiry::new(key, None)))),
         _ => Ok((words, None)),
@@ -272,10 +294,11 @@ fn misused(word: &str) -> Failure {
     let usage = match word {
         "value" => "value K = V",
         "version" => "version K = N",
+        "deadline" => "deadline K = D, or deadline K = none",
         "present" => "present K",
         "absent" => "absent K",
         "get" => "get K",
-        "put" => "put K V [--ttl TIME]",
+        "put" => "put K V [--ttl TIME | --keep-ttl]",
         "expire" => "expire K TIME",
         "persist" => "persist K",
         "append" => "append K V",
@@ -380,6 +403,7 @@ mod tests {
             ("put a", "hint: put K V"),
             ("put a b --ttl 5", "a number and a unit"),
             ("expire a", "hint: expire K TIME"),
+            ("deadline a < 5", "hint: deadline K = D"),
             ("del", "hint: del K..."),
             ("put a -", "stdin"),
             ("put a @/nonexistent", "/nonexistent"),

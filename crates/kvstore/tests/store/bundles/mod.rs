@@ -21,8 +21,10 @@ use shardmaster::tenants::{Tenant, TenantTable};
 
 use crate::backups::Snapshot;
 use crate::common::{AGENT, SHARDS, between_groups, key, request};
+use crate::deadlines::{KEEP, when};
 use crate::expiry::{Group, put_for};
 use crate::quotas::grants_up_to;
+use crate::read_keys::deadline;
 use crate::transactions::{get, incr, prepare, put, stranger, txn};
 
 /// Two groups with two shards each.
@@ -393,4 +395,44 @@ fn a_stuck_key_does_not_starve_the_other_keys_of_its_shard() {
         assert_eq!(cluster.winners(), winners);
         cluster.pass(1, 300);
     }
+}
+
+#[test]
+fn members_see_the_deadlines_that_earlier_members_leave() {
+    let far = key(2, 0);
+    let set = Condition::ThenExpires { held: true, ttl_ms: Some(700) };
+    for (first, expected) in [(KEEP, Some(500)), (set, Some(700)), (Condition::Present(true), None)] {
+        let mut cluster = Cluster::new(&Limits::default());
+        cluster.groups[1].ask(0, put_for(far.clone(), 500));
+        let member = |client, conditions: &[Condition]| {
+            let mut txn = when(&far, conditions, vec![put(&far, b"new"), put(&key(2, 1), b"other")]);
+            txn.compares.insert(0, Compare { key: key(0, 0), condition: Condition::Deadline(None) });
+            entry(client, Op::Txn(txn.into()))
+        };
+        let wrong = if expected == Some(500) { None } else { Some(500) };
+        let [wrong, right] = [wrong, expected].map(|deadline| [Condition::Deadline(deadline), KEEP]);
+        cluster.log(0, &[member(1, &[first]), member(2, &wrong), member(3, &right)]);
+        assert_eq!(cluster.sizes(), [3]);
+        cluster.settle();
+        assert_eq!((cluster.winners(), deadline(&cluster.groups[1], &far)), (vec![1, 3], expected));
+    }
+}
+
+#[test]
+fn the_largest_transaction_commits_between_small_ones_and_survives_restarts() {
+    let mut cluster = Cluster::without_bundles(&Limits::default());
+    let mut large = Txn::default();
+    for key in std::iter::once(key(1, 0)).chain((1..4096).map(|n| format!("large{n}").into_bytes())) {
+        let conditions = [Condition::Version(Relation::Equal, 0), Condition::Deadline(None), KEEP];
+        large.compares.extend(conditions.map(|condition| Compare { key: key.clone(), condition }));
+        large.then.push(put(&key, b"v"));
+    }
+    cluster.log(0, &[entry(2, Op::Txn(large.into())), entry(1, count(0, 2)), entry(3, count(0, 2))]);
+    while cluster.exchange(0) {
+        for Group { store, .. } in &cluster.groups {
+            assert_eq!(store.clone().restore(&mut store.pages()).unwrap(), *store);
+        }
+    }
+    assert_eq!(cluster.winners(), [1, 2, 3]);
+    assert_eq!(cluster.groups.iter().map(|group| group.store.keys()).sum::<u64>(), 4096 + 2);
 }

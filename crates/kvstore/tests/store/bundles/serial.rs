@@ -58,11 +58,15 @@ fn any_txn() -> impl Strategy<Value = Txn> {
         Condition::ThenExpires { held: true, ttl_ms: Some(500) },
         Condition::ThenExpires { held: true, ttl_ms: Some(700) },
         Condition::ThenExpires { held: true, ttl_ms: None },
+        Condition::ThenKeepsDeadline { held: true },
+        Condition::Deadline(None),
+        // No led time passes, so a deadline equals its time to live.
+        Condition::Deadline(Some(500)),
     ];
     let compare =
         (select(keys()), select(conditions)).prop_map(|(key, condition)| Compare { key, condition });
     (
-        prop::collection::vec(compare, 0..2),
+        prop::collection::vec(compare, 0..3),
         prop::collection::vec(op.clone(), 1..4),
         prop::collection::vec(op, 0..2),
     )

@@ -153,6 +153,7 @@ fn fuzz_queries() {
         Query::QuotaCountersAndRounds,
         Query::Usage(vec![(b"k0".to_vec(), 3)]),
         Query::Accounts,
+        Query::Keys(vec![(shard, key.clone()), (shard, b"absent".to_vec())]),
     ]);
     queries.extend(groups().iter().flat_map(Store::duties).map(|duty| duty.pull()));
     let stores = [groups(), vec![served]].concat();

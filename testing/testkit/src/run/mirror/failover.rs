@@ -52,7 +52,7 @@ pub(super) async fn check(sites: &mut [Site; 2], operator: &Operator, old: Side)
     let prolonged = RefCell::default();
     let others = async {
         let expiry = async {
-            if plan.has_step(|step| matches!(step, Step::Lend(..))) {
+            if plan.has_step(|step| matches!(step, Step::Lend(..) | Step::Keep(..))) {
                 prolong(&client, operator, &prolonged).await;
             }
         };

@@ -1,0 +1,228 @@
+//! Reads several keys with one query for each of their groups. The keys are divided again after a shard has moved, and
+//! into smaller queries if transactions never leave all of them unlocked.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use kvstore::command::ShardId;
+use kvstore::key::shard_of;
+use kvstore::limits::{KEY_BYTES_MAX, TXN_BYTES_MAX, TXN_KEYS_MAX};
+use kvstore::query::{self, Answer, KeysAnswer, Query};
+use paxos::ids::GroupId;
+use tokio::time::{Instant, sleep};
+
+use crate::call::{self, Shared};
+use crate::engine::Response;
+use crate::error::{Error, ErrorKind};
+use crate::expiry::Deadline;
+use crate::options::Consistency;
+
+/// Pause before the next queries while the owner of a shard is unknown.
+const MOVED_PAUSE: Duration = Duration::from_millis(10);
+
+/// The result of [`Client::read_keys`](crate::Client::read_keys).
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct KeysRead {
+    /// In the order of the keys, with `None` for absent ones.
+    pub states: Vec<Option<KeyState>>,
+    /// Whether one query read all keys at one moment. Otherwise each state is like the result of a separate get.
+    pub is_atomic: bool,
+}
+
+/// The state of a key that exists.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct KeyState {
+    /// The value.
+    pub value: Vec<u8>,
+    /// Version of the value.
+    pub version: u64,
+    /// Identifies when the key expires. `None` if it is permanent.
+    pub deadline: Option<Deadline>,
+    /// About this much time is left, which may be zero. `None` if the key is permanent.
+    pub ttl: Option<Duration>,
+}
+
+/// A read in progress.
+pub(crate) struct KeysReader<'a> {
+    shared: &'a Shared,
+    keys: Vec<(ShardId, &'a [u8])>,
+    consistency: Consistency,
+    pub(crate) deadline: Instant,
+    /// Indexes of the keys that still need a query.
+    unread: Vec<usize>,
+    /// Maximum number of keys in the next queries.
+    query_keys_max: usize,
+    value_bytes: usize,
+    read: KeysRead,
+}
+
+/// A group, and the indexes of the keys in a query to it.
+type Part = (GroupId, Vec<usize>);
+
+impl<'a> KeysReader<'a> {
+    /// Checks the limits.
+    pub(crate) fn new<K: AsRef<[u8]>>(
+        shared: &'a Shared,
+        keys: &'a [K],
+        consistency: Consistency,
+    ) -> Result<KeysReader<'a>, Error> {
+        let count = keys.len();
+        let keys = keys.iter().map(K::as_ref);
+        if count as u64 > TXN_KEYS_MAX
+            || keys.clone().map(|key| key.len() as u64).sum::<u64>() > TXN_BYTES_MAX
+        {
+            return Err(too_large());
+        }
+        for key in keys.clone() {
+            Error::check_size(key, KEY_BYTES_MAX, "a key")?;
+        }
+        let (timeout, shards) =
+            shared.with(|engine| (engine.options.timeout, engine.cluster.router.shards()));
+        Ok(KeysReader {
+            shared,
+            keys: keys.map(|key| (shard_of(key, shards), key)).collect(),
+            consistency,
+            deadline: Instant::now() + timeout,
+            unread: (0..count).collect(),
+            query_keys_max: count,
+            value_bytes: 0,
+            read: KeysRead { states: vec![None; count], is_atomic: true },
+        })
+    }
+
+    /// Reads all keys.
+    pub(crate) async fn read_all(mut self) -> Result<KeysRead, Error> {
+        loop {
+            let parts = self.take_parts();
+            let has_advanced = self.ask(parts).await?;
+            if self.unread.is_empty() {
+                return Ok(self.read);
+            }
+            if !has_advanced {
+                self.shared.with(|engine| engine.cluster.want_refresh());
+                sleep(MOVED_PAUSE).await;
+            }
+            if Instant::now() >= self.deadline {
+                return Err(timed_out());
+            }
+        }
+    }
+
+    /// Whether one group serves all keys, as far as the client knows.
+    pub(crate) fn has_one_group(&self) -> bool {
+        self.shared.with(|engine| {
+            let mut owners = self.keys.iter().map(|(shard, _)| engine.cluster.router.owner(*shard));
+            let first = owners.next().flatten();
+            owners.all(|owner| owner == first)
+        })
+    }
+
+    /// Tries once to read all keys at one moment.
+    pub(crate) async fn try_atomic(mut self) -> Result<Option<Vec<Option<KeyState>>>, Error> {
+        let parts = self.take_parts();
+        self.ask(parts).await?;
+        Ok((self.unread.is_empty() && self.read.is_atomic).then_some(self.read.states))
+    }
+
+    /// Divides the unread keys into queries. Those without a known group stay.
+    fn take_parts(&mut self) -> Vec<Part> {
+        let mut by_group: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
+        self.shared.with(|engine| {
+            let router = &engine.cluster.router;
+            for at in std::mem::take(&mut self.unread) {
+                match router.owner(self.keys[at].0) {
+                    Some(group) => by_group.entry(router.group(group).id).or_default().push(at),
+                    None => self.unread.push(at),
+                }
+            }
+        });
+        let parts = by_group
+            .iter()
+            .flat_map(|(group, all)| all.chunks(self.query_keys_max).map(|part| (*group, part.to_vec())));
+        parts.collect()
+    }
+
+    /// Sends the queries concurrently. Returns whether the next ones would differ from them.
+    async fn ask(&mut self, parts: Vec<Part>) -> Result<bool, Error> {
+        let KeysReader { shared, consistency, deadline, .. } = *self;
+        let era = shared.with(|engine| engine.cluster.pair.era());
+        let mut calls = Vec::with_capacity(parts.len());
+        for (group, indexes) in &parts {
+            let query =
+                Query::Keys(indexes.iter().map(|at| (self.keys[*at].0, self.keys[*at].1.to_vec())).collect());
+            calls.push(async move { call::ask_until(shared, *group, &query, consistency, deadline).await });
+        }
+        let responses = call::all(calls).await;
+        let mut has_advanced = false;
+        for ((_, indexes), response) in parts.iter().zip(responses) {
+            match response? {
+                Response::Found(Answer::Keys(answer)) => {
+                    self.on_answer(indexes, answer)?;
+                    has_advanced = true;
+                }
+                Response::Found(Answer::WrongGroup { shard, owner: Some(owner) }) => {
+                    self.unread.extend(indexes);
+                    has_advanced |= shared.with(|engine| {
+                        engine.cluster.want_refresh();
+                        // After a switchover, the owner would be a group of the other cluster.
+                        engine.cluster.pair.era() == era && engine.redirected(shard, &owner, Instant::now())
+                    });
+                }
+                Response::Found(Answer::WrongGroup { .. }) | Response::Elsewhere => {
+                    self.unread.extend(indexes)
+                }
+                other => return Err(call::misfit(&other)),
+            }
+        }
+        Ok(has_advanced)
+    }
+
+    fn on_answer(&mut self, indexes: &[usize], answer: KeysAnswer) -> Result<(), Error> {
+        self.value_bytes += answer.value_bytes();
+        match answer {
+            KeysAnswer::TooLarge => return Err(too_large()),
+            KeysAnswer::Found { .. } if self.value_bytes as u64 > TXN_BYTES_MAX => return Err(too_large()),
+            KeysAnswer::Found { states, .. } if states.len() != indexes.len() => {
+                return Err(call::unexpected());
+            }
+            KeysAnswer::Found { states, is_atomic } => {
+                self.read.is_atomic = is_atomic && indexes.len() == self.keys.len();
+                for (at, state) in indexes.iter().zip(states) {
+                    self.read.states[*at] = state.map(state_of);
+                }
+            }
+            KeysAnswer::Contended => {
+                self.query_keys_max = self.query_keys_max.min(indexes.len().div_ceil(2));
+                self.unread.extend(indexes);
+            }
+        }
+        Ok(())
+    }
+}
+
+fn state_of(state: query::KeyState) -> KeyState {
+    let query::KeyState { value, version, deadline, ttl_ms } = state;
+    KeyState {
+        value,
+        version,
+        deadline: deadline.map(Deadline::from),
+        ttl: ttl_ms.map(Duration::from_millis),
+    }
+}
+
+fn too_large() -> Error {
+    Error::not_executed(
+        ErrorKind::TooLarge,
+        "a read may have at most 4,096 keys, and 8 MiB each of keys and of values",
+    )
+}
+
+/// The error of a read whose calls together have used up the timeout.
+pub(crate) fn timed_out() -> Error {
+    Error::not_executed(
+        ErrorKind::Unavailable,
+        "the keys couldn't be read in time: they are locked, or their shards aren't served",
+    )
+}

@@ -1,0 +1,81 @@
+//! Reads several keys of a group at one moment.
+//!
+//! Each shard installs its part of a transaction by itself, and its keys stay locked until then. So keys without such a
+//! lock show either all of a transaction or nothing (P17). A read takes no locks, so transactions that take turns on
+//! its keys could make it wait forever. It gives up instead, and its caller asks for fewer keys (P10).
+
+use shardmaster::ids::ShardId;
+
+use crate::query::{Answer, KeyState, KeysAnswer};
+use crate::scan::ttl_ms;
+use crate::store::Store;
+
+/// The states of the keys.
+pub(crate) fn read(store: &Store, keys: &[(ShardId, Vec<u8>)]) -> Answer {
+    read_up_to(usize::MAX, store, keys).unwrap_or(Answer::Invalid)
+}
+
+/// The states of the keys, or the size of their values if that is above `bytes_max`.
+pub(crate) fn read_up_to(
+    bytes_max: usize,
+    store: &Store,
+    keys: &[(ShardId, Vec<u8>)],
+) -> Result<Answer, usize> {
+    let mut found = Vec::with_capacity(keys.len());
+    for (id, key) in keys {
+        match store.shard(*id) {
+            Ok(shard) => found.push(shard.data().pairs.get(key).map(|value| (shard, value))),
+            Err(not_serving) => return Ok(not_serving.answer(*id)),
+        }
+    }
+    let writers = Writers::of(store, keys);
+    if writers.has_earlier && writers.has_new {
+        return Ok(Answer::Keys(KeysAnswer::Contended));
+    }
+    let bytes: u64 = found.iter().flatten().map(|(_, value)| value.as_bytes().len() as u64).sum();
+    if bytes > store.limits.txn_bytes {
+        return Ok(Answer::Keys(KeysAnswer::TooLarge));
+    }
+    if bytes > bytes_max as u64 {
+        return Err(bytes as usize);
+    }
+    let states = found.into_iter().map(|found| {
+        found.map(|(shard, value)| KeyState {
+            value: value.as_bytes().to_vec(),
+            version: value.version(),
+            deadline: value.deadline(),
+            ttl_ms: ttl_ms(store, shard, value),
+        })
+    });
+    let is_atomic = !writers.has_earlier || keys.len() == 1;
+    Ok(Answer::Keys(KeysAnswer::Found { states: states.collect(), is_atomic }))
+}
+
+/// Whether the read has to wait. `waits_already` says that it began before the last batch.
+pub(crate) fn is_blocked(store: &Store, keys: &[(ShardId, Vec<u8>)], waits_already: bool) -> bool {
+    let Writers { has_earlier, has_new } = Writers::of(store, keys);
+    if waits_already { has_earlier && !has_new } else { has_earlier || has_new }
+}
+
+/// The locks of the transactions that are about to change some keys.
+#[derive(Default)]
+struct Writers {
+    /// Whether one was granted before the last batch. Its transaction may be decided.
+    has_earlier: bool,
+    /// Whether the last batch granted one.
+    has_new: bool,
+}
+
+impl Writers {
+    fn of(store: &Store, keys: &[(ShardId, Vec<u8>)]) -> Writers {
+        let mut writers = Writers::default();
+        for (id, key) in keys {
+            match store.shard(*id).ok().and_then(|shard| shard.txns().locks().writer(key)) {
+                Some(lock) if store.last_batch.has_granted(*id, lock) => writers.has_new = true,
+                Some(_) => writers.has_earlier = true,
+                None => {}
+            }
+        }
+        writers
+    }
+}
