@@ -20,7 +20,9 @@ impl Abort {
     }
 
     pub(crate) fn timeout() -> Abort {
-        Abort::TryAgain("the cluster didn't answer in time, or other clients kept changing the keys".to_owned())
+        Abort::TryAgain(
+            "the cluster didn't answer in time, or other clients kept changing the keys".to_owned(),
+        )
     }
 
     pub(crate) fn reply_too_large() -> Abort {

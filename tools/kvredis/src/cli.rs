@@ -108,12 +108,18 @@ impl Cli {
             Endpoints::Demo(directory) => cmdline::demo::endpoints(&directory)?,
         };
         let flags = self.flags.clone();
-        let renewal: Renewal = Arc::new(move || Some(Settings::load(&flags, settings.demo.as_deref()).ok()?.access));
+        let renewal: Renewal =
+            Arc::new(move || Some(Settings::load(&flags, settings.demo.as_deref()).ok()?.access));
         let timeout = settings.timeout.max(self.reply_timeout);
         Ok(Upstream {
             // Credentials have a dialer if their files can be read again.
             renewal: settings.access.dialer.is_some().then_some(renewal),
-            options: ClientOptions { endpoints, timeout, access: settings.access, ..ClientOptions::default() },
+            options: ClientOptions {
+                endpoints,
+                timeout,
+                access: settings.access,
+                ..ClientOptions::default()
+            },
             consistency,
             shares_credentials: self.share_credentials,
             root: self.root.clone(),
@@ -137,5 +143,7 @@ fn user_root(text: &str) -> Result<(String, String), String> {
 
 fn memory(text: &str) -> Result<usize, String> {
     let bytes = textfile::units::size(text).ok().filter(|bytes| *bytes >= MEMORY_MIN);
-    bytes.and_then(|bytes| bytes.try_into().ok()).ok_or_else(|| "expected a size of at least 64MiB".to_owned())
+    bytes
+        .and_then(|bytes| bytes.try_into().ok())
+        .ok_or_else(|| "expected a size of at least 64MiB".to_owned())
 }

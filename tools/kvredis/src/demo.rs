@@ -1,7 +1,8 @@
 //! `cargo redis`: serves a demo cluster for as long as its shell runs.
 
+use std::ffi::OsString;
 use std::io::{self, IsTerminal};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::Duration;
 
@@ -17,16 +18,27 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(crate) async fn run(cli: &Cli, kvctl: &Path) -> Result<(), Failure> {
     let server = Server::bind(cli)?;
-    let command = format!("redis-cli -h {} -p {} set greeting hello", server.address.ip(), server.address.port());
+    let command =
+        format!("redis-cli -h {} -p {} set greeting hello", server.address.ip(), server.address.port());
     output::line(format!("Try the gateway in another terminal:\n\n  {command}\n"))?;
     let directory = tempfile::Builder::new().prefix("synod-redis-").tempdir()?;
     let mut demo = Demo::start(cli, kvctl, directory.path())?;
-    while cmdline::demo::endpoints(directory.path()).is_err() {
+    loop {
+        if let Some(data) = find_data(&cli.demo_args, directory.path()) {
+            return server.run(cli.upstream(Some(&data))?, demo.wait()).await;
+        }
         if let Ok(result) = tokio::time::timeout(POLL_INTERVAL, demo.wait()).await {
             return result;
         }
     }
-    server.run(cli.upstream(Some(directory.path()))?, demo.wait()).await
+}
+
+/// Returns the demo's directory once its nodes run. Without `--data-dir`, it is inside of `temporary`.
+fn find_data(args: &[OsString], temporary: &Path) -> Option<PathBuf> {
+    let separate = args.iter().skip_while(|arg| *arg != "--data-dir").nth(1).map(PathBuf::from);
+    let joined = args.iter().find_map(|arg| arg.to_str()?.strip_prefix("--data-dir=")).map(PathBuf::from);
+    let created = temporary.read_dir().ok()?.flatten().map(|entry| entry.path());
+    created.chain(separate).chain(joined).find(|directory| cmdline::demo::endpoints(directory).is_ok())
 }
 
 /// A running `kvctl demo`.
@@ -39,7 +51,7 @@ struct Demo {
 impl Demo {
     fn start(cli: &Cli, kvctl: &Path, directory: &Path) -> Result<Demo, Failure> {
         let mut command = Command::new(kvctl);
-        command.args(["demo", "--data-dir"]).arg(directory).args(&cli.demo_args);
+        command.arg("demo").args(&cli.demo_args).env("TMPDIR", directory);
         Ok(Demo {
             interrupt: signal(SignalKind::interrupt())?,
             terminate: signal(SignalKind::terminate())?,

@@ -45,7 +45,8 @@ impl Stats {
 
     pub(crate) fn count_error(&mut self, text: &[u8]) {
         let code = text.split(|byte| *byte == b' ').next().unwrap_or_default();
-        let is_code = (1..=32).contains(&code.len()) && code.iter().all(|byte| matches!(byte, b'A'..=b'Z' | b'_'));
+        let is_code =
+            (1..=32).contains(&code.len()) && code.iter().all(|byte| matches!(byte, b'A'..=b'Z' | b'_'));
         let has_room = |code: &&str| self.errors.len() < ERROR_CODES_MAX || self.errors.contains_key(*code);
         let code = str::from_utf8(code).ok().filter(|_| is_code).filter(has_room).unwrap_or("ERR");
         *self.errors.entry(code.to_owned()).or_default() += 1;

@@ -59,7 +59,13 @@ mod tests {
 
     #[test]
     fn each_element_accepts_and_rejects() {
-        let cases = [("a*b*", "a/cb", "a/c"), ("?", "x", ""), ("[c-a]x", "bx", "dx"), ("[^ab]", "c", "b"), ("\\*", "*", "a")];
+        let cases = [
+            ("a*b*", "a/cb", "a/c"),
+            ("?", "x", ""),
+            ("[c-a]x", "bx", "dx"),
+            ("[^ab]", "c", "b"),
+            ("\\*", "*", "a"),
+        ];
         for (pattern, accepted, rejected) in cases {
             assert!(matches(pattern.as_bytes(), accepted.as_bytes()), "{pattern}");
             assert!(!matches(pattern.as_bytes(), rejected.as_bytes()), "{pattern}");

@@ -45,7 +45,10 @@ impl Logins {
 
     /// The name only selects a root. The token decides the rights.
     pub(crate) async fn log_in(&self, name: &[u8], password: Option<&[u8]>) -> Result<Arc<Engine>, Abort> {
-        let token = password.map(|text| Token::new(&String::from_utf8_lossy(text))).transpose().map_err(|_| wrong_token())?;
+        let token = password
+            .map(|text| Token::new(&String::from_utf8_lossy(text)))
+            .transpose()
+            .map_err(|_| wrong_token())?;
         let named = self.upstream.user_roots.iter().find(|(user, _)| user.as_bytes() == name);
         let root = named.map_or(&self.upstream.root, |(_, root)| root);
         let hash = digest::digest(&digest::SHA256, password.unwrap_or_default());
@@ -56,7 +59,9 @@ impl Logins {
         }
         let login = self.find(id)?;
         let connected = timeout_at(deadline, login.get_or_init(|| Box::pin(self.connect(root, token)))).await;
-        connected.map_err(|_| Abort::TryAgain("no node of the cluster has accepted the login yet".to_owned()))?.clone()
+        connected
+            .map_err(|_| Abort::TryAgain("no node of the cluster has accepted the login yet".to_owned()))?
+            .clone()
     }
 
     fn find(&self, id: (String, Vec<u8>)) -> Result<Login, Abort> {
@@ -78,7 +83,8 @@ impl Logins {
         let options = ClientOptions { access: self.access(token), ..self.upstream.options.clone() };
         match Client::connect(options).await {
             Ok(client) => {
-                let user = User::new(self.gateway.clone(), client, self.upstream.consistency, root.to_owned());
+                let user =
+                    User::new(self.gateway.clone(), client, self.upstream.consistency, root.to_owned());
                 Ok(Arc::new(Engine::new(user)))
             }
             Err(error) if error.kind == ErrorKind::NotAuthenticated => {
@@ -105,5 +111,7 @@ impl Logins {
 }
 
 fn wrong_token() -> Abort {
-    Abort::refused("WRONGPASS invalid username-password pair: the password must be a token of the Synod cluster")
+    Abort::refused(
+        "WRONGPASS invalid username-password pair: the password must be a token of the Synod cluster",
+    )
 }

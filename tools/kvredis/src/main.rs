@@ -57,7 +57,8 @@ fn main() -> ExitCode {
 }
 
 fn start(cli: &Cli, format: Format) -> Result<(), Failure> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().thread_stack_size(STACK_BYTES).build()?;
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().thread_stack_size(STACK_BYTES).build()?;
     let result = match &cli.demo {
         Some(kvctl) => runtime.block_on(demo::run(cli, kvctl)),
         None => runtime.block_on(run(cli, format)),
@@ -75,7 +76,11 @@ async fn run(cli: &Cli, format: Format) -> Result<(), Failure> {
     if format == Format::Json {
         output::object(serde_json::json!({ "listen": server.address, "metrics": server.metrics_address }))?;
     } else {
-        output::line(format!("serving the cluster at {} on {}", upstream.options.endpoints.join(","), server.address))?;
+        output::line(format!(
+            "serving the cluster at {} on {}",
+            upstream.options.endpoints.join(","),
+            server.address
+        ))?;
     }
     let stop = async {
         tokio::select! {

@@ -33,7 +33,8 @@ impl Collector for Metrics {
         let mut page = Page(encoder);
         page.metric("kvredis_connections", "Open connections", Gauge(stats.connections as u64))?;
         page.metric("kvredis_rejected_connections", "Connections above the limit", Counter(stats.rejected))?;
-        let commands = stats.commands.iter().map(|(name, count)| (vec![label("command", name)], Counter(*count)));
+        let commands =
+            stats.commands.iter().map(|(name, count)| (vec![label("command", name)], Counter(*count)));
         page.family("kvredis_commands", "Commands of clients", commands)?;
         let errors = stats.errors.iter().map(|(code, count)| (vec![label("code", code)], Counter(*count)));
         page.family("kvredis_errors", "Error replies", errors)?;

@@ -12,8 +12,13 @@ fn generate() -> String {
     let mut page = "\n## Flags\n\n| flag | variable | default | meaning |\n|---|---|---|---|\n".to_owned();
     for flag in Cli::command().get_arguments().filter(|flag| !flag.is_global_set() && !flag.is_hide_set()) {
         let variable = flag.get_env().unwrap_or_default().display();
-        let default = flag.get_default_values().first().map(|value| value.to_string_lossy()).unwrap_or_default();
-        page += &format!("| `--{}` | {variable} | {default} | {}. |\n", flag.get_long().unwrap(), flag.get_help().unwrap());
+        let default =
+            flag.get_default_values().first().map(|value| value.to_string_lossy()).unwrap_or_default();
+        page += &format!(
+            "| `--{}` | {variable} | {default} | {}. |\n",
+            flag.get_long().unwrap(),
+            flag.get_help().unwrap()
+        );
     }
     page += "\n## Commands\n\n| group | command |\n|---|---|\n";
     for (group, specs) in GROUPS {

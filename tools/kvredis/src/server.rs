@@ -43,7 +43,9 @@ impl Server<'_> {
         let tls = load_tls(cli)?;
         if tls.is_none() && !cli.allow_plaintext && !cli.listen.ip().is_loopback() {
             let failure = Failure::usage(format!("{} isn't a loopback address, so it needs TLS", cli.listen));
-            return Err(failure.hint("add --tls-cert and --tls-key, or --allow-plaintext in a trusted network"));
+            return Err(
+                failure.hint("add --tls-cert and --tls-key, or --allow-plaintext in a trusted network")
+            );
         }
         let maximum = getrlimit(Resource::Nofile).maximum;
         let _unchanged = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
@@ -100,7 +102,9 @@ impl Server<'_> {
 
     fn reject(&self, stream: TcpStream) {
         self.gateway.stats.lock().rejected += 1;
-        let _gone = stream.into_std().and_then(|mut stream| stream.write_all(b"-ERR max number of clients reached\r\n"));
+        let _gone = stream
+            .into_std()
+            .and_then(|mut stream| stream.write_all(b"-ERR max number of clients reached\r\n"));
     }
 
     fn reload(&mut self) {
@@ -128,7 +132,13 @@ fn listen(address: SocketAddr, flag: &str) -> Result<TcpListener, Failure> {
     open().map_err(|error| Failure::local(format!("cannot listen on {address}"), &error).hint(hint))
 }
 
-async fn serve(stream: TcpStream, tls: Option<TlsAcceptor>, peer: Peer, logins: Arc<Logins>, shutdown: watch::Receiver<()>) -> io::Result<()> {
+async fn serve(
+    stream: TcpStream,
+    tls: Option<TlsAcceptor>,
+    peer: Peer,
+    logins: Arc<Logins>,
+    shutdown: watch::Receiver<()>,
+) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let socket: Box<dyn Socket> = match tls {
         Some(tls) => Box::new(timeout(GUEST_TIMEOUT, tls.accept(stream)).await??),

@@ -20,5 +20,7 @@ pub(crate) fn load(cert: &Path, key: &Path) -> Result<TlsAcceptor, Failure> {
 
 fn configure(cert: &[u8], key: &[u8]) -> Result<ServerConfig, Box<dyn Error>> {
     let chain = CertificateDer::pem_slice_iter(cert).collect::<Result<_, _>>()?;
-    Ok(ServerConfig::builder().with_no_client_auth().with_single_cert(chain, PrivateKeyDer::from_pem_slice(key)?)?)
+    Ok(ServerConfig::builder()
+        .with_no_client_auth()
+        .with_single_cert(chain, PrivateKeyDer::from_pem_slice(key)?)?)
 }

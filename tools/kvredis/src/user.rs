@@ -51,14 +51,18 @@ impl User {
     }
 
     /// Waits for a call that may be abandoned, until the client needs its reply.
-    pub(crate) async fn read<T>(&self, call: impl Future<Output = Result<T, client::Error>>) -> Result<T, Abort> {
+    pub(crate) async fn read<T>(
+        &self,
+        call: impl Future<Output = Result<T, client::Error>>,
+    ) -> Result<T, Abort> {
         let result = tokio::time::timeout(self.gateway.reply_timeout, call).await;
         result.map_err(|_| Abort::timeout())?.map_err(|error| self.on_error(error))
     }
 
     /// Retires the user if the token was revoked. Any call shows that.
     pub(crate) async fn check_token(&self) {
-        let _result = self.read(self.client.get(&layout::cursor_key(&self.root, 0), Consistency::Stale)).await;
+        let _result =
+            self.read(self.client.get(&layout::cursor_key(&self.root, 0), Consistency::Stale)).await;
     }
 
     pub(crate) fn on_error(&self, error: client::Error) -> Abort {

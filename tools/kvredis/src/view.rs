@@ -198,7 +198,8 @@ impl View {
 
     /// Whether the view shows that the key has changed since it had this stamp.
     pub(crate) fn has_changed(&self, key: &[u8], stamp: Stamp) -> bool {
-        self.changes.by_key.contains_key(key) || self.fetched.get(key).is_some_and(|fetched| fetched.stamp != stamp)
+        self.changes.by_key.contains_key(key)
+            || self.fetched.get(key).is_some_and(|fetched| fetched.stamp != stamp)
     }
 
     /// Makes the round depend on the stamp of a fetched key.
@@ -259,7 +260,8 @@ impl View {
         }
         let (keys, first): (Vec<&Vec<u8>>, Vec<&Fetched>) = self.observed().unzip();
         let second = self.user.read(self.user.client.read_keys(&keys, self.user.consistency)).await?;
-        let is_same = first.iter().zip(&second.states).all(|(first, second)| first.stamp == Stamp::of(second.as_ref()));
+        let is_same =
+            first.iter().zip(&second.states).all(|(first, second)| first.stamp == Stamp::of(second.as_ref()));
         let cannot_recur = first.iter().all(|first| first.value.is_some() && !first.observed.deadline);
         Ok(is_same && (second.is_atomic || cannot_recur))
     }
@@ -286,7 +288,9 @@ impl View {
             match change {
                 Change::Delete | Change::Put(_, Expiry::Never) => {}
                 Change::Put(_, Expiry::Keep) => expiries.push(KeyExpiry::keep(key)),
-                Change::Put(_, expiry) | Change::Expire(expiry) => expiries.push(KeyExpiry::new(key, expiry.duration())),
+                Change::Put(_, expiry) | Change::Expire(expiry) => {
+                    expiries.push(KeyExpiry::new(key, expiry.duration()))
+                }
             }
         }
         (transaction, expiries)
@@ -313,7 +317,8 @@ impl View {
 
     fn change(&mut self, key: Vec<u8>, change: Change) -> Result<(), Abort> {
         let key_bytes = key.len();
-        let size = |change: &Change| key_bytes + if let Change::Put(value, _) = change { value.len() } else { 0 };
+        let size =
+            |change: &Change| key_bytes + if let Change::Put(value, _) = change { value.len() } else { 0 };
         self.changes.bytes += size(&change);
         self.changes.bytes -= self.changes.by_key.insert(key, change).as_ref().map_or(0, size);
         if self.changes.by_key.len() > KEYS_MAX {

@@ -30,7 +30,8 @@ impl Time {
 
     /// Reads a time that must be positive.
     pub(crate) fn parse(self, arg: &[u8], now_ms: i64, command: &str) -> Result<Expiry, Stop> {
-        let ttl_ms = Some(integer(arg)?).filter(|time| *time > 0).and_then(|time| self.to_ttl_ms(time, now_ms));
+        let ttl_ms =
+            Some(integer(arg)?).filter(|time| *time > 0).and_then(|time| self.to_ttl_ms(time, now_ms));
         ttl_ms.map(Expiry::In).ok_or_else(|| invalid(command))
     }
 
@@ -70,7 +71,8 @@ pub(super) fn get(view: &mut View, args: &[Bytes], time: Time) -> Outcome {
 
 pub(super) fn set(view: &mut View, args: &[Bytes], time: Time) -> Outcome {
     let conditions = Conditions::parse(&args[2..])?;
-    let ttl_ms = time.to_ttl_ms(integer(&args[1])?, view.now_ms()).ok_or_else(|| invalid(time.expire_command()))?;
+    let ttl_ms =
+        time.to_ttl_ms(integer(&args[1])?, view.now_ms()).ok_or_else(|| invalid(time.expire_command()))?;
     let key = view.key(&args[0]);
     let applies = view.exists(&key)? && (args.len() == 2 || conditions.hold(view.ttl_ms(&key)?, ttl_ms));
     if applies {

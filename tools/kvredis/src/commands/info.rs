@@ -28,8 +28,10 @@ fn sections(user: &User) -> Vec<(&'static str, String)> {
         usize::BITS,
         gateway.started.elapsed().as_secs()
     );
-    let clients =
-        format!("connected_clients:{}\nmaxclients:{}\nblocked_clients:0\n", stats.connections, gateway.connections_max);
+    let clients = format!(
+        "connected_clients:{}\nmaxclients:{}\nblocked_clients:0\n",
+        stats.connections, gateway.connections_max
+    );
     let memory = format!(
         "used_memory:{}\nnumber_of_cached_scripts:{}\nmaxmemory:0\nmaxmemory_policy:noeviction\n",
         monitoring::process::memory_bytes(),
@@ -93,7 +95,11 @@ fn describe(spec: &Spec) -> Reply {
         Keys::All => [1, -1, 1],
         Keys::Pairs => [1, -1, 2],
     };
-    let mut fields = vec![Reply::bulk(spec.name), Reply::Integer(spec.arity.into()), Reply::Set(vec![Reply::status(flag)])];
+    let mut fields = vec![
+        Reply::bulk(spec.name),
+        Reply::Integer(spec.arity.into()),
+        Reply::Set(vec![Reply::status(flag)]),
+    ];
     fields.extend(first_last_step.map(Reply::Integer));
     // ACL categories, tips, key specifications and subcommands.
     fields.resize(10, Reply::Array(Vec::new()));
@@ -106,7 +112,8 @@ fn document(names: &[Bytes]) -> Reply {
         for spec in *specs {
             if names.is_empty() || names.iter().any(|name| name.eq_ignore_ascii_case(spec.name.as_bytes())) {
                 let summary = Reply::bulk(format!("{} {}", spec.name.to_uppercase(), spec.syntax));
-                documents.push((spec.name, Reply::map([("summary", summary), ("group", Reply::bulk(*group))])));
+                documents
+                    .push((spec.name, Reply::map([("summary", summary), ("group", Reply::bulk(*group))])));
             }
         }
     }

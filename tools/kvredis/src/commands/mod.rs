@@ -61,7 +61,10 @@ pub(crate) enum Run {
     Read(Handler),
     Write(Handler),
     Scan(scans::Kind),
-    Eval { by_hash: bool, may_write: bool },
+    Eval {
+        by_hash: bool,
+        may_write: bool,
+    },
     /// The command `SCRIPT`.
     Script,
     Control(Control),
@@ -97,7 +100,10 @@ impl Spec {
     }
 
     pub(crate) fn may_write(&self) -> bool {
-        matches!(self.run, Run::Write(_) | Run::Eval { may_write: true, .. } | Run::Scan(scans::Kind::Flush { .. }))
+        matches!(
+            self.run,
+            Run::Write(_) | Run::Eval { may_write: true, .. } | Run::Scan(scans::Kind::Flush { .. })
+        )
     }
 }
 
@@ -114,7 +120,9 @@ impl Invalid {
     pub(crate) fn message(&self) -> String {
         match self {
             Invalid::Unknown(name, None) => format!("ERR unknown command '{name}'"),
-            Invalid::Unknown(name, Some(feature)) => format!("ERR unknown command '{name}': kvredis doesn't support {feature}"),
+            Invalid::Unknown(name, Some(feature)) => {
+                format!("ERR unknown command '{name}': kvredis doesn't support {feature}")
+            }
             Invalid::Arity(name) => args::wrong_arity(name),
             Invalid::Key(message) => (*message).to_owned(),
         }
@@ -132,7 +140,8 @@ pub(crate) struct Command {
 impl Command {
     pub(crate) fn parse(mut args: Vec<Bytes>) -> Result<Command, Invalid> {
         let name = args.remove(0);
-        let spec = Spec::find(&name).ok_or_else(|| Invalid::Unknown(args::quote(&name), feature_of(&name)))?;
+        let spec =
+            Spec::find(&name).ok_or_else(|| Invalid::Unknown(args::quote(&name), feature_of(&name)))?;
         let required = usize::from(spec.arity.unsigned_abs()) - 1;
         if args.len() < required || (spec.arity > 0 && args.len() > required) {
             return Err(Invalid::Arity(spec.name));
@@ -151,7 +160,9 @@ impl Command {
             Keys::Two => (0, 1, 2),
             Keys::All => (0, 1, usize::MAX),
             Keys::Pairs => (0, 2, usize::MAX),
-            Keys::Counted => (2, 1, parse_integer(&self.args[1]).and_then(|count| count.try_into().ok()).unwrap_or(0)),
+            Keys::Counted => {
+                (2, 1, parse_integer(&self.args[1]).and_then(|count| count.try_into().ok()).unwrap_or(0))
+            }
         };
         self.args.iter().skip(first).step_by(step).take(count)
     }
@@ -160,7 +171,9 @@ impl Command {
     pub(crate) fn only_overwrites(&self) -> bool {
         match self.spec.name {
             "mset" | "setex" | "psetex" => true,
-            "set" => strings::SetOptions::parse(&self.args[2..], 0).is_ok_and(|options| options.only_overwrites()),
+            "set" => {
+                strings::SetOptions::parse(&self.args[2..], 0).is_ok_and(|options| options.only_overwrites())
+            }
             _ => false,
         }
     }
@@ -179,7 +192,9 @@ impl Command {
             let outcome = match self.spec.run {
                 Run::Local(handler) | Run::Read(handler) | Run::Write(handler) => handler(view, &self.args),
                 Run::Scan(kind) => scans::run(kind, view, &self.args).await,
-                Run::Eval { .. } | Run::Script | Run::Control(_) => Err("ERR This command is not allowed from script".into()),
+                Run::Eval { .. } | Run::Script | Run::Control(_) => {
+                    Err("ERR This command is not allowed from script".into())
+                }
             };
             let Err(Stop::Missing(key)) = outcome else { return finish(outcome) };
             let keys = self.names().map(|name| view.key(name)).chain([key]).collect();

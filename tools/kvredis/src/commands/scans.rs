@@ -126,7 +126,8 @@ async fn keys(view: &View, pattern: &[u8]) -> Outcome {
 }
 
 async fn scan(view: &View, args: &[Bytes]) -> Outcome {
-    let cursor = str::from_utf8(&args[0]).ok().and_then(|text| text.parse().ok()).ok_or("ERR invalid cursor")?;
+    let cursor =
+        str::from_utf8(&args[0]).ok().and_then(|text| text.parse().ok()).ok_or("ERR invalid cursor")?;
     let mut filter = &b"*"[..];
     let mut size = PAGE_KEYS_DEFAULT;
     let mut wants_strings = true;
@@ -148,7 +149,10 @@ async fn scan(view: &View, args: &[Bytes]) -> Outcome {
         Cursors { after: Some(key), end: false } if wants_strings => save_cursor(&view.user, key).await?,
         _ => 0,
     };
-    Ok(Reply::Array(vec![Reply::bulk(cursor.to_string()), Reply::Array(matching_names(view, keys, filter).await)]))
+    Ok(Reply::Array(vec![
+        Reply::bulk(cursor.to_string()),
+        Reply::Array(matching_names(view, keys, filter).await),
+    ]))
 }
 
 async fn matching_names(view: &View, keys: BTreeSet<Vec<u8>>, pattern: &[u8]) -> Vec<Reply> {
@@ -182,7 +186,8 @@ async fn load_cursor(user: &User, cursor: u64) -> Result<Option<Vec<u8>>, Stop> 
     if cursor == 0 || cached.is_some() {
         return Ok(cached.map(Vec::from));
     }
-    let stored = user.read(user.client.get(&layout::cursor_key(&user.root, cursor), user.consistency)).await?;
+    let stored =
+        user.read(user.client.get(&layout::cursor_key(&user.root, cursor), user.consistency)).await?;
     // Starting again without an error could make the client loop forever.
     Ok(Some(stored.ok_or("ERR invalid cursor: it is unknown, or older than an hour")?.value))
 }
@@ -202,7 +207,8 @@ impl Pages {
     fn new(view: &View, prefix: Vec<u8>, after: Option<Vec<u8>>, page: u32) -> Pages {
         let position = Cursors { after, end: false };
         let cursors = Some(position.clone());
-        let options = ScanOptions { limit: None, keys_only: true, consistency: view.user.consistency, page, cursors };
+        let options =
+            ScanOptions { limit: None, keys_only: true, consistency: view.user.consistency, page, cursors };
         Pages { scan: view.user.client.scan(&prefix, options), prefix, position }
     }
 
@@ -214,7 +220,8 @@ impl Pages {
         let mut keys: BTreeSet<_> = pairs.into_iter().map(|pair| pair.key).collect();
         let next = Cursors { after: keys.last().cloned(), end: keys.is_empty() || self.scan.cursors().end };
         for (key, exists) in view.changed_keys() {
-            let is_in_page = Some(key) > self.position.after.as_ref() && (next.end || Some(key) <= next.after.as_ref());
+            let is_in_page =
+                Some(key) > self.position.after.as_ref() && (next.end || Some(key) <= next.after.as_ref());
             if !exists {
                 keys.remove(key);
             } else if is_in_page && key.starts_with(&self.prefix) {

@@ -90,8 +90,11 @@ pub(super) fn config(view: &mut View, args: &[Bytes]) -> Outcome {
         ("get", patterns @ [_, ..]) => Ok(get_settings(view, patterns)),
         ("set", pairs @ [_, ..]) if pairs.len().is_multiple_of(2) => {
             for name in pairs.iter().step_by(2).map(|name| keyword(name)) {
-                if !IGNORED_SETTINGS.iter().any(|pattern| glob::matches(pattern.as_bytes(), name.as_bytes())) {
-                    return Err(format!("ERR unknown command 'CONFIG SET {name}': kvredis has only flags").into());
+                if !IGNORED_SETTINGS.iter().any(|pattern| glob::matches(pattern.as_bytes(), name.as_bytes()))
+                {
+                    return Err(
+                        format!("ERR unknown command 'CONFIG SET {name}': kvredis has only flags").into()
+                    );
                 }
             }
             Ok(Reply::ok())
@@ -117,6 +120,12 @@ fn get_settings(view: &View, patterns: &[Bytes]) -> Reply {
         ("timeout", "0".to_owned()),
     ];
     let patterns: Vec<_> = patterns.iter().map(|pattern| keyword(pattern)).collect();
-    let is_wanted = |name: &str| patterns.iter().any(|pattern| glob::matches(pattern.as_bytes(), name.as_bytes()));
-    Reply::map(settings.into_iter().filter(|(name, _)| is_wanted(name)).map(|(name, value)| (name, Reply::bulk(value))))
+    let is_wanted =
+        |name: &str| patterns.iter().any(|pattern| glob::matches(pattern.as_bytes(), name.as_bytes()));
+    Reply::map(
+        settings
+            .into_iter()
+            .filter(|(name, _)| is_wanted(name))
+            .map(|(name, value)| (name, Reply::bulk(value))),
+    )
 }

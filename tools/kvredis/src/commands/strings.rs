@@ -132,7 +132,9 @@ pub(super) fn getex(view: &mut View, args: &[Bytes]) -> Outcome {
     let expiry = match &args[1..] {
         [] => Expiry::Keep,
         [option] if keyword(option) == "persist" => Expiry::Never,
-        [option, time] => Time::of_option(&keyword(option)).ok_or(SYNTAX)?.parse(time, view.now_ms(), "getex")?,
+        [option, time] => {
+            Time::of_option(&keyword(option)).ok_or(SYNTAX)?.parse(time, view.now_ms(), "getex")?
+        }
         _ => return Err(SYNTAX.into()),
     };
     let Some(value) = read(view, &args[0])? else { return Ok(Reply::Null) };
@@ -151,7 +153,11 @@ pub(super) fn append(view: &mut View, args: &[Bytes]) -> Outcome {
 pub(super) fn setrange(view: &mut View, args: &[Bytes]) -> Outcome {
     let offset = usize::try_from(integer(&args[1])?).map_err(|_| "ERR offset is out of range")?;
     let old = read(view, &args[0])?.unwrap_or_default();
-    if args[2].is_empty() { Ok(Reply::count(old.len())) } else { overwrite(view, &args[0], &old, offset, &args[2]) }
+    if args[2].is_empty() {
+        Ok(Reply::count(old.len()))
+    } else {
+        overwrite(view, &args[0], &old, offset, &args[2])
+    }
 }
 
 /// The step of `INCR`, `INCRBY`, `DECR` or `DECRBY`, without its direction.

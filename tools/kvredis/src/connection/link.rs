@@ -62,7 +62,9 @@ impl Link {
         if self.memory.resize(peak).is_err() {
             self.is_over_budget = true;
             if size > SMALL_REPLY_BYTES {
-                return self.send(&Reply::error("UNKNOWN the command ran, but the gateway has no memory for its reply"));
+                return self.send(&Reply::error(
+                    "UNKNOWN the command ran, but the gateway has no memory for its reply",
+                ));
             }
         }
         if let Reply::Error(text) = reply {

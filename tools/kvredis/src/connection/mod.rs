@@ -27,7 +27,12 @@ pub(crate) use link::Socket;
 use session::Session;
 
 /// Ends when the client leaves, or `shutdown` changes.
-pub(crate) async fn serve(socket: Box<dyn Socket>, peer: Peer, logins: Arc<Logins>, shutdown: watch::Receiver<()>) -> io::Result<()> {
+pub(crate) async fn serve(
+    socket: Box<dyn Socket>,
+    peer: Peer,
+    logins: Arc<Logins>,
+    shutdown: watch::Receiver<()>,
+) -> io::Result<()> {
     let link = {
         let memory = logins.gateway.budget.reserve();
         let session = Session::new(Link::new(socket, logins.gateway.clone(), peer), logins);
@@ -63,7 +68,8 @@ impl Reader {
             if self.session.pipeline.is_failing && self.has_more_input()? {
                 continue;
             }
-            self.session.pipeline.is_failing &= !self.parser.is_between_commands() || !self.session.link.input.is_empty();
+            self.session.pipeline.is_failing &=
+                !self.parser.is_between_commands() || !self.session.link.input.is_empty();
             if self.session.has_quit || self.session.is_stale() {
                 return Ok(());
             }
@@ -92,13 +98,17 @@ impl Reader {
             }
             match self.parser.next(&mut self.session.link.input, is_guest) {
                 // A web page can make a browser send commands in the body of a request.
-                Ok(Some(args)) if args[0].eq_ignore_ascii_case(b"post") || args[0].eq_ignore_ascii_case(b"host:") => {
+                Ok(Some(args))
+                    if args[0].eq_ignore_ascii_case(b"post") || args[0].eq_ignore_ascii_case(b"host:") =>
+                {
                     self.quit(Reply::error("ERR this port speaks Redis' protocol, not HTTP"));
                 }
                 Ok(Some(args)) => self.session.handle(args).await?,
                 Ok(None) => break,
                 Err(ParseError::NeedsLogin) => _ = self.require_login().await,
-                Err(ParseError::Invalid(reason)) => self.quit(Reply::error(format!("ERR Protocol error: {reason}"))),
+                Err(ParseError::Invalid(reason)) => {
+                    self.quit(Reply::error(format!("ERR Protocol error: {reason}")))
+                }
             }
             if self.session.link.is_congested(if is_guest { GUEST_BYTES_MAX } else { REPLY_BYTES_MAX }) {
                 self.session.link.drain().await?;

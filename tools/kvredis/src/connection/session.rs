@@ -38,7 +38,17 @@ pub(super) struct Session {
 
 impl Session {
     pub(super) fn new(link: Link, logins: Arc<Logins>) -> Session {
-        Session { link, pipeline: Pipeline::default(), guest_deadline: Instant::now() + GUEST_TIMEOUT, has_quit: false, logins, member: None, refusal: None, multi: None, watched_bytes: 0 }
+        Session {
+            link,
+            pipeline: Pipeline::default(),
+            guest_deadline: Instant::now() + GUEST_TIMEOUT,
+            has_quit: false,
+            logins,
+            member: None,
+            refusal: None,
+            multi: None,
+            watched_bytes: 0,
+        }
     }
 
     pub(super) fn is_guest(&self) -> bool {
@@ -47,7 +57,8 @@ impl Session {
 
     /// Whether the client needs a new connection to go on.
     pub(super) fn is_stale(&self) -> bool {
-        self.pipeline.has_lost_commit() || self.member.as_ref().is_some_and(|member| member.engine.user.is_retired())
+        self.pipeline.has_lost_commit()
+            || self.member.as_ref().is_some_and(|member| member.engine.user.is_retired())
     }
 
     pub(super) fn memory(&self) -> usize {
@@ -59,7 +70,9 @@ impl Session {
         match (&self.member, &self.refusal) {
             (Some(member), _) => Ok(member.engine.clone()),
             (None, Some(refusal)) => Err(refusal.clone()),
-            (None, None) => self.log_in(DEFAULT_NAME, None).await.inspect_err(|abort| self.refusal = Some(abort.clone())),
+            (None, None) => {
+                self.log_in(DEFAULT_NAME, None).await.inspect_err(|abort| self.refusal = Some(abort.clone()))
+            }
         }
     }
 
@@ -99,7 +112,9 @@ impl Session {
         }
         match (run, &mut self.multi) {
             (Run::Control(Control::Exec), _) => self.exec().await?,
-            (Run::Control(Control::Discard | Control::Quit | Control::Reset), _) => self.run_alone(&command).await?,
+            (Run::Control(Control::Discard | Control::Quit | Control::Reset), _) => {
+                self.run_alone(&command).await?
+            }
             (Run::Control(Control::Multi), None) => {
                 self.multi = Some(Multi::default());
                 self.answer(Reply::ok());
@@ -108,8 +123,12 @@ impl Session {
                 let reply = multi.queue(command);
                 self.answer(reply);
             }
-            (Run::Read(_) | Run::Write(_) | Run::Eval { .. }, None) => self.pipeline.push(Unit::Single(command), &mut self.link),
-            (Run::Local(_) | Run::Scan(_) | Run::Script | Run::Control(_), None) => self.run_alone(&command).await?,
+            (Run::Read(_) | Run::Write(_) | Run::Eval { .. }, None) => {
+                self.pipeline.push(Unit::Single(command), &mut self.link)
+            }
+            (Run::Local(_) | Run::Scan(_) | Run::Script | Run::Control(_), None) => {
+                self.run_alone(&command).await?
+            }
         }
         Ok(())
     }
@@ -236,8 +255,8 @@ impl Session {
         self.unwatch();
         self.multi = None;
         if self.member.take().is_some() {
- self.guest_deadline = Instant::now() + GUEST_TIMEOUT;
-}
+            self.guest_deadline = Instant::now() + GUEST_TIMEOUT;
+        }
         *self.link.peer.state.lock() = PeerState::default();
         Reply::status("RESET")
     }

@@ -80,7 +80,9 @@ impl Plan {
                 let options = SetOptions::parse(options, now_ms).ok().filter(SetOptions::only_overwrites)?;
                 self.put(key(name), value, options.expiry)
             }
-            ("setex" | "psetex", [name, time, value]) => self.put(key(name), value, unit.parse(time, now_ms, "").ok()?),
+            ("setex" | "psetex", [name, time, value]) => {
+                self.put(key(name), value, unit.parse(time, now_ms, "").ok()?)
+            }
             ("mset", args) if let (pairs, []) = args.as_chunks() => {
                 for [name, value] in pairs {
                     self.put(key(name), value, Expiry::Never)?;
@@ -132,17 +134,20 @@ impl Plan {
         let client = &user.client;
         let written = |written: client::Written| TxnResult::Written { length: written.length };
         let result = match (&self.ops[..], self.ttls.values().next()) {
-            ([TxnOp::Get { key }], None) => {
-                TxnResult::Value(client.get(key, user.consistency).await?.map(|found| (found.value, found.version)))
-            }
+            ([TxnOp::Get { key }], None) => TxnResult::Value(
+                client.get(key, user.consistency).await?.map(|found| (found.value, found.version)),
+            ),
             // A single `EXPIRE` needs to know only whether the key exists.
-            ([TxnOp::Get { key }], Some(ttl)) => TxnResult::Value(client.expire(key, *ttl).await?.then(Default::default)),
+            ([TxnOp::Get { key }], Some(ttl)) => {
+                TxnResult::Value(client.expire(key, *ttl).await?.then(Default::default))
+            }
             ([TxnOp::Put { key, value }], None) => written(client.put(key, value).await?),
             ([TxnOp::Put { key, value }], Some(ttl)) => written(client.put_for(key, value, *ttl).await?),
             ([TxnOp::Delete { key }], _) => TxnResult::Deleted { existed: client.delete(key).await? },
             ([TxnOp::Incr { key, by }], _) => TxnResult::Number { value: client.incr(key, *by).await?.value },
             _ => {
-                let expiries: Vec<_> = self.ttls.iter().map(|(key, ttl)| KeyExpiry::new(key, Some(*ttl))).collect();
+                let expiries: Vec<_> =
+                    self.ttls.iter().map(|(key, ttl)| KeyExpiry::new(key, Some(*ttl))).collect();
                 let txn = Txn { then: std::mem::take(&mut self.ops), ..Txn::default() };
                 return Ok(Box::pin(client.transact_with([], expiries, txn)).await?.results);
             }
@@ -152,7 +157,8 @@ impl Plan {
 
     fn replies(&self, job: &Job, results: Vec<TxnResult>) -> Vec<Reply> {
         let mut results = results.into_iter();
-        let mut replies = self.decoders.iter().map(|(count, decode)| decode(results.by_ref().take(*count).collect()));
+        let mut replies =
+            self.decoders.iter().map(|(count, decode)| decode(results.by_ref().take(*count).collect()));
         let reply = |unit: &Unit| match unit {
             Unit::Answered(reply) => reply.clone(),
             Unit::Single(_) => replies.next().expect("each command has a decoder"),
@@ -171,7 +177,9 @@ fn values(results: Vec<TxnResult>) -> Reply {
 }
 
 fn count(results: Vec<TxnResult>) -> Reply {
-    let existed = |result: &TxnResult| matches!(result, TxnResult::Value(Some(_)) | TxnResult::Deleted { existed: true });
+    let existed = |result: &TxnResult| {
+        matches!(result, TxnResult::Value(Some(_)) | TxnResult::Deleted { existed: true })
+    };
     Reply::count(results.into_iter().filter(existed).count())
 }
 

@@ -79,7 +79,8 @@ impl Job {
 
     /// The hashes of the named keys. A script that names none probably conflicts with itself, so it stands for them.
     pub(super) fn key_hashes(&self) -> Vec<u64> {
-        let is_keyless_script = |command: &&Command| matches!(command.spec.run, Run::Eval { .. }) && command.args[1] == "0";
+        let is_keyless_script =
+            |command: &&Command| matches!(command.spec.run, Run::Eval { .. }) && command.args[1] == "0";
         let scripts = self.commands().filter(is_keyless_script).map(|command| &command.args[0]);
         let names = self.commands().flat_map(Command::names).chain(scripts);
         let mut hashes: Vec<_> = names.map(|name| xxh3_64_with_seed(name, self.database.into())).collect();

@@ -78,7 +78,8 @@ impl<T> Queue<T> {
         for job in mem::take(&mut self.waiting) {
             let mut rivals = job.keys.iter().filter_map(|key| takers.get(key).copied());
             let index = rivals.next().unwrap_or(ready.len());
-            let fits = rivals.all(|other| other == index) && ready.get(index).is_none_or(|batch| batch.has_room_for(&job));
+            let fits = rivals.all(|other| other == index)
+                && ready.get(index).is_none_or(|batch| batch.has_room_for(&job));
             if !fits || self.is_busy(&job.keys) {
                 self.wait(job);
                 continue;
@@ -114,7 +115,10 @@ mod tests {
     #[test]
     fn jobs_on_a_hot_key_share_a_batch_unless_one_runs_alone() {
         let mut queue = Queue::new();
-        assert_eq!(['a', 'b', 'c', 'D', 'e'].map(|job| push(&mut queue, job, &[1])), [true, false, false, false, false]);
+        assert_eq!(
+            ['a', 'b', 'c', 'D', 'e'].map(|job| push(&mut queue, job, &[1])),
+            [true, false, false, false, false]
+        );
         assert!(push(&mut queue, 'x', &[2]));
         for batch in ["bc", "D", "e"] {
             assert_eq!(release(&mut queue, &[1]), [batch]);
@@ -125,7 +129,9 @@ mod tests {
     #[test]
     fn a_job_on_two_hot_keys_is_not_overtaken() {
         let mut queue = Queue::new();
-        assert!(push(&mut queue, 'a', &[1]) && push(&mut queue, 'b', &[2]) && !push(&mut queue, 'c', &[1, 2]));
+        assert!(
+            push(&mut queue, 'a', &[1]) && push(&mut queue, 'b', &[2]) && !push(&mut queue, 'c', &[1, 2])
+        );
         assert!(release(&mut queue, &[1]).is_empty());
         assert!(!push(&mut queue, 'd', &[1]));
         assert_eq!(release(&mut queue, &[2]), ["cd"]);

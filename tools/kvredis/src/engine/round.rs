@@ -19,7 +19,8 @@ pub(super) async fn attempt(engine: &Engine, jobs: &[&Job]) -> Option<Vec<Verdic
     gateway.stats.lock().rounds += 1;
     let view = View::new(&engine.user, &jobs[0].peer, jobs[0].database);
     let mut round = Round { engine, view, reply_bytes: 0, memory: gateway.budget.reserve() };
-    let is_merged = jobs.iter().flat_map(|job| &job.units).filter(|unit| !matches!(unit, Unit::Answered(_))).count() > 1;
+    let is_merged =
+        jobs.iter().flat_map(|job| &job.units).filter(|unit| !matches!(unit, Unit::Answered(_))).count() > 1;
     let abort = match round.run(jobs).await {
         Ok(verdicts) => return Some(verdicts),
         Err(End::Retry) => {
@@ -30,7 +31,8 @@ pub(super) async fn attempt(engine: &Engine, jobs: &[&Job]) -> Option<Vec<Verdic
         }
         Err(End::Abort(abort)) => abort,
     };
-    let verdict = if is_merged && matches!(abort, Abort::Refused(_)) { Verdict::Split } else { Verdict::Failed(abort) };
+    let verdict =
+        if is_merged && matches!(abort, Abort::Refused(_)) { Verdict::Split } else { Verdict::Failed(abort) };
     Some(vec![verdict; jobs.len()])
 }
 
@@ -85,7 +87,8 @@ impl Round<'_> {
         let mut keys = Vec::new();
         for job in jobs {
             let in_this_database = job.commands().take_while(|command| command.spec.name != "select");
-            let names = in_this_database.filter(|command| !command.only_overwrites()).flat_map(Command::names);
+            let names =
+                in_this_database.filter(|command| !command.only_overwrites()).flat_map(Command::names);
             keys.extend(names.map(|name| self.engine.user.key(job.database, name)));
             if let Some(watched) = &job.watched
                 && job.units.iter().any(|unit| matches!(unit, Unit::Exec(_)))
@@ -103,7 +106,8 @@ impl Round<'_> {
                 let reply = self.run_command(job, command).await?;
                 if let Some(watched) = &job.watched {
                     let mut watched = watched.lock();
-                    watched.is_broken |= watched.stamps.iter().any(|(key, stamp)| self.view.has_changed(key, *stamp));
+                    watched.is_broken |=
+                        watched.stamps.iter().any(|(key, stamp)| self.view.has_changed(key, *stamp));
                 }
                 Ok(reply)
             }

@@ -8,7 +8,8 @@ pub(super) fn split(line: &[u8]) -> Option<Vec<Bytes>> {
     // Editors put a byte order mark before the first command of a file.
     let mut rest = line.strip_prefix(b"\xef\xbb\xbf").unwrap_or(line).trim_ascii_start();
     while !rest.is_empty() {
-        let plain = rest.iter().take_while(|byte| !byte.is_ascii_whitespace() && !b"\"'".contains(byte)).count();
+        let plain =
+            rest.iter().take_while(|byte| !byte.is_ascii_whitespace() && !b"\"'".contains(byte)).count();
         let mut arg = rest[..plain].to_vec();
         rest = &rest[plain..];
         if let [quote @ (b'"' | b'\''), quoted @ ..] = rest {

@@ -31,7 +31,11 @@ pub(crate) struct Parser {
 
 impl Parser {
     /// Consumes input until a command is complete. A command has at least one argument: its name.
-    pub(crate) fn next(&mut self, input: &mut BytesMut, is_guest: bool) -> Result<Option<Vec<Bytes>>, ParseError> {
+    pub(crate) fn next(
+        &mut self,
+        input: &mut BytesMut,
+        is_guest: bool,
+    ) -> Result<Option<Vec<Bytes>>, ParseError> {
         while self.args_missing > 0 || self.args.is_empty() {
             if let Some(length) = self.length {
                 if !self.read_argument(input, length)? {
@@ -80,7 +84,12 @@ impl Parser {
                 require_login(is_guest && self.bytes + length > GUEST_BYTES_MAX)?;
                 self.length = Some(length);
             }
-            _ => return Err(invalid(&format!("expected '$', got '{}'", line[..line.len().min(1)].escape_ascii()))),
+            _ => {
+                return Err(invalid(&format!(
+                    "expected '$', got '{}'",
+                    line[..line.len().min(1)].escape_ascii()
+                )));
+            }
         }
         Ok(())
     }

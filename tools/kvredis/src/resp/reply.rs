@@ -63,7 +63,9 @@ impl Reply {
         let contents = match self {
             Reply::Status(bytes) | Reply::Error(bytes) | Reply::Bulk(bytes) => bytes.len(),
             Reply::Verbatim(bytes) | Reply::BigNumber(bytes) => bytes.len(),
-            Reply::Array(items) | Reply::Set(items) | Reply::Map(items) => items.iter().map(Reply::size).sum(),
+            Reply::Array(items) | Reply::Set(items) | Reply::Map(items) => {
+                items.iter().map(Reply::size).sum()
+            }
             Reply::Integer(_) | Reply::Null | Reply::NullArray | Reply::Boolean(_) | Reply::Double(_) => 0,
         };
         size_of::<Reply>() + contents
@@ -77,7 +79,9 @@ impl Reply {
             Reply::Integer(number) => write_number(b':', *number, out),
             Reply::Verbatim(text) if is_resp3 => write_bulk(b'=', &[b"txt:", &text[..]].concat(), out),
             Reply::BigNumber(digits) if is_resp3 => write_line(b'(', digits, out),
-            Reply::Bulk(bytes) | Reply::Verbatim(bytes) | Reply::BigNumber(bytes) => write_bulk(b'$', bytes, out),
+            Reply::Bulk(bytes) | Reply::Verbatim(bytes) | Reply::BigNumber(bytes) => {
+                write_bulk(b'$', bytes, out)
+            }
             Reply::Null | Reply::NullArray if is_resp3 => write_line(b'_', b"", out),
             Reply::Null => write_number(b'$', -1, out),
             Reply::NullArray => write_number(b'*', -1, out),

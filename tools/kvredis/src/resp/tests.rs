@@ -31,7 +31,8 @@ fn encode(reply: &Reply, protocol: Protocol) -> BytesMut {
 
 #[test]
 fn inline_commands_have_quotes_and_escapes() {
-    let (commands, error) = parse(b"\xef\xbb\xbfset \"a\\x41\\n b\" 'it\\'s' \"\"\r\n\n*-1\r\nping\n'a'b\n", 1, false);
+    let (commands, error) =
+        parse(b"\xef\xbb\xbfset \"a\\x41\\n b\" 'it\\'s' \"\"\r\n\n*-1\r\nping\n'a'b\n", 1, false);
     assert_eq!(commands, [vec!["set", "aA\n b", "it's", ""], vec!["ping"]]);
     assert_eq!(error, Some(ParseError::Invalid("unbalanced quotes in request".to_owned())));
 }
@@ -54,18 +55,22 @@ fn a_line_break_cannot_begin_another_reply() {
 
 #[test]
 fn resp2_has_a_form_for_each_type_of_resp3() {
-    let reply = Reply::Map(vec![Reply::Double(1.0), Reply::Boolean(true), Reply::Null, Reply::Verbatim("a".into())]);
+    let reply =
+        Reply::Map(vec![Reply::Double(1.0), Reply::Boolean(true), Reply::Null, Reply::Verbatim("a".into())]);
     assert_eq!(encode(&reply, Protocol::Resp2), "*4\r\n$1\r\n1\r\n:1\r\n$-1\r\n$1\r\na\r\n");
     assert_eq!(encode(&reply, Protocol::Resp3), "%2\r\n,1\r\n#t\r\n_\r\n=5\r\ntxt:a\r\n");
 }
 
 #[test]
 fn fuzz_parser() {
-    let tokens = ["*", "$", "\r\n", "\n", "-", "0", "7", "99999", "18446744073709551615", "\"", "'", "\\x", " "];
+    let tokens =
+        ["*", "$", "\r\n", "\n", "-", "0", "7", "99999", "18446744073709551615", "\"", "'", "\\x", " "];
     let cases = std::env::var("FUZZ_CASES").map_or(20_000, |cases| cases.parse().unwrap());
     let mut rng = StdRng::seed_from_u64(1);
     for _ in 0..cases {
-        let mut input = b"*3\r\n$3\r\nSET\r\n$0\r\n\r\n$4\r\na\r\nb\r\nget \"k\\x00\" 'v'\r\n*1\r\n$4\r\nPING\r\n".to_vec();
+        let mut input =
+            b"*3\r\n$3\r\nSET\r\n$0\r\n\r\n$4\r\na\r\nb\r\nget \"k\\x00\" 'v'\r\n*1\r\n$4\r\nPING\r\n"
+                .to_vec();
         for _ in 0..rng.random_range(0..5) {
             let at = rng.random_range(0..input.len());
             match rng.random_range(0..3) {
@@ -78,7 +83,8 @@ fn fuzz_parser() {
         let whole = parse(&input, input.len(), is_guest);
         assert_eq!(parse(&input, rng.random_range(1..9), is_guest), whole, "{}", input.escape_ascii());
         for command in whole.0 {
-            let encoded = encode(&Reply::Array(command.iter().cloned().map(Reply::Bulk).collect()), Protocol::Resp2);
+            let encoded =
+                encode(&Reply::Array(command.iter().cloned().map(Reply::Bulk).collect()), Protocol::Resp2);
             assert_eq!(parse(&encoded, 64, false), (vec![command], None));
         }
     }

@@ -16,11 +16,15 @@ const SHIFTS: [(&str, Operation); 5] = [
 pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
     let bit = lua.create_table()?;
     for (name, operation) in FOLDS {
-        let fold = move |first, rest: Variadic<f64>| rest.into_iter().map(to_bits).fold(to_bits(first), operation);
+        let fold =
+            move |first, rest: Variadic<f64>| rest.into_iter().map(to_bits).fold(to_bits(first), operation);
         bit.set(name, lua.create_function(move |_, (first, rest)| Ok(fold(first, rest)))?)?;
     }
     for (name, shift) in SHIFTS {
-        bit.set(name, lua.create_function(move |_, (value, by)| Ok(shift(to_bits(value), to_bits(by) & 31)))?)?;
+        bit.set(
+            name,
+            lua.create_function(move |_, (value, by)| Ok(shift(to_bits(value), to_bits(by) & 31)))?,
+        )?;
     }
     bit.set("tobit", lua.create_function(|_, value| Ok(to_bits(value)))?)?;
     bit.set("bnot", lua.create_function(|_, value| Ok(!to_bits(value)))?)?;

@@ -137,7 +137,8 @@ pub(super) fn measure(lua: &Lua, table: &Table) -> mlua::Result<(u32, Option<u32
     let mut highest = Some(0);
     table.for_each(|key: Value, _: Value| {
         count += 1;
-        highest = highest.zip(key.as_u32().filter(|index| *index > 0)).map(|(highest, index)| index.max(highest));
+        highest =
+            highest.zip(key.as_u32().filter(|index| *index > 0)).map(|(highest, index)| index.max(highest));
         watchdog::check(lua)
     })?;
     Ok((count, highest))

@@ -20,7 +20,8 @@ pub(super) struct Decoder<'a> {
 impl<'a> Decoder<'a> {
     /// Returns a table, and the decoder of its elements.
     fn nest<E: Error>(self) -> Result<(Table, Decoder<'a>), E> {
-        let depth_left = self.depth_left.checked_sub(1).ok_or_else(|| E::custom("too many nested data structures"))?;
+        let depth_left =
+            self.depth_left.checked_sub(1).ok_or_else(|| E::custom("too many nested data structures"))?;
         Ok((self.checked::<_, E>(self.lua.create_table())?, Decoder { depth_left, ..self }))
     }
 

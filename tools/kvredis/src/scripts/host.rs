@@ -33,7 +33,9 @@ impl Host {
         let command = Command::parse(args).map_err(|invalid| match invalid {
             Invalid::Unknown(name, None) => format!("ERR Unknown command called from script: '{name}'"),
             Invalid::Unknown(name, Some(feature)) => {
-                format!("ERR This command is not allowed from script: '{name}'; kvredis doesn't support {feature}")
+                format!(
+                    "ERR This command is not allowed from script: '{name}'; kvredis doesn't support {feature}"
+                )
             }
             Invalid::Arity(name) => format!("ERR Wrong number of args calling command from script: '{name}'"),
             Invalid::Key(message) => message.to_owned(),

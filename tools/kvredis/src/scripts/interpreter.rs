@@ -50,21 +50,34 @@ impl Interpreter {
     }
 
     /// An ordinary error keeps the earlier writes, as in Redis. A script that is stopped changes nothing.
-    pub(super) fn run(&mut self, script: &Script, inputs: (&[Bytes], &[Bytes]), host: Host, kills_before: u64) -> (View, Outcome) {
+    pub(super) fn run(
+        &mut self,
+        script: &Script,
+        inputs: (&[Bytes], &[Bytes]),
+        host: Host,
+        kills_before: u64,
+    ) -> (View, Outcome) {
         let function = match self.compile(script) {
             Ok(function) => function,
             Err(error) => return (host.view, Err(error)),
         };
         let database = host.view.database;
         let earlier_changes = host.view.changes.clone();
-        self.lua.set_app_data(Watchdog::start(self.kill_switch.clone(), kills_before, &host.view.user.gateway));
+        self.lua.set_app_data(Watchdog::start(
+            self.kill_switch.clone(),
+            kills_before,
+            &host.view.user.gateway,
+        ));
         self.lua.set_app_data(json::Options::default());
         self.lua.set_app_data(host);
         let result = self.call(&function, inputs, &script.hash);
-        let mut outcome = result.map_err(|error| format!("ERR {}", watchdog::inspect(&self.lua, &error)).into());
+        let mut outcome =
+            result.map_err(|error| format!("ERR {}", watchdog::inspect(&self.lua, &error)).into());
         let mut view = self.lua.remove_app_data::<Host>().expect("it was set above").view;
         view.database = database;
-        if let Some(verdict) = self.lua.remove_app_data::<Watchdog>().and_then(|mut watchdog| watchdog.verdict.take()) {
+        if let Some(verdict) =
+            self.lua.remove_app_data::<Watchdog>().and_then(|mut watchdog| watchdog.verdict.take())
+        {
             self.was_stopped = true;
             view.changes = earlier_changes;
             outcome = Err(verdict);
@@ -78,7 +91,12 @@ impl Interpreter {
         !self.was_stopped && bytes <= IDLE_BYTES_MAX && self.memory.resize(bytes).is_ok()
     }
 
-    fn call(&self, function: &Function, (keys, args): (&[Bytes], &[Bytes]), hash: &str) -> mlua::Result<Reply> {
+    fn call(
+        &self,
+        function: &Function,
+        (keys, args): (&[Bytes], &[Bytes]),
+        hash: &str,
+    ) -> mlua::Result<Reply> {
         self.set_list("KEYS", keys)?;
         self.set_list("ARGV", args)?;
         let result: Value = self.enter.call((function, hash, rand::random::<i32>()))?;

@@ -21,7 +21,9 @@ type Setter = fn(&mut Options, &Value);
 const SETTERS: [(&str, Setter); 4] = [
     ("encode_max_depth", |options, value| options.encode_depth = value.as_usize()),
     ("decode_max_depth", |options, value| options.decode_depth = value.as_usize()),
-    ("encode_invalid_numbers", |options, value| options.encodes_invalid_numbers = value.as_boolean() == Some(true)),
+    ("encode_invalid_numbers", |options, value| {
+        options.encodes_invalid_numbers = value.as_boolean() == Some(true)
+    }),
     ("encode_keep_buffer", |_, _| {}),
 ];
 
@@ -48,7 +50,8 @@ fn decode(lua: &Lua, text: LuaString) -> mlua::Result<Value> {
     let depth_left = options(lua).decode_depth.unwrap_or(DEPTH_MAX);
     let bytes = text.as_bytes();
     let mut json = serde_json::Deserializer::from_slice(&bytes);
-    let value = Decoder { lua, null: &Value::NULL, depth_left }.deserialize(&mut json).map_err(Error::runtime)?;
+    let value =
+        Decoder { lua, null: &Value::NULL, depth_left }.deserialize(&mut json).map_err(Error::runtime)?;
     json.end().map_err(Error::runtime)?;
     Ok(value)
 }
@@ -111,8 +114,10 @@ impl Encoder<'_> {
     }
 
     fn number(&self, value: &Value) -> mlua::Result<String> {
-        let number = as_number(value).filter(|number| number.is_finite() || self.options.encodes_invalid_numbers);
-        let number = number.ok_or_else(|| Error::runtime(format!("Cannot serialise this {}", value.type_name())))?;
+        let number =
+            as_number(value).filter(|number| number.is_finite() || self.options.encodes_invalid_numbers);
+        let number =
+            number.ok_or_else(|| Error::runtime(format!("Cannot serialise this {}", value.type_name())))?;
         Ok(number.to_string().to_lowercase())
     }
 

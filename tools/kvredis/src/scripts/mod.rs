@@ -48,9 +48,16 @@ impl Scripts {
     }
 
     /// Runs any command of a round. A kill after the first `kills_before` ends a script, also in later attempts.
-    pub(crate) async fn run(&self, command: &Command, view: &mut View, kills_before: u64) -> Result<Reply, Abort> {
+    pub(crate) async fn run(
+        &self,
+        command: &Command,
+        view: &mut View,
+        kills_before: u64,
+    ) -> Result<Reply, Abort> {
         match command.spec.run {
-            Run::Eval { by_hash, may_write } => commands::finish(self.eval(view, &command.args, by_hash, may_write, kills_before).await),
+            Run::Eval { by_hash, may_write } => {
+                commands::finish(self.eval(view, &command.args, by_hash, may_write, kills_before).await)
+            }
             Run::Script => commands::finish(self.manage(&view.user, &command.args).await),
             // Only `UNWATCH` is allowed in `MULTI`, where it has no effect.
             Run::Control(_) => Ok(Reply::ok()),
@@ -58,17 +65,28 @@ impl Scripts {
         }
     }
 
-    async fn eval(&self, view: &mut View, args: &[Bytes], by_hash: bool, may_write: bool, kills_before: u64) -> Outcome {
-        let key_count = usize::try_from(integer(&args[1])?).map_err(|_| "ERR Number of keys can't be negative")?;
+    async fn eval(
+        &self,
+        view: &mut View,
+        args: &[Bytes],
+        by_hash: bool,
+        may_write: bool,
+        kills_before: u64,
+    ) -> Outcome {
+        let key_count =
+            usize::try_from(integer(&args[1])?).map_err(|_| "ERR Number of keys can't be negative")?;
         if key_count > args.len() - 2 {
             return Err("ERR Number of keys can't be greater than number of args".into());
         }
         let user = view.user.clone();
-        let script = if by_hash { Script::find(&user, &args[0])? } else { self.load(&user, &args[0]).await? };
+        let script =
+            if by_hash { Script::find(&user, &args[0])? } else { self.load(&user, &args[0]).await? };
         let args = args[2..].to_vec();
         let placeholder = View::new(&user, &view.peer, view.database);
         let host = Host::new(mem::replace(view, placeholder), may_write && script.may_write);
-        let run = move |interpreter: &mut Interpreter| interpreter.run(&script, args.split_at(key_count), host, kills_before);
+        let run = move |interpreter: &mut Interpreter| {
+            interpreter.run(&script, args.split_at(key_count), host, kills_before)
+        };
         let (returned, outcome) = self.on_thread(&user, run).await?;
         *view = returned;
         outcome
@@ -78,9 +96,9 @@ impl Scripts {
         match (keyword(&args[0]).as_str(), &args[1..]) {
             ("load", [text]) => Ok(Reply::bulk(self.load(user, text).await?.hash)),
             ("show", [hash]) => Ok(Reply::Bulk(Script::find(user, hash)?.text)),
-            ("exists", hashes @ [_, ..]) => {
-                Ok(Reply::Array(hashes.iter().map(|hash| Reply::count(Script::find(user, hash).is_ok())).collect()))
-            }
+            ("exists", hashes @ [_, ..]) => Ok(Reply::Array(
+                hashes.iter().map(|hash| Reply::count(Script::find(user, hash).is_ok())).collect(),
+            )),
             ("flush", mode) => {
                 check_flush_mode(mode)?;
                 self.idle.lock().clear();
@@ -166,7 +184,8 @@ fn shebang_allows_writes(line: &str) -> Result<bool, String> {
     }
     let mut may_write = true;
     for option in words {
-        let flags = option.strip_prefix("flags=").ok_or(format!("ERR Unknown lua shebang option: {option}"))?;
+        let flags =
+            option.strip_prefix("flags=").ok_or(format!("ERR Unknown lua shebang option: {option}"))?;
         for flag in flags.split(',') {
             match flag {
                 "no-writes" => may_write = false,

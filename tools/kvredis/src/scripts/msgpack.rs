@@ -42,7 +42,9 @@ fn write(lua: &Lua, value: &Value, depth: usize, out: &mut Vec<u8>) -> mlua::Res
     match value {
         Value::Boolean(value) => encode::write_bool(out, *value).into_lua_err(),
         Value::Integer(number) => encode::write_sint(out, *number).map(drop).into_lua_err(),
-        Value::Number(number) if f64::from(*number as f32) == *number => encode::write_f32(out, *number as f32).into_lua_err(),
+        Value::Number(number) if f64::from(*number as f32) == *number => {
+            encode::write_f32(out, *number as f32).into_lua_err()
+        }
         Value::Number(number) => encode::write_f64(out, *number).into_lua_err(),
         Value::String(text) => {
             encode::write_str_len(out, text.as_bytes().len() as u32).into_lua_err()?;
@@ -74,7 +76,10 @@ fn unpack(lua: &Lua, text: LuaString) -> mlua::Result<MultiValue> {
 }
 
 /// Returns the next offset, or -1 at the end, and then the values.
-fn unpack_limit(lua: &Lua, (text, limit, offset): (LuaString, usize, Option<u64>)) -> mlua::Result<MultiValue> {
+fn unpack_limit(
+    lua: &Lua,
+    (text, limit, offset): (LuaString, usize, Option<u64>),
+) -> mlua::Result<MultiValue> {
     let bytes = text.as_bytes();
     let end = bytes.len() as u64;
     let mut input = Cursor::new(&*bytes);
@@ -85,7 +90,9 @@ fn unpack_limit(lua: &Lua, (text, limit, offset): (LuaString, usize, Option<u64>
         if values.len() == RESULTS_MAX {
             return Err(Error::runtime("too many return values at once; use unpack_one or unpack_limit"));
         }
-        values.push_back(decoder.deserialize(&mut rmp_serde::Deserializer::new(&mut input)).map_err(Error::runtime)?);
+        values.push_back(
+            decoder.deserialize(&mut rmp_serde::Deserializer::new(&mut input)).map_err(Error::runtime)?,
+        );
     }
     values.push_front(Value::Number(if input.position() == end { -1.0 } else { input.position() as f64 }));
     Ok(values)

@@ -48,16 +48,25 @@ impl Watchdog {
     pub(super) fn start(kill_switch: Arc<KillSwitch>, kills_before: u64, gateway: &Gateway) -> Watchdog {
         let limit = gateway.script_time;
         kill_switch.running.fetch_add(1, Relaxed);
-        Watchdog { kill_switch, kills_before, cpu_time_end: cpu_time() + limit, next_check: Instant::now() + limit, deadline: Instant::now() + gateway.reply_timeout, verdict: None }
+        Watchdog {
+            kill_switch,
+            kills_before,
+            cpu_time_end: cpu_time() + limit,
+            next_check: Instant::now() + limit,
+            deadline: Instant::now() + gateway.reply_timeout,
+            verdict: None,
+        }
     }
 
     fn update(&mut self) {
         if self.kill_switch.kills() != self.kills_before {
-            self.verdict.get_or_insert("ERR Script killed by user with SCRIPT KILL; it changed nothing".into());
+            self.verdict
+                .get_or_insert("ERR Script killed by user with SCRIPT KILL; it changed nothing".into());
         }
         let now = Instant::now();
         if now > self.deadline {
-            self.verdict.get_or_insert("TRYAGAIN not executed: the script took longer than --reply-timeout".into());
+            self.verdict
+                .get_or_insert("TRYAGAIN not executed: the script took longer than --reply-timeout".into());
         }
         if now < self.next_check {
             return;
@@ -65,7 +74,9 @@ impl Watchdog {
         if let Some(left) = self.cpu_time_end.checked_sub(cpu_time()) {
             self.next_check = now + left;
         } else {
-            self.verdict.get_or_insert("ERR the script computed for longer than --script-time; it changed nothing".into());
+            self.verdict.get_or_insert(
+                "ERR the script computed for longer than --script-time; it changed nothing".into(),
+            );
         }
     }
 }
