@@ -75,7 +75,8 @@ fn arguments(values: MultiValue) -> Result<Vec<Bytes>, Stop> {
         let arg = match value {
             Value::String(text) => Bytes::copy_from_slice(&text.as_bytes()),
             Value::Integer(number) => number.to_string().into(),
-            Value::Number(number) => number.to_string().into(),
+            // Adding zero turns -0 into 0, which commands accept as an integer.
+            Value::Number(number) => (number + 0.0).to_string().into(),
             _ => return Err("ERR Command arguments must be strings or integers".into()),
         };
         bytes += arg.len();

@@ -24,6 +24,13 @@ keep(_G, [[_G _VERSION assert error gcinfo getmetatable ipairs math next os pair
 keep(string, "byte char find format gmatch gsub len lower match rep reverse sub upper")
 keep(table, "concat foreach foreachi getn insert maxn remove")
 keep(os, "clock")
+_G.math.mod = math.fmod
+-- Luau's own message wouldn't name the function, and many scripts try `os.time`.
+setmetatable(os, freeze({
+  __index = function(_, name)
+    error("attempt to call field '" .. tostring(name) .. "': scripts have only os.clock", 2)
+  end,
+}))
 
 for _, name in ipairs({ "find", "gmatch", "gsub", "match" }) do
   local search = string[name]
@@ -136,6 +143,9 @@ return function(script, hash, seed)
     return result
   end
   result = native.inspect(result)
+  if type(result) == "table" and not error_text(result) then
+    result = "unknown error"
+  end
   -- Redis begins this message with a capital.
   local text = error_text(result) or "ERR " .. string.gsub(tostring(result), "attempt to modify", "Attempt to modify")
   return { err = text .. " script: " .. hash }
