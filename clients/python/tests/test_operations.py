@@ -136,7 +136,7 @@ def test_many_keys_are_read_from_all_groups(client: Client, key: bytes) -> None:
 def test_a_deadline_is_compared_and_kept(client: Client, key: bytes) -> None:
     version = client.put(key, "a", ttl=86400)
     [state] = client.read_keys(key).states
-    assert state and (state.version, state.ttl) == (version, pytest.approx(86400, abs=600))
+    assert state and state.version == version and state.ttl == pytest.approx(86400, abs=600)
     assert client.txn(Txn().when_deadline(key, state.deadline).put(key, "b").keep_deadline(key))
     assert not client.txn(Txn().when_deadline(key, None).otherwise().put(key, "c").keep_deadline(key))
     assert client.txn(Txn().when_deadline(key, state.deadline).put(key, "d"))

@@ -533,6 +533,7 @@ impl World {
         self.pass();
         let mut batch = BatchBuilder::default();
         batch.push(bytes);
+        batch.need(request.op.formats());
         self.apply_batch(batch).pop().unwrap().1
     }
 

@@ -34,6 +34,8 @@ fn a_deadline_changes_with_the_time_to_live_but_not_with_time_or_moves() {
     let first = deadline(&source, &key);
     source.pass(30);
     move_shard(&mut source, &mut group, ShardId(0), Epoch(2));
+    // The session has moved with the shard.
+    group.sequence = source.sequence;
     assert!(holds(&mut group, &key, first) && !holds(&mut group, &key, None));
     group.ask(0, expire(key.clone(), 100));
     assert!(!holds(&mut group, &key, first));

@@ -32,7 +32,7 @@ pub(crate) struct Group {
     clock: LeaderClock,
     ballot: Ballot,
     now_ms: u64,
-    sequence: u64,
+    pub(crate) sequence: u64,
 }
 
 impl Group {

@@ -462,6 +462,38 @@ class TtlResponse(_message.Message):
     ttl_ms: int
     def __init__(self, exists: bool = ..., ttl_ms: _Optional[int] = ...) -> None: ...
 
+class ReadKeysRequest(_message.Message):
+    __slots__ = ("keys", "consistency")
+    KEYS_FIELD_NUMBER: _ClassVar[int]
+    CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
+    keys: _containers.RepeatedScalarFieldContainer[bytes]
+    consistency: Consistency
+    def __init__(self, keys: _Optional[_Iterable[bytes]] = ..., consistency: _Optional[_Union[Consistency, str]] = ...) -> None: ...
+
+class ReadKeysResponse(_message.Message):
+    __slots__ = ("states", "atomic")
+    STATES_FIELD_NUMBER: _ClassVar[int]
+    ATOMIC_FIELD_NUMBER: _ClassVar[int]
+    states: _containers.RepeatedCompositeFieldContainer[KeyState]
+    atomic: bool
+    def __init__(self, states: _Optional[_Iterable[_Union[KeyState, _Mapping]]] = ..., atomic: bool = ...) -> None: ...
+
+class KeyState(_message.Message):
+    __slots__ = ("index", "found", "value", "version", "deadline", "ttl_ms")
+    INDEX_FIELD_NUMBER: _ClassVar[int]
+    FOUND_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    DEADLINE_FIELD_NUMBER: _ClassVar[int]
+    TTL_MS_FIELD_NUMBER: _ClassVar[int]
+    index: int
+    found: bool
+    value: bytes
+    version: int
+    deadline: int
+    ttl_ms: int
+    def __init__(self, index: _Optional[int] = ..., found: bool = ..., value: _Optional[bytes] = ..., version: _Optional[int] = ..., deadline: _Optional[int] = ..., ttl_ms: _Optional[int] = ...) -> None: ...
+
 class AppendRequest(_message.Message):
     __slots__ = ("key", "value", "session")
     KEY_FIELD_NUMBER: _ClassVar[int]
@@ -641,18 +673,34 @@ class TxnExpiry(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ..., otherwise: bool = ...) -> None: ...
 
 class TxnCompare(_message.Message):
-    __slots__ = ("key", "present", "value", "version", "number")
+    __slots__ = ("key", "present", "value", "version", "number", "deadline", "keep_deadline")
     KEY_FIELD_NUMBER: _ClassVar[int]
     PRESENT_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
     NUMBER_FIELD_NUMBER: _ClassVar[int]
+    DEADLINE_FIELD_NUMBER: _ClassVar[int]
+    KEEP_DEADLINE_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     present: bool
     value: ValueCondition
     version: VersionCondition
     number: NumberCondition
-    def __init__(self, key: _Optional[bytes] = ..., present: bool = ..., value: _Optional[_Union[ValueCondition, _Mapping]] = ..., version: _Optional[_Union[VersionCondition, _Mapping]] = ..., number: _Optional[_Union[NumberCondition, _Mapping]] = ...) -> None: ...
+    deadline: DeadlineCondition
+    keep_deadline: KeepDeadline
+    def __init__(self, key: _Optional[bytes] = ..., present: bool = ..., value: _Optional[_Union[ValueCondition, _Mapping]] = ..., version: _Optional[_Union[VersionCondition, _Mapping]] = ..., number: _Optional[_Union[NumberCondition, _Mapping]] = ..., deadline: _Optional[_Union[DeadlineCondition, _Mapping]] = ..., keep_deadline: _Optional[_Union[KeepDeadline, _Mapping]] = ...) -> None: ...
+
+class DeadlineCondition(_message.Message):
+    __slots__ = ("deadline",)
+    DEADLINE_FIELD_NUMBER: _ClassVar[int]
+    deadline: int
+    def __init__(self, deadline: _Optional[int] = ...) -> None: ...
+
+class KeepDeadline(_message.Message):
+    __slots__ = ("otherwise",)
+    OTHERWISE_FIELD_NUMBER: _ClassVar[int]
+    otherwise: bool
+    def __init__(self, otherwise: bool = ...) -> None: ...
 
 class ValueCondition(_message.Message):
     __slots__ = ("relation", "value")
