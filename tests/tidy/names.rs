@@ -6,14 +6,18 @@ use super::{Tree, assert_none, the_tree};
 const TEXTS: &[&str] = &["tests/faults.md", "docs/contributing/testing.md", "CHANGELOG.md"];
 /// Minimum number of words in the name of a test.
 const WORDS_MIN: usize = 3;
+/// The list of metrics, whose names look like those of tests.
+const METRICS: &str = "docs/reference/metrics.md";
 
 /// Finds names in texts for which there is no test or script.
 fn invented(tree: &Tree) -> Vec<String> {
     let functions = functions(tree);
+    let metrics = tree.files.get(METRICS);
+    let is_metric = |span: &str| metrics.is_some_and(|page| page.contains(&format!("| `{span}` |")));
     let mut found = Vec::new();
     for path in TEXTS {
         let spans = tree.files.get(*path).into_iter().flat_map(|text| text.split('`').skip(1).step_by(2));
-        for span in spans.filter(|span| is_name(span)) {
+        for span in spans.filter(|span| is_name(span) && !is_metric(span)) {
             let is_written = match span.starts_with(|c: char| c.is_ascii_digit()) {
                 true => tree.ending(span).next().is_some(),
                 false => is_test(&functions, span),

@@ -564,7 +564,7 @@ mod tests {
             client 3: renew e2 50ms\nclient 4: watch a\nclient 4: unwatch\nclient 4: watch * start previous\n";
         let plan: Plan = text.parse().unwrap();
         assert_eq!(plan.to_string(), text);
-        assert_eq!(plan.parts(), 35);
+        assert_eq!(plan.parts(), 37);
     }
 
     #[test]
