@@ -1,0 +1,126 @@
+"""Sends the same commands to a gateway and to Valkey, and compares the replies."""
+
+import random
+import time
+
+import pytest
+
+from resp import Error, Refusal
+from servers import start_valkey
+
+# Lowercase words stand for random arguments. Two documented differences can't occur: no value becomes a number such as
+# 01, and all floats are exact.
+DIRECT = """GET key, MGET key key key, EXISTS key key, TOUCH key, SET key value, SET key number, SET key number EX s,
+    SETEX key s value, PSETEX key ms number, MSET key value key number, DEL key, UNLINK key key, INCR key, DECR key,
+    INCRBY key number, DECRBY key number, EXPIRE key s, PEXPIRE key ms"""
+COMPUTED = """SET key value option, SET key number option option, SET key value PX ms option, SET key value EXAT date,
+    SET key value PXAT 1, SET key value EX 0, SET key value EX 9X, SET key value EX s PX ms, SETNX key value,
+    MSETNX key value key value, MSET key value key, GETSET key value, GETDEL key, GETEX key, GETEX key PERSIST,
+    GETEX key EX s, APPEND key text, SETRANGE key index text, GETRANGE key index index, STRLEN key, TYPE key,
+    INCRBYFLOAT FLOAT float, RENAME key key, RENAMENX key key, COPY key key, COPY key key DB database REPLACE,
+    EXPIRE key s condition, EXPIRE key s condition condition, EXPIREAT key date, EXPIRE key -1, PERSIST key, TTL key,
+    PTTL key, EXPIRETIME key, KEYS pattern, DBSIZE, FLUSHDB, SELECT database, ECHO value, UNWATCH, GET"""
+CHOICES = {
+    "key": ["a", "b", "ab", "{a}c", "", b"\xff\r\n"],
+    "value": ["", "7", "text", " 1", "1\n", "1.5", b"\0\r\n", b"\xffsynod\x00\xfe", b"\xffsynod\x00\xfe\x00x"],
+    "number": [0, 1, 2, -3, 40, 2**63 - 1, -(2**63)],
+    "text": ["", "x", "yz"],
+    "index": [-20, -2, -1, 0, 1, 3, 20],
+    "float": ["0.5", "-2.25", "1e2", "inf", "x"],
+    "option": ["NX", "XX", "GET", "keepttl"],
+    "condition": ["NX", "XX", "GT", "LT"],
+    "database": [0, 0, 1, 16],
+    "pattern": ["*", "a*", "?", "*[b-c]", "[^a]*", "\\a"],
+}
+# Times to live are different multiples of this, so no key expires and no comparison is close.
+STEP_S = 10_000
+TOLERANCES = {"TTL": STEP_S / 2, "EXPIRETIME": STEP_S / 2, "PTTL": STEP_S * 500}
+# Lua's floats can't hold all integers.
+RELAY = "local reply = redis.pcall(unpack(ARGV)) return type(reply) == 'number' and reply % 1024 or reply"
+EXPRESSIONS = r"""
+    {1, 2.9, -2.9, 'x', true, false, {KEYS[1], ARGV[1]}, nil, 3}
+    {{double = 1.5}, {map = {a = {1}}}, {set = {a = true}}, {big_number = '12'}, redis.status_reply('FINE')}
+    redis.error_reply('MINE its text')
+    {redis.call('set', 'a', 1700000000123), redis.call('get', 'a'), redis.call('get', 'b'), redis.sha1hex('a')}
+    redis.call('incrby', 'zero', math.ceil(-0.5))
+    redis.setresp(3) or {true, false, type(redis.call('get', 'b'))}
+    {pcall(redis.call, 'incrby', 'a', 'x')}
+    setmetatable({}, {__index = function() return redis.call('incr', 'b') end})
+    {bit.band(12, 10), bit.bxor(1, 2, 7), bit.lshift(1, 31), bit.arshift(-8, 1), bit.ror(1, 1), bit.tohex(171, -2^31)}
+    cjson.encode({1, 2.5, 'a/"\n\1', {}, {b = cjson.null}, true})
+    cjson.decode('{"a": [1, "\\u00e9", true, [-3e2]]}').a
+    cmsgpack.pack(1, -200, 2^40, 0.5, 0.1, 'x', {1, {a = false}}, {})
+    {cmsgpack.unpack(cmsgpack.pack({1, '\255'}, 70000))}
+    (pcall(cmsgpack.unpack, '\219\255\255\255\240'))
+    {('%5.2f %d %s'):format(1.5, 3, 4), table.concat({1, 2}, '-'), tonumber('0x10'), ('a.b'):gsub('%.', '%%')}
+"""
+
+
+@pytest.fixture(params=[2, 3], ids=["resp2", "resp3"])
+def protocol(request):
+    return request.param
+
+
+@pytest.fixture
+def valkey(client, protocol):
+    with start_valkey() as valkey:
+        for connection in (client, valkey):
+            connection("HELLO", protocol)
+        yield valkey
+
+
+def test_scripts_have_the_same_libraries_and_conversions(client, valkey):
+    for expression in EXPRESSIONS.strip().splitlines():
+        command = ("EVAL", f"return {expression}", 1, "a", "argument")
+        assert client(*command) == valkey(*command), expression
+
+
+@pytest.mark.parametrize("rounds", [60, pytest.param(1000, marks=pytest.mark.slow)])
+def test_random_commands_get_the_same_replies(client, valkey, protocol, rounds):
+    generator = Generator(seed=rounds + protocol)
+    state = [[verb, key] for key in CHOICES["key"] for verb in ("GET", "TTL")]
+    for _ in range(rounds):
+        batch = generator.batch()
+        for commands in (batch, state):
+            expected = loosen(commands, valkey.pipeline(*commands))
+            assert client.pipeline(*commands) == expected, str(batch)
+
+
+class Generator:
+    def __init__(self, seed):
+        self.random = random.Random(seed)
+        self.steps = self.random.sample(range(1, 30_000), 10_000)
+
+    def batch(self):
+        """Returns a command, a pipeline or a `MULTI`."""
+        is_direct = self.random.random() < 0.3
+        forms = (DIRECT if is_direct else f"{DIRECT},{COMPUTED}").split(",")
+        commands = []
+        for form in self.random.choices(forms, k=self.random.choice([1, 3, 12])):
+            command = [self.argument(word) for word in form.split()]
+            is_relayed = not is_direct and command[0] not in (*TOLERANCES, "KEYS") and self.random.random() < 0.1
+            commands.append(["EVAL", RELAY, 0, *command] if is_relayed else command)
+        return [["MULTI"], *commands, ["EXEC"]] if self.random.random() < 0.3 else commands
+
+    def argument(self, word):
+        if word in ("s", "ms", "date"):
+            seconds = self.steps.pop() * STEP_S
+            return {"s": seconds, "ms": seconds * 1000, "date": int(time.time()) + seconds}[word]
+        return self.random.choice(CHOICES.get(word, [word]))
+
+
+def loosen(commands, replies):
+    """Allows other clocks, another order of keys, and other words in the errors of scripts."""
+    expected = []
+    for (verb, *_), reply in zip(commands, replies, strict=True):
+        match verb, reply:
+            case "EXEC", list():
+                reply = loosen(commands[1:-1], reply)
+            case "KEYS", list():
+                reply = sorted(reply)
+            case "EVAL", Error(text):
+                reply = Refusal(text.split()[0])
+            case _, int() if verb in TOLERANCES and reply > 0:
+                reply = pytest.approx(reply, abs=TOLERANCES[verb])
+        expected.append(reply)
+    return expected

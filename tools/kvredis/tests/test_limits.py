@@ -1,0 +1,117 @@
+"""Each limit of the reference page gets a refusal, while the gateway's memory stays under a cap."""
+
+import re
+import resource
+import sys
+import time
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from resp import Refusal
+from support import until
+
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="needs prlimit and /proc")]
+
+MIB = 1 << 20
+# The budget, one script thread, and the program with its connections.
+RESIDENT_MIB_MAX = 128 + 200 + 72
+
+
+@pytest.fixture
+def gateway(start):
+    gateway = start(memory="128MiB", script_threads=1)
+    # Allocators reserve far more addresses than they use, so this only protects the machine.
+    resource.prlimit(gateway.process.pid, resource.RLIMIT_AS, (4096 * MIB, 4096 * MIB))
+    yield gateway
+    assert gateway.connect().pipeline("GET refused", "INCR alive") == [None, 1]
+    peak_kib = re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{gateway.process.pid}/status").read_text())[1]
+    print(f"peak memory: {int(peak_kib) // 1024} MiB")
+    assert int(peak_kib) // 1024 <= RESIDENT_MIB_MAX
+
+
+def test_a_large_command_is_refused_before_it_has_arrived(gateway):
+    for beginning in (b"*262145\r\n", b"*1\r\n$8388609\r\n", b"*1\r\n$%d\r\n" % 2**62, b"x" * 65_537):
+        client = gateway.connect()
+        client.socket.sendall(beginning)
+        assert client.read() == Refusal("ERR", "Protocol error") and client.ends()
+
+
+def test_keys_and_patterns_are_limited(client):
+    assert client("SET", "k" * 4096, 1) == "OK"
+    for command in (("GET", "k" * 4097), ("KEYS", "*" * 4097), ("MGET", *range(4097)), ("WATCH", *range(4097))):
+        assert client(*command) == Refusal("ERR", "at most 4"), command[0]
+    assert client("GET", b"a\xffsynod\x00\xfe") == Refusal("ERR", "reserved")
+
+
+def test_a_large_multi_is_refused_whole(client):
+    for command in (("ECHO", bytes(MIB)), ("MGET", *"k" * 30_000)):
+        assert client.multi("SET refused 1", *[command] * 9) == Refusal("EXECABORT")
+
+
+def test_data_and_replies_are_limited(client):
+    writes = [("SETRANGE", key, 3 * MIB - 1, "x") for key in "abc"]
+    assert client.multi("SET refused 1", *writes) == Refusal("ERR", "8 MiB")
+    assert client.pipeline(*writes) == [3 * MIB] * 3
+    assert client.multi("SET refused 1", "MGET a b c") == Refusal("ERR")
+    assert client.multi("SET refused 1", ("MGET", *"a" * 1000)) == Refusal("ERR", "64 MiB")
+    assert client("SETRANGE", "refused", 2**40, "x") == Refusal("ERR", "8 MiB")
+
+
+def test_scripts_are_limited(client):
+    for code, words in [
+        (" " * MIB, "1 MiB"),
+        ("return " + "(" * 100_000, "compiling"),
+        ("local text = 'xx' " + "local text = text .. text " * 40 + "return text", "64 MiB"),
+        ("for key = 1, 1e9 do redis.pcall('set', key, 1) end", "4096"),
+        ("for key = 1, 1e9 do redis.pcall('set', key, ('x'):rep(1e6)) end", "8 MiB"),
+        ("local list = {('x'):rep(1e6)} for _ = 1, 50 do list = {list, list} end return list", "64 MiB"),
+        ("local list while true do list = {list, 1, 2, 3, 4, 5, 6, 7} end", "64 MiB"),
+    ]:
+        assert client("EVAL", f"redis.call('set', 'refused', 1) {code}", 0) == Refusal("ERR", words), code[:80]
+    assert client("EVAL", "return ('a'):rep(1e6):find(('a'):rep(1e4) .. 'b', 1, true)", 0) == Refusal("ERR", "too long")
+
+
+def test_unfinished_commands_share_one_budget(gateway):
+    clients = [gateway.connect() for _ in range(70)]
+    for client in clients:
+        with suppress(ConnectionError):
+            client.socket.sendall(b"PING\r\n*2\r\n$4\r\nECHO\r\n$8000000\r\n" + bytes(7 * MIB))
+    until(lambda: gateway.metric('errors_total{code="OOM"}') >= len(clients) - 128 // 7)
+    assert gateway.connect()("INCR small") == 1
+    for client in clients:
+        client.close()
+    until(lambda: gateway.metric("buffer_bytes") == 0)
+
+
+def test_many_readers_of_a_large_value_share_one_budget(gateway, client):
+    value = bytes(7 * MIB)
+    assert client("SET", "a", value) == "OK"
+    readers = [gateway.connect() for _ in range(70)]
+    for reader in readers:
+        reader.send("GET a")
+    for reader in readers:
+        assert reader.read() in (value, Refusal("OOM"), Refusal("UNKNOWN", "memory"))
+
+
+def test_a_client_that_reads_nothing_is_disconnected(gateway, client):
+    client("SET", "a", bytes(MIB))
+    client.send(*[("MGET", *"a" * 30), "PING"] * 30, "SET refused 1")
+
+    def is_disconnected():
+        # It takes up to a minute, so frequent requests would be a waste.
+        time.sleep(1)
+        return gateway.metric("connections") == 0
+
+    until(is_disconnected)
+
+
+def test_the_number_of_tokens_in_use_is_limited(gateway):
+    clients = []
+    for number in range(257):
+        clients.append(gateway.connect())
+        assert clients[-1]("AUTH", f"token-{number}") == ("OK" if number < 256 else Refusal("TRYAGAIN", "256"))
+    for client in clients:
+        client.close()
+    until(lambda: gateway.metric("connections") == 0)
