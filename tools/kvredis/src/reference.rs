@@ -3,7 +3,7 @@
 use clap::CommandFactory;
 
 use crate::cli::Cli;
-use crate::commands::{GROUPS, UNSUPPORTED};
+use crate::commands::{Spec, UNSUPPORTED};
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/redis.md");
 const START: &str = "<!-- tools/kvredis/src/reference.rs generates the rest of this page. -->\n";
@@ -21,7 +21,7 @@ fn generate() -> String {
         );
     }
     page += "\n## Commands\n\n| group | command |\n|---|---|\n";
-    for (group, specs) in GROUPS {
+    for (group, specs) in Spec::groups() {
         for spec in *specs {
             let usage = format!("{} {}", spec.name.to_uppercase(), spec.syntax.replace('|', "\\|"));
             page += &format!("| {group} | `{}` |\n", usage.trim_end());

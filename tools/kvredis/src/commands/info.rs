@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::args::{keyword, unknown_subcommand};
-use super::{Command, GROUPS, Keys, Outcome, Run, Spec};
+use super::{Command, Keys, Outcome, Run, Spec};
 use crate::gateway::REDIS_VERSION;
 use crate::limits::KEYS_MAX;
 use crate::resp::Reply;
@@ -108,7 +108,7 @@ fn describe(spec: &Spec) -> Reply {
 
 fn document(names: &[Bytes]) -> Reply {
     let mut documents = Vec::new();
-    for (group, specs) in GROUPS {
+    for (group, specs) in Spec::groups() {
         for spec in *specs {
             if names.is_empty() || names.iter().any(|name| name.eq_ignore_ascii_case(spec.name.as_bytes())) {
                 let summary = Reply::bulk(format!("{} {}", spec.name.to_uppercase(), spec.syntax));

@@ -20,7 +20,7 @@ use crate::abort::Abort;
 use crate::layout;
 use crate::resp::{Reply, parse_integer};
 use crate::view::{Stop, View};
-pub(crate) use table::{GROUPS, UNSUPPORTED};
+pub(crate) use table::UNSUPPORTED;
 
 /// Maximum length of a command's name.
 const NAME_BYTES_MAX: usize = 16;
@@ -85,8 +85,12 @@ pub(crate) enum Control {
 }
 
 impl Spec {
+    pub(crate) fn groups() -> &'static [(&'static str, &'static [Spec])] {
+        table::GROUPS
+    }
+
     pub(crate) fn all() -> impl Iterator<Item = &'static Spec> {
-        GROUPS.iter().flat_map(|(_, specs)| *specs)
+        Spec::groups().iter().flat_map(|(_, specs)| *specs)
     }
 
     pub(crate) fn find(name: &[u8]) -> Option<&'static Spec> {

@@ -13,7 +13,7 @@ const fn spec(name: &'static str, arity: i8, keys: Keys, syntax: &'static str, r
 
 /// The commands by the names of Redis' groups.
 #[rustfmt::skip]
-pub(crate) static GROUPS: &[(&str, &[Spec])] = &[
+pub(super) static GROUPS: &[(&str, &[Spec])] = &[
     ("string", &[
         spec("append", 3, First, "key value", Write(strings::append)),
         spec("decr", 2, First, "key", Write(strings::decrement)),
