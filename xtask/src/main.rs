@@ -68,7 +68,9 @@ const VERBS: &[Verb] = &[
         name: "redis",
         arguments: "[ARGS]",
         about: "starts a demo cluster with a gateway for Redis clients (also: cargo redis)",
-        help: Some("ARGS are flags of kvredis, such as --listen 127.0.0.1:6380. Those after `--` go to `kvctl demo`."),
+        help: Some(
+            "ARGS are flags of kvredis, such as --listen 127.0.0.1:6380. Those after `--` go to `kvctl demo`.",
+        ),
         run: redis,
     },
     Verb {

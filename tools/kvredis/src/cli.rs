@@ -67,7 +67,7 @@ pub(crate) struct Cli {
     /// Maximum number of connections
     #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..))]
     max_connections: u32,
-    /// Maximum size of all buffers and caches
+    /// Maximum size of all buffers and caches, at least 64MiB
     #[arg(long, value_name = "SIZE", default_value = "512MiB", value_parser = memory)]
     memory: usize,
     /// For `cargo redis`: starts a demo cluster with this kvctl

@@ -44,7 +44,11 @@ impl Logins {
     }
 
     /// The name only selects a root. The token decides the rights.
-    pub(crate) async fn log_in(&self, name: &[u8], password: Option<&[u8]>) -> Result<Arc<Engine>, Abort> {
+    pub(crate) async fn log_in(
+        self: &Arc<Logins>,
+        name: &[u8],
+        password: Option<&[u8]>,
+    ) -> Result<Arc<Engine>, Abort> {
         let token = password
             .map(|text| Token::new(&String::from_utf8_lossy(text)))
             .transpose()
@@ -58,10 +62,17 @@ impl Logins {
             let _late = timeout(self.gateway.reply_timeout / 4, Box::pin(engine.user.check_token())).await;
         }
         let login = self.find(id)?;
-        let connected = timeout_at(deadline, login.get_or_init(|| Box::pin(self.connect(root, token)))).await;
-        connected
-            .map_err(|_| Abort::TryAgain("no node of the cluster has accepted the login yet".to_owned()))?
-            .clone()
+        let logins = self.clone();
+        let root = root.clone();
+        // The attempt outlasts the reply, so that the log gets the cause of a failure.
+        let attempt =
+            tokio::spawn(async move { login.get_or_init(|| logins.connect(&root, token)).await.clone() });
+        let Ok(Ok(result)) = timeout_at(deadline, attempt).await else {
+            return Err(Abort::TryAgain(
+                "no node has accepted the login yet; see the gateway's log".to_owned(),
+            ));
+        };
+        result
     }
 
     fn find(&self, id: (String, Vec<u8>)) -> Result<Login, Abort> {
@@ -88,10 +99,15 @@ impl Logins {
                 Ok(Arc::new(Engine::new(user)))
             }
             Err(error) if error.kind == ErrorKind::NotAuthenticated => {
-                tracing::info!("a login was refused: {error}");
+                tracing::warn!("a login was refused: {error}");
                 Err(if has_token { wrong_token() } else { Abort::refused("NOAUTH Authentication required.") })
             }
-            Err(error) => Err(error.into()),
+            Err(error) => {
+                tracing::warn!(
+                    "cannot connect: {error}; check --endpoints, and --cacert if the nodes use TLS"
+                );
+                Err(error.into())
+            }
         }
     }
 

@@ -30,6 +30,7 @@ pub(crate) struct User {
     pub(crate) cursors: Mutex<Cache<u64>>,
     pub(crate) peers: Mutex<BTreeMap<u64, Arc<Peer>>>,
     is_retired: AtomicBool,
+    is_diagnosing: AtomicBool,
 }
 
 impl User {
@@ -39,6 +40,7 @@ impl User {
             cursors: Mutex::new(Cache::new(CURSORS_BYTES_MAX, gateway.budget.reserve())),
             peers: Mutex::default(),
             is_retired: AtomicBool::new(false),
+            is_diagnosing: AtomicBool::new(false),
             gateway,
             client,
             consistency,
@@ -63,6 +65,23 @@ impl User {
     pub(crate) async fn check_token(&self) {
         let _result =
             self.read(self.client.get(&layout::cursor_key(&self.root, 0), Consistency::Stale)).await;
+    }
+
+    /// Finds out in the background why calls fail. The client names some causes, such as a restored cluster, only at its
+    /// own timeout, which abandoned reads never reach.
+    pub(crate) fn diagnose(self: &Arc<User>) {
+        if self.is_diagnosing.swap(true, Relaxed) {
+            return;
+        }
+        let user = self.clone();
+        tokio::spawn(async move {
+            if let Err(error) = user.client.get(&layout::cursor_key(&user.root, 0), user.consistency).await
+                && let Abort::TryAgain(reason) = user.on_error(error)
+            {
+                tracing::warn!(root = user.root, "commands fail: {reason}");
+            }
+            user.is_diagnosing.store(false, Relaxed);
+        });
     }
 
     pub(crate) fn on_error(&self, error: client::Error) -> Abort {

@@ -59,15 +59,34 @@ pub(crate) async fn flush(view: &View, args: &[Bytes], all: bool) -> Outcome {
 async fn delete_all(view: &View, all: bool, has_deleted: &mut bool) -> Result<(), Abort> {
     for mut pages in databases(view, all) {
         while let Some(keys) = pages.next(view).await? {
-            let results = join_all(keys.iter().map(|key| view.user.client.delete(key))).await;
-            *has_deleted |= results.iter().any(Result::is_ok);
-            let errors = results.into_iter().filter_map(Result::err);
-            if let Some(error) = errors.max_by_key(|error| error.outcome == client::Outcome::Unknown) {
-                return Err(view.user.on_error(error));
-            }
+            delete_page(&view.user, keys, has_deleted).await?;
         }
     }
     Ok(())
+}
+
+/// Goes on for as long as a tenant's rate lets some deletes through.
+async fn delete_page(user: &User, mut keys: BTreeSet<Vec<u8>>, has_deleted: &mut bool) -> Result<(), Abort> {
+    let is_unknown = |error: &client::Error| error.outcome == client::Outcome::Unknown;
+    loop {
+        let deletes = join_all(keys.iter().map(|key| user.client.delete(key)));
+        let results = client::resolve_throttled_writes(deletes).await;
+        let has_advanced = results.iter().any(Result::is_ok);
+        *has_deleted |= has_advanced;
+        keys = keys
+            .into_iter()
+            .zip(&results)
+            .filter(|(_, result)| result.is_err())
+            .map(|(key, _)| key)
+            .collect();
+        let errors = results.into_iter().filter_map(Result::err);
+        let Some(worst) = errors.max_by_key(|error| (is_unknown(error), !error.is_temporary())) else {
+            return Ok(());
+        };
+        if !has_advanced || is_unknown(&worst) || !worst.is_temporary() {
+            return Err(user.on_error(worst));
+        }
+    }
 }
 
 async fn flush_in_round(view: &mut View, args: &[Bytes], all: bool) -> Outcome {

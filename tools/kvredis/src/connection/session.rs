@@ -86,7 +86,11 @@ impl Session {
 
     pub(super) async fn flush(&mut self) -> io::Result<()> {
         let Some(member) = &self.member else { return Ok(()) };
-        self.pipeline.flush(&member.engine, &mut self.link).await
+        self.pipeline.flush(&member.engine, &mut self.link).await?;
+        if self.pipeline.is_failing {
+            member.engine.user.diagnose();
+        }
+        Ok(())
     }
 
     pub(super) fn answer(&mut self, reply: Reply) {

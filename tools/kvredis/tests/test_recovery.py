@@ -1,0 +1,36 @@
+"""Calls that outlast the reply's timeout."""
+
+import pytest
+
+from servers import start_gateway
+from support import until
+
+pytestmark = pytest.mark.slow
+
+
+def test_a_gateway_that_only_reads_notices_a_restore(start_cluster, stack, tmp_path):
+    old = start_cluster("--nodes", "1", "--shards", "8")
+    old.kvctl("put", "redis/0/a", "saved")
+    old.kvctl("backup", "create", str(tmp_path / "backup"))
+    old.kvctl("put", "redis/0/a", "lost")
+    new = start_cluster("--nodes", "1", "--restore", str(tmp_path / "backup"))
+    new.kill(1)
+    gateway = stack.enter_context(start_gateway(old.endpoints + new.endpoints, reply_timeout="1s", timeout="3s"))
+    until(lambda: gateway.connect()("GET a") == b"lost")
+    old.kill(1)
+    new.restart(1)
+    until(lambda: reads(gateway, b"saved"))
+
+
+def reads(gateway, value):
+    try:
+        return gateway.connect()("GET a") == value
+    except ConnectionError:
+        return False
+
+
+def test_a_flush_waits_for_the_rate_of_its_tenant(shared, root, start, client):
+    client.multi(*(("SET", key, "x") for key in range(120)))
+    shared.kvctl("tenant", "set", "slow", "--prefix", f"{root}/", "--write-rate", "10", "--wait-timeout", "2m")
+    assert start(reply_timeout="5s", timeout="5s").connect()("FLUSHDB") == "OK"
+    assert client("DBSIZE") == 0
