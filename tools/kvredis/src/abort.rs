@@ -12,6 +12,8 @@ pub(crate) enum Abort {
     Unknown(String),
     /// Nothing was executed, because of a right, a quota or a size. The text begins with its code.
     Refused(String),
+    /// Nothing was executed, because another client has changed a key. The round begins again.
+    Conflict,
 }
 
 impl Abort {
@@ -30,7 +32,19 @@ impl Abort {
     }
 
     pub(crate) fn too_many_keys() -> Abort {
-        Abort::refused("ERR a command, MULTI or script may use at most 4096 keys")
+        Abort::refused(
+            "ERR a command, MULTI or script may use at most 4096 keys, including the pages that it changes",
+        )
+    }
+
+    pub(crate) fn too_many_pages() -> Abort {
+        Abort::refused(
+            "ERR a command, MULTI or script may read at most 64 MiB in 32768 pages; read the collection in parts",
+        )
+    }
+
+    pub(crate) fn too_many_elements() -> Abort {
+        Abort::refused("ERR a command may read at most 1048576 elements; read the collection in parts")
     }
 
     pub(crate) fn too_many_bytes() -> Abort {
@@ -42,6 +56,7 @@ impl Abort {
             Abort::TryAgain(reason) => format!("TRYAGAIN not executed: {reason}"),
             Abort::Unknown(reason) => format!("UNKNOWN the command may or may not take effect: {reason}"),
             Abort::Refused(text) => text.clone(),
+            Abort::Conflict => return Abort::timeout().reply(),
         })
     }
 }

@@ -14,6 +14,7 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::budget::Budget;
+use crate::cache::Cache;
 use crate::gateway::{Gateway, Stats};
 use crate::logins::{Renewal, Upstream};
 
@@ -52,12 +53,18 @@ pub(crate) struct Cli {
     /// Listen without TLS on an address that other machines can reach
     #[arg(long)]
     pub(crate) allow_plaintext: bool,
-    /// Let every client use the rights of --cert and --token-file; otherwise these are ignored
+    /// Let every client use the rights of --cert and --token-file; otherwise only the sweeper does
     #[arg(long)]
     share_credentials: bool,
     /// Time after which a command gets TRYAGAIN or UNKNOWN; keep it below the clients' own timeout
     #[arg(long, value_name = "TIME", default_value = "1500ms", value_parser = settings::timeout)]
     reply_timeout: Duration,
+    /// Return the element of a BLPOP or BRPOP to its list if this gateway dies meanwhile; it may arrive twice
+    #[arg(long)]
+    redeliver: bool,
+    /// Minimum time between two searches for the pages of deleted collections
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = settings::timeout)]
+    pub(crate) sweep_interval: Duration,
     /// Maximum CPU time of a script
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = settings::timeout)]
     script_time: Duration,
@@ -81,12 +88,15 @@ pub(crate) struct Cli {
 
 impl Cli {
     pub(crate) fn gateway(&self) -> Gateway {
+        let budget = Budget::new(self.memory);
         Gateway {
             reply_timeout: self.reply_timeout,
             script_time: self.script_time,
             script_threads: Arc::new(Semaphore::new(self.script_threads.into())),
             connections_max: self.max_connections as usize,
-            budget: Budget::new(self.memory),
+            pages: Arc::new(Mutex::new(Cache::new(self.memory / 8, budget.reserve()))),
+            budget,
+            redelivers: self.redeliver,
             started: Instant::now(),
             stats: Mutex::new(Stats::new()),
         }

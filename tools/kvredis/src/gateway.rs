@@ -9,6 +9,7 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::budget::Budget;
+use crate::collection::PageCache;
 
 /// The release of Redis whose behavior the commands follow. Clients choose their commands by it.
 pub(crate) const REDIS_VERSION: &str = "7.2.4";
@@ -21,6 +22,8 @@ pub(crate) struct Gateway {
     pub(crate) script_threads: Arc<Semaphore>,
     pub(crate) connections_max: usize,
     pub(crate) budget: Arc<Budget>,
+    pub(crate) pages: PageCache,
+    pub(crate) redelivers: bool,
     pub(crate) started: Instant,
     pub(crate) stats: Mutex<Stats>,
 }
@@ -28,12 +31,17 @@ pub(crate) struct Gateway {
 #[derive(Clone, Default)]
 pub(crate) struct Stats {
     pub(crate) connections: usize,
+    pub(crate) blocked: u64,
     pub(crate) accepted: u64,
     pub(crate) rejected: u64,
     pub(crate) commands: BTreeMap<&'static str, u64>,
     pub(crate) errors: BTreeMap<String, u64>,
     pub(crate) rounds: u64,
     pub(crate) conflicts: u64,
+    pub(crate) sweeps: u64,
+    pub(crate) swept_pages: u64,
+    pub(crate) redelivered: u64,
+    pub(crate) dropped_subscribers: u64,
 }
 
 impl Stats {

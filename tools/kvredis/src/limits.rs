@@ -12,6 +12,14 @@ pub(crate) const REQUEST_BYTES_MAX: usize = 8 << 20;
 pub(crate) const ARGUMENTS_MAX: usize = 1 << 18;
 /// Maximum number of keys in a round, and of the keys that a connection watches.
 pub(crate) const KEYS_MAX: usize = 4096;
+/// Maximum total size of the pages that a round reads.
+pub(crate) const PAGE_READ_BYTES_MAX: usize = 64 << 20;
+/// Maximum number of pages that a round reads.
+pub(crate) const PAGE_READS_MAX: usize = 1 << 15;
+/// Maximum number of elements that a command returns or combines.
+pub(crate) const ELEMENTS_MAX: usize = 1 << 20;
+/// Maximum size of the messages that a subscriber hasn't read when the next one arrives.
+pub(crate) const UNREAD_MESSAGE_BYTES_MAX: usize = 8 << 20;
 /// Maximum size of an inline command.
 pub(crate) const LINE_BYTES_MAX: usize = 64 << 10;
 /// Maximum size of a reply. A connection with more unread bytes runs no further commands.

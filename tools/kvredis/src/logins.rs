@@ -1,6 +1,6 @@
 //! Gives each token its own client of the cluster. The gateway checks no rights itself, so it can't grant too many.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use client::{Access, Client, ClientOptions, Consistency, ErrorKind, Tls, Token};
@@ -75,6 +75,27 @@ impl Logins {
         result
     }
 
+    pub(crate) fn roots(&self) -> BTreeSet<String> {
+        self.upstream.user_roots.iter().map(|(_, root)| root).chain([&self.upstream.root]).cloned().collect()
+    }
+
+    /// The users who have logged in to a root.
+    pub(crate) fn engines(&self, root: &str) -> Vec<Arc<Engine>> {
+        let known = self.known.lock();
+        let engines = known.values().filter_map(|login| login.get()?.as_ref().ok());
+        engines.filter(|engine| engine.user.root == root && !engine.user.is_retired()).cloned().collect()
+    }
+
+    pub(crate) fn has_own_credentials(&self) -> bool {
+        let Access { tls, token, .. } = &self.upstream.options.access;
+        token.is_some() || tls.as_ref().is_some_and(|tls| tls.identity.is_some())
+    }
+
+    /// No client of the gateway can reach this engine.
+    pub(crate) async fn connect_as_gateway(&self, root: &str) -> Result<Arc<Engine>, client::Error> {
+        self.start_engine(root, self.access(None, true)).await
+    }
+
     fn find(&self, id: (String, Vec<u8>)) -> Result<Login, Abort> {
         let mut known = self.known.lock();
         let is_full = known.len() >= USERS_MAX;
@@ -91,13 +112,8 @@ impl Logins {
 
     async fn connect(&self, root: &str, token: Option<Token>) -> Result<Arc<Engine>, Abort> {
         let has_token = token.is_some();
-        let options = ClientOptions { access: self.access(token), ..self.upstream.options.clone() };
-        match Client::connect(options).await {
-            Ok(client) => {
-                let user =
-                    User::new(self.gateway.clone(), client, self.upstream.consistency, root.to_owned());
-                Ok(Arc::new(Engine::new(user)))
-            }
+        match self.start_engine(root, self.access(token, self.upstream.shares_credentials)).await {
+            Ok(engine) => Ok(engine),
             Err(error) if error.kind == ErrorKind::NotAuthenticated => {
                 tracing::warn!("a login was refused: {error}");
                 Err(if has_token { wrong_token() } else { Abort::refused("NOAUTH Authentication required.") })
@@ -111,8 +127,15 @@ impl Logins {
         }
     }
 
-    fn access(&self, token: Option<Token>) -> Access {
-        let shares = self.upstream.shares_credentials;
+    async fn start_engine(&self, root: &str, access: Access) -> Result<Arc<Engine>, client::Error> {
+        let Upstream { options, consistency, .. } = &self.upstream;
+        let client = Client::connect(ClientOptions { access, ..options.clone() }).await?;
+        let user = User::new(self.gateway.clone(), client, *consistency, options.timeout, root.to_owned());
+        Ok(Arc::new(Engine::new(user)))
+    }
+
+    /// `shares` adds the gateway's own credentials.
+    fn access(&self, token: Option<Token>, shares: bool) -> Access {
         let for_user = move |own: Access| Access {
             tls: own.tls.map(|tls| Tls { identity: tls.identity.filter(|_| shares), ca: tls.ca }),
             token: token.clone().or(own.token.filter(|_| shares)),
@@ -121,7 +144,7 @@ impl Logins {
         let access = for_user(self.upstream.options.access.clone());
         match self.upstream.renewal.clone() {
             Some(read) => access.renewed_by(move || read().map(&for_user)),
-            None => access,
+            None => Access { dialer: self.upstream.options.access.dialer.clone(), ..access },
         }
     }
 }

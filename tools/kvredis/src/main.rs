@@ -2,15 +2,20 @@
 //!
 //! A command passes these modules: `server` accepts the client, `resp` parses its bytes, and `connection` gathers its
 //! commands into a job. `logins` finds the user's `engine`, which runs `commands` and `scripts` on a `view` of the keys,
-//! and commits their effects as one transaction. `layout` defines the stored form.
+//! and commits their effects as one transaction. `layout` and `collection` define the stored form.
+//!
+//! In the background, `waiters` wakes blocked commands, `bus` delivers messages, and `sweeper` deletes unused pages.
 
 mod abort;
 mod budget;
+mod bus;
 mod cache;
 mod cli;
+mod collection;
 mod commands;
 mod connection;
 mod demo;
+mod encoding;
 mod engine;
 mod gateway;
 mod glob;
@@ -19,14 +24,17 @@ mod limits;
 mod logins;
 mod metrics;
 mod peer;
+mod receipts;
 #[cfg(test)]
 mod reference;
 mod resp;
 mod scripts;
 mod server;
+mod sweeper;
 mod tls;
 mod user;
 mod view;
+mod waiters;
 
 use std::io;
 use std::process::ExitCode;

@@ -40,6 +40,23 @@ impl Collector for Metrics {
         page.family("kvredis_errors", "Error replies", errors)?;
         page.metric("kvredis_rounds", "Attempts to read, compute and commit", Counter(stats.rounds))?;
         page.metric("kvredis_conflicts", "Attempts whose keys had changed", Counter(stats.conflicts))?;
+        page.metric(
+            "kvredis_blocked_connections",
+            "Connections that wait for an element",
+            Gauge(stats.blocked),
+        )?;
+        page.metric(
+            "kvredis_dropped_subscribers",
+            "Subscribers that missed a message",
+            Counter(stats.dropped_subscribers),
+        )?;
+        page.metric("kvredis_sweeps", "Complete passes of the sweeper", Counter(stats.sweeps))?;
+        page.metric("kvredis_swept_pages", "Pages that the sweeper deleted", Counter(stats.swept_pages))?;
+        page.metric(
+            "kvredis_redelivered",
+            "Elements that returned to their lists",
+            Counter(stats.redelivered),
+        )?;
         page.metric("kvredis_buffer_bytes", "Size of buffers and caches", Gauge(budget.used() as u64))?;
         page.metric("kvredis_buffer_limit_bytes", "The value of --memory", Gauge(budget.limit as u64))
     }

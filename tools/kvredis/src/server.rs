@@ -21,6 +21,7 @@ use crate::gateway::Gateway;
 use crate::limits::GUEST_TIMEOUT;
 use crate::logins::{Logins, Upstream};
 use crate::peer::Peer;
+use crate::sweeper::Sweeper;
 use crate::{metrics, tls};
 
 /// Maximum number of connections that wait to be accepted.
@@ -64,6 +65,8 @@ impl Server<'_> {
     /// Serves until `stop` ends. Running commands then still get their replies.
     pub(crate) async fn run<T>(mut self, upstream: Upstream, stop: impl Future<Output = T>) -> T {
         let logins = Arc::new(Logins::new(self.gateway.clone(), upstream));
+        let sweeper = |root| Sweeper::new(logins.clone(), root, self.cli.sweep_interval).run();
+        let _sweepers: JoinSet<()> = logins.roots().into_iter().map(sweeper).collect();
         let shutdown = watch::Sender::new(());
         let mut connections = JoinSet::new();
         let mut stop = pin!(stop);

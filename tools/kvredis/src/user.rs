@@ -4,15 +4,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
-use client::{Client, Consistency, ErrorKind};
+use client::{Client, Consistency, ErrorKind, KeysRead};
 use parking_lot::Mutex;
 
 use crate::abort::Abort;
+use crate::bus::Bus;
 use crate::cache::Cache;
 use crate::gateway::Gateway;
 use crate::layout;
 use crate::peer::Peer;
+use crate::waiters::Waiters;
 
 /// Maximum sizes of a user's caches.
 const SCRIPTS_BYTES_MAX: usize = 16 << 20;
@@ -23,7 +26,11 @@ pub(crate) struct User {
     /// It sends the user's own token, so the nodes check all rights and quotas.
     pub(crate) client: Client,
     pub(crate) consistency: Consistency,
+    /// The time after which the client gives up a call.
+    pub(crate) timeout: Duration,
     pub(crate) root: String,
+    pub(crate) waiters: Arc<Waiters>,
+    pub(crate) bus: Arc<Bus>,
     /// The texts of scripts by their SHA-1.
     pub(crate) scripts: Mutex<Cache<String>>,
     /// The last keys of scans by their cursors.
@@ -34,16 +41,25 @@ pub(crate) struct User {
 }
 
 impl User {
-    pub(crate) fn new(gateway: Arc<Gateway>, client: Client, consistency: Consistency, root: String) -> User {
+    pub(crate) fn new(
+        gateway: Arc<Gateway>,
+        client: Client,
+        consistency: Consistency,
+        timeout: Duration,
+        root: String,
+    ) -> User {
         User {
             scripts: Mutex::new(Cache::new(SCRIPTS_BYTES_MAX, gateway.budget.reserve())),
             cursors: Mutex::new(Cache::new(CURSORS_BYTES_MAX, gateway.budget.reserve())),
+            waiters: Arc::new(Waiters::new(client.clone(), gateway.budget.reserve())),
+            bus: Arc::new(Bus::new(client.clone(), layout::messages_key(&root))),
             peers: Mutex::default(),
             is_retired: AtomicBool::new(false),
             is_diagnosing: AtomicBool::new(false),
             gateway,
             client,
             consistency,
+            timeout,
             root,
         }
     }
@@ -59,6 +75,10 @@ impl User {
     ) -> Result<T, Abort> {
         let result = tokio::time::timeout(self.gateway.reply_timeout, call).await;
         result.map_err(|_| Abort::timeout())?.map_err(|error| self.on_error(error))
+    }
+
+    pub(crate) async fn read_keys<K: AsRef<[u8]> + Sync>(&self, keys: &[K]) -> Result<KeysRead, Abort> {
+        self.read(self.client.read_keys(keys, self.consistency)).await
     }
 
     /// Retires the user if the token was revoked. Any call shows that.

@@ -29,8 +29,8 @@ fn sections(user: &User) -> Vec<(&'static str, String)> {
         gateway.started.elapsed().as_secs()
     );
     let clients = format!(
-        "connected_clients:{}\nmaxclients:{}\nblocked_clients:0\n",
-        stats.connections, gateway.connections_max
+        "connected_clients:{}\nmaxclients:{}\nblocked_clients:{}\n",
+        stats.connections, gateway.connections_max, stats.blocked
     );
     let memory = format!(
         "used_memory:{}\nnumber_of_cached_scripts:{}\nmaxmemory:0\nmaxmemory_policy:noeviction\n",
@@ -81,15 +81,16 @@ pub(super) fn command(_: &mut View, args: &[Bytes]) -> Outcome {
 
 fn describe(spec: &Spec) -> Reply {
     let flag = match spec.run {
-        Run::Eval { .. } => "movablekeys",
+        _ if matches!(spec.keys, Keys::Counted(_) | Keys::FirstAndCounted | Keys::Streams) => "movablekeys",
         _ if spec.may_write() => "write",
         Run::Local(_) => "fast",
         Run::Script | Run::Control(_) => "noscript",
         _ => "readonly",
     };
     let first_last_step = match spec.keys {
-        Keys::None | Keys::Counted => [0, 0, 0],
-        Keys::First => [1, 1, 1],
+        Keys::None | Keys::Counted(_) | Keys::Streams => [0, 0, 0],
+        Keys::First | Keys::FirstAndCounted => [1, 1, 1],
+        Keys::AllButLast => [1, -2, 1],
         Keys::Second => [2, 2, 1],
         Keys::Two => [1, 2, 1],
         Keys::All => [1, -1, 1],

@@ -4,11 +4,13 @@ use bytes::Bytes;
 
 use super::Outcome;
 use super::args::{SYNTAX, database, keyword, unknown_subcommand};
-use crate::layout;
+use crate::layout::Kind;
 use crate::resp::Reply;
-use crate::view::{Expiry, Stop, View};
+use crate::view::{Expiry, Stop, Value, View};
 
 const NO_SUCH_KEY: &str = "ERR no such key";
+/// Maximum number of elements from which `MEMORY USAGE` estimates the size of a collection.
+const SAMPLES: usize = 16;
 
 pub(super) fn exists(view: &mut View, names: &[Bytes]) -> Outcome {
     Ok(Reply::count(existing(view, names)?.len()))
@@ -26,8 +28,7 @@ pub(super) fn delete(view: &mut View, names: &[Bytes]) -> Outcome {
 }
 
 pub(super) fn type_name(view: &mut View, args: &[Bytes]) -> Outcome {
-    let string = view.get(&view.key(&args[0]))?.map(layout::decode_string).transpose()?;
-    Ok(Reply::status(if string.is_some() { "string" } else { "none" }))
+    Ok(Reply::status(view.kind(&args[0])?.map_or("none", Kind::name)))
 }
 
 pub(super) fn memory(view: &mut View, args: &[Bytes]) -> Outcome {
@@ -35,7 +36,20 @@ pub(super) fn memory(view: &mut View, args: &[Bytes]) -> Outcome {
         return Err(unknown_subcommand("MEMORY", &args[0]).into());
     };
     let key = view.key(name);
-    Ok(view.get(&key)?.map_or(Reply::Null, |value| Reply::count(key.len() + value.len())))
+    let Some(value) = view.get(&key)? else { return Ok(Reply::Null) };
+    let bytes = match value.kind()? {
+        Kind::String => value.into_string()?.len(),
+        kind => {
+            let collection = view.open(name, kind)?;
+            let len = collection.len();
+            let ranks = (0..len).step_by(len.div_ceil(SAMPLES).max(1));
+            let samples: Vec<_> = ranks.flat_map(|rank| collection.range(rank..rank + 1)).collect();
+            let mean = samples.iter().map(|item| 2 + item.key.len() + item.value.len()).sum::<usize>()
+                / samples.len().max(1);
+            mean.saturating_mul(if kind == Kind::SortedSet { 2 * len } else { len })
+        }
+    };
+    Ok(Reply::count(bytes.saturating_add(key.len())))
 }
 
 pub(super) fn rename(view: &mut View, args: &[Bytes]) -> Outcome {
@@ -44,7 +58,7 @@ pub(super) fn rename(view: &mut View, args: &[Bytes]) -> Outcome {
         return Err(NO_SUCH_KEY.into());
     }
     if args[0] != args[1] {
-        duplicate(view, &source, view.key(&args[1]))?;
+        duplicate(view, &args[0], view.key(&args[1]))?;
         view.delete(source)?;
     }
     Ok(Reply::ok())
@@ -75,17 +89,22 @@ pub(super) fn copy(view: &mut View, args: &[Bytes]) -> Outcome {
     }
     let applies = view.exists(&source)? && (replaces || !view.exists(&destination)?);
     if applies {
-        duplicate(view, &source, destination)?;
+        duplicate(view, &args[0], destination)?;
     }
     Ok(Reply::count(applies))
 }
 
-fn duplicate(view: &mut View, source: &[u8], destination: Vec<u8>) -> Result<(), Stop> {
-    let stored = view.get(source)?.ok_or(NO_SUCH_KEY)?;
-    // A value of another type may refer to further keys.
-    layout::decode_string(stored.clone())?;
-    let expiry = view.ttl_ms(source)?.map_or(Expiry::Never, Expiry::In);
-    Ok(view.put(destination, stored, expiry)?)
+fn duplicate(view: &mut View, name: &[u8], destination: Vec<u8>) -> Result<(), Stop> {
+    let source = view.key(name);
+    let value = view.get(&source)?.ok_or(NO_SUCH_KEY)?;
+    let expiry = view.ttl_ms(&source)?.map_or(Expiry::Never, Expiry::In);
+    match (value.kind()?, value) {
+        (Kind::String, Value::Stored(stored)) => Ok(view.put(destination, stored, expiry)?),
+        (kind, _) => {
+            let copy = view.open(name, kind)?.copy_to(destination);
+            view.save_with(copy, expiry)
+        }
+    }
 }
 
 fn existing(view: &mut View, names: &[Bytes]) -> Result<Vec<Vec<u8>>, Stop> {

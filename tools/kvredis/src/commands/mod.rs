@@ -2,14 +2,25 @@
 //!
 //! `table` lists them, and the other modules implement them.
 
+mod algebra;
 pub(crate) mod args;
+mod cursors;
 pub(crate) mod expiry;
+mod hashes;
 mod info;
 mod keys;
+mod lists;
+mod members;
+mod messages;
+mod pops;
 pub(crate) mod scans;
 mod server;
+mod sets;
+mod sorted_sets;
+mod streams;
 pub(crate) mod strings;
 mod table;
+pub(crate) mod waiting;
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
@@ -17,8 +28,9 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 
 use crate::abort::Abort;
-use crate::layout;
-use crate::resp::{Reply, parse_integer};
+use crate::bus::Scope;
+use crate::layout::{self, Kind};
+use crate::resp::Reply;
 use crate::view::{Stop, View};
 pub(crate) use table::UNSUPPORTED;
 
@@ -50,8 +62,12 @@ enum Keys {
     All,
     /// Keys and values in turn.
     Pairs,
-    /// The second argument is their number.
-    Counted,
+    AllButLast,
+    /// They follow their number, which has this index.
+    Counted(usize),
+    FirstAndCounted,
+    /// Those of `XREAD`.
+    Streams,
 }
 
 #[derive(Clone, Copy)]
@@ -61,6 +77,7 @@ pub(crate) enum Run {
     Read(Handler),
     Write(Handler),
     Scan(scans::Kind),
+    ScanMembers(Kind),
     Eval {
         by_hash: bool,
         may_write: bool,
@@ -82,6 +99,8 @@ pub(crate) enum Control {
     Discard,
     Watch,
     Unwatch,
+    Subscribe(Scope),
+    Unsubscribe(Scope),
 }
 
 impl Spec {
@@ -155,20 +174,32 @@ impl Command {
         Ok(command)
     }
 
+    /// Returns the element of a receipt to its list.
+    pub(crate) fn redelivery(name: Bytes, receipt: Bytes) -> Command {
+        Command { spec: &table::REDELIVER, args: vec![name, receipt] }
+    }
+
     /// The names of the keys.
     pub(crate) fn names(&self) -> impl Iterator<Item = &Bytes> {
-        let (first, step, count) = match self.spec.keys {
-            Keys::None => (0, 1, 0),
-            Keys::First => (0, 1, 1),
-            Keys::Second => (1, 1, 1),
-            Keys::Two => (0, 1, 2),
-            Keys::All => (0, 1, usize::MAX),
-            Keys::Pairs => (0, 2, usize::MAX),
-            Keys::Counted => {
-                (2, 1, parse_integer(&self.args[1]).and_then(|count| count.try_into().ok()).unwrap_or(0))
-            }
+        let args = &self.args[..];
+        let counted = |index: usize| {
+            let rest = &args[index + 1..];
+            &rest[..args::count(&args[index]).unwrap_or(0).min(rest.len())]
         };
-        self.args.iter().skip(first).step_by(step).take(count)
+        let names = match self.spec.keys {
+            Keys::None => &[],
+            Keys::First => &args[..1],
+            Keys::Second => args.get(1..2).unwrap_or_default(),
+            Keys::Two => &args[..2],
+            Keys::All | Keys::Pairs => args,
+            Keys::AllButLast => &args[..args.len() - 1],
+            Keys::Counted(index) => counted(index),
+            Keys::FirstAndCounted => counted(1),
+            Keys::Streams => streams::Read::parse(args).map(|read| read.names).unwrap_or_default(),
+        };
+        let destination = args.first().filter(|_| matches!(self.spec.keys, Keys::FirstAndCounted));
+        let step = if matches!(self.spec.keys, Keys::Pairs) { 2 } else { 1 };
+        destination.into_iter().chain(names.iter().step_by(step))
     }
 
     /// Whether fetching the keys in advance would probably be a waste.
@@ -190,19 +221,28 @@ impl Command {
         self.args.iter().map(Bytes::len).sum()
     }
 
-    /// Runs the command, and fetches the keys that the view lacks. Scripts are the caller's job.
+    /// Runs the command, and fetches the keys and pages that the view lacks. Scripts are the caller's job.
     pub(crate) async fn run(&self, view: &mut View) -> Result<Reply, Abort> {
         loop {
             let outcome = match self.spec.run {
                 Run::Local(handler) | Run::Read(handler) | Run::Write(handler) => handler(view, &self.args),
-                Run::Scan(kind) => scans::run(kind, view, &self.args).await,
+                Run::Scan(kind) => Box::pin(scans::run(kind, view, &self.args)).await,
+                Run::ScanMembers(kind) => Box::pin(members::scan(view, &self.args, kind)).await,
                 Run::Eval { .. } | Run::Script | Run::Control(_) => {
                     Err("ERR This command is not allowed from script".into())
                 }
             };
-            let Err(Stop::Missing(key)) = outcome else { return finish(outcome) };
-            let keys = self.names().map(|name| view.key(name)).chain([key]).collect();
-            view.fetch(keys).await?;
+            match view.require_pages().and(outcome) {
+                Err(Stop::MissingPages) => view.fetch_pages().await?,
+                Err(Stop::Missing(key)) => {
+                    let keys = self.names().map(|name| view.key(name)).chain([key]).collect();
+                    view.fetch(keys).await?;
+                }
+                outcome => {
+                    view.end_command()?;
+                    return finish(outcome);
+                }
+            }
         }
     }
 }
@@ -213,7 +253,7 @@ pub(crate) fn finish(outcome: Outcome) -> Result<Reply, Abort> {
         Ok(reply) => Ok(reply),
         Err(Stop::Error(text)) => Ok(Reply::Error(text)),
         Err(Stop::Abort(abort)) => Err(abort),
-        Err(Stop::Missing(_)) => unreachable!("`Command::run` fetches missing keys"),
+        Err(Stop::Missing(_) | Stop::MissingPages) => unreachable!("`Command::run` fetches missing keys"),
     }
 }
 

@@ -1,28 +1,20 @@
 //! The commands that go through a whole database. They read it page by page, so they aren't atomic.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use bytes::Bytes;
 use client::{Cursors, Scan, ScanOptions};
 use futures_util::future::join_all;
-use xxhash_rust::xxh3::xxh3_64;
 
 use super::Outcome;
-use super::args::{SYNTAX, check_flush_mode, integer, keyword, pattern, quote};
+use super::args::{check_flush_mode, pattern};
+use super::cursors::{self, Options};
 use crate::abort::Abort;
 use crate::limits::{DATABASES, REPLY_BYTES_MAX};
 use crate::resp::Reply;
 use crate::user::User;
-use crate::view::{Stop, View};
+use crate::view::View;
 use crate::{glob, layout};
-
-/// Maximum number of keys in a page.
-const PAGE_KEYS_MAX: u32 = 1000;
-/// Number of keys in a page of `SCAN` without `COUNT`. Each page costs a write for its cursor.
-const PAGE_KEYS_DEFAULT: u32 = 100;
-/// Time for which the cluster keeps a cursor.
-const CURSOR_TTL: Duration = Duration::from_secs(3600);
 
 #[derive(Clone, Copy)]
 pub(crate) enum Kind {
@@ -145,33 +137,16 @@ async fn keys(view: &View, pattern: &[u8]) -> Outcome {
 }
 
 async fn scan(view: &View, args: &[Bytes]) -> Outcome {
-    let cursor =
-        str::from_utf8(&args[0]).ok().and_then(|text| text.parse().ok()).ok_or("ERR invalid cursor")?;
-    let mut filter = &b"*"[..];
-    let mut size = PAGE_KEYS_DEFAULT;
-    let mut wants_strings = true;
-    let (options, []) = args[1..].as_chunks() else { return Err(SYNTAX.into()) };
-    for [option, value] in options {
-        match (keyword(option).as_str(), keyword(value).as_str()) {
-            ("match", _) => filter = pattern(value)?,
-            ("count", _) if integer(value)? > 0 => size = integer(value)?.try_into().unwrap_or(u32::MAX),
-            ("type", "string") => wants_strings = true,
-            ("type", "hash" | "list" | "set" | "zset" | "stream") => wants_strings = false,
-            ("type", _) => return Err(format!("ERR unknown type name '{}'", quote(value)).into()),
-            _ => return Err(SYNTAX.into()),
-        }
-    }
-    let after = load_cursor(&view.user, cursor).await?;
-    let mut pages = Pages::new(view, view.key(glob::literal_prefix(filter)), after, size.min(PAGE_KEYS_MAX));
-    let keys = if wants_strings { pages.next(view).await?.unwrap_or_default() } else { BTreeSet::new() };
+    let options = Options::parse(args, None)?;
+    let after = cursors::load(&view.user, options.cursor).await?;
+    let mut pages =
+        Pages::new(view, view.key(glob::literal_prefix(options.pattern)), after, options.count, options.kind);
+    let keys = pages.next(view).await?.unwrap_or_default();
     let cursor = match pages.position {
-        Cursors { after: Some(key), end: false } if wants_strings => save_cursor(&view.user, key).await?,
+        Cursors { after: Some(key), end: false } => cursors::save(&view.user, key).await?,
         _ => 0,
     };
-    Ok(Reply::Array(vec![
-        Reply::bulk(cursor.to_string()),
-        Reply::Array(matching_names(view, keys, filter).await),
-    ]))
+    Ok(cursors::reply(cursor, matching_names(view, keys, options.pattern).await))
 }
 
 async fn matching_names(view: &View, keys: BTreeSet<Vec<u8>>, pattern: &[u8]) -> Vec<Reply> {
@@ -179,56 +154,44 @@ async fn matching_names(view: &View, keys: BTreeSet<Vec<u8>>, pattern: &[u8]) ->
     let mut names = Vec::new();
     for key in keys {
         let name = &key[prefix..];
-        if layout::check_name(name).is_ok() && glob::matches(pattern, name) {
+        if layout::check_name(name).is_ok() && cursors::matches(pattern, name).await == Ok(true) {
             names.push(Reply::bulk(name.to_vec()));
-        }
-        // A long pattern can take milliseconds for a long name.
-        if pattern.len() * name.len() > 1 << 14 {
-            tokio::task::yield_now().await;
         }
     }
     names
 }
 
-/// Clients parse cursors as numbers, some as floats. So a cursor is a hash below 2^53, under which the key is stored.
-async fn save_cursor(user: &User, last_key: Vec<u8>) -> Result<u64, Abort> {
-    let cursor = (xxh3_64(&last_key) >> 11).max(1);
-    let key = layout::cursor_key(&user.root, cursor);
-    // A reader or a full tenant can still scan, but only through this gateway.
-    let _refused = user.read(user.client.put_for(&key, &last_key, CURSOR_TTL)).await;
-    user.cursors.lock().insert(cursor, last_key.into())?;
-    Ok(cursor)
-}
-
-async fn load_cursor(user: &User, cursor: u64) -> Result<Option<Vec<u8>>, Stop> {
-    let cached = user.cursors.lock().get(&cursor);
-    if cursor == 0 || cached.is_some() {
-        return Ok(cached.map(Vec::from));
-    }
-    let stored =
-        user.read(user.client.get(&layout::cursor_key(&user.root, cursor), user.consistency)).await?;
-    // Starting again without an error could make the client loop forever.
-    Ok(Some(stored.ok_or("ERR invalid cursor: it is unknown, or older than an hour")?.value))
-}
-
-/// The keys with a prefix, with the changes of the round applied.
+/// The keys with a prefix, with the changes of the round applied. A collection appears only with its head.
 struct Pages {
     scan: Scan,
+    options: ScanOptions,
     prefix: Vec<u8>,
     position: Cursors,
+    only: Option<layout::Kind>,
 }
 
 impl Pages {
     fn all(view: &View, prefix: Vec<u8>) -> Pages {
-        Pages::new(view, prefix, None, PAGE_KEYS_MAX)
+        Pages::new(view, prefix, None, cursors::COUNT_MAX, None)
     }
 
-    fn new(view: &View, prefix: Vec<u8>, after: Option<Vec<u8>>, page: u32) -> Pages {
+    fn new(
+        view: &View,
+        prefix: Vec<u8>,
+        after: Option<Vec<u8>>,
+        page: u32,
+        only: Option<layout::Kind>,
+    ) -> Pages {
         let position = Cursors { after, end: false };
         let cursors = Some(position.clone());
-        let options =
-            ScanOptions { limit: None, keys_only: true, consistency: view.user.consistency, page, cursors };
-        Pages { scan: view.user.client.scan(&prefix, options), prefix, position }
+        let options = ScanOptions {
+            limit: None,
+            keys_only: only.is_none(),
+            consistency: view.user.consistency,
+            page,
+            cursors,
+        };
+        Pages { scan: view.user.client.scan(&prefix, options.clone()), options, prefix, position, only }
     }
 
     async fn next(&mut self, view: &View) -> Result<Option<BTreeSet<Vec<u8>>>, Abort> {
@@ -236,17 +199,29 @@ impl Pages {
             return Ok(None);
         }
         let pairs = view.user.read(self.scan.next_page()).await?.unwrap_or_default();
-        let mut keys: BTreeSet<_> = pairs.into_iter().map(|pair| pair.key).collect();
-        let next = Cursors { after: keys.last().cloned(), end: keys.is_empty() || self.scan.cursors().end };
-        for (key, exists) in view.changed_keys() {
+        let mut next = Cursors {
+            after: pairs.last().map(|pair| pair.key.clone()),
+            end: pairs.is_empty() || self.scan.cursors().end,
+        };
+        // The scan jumps over the rest of a large collection.
+        if let Some((head, _)) = next.after.as_deref().and_then(layout::parse_page_key) {
+            next.after = Some(layout::page_key(head, u64::MAX, u64::MAX));
+            self.options.cursors = Some(next.clone());
+            self.scan = view.user.client.scan(&self.prefix, self.options.clone());
+        }
+        let is_wanted = |kind| self.only.is_none_or(|only| kind == Ok(only));
+        let wanted = pairs.into_iter().filter(|pair| is_wanted(layout::Kind::of(&pair.value)));
+        let mut keys: BTreeSet<_> = wanted.map(|pair| pair.key).collect();
+        for (key, value) in view.changed_keys() {
             let is_in_page =
                 Some(key) > self.position.after.as_ref() && (next.end || Some(key) <= next.after.as_ref());
-            if !exists {
+            if !value.is_some_and(|value| is_wanted(value.kind())) {
                 keys.remove(key);
             } else if is_in_page && key.starts_with(&self.prefix) {
                 keys.insert(key.clone());
             }
         }
+        keys.retain(|key| layout::parse_page_key(key).is_none());
         self.position = next;
         Ok(Some(keys))
     }

@@ -12,7 +12,9 @@ use crate::resp::Reply;
 use crate::view::View;
 
 /// Patterns of the settings that only tune Redis' internals. Setting them succeeds, and has no effect.
-const IGNORED_SETTINGS: [&str; 7] = [
+const IGNORED_SETTINGS: [&str; 9] = [
+    "lazyfree-*",
+    "stream-node-max-*",
     "*-max-listpack-*",
     "*-max-ziplist-*",
     "set-max-intset-entries",

@@ -8,7 +8,7 @@ use super::expiry::Time;
 use crate::layout;
 use crate::limits::REQUEST_BYTES_MAX;
 use crate::resp::Reply;
-use crate::view::{Expiry, Stop, View};
+use crate::view::{Expiry, Stop, Value, View};
 
 pub(crate) struct SetOptions {
     /// Whether the key must exist or be absent.
@@ -56,7 +56,7 @@ pub(super) fn mget(view: &mut View, names: &[Bytes]) -> Outcome {
     let mut values = Vec::new();
     for name in names {
         let stored = view.get(&view.key(name))?;
-        values.push(Reply::optional(stored.and_then(|stored| layout::decode_string(stored).ok())));
+        values.push(Reply::optional(stored.and_then(|stored| stored.into_string().ok())));
     }
     Ok(Reply::Array(values))
 }
@@ -182,7 +182,7 @@ pub(super) fn incrbyfloat(view: &mut View, args: &[Bytes]) -> Outcome {
 }
 
 /// Rounds the sum to the decimal places of its terms, so that 0.1 and 0.2 give 0.3, as with Redis' wider floats.
-fn add_decimals(a: f64, b: f64) -> Option<f64> {
+pub(super) fn add_decimals(a: f64, b: f64) -> Option<f64> {
     let places = |term: f64| term.to_string().split_once('.').map_or(0, |(_, fraction)| fraction.len());
     let sum: f64 = format!("{:.*}", places(a).max(places(b)).min(17), a + b).parse().ok()?;
     // Adding zero turns -0 into 0.
@@ -209,7 +209,7 @@ fn overwrite(view: &mut View, name: &[u8], old: &[u8], offset: usize, part: &[u8
 }
 
 fn read(view: &mut View, name: &[u8]) -> Result<Option<Bytes>, Stop> {
-    Ok(view.get(&view.key(name))?.map(layout::decode_string).transpose()?)
+    Ok(view.get(&view.key(name))?.map(Value::into_string).transpose()?)
 }
 
 fn write(view: &mut View, name: &[u8], value: Bytes, expiry: Expiry) -> Result<(), Stop> {

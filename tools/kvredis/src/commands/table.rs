@@ -1,15 +1,29 @@
 //! The table of commands. `COMMAND` and the reference page are generated from it.
 
-use super::Keys::{All, Counted, First, None, Pairs, Second, Two};
-use super::Run::{Control, Eval, Local, Read, Scan, Script, Write};
+use super::Keys::{All, AllButLast, Counted, First, FirstAndCounted, None, Pairs, Second, Streams, Two};
+use super::Run::{Control, Eval, Local, Read, Scan, ScanMembers, Script, Write};
+use super::algebra::Operation::{Difference, Intersection, Union};
+use super::algebra::Output;
 use super::expiry::Time::{Milliseconds, Seconds, UnixMilliseconds, UnixSeconds};
+use super::pops::End::{Back, Front};
 use super::scans::Kind;
-use super::{Control as Verb, Keys, Run, Spec, expiry, info, keys, server, strings};
+use super::sorted_sets::By;
+use super::{
+    Control as Verb, Keys, Run, Spec, algebra, expiry, hashes, info, keys, lists, members, messages, pops,
+    server, sets, sorted_sets, streams, strings,
+};
+use crate::bus::Scope;
+use crate::layout::Kind::{Hash, List, Set, SortedSet, Stream};
+use crate::receipts;
 use crate::resp::Reply;
 
 const fn spec(name: &'static str, arity: i8, keys: Keys, syntax: &'static str, run: Run) -> Spec {
     Spec { name, arity, keys, run, syntax }
 }
+
+// Only the gateway itself runs these two.
+pub(super) static RESOLVE_IDS: Spec = spec("resolve-ids", -4, Streams, "", Read(streams::resolve_ids));
+pub(super) static REDELIVER: Spec = spec("redeliver", 3, First, "", Write(receipts::redeliver));
 
 /// The commands by the names of Redis' groups.
 #[rustfmt::skip]
@@ -36,6 +50,149 @@ pub(super) static GROUPS: &[(&str, &[Spec])] = &[
         spec("setrange", 4, First, "key offset value", Write(strings::setrange)),
         spec("strlen", 2, First, "key", Read(strings::strlen)),
         spec("substr", 4, First, "key start end", Read(strings::getrange)),
+    ]),
+    ("hash", &[
+        spec("hdel", -3, First, "key field...", Write(|view, args| members::remove(view, args, Hash))),
+        spec("hexists", 3, First, "key field", Read(|view, args| members::contains(view, args, Hash))),
+        spec("hget", 3, First, "key field", Read(|view, args| members::get(view, args, Hash))),
+        spec("hgetall", 2, First, "key", Read(hashes::get_all)),
+        spec("hincrby", 4, First, "key field increment", Write(hashes::increment)),
+        spec("hincrbyfloat", 4, First, "key field increment", Write(hashes::increment_float)),
+        spec("hkeys", 2, First, "key", Read(hashes::keys)),
+        spec("hlen", 2, First, "key", Read(|view, args| members::len(view, args, Hash))),
+        spec("hmget", -3, First, "key field...", Read(|view, args| members::get_many(view, args, Hash))),
+        spec("hmset", -4, First, "key (field value)...",
+            Write(|view, args| hashes::set(view, args, "hmset").map(|_| Reply::ok()))),
+        spec("hrandfield", -2, First, "key [count [WITHVALUES]]", Read(|view, args| members::random(view, args, Hash))),
+        spec("hscan", -3, First, "key cursor [MATCH pattern] [COUNT count] [NOVALUES]", ScanMembers(Hash)),
+        spec("hset", -4, First, "key (field value)...", Write(|view, args| hashes::set(view, args, "hset"))),
+        spec("hsetnx", 4, First, "key field value", Write(hashes::set_if_absent)),
+        spec("hstrlen", 3, First, "key field", Read(hashes::strlen)),
+        spec("hvals", 2, First, "key", Read(hashes::values)),
+    ]),
+    ("list", &[
+        spec("blmove", 6, Two, "source destination LEFT|RIGHT LEFT|RIGHT timeout", Write(lists::move_element)),
+        spec("blmpop", -5, Counted(1), "timeout numkeys key... LEFT|RIGHT [COUNT count]",
+            Write(|view, args| pops::blocking_many(view, args, List))),
+        spec("blpop", -3, AllButLast, "key... timeout", Write(|view, args| pops::blocking(view, args, List, Front))),
+        spec("brpop", -3, AllButLast, "key... timeout", Write(|view, args| pops::blocking(view, args, List, Back))),
+        spec("brpoplpush", 4, Two, "source destination timeout", Write(lists::move_element)),
+        spec("lindex", 3, First, "key index", Read(lists::get)),
+        spec("linsert", 5, First, "key BEFORE|AFTER pivot element", Write(lists::insert)),
+        spec("llen", 2, First, "key", Read(|view, args| members::len(view, args, List))),
+        spec("lmove", 5, Two, "source destination LEFT|RIGHT LEFT|RIGHT", Write(lists::move_element)),
+        spec("lmpop", -4, Counted(0), "numkeys key... LEFT|RIGHT [COUNT count]",
+            Write(|view, args| pops::many(view, args, List))),
+        spec("lpop", -2, First, "key [count]", Write(|view, args| pops::of_list(view, args, Front))),
+        spec("lpos", -3, First, "key element [RANK rank] [COUNT count] [MAXLEN length]", Read(lists::position)),
+        spec("lpush", -3, First, "key element...", Write(|view, args| lists::push(view, args, Front))),
+        spec("lpushx", -3, First, "key element...", Write(|view, args| lists::push_if_present(view, args, Front))),
+        spec("lrange", 4, First, "key start stop", Read(lists::range)),
+        spec("lrem", 4, First, "key count element", Write(lists::remove)),
+        spec("lset", 4, First, "key index element", Write(lists::set)),
+        spec("ltrim", 4, First, "key start stop", Write(lists::trim)),
+        spec("rpop", -2, First, "key [count]", Write(|view, args| pops::of_list(view, args, Back))),
+        spec("rpoplpush", 3, Two, "source destination", Write(lists::move_element)),
+        spec("rpush", -3, First, "key element...", Write(|view, args| lists::push(view, args, Back))),
+        spec("rpushx", -3, First, "key element...", Write(|view, args| lists::push_if_present(view, args, Back))),
+    ]),
+    ("set", &[
+        spec("sadd", -3, First, "key member...", Write(sets::add)),
+        spec("scard", 2, First, "key", Read(|view, args| members::len(view, args, Set))),
+        spec("sdiff", -2, All, "key...", Read(|view, args| algebra::of_sets(view, args, Difference))),
+        spec("sdiffstore", -3, All, "destination key...",
+            Write(|view, args| algebra::store_sets(view, args, Difference))),
+        spec("sinter", -2, All, "key...", Read(|view, args| algebra::of_sets(view, args, Intersection))),
+        spec("sintercard", -3, Counted(0), "numkeys key... [LIMIT limit]", Read(algebra::sintercard)),
+        spec("sinterstore", -3, All, "destination key...",
+            Write(|view, args| algebra::store_sets(view, args, Intersection))),
+        spec("sismember", 3, First, "key member", Read(|view, args| members::contains(view, args, Set))),
+        spec("smembers", 2, First, "key", Read(sets::list)),
+        spec("smismember", -3, First, "key member...", Read(|view, args| members::get_many(view, args, Set))),
+        spec("smove", 4, Two, "source destination member", Write(sets::move_member)),
+        spec("spop", -2, First, "key [count]", Write(sets::pop)),
+        spec("srandmember", -2, First, "key [count]", Read(|view, args| members::random(view, args, Set))),
+        spec("srem", -3, First, "key member...", Write(|view, args| members::remove(view, args, Set))),
+        spec("sscan", -3, First, "key cursor [MATCH pattern] [COUNT count]", ScanMembers(Set)),
+        spec("sunion", -2, All, "key...", Read(|view, args| algebra::of_sets(view, args, Union))),
+        spec("sunionstore", -3, All, "destination key...", Write(|view, args| algebra::store_sets(view, args, Union))),
+    ]),
+    ("sorted-set", &[
+        spec("bzmpop", -5, Counted(1), "timeout numkeys key... MIN|MAX [COUNT count]",
+            Write(|view, args| pops::blocking_many(view, args, SortedSet))),
+        spec("bzpopmax", -3, AllButLast, "key... timeout",
+            Write(|view, args| pops::blocking(view, args, SortedSet, Back))),
+        spec("bzpopmin", -3, AllButLast, "key... timeout",
+            Write(|view, args| pops::blocking(view, args, SortedSet, Front))),
+        spec("zadd", -4, First, "key [NX|XX] [GT|LT] [CH] [INCR] (score member)...", Write(sorted_sets::add)),
+        spec("zcard", 2, First, "key", Read(|view, args| members::len(view, args, SortedSet))),
+        spec("zcount", 4, First, "key min max", Read(|view, args| sorted_sets::count(view, args, By::Score))),
+        spec("zdiff", -3, Counted(0), "numkeys key... [WITHSCORES]",
+            Read(|view, args| algebra::of_sorted_sets(view, args, Difference, Output::Members))),
+        spec("zdiffstore", -4, FirstAndCounted, "destination numkeys key...",
+            Write(|view, args| algebra::of_sorted_sets(view, args, Difference, Output::Stored))),
+        spec("zincrby", 4, First, "key increment member", Write(sorted_sets::increment)),
+        spec("zinter", -3, Counted(0), "numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]",
+            Read(|view, args| algebra::of_sorted_sets(view, args, Intersection, Output::Members))),
+        spec("zintercard", -3, Counted(0), "numkeys key... [LIMIT limit]",
+            Read(|view, args| algebra::of_sorted_sets(view, args, Intersection, Output::Count))),
+        spec("zinterstore", -4, FirstAndCounted, "destination numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX]",
+            Write(|view, args| algebra::of_sorted_sets(view, args, Intersection, Output::Stored))),
+        spec("zlexcount", 4, First, "key min max", Read(|view, args| sorted_sets::count(view, args, By::Member))),
+        spec("zmpop", -4, Counted(0), "numkeys key... MIN|MAX [COUNT count]",
+            Write(|view, args| pops::many(view, args, SortedSet))),
+        spec("zmscore", -3, First, "key member...", Read(|view, args| members::get_many(view, args, SortedSet))),
+        spec("zpopmax", -2, First, "key [count]", Write(|view, args| pops::of_sorted_set(view, args, Back))),
+        spec("zpopmin", -2, First, "key [count]", Write(|view, args| pops::of_sorted_set(view, args, Front))),
+        spec("zrandmember", -2, First, "key [count [WITHSCORES]]",
+            Read(|view, args| members::random(view, args, SortedSet))),
+        spec("zrange", -4, First, "key start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count] [WITHSCORES]",
+            Read(|view, args| sorted_sets::range(view, args, Option::None))),
+        spec("zrangebylex", -4, First, "key min max [LIMIT offset count]",
+            Read(|view, args| sorted_sets::range(view, args, Some((By::Member, Front))))),
+        spec("zrangebyscore", -4, First, "key min max [WITHSCORES] [LIMIT offset count]",
+            Read(|view, args| sorted_sets::range(view, args, Some((By::Score, Front))))),
+        spec("zrangestore", -5, Two, "destination source start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count]",
+            Write(sorted_sets::store_range)),
+        spec("zrank", -3, First, "key member [WITHSCORE]", Read(|view, args| sorted_sets::rank(view, args, Front))),
+        spec("zrem", -3, First, "key member...", Write(|view, args| members::remove(view, args, SortedSet))),
+        spec("zremrangebylex", 4, First, "key min max",
+            Write(|view, args| sorted_sets::remove_range(view, args, By::Member))),
+        spec("zremrangebyrank", 4, First, "key start stop",
+            Write(|view, args| sorted_sets::remove_range(view, args, By::Rank))),
+        spec("zremrangebyscore", 4, First, "key min max",
+            Write(|view, args| sorted_sets::remove_range(view, args, By::Score))),
+        spec("zrevrange", -4, First, "key start stop [WITHSCORES]",
+            Read(|view, args| sorted_sets::range(view, args, Some((By::Rank, Back))))),
+        spec("zrevrangebylex", -4, First, "key max min [LIMIT offset count]",
+            Read(|view, args| sorted_sets::range(view, args, Some((By::Member, Back))))),
+        spec("zrevrangebyscore", -4, First, "key max min [WITHSCORES] [LIMIT offset count]",
+            Read(|view, args| sorted_sets::range(view, args, Some((By::Score, Back))))),
+        spec("zrevrank", -3, First, "key member [WITHSCORE]", Read(|view, args| sorted_sets::rank(view, args, Back))),
+        spec("zscan", -3, First, "key cursor [MATCH pattern] [COUNT count] [NOSCORES]", ScanMembers(SortedSet)),
+        spec("zscore", 3, First, "key member", Read(|view, args| members::get(view, args, SortedSet))),
+        spec("zunion", -3, Counted(0), "numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]",
+            Read(|view, args| algebra::of_sorted_sets(view, args, Union, Output::Members))),
+        spec("zunionstore", -4, FirstAndCounted, "destination numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX]",
+            Write(|view, args| algebra::of_sorted_sets(view, args, Union, Output::Stored))),
+    ]),
+    ("stream", &[
+        spec("xadd", -5, First, "key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id (field value)...",
+            Write(streams::add)),
+        spec("xdel", -3, First, "key id...", Write(streams::delete)),
+        spec("xlen", 2, First, "key", Read(|view, args| members::len(view, args, Stream))),
+        spec("xrange", -4, First, "key start end [COUNT count]", Read(|view, args| streams::range(view, args, Front))),
+        spec("xread", -4, Streams, "[COUNT count] [BLOCK ms] STREAMS key... id...", Read(streams::read)),
+        spec("xrevrange", -4, First, "key end start [COUNT count]", Read(|view, args| streams::range(view, args, Back))),
+        spec("xtrim", -4, First, "key MAXLEN|MINID [=|~] threshold [LIMIT count]", Write(streams::trim)),
+    ]),
+    ("pubsub", &[
+        spec("psubscribe", -2, None, "pattern...", Control(Verb::Subscribe(Scope::Pattern))),
+        spec("publish", 3, None, "channel message", Write(messages::publish)),
+        spec("pubsub", -2, None, "CHANNELS [pattern] | NUMSUB channel... | NUMPAT", Local(messages::describe)),
+        spec("punsubscribe", -1, None, "[pattern...]", Control(Verb::Unsubscribe(Scope::Pattern))),
+        spec("subscribe", -2, None, "channel...", Control(Verb::Subscribe(Scope::Channel))),
+        spec("unsubscribe", -1, None, "[channel...]", Control(Verb::Unsubscribe(Scope::Channel))),
     ]),
     ("generic", &[
         spec("copy", -3, Two, "source destination [DB index] [REPLACE]", Write(keys::copy)),
@@ -69,10 +226,10 @@ pub(super) static GROUPS: &[(&str, &[Spec])] = &[
         spec("watch", -2, All, "key...", Control(Verb::Watch)),
     ]),
     ("scripting", &[
-        spec("eval", -3, Counted, "script numkeys key... arg...", Eval { by_hash: false, may_write: true }),
-        spec("eval_ro", -3, Counted, "script numkeys key... arg...", Eval { by_hash: false, may_write: false }),
-        spec("evalsha", -3, Counted, "sha1 numkeys key... arg...", Eval { by_hash: true, may_write: true }),
-        spec("evalsha_ro", -3, Counted, "sha1 numkeys key... arg...", Eval { by_hash: true, may_write: false }),
+        spec("eval", -3, Counted(1), "script numkeys key... arg...", Eval { by_hash: false, may_write: true }),
+        spec("eval_ro", -3, Counted(1), "script numkeys key... arg...", Eval { by_hash: false, may_write: false }),
+        spec("evalsha", -3, Counted(1), "sha1 numkeys key... arg...", Eval { by_hash: true, may_write: true }),
+        spec("evalsha_ro", -3, Counted(1), "sha1 numkeys key... arg...", Eval { by_hash: true, may_write: false }),
         spec("function", -2, None, "FLUSH", Local(server::function)),
         spec("script", -2, None, "LOAD script | EXISTS sha1... | SHOW sha1 | FLUSH | KILL", Script),
     ]),
@@ -102,18 +259,9 @@ pub(super) static GROUPS: &[(&str, &[Spec])] = &[
 /// The features of Redis that the gateway lacks, with their commands.
 #[rustfmt::skip]
 pub(crate) static UNSUPPORTED: &[(&str, &str)] = &[
-    ("hashes", "hdel hexists hexpire hget hgetall hincrby hincrbyfloat hkeys hlen hmget hmset hpersist hpexpire hpttl \
-        hrandfield hscan hset hsetnx hstrlen httl hvals"),
-    ("lists", "blmove blmpop blpop brpop brpoplpush lindex linsert llen lmove lmpop lpop lpos lpush lpushx lrange lrem \
-        lset ltrim rpop rpoplpush rpush rpushx"),
-    ("sets", "sadd scard sdiff sdiffstore sinter sintercard sinterstore sismember smembers smismember smove spop \
-        srandmember srem sscan sunion sunionstore"),
-    ("sorted sets", "bzmpop bzpopmax bzpopmin zadd zcard zcount zdiff zdiffstore zincrby zinter zintercard zinterstore \
-        zlexcount zmpop zmscore zpopmax zpopmin zrandmember zrange zrangebylex zrangebyscore zrangestore zrank zrem \
-        zremrangebylex zremrangebyrank zremrangebyscore zrevrange zrevrangebylex zrevrangebyscore zrevrank zscan zscore \
-        zunion zunionstore"),
-    ("streams", "xack xadd xautoclaim xclaim xdel xgroup xinfo xlen xpending xrange xread xreadgroup xrevrange xsetid xtrim"),
-    ("pub/sub", "psubscribe publish pubsub punsubscribe spublish ssubscribe subscribe sunsubscribe unsubscribe"),
+    ("expiry of fields", "hexpire hexpireat hexpiretime hgetex hpersist hpexpire hpexpireat hpexpiretime hpttl hsetex httl"),
+    ("consumer groups", "xack xautoclaim xclaim xgroup xinfo xpending xreadgroup xsetid"),
+    ("sharded channels", "spublish ssubscribe sunsubscribe"),
     ("bitmaps", "bitcount bitfield bitfield_ro bitop bitpos getbit setbit"),
     ("HyperLogLog", "pfadd pfcount pfmerge"),
     ("geospatial indexes", "geoadd geodist geohash geopos georadius georadiusbymember geosearch geosearchstore"),

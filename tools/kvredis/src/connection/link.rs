@@ -11,11 +11,13 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::budget::Reservation;
+use crate::bus::Mailbox;
 use crate::gateway::Gateway;
-use crate::limits::STALL_TIMEOUT;
+use crate::limits::{REQUEST_BYTES_MAX, STALL_TIMEOUT, UNREAD_MESSAGE_BYTES_MAX};
 use crate::peer::Peer;
 use crate::resp::Reply;
 
@@ -34,6 +36,8 @@ pub(super) struct Link {
     pub(super) gateway: Arc<Gateway>,
     pub(super) peer: Arc<Peer>,
     pub(super) input: BytesMut,
+    pub(super) mailbox: Option<Arc<Mailbox>>,
+    shutdown: watch::Receiver<()>,
     socket: Box<dyn Socket>,
     output: BytesMut,
     /// The largest size of `output` since it was empty.
@@ -43,7 +47,12 @@ pub(super) struct Link {
 }
 
 impl Link {
-    pub(super) fn new(socket: Box<dyn Socket>, gateway: Arc<Gateway>, peer: Peer) -> Link {
+    pub(super) fn new(
+        socket: Box<dyn Socket>,
+        gateway: Arc<Gateway>,
+        peer: Peer,
+        shutdown: watch::Receiver<()>,
+    ) -> Link {
         Link {
             memory: gateway.budget.reserve(),
             peer: Arc::new(peer),
@@ -51,6 +60,8 @@ impl Link {
             output: BytesMut::new(),
             output_peak: 0,
             is_over_budget: false,
+            mailbox: None,
+            shutdown,
             socket,
             gateway,
         }
@@ -87,8 +98,55 @@ impl Link {
         }
     }
 
-    /// Like [`Link::read`], and sends replies meanwhile.
+    /// Like [`Link::read`], and sends replies and messages meanwhile.
     pub(super) async fn receive(&mut self) -> io::Result<bool> {
+        let Some(mailbox) = self.mailbox.clone() else { return self.read_and_send().await };
+        loop {
+            self.forward_messages()?;
+            tokio::select! {
+                biased;
+                is_open = self.read_and_send() => return is_open,
+                () = mailbox.changed() => {}
+            }
+        }
+    }
+
+    /// Buffers the input of a blocked connection. Fails if the client leaves or sends too much, and ends at a shutdown.
+    pub(super) async fn until_closed(&mut self) -> io::Result<()> {
+        let mut shutdown = self.shutdown.clone();
+        let mut memory = self.gateway.budget.reserve();
+        while self.input.len() <= REQUEST_BYTES_MAX && memory.resize(self.input.len()).is_ok() {
+            tokio::select! {
+                biased;
+                _ = shutdown.changed() => return Ok(()),
+                is_open = self.receive() => if !is_open? {
+                    return Err(io::ErrorKind::UnexpectedEof.into());
+                },
+            }
+        }
+        self.send(&Reply::error("ERR a blocked connection has sent more than 8 MiB, or --memory is full"));
+        Err(io::ErrorKind::OutOfMemory.into())
+    }
+
+    /// Fails if the subscriber has missed a message.
+    pub(super) fn forward_messages(&mut self) -> io::Result<()> {
+        let Some(mailbox) = &self.mailbox else { return Ok(()) };
+        let has_room = self.output.len() <= UNREAD_MESSAGE_BYTES_MAX;
+        let Some(messages) = mailbox.take().filter(|messages| {
+            let bytes = self.output.len() + messages.iter().map(Reply::size).sum::<usize>();
+            messages.is_empty() || (has_room && self.memory.resize(self.output_peak.max(bytes)).is_ok())
+        }) else {
+            self.gateway.stats.lock().dropped_subscribers += 1;
+            return Err(io::Error::other("the subscriber has missed a message"));
+        };
+        for message in &messages {
+            message.encode(self.peer.state.lock().protocol, &mut self.output);
+        }
+        self.output_peak = self.output_peak.max(self.output.len());
+        Ok(())
+    }
+
+    async fn read_and_send(&mut self) -> io::Result<bool> {
         poll_fn(|context| {
             let _is_sent = self.poll_send(context)?;
             pin!(self.read()).poll(context)

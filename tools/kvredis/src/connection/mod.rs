@@ -3,10 +3,12 @@
 //! Clients resend unanswered commands after a close. So the gateway answers every command that it has begun, before it
 //! closes a connection.
 
+mod blocking;
 mod link;
 mod multi;
 mod pipeline;
 mod session;
+mod subscriptions;
 
 use std::io;
 use std::pin::pin;
@@ -35,7 +37,7 @@ pub(crate) async fn serve(
 ) -> io::Result<()> {
     let link = {
         let memory = logins.gateway.budget.reserve();
-        let session = Session::new(Link::new(socket, logins.gateway.clone(), peer), logins);
+        let session = Session::new(Link::new(socket, logins.gateway.clone(), peer, shutdown.clone()), logins);
         let mut reader = Reader { session, parser: Parser::default(), memory };
         reader.run(shutdown).await?;
         reader.session.flush().await?;

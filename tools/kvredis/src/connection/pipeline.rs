@@ -70,7 +70,8 @@ impl Pipeline {
                 self.units.pop_front();
                 continue;
             }
-            let job = self.take_job(engine, link, runs_alone);
+            let units = self.units.drain(..if runs_alone { 1 } else { self.units.len() }).collect();
+            let job = Arc::new(self.job(units, engine, link, runs_alone));
             let verdict = link.send_during(pin!(self.run(engine, &job, deadline))).await;
             runs_alone |= matches!(verdict, Verdict::Split);
             let answered = self.answer(&job, verdict, link);
@@ -115,17 +116,17 @@ impl Pipeline {
         }
     }
 
-    fn take_job(&mut self, engine: &Engine, link: &Link, runs_alone: bool) -> Arc<Job> {
-        let count = if runs_alone { 1 } else { self.units.len() };
-        Arc::new(Job {
-            units: self.units.drain(..count).collect(),
+    pub(super) fn job(&self, units: Vec<Unit>, engine: &Engine, link: &Link, runs_alone: bool) -> Job {
+        Job {
+            units,
             peer: link.peer.clone(),
             database: link.peer.state.lock().database,
             watched: self.watched.clone(),
             runs_alone,
             kills_before: engine.scripts.kills(),
+            receipt: None,
             progress: Mutex::default(),
-        })
+        }
     }
 
     async fn run(&mut self, engine: &Arc<Engine>, job: &Arc<Job>, deadline: Instant) -> Verdict {

@@ -1,4 +1,4 @@
-//! Decides what each command of a connection does, and keeps the connection's user, `MULTI` and `WATCH`.
+//! Decides what each command of a connection does, and keeps the connection's user, `MULTI`, `WATCH` and subscriptions.
 
 use std::io;
 use std::sync::Arc;
@@ -6,17 +6,22 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use super::blocking::{Blocked, Interruption};
 use super::link::Link;
 use super::multi::Multi;
 use super::pipeline::Pipeline;
+use super::subscriptions::Subscriptions;
 use crate::abort::Abort;
-use crate::commands::args::{SYNTAX, keyword, quote};
+use crate::bus::Scope;
+use crate::commands::args::{SYNTAX, channel, keyword, quote};
+use crate::commands::waiting::Wait;
 use crate::commands::{self, Command, Control, Outcome, Run, scans};
 use crate::engine::{Engine, Unit};
 use crate::gateway::REDIS_VERSION;
 use crate::limits::{GUEST_TIMEOUT, KEYS_MAX};
 use crate::logins::Logins;
 use crate::peer::{Peer, PeerState, parse_label};
+use crate::receipts::Receipt;
 use crate::resp::{Protocol, Reply};
 use crate::view::{Stamp, View};
 
@@ -34,6 +39,9 @@ pub(super) struct Session {
     refusal: Option<Abort>,
     multi: Option<Multi>,
     watched_bytes: usize,
+    subscriptions: Option<Subscriptions>,
+    /// The next command confirms it.
+    receipt: Option<Receipt>,
 }
 
 impl Session {
@@ -48,6 +56,8 @@ impl Session {
             refusal: None,
             multi: None,
             watched_bytes: 0,
+            subscriptions: None,
+            receipt: None,
         }
     }
 
@@ -62,7 +72,10 @@ impl Session {
     }
 
     pub(super) fn memory(&self) -> usize {
-        self.pipeline.memory + self.watched_bytes + self.multi.as_ref().map_or(0, |multi| multi.memory)
+        self.pipeline.memory
+            + self.watched_bytes
+            + self.multi.as_ref().map_or(0, |multi| multi.memory)
+            + self.subscriptions.as_ref().map_or(0, |subscriptions| subscriptions.memory)
     }
 
     /// Returns the user's engine. A connection without `AUTH` logs in without a token, if the cluster allows that.
@@ -77,6 +90,9 @@ impl Session {
     }
 
     pub(super) async fn handle(&mut self, args: Vec<Bytes>) -> io::Result<()> {
+        if let Some(receipt) = self.receipt.take() {
+            receipt.confirm();
+        }
         match Command::parse(args) {
             Ok(command) => self.dispatch(command).await?,
             Err(invalid) => self.reject(Reply::error(invalid.message())),
@@ -114,6 +130,10 @@ impl Session {
             self.answer(abort.reply());
             return Ok(());
         }
+        if let Some(reply) = self.reply_to_subscriber(&command) {
+            self.answer(reply);
+            return Ok(());
+        }
         match (run, &mut self.multi) {
             (Run::Control(Control::Exec), _) => self.exec().await?,
             (Run::Control(Control::Discard | Control::Quit | Control::Reset), _) => {
@@ -127,7 +147,14 @@ impl Session {
                 let reply = multi.queue(command);
                 self.answer(reply);
             }
-            (Run::Read(_) | Run::Write(_) | Run::Eval { .. }, None) => {
+            (Run::Control(Control::Subscribe(scope)), None) => {
+                Box::pin(self.subscribe(scope, &command.args)).await?
+            }
+            (Run::Control(Control::Unsubscribe(scope)), None) => {
+                Box::pin(self.unsubscribe(scope, &command.args)).await?
+            }
+            (_, None) if let Some(wait) = Wait::of(&command) => Box::pin(self.block(command, wait)).await?,
+            (Run::Read(_) | Run::Write(_) | Run::ScanMembers(_) | Run::Eval { .. }, None) => {
                 self.pipeline.push(Unit::Single(command), &mut self.link)
             }
             (Run::Local(_) | Run::Scan(_) | Run::Script | Run::Control(_), None) => {
@@ -135,6 +162,82 @@ impl Session {
             }
         }
         Ok(())
+    }
+
+    /// In RESP2, a subscriber can't tell other replies from messages.
+    fn reply_to_subscriber(&self, command: &Command) -> Option<Reply> {
+        if self.subscriptions.is_none() || self.link.peer.state.lock().protocol == Protocol::Resp3 {
+            return None;
+        }
+        match (command.spec.run, command.spec.name) {
+            (
+                Run::Control(
+                    Control::Subscribe(_) | Control::Unsubscribe(_) | Control::Quit | Control::Reset,
+                ),
+                _,
+            ) => None,
+            (_, "ping") => Some(Reply::Array(vec![
+                Reply::bulk("pong"),
+                Reply::Bulk(command.args.first().cloned().unwrap_or_default()),
+            ])),
+            (_, name) => {
+                Some(Reply::error(format!("ERR Can't execute '{name}': a subscriber needs RESP3 for it")))
+            }
+        }
+    }
+
+    async fn subscribe(&mut self, scope: Scope, names: &[Bytes]) -> io::Result<()> {
+        self.flush().await?;
+        let user = &self.member_engine().user;
+        if let Some(error) = names.iter().find_map(|name| channel(name).err()) {
+            self.answer(Reply::error(error));
+        } else if let Err(error) = user.bus.open().await {
+            self.answer(user.on_error(error).reply());
+        } else {
+            let subscriptions = self.subscriptions.get_or_insert_with(|| Subscriptions::new(user));
+            self.link.mailbox = Some(subscriptions.mailbox.clone());
+            subscriptions.add(scope, names, &mut self.link);
+        }
+        Ok(())
+    }
+
+    async fn unsubscribe(&mut self, scope: Scope, names: &[Bytes]) -> io::Result<()> {
+        self.flush().await?;
+        let user = &self.member_engine().user;
+        let subscriptions = self.subscriptions.get_or_insert_with(|| Subscriptions::new(user));
+        subscriptions.remove(scope, names, &mut self.link)?;
+        if subscriptions.len() == 0 {
+            self.end_subscriptions();
+        }
+        Ok(())
+    }
+
+    fn end_subscriptions(&mut self) {
+        self.subscriptions = None;
+        self.link.mailbox = None;
+    }
+
+    async fn block(&mut self, command: Command, wait: Wait) -> io::Result<()> {
+        self.flush().await?;
+        let blocked =
+            Blocked { engine: &self.member_engine(), link: &mut self.link, pipeline: &mut self.pipeline };
+        match blocked.run(command, wait).await {
+            Ok((reply, receipt)) => {
+                // A command that was sent before the reply confirms nothing.
+                self.receipt = receipt.filter(|_| self.link.input.is_empty());
+                self.answer(reply);
+            }
+            Err(Interruption::Abort(abort)) => {
+                self.pipeline.on_abort(&abort);
+                self.answer(abort.reply());
+            }
+            Err(Interruption::Closed) => self.has_quit = true,
+        }
+        Ok(())
+    }
+
+    fn member_engine(&self) -> Arc<Engine> {
+        self.member.as_ref().expect("`dispatch` has logged the connection in").engine.clone()
     }
 
     async fn exec(&mut self) -> io::Result<()> {
@@ -176,7 +279,9 @@ impl Session {
                 self.multi.take().ok_or("ERR DISCARD without MULTI")?;
                 self.unwatch();
             }
-            (Control::Multi | Control::Exec, _) => unreachable!("`dispatch` handles them"),
+            (Control::Multi | Control::Exec | Control::Subscribe(_) | Control::Unsubscribe(_), _) => {
+                unreachable!("`dispatch` handles them")
+            }
         }
         Ok(Reply::ok())
     }
@@ -206,9 +311,12 @@ impl Session {
         let engine = result?;
         if let Some(old) = self.member.take()
             && !Arc::ptr_eq(&old.engine, &engine)
-            && let Some(watched) = &self.pipeline.watched
         {
-            watched.lock().is_broken = true;
+            // The subscriptions belong to the old user, and must not end silently.
+            self.has_quit |= self.subscriptions.is_some();
+            if let Some(watched) = &self.pipeline.watched {
+                watched.lock().is_broken = true;
+            }
         }
         self.member = Some(Member::new(engine.clone(), &self.link.peer));
         Ok(engine)
@@ -257,6 +365,7 @@ impl Session {
 
     fn reset(&mut self) -> Reply {
         self.unwatch();
+        self.end_subscriptions();
         self.multi = None;
         if self.member.take().is_some() {
             self.guest_deadline = Instant::now() + GUEST_TIMEOUT;
@@ -289,7 +398,7 @@ impl Session {
         let user = &self.engine().await?.user;
         let database = self.link.peer.state.lock().database;
         let keys: Vec<_> = names.iter().map(|name| user.key(database, name)).collect();
-        let read = user.read(user.client.read_keys(&keys, user.consistency)).await?;
+        let read = user.read_keys(&keys).await?;
         Ok(keys.into_iter().zip(read.states.iter().map(|state| Stamp::of(state.as_ref()))).collect())
     }
 

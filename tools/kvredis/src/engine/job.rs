@@ -49,6 +49,8 @@ pub(crate) struct Job {
     pub(crate) runs_alone: bool,
     /// Number of times that the user had killed scripts when the job began.
     pub(crate) kills_before: u64,
+    /// The number of the receipt that its pop must write.
+    pub(crate) receipt: Option<u64>,
     pub(crate) progress: Mutex<Progress>,
 }
 
@@ -69,6 +71,20 @@ pub(crate) enum Verdict {
 }
 
 impl Job {
+    /// A job that belongs to no connection.
+    pub(crate) fn of_gateway(command: Command, database: u8) -> Job {
+        Job {
+            units: vec![Unit::Single(command)],
+            peer: Arc::new(Peer::new(0, ([0; 4], 0).into())),
+            database,
+            watched: None,
+            runs_alone: true,
+            kills_before: 0,
+            receipt: None,
+            progress: Mutex::default(),
+        }
+    }
+
     pub(super) fn commands(&self) -> impl Iterator<Item = &Command> {
         self.units.iter().flat_map(Unit::commands)
     }

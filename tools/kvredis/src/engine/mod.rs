@@ -2,12 +2,13 @@
 //!
 //! Simple jobs become a `direct` transaction, which can't conflict. All others run in a `round`: it reads, computes, and
 //! commits if nothing has changed. Rounds on the same keys would make each other fail, so their jobs wait in the `queue`
-//! and then share one round.
+//! and then share one round. The queues of different gateways take a `turn`.
 
 mod direct;
 mod job;
 mod queue;
 mod round;
+mod turn;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,14 +19,18 @@ use tokio::time::Instant;
 
 use crate::abort::Abort;
 use crate::commands::Command;
+use crate::layout;
 use crate::scripts::Scripts;
 use crate::user::User;
 use direct::Plan;
 pub(crate) use job::{Job, Unit, Verdict, Watched};
 use queue::{Batch, Queue};
+use turn::Turn;
 
 /// Maximum pause after a conflict.
 const PAUSE_MAX: Duration = Duration::from_millis(20);
+/// Number of conflicts after which a round claims the turn.
+const CONFLICTS_BEFORE_CLAIM: u64 = 3;
 
 type Waiter = (Arc<Job>, oneshot::Sender<Verdict>);
 
@@ -33,17 +38,20 @@ pub(crate) struct Engine {
     pub(crate) user: Arc<User>,
     pub(crate) scripts: Scripts,
     queue: Mutex<Queue<Waiter>>,
+    turn: Arc<Turn>,
 }
 
 impl Engine {
     pub(crate) fn new(user: User) -> Engine {
-        Engine { user: Arc::new(user), scripts: Scripts::default(), queue: Mutex::new(Queue::new()) }
+        let turn = Arc::new(Turn::new(user.client.clone(), layout::turn_key(&user.root)));
+        Engine { turn, user: Arc::new(user), scripts: Scripts::default(), queue: Mutex::new(Queue::new()) }
     }
 
     pub(crate) async fn run(self: Arc<Engine>, job: Arc<Job>) -> Verdict {
         let keys = job.key_hashes();
         // Even a simple write joins an existing queue, or a hot `INCR` would starve a script.
-        let may_skip_queue = !job.may_write() || !self.queue.lock().is_busy(&keys);
+        let may_skip_queue =
+            !job.may_write() || !(self.queue.lock().is_busy(&keys) || self.turn.delays(&keys));
         if may_skip_queue && let Some(verdict) = self.run_at_once(&job).await {
             return verdict;
         }
@@ -60,7 +68,7 @@ impl Engine {
         // A query is cheaper than a transaction that only reads.
         if !job.may_write()
             && !plan.as_ref().is_some_and(Plan::is_one_operation)
-            && let Some(mut verdicts) = Box::pin(round::attempt(self, &[job])).await
+            && let Some(mut verdicts) = Box::pin(round::attempt(self, &[job], &mut Vec::new())).await
         {
             return verdicts.pop();
         }
@@ -74,8 +82,16 @@ impl Engine {
         }
     }
 
-    async fn run_rounds(&self, mut waiters: Vec<Waiter>) {
-        loop {
+    async fn run_rounds(&self, mut waiters: Vec<Waiter>, keys: &[u64]) {
+        let mut guesses = Vec::new();
+        let mut claim = None;
+        for conflicts in 0.. {
+            if conflicts == CONFLICTS_BEFORE_CLAIM {
+                claim = Some(self.turn.claim(keys));
+            }
+            if self.turn.delays(keys) {
+                self.turn.wait().await;
+            }
             for (_, sender) in waiters.extract_if(.., |(job, _)| job.is_abandoned()) {
                 let _gone = sender.send(Verdict::Failed(Abort::timeout()));
             }
@@ -84,7 +100,7 @@ impl Engine {
             }
             let began = Instant::now();
             let jobs: Vec<&Job> = waiters.iter().map(|(job, _)| &**job).collect();
-            if let Some(verdicts) = round::attempt(self, &jobs).await {
+            if let Some(verdicts) = round::attempt(self, &jobs, &mut guesses).await {
                 for ((_, sender), verdict) in waiters.into_iter().zip(verdicts) {
                     let _gone = sender.send(verdict);
                 }
@@ -92,7 +108,7 @@ impl Engine {
             }
             // The pause doesn't grow, because the loser would then starve while the winner goes on at full speed. For
             // the same reason, half of the retries have none.
-            if rand::random() {
+            if claim.is_none() && rand::random() {
                 tokio::time::sleep(began.elapsed().min(PAUSE_MAX).mul_f64(rand::random())).await;
             }
         }
@@ -107,7 +123,7 @@ struct HeldKeys {
 
 impl HeldKeys {
     async fn run(self, waiters: Vec<Waiter>) {
-        self.engine.run_rounds(waiters).await;
+        self.engine.run_rounds(waiters, &self.keys).await;
     }
 }
 

@@ -2,6 +2,8 @@
 //!
 //! A round without writes validates its reads too, or a client could see a state that never existed.
 
+use std::mem;
+
 use tokio::time::Instant;
 
 use super::Engine;
@@ -14,38 +16,34 @@ use crate::resp::Reply;
 use crate::view::View;
 
 /// Returns a verdict for each job, or `None` if nothing has happened and the round must begin again.
-pub(super) async fn attempt(engine: &Engine, jobs: &[&Job]) -> Option<Vec<Verdict>> {
+///
+/// `guesses` are the keys and pages that the last attempt needed. Reading them at once makes the next one shorter.
+pub(super) async fn attempt(
+    engine: &Engine,
+    jobs: &[&Job],
+    guesses: &mut Vec<Vec<u8>>,
+) -> Option<Vec<Verdict>> {
     let gateway = &engine.user.gateway;
     gateway.stats.lock().rounds += 1;
     let view = View::new(&engine.user, &jobs[0].peer, jobs[0].database);
     let mut round = Round { engine, view, reply_bytes: 0, memory: gateway.budget.reserve() };
     let is_merged =
         jobs.iter().flat_map(|job| &job.units).filter(|unit| !matches!(unit, Unit::Answered(_))).count() > 1;
-    let abort = match round.run(jobs).await {
+    let abort = match round.run(jobs, mem::take(guesses)).await {
         Ok(verdicts) => return Some(verdicts),
-        Err(End::Retry) => {
+        Err(Abort::Conflict) => {
+            gateway.stats.lock().conflicts += 1;
+            *guesses = round.view.used_keys();
             for job in jobs {
                 job.undo_commit();
             }
             return None;
         }
-        Err(End::Abort(abort)) => abort,
+        Err(abort) => abort,
     };
     let verdict =
         if is_merged && matches!(abort, Abort::Refused(_)) { Verdict::Split } else { Verdict::Failed(abort) };
     Some(vec![verdict; jobs.len()])
-}
-
-enum End {
-    /// Another client has changed a key, or a job was abandoned.
-    Retry,
-    Abort(Abort),
-}
-
-impl From<Abort> for End {
-    fn from(abort: Abort) -> End {
-        End::Abort(abort)
-    }
 }
 
 struct Round<'a> {
@@ -56,7 +54,17 @@ struct Round<'a> {
 }
 
 impl Round<'_> {
-    async fn run(&mut self, jobs: &[&Job]) -> Result<Vec<Verdict>, End> {
+    async fn run(&mut self, jobs: &[&Job], mut guesses: Vec<Vec<u8>>) -> Result<Vec<Verdict>, Abort> {
+        if !guesses.is_empty() {
+            guesses.extend(self.keys_to_read(jobs));
+            // A guess that has grown too large must not fail the round.
+            match self.view.fetch(guesses).await {
+                Err(Abort::Refused(_)) => {
+                    self.view = View::new(&self.engine.user, &jobs[0].peer, jobs[0].database)
+                }
+                result => result?,
+            }
+        }
         self.view.fetch(self.keys_to_read(jobs)).await?;
         let gateway = &self.engine.user.gateway;
         // Later units wait for the next round, so that a pipeline of slow scripts doesn't time out as a whole.
@@ -66,6 +74,7 @@ impl Round<'_> {
         for job in jobs {
             self.view.peer = job.peer.clone();
             self.view.database = job.database;
+            self.view.receipt = job.receipt;
             let mut replies = Vec::new();
             while !is_late && let Some(unit) = job.units.get(replies.len()) {
                 replies.push(self.run_unit(job, unit).await?);
@@ -74,13 +83,10 @@ impl Round<'_> {
             verdicts.push(Verdict::Done(replies, self.view.database));
         }
         if self.view.has_changes() && !jobs.iter().all(|job| job.begin_commit()) {
-            return Err(End::Retry);
+            return Err(Abort::Conflict);
         }
-        if self.view.commit().await? {
-            return Ok(verdicts);
-        }
-        gateway.stats.lock().conflicts += 1;
-        Err(End::Retry)
+        self.view.commit().await?;
+        Ok(verdicts)
     }
 
     fn keys_to_read(&self, jobs: &[&Job]) -> Vec<Vec<u8>> {
@@ -99,7 +105,7 @@ impl Round<'_> {
         keys
     }
 
-    async fn run_unit(&mut self, job: &Job, unit: &Unit) -> Result<Reply, End> {
+    async fn run_unit(&mut self, job: &Job, unit: &Unit) -> Result<Reply, Abort> {
         match unit {
             Unit::Answered(reply) => Ok(reply.clone()),
             Unit::Single(command) => {
@@ -137,15 +143,16 @@ impl Round<'_> {
         true
     }
 
-    async fn run_command(&mut self, job: &Job, command: &Command) -> Result<Reply, End> {
+    async fn run_command(&mut self, job: &Job, command: &Command) -> Result<Reply, Abort> {
         tokio::task::consume_budget().await;
+        // The other jobs begin again without it.
         if job.is_abandoned() {
-            return Err(End::Retry);
+            return Err(Abort::Conflict);
         }
         let reply = self.engine.scripts.run(command, &mut self.view, job.kills_before).await?;
         self.reply_bytes += reply.size();
         if self.reply_bytes > REPLY_BYTES_MAX {
-            return Err(Abort::reply_too_large().into());
+            return Err(Abort::reply_too_large());
         }
         self.memory.resize(self.reply_bytes)?;
         Ok(reply)

@@ -27,6 +27,12 @@ pub(crate) enum Reply {
     Set(Vec<Reply>),
     /// Keys and values in turn.
     Map(Vec<Reply>),
+    /// The same, but RESP2 has an array for each pair.
+    NestedMap(Vec<Reply>),
+    /// Members and values in turn. RESP3 has an array for each pair.
+    Pairs(Vec<Reply>),
+    /// A message of pub/sub.
+    Push(Vec<Reply>),
 }
 
 impl Reply {
@@ -58,14 +64,32 @@ impl Reply {
         Reply::Map(fields.into_iter().flat_map(|(name, value)| [Reply::bulk(name), value]).collect())
     }
 
+    /// Makes an array of each pair.
+    pub(crate) fn nest(items: Vec<Reply>) -> Vec<Reply> {
+        let mut items = items.into_iter();
+        std::iter::from_fn(|| Some(Reply::Array(vec![items.next()?, items.next()?]))).collect()
+    }
+
+    /// The bytes of a string, or of a float as RESP2 sends it.
+    pub(crate) fn into_bulk(self) -> Option<Bytes> {
+        match self {
+            Reply::Bulk(bytes) => Some(bytes),
+            Reply::Double(number) => Some(format_double(number).into()),
+            _ => None,
+        }
+    }
+
     /// The size in memory. The encoding is no larger.
     pub(crate) fn size(&self) -> usize {
         let contents = match self {
             Reply::Status(bytes) | Reply::Error(bytes) | Reply::Bulk(bytes) => bytes.len(),
             Reply::Verbatim(bytes) | Reply::BigNumber(bytes) => bytes.len(),
-            Reply::Array(items) | Reply::Set(items) | Reply::Map(items) => {
-                items.iter().map(Reply::size).sum()
-            }
+            Reply::Array(items)
+            | Reply::Set(items)
+            | Reply::Map(items)
+            | Reply::NestedMap(items)
+            | Reply::Pairs(items)
+            | Reply::Push(items) => items.iter().map(Reply::size).sum(),
             Reply::Integer(_) | Reply::Null | Reply::NullArray | Reply::Boolean(_) | Reply::Double(_) => 0,
         };
         size_of::<Reply>() + contents
@@ -89,22 +113,40 @@ impl Reply {
             Reply::Boolean(value) => write_number(b':', u8::from(*value), out),
             Reply::Double(number) if is_resp3 => write_line(b',', format_double(*number).as_bytes(), out),
             Reply::Double(number) => write_bulk(b'$', format_double(*number).as_bytes(), out),
-            Reply::Array(items) | Reply::Set(items) | Reply::Map(items) => {
-                match self {
-                    Reply::Set(_) if is_resp3 => write_number(b'~', items.len(), out),
-                    Reply::Map(_) if is_resp3 => write_number(b'%', items.len() / 2, out),
-                    _ => write_number(b'*', items.len(), out),
+            Reply::Set(items) if is_resp3 => write_items(b'~', items.len(), items, protocol, out),
+            Reply::Push(items) if is_resp3 => write_items(b'>', items.len(), items, protocol, out),
+            Reply::Map(items) | Reply::NestedMap(items) if is_resp3 => {
+                write_items(b'%', items.len() / 2, items, protocol, out)
+            }
+            Reply::Pairs(items) if !is_resp3 => write_items(b'*', items.len(), items, protocol, out),
+            Reply::Pairs(items) | Reply::NestedMap(items) => {
+                write_number(b'*', items.len() / 2, out);
+                for pair in items.chunks(2) {
+                    write_items(b'*', 2, pair, protocol, out);
                 }
-                for item in items {
-                    item.encode(protocol, out);
-                }
+            }
+            Reply::Array(items) | Reply::Set(items) | Reply::Map(items) | Reply::Push(items) => {
+                write_items(b'*', items.len(), items, protocol, out)
             }
         }
     }
 }
 
+/// Integers get all their digits, because programs parse scores such as times in microseconds as integers.
 fn format_double(number: f64) -> String {
-    format!("{number:?}").trim_end_matches(".0").to_lowercase()
+    match number.abs() {
+        0.0 | 1e-6..1e19 if number.fract() == 0.0 => format!("{number:.0}"),
+        1e-6..1e19 => number.to_string(),
+        1e19.. => format!("{number:e}").replace('e', "e+"),
+        _ => format!("{number:e}").to_lowercase(),
+    }
+}
+
+fn write_items(kind: u8, count: usize, items: &[Reply], protocol: Protocol, out: &mut BytesMut) {
+    write_number(kind, count, out);
+    for item in items {
+        item.encode(protocol, out);
+    }
 }
 
 /// Line breaks become spaces, or a user's text could pass for the next reply.

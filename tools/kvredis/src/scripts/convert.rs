@@ -25,8 +25,9 @@ pub(super) fn to_lua(lua: &Lua, reply: Reply, protocol: Protocol) -> mlua::Resul
         Reply::Boolean(value) if is_resp3 => Ok(Value::Boolean(value)),
         Reply::Boolean(value) => u8::from(value).into_lua(lua),
         Reply::Double(number) if is_resp3 => tagged("double", Value::Number(number)),
-        Reply::Double(number) => number.to_string().into_lua(lua),
-        Reply::Map(items) if is_resp3 => {
+        Reply::Double(_) => string(&reply.into_bulk().unwrap_or_default()),
+        Reply::Pairs(items) if is_resp3 => to_lua(lua, Reply::Array(Reply::nest(items)), protocol),
+        Reply::Map(items) | Reply::NestedMap(items) if is_resp3 => {
             let table = lua.create_table()?;
             let mut items = items.into_iter().map(|item| to_lua(lua, item, protocol));
             while let (Some(key), Some(value)) = (items.next(), items.next()) {
@@ -41,7 +42,12 @@ pub(super) fn to_lua(lua: &Lua, reply: Reply, protocol: Protocol) -> mlua::Resul
             }
             tagged("set", Value::Table(table))
         }
-        Reply::Array(items) | Reply::Set(items) | Reply::Map(items) => {
+        Reply::NestedMap(items) => to_lua(lua, Reply::Array(Reply::nest(items)), protocol),
+        Reply::Array(items)
+        | Reply::Set(items)
+        | Reply::Map(items)
+        | Reply::Pairs(items)
+        | Reply::Push(items) => {
             let table = lua.create_table_with_capacity(items.len(), 0)?;
             for (index, item) in (1..).zip(items) {
                 table.raw_seti(index, to_lua(lua, item, protocol)?)?;

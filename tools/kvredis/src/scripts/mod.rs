@@ -61,7 +61,9 @@ impl Scripts {
             Run::Script => commands::finish(self.manage(&view.user, &command.args).await),
             // Only `UNWATCH` is allowed in `MULTI`, where it has no effect.
             Run::Control(_) => Ok(Reply::ok()),
-            Run::Local(_) | Run::Read(_) | Run::Write(_) | Run::Scan(_) => command.run(view).await,
+            Run::Local(_) | Run::Read(_) | Run::Write(_) | Run::Scan(_) | Run::ScanMembers(_) => {
+                command.run(view).await
+            }
         }
     }
 

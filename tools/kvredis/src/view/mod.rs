@@ -2,18 +2,29 @@
 //!
 //! The view records which facts the commands have observed. Its transaction compares exactly these.
 
+mod changes;
+mod commit;
+mod pages;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use client::{Condition, Deadline, KeyExpiry, KeyState, Transaction};
+use client::{Deadline, KeyState};
+use parking_lot::Mutex;
+use rand::SeedableRng;
+use rand::rngs::SmallRng;
 
 use crate::abort::Abort;
 use crate::budget::Reservation;
-use crate::limits::{KEYS_MAX, REQUEST_BYTES_MAX, TTL_MS_MAX};
+use crate::collection::{Collection, Item, Pager};
+use crate::layout::{self, Kind};
+use crate::limits::{BATCH_BYTES_MAX, KEYS_MAX, PAGE_READ_BYTES_MAX, REQUEST_BYTES_MAX, TTL_MS_MAX};
 use crate::peer::Peer;
 use crate::user::User;
+use changes::{Change, Changes};
+pub(crate) use changes::{Expiry, Value};
 
 /// The reason why a command has no regular reply.
 pub(crate) enum Stop {
@@ -21,6 +32,8 @@ pub(crate) enum Stop {
     Error(Bytes),
     /// The command needs this key, and runs again when it was fetched. So a command reads before it writes.
     Missing(Vec<u8>),
+    /// The same for the pages that the pager has recorded.
+    MissingPages,
     Abort(Abort),
 }
 
@@ -42,24 +55,6 @@ impl From<Abort> for Stop {
     }
 }
 
-/// When a key expires after a write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Expiry {
-    Keep,
-    Never,
-    /// After this time in ms. Zero or less deletes the key.
-    In(i64),
-}
-
-impl Expiry {
-    pub(crate) fn duration(self) -> Option<Duration> {
-        match self {
-            Expiry::In(ms) => Some(Duration::from_millis(ms.clamp(0, TTL_MS_MAX).unsigned_abs())),
-            Expiry::Keep | Expiry::Never => None,
-        }
-    }
-}
-
 /// The version and the deadline of a key. Every change of the key changes one of them.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Stamp {
@@ -74,7 +69,7 @@ impl Stamp {
 }
 
 struct Fetched {
-    value: Option<Bytes>,
+    value: Option<Value>,
     ttl: Option<Duration>,
     stamp: Stamp,
     observed: Observed,
@@ -87,21 +82,6 @@ struct Observed {
     deadline: bool,
 }
 
-#[derive(Clone)]
-enum Change {
-    Put(Bytes, Expiry),
-    /// Only the deadline of an existing key changes.
-    Expire(Expiry),
-    Delete,
-}
-
-/// The writes of a round. A script that is stopped restores a clone.
-#[derive(Clone, Default)]
-pub(crate) struct Changes {
-    by_key: BTreeMap<Vec<u8>, Change>,
-    bytes: usize,
-}
-
 pub(crate) struct View {
     pub(crate) user: Arc<User>,
     /// The connection of the running command.
@@ -110,6 +90,10 @@ pub(crate) struct View {
     /// The time since 1970. It stands still during a round.
     pub(crate) now: Duration,
     pub(crate) changes: Changes,
+    /// The number of the receipt that the running command must write.
+    pub(crate) receipt: Option<u64>,
+    pager: Arc<Mutex<Pager>>,
+    seed: u64,
     fetched: BTreeMap<Vec<u8>, Fetched>,
     fetched_bytes: usize,
     /// Whether all keys were fetched at one moment.
@@ -125,6 +109,9 @@ impl View {
             database,
             now: SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default(),
             changes: Changes::default(),
+            receipt: None,
+            pager: Arc::new(Mutex::new(Pager::new(user.gateway.pages.clone()))),
+            seed: rand::random(),
             fetched: BTreeMap::new(),
             fetched_bytes: 0,
             is_atomic: true,
@@ -151,14 +138,21 @@ impl View {
         if self.fetched.len() + keys.len() > KEYS_MAX {
             return Err(Abort::too_many_keys());
         }
-        let read = self.user.read(self.user.client.read_keys(&keys, self.user.consistency)).await?;
+        let read = self.user.read_keys(&keys).await?;
         self.is_atomic = read.is_atomic && self.fetched.is_empty();
         for (key, state) in keys.into_iter().zip(read.states) {
             let stamp = Stamp::of(state.as_ref());
             let ttl = state.as_ref().and_then(|state| state.ttl);
             let value = state.map(|state| Bytes::from(state.value));
+            if layout::parse_page_key(&key).is_some_and(|(_, id)| id != layout::RECEIPT_ID) {
+                self.pager.lock().remember(&key, &value.unwrap_or_default());
+                continue;
+            }
             self.fetched_bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
-            self.fetched.insert(key, Fetched { value, ttl, stamp, observed: Observed::default() });
+            self.fetched.insert(
+                key,
+                Fetched { value: value.map(Value::Stored), ttl, stamp, observed: Observed::default() },
+            );
         }
         self.check_size()
     }
@@ -170,8 +164,7 @@ impl View {
         }
     }
 
-    /// The value in its stored form.
-    pub(crate) fn get(&mut self, key: &[u8]) -> Result<Option<Bytes>, Stop> {
+    pub(crate) fn get(&mut self, key: &[u8]) -> Result<Option<Value>, Stop> {
         match self.changes.by_key.get(key) {
             Some(Change::Put(value, _)) => Ok(Some(value.clone())),
             Some(Change::Delete) => Ok(None),
@@ -185,7 +178,7 @@ impl View {
 
     /// The time to live in ms, at least 1. `None` if the key is absent or permanent.
     pub(crate) fn ttl_ms(&mut self, key: &[u8]) -> Result<Option<i64>, Stop> {
-        let ttl = match self.expiry(key) {
+        let ttl = match self.changes.expiry(key) {
             Expiry::Keep => {
                 let fetched = self.observe(key)?;
                 fetched.observed.deadline = true;
@@ -209,13 +202,86 @@ impl View {
         }
     }
 
+    /// The value is in its stored form.
     pub(crate) fn put(&mut self, key: Vec<u8>, value: Bytes, expiry: Expiry) -> Result<(), Abort> {
-        let change = match expiry {
-            Expiry::In(..=0) => Change::Delete,
-            Expiry::Keep => Change::Put(value, self.expiry(&key)),
-            expiry => Change::Put(value, expiry),
-        };
-        self.change(key, change)
+        self.put_value(key, Value::Stored(value), expiry)
+    }
+
+    pub(crate) fn kind(&mut self, name: &[u8]) -> Result<Option<Kind>, Stop> {
+        Ok(self.get(&self.key(name))?.as_ref().map(Value::kind).transpose()?)
+    }
+
+    /// Returns a copy that the command may change and save. An absent key gives an empty collection.
+    pub(crate) fn open(&mut self, name: &[u8], kind: Kind) -> Result<Collection, Stop> {
+        let key = self.key(name);
+        match self.get(&key)? {
+            None => Ok(Collection::new(key, kind, self.pager.clone())),
+            Some(value) if value.kind()? != kind => Err(layout::WRONG_TYPE.into()),
+            Some(Value::Collection(collection)) => Ok(*collection),
+            Some(Value::Stored(head)) => {
+                let collection = Collection::decode(key, head, self.pager.clone())?;
+                self.observe(collection.key())?.value = Some(Value::Collection(Box::new(collection.clone())));
+                self.pager.lock().overhead += collection.overhead();
+                self.check_size()?;
+                Ok(collection)
+            }
+        }
+    }
+
+    /// A command must have finished its work on all collections before it saves the first.
+    pub(crate) fn save(&mut self, collection: Collection) -> Result<(), Stop> {
+        self.save_with(collection, Expiry::Keep)
+    }
+
+    pub(crate) fn save_with(&mut self, mut collection: Collection, expiry: Expiry) -> Result<(), Stop> {
+        self.require_pages()?;
+        for page in collection.take_freed() {
+            self.delete(page)?;
+        }
+        let key = collection.key().to_vec();
+        if collection.len() == 0 && collection.kind != Kind::Stream {
+            return Ok(self.delete(key)?);
+        }
+        Ok(self.put_value(key, Value::Collection(Box::new(collection)), expiry)?)
+    }
+
+    /// Replaces any value with a permanent collection.
+    pub(crate) fn create(&mut self, name: &[u8], kind: Kind, items: Vec<Item>) -> Result<(), Stop> {
+        self.require_pages()?;
+        let mut collection = Collection::new(self.key(name), kind, self.pager.clone());
+        for item in items {
+            collection.put(item.key, item.value);
+            if collection.changed_bytes() > REQUEST_BYTES_MAX {
+                return Err(Abort::too_many_bytes().into());
+            }
+        }
+        self.save_with(collection, Expiry::Never)
+    }
+
+    /// Fails if an operation on a collection has skipped a page, so that its result is wrong.
+    pub(crate) fn require_pages(&self) -> Result<(), Stop> {
+        if self.pager.lock().is_complete() { Ok(()) } else { Err(Stop::MissingPages) }
+    }
+
+    pub(crate) async fn fetch_pages(&mut self) -> Result<(), Abort> {
+        Box::pin(pages::fetch(self)).await
+    }
+
+    /// Returns the number of local subscribers.
+    pub(crate) fn publish(&mut self, channel: &[u8], text: &[u8]) -> Result<usize, Abort> {
+        let count = self.user.bus.encode(channel, text, &mut self.changes.messages);
+        self.check_size()?;
+        Ok(count)
+    }
+
+    /// It repeats its numbers until the command has ended, so that each run needs the same pages.
+    pub(crate) fn rng(&self) -> SmallRng {
+        SmallRng::seed_from_u64(self.seed)
+    }
+
+    pub(crate) fn end_command(&mut self) -> Result<(), Abort> {
+        self.seed = self.seed.wrapping_add(1);
+        self.check_size()
     }
 
     /// Changes the deadline of a key that exists.
@@ -233,67 +299,33 @@ impl View {
         self.change(key, Change::Delete)
     }
 
-    /// The changed keys, each with whether it exists now.
-    pub(crate) fn changed_keys(&self) -> impl Iterator<Item = (&Vec<u8>, bool)> {
-        self.changes.by_key.iter().map(|(key, change)| (key, !matches!(change, Change::Delete)))
+    /// The keys that were written or deleted, with their new values.
+    pub(crate) fn changed_keys(&self) -> impl Iterator<Item = (&Vec<u8>, Option<&Value>)> {
+        self.changes.by_key.iter().filter_map(|(key, change)| match change {
+            Change::Put(value, _) => Some((key, Some(value))),
+            Change::Delete => Some((key, None)),
+            Change::Expire(_) => None,
+        })
     }
 
     pub(crate) fn has_changes(&self) -> bool {
-        !self.changes.by_key.is_empty()
+        !self.changes.by_key.is_empty() || !self.changes.messages.is_empty()
     }
 
-    /// Installs the changes if all observations still hold. Returns whether they did.
-    pub(crate) async fn commit(&self) -> Result<bool, Abort> {
-        if !self.has_changes() && self.is_one_moment().await? {
-            return Ok(true);
-        }
-        let (transaction, expiries) = self.transaction();
-        let reply = self.user.client.transact_with([], expiries, transaction).await;
-        Ok(reply.map_err(|error| self.user.on_error(error))?.held)
+    /// Installs the changes if all observations still hold.
+    pub(crate) async fn commit(&self) -> Result<(), Abort> {
+        commit::commit(self).await
     }
 
-    /// Tries to prove without a log entry that all observations held at one moment. Two equal reads don't always prove
-    /// it: versions only grow, but a key can become absent or permanent again in between.
-    async fn is_one_moment(&self) -> Result<bool, Abort> {
-        if self.is_atomic || self.observed().count() <= 1 {
-            return Ok(true);
+    /// The keys and pages that another attempt will probably need, unless they are too large to read on a guess.
+    pub(crate) fn used_keys(&self) -> Vec<Vec<u8>> {
+        let pager = self.pager.lock();
+        if self.fetched.len() + pager.used.len() > KEYS_MAX / 4
+            || self.fetched_bytes + pager.bytes > BATCH_BYTES_MAX
+        {
+            return Vec::new();
         }
-        let (keys, first): (Vec<&Vec<u8>>, Vec<&Fetched>) = self.observed().unzip();
-        let second = self.user.read(self.user.client.read_keys(&keys, self.user.consistency)).await?;
-        let is_same =
-            first.iter().zip(&second.states).all(|(first, second)| first.stamp == Stamp::of(second.as_ref()));
-        let cannot_recur = first.iter().all(|first| first.value.is_some() && !first.observed.deadline);
-        Ok(is_same && (second.is_atomic || cannot_recur))
-    }
-
-    fn transaction(&self) -> (Transaction, Vec<KeyExpiry>) {
-        let mut transaction = Transaction::new();
-        let mut expiries = Vec::new();
-        for (key, fetched) in self.observed() {
-            transaction = if fetched.observed.value {
-                transaction.when_version(key, fetched.stamp.version)
-            } else {
-                transaction.when(key, Condition::Present(fetched.value.is_some()))
-            };
-            if fetched.observed.deadline {
-                expiries.push(KeyExpiry::when_deadline(key, fetched.stamp.deadline));
-            }
-        }
-        for (key, change) in &self.changes.by_key {
-            transaction = match change {
-                Change::Put(value, _) => transaction.put(key, value),
-                Change::Delete => transaction.delete(key),
-                Change::Expire(_) => transaction,
-            };
-            match change {
-                Change::Delete | Change::Put(_, Expiry::Never) => {}
-                Change::Put(_, Expiry::Keep) => expiries.push(KeyExpiry::keep(key)),
-                Change::Put(_, expiry) | Change::Expire(expiry) => {
-                    expiries.push(KeyExpiry::new(key, expiry.duration()))
-                }
-            }
-        }
-        (transaction, expiries)
+        self.observed().map(|(key, _)| key).chain(&pager.used).cloned().collect()
     }
 
     fn observed(&self) -> impl Iterator<Item = (&Vec<u8>, &Fetched)> {
@@ -306,21 +338,17 @@ impl View {
         Ok(fetched)
     }
 
-    /// The effect of the changes so far on the deadline.
-    fn expiry(&self, key: &[u8]) -> Expiry {
-        match self.changes.by_key.get(key) {
-            Some(Change::Put(_, expiry) | Change::Expire(expiry)) => *expiry,
-            Some(Change::Delete) => Expiry::Never,
-            None => Expiry::Keep,
-        }
+    fn put_value(&mut self, key: Vec<u8>, value: Value, expiry: Expiry) -> Result<(), Abort> {
+        let change = match expiry {
+            Expiry::In(..=0) => Change::Delete,
+            Expiry::Keep => Change::Put(value, self.changes.expiry(&key)),
+            expiry => Change::Put(value, expiry),
+        };
+        self.change(key, change)
     }
 
     fn change(&mut self, key: Vec<u8>, change: Change) -> Result<(), Abort> {
-        let key_bytes = key.len();
-        let size =
-            |change: &Change| key_bytes + if let Change::Put(value, _) = change { value.len() } else { 0 };
-        self.changes.bytes += size(&change);
-        self.changes.bytes -= self.changes.by_key.insert(key, change).as_ref().map_or(0, size);
+        self.changes.insert(key, change);
         if self.changes.by_key.len() > KEYS_MAX {
             return Err(Abort::too_many_keys());
         }
@@ -328,10 +356,14 @@ impl View {
     }
 
     fn check_size(&mut self) -> Result<(), Abort> {
-        if self.fetched_bytes.max(self.changes.bytes) > REQUEST_BYTES_MAX {
+        if self.fetched_bytes.max(self.changes.size()) > REQUEST_BYTES_MAX {
             return Err(Abort::too_many_bytes());
         }
+        let pager = self.pager.lock();
+        if pager.bytes > PAGE_READ_BYTES_MAX {
+            return Err(Abort::too_many_pages());
+        }
         // The transaction and its encoding are two more copies of the changes.
-        self.memory.resize(self.fetched_bytes + 3 * self.changes.bytes)
+        self.memory.resize(self.fetched_bytes + pager.bytes + pager.overhead + 3 * self.changes.size())
     }
 }

@@ -1,0 +1,198 @@
+//! Pub/sub. A round puts its messages into one key of the root, and each gateway with subscribers watches that key.
+//!
+//! So messages commit with their `MULTI` or script, and all subscribers get them in one order. If the watch has a gap, the
+//! gateway disconnects its subscribers, because Redis' protocol has no other way to report a loss.
+
+mod mailbox;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Buf, BufMut, Bytes};
+use client::{Client, ErrorKind, Watch, WatchKind, WatchOptions, WatchedKeys};
+use parking_lot::Mutex;
+use tokio::time::sleep;
+
+use crate::encoding::{put_bytes, put_number, take_bytes, take_number};
+use crate::glob;
+use crate::resp::Reply;
+pub(crate) use mailbox::Mailbox;
+
+/// The version of the key's value.
+const FORMAT: u8 = 1;
+/// Maximum time for which the watch outlasts its subscribers.
+const LINGER: Duration = Duration::from_secs(60);
+/// Pause after the watch has found no leader.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Scope {
+    Channel,
+    Pattern,
+}
+
+/// For each channel or pattern, the subscribers by the numbers of their subscriptions.
+type Subscribers = BTreeMap<Bytes, BTreeMap<u64, Arc<Mailbox>>>;
+
+pub(crate) struct Bus {
+    client: Client,
+    key: Vec<u8>,
+    /// A random number that marks this bus's own messages.
+    origin: u64,
+    /// Concurrent subscribers share one watch.
+    opening: tokio::sync::Mutex<()>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    channels: Subscribers,
+    patterns: Subscribers,
+    last_subscription: u64,
+    is_watching: bool,
+}
+
+impl State {
+    fn subscribers(&mut self, scope: Scope) -> &mut Subscribers {
+        if scope == Scope::Channel { &mut self.channels } else { &mut self.patterns }
+    }
+
+    /// The subscribers of a channel, with their pattern.
+    fn receivers(
+        &self,
+        channel: &[u8],
+    ) -> impl Iterator<Item = (Option<&Bytes>, &BTreeMap<u64, Arc<Mailbox>>)> {
+        let matching = self.patterns.iter().filter(move |(pattern, _)| glob::matches(pattern, channel));
+        let direct = self.channels.get(channel).map(|subscribers| (None, subscribers));
+        direct.into_iter().chain(matching.map(|(pattern, subscribers)| (Some(pattern), subscribers)))
+    }
+}
+
+impl Bus {
+    pub(crate) fn new(client: Client, key: Vec<u8>) -> Bus {
+        Bus { client, key, origin: rand::random(), opening: Default::default(), state: Mutex::default() }
+    }
+
+    /// Appends a message to the next value of the key. Returns the number of its local subscribers.
+    pub(crate) fn encode(&self, channel: &[u8], text: &[u8], out: &mut Vec<u8>) -> usize {
+        let state = self.state.lock();
+        if out.is_empty() {
+            out.put_u8(FORMAT);
+            out.put_u64(self.origin);
+        }
+        put_number(out, state.last_subscription);
+        put_bytes(out, channel);
+        put_bytes(out, text);
+        state.receivers(channel).map(|(_, subscribers)| subscribers.len()).sum()
+    }
+
+    /// Returns when the watch has begun.
+    pub(crate) async fn open(self: &Arc<Bus>) -> Result<(), client::Error> {
+        let _opening = self.opening.lock().await;
+        if !self.state.lock().is_watching {
+            let watch =
+                self.client.watch(WatchedKeys::Key(self.key.clone()), WatchOptions::default()).await?;
+            self.state.lock().is_watching = true;
+            tokio::spawn(self.clone().run(watch));
+        }
+        Ok(())
+    }
+
+    /// Call [`Bus::open`] first. Returns the number of the subscription.
+    pub(crate) fn subscribe(&self, scope: Scope, name: Bytes, mailbox: Arc<Mailbox>) -> u64 {
+        let mut state = self.state.lock();
+        if !state.is_watching {
+            mailbox.report_loss();
+        }
+        state.last_subscription += 1;
+        let number = state.last_subscription;
+        state.subscribers(scope).entry(name).or_default().insert(number, mailbox);
+        number
+    }
+
+    pub(crate) fn unsubscribe(&self, scope: Scope, name: &[u8], number: u64) {
+        let mut state = self.state.lock();
+        let all = state.subscribers(scope);
+        if let Some(subscribers) = all.get_mut(name) {
+            subscribers.remove(&number);
+            if subscribers.is_empty() {
+                all.remove(name);
+            }
+        }
+    }
+
+    pub(crate) fn names(&self, scope: Scope) -> Vec<Bytes> {
+        self.state.lock().subscribers(scope).keys().cloned().collect()
+    }
+
+    pub(crate) fn count(&self, channel: &[u8]) -> usize {
+        self.state.lock().channels.get(channel).map_or(0, BTreeMap::len)
+    }
+
+    async fn run(self: Arc<Bus>, watch: Watch) {
+        tokio::select! {
+            reason = self.follow(watch) => tracing::warn!("disconnecting the subscribers: {reason}"),
+            () = self.until_unused() => {}
+        }
+        let mut state = self.state.lock();
+        state.is_watching = false;
+        for mailbox in state.channels.values().chain(state.patterns.values()).flat_map(BTreeMap::values) {
+            mailbox.report_loss();
+        }
+    }
+
+    async fn until_unused(&self) {
+        loop {
+            sleep(LINGER).await;
+            let state = self.state.lock();
+            if state.channels.is_empty() && state.patterns.is_empty() {
+                return;
+            }
+        }
+    }
+
+    /// Returns the reason why messages may be missing.
+    async fn follow(&self, mut watch: Watch) -> String {
+        loop {
+            match watch.next().await {
+                Ok(event) if event.kind == WatchKind::Resync => {
+                    return "the watch of the messages has a gap".to_owned();
+                }
+                Ok(event) if event.kind == WatchKind::Put => {
+                    if self.deliver(event.value.into()).await.is_none() {
+                        return "a message has an unknown format".to_owned();
+                    }
+                }
+                Ok(_) => {}
+                Err(error) if error.kind == ErrorKind::Unavailable && !error.is_another_cluster() => {
+                    sleep(RETRY_PAUSE).await
+                }
+                Err(error) => return error.to_string(),
+            }
+        }
+    }
+
+    async fn deliver(&self, mut value: Bytes) -> Option<()> {
+        value.try_get_u8().ok().filter(|format| *format == FORMAT)?;
+        let is_own = value.try_get_u64().ok()? == self.origin;
+        while !value.is_empty() {
+            // The subscribers that `PUBLISH` hasn't counted came too late.
+            let last_subscription =
+                take_number(&mut value).map(|last| if is_own { last } else { u64::MAX })?;
+            // A slice would keep all messages of the round in memory.
+            let channel = Bytes::copy_from_slice(&take_bytes(&mut value)?);
+            let text = Bytes::copy_from_slice(&take_bytes(&mut value)?);
+            for (pattern, subscribers) in self.state.lock().receivers(&channel) {
+                let kind = Bytes::from(if pattern.is_some() { "pmessage" } else { "message" });
+                let parts = [&kind].into_iter().chain(pattern).chain([&channel, &text]);
+                let message = Reply::Push(parts.cloned().map(Reply::Bulk).collect());
+                for (_, mailbox) in subscribers.range(..=last_subscription) {
+                    mailbox.push(message.clone());
+                }
+            }
+            tokio::task::consume_budget().await;
+        }
+        Some(())
+    }
+}

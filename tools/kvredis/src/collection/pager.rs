@@ -1,0 +1,107 @@
+//! The pages that one round has read, and those that it still needs. It does no I/O itself.
+
+use std::collections::{BTreeMap, HashMap};
+use std::mem;
+use std::sync::Arc;
+
+use bytes::{Buf, Bytes};
+use parking_lot::Mutex;
+use xxhash_rust::xxh3::xxh3_128_with_seed;
+
+use super::node::{Child, Node};
+use crate::cache::Cache;
+use crate::layout;
+use crate::limits::PAGE_READ_BYTES_MAX;
+
+/// Maximum size of a page in the cache.
+const CACHED_BYTES_MAX: usize = 256 << 10;
+
+/// Pages by the hash of their key and stamp. All users share it, because only a reader of a head learns its stamps.
+pub(crate) type PageCache = Arc<Mutex<Cache<u128>>>;
+
+pub(crate) struct Pager {
+    cache: PageCache,
+    /// By stamp.
+    nodes: HashMap<u64, Arc<Node>>,
+    /// The children by the keys of their pages.
+    missing: BTreeMap<Vec<u8>, Wanted>,
+    /// The keys of the pages that commands have asked for.
+    pub(crate) used: Vec<Vec<u8>>,
+    /// Total size of the pages, and of the keys in `used`.
+    pub(crate) bytes: usize,
+    /// The memory of the decoded nodes besides `bytes`.
+    pub(crate) overhead: usize,
+}
+
+/// A parent's description of a missing page.
+pub(crate) struct Wanted(Child);
+
+impl Pager {
+    pub(crate) fn new(cache: PageCache) -> Pager {
+        Pager {
+            cache,
+            nodes: HashMap::new(),
+            missing: BTreeMap::new(),
+            used: Vec::new(),
+            bytes: 0,
+            overhead: 0,
+        }
+    }
+
+    /// Whether all results since [`Pager::take_missing`] are right.
+    pub(crate) fn is_complete(&self) -> bool {
+        self.missing.is_empty() && self.bytes <= PAGE_READ_BYTES_MAX
+    }
+
+    pub(crate) fn take_missing(&mut self) -> BTreeMap<Vec<u8>, Wanted> {
+        mem::take(&mut self.missing)
+    }
+
+    /// Returns whether the page is the wanted one.
+    pub(crate) fn supply(&mut self, key: &[u8], wanted: &Wanted, page: Bytes) -> bool {
+        self.remember(key, &page);
+        self.decode(&wanted.0, page).is_some()
+    }
+
+    /// Offers a page to the cache.
+    pub(crate) fn remember(&self, key: &[u8], page: &Bytes) {
+        if let Ok(stamp) = (&page[..]).try_get_u64()
+            && page.len() <= CACHED_BYTES_MAX
+        {
+            let _full = self.cache.lock().insert(xxh3_128_with_seed(key, stamp), page.clone());
+        }
+    }
+
+    /// Returns the node of an unchanged child, or records that it is missing.
+    pub(super) fn load(&mut self, head: &[u8], id: u64, child: &Child) -> Option<Arc<Node>> {
+        if let Some(node) = self.nodes.get(&child.stamp).filter(|node| matches(node, child)) {
+            return Some(node.clone());
+        }
+        let key = layout::page_key(head, id, child.page?);
+        if self.bytes > PAGE_READ_BYTES_MAX || self.missing.contains_key(&key) {
+            return None;
+        }
+        self.bytes += key.len();
+        let cached = self.cache.lock().get(&xxh3_128_with_seed(&key, child.stamp));
+        let node = cached.and_then(|page| self.decode(child, page));
+        if node.is_none() {
+            self.missing.insert(key.clone(), Wanted(child.clone()));
+        }
+        self.used.push(key);
+        node
+    }
+
+    fn decode(&mut self, child: &Child, mut page: Bytes) -> Option<Arc<Node>> {
+        self.bytes += page.len();
+        page.try_get_u64().ok().filter(|stamp| *stamp == child.stamp)?;
+        let node = Arc::new(Node::decode(&mut page).filter(|node| page.is_empty() && matches(node, child))?);
+        self.overhead += node.overhead();
+        self.nodes.insert(child.stamp, node.clone());
+        Some(node)
+    }
+}
+
+/// Heights fall along every path, so damaged pages can't form a cycle.
+fn matches(node: &Node, child: &Child) -> bool {
+    node.height() == child.height && node.len() == child.len
+}

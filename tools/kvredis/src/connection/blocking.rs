@@ -1,0 +1,160 @@
+//! Runs a blocking command: it tries, waits for a write, and tries again.
+//!
+//! Its client expects to wait, so `--reply-timeout` doesn't apply. An early `UNKNOWN` could lose the element of a pop.
+
+use std::future::pending;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::link::Link;
+use super::pipeline::Pipeline;
+use crate::abort::Abort;
+use crate::commands::Command;
+use crate::commands::waiting::Wait;
+use crate::engine::{Engine, Job, Unit, Verdict};
+use crate::gateway::Gateway;
+use crate::receipts::Receipt;
+use crate::resp::Reply;
+
+/// Pause after an attempt that the cluster didn't answer.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+pub(super) enum Interruption {
+    Abort(Abort),
+    /// The client has left or the gateway stops.
+    Closed,
+}
+
+impl From<Abort> for Interruption {
+    fn from(abort: Abort) -> Interruption {
+        Interruption::Abort(abort)
+    }
+}
+
+pub(super) struct Blocked<'a> {
+    pub(super) engine: &'a Arc<Engine>,
+    pub(super) link: &'a mut Link,
+    pub(super) pipeline: &'a mut Pipeline,
+}
+
+impl Blocked<'_> {
+    pub(super) async fn run(
+        mut self,
+        mut command: Command,
+        wait: Wait,
+    ) -> Result<(Reply, Option<Receipt>), Interruption> {
+        let user = &self.engine.user;
+        let deadline = wait.timeout.and_then(|timeout| Instant::now().checked_add(timeout));
+        self.pipeline.admit(Instant::now() + user.gateway.reply_timeout).await?;
+        let database = self.link.peer.state.lock().database;
+        let waiter =
+            user.waiters.join(wait.names.iter().map(|name| user.key(database, name)).collect(), wait.kind);
+        if let Some(preparation) = &wait.preparation {
+            match self.attempt(preparation, None, None).await? {
+                Reply::Array(args) => command.args = args.into_iter().filter_map(Reply::into_bulk).collect(),
+                error => return Ok((error, None)),
+            }
+        }
+        let mut receipt = (wait.hands_over && user.gateway.redelivers).then(rand::random::<u64>);
+        let mut counted = None;
+        loop {
+            // A timeout is a true answer only if an attempt has found nothing.
+            match self.attempt(&command, receipt, deadline.filter(|_| counted.is_some())).await {
+                Ok(Reply::Null | Reply::NullArray) => {}
+                Ok(reply) => {
+                    let receipt =
+                        receipt.and_then(|number| Receipt::of_reply(user, database, &reply, number));
+                    return Ok((reply, receipt));
+                }
+                // Workers must be able to empty a full tenant.
+                Err(Interruption::Abort(Abort::Refused(_))) if receipt.take().is_some() => continue,
+                Err(interruption) => return Err(interruption),
+            }
+            counted.get_or_insert_with(|| Counted::new(&user.gateway));
+            tokio::select! {
+                biased;
+                _ = self.link.until_closed() => return Err(Interruption::Closed),
+                () = until(deadline) => return Ok((Reply::NullArray, None)),
+                woken = waiter.wait() => woken?,
+            }
+        }
+    }
+
+    /// Outlasts a change of leader. At the deadline, it reports that nothing was found.
+    async fn attempt(
+        &mut self,
+        command: &Command,
+        receipt: Option<u64>,
+        deadline: Option<Instant>,
+    ) -> Result<Reply, Interruption> {
+        let user = &self.engine.user;
+        let patience = Instant::now() + user.timeout;
+        let end = deadline.map_or(patience, |deadline| deadline.min(patience));
+        let mut runs_alone = false;
+        loop {
+            let job =
+                self.pipeline.job(vec![Unit::Single(command.clone())], self.engine, self.link, runs_alone);
+            match self.run_job(Arc::new(Job { receipt, ..job }), end).await? {
+                Verdict::Done(mut replies, _) => {
+                    if let Some(reply) = replies.pop() {
+                        return Ok(reply);
+                    }
+                }
+                Verdict::Split => runs_alone = true,
+                Verdict::Failed(Abort::TryAgain(_)) if Instant::now() < patience && !user.is_retired() => {
+                    if Instant::now() >= end {
+                        return Ok(Reply::NullArray);
+                    }
+                    user.diagnose();
+                    sleep(RETRY_PAUSE).await;
+                }
+                Verdict::Failed(abort) => return Err(abort.into()),
+            }
+        }
+    }
+
+    /// Watches the socket meanwhile, or a worker that has left would take a job.
+    async fn run_job(&mut self, job: Arc<Job>, end: Instant) -> Result<Verdict, Interruption> {
+        let mut running = pin!(self.engine.clone().run(job.clone()));
+        let otherwise = tokio::select! {
+            biased;
+            closed = self.link.until_closed() => {
+                // Nobody would get the element, so its receipt must stay.
+                if closed.is_err() {
+                    job.abandon();
+                    return Err(Interruption::Closed);
+                }
+                Err(Interruption::Closed)
+            }
+            verdict = &mut running => return Ok(verdict),
+            () = sleep_until(end) => Ok(Verdict::Failed(Abort::timeout())),
+        };
+        if job.abandon() { Ok(running.await) } else { otherwise }
+    }
+}
+
+async fn until(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => sleep_until(deadline).await,
+        None => pending().await,
+    }
+}
+
+/// Counts a connection as blocked.
+struct Counted<'a>(&'a Gateway);
+
+impl Counted<'_> {
+    fn new(gateway: &Gateway) -> Counted<'_> {
+        gateway.stats.lock().blocked += 1;
+        Counted(gateway)
+    }
+}
+
+impl Drop for Counted<'_> {
+    fn drop(&mut self) {
+        self.0.stats.lock().blocked -= 1;
+    }
+}

@@ -1,0 +1,89 @@
+//! The channels and patterns of one connection.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::link::Link;
+use crate::bus::{Bus, Mailbox, Scope};
+use crate::resp::Reply;
+use crate::user::User;
+
+/// Approximate memory of a subscription besides its name, in bytes.
+const SUBSCRIPTION_BYTES: usize = 400;
+
+pub(super) struct Subscriptions {
+    bus: Arc<Bus>,
+    pub(super) mailbox: Arc<Mailbox>,
+    /// The names, with the numbers of their subscriptions.
+    channels: BTreeMap<Bytes, u64>,
+    patterns: BTreeMap<Bytes, u64>,
+    pub(super) memory: usize,
+}
+
+impl Subscriptions {
+    pub(super) fn new(user: &User) -> Subscriptions {
+        Subscriptions {
+            bus: user.bus.clone(),
+            mailbox: Arc::new(Mailbox::new(user.gateway.budget.reserve())),
+            channels: BTreeMap::new(),
+            patterns: BTreeMap::new(),
+            memory: 0,
+        }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.channels.len() + self.patterns.len()
+    }
+
+    pub(super) fn add(&mut self, scope: Scope, names: &[Bytes], link: &mut Link) {
+        let verb = if scope == Scope::Channel { "subscribe" } else { "psubscribe" };
+        for name in names {
+            if !self.names(scope).contains_key(name) {
+                let number = self.bus.subscribe(scope, name.clone(), self.mailbox.clone());
+                self.names(scope).insert(name.clone(), number);
+                self.memory += SUBSCRIPTION_BYTES + name.len();
+            }
+            self.confirm(verb, Some(name.clone()), link);
+        }
+    }
+
+    /// Without names, it removes all.
+    pub(super) fn remove(&mut self, scope: Scope, names: &[Bytes], link: &mut Link) -> io::Result<()> {
+        link.forward_messages()?;
+        let verb = if scope == Scope::Channel { "unsubscribe" } else { "punsubscribe" };
+        let names =
+            if names.is_empty() { self.names(scope).keys().cloned().collect() } else { names.to_vec() };
+        if names.is_empty() {
+            self.confirm(verb, None, link);
+        }
+        for name in names {
+            if let Some(number) = self.names(scope).remove(&name) {
+                self.bus.unsubscribe(scope, &name, number);
+                self.memory -= SUBSCRIPTION_BYTES + name.len();
+            }
+            self.confirm(verb, Some(name), link);
+        }
+        Ok(())
+    }
+
+    fn names(&mut self, scope: Scope) -> &mut BTreeMap<Bytes, u64> {
+        if scope == Scope::Channel { &mut self.channels } else { &mut self.patterns }
+    }
+
+    fn confirm(&self, verb: &'static str, name: Option<Bytes>, link: &mut Link) {
+        link.send(&Reply::Push(vec![Reply::bulk(verb), Reply::optional(name), Reply::count(self.len())]));
+    }
+}
+
+impl Drop for Subscriptions {
+    fn drop(&mut self) {
+        for (scope, names) in [(Scope::Channel, &self.channels), (Scope::Pattern, &self.patterns)] {
+            for (name, number) in names {
+                self.bus.unsubscribe(scope, name, *number);
+            }
+        }
+    }
+}
