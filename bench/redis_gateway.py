@@ -26,8 +26,8 @@ from servers import HOST, start_gateway, start_valkey
 from support import until
 from synod.testing import Cluster
 
-# A command, and the depth of its pipelines. All INCRs use one key.
-LOADS = [("SET", 1), ("GET", 1), ("INCR", 1), ("SET", 16), ("GET", 16)]
+# A command, and the depth of its pipelines. INCR, LPUSH and RPOP use one key.
+LOADS = [("SET", 1), ("GET", 1), ("INCR", 1), ("LPUSH", 1), ("RPOP", 1), ("SET", 16), ("GET", 16)]
 
 
 @contextmanager

@@ -59,7 +59,7 @@ pub(crate) struct Cli {
     /// Time after which a command gets TRYAGAIN or UNKNOWN; keep it below the clients' own timeout
     #[arg(long, value_name = "TIME", default_value = "1500ms", value_parser = settings::timeout)]
     reply_timeout: Duration,
-    /// Return the element of a BLPOP or BRPOP to its list if this gateway dies meanwhile; it may arrive twice
+    /// Return the element of a BLPOP or BRPOP to its list if the connection ends just then; it may arrive twice
     #[arg(long)]
     redeliver: bool,
     /// Minimum time between two searches for the pages of deleted collections

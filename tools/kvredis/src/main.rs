@@ -30,6 +30,8 @@ mod reference;
 mod resp;
 mod scripts;
 mod server;
+#[cfg(all(test, feature = "simulation"))]
+mod simulation;
 mod sweeper;
 mod tls;
 mod user;

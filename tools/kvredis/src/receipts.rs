@@ -1,14 +1,13 @@
 //! With `--redeliver`, a blocking pop stores a copy of its element, in the same transaction.
 //!
-//! The gateway deletes this *receipt* when its client has had the element. If the gateway is killed before that, a sweeper
+//! The gateway deletes this *receipt* when its client has had the element. If either dies before that, a sweeper
 //! finds the receipt and returns the element to its list.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
-use tokio::sync::Notify;
-use tokio::time::timeout;
+use tokio::sync::oneshot;
+use tokio::time::{sleep, timeout};
 
 use crate::abort::Abort;
 use crate::layout::{self, Kind};
@@ -23,8 +22,8 @@ pub(crate) const ABANDONED_AFTER: Duration = Duration::from_secs(10);
 /// The version of a receipt's value.
 const FORMAT: u8 = 1;
 
-/// The receipt of an element that was sent to a client.
-pub(crate) struct Receipt(Arc<Notify>);
+/// The receipt of an element that was sent to a client. Dropping it in time leaves it to the sweepers.
+pub(crate) struct Receipt(oneshot::Sender<Duration>);
 
 impl Receipt {
     /// Returns `None` unless the reply is that of a successful pop.
@@ -33,25 +32,32 @@ impl Receipt {
         let list = user.key(database, &parts.first()?.clone().into_bulk()?);
         let key = layout::page_key(&list, layout::RECEIPT_ID, number);
         let client = user.client.clone();
-        let confirmed = Arc::new(Notify::new());
-        let receipt = Receipt(confirmed.clone());
+        let (sender, confirmation) = oneshot::channel();
         tokio::spawn(async move {
-            let _silent = timeout(HOLD, confirmed.notified()).await;
+            match timeout(HOLD, confirmation).await {
+                Ok(Ok(delay)) => sleep(delay).await,
+                Ok(Err(_closed)) => return,
+                Err(_silent) => {}
+            }
             if let Err(error) = client.delete(&key).await {
                 tracing::warn!("an element may be delivered again: {error}");
             }
         });
-        Some(receipt)
+        Some(Receipt(sender))
     }
 
     pub(crate) fn confirm(self) {
-        self.0.notify_one();
+        let _expired = self.0.send(Duration::ZERO);
+    }
+
+    pub(crate) fn confirm_later(self) {
+        let _expired = self.0.send(HOLD);
     }
 }
 
 /// Does nothing unless the running job asks for a receipt.
 pub(crate) fn write(view: &mut View, name: &[u8], was_last: bool, element: &[u8]) -> Result<(), Abort> {
-    let Some(number) = view.receipt else { return Ok(()) };
+    let Some(number) = view.attempt.receipt else { return Ok(()) };
     let key = layout::page_key(&view.key(name), layout::RECEIPT_ID, number);
     view.put(key, [&[FORMAT, was_last.into()], element].concat().into(), Expiry::Never)
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use cmdline::failure::Failure;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
@@ -28,6 +29,9 @@ use crate::{metrics, tls};
 const BACKLOG: u32 = 4096;
 /// Pause after a failure to accept, which is usually a lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(500);
+/// A worker whose machine has vanished stays in line for a job until TCP notices.
+const KEEPALIVE: TcpKeepalive =
+    TcpKeepalive::new().with_time(Duration::from_secs(30)).with_interval(Duration::from_secs(5));
 
 pub(crate) struct Server<'a> {
     pub(crate) address: SocketAddr,
@@ -126,8 +130,6 @@ fn listen(address: SocketAddr, flag: &str) -> Result<TcpListener, Failure> {
     let open = || {
         let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
         socket.set_reuseaddr(true)?;
-        // Connections inherit this, so those of vanished clients end.
-        socket.set_keepalive(true)?;
         socket.bind(address)?;
         socket.listen(BACKLOG)
     };
@@ -143,6 +145,7 @@ async fn serve(
     shutdown: watch::Receiver<()>,
 ) -> io::Result<()> {
     stream.set_nodelay(true)?;
+    SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE)?;
     let socket: Box<dyn Socket> = match tls {
         Some(tls) => Box::new(timeout(GUEST_TIMEOUT, tls.accept(stream)).await??),
         None => Box::new(stream),

@@ -71,6 +71,10 @@ impl Waiters {
         Waiter { all: self.clone(), keys, kind, ticket, signal }
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.lines.lock().is_empty()
+    }
+
     /// Reports the type and the length of a collection after a write.
     pub(crate) fn wake(&self, key: &[u8], kind: Kind, len: usize) {
         if let Some(line) = self.lines.lock().get(key) {

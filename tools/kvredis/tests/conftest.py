@@ -35,7 +35,7 @@ def root(request):
 
 @pytest.fixture
 def start(shared, root, stack):
-    return lambda **options: stack.enter_context(start_gateway(shared.endpoints, root=root, **options))
+    return lambda *flags, **options: stack.enter_context(start_gateway(shared.endpoints, *flags, root=root, **options))
 
 
 @pytest.fixture

@@ -68,7 +68,7 @@ class Connection:
                 if self.input.read(2) != b"\r\n":
                     raise ConnectionError("the reply is incomplete")
                 return value if mark == "$" else (mark, value)
-            case "*" | "~":
+            case "*" | "~" | ">":
                 items = [self.read() for _ in range(int(text))]
                 return items if mark == "*" else (mark, items)
             case "%":

@@ -30,7 +30,8 @@ def test_redis_cli_loads_and_scans(gateway):
 
 @pytest.mark.parametrize("depth", [1, 16])
 def test_redis_benchmark_gets_no_error(gateway, client, depth):
-    run(*f"redis-benchmark -h {HOST} -p {gateway.port} -c 4 -n 128 -P {depth} -t ping,set,get,incr,mset".split())
+    tests = "ping,set,get,incr,mset,lpush,rpop,sadd,hset,spop,zadd,zpopmin,lrange_100,xadd"
+    run(*f"redis-benchmark -h {HOST} -p {gateway.port} -c 4 -n 128 -P {depth} -t {tests}".split())
     assert int(client("GET counter:__rand_int__")) >= 128
     assert b"total_error_replies:0\r\n" in client("INFO stats")
 
@@ -94,7 +95,7 @@ def test_flask_keeps_sessions(url, client):
     assert [client("TTL", key) > DAY_S for key in client("KEYS session:*")] == [True, True]
 
 
-@pytest.mark.parametrize("strategy", ["fixed-window", "sliding-window-counter"])
+@pytest.mark.parametrize("strategy", ["fixed-window", "moving-window", "sliding-window-counter"])
 def test_a_rate_limiter_counts_with_scripts(url, strategy):
     import limits
 

@@ -22,8 +22,8 @@ def test_hello_changes_the_protocol_in_the_middle_of_a_pipeline(client):
 def test_a_long_pipeline_keeps_its_order(client):
     commands, expected = [], []
     for number in range(1, 201):
-        commands += ["INCR a", f"SET b {number}", "HSET c d e", "MGET a b"]
-        expected += [number, "OK", Refusal("ERR", "unknown command 'HSET'"), [b"%d" % number] * 2]
+        commands += ["INCR a", f"SET b {number}", "PFADD c d", "MGET a b"]
+        expected += [number, "OK", Refusal("ERR", "unknown command 'PFADD'"), [b"%d" % number] * 2]
         if number % 90 == 0:
             commands += ["SELECT 1", "APPEND a x", "SELECT 0"]
             expected += ["OK", number // 90, "OK"]

@@ -32,6 +32,38 @@ CHOICES = {
     "database": [0, 0, 1, 16],
     "pattern": ["*", "a*", "?", "*[b-c]", "[^a]*", "\\a"],
 }
+COLLECTIONS = """HSET h member member member number, HMSET h member number, HSETNX h member member, HDEL h member member,
+    HGET h member, HMGET h member member, HGETALL h, HKEYS h, HVALS h, HLEN h, HSTRLEN h member, HEXISTS h member,
+    HINCRBY h member number, HINCRBYFLOAT h FLOAT float, LPUSH l member member member, RPUSH l member member member,
+    RPUSHX l member, LPOP l, RPOP l count, LMPOP 2 l l side COUNT count, LMOVE l l side side, RPOPLPUSH l l,
+    LRANGE l index index, LINDEX l index, LSET l index member, LINSERT l BEFORE member member, LREM l index member,
+    LINSERT l AFTER member member, LTRIM l count -2, LPOS l member RANK index COUNT count, LPOS l member MAXLEN count,
+    SADD t member member member, SREM t member member, SMOVE t t member, SMISMEMBER t member member, SCARD t,
+    SINTER t t, SUNION t t, SDIFF t t, SUNIONSTORE t t t, SDIFFSTORE t t t, SINTERCARD 2 t t LIMIT count,
+    ZADD z score member score member, ZADD z condition CH score member, ZADD z condition INCR score member,
+    ZADD z score A score A, ZINCRBY z score member, ZREM z member, ZMSCORE z member member, ZRANK z member WITHSCORE,
+    ZREVRANK z member, ZCOUNT z bound bound, ZRANGE z index index REV, ZREVRANGEBYSCORE z bound bound WITHSCORES,
+    ZRANGE z bound bound BYSCORE LIMIT count index, ZRANGESTORE z z index index, ZREMRANGEBYRANK z count count,
+    ZREMRANGEBYSCORE z bound bound, ZPOPMIN z, ZPOPMAX z count, ZMPOP 2 z z MAX COUNT count, ZDIFF 2 z t WITHSCORES,
+    ZUNIONSTORE z 2 z t WEIGHTS 2 index, ZINTER 2 z z AGGREGATE MIN WITHSCORES, ZINTERCARD 2 z t,
+    ZADD LEX 0 member 0 member, ZLEXCOUNT LEX lex lex, ZREVRANGEBYLEX LEX lex lex, ZREMRANGEBYLEX LEX lex [2,
+    XADD x 5-* F member, XADD x NOMKSTREAM MAXLEN 9 5-* F member G member, XADD x id F member, XDEL x id id, XLEN x,
+    XTRIM x MINID id, XRANGE x edge edge, XREVRANGE x edge edge COUNT count, XREAD COUNT count STREAMS x x id id,
+    COPY z z REPLACE, RENAME l l, COPY x x, DEL any, TYPE any, GET any, MGET any any, INCR W, STRLEN any"""
+# Two keys of each type, and one that all types share. Two long members fill a page.
+CHOICES |= {kind: [f"{kind}1", f"{kind}2"] * 8 + ["W"] for kind in "hltzx"} | {
+    "any": ["h1", "l1", "t1", "z1", "x1", "W", "W", "W"],
+    "member": ["", "1", "2", b"\xff", "y" * 5000, *(letter * 1500 for letter in "abcdefghij")],
+    "count": [0, 1, 2, 3],
+    "side": ["LEFT", "RIGHT"],
+    "score": [0, 1, 1, -2, 0.1, 2.5, 1700000000123456, "inf", "-inf"],
+    "bound": [0, "-0", 1, "(1", "(-2", 2.5, "-inf", "+inf", "(inf"],
+    "lex": ["-", "+", "[", "[1", "(1", "(c", "[" + "e" * 1500],
+    "id": ["0", "1-1", "5", "5-1", "5-3", "5-8"],
+    "edge": ["-", "+", "5", "(5-1", "5-4", "(1"],
+}
+CONTENTS = ["HGETALL h1", "LRANGE l1 0 -1", "SMEMBERS t1", "ZRANGE z1 0 -1 WITHSCORES", "XRANGE x1 - +"]
+UNORDERED = ("HGETALL", "HKEYS", "HVALS", "SMEMBERS", "SINTER", "SUNION", "SDIFF")
 # Times to live are different multiples of this, so no key expires and no comparison is close.
 STEP_S = 10_000
 TOLERANCES = {"TTL": STEP_S / 2, "EXPIRETIME": STEP_S / 2, "PTTL": STEP_S * 500}
@@ -84,6 +116,35 @@ def test_random_commands_get_the_same_replies(client, valkey, protocol, rounds):
         for commands in (batch, state):
             expected = loosen(commands, valkey.pipeline(*commands))
             assert client.pipeline(*commands) == expected, str(batch)
+
+
+@pytest.mark.parametrize("rounds", [40, pytest.param(600, marks=pytest.mark.slow)])
+def test_random_commands_on_collections_get_the_same_replies(client, remote, valkey, protocol, rounds):
+    remote("HELLO", protocol)
+    generator = Generator(seed=rounds + protocol)
+    for _ in range(rounds):
+        commands = []
+        for form in generator.random.choices(COLLECTIONS.split(","), k=30) + CONTENTS:
+            command = [generator.argument(word) for word in form.split()]
+            is_relayed = command[0] not in UNORDERED and generator.random.random() < 0.1
+            commands.append(["EVAL", RELAY, 0, *command] if is_relayed else command)
+        for command, *replies in zip(commands, client.pipeline(*commands), valkey.pipeline(*commands), strict=True):
+            ours, theirs = (normalize(command[0], reply) for reply in replies)
+            assert ours == theirs, [str(word)[:20] for word in command]
+        # The other gateway lacks the new pages.
+        client, remote = remote, client
+
+
+def normalize(verb, reply):
+    """Allows another order of members, and other words in errors."""
+    match reply:
+        case Error(text):
+            return text.split()[0]
+        case ("~", members):
+            return "~", sorted(members)
+        case list() if verb in UNORDERED:
+            return sorted(zip(reply[::2], reply[1::2], strict=True) if verb == "HGETALL" else reply)
+    return reply
 
 
 class Generator:

@@ -115,3 +115,36 @@ def test_the_number_of_tokens_in_use_is_limited(gateway):
     for client in clients:
         client.close()
     until(lambda: gateway.metric("connections") == 0)
+
+
+def test_a_large_collection_is_read_and_changed_only_in_parts(client):
+    for _ in range(35):
+        client("RPUSH", "list", *[bytes(2100)] * 1000)
+    client("SADD", "set", *range(2000))
+    too_much = ["LRANGE list 0 -1", "LPOS list absent", "RENAME list other", "LPOP list 5000", "LTRIM list 0 20000"]
+    for command in [*too_much, ("SUNION", *["set"] * 1000), ("SINTER", *["set"] * 1000)]:
+        assert client.multi("SET refused 1", command) in (Refusal("ERR", "at most"), Refusal("OOM")), command
+    assert client("SRANDMEMBER set -9999999") == Refusal("ERR", "out of range")
+    assert client.pipeline("LLEN list", "LTRIM list -3 -1", "LLEN list") == [35_000, "OK", 3]
+
+
+def test_the_largest_names_and_elements_fit(client, start):
+    name, elements = "k" * 4096, [bytes([number]) * 3 * MIB for number in range(4)]
+    for element in elements:
+        client("RPUSH", name, element)
+        assert client("ZADD", "zset", 1, element) == 1
+    other = start().connect()
+    assert other("LRANGE", name, 0, -1) == other("ZRANGE zset 0 -1") == elements
+
+
+@pytest.mark.parametrize("verb", ["rpush", "publish"])
+def test_a_script_cannot_add_elements_without_end(client, verb):
+    script = f"while true do redis.pcall('{verb}', 'refused', ('x'):rep(1000)) end"
+    assert client("EVAL", script, 0) == Refusal("ERR", "8 MiB")
+
+
+def test_a_blocked_client_cannot_send_without_end(client):
+    assert client("SUBSCRIBE", "c" * 4097) == client("PUBLISH", "c" * 4097, 1) == Refusal("ERR", "4096")
+    with suppress(ConnectionError):
+        client.send("BLPOP a 0", ("SET", "refused", bytes(4 * MIB)), ("ECHO", bytes(4 * MIB)))
+    assert client.read() == Refusal("ERR", "8 MiB") and client.ends()

@@ -10,6 +10,7 @@ from servers import HOST, start_gateway
 from support import TIMEOUT_S, until
 from synod import Client
 from test_access import is_admitted, secure, set_access  # noqa: F401
+from test_collections import check_whole, fill
 
 NAMES = ("ann", "bob")
 NOPERM = Refusal("NOPERM")
@@ -72,11 +73,35 @@ def test_a_user_reaches_no_key_outside_the_role(gateway, users, root):
     ann = users.log_in(gateway, "ann")
     reads = ["GET secret", "TTL secret", "MGET own secret", "COPY secret own2", "KEYS *", "SCAN 0", "RANDOMKEY"]
     writes = ["SET public 3", "EXPIRE public 1", "RENAME public own2", "COPY public own DB 1", "DEL secret", "FLUSHALL"]
+    reads += ["SUNIONSTORE own2 secret", "BLPOP own2 secret 0", "XREAD BLOCK 0 STREAMS secret $", "HSCAN secret 0"]
+    writes += ["RPUSH public2 x", "PUBLISH own x"]
     script = "redis.call('incr', 'own') return {pcall(redis.pcall, unpack(ARGV))}"
     for command in reads + writes:
         replies = [ann(command), ann.multi("INCR own", command), ann("EVAL", script, 0, *command.split())]
         assert replies == [NOPERM] * 3, command
     assert ann.pipeline("WATCH secret", "KEYS own*", "GET public", "TTL public") == [NOPERM, [], b"2", -1]
+
+
+def test_pages_stay_in_the_role_and_a_user_lends_the_sweeper_its_rights(users, root, stack):
+    options = {"cacert": users.certs / "ca.pem", "root": root, "user_root": f"wide={root}/ann"}
+    gateway = stack.enter_context(start_gateway(users.cluster.endpoints, sweep_interval="50ms", **options))
+    ann = users.log_in(gateway, "ann")
+    fill(ann, "own")
+    check_whole(users.log_in(gateway, "bob"), "own")
+    assert ann("SUBSCRIBE own") == NOPERM and ann("AUTH", "wide", users.token("ann")) == "OK"
+    fill(ann)
+    ann("FLUSHDB")
+    until(lambda: gateway.metric("swept_pages_total") > 50)
+
+
+def test_a_revoked_token_ends_its_waiters_and_subscribers(start, users, root):
+    gateway = start(user_root=f"ann={root}/ann")
+    worker, subscriber = users.log_in(gateway, "ann"), users.log_in(gateway, "ann")
+    worker.send("BLPOP jobs 0")
+    assert subscriber("SUBSCRIBE news") == [b"subscribe", b"news", 1]
+    until(lambda: gateway.metric("blocked_connections"))
+    users.admit("bob")
+    assert worker.read() == Refusal("NOAUTH") and subscriber.ends()
 
 
 def test_a_multi_needs_only_the_rights_of_the_database_that_it_selects(gateway, users):

@@ -117,7 +117,7 @@ pub(super) fn move_element(view: &mut View, args: &[Bytes]) -> Outcome {
     if let [time] = rest {
         timeout(time)?;
     }
-    let mut source = view.open(&args[0], List)?;
+    let mut source = view.open_source(&args[0], List)?;
     let ranks = from.select(0..source.len(), 0, 1);
     let Some(item) = source.range(ranks.clone()).pop() else { return Ok(Reply::Null) };
     source.remove_range(ranks);

@@ -114,7 +114,7 @@ fn pop(
     count: usize,
 ) -> Result<Option<(Bytes, Vec<Item>)>, Stop> {
     for name in names {
-        let mut collection = view.open(name, kind)?;
+        let mut collection = view.open_source(name, kind)?;
         if collection.len() > 0 {
             let ranks = end.select(0..collection.len(), 0, count);
             members::check_count(ranks.len())?;

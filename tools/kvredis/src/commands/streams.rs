@@ -28,6 +28,8 @@ pub(super) fn add(view: &mut View, args: &[Bytes]) -> Outcome {
     else {
         return Err(wrong_arity("xadd").into());
     };
+    // An id that no stream accepts is reported before a wrong type.
+    next_id(id, 0, 0)?;
     let mut stream = view.open(&args[0], Stream)?;
     stream.last_id = next_id(id, stream.last_id, view.now_ms().unsigned_abs())?;
     if options.must_exist && !view.exists(stream.key())? {
@@ -122,7 +124,7 @@ pub(super) fn read(view: &mut View, args: &[Bytes]) -> Outcome {
     let read = Read::parse(args)?;
     let mut selections = Vec::new();
     for (name, id) in read.names.iter().zip(read.ids) {
-        let stream = view.open(name, Stream)?;
+        let stream = view.open_source(name, Stream)?;
         let start = match &id[..] {
             b"$" => stream.len(),
             b"+" => stream.len().saturating_sub(1),

@@ -18,6 +18,7 @@ use crate::engine::{Engine, Job, Unit, Verdict};
 use crate::gateway::Gateway;
 use crate::receipts::Receipt;
 use crate::resp::Reply;
+use crate::view::Attempt;
 
 /// Pause after an attempt that the cluster didn't answer.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
@@ -48,12 +49,14 @@ impl Blocked<'_> {
     ) -> Result<(Reply, Option<Receipt>), Interruption> {
         let user = &self.engine.user;
         let deadline = wait.timeout.and_then(|timeout| Instant::now().checked_add(timeout));
+        // A timeout is a true answer only after an attempt has found nothing, so the first one may take longer.
+        let first_deadline = deadline.map(|deadline| deadline.max(Instant::now() + user.timeout));
         self.pipeline.admit(Instant::now() + user.gateway.reply_timeout).await?;
         let database = self.link.peer.state.lock().database;
         let waiter =
             user.waiters.join(wait.names.iter().map(|name| user.key(database, name)).collect(), wait.kind);
         if let Some(preparation) = &wait.preparation {
-            match self.attempt(preparation, None, None).await? {
+            match self.attempt(preparation, Attempt::default(), first_deadline).await? {
                 Reply::Array(args) => command.args = args.into_iter().filter_map(Reply::into_bulk).collect(),
                 error => return Ok((error, None)),
             }
@@ -61,14 +64,22 @@ impl Blocked<'_> {
         let mut receipt = (wait.hands_over && user.gateway.redelivers).then(rand::random::<u64>);
         let mut counted = None;
         loop {
-            // A timeout is a true answer only if an attempt has found nothing.
-            match self.attempt(&command, receipt, deadline.filter(|_| counted.is_some())).await {
+            let has_waited = counted.is_some();
+            match self
+                .attempt(
+                    &command,
+                    Attempt { has_waited, receipt },
+                    if has_waited { deadline } else { first_deadline },
+                )
+                .await
+            {
                 Ok(Reply::Null | Reply::NullArray) => {}
                 Ok(reply) => {
                     let receipt =
                         receipt.and_then(|number| Receipt::of_reply(user, database, &reply, number));
                     return Ok((reply, receipt));
                 }
+                Err(Interruption::Abort(Abort::TryAgain(_))) if has_waited && !user.is_retired() => {}
                 // Workers must be able to empty a full tenant.
                 Err(Interruption::Abort(Abort::Refused(_))) if receipt.take().is_some() => continue,
                 Err(interruption) => return Err(interruption),
@@ -83,31 +94,28 @@ impl Blocked<'_> {
         }
     }
 
-    /// Outlasts a change of leader. At the deadline, it reports that nothing was found.
+    /// Outlasts an outage of the cluster until the deadline.
     async fn attempt(
         &mut self,
         command: &Command,
-        receipt: Option<u64>,
+        attempt: Attempt,
         deadline: Option<Instant>,
     ) -> Result<Reply, Interruption> {
         let user = &self.engine.user;
-        let patience = Instant::now() + user.timeout;
-        let end = deadline.map_or(patience, |deadline| deadline.min(patience));
         let mut runs_alone = false;
         loop {
             let job =
                 self.pipeline.job(vec![Unit::Single(command.clone())], self.engine, self.link, runs_alone);
-            match self.run_job(Arc::new(Job { receipt, ..job }), end).await? {
+            match self.run_job(Arc::new(Job { attempt, ..job }), deadline).await? {
                 Verdict::Done(mut replies, _) => {
                     if let Some(reply) = replies.pop() {
                         return Ok(reply);
                     }
                 }
                 Verdict::Split => runs_alone = true,
-                Verdict::Failed(Abort::TryAgain(_)) if Instant::now() < patience && !user.is_retired() => {
-                    if Instant::now() >= end {
-                        return Ok(Reply::NullArray);
-                    }
+                Verdict::Failed(Abort::TryAgain(_))
+                    if deadline.is_none_or(|deadline| Instant::now() < deadline) && !user.is_retired() =>
+                {
                     user.diagnose();
                     sleep(RETRY_PAUSE).await;
                 }
@@ -117,7 +125,7 @@ impl Blocked<'_> {
     }
 
     /// Watches the socket meanwhile, or a worker that has left would take a job.
-    async fn run_job(&mut self, job: Arc<Job>, end: Instant) -> Result<Verdict, Interruption> {
+    async fn run_job(&mut self, job: Arc<Job>, deadline: Option<Instant>) -> Result<Verdict, Interruption> {
         let mut running = pin!(self.engine.clone().run(job.clone()));
         let otherwise = tokio::select! {
             biased;
@@ -130,7 +138,7 @@ impl Blocked<'_> {
                 Err(Interruption::Closed)
             }
             verdict = &mut running => return Ok(verdict),
-            () = sleep_until(end) => Ok(Verdict::Failed(Abort::timeout())),
+            () = until(deadline) => Ok(Verdict::Failed(Abort::timeout())),
         };
         if job.abandon() { Ok(running.await) } else { otherwise }
     }

@@ -16,6 +16,7 @@ use crate::abort::Abort;
 use crate::commands::Command;
 use crate::engine::{Engine, Job, Unit, Verdict, Watched};
 use crate::limits::{BATCH_BYTES_MAX, JOB_COMMANDS_MAX, REPLY_BYTES_MAX};
+use crate::view::Attempt;
 
 #[derive(Default)]
 enum LastCommit {
@@ -124,7 +125,7 @@ impl Pipeline {
             watched: self.watched.clone(),
             runs_alone,
             kills_before: engine.scripts.kills(),
-            receipt: None,
+            attempt: Attempt::default(),
             progress: Mutex::default(),
         }
     }

@@ -223,8 +223,11 @@ impl Session {
             Blocked { engine: &self.member_engine(), link: &mut self.link, pipeline: &mut self.pipeline };
         match blocked.run(command, wait).await {
             Ok((reply, receipt)) => {
-                // A command that was sent before the reply confirms nothing.
-                self.receipt = receipt.filter(|_| self.link.input.is_empty());
+                match receipt {
+                    // A command that was sent before the reply confirms nothing.
+                    Some(receipt) if !self.link.input.is_empty() => receipt.confirm_later(),
+                    receipt => self.receipt = receipt,
+                }
                 self.answer(reply);
             }
             Err(Interruption::Abort(abort)) => {

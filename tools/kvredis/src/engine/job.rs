@@ -9,9 +9,10 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::abort::Abort;
 use crate::commands::{Command, Run};
+use crate::layout;
 use crate::peer::Peer;
 use crate::resp::Reply;
-use crate::view::Stamp;
+use crate::view::{Attempt, Stamp};
 
 /// A request with one reply.
 #[derive(Clone)]
@@ -49,8 +50,7 @@ pub(crate) struct Job {
     pub(crate) runs_alone: bool,
     /// Number of times that the user had killed scripts when the job began.
     pub(crate) kills_before: u64,
-    /// The number of the receipt that its pop must write.
-    pub(crate) receipt: Option<u64>,
+    pub(crate) attempt: Attempt,
     pub(crate) progress: Mutex<Progress>,
 }
 
@@ -80,7 +80,7 @@ impl Job {
             watched: None,
             runs_alone: true,
             kills_before: 0,
-            receipt: None,
+            attempt: Attempt::default(),
             progress: Mutex::default(),
         }
     }
@@ -93,13 +93,18 @@ impl Job {
         self.commands().any(|command| command.spec.may_write())
     }
 
-    /// The hashes of the named keys. A script that names none probably conflicts with itself, so it stands for them.
-    pub(super) fn key_hashes(&self) -> Vec<u64> {
+    /// The hashes of the named and watched keys. A script without keys probably conflicts with itself, so it counts as one.
+    pub(super) fn key_hashes(&self, root: &str) -> Vec<u64> {
         let is_keyless_script =
             |command: &&Command| matches!(command.spec.run, Run::Eval { .. }) && command.args[1] == "0";
         let scripts = self.commands().filter(is_keyless_script).map(|command| &command.args[0]);
         let names = self.commands().flat_map(Command::names).chain(scripts);
         let mut hashes: Vec<_> = names.map(|name| xxh3_64_with_seed(name, self.database.into())).collect();
+        if let Some(watched) = &self.watched {
+            let watched = watched.lock();
+            let keys = watched.stamps.keys().filter_map(|key| layout::parse_key(root, key));
+            hashes.extend(keys.map(|(database, name)| xxh3_64_with_seed(name, database.into())));
+        }
         hashes.sort_unstable();
         hashes.dedup();
         hashes

@@ -48,10 +48,14 @@ impl Engine {
     }
 
     pub(crate) async fn run(self: Arc<Engine>, job: Arc<Job>) -> Verdict {
-        let keys = job.key_hashes();
+        let keys = job.key_hashes(&self.user.root);
         // Even a simple write joins an existing queue, or a hot `INCR` would starve a script.
-        let may_skip_queue =
-            !job.may_write() || !(self.queue.lock().is_busy(&keys) || self.turn.delays(&keys));
+        let may_skip_queue = if job.may_write() {
+            !self.queue.lock().is_busy(&keys) && !self.turn.delays(&keys)
+        } else {
+            // As in Redis, a read after a push comes after the pops that the push has woken.
+            self.user.waiters.is_empty() || !self.queue.lock().is_busy(&keys)
+        };
         if may_skip_queue && let Some(verdict) = self.run_at_once(&job).await {
             return verdict;
         }

@@ -74,7 +74,7 @@ impl Round<'_> {
         for job in jobs {
             self.view.peer = job.peer.clone();
             self.view.database = job.database;
-            self.view.receipt = job.receipt;
+            self.view.attempt = job.attempt;
             let mut replies = Vec::new();
             while !is_late && let Some(unit) = job.units.get(replies.len()) {
                 replies.push(self.run_unit(job, unit).await?);

@@ -82,6 +82,14 @@ struct Observed {
     deadline: bool,
 }
 
+/// The circumstances of a blocking command.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Attempt {
+    pub(crate) has_waited: bool,
+    /// The number of the receipt that its pop must write.
+    pub(crate) receipt: Option<u64>,
+}
+
 pub(crate) struct View {
     pub(crate) user: Arc<User>,
     /// The connection of the running command.
@@ -90,8 +98,7 @@ pub(crate) struct View {
     /// The time since 1970. It stands still during a round.
     pub(crate) now: Duration,
     pub(crate) changes: Changes,
-    /// The number of the receipt that the running command must write.
-    pub(crate) receipt: Option<u64>,
+    pub(crate) attempt: Attempt,
     pager: Arc<Mutex<Pager>>,
     seed: u64,
     fetched: BTreeMap<Vec<u8>, Fetched>,
@@ -109,7 +116,7 @@ impl View {
             database,
             now: SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default(),
             changes: Changes::default(),
-            receipt: None,
+            attempt: Attempt::default(),
             pager: Arc::new(Mutex::new(Pager::new(user.gateway.pages.clone()))),
             seed: rand::random(),
             fetched: BTreeMap::new(),
@@ -226,6 +233,14 @@ impl View {
                 Ok(collection)
             }
         }
+    }
+
+    /// Like [`View::open`]. But a command that has begun to wait goes on if a value of another type appears.
+    pub(crate) fn open_source(&mut self, name: &[u8], kind: Kind) -> Result<Collection, Stop> {
+        if self.attempt.has_waited && self.kind(name)? != Some(kind) {
+            return Ok(Collection::new(self.key(name), kind, self.pager.clone()));
+        }
+        self.open(name, kind)
     }
 
     /// A command must have finished its work on all collections before it saves the first.

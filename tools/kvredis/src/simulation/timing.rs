@@ -1,0 +1,109 @@
+//! Races and time limits that only virtual time can test.
+
+use std::collections::BTreeSet;
+
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{MS, TestGateway, numbers, start_cluster};
+use crate::resp::Reply;
+
+#[tokio::test]
+async fn a_busy_gateway_starves_no_other() {
+    let cluster = start_cluster(1).await;
+    let [mut busy, mut other] = [(); 2].map(|()| TestGateway::start(&cluster, ""));
+    let push = format!("LPUSH list {:0100}", 1);
+    for (hot, slow) in [("INCR n", "INCRBYFLOAT n 1"), (&push, "LSET list 0 x"), (&push, "LRANGE list 0 20")]
+    {
+        let connections = [(); 4].map(|()| busy.connect());
+        let load = connections.map(
+            async |mut connection| {
+                while matches!(connection.call(hot).await, Some(Reply::Integer(_))) {}
+            },
+        );
+        let mut connection = other.connect();
+        let rival = async {
+            for _ in 0..10 {
+                sleep(200 * MS).await;
+                let reply = timeout(500 * MS, connection.call(slow)).await;
+                assert!(
+                    matches!(reply, Ok(Some(Reply::Bulk(_) | Reply::Status(_) | Reply::Array(_)))),
+                    "{slow}: {reply:?}"
+                );
+            }
+        };
+        tokio::select! {
+            _ = join_all(load) => panic!("{hot} has failed"),
+            () = rival => {}
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_push_at_any_moment_wakes_a_new_waiter() {
+    let cluster = start_cluster(2).await;
+    let mut gateways = [(); 2].map(|()| TestGateway::start(&cluster, ""));
+    let [mut worker, mut producer] = gateways.each_mut().map(TestGateway::connect);
+    for delay in 0..60 {
+        producer.send(&format!("BLPOP none 0.02; RPUSH q{delay} 7")).await;
+        sleep(delay * MS).await;
+        let reply = worker.call(&format!("BLPOP q{delay} 1")).await.unwrap();
+        assert_eq!(numbers(&reply), [7], "after {delay} ms");
+    }
+}
+
+#[tokio::test]
+async fn a_waiter_outlasts_an_outage_and_keeps_its_timeout() {
+    let cluster = start_cluster(3).await;
+    let mut gateways = [(); 2].map(|()| TestGateway::start(&cluster, ""));
+    let [mut worker, mut producer] = gateways.each_mut().map(TestGateway::connect);
+    worker.call("PING").await;
+    let began = Instant::now();
+    worker.send("BLPOP q 3; BLPOP q 0").await;
+    sleep(1000 * MS).await;
+    let outage = [cluster.crash(1).await.unwrap(), cluster.crash(2).await.unwrap()];
+    assert_eq!(worker.read().await, Some(Reply::Null));
+    assert!((3000 * MS..3010 * MS).contains(&began.elapsed()));
+    sleep(60_000 * MS).await;
+    drop(outage);
+    sleep(5000 * MS).await;
+    assert_eq!(producer.call("RPUSH q 7").await, Some(Reply::Integer(1)));
+    assert_eq!(numbers(&timeout(1000 * MS, worker.read()).await.unwrap().unwrap()), [7]);
+}
+
+#[tokio::test]
+async fn only_redelivery_saves_an_element_whose_gateway_dies_during_the_pop() {
+    let cluster = start_cluster(4).await;
+    let mut survivor = TestGateway::start(&cluster, "");
+    let mut producer = survivor.connect();
+    for (flag, loses) in [("", true), ("--redeliver", false)] {
+        let mut delivered = Vec::new();
+        for job in 0..40 {
+            producer.call(&format!("LPUSH q {job}")).await;
+            let mut gateway = TestGateway::start(&cluster, flag);
+            let mut worker = gateway.connect();
+            worker.call("PING").await;
+            worker.send("BRPOP q 0").await;
+            sleep(job * MS).await;
+            drop(gateway);
+            delivered.extend(worker.read().await.iter().flat_map(numbers));
+        }
+        sleep(35_000 * MS).await;
+        delivered.extend(numbers(&producer.call("RPOP q 100").await.unwrap()));
+        assert_eq!(BTreeSet::from_iter(&delivered).len() < 40, loses, "{delivered:?}");
+    }
+}
+
+#[tokio::test]
+async fn an_element_returns_only_if_its_worker_leaves_without_a_word() {
+    let cluster = start_cluster(5).await;
+    let mut gateway = TestGateway::start(&cluster, "--redeliver");
+    let [mut leaving, mut busy, mut silent] = [(); 3].map(|()| gateway.connect());
+    leaving.call("RPUSH q 1 2 3 4 5; BLPOP q 0").await;
+    busy.call("BLPOP q 0; BLPOP q 0").await;
+    busy.call("PING").await;
+    silent.call("BLPOP q 0").await;
+    drop((leaving, busy));
+    sleep(60_000 * MS).await;
+    assert_eq!(numbers(&silent.call("LRANGE q 0 -1").await.unwrap()), [1, 5]);
+}
