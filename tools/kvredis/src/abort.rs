@@ -39,12 +39,14 @@ impl Abort {
 
     pub(crate) fn too_many_pages() -> Abort {
         Abort::refused(
-            "ERR a command, MULTI or script may read at most 64 MiB in 32768 pages; read the collection in parts",
+            "ERR a command, MULTI or script may read at most 32768 pages, with 64 MiB or 2 million elements",
         )
     }
 
     pub(crate) fn too_many_elements() -> Abort {
-        Abort::refused("ERR a command may read at most 1048576 elements; read the collection in parts")
+        Abort::refused(
+            "ERR a command may read at most 1048576 elements or 64 MiB; read the collection in parts",
+        )
     }
 
     pub(crate) fn too_many_bytes() -> Abort {

@@ -18,6 +18,12 @@ pub(crate) const PAGE_READ_BYTES_MAX: usize = 64 << 20;
 pub(crate) const PAGE_READS_MAX: usize = 1 << 15;
 /// Maximum number of elements that a command returns or combines.
 pub(crate) const ELEMENTS_MAX: usize = 1 << 20;
+/// Maximum size of a channel's name or pattern.
+pub(crate) const CHANNEL_BYTES_MAX: usize = 1 << 10;
+/// Maximum total size of the patterns to which a user subscribes.
+pub(crate) const PATTERNS_BYTES_MAX: usize = 256 << 10;
+/// Maximum product of the lengths of a pattern and the text that it is matched against without a pause.
+pub(crate) const MATCH_STEPS_MAX: usize = 1 << 28;
 /// Maximum size of the messages that a subscriber hasn't read when the next one arrives.
 pub(crate) const UNREAD_MESSAGE_BYTES_MAX: usize = 8 << 20;
 /// Maximum size of an inline command.

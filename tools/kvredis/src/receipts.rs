@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use tokio::sync::oneshot;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use crate::abort::Abort;
 use crate::layout::{self, Kind};
@@ -23,7 +23,7 @@ pub(crate) const ABANDONED_AFTER: Duration = Duration::from_secs(10);
 const FORMAT: u8 = 1;
 
 /// The receipt of an element that was sent to a client. Dropping it in time leaves it to the sweepers.
-pub(crate) struct Receipt(oneshot::Sender<Duration>);
+pub(crate) struct Receipt(oneshot::Sender<()>);
 
 impl Receipt {
     /// Returns `None` unless the reply is that of a successful pop.
@@ -34,10 +34,8 @@ impl Receipt {
         let client = user.client.clone();
         let (sender, confirmation) = oneshot::channel();
         tokio::spawn(async move {
-            match timeout(HOLD, confirmation).await {
-                Ok(Ok(delay)) => sleep(delay).await,
-                Ok(Err(_closed)) => return,
-                Err(_silent) => {}
+            if let Ok(Err(_dropped)) = timeout(HOLD, confirmation).await {
+                return;
             }
             if let Err(error) = client.delete(&key).await {
                 tracing::warn!("an element may be delivered again: {error}");
@@ -47,11 +45,11 @@ impl Receipt {
     }
 
     pub(crate) fn confirm(self) {
-        let _expired = self.0.send(Duration::ZERO);
+        let _expired = self.0.send(());
     }
 
-    pub(crate) fn confirm_later(self) {
-        let _expired = self.0.send(HOLD);
+    pub(crate) fn has_expired(&self) -> bool {
+        self.0.is_closed()
     }
 }
 

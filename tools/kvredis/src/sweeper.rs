@@ -4,6 +4,7 @@
 //! its head has another id *after* the page was seen. That holds for any number of sweepers, so they need no lock.
 
 use std::collections::BTreeMap;
+use std::mem;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -26,6 +27,8 @@ const PAGE_KEYS: u32 = if cfg!(test) { 8 } else { 500 };
 const DELETES_MAX: usize = 64;
 /// Number of scanned keys that add one interval to the pause between two passes.
 const KEYS_PER_INTERVAL: usize = 50_000;
+/// Number of scanned keys that cost about as much as reading a head.
+const KEYS_PER_HEAD: usize = 100;
 /// Number of passes after which refused credentials are tried again.
 const REFUSED_PASSES: u64 = 60;
 
@@ -41,13 +44,27 @@ pub(crate) struct Sweeper {
     interval: Duration,
     /// The users whose role doesn't cover the root.
     refused: Vec<Weak<Engine>>,
-    /// The receipts of the last pass, each with the time when it was first seen.
+    /// The receipts, each with the time when it was first seen.
     receipts: BTreeMap<Vec<u8>, Instant>,
+    /// The position of the current pass. It survives a failure.
+    after: Option<Vec<u8>>,
+    live_keys: usize,
+    /// Number of intervals until the next pass.
+    rest: u32,
 }
 
 impl Sweeper {
     pub(crate) fn new(logins: Arc<Logins>, root: String, interval: Duration) -> Sweeper {
-        Sweeper { logins, root, interval, refused: Vec::new(), receipts: BTreeMap::new() }
+        Sweeper {
+            logins,
+            root,
+            interval,
+            refused: Vec::new(),
+            receipts: BTreeMap::new(),
+            after: None,
+            live_keys: 0,
+            rest: 0,
+        }
     }
 
     /// Uses the gateway's own credentials if they suffice, and otherwise those of a user of the root.
@@ -68,18 +85,15 @@ impl Sweeper {
                 }
             }
             let engines = own.iter().cloned().chain(self.logins.engines(&self.root)).collect();
-            sleep(self.sweep_with_any(engines).await).await;
+            self.rest = self.rest.saturating_sub(1);
+            self.sweep_with_any(engines).await;
         }
     }
 
-    /// Returns the additional pause before the next pass.
-    async fn sweep_with_any(&mut self, mut engines: Vec<Arc<Engine>>) -> Duration {
+    async fn sweep_with_any(&mut self, mut engines: Vec<Arc<Engine>>) {
         engines.retain(|engine| !self.refused.iter().any(|refused| refused.as_ptr() == Arc::as_ptr(engine)));
         for (index, engine) in engines.iter().enumerate() {
-            let error = match self.sweep(engine).await {
-                Ok(pause) => return pause,
-                Err(error) => error,
-            };
+            let Err(error) = self.sweep(engine).await else { return };
             engine.user.on_error(error.clone());
             if !is_refusal(&error) {
                 tracing::warn!(root = self.root, "a sweep has failed: {error}");
@@ -93,93 +107,94 @@ impl Sweeper {
                 );
             }
         }
-        Duration::ZERO
     }
 
-    async fn sweep(&mut self, engine: &Arc<Engine>) -> Result<Duration, Error> {
+    async fn sweep(&mut self, engine: &Arc<Engine>) -> Result<(), Error> {
         let user = &engine.user;
+        self.redeliver_all(engine).await?;
         let swept = layout::swept_key(&self.root);
-        if user.client.get(&swept, user.consistency).await?.is_some() {
-            return Ok(Duration::ZERO);
+        if self.rest > 0 || user.client.get(&swept, user.consistency).await?.is_some() {
+            return Ok(());
         }
-        let mut pass = Pass { user, after: None, live_keys: 0, receipts: Vec::new() };
-        while pass.step().await? {}
-        let first_seen = |key: &Vec<u8>| self.receipts.get(key).copied().unwrap_or_else(Instant::now);
-        self.receipts = pass.receipts.iter().map(|key| (key.clone(), first_seen(key))).collect();
-        for (key, _) in self.receipts.iter().filter(|(_, seen)| seen.elapsed() >= receipts::ABANDONED_AFTER) {
-            // Like a delete, this fails for a user who may only read.
-            user.client.delete(&swept).await?;
-            redeliver(engine, key).await;
-        }
+        while self.step(user).await? {}
         user.gateway.stats.lock().sweeps += 1;
-        let pause =
-            self.interval.saturating_mul((pass.live_keys / KEYS_PER_INTERVAL).try_into().unwrap_or(u32::MAX));
-        if !pause.is_zero() {
+        self.after = None;
+        self.rest = (mem::take(&mut self.live_keys) / KEYS_PER_INTERVAL).try_into().unwrap_or(u32::MAX);
+        if self.rest > 0 {
             // The other gateways needn't repeat a long scan.
-            let _full = user.client.put_for(&swept, b"", pause).await;
+            let _full = user.client.put_for(&swept, b"", self.interval.saturating_mul(self.rest)).await;
         }
-        Ok(pause)
-    }
-}
-
-/// One scan of a root.
-struct Pass<'a> {
-    user: &'a User,
-    after: Option<Vec<u8>>,
-    live_keys: usize,
-    receipts: Vec<Vec<u8>>,
-}
-
-impl Pass<'_> {
-    /// Handles one page of the scan. Returns whether more may follow.
-    async fn step(&mut self) -> Result<bool, Error> {
-        let cursors = Some(Cursors { after: self.after.take(), end: false });
-        let options = ScanOptions {
-            limit: None,
-            keys_only: true,
-            consistency: self.user.consistency,
-            page: PAGE_KEYS,
-            cursors,
-        };
-        let mut scan = self.user.client.scan(format!("{}/", self.user.root).as_bytes(), options);
-        let Some(pairs) = paced(scan.next_page()).await? else { return Ok(false) };
-        let keys: Vec<_> = pairs.into_iter().map(|pair| pair.key).collect();
-        self.live_keys += keys.len();
-        for run in keys.chunk_by(|a, b| layout::parse_page_key(a) == layout::parse_page_key(b)) {
-            self.after = run.last().cloned();
-            match layout::parse_page_key(&run[0]) {
-                None => {}
-                Some((_, layout::RECEIPT_ID)) => self.receipts.extend_from_slice(run),
-                Some((head, id)) if self.is_garbage(head, id).await? => self.delete(run).await?,
-                // The scan skips the other pages of a live collection.
-                Some((head, id)) => self.after = Some(layout::page_key(head, id, u64::MAX)),
-            }
-        }
-        Ok(!scan.cursors().end)
+        Ok(())
     }
 
-    async fn is_garbage(&self, head: &[u8], id: u64) -> Result<bool, Error> {
-        let stored = paced(self.user.client.get(head, Consistency::Linearizable)).await?;
-        #[cfg(test)]
-        let stored = TRUSTS_ABSENT_HEAD.with_borrow_mut(|absent| {
-            let Some(absent) = absent else { return stored };
-            absent.extend(stored.is_none().then(|| head.to_vec()));
-            stored.filter(|_| !absent.iter().any(|key| key == head))
-        });
-        // A head that this release can't read keeps its pages.
-        let header = stored.map_or(Ok(None), |stored| Header::take(&mut stored.value.into()));
-        Ok(header.is_ok_and(|header| header.is_none_or(|header| header.id != id)))
-    }
-
-    async fn delete(&mut self, pages: &[Vec<u8>]) -> Result<(), Error> {
-        self.live_keys -= pages.len();
-        for chunk in pages.chunks(DELETES_MAX) {
-            for existed in paced(join_all(chunk.iter().map(|key| self.user.client.delete(key)))).await {
-                self.user.gateway.stats.lock().swept_pages += u64::from(existed?);
+    async fn redeliver_all(&mut self, engine: &Arc<Engine>) -> Result<(), Error> {
+        let User { client, consistency, .. } = &*engine.user;
+        let old = self.receipts.extract_if(.., |_, seen| seen.elapsed() >= receipts::ABANDONED_AFTER);
+        for (key, _) in Vec::from_iter(old) {
+            if client.get(&key, *consistency).await?.is_some() {
+                // This fails for a user who may only read. It also lets all sweepers look for further receipts.
+                client.delete(&layout::swept_key(&self.root)).await?;
+                redeliver(engine, &key).await;
             }
         }
         Ok(())
     }
+
+    /// Handles one page of the scan. Returns whether more may follow.
+    async fn step(&mut self, user: &User) -> Result<bool, Error> {
+        let cursors = Some(Cursors { after: self.after.clone(), end: false });
+        let options = ScanOptions {
+            limit: None,
+            keys_only: true,
+            consistency: user.consistency,
+            page: PAGE_KEYS,
+            cursors,
+        };
+        let mut scan = user.client.scan(format!("{}/", user.root).as_bytes(), options);
+        let Some(pairs) = paced(scan.next_page()).await? else { return Ok(false) };
+        let keys: Vec<_> = pairs.into_iter().map(|pair| pair.key).collect();
+        for run in keys.chunk_by(|a, b| layout::parse_page_key(a) == layout::parse_page_key(b)) {
+            let mut end = run.last().cloned();
+            match layout::parse_page_key(&run[0]) {
+                None => self.live_keys += run.len(),
+                Some((_, layout::RECEIPT_ID)) => {
+                    for key in run {
+                        self.receipts.entry(key.clone()).or_insert_with(Instant::now);
+                    }
+                }
+                Some((head, id)) if is_garbage(user, head, id).await? => delete(user, run).await?,
+                Some((head, id)) => {
+                    // The scan skips the other pages of a live collection.
+                    end = Some(layout::page_key(head, id, u64::MAX));
+                    self.live_keys += run.len() + KEYS_PER_HEAD;
+                }
+            }
+            self.after = end;
+        }
+        Ok(!scan.cursors().end)
+    }
+}
+
+async fn is_garbage(user: &User, head: &[u8], id: u64) -> Result<bool, Error> {
+    let stored = paced(user.client.get(head, Consistency::Linearizable)).await?;
+    #[cfg(test)]
+    let stored = TRUSTS_ABSENT_HEAD.with_borrow_mut(|absent| {
+        let Some(absent) = absent else { return stored };
+        absent.extend(stored.is_none().then(|| head.to_vec()));
+        stored.filter(|_| !absent.iter().any(|key| key == head))
+    });
+    // A head that this release can't read keeps its pages.
+    let header = stored.map_or(Ok(None), |stored| Header::take(&mut stored.value.into()));
+    Ok(header.is_ok_and(|header| header.is_none_or(|header| header.id != id)))
+}
+
+async fn delete(user: &User, pages: &[Vec<u8>]) -> Result<(), Error> {
+    for chunk in pages.chunks(DELETES_MAX) {
+        for existed in paced(join_all(chunk.iter().map(|key| user.client.delete(key)))).await {
+            user.gateway.stats.lock().swept_pages += u64::from(existed?);
+        }
+    }
+    Ok(())
 }
 
 /// The next pass tries again after a failure.

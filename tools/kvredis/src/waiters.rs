@@ -12,7 +12,7 @@ use std::time::Duration;
 use client::{Client, WatchKind, WatchOptions, WatchedKeys};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::abort::Abort;
 use crate::budget::Reservation;
@@ -21,6 +21,8 @@ use crate::layout::Kind;
 
 /// Maximum time for which a watch outlasts its waiters. Workers soon wait for the same key again.
 const LINGER: Duration = Duration::from_secs(5);
+/// Maximum number of such watches. Some programs wait for each key only once.
+const LINGERING_MAX: usize = 128;
 /// Time between two attempts while a key can't be watched.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Approximate memory of a watch, in bytes.
@@ -38,7 +40,8 @@ pub(crate) struct Waiters {
 struct Line {
     /// By the type that they wait for, and their tickets.
     waiters: BTreeMap<(Kind, u64), Arc<Notify>>,
-    is_watched: bool,
+    /// If the key is watched, this ends the watch of an empty line early.
+    watch: Option<Arc<Notify>>,
 }
 
 impl Line {
@@ -88,7 +91,7 @@ impl Waiters {
         }
     }
 
-    async fn watch(self: Arc<Waiters>, key: Vec<u8>) {
+    async fn watch(self: Arc<Waiters>, key: Vec<u8>, unused: Arc<Notify>) {
         let follow = async {
             loop {
                 // The waiter's next attempt reports a lasting cause to its client.
@@ -99,7 +102,7 @@ impl Waiters {
         };
         let until_unused = async {
             while !self.remove_if_empty(&key) {
-                sleep(LINGER).await;
+                let _elapsed = timeout(LINGER, unused.notified()).await;
             }
         };
         tokio::select! {
@@ -149,10 +152,10 @@ impl Waiter {
     /// Waits until another attempt may succeed. Only this starts watches, so a queue that is never empty needs none.
     pub(crate) async fn wait(&self) -> Result<(), Abort> {
         for key in &self.keys {
-            if let Some(line) = self.all.lines.lock().get_mut(key).filter(|line| !line.is_watched) {
+            if let Some(line) = self.all.lines.lock().get_mut(key).filter(|line| line.watch.is_none()) {
                 self.all.count_watches(1)?;
-                line.is_watched = true;
-                tokio::spawn(self.all.clone().watch(key.clone()));
+                let unused = line.watch.insert(Arc::default()).clone();
+                tokio::spawn(self.all.clone().watch(key.clone(), unused));
             }
         }
         self.signal.notified().await;
@@ -167,8 +170,12 @@ impl Drop for Waiter {
         for key in &self.keys {
             let Some(line) = lines.get_mut(key) else { continue };
             line.waiters.remove(&place);
-            if line.waiters.is_empty() && !line.is_watched {
-                lines.remove(key);
+            if line.waiters.is_empty() {
+                match &line.watch {
+                    None => _ = lines.remove(key),
+                    Some(unused) if self.all.watches.lock().0 > LINGERING_MAX => unused.notify_one(),
+                    Some(_) => {}
+                }
             } else if self.kind != Kind::Stream && line.waiters.range((self.kind, 0)..place).next().is_none()
             {
                 line.wake(self.kind, 1);

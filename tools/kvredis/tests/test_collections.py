@@ -87,6 +87,10 @@ def test_random_members_are_real_and_distinct(client, remote):
         assert reply and [MEMBERS[int(number)] for number in reply[1::2]] == reply[::2]
 
 
+def test_a_range_of_members_ignores_their_scores(client):
+    assert client.pipeline("ZADD z 2 a 1 b", "ZREMRANGEBYLEX z [a [a", "ZRANGEBYLEX z - +") == [2, 1, [b"b"]]
+
+
 def test_watch_sees_a_change_of_a_page_and_the_deadline_stays(client, remote):
     fill(client)
     client.pipeline("EXPIRE hash 99999", "WATCH set zset")

@@ -45,7 +45,7 @@ COLLECTIONS = """HSET h member member member number, HMSET h member number, HSET
     ZREVRANK z member, ZCOUNT z bound bound, ZRANGE z index index REV, ZREVRANGEBYSCORE z bound bound WITHSCORES,
     ZRANGE z bound bound BYSCORE LIMIT count index, ZRANGESTORE z z index index, ZREMRANGEBYRANK z count count,
     ZREMRANGEBYSCORE z bound bound, ZPOPMIN z, ZPOPMAX z count, ZMPOP 2 z z MAX COUNT count, ZDIFF 2 z t WITHSCORES,
-    ZUNIONSTORE z 2 z t WEIGHTS 2 index, ZINTER 2 z z AGGREGATE MIN WITHSCORES, ZINTERCARD 2 z t,
+    ZUNIONSTORE z 2 z t WEIGHTS 2 3, ZINTER 2 z z AGGREGATE MIN WITHSCORES, ZINTERCARD 2 z t,
     ZADD LEX 0 member 0 member, ZLEXCOUNT LEX lex lex, ZREVRANGEBYLEX LEX lex lex, ZREMRANGEBYLEX LEX lex [2,
     XADD x 5-* F member, XADD x NOMKSTREAM MAXLEN 9 5-* F member G member, XADD x id F member, XDEL x id id, XLEN x,
     XTRIM x MINID id, XRANGE x edge edge, XREVRANGE x edge edge COUNT count, XREAD COUNT count STREAMS x x id id,

@@ -135,6 +135,13 @@ def test_the_largest_names_and_elements_fit(client, start):
         assert client("ZADD", "zset", 1, element) == 1
     other = start().connect()
     assert other("LRANGE", name, 0, -1) == other("ZRANGE zset 0 -1") == elements
+    assert other("ZUNION", 100, *["zset"] * 100) == Refusal("ERR", "64 MiB")
+
+
+def test_a_queue_moves_jobs_of_nearly_the_largest_size(client):
+    job = bytes(7 * MIB)
+    assert [client(verb, "jobs", job) for verb in ("RPUSH", "LPUSH", "RPUSH")] == [1, 2, 3]
+    assert all(client("BLMOVE jobs active LEFT RIGHT 0") == job for _ in range(3))
 
 
 @pytest.mark.parametrize("verb", ["rpush", "publish"])
@@ -144,7 +151,8 @@ def test_a_script_cannot_add_elements_without_end(client, verb):
 
 
 def test_a_blocked_client_cannot_send_without_end(client):
-    assert client("SUBSCRIBE", "c" * 4097) == client("PUBLISH", "c" * 4097, 1) == Refusal("ERR", "4096")
+    assert client("SUBSCRIBE", "c" * 1025) == client("PUBLISH", "c" * 1025, 1) == Refusal("ERR", "1024")
+    assert client("PSUBSCRIBE", *(f"{number:01024}" for number in range(257))) == Refusal("ERR", "256 KiB")
     with suppress(ConnectionError):
         client.send("BLPOP a 0", ("SET", "refused", bytes(4 * MIB)), ("ECHO", bytes(4 * MIB)))
     assert client.read() == Refusal("ERR", "8 MiB") and client.ends()

@@ -14,8 +14,9 @@ use client::{Client, ErrorKind, Watch, WatchKind, WatchOptions, WatchedKeys};
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
-use crate::encoding::{put_bytes, put_number, take_bytes, take_number};
+use crate::encoding::{put_bytes, take_bytes};
 use crate::glob;
+use crate::limits::PATTERNS_BYTES_MAX;
 use crate::resp::Reply;
 pub(crate) use mailbox::Mailbox;
 
@@ -38,8 +39,6 @@ type Subscribers = BTreeMap<Bytes, BTreeMap<u64, Arc<Mailbox>>>;
 pub(crate) struct Bus {
     client: Client,
     key: Vec<u8>,
-    /// A random number that marks this bus's own messages.
-    origin: u64,
     /// Concurrent subscribers share one watch.
     opening: tokio::sync::Mutex<()>,
     state: Mutex<State>,
@@ -71,7 +70,7 @@ impl State {
 
 impl Bus {
     pub(crate) fn new(client: Client, key: Vec<u8>) -> Bus {
-        Bus { client, key, origin: rand::random(), opening: Default::default(), state: Mutex::default() }
+        Bus { client, key, opening: Default::default(), state: Mutex::default() }
     }
 
     /// Appends a message to the next value of the key. Returns the number of its local subscribers.
@@ -79,9 +78,7 @@ impl Bus {
         let state = self.state.lock();
         if out.is_empty() {
             out.put_u8(FORMAT);
-            out.put_u64(self.origin);
         }
-        put_number(out, state.last_subscription);
         put_bytes(out, channel);
         put_bytes(out, text);
         state.receivers(channel).map(|(_, subscribers)| subscribers.len()).sum()
@@ -97,6 +94,13 @@ impl Bus {
             tokio::spawn(self.clone().run(watch));
         }
         Ok(())
+    }
+
+    /// Each message is matched against all patterns, so their total size is limited.
+    pub(crate) fn has_room_for(&self, patterns: &[Bytes]) -> bool {
+        let known = &self.state.lock().patterns;
+        let new = patterns.iter().filter(|pattern| !known.contains_key(*pattern));
+        known.keys().chain(new).map(Bytes::len).sum::<usize>() <= PATTERNS_BYTES_MAX
     }
 
     /// Call [`Bus::open`] first. Returns the number of the subscription.
@@ -175,11 +179,7 @@ impl Bus {
 
     async fn deliver(&self, mut value: Bytes) -> Option<()> {
         value.try_get_u8().ok().filter(|format| *format == FORMAT)?;
-        let is_own = value.try_get_u64().ok()? == self.origin;
         while !value.is_empty() {
-            // The subscribers that `PUBLISH` hasn't counted came too late.
-            let last_subscription =
-                take_number(&mut value).map(|last| if is_own { last } else { u64::MAX })?;
             // A slice would keep all messages of the round in memory.
             let channel = Bytes::copy_from_slice(&take_bytes(&mut value)?);
             let text = Bytes::copy_from_slice(&take_bytes(&mut value)?);
@@ -187,7 +187,7 @@ impl Bus {
                 let kind = Bytes::from(if pattern.is_some() { "pmessage" } else { "message" });
                 let parts = [&kind].into_iter().chain(pattern).chain([&channel, &text]);
                 let message = Reply::Push(parts.cloned().map(Reply::Bulk).collect());
-                for (_, mailbox) in subscribers.range(..=last_subscription) {
+                for mailbox in subscribers.values() {
                     mailbox.push(message.clone());
                 }
             }

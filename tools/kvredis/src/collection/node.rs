@@ -97,6 +97,16 @@ impl Node {
         }
     }
 
+    /// The item of a leaf that has room for no other.
+    pub(super) fn large_item(&self) -> Option<&Item> {
+        match self {
+            Node::Leaf(items) if items.len() == 1 => {
+                items.first().filter(|item| item.size() > NODE_BYTES_MAX)
+            }
+            _ => None,
+        }
+    }
+
     /// Splits a node that is too large, and returns its new right siblings. A large item gets a leaf of its own.
     pub(super) fn split(&mut self) -> Vec<Child> {
         let size = self.size();

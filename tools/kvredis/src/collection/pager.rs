@@ -8,11 +8,13 @@ use bytes::{Buf, Bytes};
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
-use super::node::{Child, Node};
+use super::node::{Child, Item, Node};
 use crate::cache::Cache;
 use crate::layout;
-use crate::limits::PAGE_READ_BYTES_MAX;
+use crate::limits::{ELEMENTS_MAX, PAGE_READ_BYTES_MAX, PAGE_READS_MAX};
 
+/// Maximum memory of decoded nodes. Small elements need far more than in their pages.
+const OVERHEAD_MAX: usize = 2 * ELEMENTS_MAX * size_of::<Item>();
 /// Maximum size of a page in the cache.
 const CACHED_BYTES_MAX: usize = 256 << 10;
 
@@ -50,7 +52,11 @@ impl Pager {
 
     /// Whether all results since [`Pager::take_missing`] are right.
     pub(crate) fn is_complete(&self) -> bool {
-        self.missing.is_empty() && self.bytes <= PAGE_READ_BYTES_MAX
+        self.missing.is_empty() && !self.is_over_limit()
+    }
+
+    pub(crate) fn is_over_limit(&self) -> bool {
+        self.bytes > PAGE_READ_BYTES_MAX || self.used.len() > PAGE_READS_MAX || self.overhead > OVERHEAD_MAX
     }
 
     pub(crate) fn take_missing(&mut self) -> BTreeMap<Vec<u8>, Wanted> {
@@ -78,7 +84,7 @@ impl Pager {
             return Some(node.clone());
         }
         let key = layout::page_key(head, id, child.page?);
-        if self.bytes > PAGE_READ_BYTES_MAX || self.missing.contains_key(&key) {
+        if self.is_over_limit() || self.missing.contains_key(&key) {
             return None;
         }
         self.bytes += key.len();

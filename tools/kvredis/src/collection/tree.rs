@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::node::{Child, Item, NODE_BYTES_MAX, Node};
+use super::node::{Child, Item, NODE_BYTES_MAX, Node, separator};
 use super::pager::Pager;
 
 /// The place of a collection's pages.
@@ -92,6 +92,7 @@ impl Tree {
         self.pages.remove(root, &ranks);
         while let Node::Branch(children) = root
             && let [only] = &mut children[..]
+            && self.pages.large_key(only).is_none()
             && let Some(node) = self.pages.open(only).map(mem::take)
         {
             self.pages.freed.extend(only.page);
@@ -137,7 +138,7 @@ impl Tree {
         let old = self.pages.add(root, target, item);
         loop {
             let mut children = root.split();
-            if children.is_empty() {
+            if children.is_empty() && root.large_item().is_none() {
                 return old;
             }
             children.insert(0, Child::new(Bytes::new(), mem::take(root)));
@@ -167,6 +168,11 @@ impl Pages {
             self.changed_bytes += child.changed.insert(self.load(child)?).size();
         }
         child.changed.as_mut().map(Arc::make_mut)
+    }
+
+    /// The key of a child's large item. Its page is written only once, whatever happens to its neighbors.
+    fn large_key(&self, child: &Child) -> Option<Bytes> {
+        Some(self.load(child)?.large_item()?.key.clone())
     }
 
     fn collect(&self, node: &Node, ranks: &Range<usize>, out: &mut Vec<Item>) {
@@ -203,6 +209,20 @@ impl Pages {
             }
             Node::Branch(children) => {
                 let (index, target) = descend(children, target);
+                if let Some(large) = self.large_key(&children[index])
+                    && !matches!(target, Target::Key(key) if large == key)
+                {
+                    self.changed_bytes += item.size();
+                    let is_before = matches!(target, Target::Rank(0)) || item.key < large;
+                    let bound = if is_before {
+                        mem::replace(&mut children[index].bound, separator(&item.key, &large))
+                    } else {
+                        separator(&large, &item.key)
+                    };
+                    children
+                        .insert(index + usize::from(!is_before), Child::new(bound, Node::Leaf(vec![item])));
+                    return None;
+                }
                 let node = self.open(&mut children[index])?;
                 let old = self.add(node, target, item);
                 let siblings = node.split();

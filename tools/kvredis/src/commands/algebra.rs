@@ -6,8 +6,10 @@ use bytes::Bytes;
 
 use super::args::{SYNTAX, count, float, integer, key_count, keyword};
 use super::{Outcome, members};
+use crate::abort::Abort;
 use crate::collection::{Collection, Item, score};
 use crate::layout::Kind;
+use crate::limits::PAGE_READ_BYTES_MAX;
 use crate::resp::Reply;
 use crate::view::{Stop, View};
 
@@ -146,28 +148,35 @@ fn combine(
     )?;
     let mut scores: BTreeMap<_, _> =
         first.set.all().into_iter().map(|item| (item.key, first.weigh(&item.value))).collect();
+    // The same large member can be in many inputs.
+    let mut bytes = 0;
     for input in &inputs[1..] {
-        match operation {
-            Operation::Union => {
-                for item in input.set.all() {
-                    let score = input.weigh(&item.value);
+        if operation == Operation::Union
+            || (operation == Operation::Difference && input.set.len() < scores.len())
+        {
+            for item in input.set.all() {
+                bytes += item.key.len();
+                let score = input.weigh(&item.value);
+                if operation == Operation::Union {
                     scores.entry(item.key).and_modify(|old| *old = aggregate(*old, score)).or_insert(score);
-                }
-            }
-            Operation::Intersection => scores.retain(|member, score| {
-                input
-                    .set
-                    .items
-                    .get(member)
-                    .inspect(|value| *score = aggregate(*score, input.weigh(value)))
-                    .is_some()
-            }),
-            Operation::Difference if input.set.len() < scores.len() => {
-                for item in input.set.all() {
+                } else {
                     scores.remove(&item.key);
                 }
             }
-            Operation::Difference => scores.retain(|member, _| input.set.items.get(member).is_none()),
+        } else {
+            scores.retain(|member, score| {
+                bytes += member.len();
+                let found = input
+                    .set
+                    .items
+                    .get(member)
+                    .inspect(|value| *score = aggregate(*score, input.weigh(value)));
+                // While pages are missing, all members stay, so that the other inputs ask for their pages too.
+                found.is_some() == (operation == Operation::Intersection) || !input.set.is_complete()
+            });
+        }
+        if bytes > PAGE_READ_BYTES_MAX {
+            return Err(Abort::too_many_elements().into());
         }
     }
     Ok(scores)

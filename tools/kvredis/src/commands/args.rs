@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use crate::limits::{DATABASES, NAME_BYTES_MAX};
+use crate::limits::{CHANNEL_BYTES_MAX, DATABASES, NAME_BYTES_MAX};
 use crate::resp::parse_integer;
 
 pub(crate) const SYNTAX: &str = "ERR syntax error";
@@ -64,7 +64,7 @@ pub(super) fn timeout(arg: &[u8]) -> Result<Duration, &'static str> {
 }
 
 pub(crate) fn channel(arg: &[u8]) -> Result<&[u8], &'static str> {
-    pattern(arg).map_err(|_| "ERR a channel has at most 4096 bytes")
+    if arg.len() > CHANNEL_BYTES_MAX { Err("ERR a channel has at most 1024 bytes") } else { Ok(arg) }
 }
 
 pub(super) fn database(arg: &[u8]) -> Result<u8, &'static str> {

@@ -9,6 +9,7 @@ use super::args::{SYNTAX, integer, keyword, pattern, quote};
 use crate::abort::Abort;
 use crate::glob;
 use crate::layout::{self, Kind};
+use crate::limits::MATCH_STEPS_MAX;
 use crate::resp::Reply;
 use crate::user::User;
 use crate::view::Stop;
@@ -19,8 +20,6 @@ pub(super) const COUNT_MAX: u32 = 1000;
 const COUNT_DEFAULT: u32 = 100;
 /// Time for which the cluster keeps a cursor.
 const CURSOR_TTL: Duration = Duration::from_secs(3600);
-/// Maximum product of the lengths of a pattern and a text.
-const MATCH_STEPS_MAX: usize = 1 << 28;
 
 pub(super) struct Options<'a> {
     pub(super) cursor: u64,
@@ -81,12 +80,16 @@ pub(super) async fn matches(pattern: &[u8], text: &[u8]) -> Result<bool, &'stati
 
 /// Clients parse cursors as numbers, some as floats. So a cursor is a hash below 2^53, under which the position is stored.
 pub(super) async fn save(user: &User, position: Vec<u8>) -> Result<u64, Abort> {
-    let cursor = (xxh3_64(&position) >> 11).max(1);
+    let cursor = number_of(&position);
     let key = layout::cursor_key(&user.root, cursor);
     // A reader or a full tenant can still scan, but only through this gateway.
     let _refused = user.read(user.client.put_for(&key, &position, CURSOR_TTL)).await;
     user.cursors.lock().insert(cursor, position.into())?;
     Ok(cursor)
+}
+
+fn number_of(position: &[u8]) -> u64 {
+    (xxh3_64(position) >> 11).max(1)
 }
 
 pub(super) async fn load(user: &User, cursor: u64) -> Result<Option<Vec<u8>>, Stop> {
@@ -96,6 +99,7 @@ pub(super) async fn load(user: &User, cursor: u64) -> Result<Option<Vec<u8>>, St
     }
     let stored =
         user.read(user.client.get(&layout::cursor_key(&user.root, cursor), user.consistency)).await?;
+    let stored = stored.filter(|stored| number_of(&stored.value) == cursor);
     // Starting again without an error could make the client loop forever.
     Ok(Some(stored.ok_or("ERR invalid cursor: it is unknown, or older than an hour")?.value))
 }

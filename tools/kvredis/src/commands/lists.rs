@@ -10,8 +10,9 @@ use crate::layout::Kind::List;
 use crate::resp::Reply;
 use crate::view::View;
 
-/// Number of elements that a search reads first. Each further read is larger.
-const SEARCH_ELEMENTS: usize = 16;
+/// Minimum and maximum number of elements that a search reads at once.
+const SEARCH_ELEMENTS_MIN: usize = 16;
+const SEARCH_ELEMENTS_MAX: usize = 1 << 18;
 
 pub(super) fn push(view: &mut View, args: &[Bytes], end: End) -> Outcome {
     let mut list = view.open(&args[0], List)?;
@@ -146,7 +147,11 @@ fn search(list: &Collection, element: &[u8], end: End, wanted: usize, depth: usi
     let mut found = Vec::new();
     let mut offset = 0;
     while offset < searched.len() && found.len() < wanted && list.is_complete() {
-        let ranks = end.select(searched.clone(), offset, SEARCH_ELEMENTS + 3 * offset);
+        let ranks = end.select(
+            searched.clone(),
+            offset,
+            (3 * offset).clamp(SEARCH_ELEMENTS_MIN, SEARCH_ELEMENTS_MAX),
+        );
         offset += ranks.len();
         let matches = ranks.clone().zip(list.range(ranks)).filter(|(_, item)| item.value == element);
         found.extend(end.order(matches.map(|(rank, _)| rank).collect()));

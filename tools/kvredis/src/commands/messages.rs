@@ -6,6 +6,7 @@ use super::Outcome;
 use super::args::{channel, keyword, pattern, unknown_subcommand};
 use crate::bus::Scope;
 use crate::glob;
+use crate::limits::MATCH_STEPS_MAX;
 use crate::resp::Reply;
 use crate::view::View;
 
@@ -18,7 +19,11 @@ pub(super) fn describe(view: &mut View, args: &[Bytes]) -> Outcome {
     match (keyword(&args[0]).as_str(), &args[1..]) {
         ("channels", filter @ ([] | [_])) => {
             let filter = pattern(filter.first().map_or(b"*", |filter| filter))?;
-            let names = bus.names(Scope::Channel).into_iter().filter(|name| glob::matches(filter, name));
+            let names = bus.names(Scope::Channel);
+            if filter.len() * names.iter().map(Bytes::len).sum::<usize>() > MATCH_STEPS_MAX {
+                return Err("ERR the pattern is too long for so many channels".into());
+            }
+            let names = names.into_iter().filter(|name| glob::matches(filter, name));
             Ok(Reply::Array(names.map(Reply::Bulk).collect()))
         }
         ("numsub", names) => {

@@ -102,7 +102,7 @@ async fn count(view: &View) -> Outcome {
     let mut pages = Pages::all(view, view.key(b""));
     let mut count = 0;
     while let Some(keys) = pages.next(view).await? {
-        count += keys.len();
+        count += keys.iter().filter(|key| layout::parse_page_key(key).is_none()).count();
     }
     Ok(Reply::count(count))
 }
@@ -161,7 +161,7 @@ async fn matching_names(view: &View, keys: BTreeSet<Vec<u8>>, pattern: &[u8]) ->
     names
 }
 
-/// The keys with a prefix, with the changes of the round applied. A collection appears only with its head.
+/// The keys with a prefix, with the changes of the round applied. A collection appears only with its head and its receipts.
 struct Pages {
     scan: Scan,
     options: ScanOptions,
@@ -204,7 +204,9 @@ impl Pages {
             end: pairs.is_empty() || self.scan.cursors().end,
         };
         // The scan jumps over the rest of a large collection.
-        if let Some((head, _)) = next.after.as_deref().and_then(layout::parse_page_key) {
+        if let Some((head, id)) = next.after.as_deref().and_then(layout::parse_page_key)
+            && id != layout::RECEIPT_ID
+        {
             next.after = Some(layout::page_key(head, u64::MAX, u64::MAX));
             self.options.cursors = Some(next.clone());
             self.scan = view.user.client.scan(&self.prefix, self.options.clone());
@@ -221,7 +223,7 @@ impl Pages {
                 keys.insert(key.clone());
             }
         }
-        keys.retain(|key| layout::parse_page_key(key).is_none());
+        keys.retain(|key| layout::parse_page_key(key).is_none_or(|(_, id)| id == layout::RECEIPT_ID));
         self.position = next;
         Ok(Some(keys))
     }

@@ -109,7 +109,7 @@ pub(super) fn rank(view: &mut View, args: &[Bytes], end: End) -> Outcome {
 pub(super) enum By {
     Rank,
     Score,
-    /// It is meant for sets whose scores are all equal.
+    /// Its ranks ignore the scores.
     Member,
 }
 
@@ -119,7 +119,13 @@ pub(super) fn count(view: &mut View, args: &[Bytes], by: By) -> Outcome {
 
 pub(super) fn remove_range(view: &mut View, args: &[Bytes], by: By) -> Outcome {
     let (mut set, ranks) = select(view, args, by, End::Front)?;
-    set.remove_range(ranks.clone());
+    if by == By::Member {
+        for item in set.items.range(ranks.clone()) {
+            set.remove(&item.key);
+        }
+    } else {
+        set.remove_range(ranks.clone());
+    }
     members::save_if_changed(view, set, ranks.len())
 }
 
@@ -175,7 +181,7 @@ impl Query {
         let (set, ranks) = select(view, args, self.by, self.end)?;
         let ranks = self.end.select(ranks, self.offset, self.count);
         members::check_count(ranks.len())?;
-        Ok(self.end.order(set.range(ranks)))
+        Ok(self.end.order(if self.by == By::Member { set.items.range(ranks) } else { set.range(ranks) }))
     }
 }
 

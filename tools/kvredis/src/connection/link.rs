@@ -44,6 +44,7 @@ pub(super) struct Link {
     output_peak: usize,
     memory: Reservation,
     is_over_budget: bool,
+    has_missed_message: bool,
 }
 
 impl Link {
@@ -60,6 +61,7 @@ impl Link {
             output: BytesMut::new(),
             output_peak: 0,
             is_over_budget: false,
+            has_missed_message: false,
             mailbox: None,
             shutdown,
             socket,
@@ -98,11 +100,14 @@ impl Link {
         }
     }
 
-    /// Like [`Link::read`], and sends replies and messages meanwhile.
+    /// Like [`Link::read`], and sends replies and messages meanwhile. A missed message ends the input.
     pub(super) async fn receive(&mut self) -> io::Result<bool> {
-        let Some(mailbox) = self.mailbox.clone() else { return self.read_and_send().await };
         loop {
-            self.forward_messages()?;
+            self.forward_messages();
+            if self.has_missed_message {
+                return Ok(false);
+            }
+            let Some(mailbox) = self.mailbox.clone() else { return self.read_and_send().await };
             tokio::select! {
                 biased;
                 is_open = self.read_and_send() => return is_open,
@@ -111,7 +116,7 @@ impl Link {
         }
     }
 
-    /// Buffers the input of a blocked connection. Fails if the client leaves or sends too much, and ends at a shutdown.
+    /// Buffers the input of a blocked connection until the gateway closes it. Fails if the client leaves or sends too much.
     pub(super) async fn until_closed(&mut self) -> io::Result<()> {
         let mut shutdown = self.shutdown.clone();
         let mut memory = self.gateway.budget.reserve();
@@ -120,7 +125,7 @@ impl Link {
                 biased;
                 _ = shutdown.changed() => return Ok(()),
                 is_open = self.receive() => if !is_open? {
-                    return Err(io::ErrorKind::UnexpectedEof.into());
+                    return if self.has_missed_message { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) };
                 },
             }
         }
@@ -128,22 +133,21 @@ impl Link {
         Err(io::ErrorKind::OutOfMemory.into())
     }
 
-    /// Fails if the subscriber has missed a message.
-    pub(super) fn forward_messages(&mut self) -> io::Result<()> {
-        let Some(mailbox) = &self.mailbox else { return Ok(()) };
+    pub(super) fn forward_messages(&mut self) {
+        let Some(mailbox) = self.mailbox.as_ref().filter(|_| !self.has_missed_message) else { return };
         let has_room = self.output.len() <= UNREAD_MESSAGE_BYTES_MAX;
         let Some(messages) = mailbox.take().filter(|messages| {
             let bytes = self.output.len() + messages.iter().map(Reply::size).sum::<usize>();
             messages.is_empty() || (has_room && self.memory.resize(self.output_peak.max(bytes)).is_ok())
         }) else {
             self.gateway.stats.lock().dropped_subscribers += 1;
-            return Err(io::Error::other("the subscriber has missed a message"));
+            self.has_missed_message = true;
+            return;
         };
         for message in &messages {
             message.encode(self.peer.state.lock().protocol, &mut self.output);
         }
         self.output_peak = self.output_peak.max(self.output.len());
-        Ok(())
     }
 
     async fn read_and_send(&mut self) -> io::Result<bool> {

@@ -10,10 +10,10 @@ use super::blocking::{Blocked, Interruption};
 use super::link::Link;
 use super::multi::Multi;
 use super::pipeline::Pipeline;
-use super::subscriptions::Subscriptions;
+use super::subscriptions::{self, Subscriptions};
 use crate::abort::Abort;
 use crate::bus::Scope;
-use crate::commands::args::{SYNTAX, channel, keyword, quote};
+use crate::commands::args::{SYNTAX, keyword, quote};
 use crate::commands::waiting::Wait;
 use crate::commands::{self, Command, Control, Outcome, Run, scans};
 use crate::engine::{Engine, Unit};
@@ -42,6 +42,8 @@ pub(super) struct Session {
     subscriptions: Option<Subscriptions>,
     /// The next command confirms it.
     receipt: Option<Receipt>,
+    /// Their next commands were sent before their replies, and confirm nothing.
+    pipelined_receipts: Vec<Receipt>,
 }
 
 impl Session {
@@ -58,6 +60,7 @@ impl Session {
             watched_bytes: 0,
             subscriptions: None,
             receipt: None,
+            pipelined_receipts: Vec::new(),
         }
     }
 
@@ -130,7 +133,10 @@ impl Session {
             self.answer(abort.reply());
             return Ok(());
         }
-        if let Some(reply) = self.reply_to_subscriber(&command) {
+        if self.subscriptions.is_some()
+            && self.link.peer.state.lock().protocol == Protocol::Resp2
+            && let Some(reply) = subscriptions::intercept(&command)
+        {
             self.answer(reply);
             return Ok(());
         }
@@ -164,35 +170,11 @@ impl Session {
         Ok(())
     }
 
-    /// In RESP2, a subscriber can't tell other replies from messages.
-    fn reply_to_subscriber(&self, command: &Command) -> Option<Reply> {
-        if self.subscriptions.is_none() || self.link.peer.state.lock().protocol == Protocol::Resp3 {
-            return None;
-        }
-        match (command.spec.run, command.spec.name) {
-            (
-                Run::Control(
-                    Control::Subscribe(_) | Control::Unsubscribe(_) | Control::Quit | Control::Reset,
-                ),
-                _,
-            ) => None,
-            (_, "ping") => Some(Reply::Array(vec![
-                Reply::bulk("pong"),
-                Reply::Bulk(command.args.first().cloned().unwrap_or_default()),
-            ])),
-            (_, name) => {
-                Some(Reply::error(format!("ERR Can't execute '{name}': a subscriber needs RESP3 for it")))
-            }
-        }
-    }
-
     async fn subscribe(&mut self, scope: Scope, names: &[Bytes]) -> io::Result<()> {
         self.flush().await?;
         let user = &self.member_engine().user;
-        if let Some(error) = names.iter().find_map(|name| channel(name).err()) {
-            self.answer(Reply::error(error));
-        } else if let Err(error) = user.bus.open().await {
-            self.answer(user.on_error(error).reply());
+        if let Err(abort) = subscriptions::prepare(user, scope, names).await {
+            self.answer(abort.reply());
         } else {
             let subscriptions = self.subscriptions.get_or_insert_with(|| Subscriptions::new(user));
             self.link.mailbox = Some(subscriptions.mailbox.clone());
@@ -205,7 +187,7 @@ impl Session {
         self.flush().await?;
         let user = &self.member_engine().user;
         let subscriptions = self.subscriptions.get_or_insert_with(|| Subscriptions::new(user));
-        subscriptions.remove(scope, names, &mut self.link)?;
+        subscriptions.remove(scope, names, &mut self.link);
         if subscriptions.len() == 0 {
             self.end_subscriptions();
         }
@@ -223,12 +205,8 @@ impl Session {
             Blocked { engine: &self.member_engine(), link: &mut self.link, pipeline: &mut self.pipeline };
         match blocked.run(command, wait).await {
             Ok((reply, receipt)) => {
-                match receipt {
-                    // A command that was sent before the reply confirms nothing.
-                    Some(receipt) if !self.link.input.is_empty() => receipt.confirm_later(),
-                    receipt => self.receipt = receipt,
-                }
                 self.answer(reply);
+                self.keep(receipt);
             }
             Err(Interruption::Abort(abort)) => {
                 self.pipeline.on_abort(&abort);
@@ -237,6 +215,17 @@ impl Session {
             Err(Interruption::Closed) => self.has_quit = true,
         }
         Ok(())
+    }
+
+    fn keep(&mut self, receipt: Option<Receipt>) {
+        // Without memory, an error may have replaced the element.
+        let receipt = receipt.filter(|_| !self.link.is_congested(usize::MAX));
+        if self.link.input.is_empty() {
+            self.receipt = receipt;
+        } else {
+            self.pipelined_receipts.retain(|receipt| !receipt.has_expired());
+            self.pipelined_receipts.extend(receipt);
+        }
     }
 
     fn member_engine(&self) -> Arc<Engine> {

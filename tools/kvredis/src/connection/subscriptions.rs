@@ -1,18 +1,53 @@
 //! The channels and patterns of one connection.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use tokio::time::timeout;
 
 use super::link::Link;
+use crate::abort::Abort;
 use crate::bus::{Bus, Mailbox, Scope};
+use crate::commands::args::channel;
+use crate::commands::{Command, Control, Run};
 use crate::resp::Reply;
 use crate::user::User;
 
 /// Approximate memory of a subscription besides its name, in bytes.
 const SUBSCRIPTION_BYTES: usize = 400;
+
+/// Checks the limits, and waits until no message can be missed. Like a blocking command, it outlasts an election.
+pub(super) async fn prepare(user: &User, scope: Scope, names: &[Bytes]) -> Result<(), Abort> {
+    for name in names {
+        channel(name).map_err(Abort::refused)?;
+    }
+    timeout(user.timeout, user.bus.open())
+        .await
+        .map_err(|_| Abort::timeout())?
+        .map_err(|error| user.on_error(error))?;
+    if scope == Scope::Pattern && !user.bus.has_room_for(names) {
+        return Err(Abort::refused("ERR the patterns of a token have at most 256 KiB together"));
+    }
+    Ok(())
+}
+
+/// Answers the commands of a subscriber with RESP2, which couldn't tell their usual replies from messages.
+pub(super) fn intercept(command: &Command) -> Option<Reply> {
+    match (command.spec.run, command.spec.name) {
+        (
+            Run::Control(Control::Subscribe(_) | Control::Unsubscribe(_) | Control::Quit | Control::Reset),
+            _,
+        ) => None,
+        (_, "ping") => Some(Reply::Array(vec![
+            Reply::bulk("pong"),
+            Reply::Bulk(command.args.first().cloned().unwrap_or_default()),
+        ])),
+        (_, name) => {
+            Some(Reply::error(format!("ERR Can't execute '{name}': a subscriber needs RESP3 for it")))
+        }
+    }
+}
 
 pub(super) struct Subscriptions {
     bus: Arc<Bus>,
@@ -51,8 +86,8 @@ impl Subscriptions {
     }
 
     /// Without names, it removes all.
-    pub(super) fn remove(&mut self, scope: Scope, names: &[Bytes], link: &mut Link) -> io::Result<()> {
-        link.forward_messages()?;
+    pub(super) fn remove(&mut self, scope: Scope, names: &[Bytes], link: &mut Link) {
+        link.forward_messages();
         let verb = if scope == Scope::Channel { "unsubscribe" } else { "punsubscribe" };
         let names =
             if names.is_empty() { self.names(scope).keys().cloned().collect() } else { names.to_vec() };
@@ -66,7 +101,6 @@ impl Subscriptions {
             }
             self.confirm(verb, Some(name), link);
         }
-        Ok(())
     }
 
     fn names(&mut self, scope: Scope) -> &mut BTreeMap<Bytes, u64> {

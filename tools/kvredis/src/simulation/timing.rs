@@ -53,6 +53,21 @@ async fn a_push_at_any_moment_wakes_a_new_waiter() {
 }
 
 #[tokio::test]
+async fn a_client_that_subscribes_and_then_reads_misses_no_result() {
+    let cluster = start_cluster(6).await;
+    let mut gateway = TestGateway::start(&cluster, "");
+    for delay in 0..30 {
+        let [mut worker, mut subscriber, mut reader] = [(); 3].map(|()| gateway.connect());
+        worker.send(&format!("MULTI; SET k{delay} 7; PUBLISH k{delay} 7; EXEC")).await;
+        sleep(delay / 3 * MS).await;
+        subscriber.call(&format!("SUBSCRIBE k{delay}")).await;
+        if reader.call(&format!("GET k{delay}")).await == Some(Reply::Null) {
+            assert_eq!(numbers(&timeout(1000 * MS, subscriber.read()).await.unwrap().unwrap()), [7]);
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_waiter_outlasts_an_outage_and_keeps_its_timeout() {
     let cluster = start_cluster(3).await;
     let mut gateways = [(); 2].map(|()| TestGateway::start(&cluster, ""));
@@ -99,11 +114,17 @@ async fn an_element_returns_only_if_its_worker_leaves_without_a_word() {
     let cluster = start_cluster(5).await;
     let mut gateway = TestGateway::start(&cluster, "--redeliver");
     let [mut leaving, mut busy, mut silent] = [(); 3].map(|()| gateway.connect());
-    leaving.call("RPUSH q 1 2 3 4 5; BLPOP q 0").await;
-    busy.call("BLPOP q 0; BLPOP q 0").await;
+    leaving.call("RPUSH q 1 1 3 4 5; BLPOP q 0; BLPOP q 0").await;
+    busy.call("BLPOP q 0").await;
     busy.call("PING").await;
     silent.call("BLPOP q 0").await;
     drop((leaving, busy));
     sleep(60_000 * MS).await;
-    assert_eq!(numbers(&silent.call("LRANGE q 0 -1").await.unwrap()), [1, 5]);
+    assert_eq!(numbers(&silent.call("LRANGE q 0 -1").await.unwrap()), [1, 1, 5]);
+
+    gateway.connect().call("BLPOP q 0").await;
+    assert_eq!(silent.call("DBSIZE").await, Some(Reply::Integer(1)));
+    silent.call("FLUSHDB").await;
+    sleep(60_000 * MS).await;
+    assert_eq!(silent.call("LLEN q").await, Some(Reply::Integer(0)));
 }

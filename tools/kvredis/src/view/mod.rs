@@ -20,7 +20,7 @@ use crate::abort::Abort;
 use crate::budget::Reservation;
 use crate::collection::{Collection, Item, Pager};
 use crate::layout::{self, Kind};
-use crate::limits::{BATCH_BYTES_MAX, KEYS_MAX, PAGE_READ_BYTES_MAX, REQUEST_BYTES_MAX, TTL_MS_MAX};
+use crate::limits::{BATCH_BYTES_MAX, KEYS_MAX, REQUEST_BYTES_MAX, TTL_MS_MAX};
 use crate::peer::Peer;
 use crate::user::User;
 use changes::{Change, Changes};
@@ -375,7 +375,7 @@ impl View {
             return Err(Abort::too_many_bytes());
         }
         let pager = self.pager.lock();
-        if pager.bytes > PAGE_READ_BYTES_MAX {
+        if pager.is_over_limit() {
             return Err(Abort::too_many_pages());
         }
         // The transaction and its encoding are two more copies of the changes.

@@ -6,7 +6,6 @@ use super::{Stamp, View};
 use crate::abort::Abort;
 use crate::collection::DAMAGED;
 use crate::layout;
-use crate::limits::PAGE_READS_MAX;
 
 /// Maximum number of pages in a query. It falls while large elements make the answer too large.
 const QUERY_PAGES_MAX: usize = 512;
@@ -14,9 +13,6 @@ const QUERY_PAGES_MAX: usize = 512;
 pub(super) async fn fetch(view: &mut View) -> Result<(), Abort> {
     view.check_size()?;
     let missing = Vec::from_iter(view.pager.lock().take_missing());
-    if view.pager.lock().used.len() > PAGE_READS_MAX {
-        return Err(Abort::too_many_pages());
-    }
     let user = view.user.clone();
     let mut rest = &missing[..];
     let mut count = QUERY_PAGES_MAX;
