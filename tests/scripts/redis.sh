@@ -18,7 +18,10 @@ if [ "${1:-}" = slow ]; then
   shift
   selection=
   packages+=(redis==8.2.1 django==5.2.7 flask==3.1.3 flask-session==0.8.0 limits==5.8.0)
-  npm install --prefix "$work" --silent --no-audit --no-fund --ignore-scripts --save-exact ioredis@6.1.0
+  packages+=(celery==5.7.0 kombu==5.7.0 rq==3.1.0)
+  npm install --prefix "$work" --silent --no-audit --no-fund --ignore-scripts --save-exact ioredis@6.1.0 bullmq@6.9.0 \
+    @biomejs/biome@2.6.11
+  (cd tests/console && "$NODE_PATH/.bin/biome" check "../../$tests/queues")
 fi
 
 if ! command -v valkey-server >/dev/null || ! command -v redis-cli >/dev/null; then
