@@ -35,9 +35,9 @@ if [ "$("$python" -VV 2>/dev/null)" != "$(python3 -VV)" ]; then python3 -m venv 
 (
   cd "$tests"
   selene --no-summary ../src/scripts/prelude.lua
-  "$python" -m ruff check --config pyproject.toml . ../../../bench/redis_gateway.py
-  "$python" -m ruff format --check --config pyproject.toml . ../../../bench/redis_gateway.py
+  "$python" -m ruff check --config pyproject.toml . ../../../bench/redis_*.py
+  "$python" -m ruff format --check --config pyproject.toml . ../../../bench/redis_*.py
 )
 MYPYPATH=clients/python/src:clients/python/tests "$python" -m mypy --strict --follow-imports silent \
-  --config-file clients/python/pyproject.toml --cache-dir "$work/mypy" bench/redis_gateway.py "$tests"/{resp,servers}.py
+  --config-file clients/python/pyproject.toml --cache-dir "$work/mypy" bench/redis_*.py "$tests"/{resp,servers}.py
 "$python" -m pytest -q "$tests" -m "$selection" "$@"

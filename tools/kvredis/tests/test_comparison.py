@@ -72,6 +72,7 @@ RELAY = "local reply = redis.pcall(unpack(ARGV)) return type(reply) == 'number' 
 EXPRESSIONS = r"""
     {1, 2.9, -2.9, 'x', true, false, {KEYS[1], ARGV[1]}, nil, 3}
     {{double = 1.5}, {map = {a = {1}}}, {set = {a = true}}, {big_number = '12'}, redis.status_reply('FINE')}
+    {select('#', unpack({}, 1, 7990)), (pcall(function() return {unpack({}, 1, 8000)} end)), unpack({1, 2, 3}, 2)}
     redis.error_reply('MINE its text')
     {redis.call('set', 'a', 1700000000123), redis.call('get', 'a'), redis.call('get', 'b'), redis.sha1hex('a')}
     redis.call('incrby', 'zero', math.ceil(-0.5))

@@ -143,7 +143,7 @@ impl Node {
     }
 
     /// `save` stores a changed child, and returns the number and the stamp of its page.
-    pub(super) fn encode(&self, out: &mut Vec<u8>, save: &mut dyn FnMut(Option<u64>, &Node) -> (u64, u64)) {
+    pub(super) fn encode(&self, out: &mut Vec<u8>, save: &mut impl FnMut(Option<u64>, &Node) -> (u64, u64)) {
         out.reserve(ENTRY_BYTES + self.size());
         out.put_u8(self.height());
         match self {

@@ -25,6 +25,7 @@ use crate::user::User;
 use direct::Plan;
 pub(crate) use job::{Job, Unit, Verdict, Watched};
 use queue::{Batch, Queue};
+use round::Round;
 use turn::Turn;
 
 /// Maximum pause after a conflict.
@@ -72,44 +73,54 @@ impl Engine {
         // A query is cheaper than a transaction that only reads.
         if !job.may_write()
             && !plan.as_ref().is_some_and(Plan::is_one_operation)
-            && let Some(mut verdicts) = Box::pin(round::attempt(self, &[job], &mut Vec::new())).await
+            && let Some(mut verdicts) = Box::pin(self.read_only_round(job)).await
         {
             return verdicts.pop();
         }
         plan?.run(&self.user, job).await
     }
 
+    async fn read_only_round(&self, job: &Job) -> Option<Vec<Verdict>> {
+        Round::read(self, &[job], Vec::new()).await.finish(&[job]).await
+    }
+
     fn start(self: &Arc<Engine>, batches: impl IntoIterator<Item = Batch<Waiter>>) {
-        for Batch { jobs, keys, .. } in batches {
-            let held = HeldKeys { engine: self.clone(), keys };
-            tokio::spawn(held.run(jobs));
+        for batch in batches {
+            let held = HeldKeys { engine: self.clone(), keys: batch.keys.clone() };
+            tokio::spawn(held.run(batch));
         }
     }
 
-    async fn run_rounds(&self, mut waiters: Vec<Waiter>, keys: &[u64]) {
+    async fn run_rounds(&self, mut batch: Batch<Waiter>) {
         let mut guesses = Vec::new();
         let mut claim = None;
         for conflicts in 0.. {
             if conflicts == CONFLICTS_BEFORE_CLAIM {
-                claim = Some(self.turn.claim(keys));
+                claim = Some(self.turn.claim(&batch.keys));
             }
-            if self.turn.delays(keys) {
+            if self.turn.delays(&batch.keys) {
                 self.turn.wait().await;
             }
-            for (_, sender) in waiters.extract_if(.., |(job, _)| job.is_abandoned()) {
+            for (_, sender) in batch.jobs.extract_if(.., |(job, _)| job.is_abandoned()) {
                 let _gone = sender.send(Verdict::Failed(Abort::timeout()));
             }
-            if waiters.is_empty() {
+            if batch.jobs.is_empty() {
                 return;
             }
             let began = Instant::now();
-            let jobs: Vec<&Job> = waiters.iter().map(|(job, _)| &**job).collect();
-            if let Some(verdicts) = round::attempt(self, &jobs, &mut guesses).await {
-                for ((_, sender), verdict) in waiters.into_iter().zip(verdicts) {
+            let mut round = Round::read(self, &jobs_of(&batch), guesses).await;
+            // The jobs that arrived during the read share the commit. A `WATCH` could be newer than that read.
+            if !round.has_failed() && self.queue.lock().absorb(&mut batch, |(job, _)| job.watched.is_none()) {
+                round.view.mark_outdated();
+            }
+            let verdicts = round.finish(&jobs_of(&batch)).await;
+            if let Some(verdicts) = verdicts {
+                for ((_, sender), verdict) in batch.jobs.into_iter().zip(verdicts) {
                     let _gone = sender.send(verdict);
                 }
                 return;
             }
+            guesses = round.view.used_keys();
             // The pause doesn't grow, because the loser would then starve while the winner goes on at full speed. For
             // the same reason, half of the retries have none.
             if claim.is_none() && rand::random() {
@@ -119,6 +130,10 @@ impl Engine {
     }
 }
 
+fn jobs_of(batch: &Batch<Waiter>) -> Vec<&Job> {
+    batch.jobs.iter().map(|(job, _)| &**job).collect()
+}
+
 /// The keys of a running batch. Dropping it starts the next batches, even after a panic.
 struct HeldKeys {
     engine: Arc<Engine>,
@@ -126,8 +141,8 @@ struct HeldKeys {
 }
 
 impl HeldKeys {
-    async fn run(self, waiters: Vec<Waiter>) {
-        self.engine.run_rounds(waiters, &self.keys).await;
+    async fn run(self, batch: Batch<Waiter>) {
+        self.engine.run_rounds(batch).await;
     }
 }
 

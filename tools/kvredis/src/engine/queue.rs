@@ -63,6 +63,25 @@ impl<T> Queue<T> {
         Some(job)
     }
 
+    /// Moves waiting jobs into a running batch that holds all their keys, in their order. Returns whether there were any.
+    pub(super) fn absorb(&mut self, batch: &mut Batch<T>, accepts: impl Fn(&T) -> bool) -> bool {
+        if !batch.keys.iter().any(|key| self.wanted.contains(key)) {
+            return false;
+        }
+        let before = batch.jobs.len();
+        let own: HashSet<u64> = batch.keys.iter().copied().collect();
+        self.wanted.clear();
+        for job in mem::take(&mut self.waiting) {
+            let is_next = job.keys.iter().all(|key| own.contains(key) && !self.wanted.contains(key));
+            if is_next && batch.has_room_for(&job) && job.jobs.iter().all(&accepts) {
+                batch.append(job);
+            } else {
+                self.wait(job);
+            }
+        }
+        batch.jobs.len() > before
+    }
+
     /// Ends a batch, and returns those that can start now.
     pub(super) fn release(&mut self, keys: &[u64]) -> Vec<Batch<T>> {
         for key in keys {
@@ -124,6 +143,18 @@ mod tests {
             assert_eq!(release(&mut queue, &[1]), [batch]);
         }
         assert!(release(&mut queue, &[1]).is_empty() && !queue.is_busy(&[1]));
+    }
+
+    #[test]
+    fn a_running_batch_absorbs_jobs_until_one_needs_another_key() {
+        let mut queue = Queue::new();
+        let mut batch = queue.push(Batch::new('a', vec![1], 0, false)).unwrap();
+        assert!(
+            !push(&mut queue, 'b', &[1]) && !push(&mut queue, 'c', &[1, 2]) && !push(&mut queue, 'd', &[1])
+        );
+        assert!(queue.absorb(&mut batch, |_| true));
+        assert_eq!(batch.jobs, ['a', 'b']);
+        assert_eq!(release(&mut queue, &[1]), ["cd"]);
     }
 
     #[test]

@@ -2,8 +2,6 @@
 //!
 //! A round without writes validates its reads too, or a client could see a state that never existed.
 
-use std::mem;
-
 use tokio::time::Instant;
 
 use super::Engine;
@@ -15,57 +13,65 @@ use crate::limits::REPLY_BYTES_MAX;
 use crate::resp::Reply;
 use crate::view::View;
 
-/// Returns a verdict for each job, or `None` if nothing has happened and the round must begin again.
-///
-/// `guesses` are the keys and pages that the last attempt needed. Reading them at once makes the next one shorter.
-pub(super) async fn attempt(
-    engine: &Engine,
-    jobs: &[&Job],
-    guesses: &mut Vec<Vec<u8>>,
-) -> Option<Vec<Verdict>> {
-    let gateway = &engine.user.gateway;
-    gateway.stats.lock().rounds += 1;
-    let view = View::new(&engine.user, &jobs[0].peer, jobs[0].database);
-    let mut round = Round { engine, view, reply_bytes: 0, memory: gateway.budget.reserve() };
-    let is_merged =
-        jobs.iter().flat_map(|job| &job.units).filter(|unit| !matches!(unit, Unit::Answered(_))).count() > 1;
-    let abort = match round.run(jobs, mem::take(guesses)).await {
-        Ok(verdicts) => return Some(verdicts),
-        Err(Abort::Conflict) => {
-            gateway.stats.lock().conflicts += 1;
-            *guesses = round.view.used_keys();
-            for job in jobs {
-                job.undo_commit();
-            }
-            return None;
-        }
-        Err(abort) => abort,
-    };
-    let verdict =
-        if is_merged && matches!(abort, Abort::Refused(_)) { Verdict::Split } else { Verdict::Failed(abort) };
-    Some(vec![verdict; jobs.len()])
-}
-
-struct Round<'a> {
+pub(super) struct Round<'a> {
     engine: &'a Engine,
-    view: View,
+    pub(super) view: View,
+    failure: Option<Abort>,
     reply_bytes: usize,
     memory: Reservation,
 }
 
-impl Round<'_> {
-    async fn run(&mut self, jobs: &[&Job], mut guesses: Vec<Vec<u8>>) -> Result<Vec<Verdict>, Abort> {
-        if !guesses.is_empty() {
-            guesses.extend(self.keys_to_read(jobs));
+impl<'a> Round<'a> {
+    /// `guesses` are the keys and pages that the last attempt needed. Reading them at once makes this one shorter.
+    pub(super) async fn read(engine: &'a Engine, jobs: &[&Job], mut guesses: Vec<Vec<u8>>) -> Round<'a> {
+        let gateway = &engine.user.gateway;
+        gateway.stats.lock().rounds += 1;
+        let new_view = || View::new(&engine.user, &jobs[0].peer, jobs[0].database);
+        let mut round = Round {
+            engine,
+            view: new_view(),
+            failure: None,
+            reply_bytes: 0,
+            memory: gateway.budget.reserve(),
+        };
+        let has_guesses = !guesses.is_empty();
+        guesses.extend(round.keys_to_read(jobs));
+        match round.view.fetch(guesses).await {
             // A guess that has grown too large must not fail the round.
-            match self.view.fetch(guesses).await {
-                Err(Abort::Refused(_)) => {
-                    self.view = View::new(&self.engine.user, &jobs[0].peer, jobs[0].database)
-                }
-                result => result?,
+            Err(Abort::Refused(_)) if has_guesses => {
+                round.view = new_view();
+                round.failure = round.view.fetch(round.keys_to_read(jobs)).await.err();
             }
+            result => round.failure = result.err(),
         }
-        self.view.fetch(self.keys_to_read(jobs)).await?;
+        round
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        self.failure.is_some()
+    }
+
+    /// Returns a verdict for each job, or `None` if nothing has happened and the round must begin again.
+    pub(super) async fn finish(&mut self, jobs: &[&Job]) -> Option<Vec<Verdict>> {
+        let is_merged =
+            jobs.iter().flat_map(|job| &job.units).filter(|unit| !matches!(unit, Unit::Answered(_))).count()
+                > 1;
+        match self.run(jobs).await {
+            Ok(verdicts) => Some(verdicts),
+            Err(Abort::Conflict) => {
+                self.engine.user.gateway.stats.lock().conflicts += 1;
+                for job in jobs {
+                    job.undo_commit();
+                }
+                None
+            }
+            Err(Abort::Refused(_)) if is_merged => Some(vec![Verdict::Split; jobs.len()]),
+            Err(abort) => Some(vec![Verdict::Failed(abort); jobs.len()]),
+        }
+    }
+
+    async fn run(&mut self, jobs: &[&Job]) -> Result<Vec<Verdict>, Abort> {
+        self.failure.take().map_or(Ok(()), Err)?;
         let gateway = &self.engine.user.gateway;
         // Later units wait for the next round, so that a pipeline of slow scripts doesn't time out as a whole.
         let cutoff = Instant::now() + gateway.reply_timeout / 8;

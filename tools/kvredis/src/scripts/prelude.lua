@@ -2,10 +2,12 @@
 -- script.
 
 local native = ...
-local raw_pcall, freeze, sort = pcall, table.freeze, table.sort
+local raw_pcall, raw_unpack, freeze, sort = pcall, unpack, table.freeze, table.sort
 
 -- Maximum product of the lengths of a text and a pattern. The watchdog can't interrupt every part of a search.
 local SEARCH_STEPS_MAX = 2 ^ 30
+-- Maximum number of results of `unpack`, as in Lua 5.1. Some libraries probe it, and size their batches by it.
+local UNPACK_MAX = 7999
 
 local function keep(library, names)
   local is_kept = {}
@@ -51,6 +53,13 @@ function _G.table.sort(list, compare)
   sort(list, compare and function(a, b)
     return compare(a, b)
   end or is_less)
+end
+
+function _G.unpack(list, first, last)
+  if (last or #list) - (first or 1) >= UNPACK_MAX then
+    error("too many results to unpack", 2)
+  end
+  return raw_unpack(list, first, last)
 end
 
 local function error_text(value)

@@ -1,12 +1,16 @@
 //! Races and time limits that only virtual time can test.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{MS, TestGateway, numbers, start_cluster};
+use crate::abort::Abort;
+use crate::peer::Peer;
 use crate::resp::Reply;
+use crate::view::View;
 
 #[tokio::test]
 async fn a_busy_gateway_starves_no_other() {
@@ -37,6 +41,20 @@ async fn a_busy_gateway_starves_no_other() {
             () = rival => {}
         }
     }
+}
+
+#[tokio::test]
+async fn a_command_that_joins_a_round_sees_the_writes_since_its_read() {
+    let cluster = start_cluster(7).await;
+    let mut gateway = TestGateway::start(&cluster, "");
+    let engine = gateway.logins.log_in(b"", None).await.unwrap();
+    let mut view = View::new(&engine.user, &Arc::new(Peer::new(0, ([0; 4], 0).into())), 0);
+    view.fetch(vec![view.key(b"q")]).await.unwrap();
+    gateway.connect().call("RPUSH q 7").await;
+    assert!(matches!(view.kind(b"q"), Ok(None)));
+    assert_eq!(view.commit().await, Ok(()));
+    view.mark_outdated();
+    assert_eq!(view.commit().await, Err(Abort::Conflict));
 }
 
 #[tokio::test]

@@ -40,7 +40,8 @@ pub(super) async fn commit(view: &View) -> Result<(), Abort> {
 /// Tries to prove without a log entry that all observations held at one moment. Two equal reads don't always prove
 /// it: versions only grow, but a key can become absent or permanent again in between.
 async fn is_one_moment(view: &View) -> Result<bool, Abort> {
-    if view.is_atomic || view.observed().count() <= 1 {
+    let count = view.observed().count();
+    if count == 0 || (!view.is_outdated && (view.is_atomic || count == 1)) {
         return Ok(true);
     }
     let (keys, first): (Vec<&Vec<u8>>, Vec<&Fetched>) = view.observed().unzip();

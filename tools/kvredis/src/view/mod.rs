@@ -105,6 +105,8 @@ pub(crate) struct View {
     fetched_bytes: usize,
     /// Whether all keys were fetched at one moment.
     is_atomic: bool,
+    /// Whether a command arrived after the keys were fetched.
+    is_outdated: bool,
     memory: Reservation,
 }
 
@@ -122,6 +124,7 @@ impl View {
             fetched: BTreeMap::new(),
             fetched_bytes: 0,
             is_atomic: true,
+            is_outdated: false,
             memory: user.gateway.budget.reserve(),
         }
     }
@@ -162,6 +165,12 @@ impl View {
             );
         }
         self.check_size()
+    }
+
+    /// Makes even a round without writes validate its reads.
+    pub(crate) fn mark_outdated(&mut self) {
+        self.is_outdated = true;
+        self.now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
     }
 
     pub(crate) fn exists(&mut self, key: &[u8]) -> Result<bool, Stop> {
