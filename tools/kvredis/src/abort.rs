@@ -23,7 +23,7 @@ impl Abort {
 
     pub(crate) fn timeout() -> Abort {
         Abort::TryAgain(
-            "the cluster didn't answer in time, or other clients kept changing the keys".to_owned(),
+            "the cluster didn't answer in time, the tenant is above its rate, or other clients kept changing the keys".to_owned(),
         )
     }
 

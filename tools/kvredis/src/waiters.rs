@@ -117,7 +117,9 @@ impl Waiters {
         self.wake_first(key);
         loop {
             let event = watch.next().await?;
-            if matches!(event.kind, WatchKind::Put | WatchKind::Exists)
+            if event.kind == WatchKind::Synced {
+                self.wake_first(key);
+            } else if event.kind == WatchKind::Put
                 && let Ok(Some(header)) = Header::take(&mut event.value.into())
             {
                 self.wake(key, header.kind, header.len);

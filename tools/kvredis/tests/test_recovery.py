@@ -1,7 +1,10 @@
 """Calls that outlast the reply's timeout."""
 
+import subprocess
+
 import pytest
 
+from mirrors import KVMIRROR, Mirror
 from servers import start_gateway
 from support import until
 
@@ -20,6 +23,26 @@ def test_a_gateway_that_only_reads_notices_a_restore(start_cluster, stack, tmp_p
     old.kill(1)
     new.restart(1)
     until(lambda: reads(gateway, b"saved"))
+
+
+def test_a_subscriber_notices_the_restore_of_a_mirrored_cluster(start_cluster, stack, tmp_path):
+    source, target = (start_cluster("--nodes", "1", "--shards", "4") for _ in range(2))
+    source.kvctl("backup", "create", str(tmp_path / "backup"))
+    new = start_cluster("--nodes", "1", "--restore", str(tmp_path / "backup"))
+    new.kill(1)
+    mirror = Mirror(tmp_path / "mirror.toml", source.endpoints, target.endpoints)
+    mirror.file.write_text(f"timeout = '1m'\nsource.endpoints = {mirror.source}\ntarget.endpoints = {mirror.target}\n")
+    stack.callback(stack.enter_context(subprocess.Popen([KVMIRROR, "run", mirror.file])).kill)
+    until(mirror.has_copy)
+    mirror.switch_over("target")
+    source.kill(1)
+    gateway = stack.enter_context(start_gateway(target.endpoints + new.endpoints, reply_timeout="1s", timeout="3s"))
+    until(lambda: reads(gateway, None))
+    subscriber = gateway.connect()
+    until(lambda: subscriber("SUBSCRIBE news") == [b"subscribe", b"news", 1])
+    target.kill(1)
+    new.restart(1)
+    assert subscriber.ends()
 
 
 def reads(gateway, value):

@@ -79,6 +79,7 @@ impl Blocked<'_> {
                         receipt.and_then(|number| Receipt::of_reply(user, database, &reply, number));
                     return Ok((reply, receipt));
                 }
+                // The deadline is near.
                 Err(Interruption::Abort(Abort::TryAgain(_))) if has_waited && !user.is_retired() => {}
                 // Workers must be able to empty a full tenant.
                 Err(Interruption::Abort(Abort::Refused(_))) if receipt.take().is_some() => continue,
@@ -114,7 +115,8 @@ impl Blocked<'_> {
                 }
                 Verdict::Split => runs_alone = true,
                 Verdict::Failed(Abort::TryAgain(_))
-                    if deadline.is_none_or(|deadline| Instant::now() < deadline) && !user.is_retired() =>
+                    if deadline.is_none_or(|deadline| Instant::now() + 2 * RETRY_PAUSE < deadline)
+                        && !user.is_retired() =>
                 {
                     user.diagnose();
                     sleep(RETRY_PAUSE).await;

@@ -174,6 +174,7 @@ impl Session {
         self.flush().await?;
         let user = &self.member_engine().user;
         if let Err(abort) = subscriptions::prepare(user, scope, names).await {
+            user.diagnose();
             self.answer(abort.reply());
         } else {
             let subscriptions = self.subscriptions.get_or_insert_with(|| Subscriptions::new(user));
