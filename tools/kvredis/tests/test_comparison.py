@@ -32,7 +32,8 @@ CHOICES = {
     "database": [0, 0, 1, 16],
     "pattern": ["*", "a*", "?", "*[b-c]", "[^a]*", "\\a"],
 }
-COLLECTIONS = """HSET h member member member number, HMSET h member number, HSETNX h member member, HDEL h member member,
+COLLECTIONS = """
+    HSET h member member member number, HMSET h member number, HSETNX h member member, HDEL h member member,
     HGET h member, HMGET h member member, HGETALL h, HKEYS h, HVALS h, HLEN h, HSTRLEN h member, HEXISTS h member,
     HINCRBY h member number, HINCRBYFLOAT h FLOAT float, LPUSH l member member member, RPUSH l member member member,
     RPUSHX l member, LPOP l, RPOP l count, LMPOP 2 l l side COUNT count, LMOVE l l side side, RPOPLPUSH l l,
