@@ -22,6 +22,8 @@ pub(crate) struct Peer {
 pub(crate) struct PeerState {
     pub(crate) database: u8,
     pub(crate) protocol: Protocol,
+    /// The name of the last command.
+    pub(crate) command: &'static str,
     pub(crate) name: String,
     pub(crate) library: String,
     pub(crate) library_version: String,
@@ -33,9 +35,10 @@ impl Peer {
     }
 
     pub(crate) fn describe(&self) -> String {
-        let PeerState { database, protocol, name, library, library_version } = &*self.state.lock();
+        let PeerState { database, protocol, command, name, library, library_version } = &*self.state.lock();
         format!(
-            "id={} addr={} name={name} age={} flags=N db={database} resp={} lib-name={library} lib-ver={library_version}\n",
+            "id={} addr={} name={name} age={} flags=N db={database} cmd={command} resp={} \
+             lib-name={library} lib-ver={library_version}\n",
             self.id,
             self.address,
             self.connected.elapsed().as_secs(),

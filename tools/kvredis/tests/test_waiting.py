@@ -61,6 +61,7 @@ def test_only_a_command_of_its_own_blocks(client):
 
 def test_sigterm_ends_waiters_and_subscribers(gateway, client, block):
     worker = block("BLPOP a 0")
+    assert b" cmd=blpop " in client("CLIENT LIST")
     client("SUBSCRIBE news")
     gateway.process.terminate()
     assert worker.ends() and client.ends() and gateway.process.wait(TIMEOUT_S) == 0

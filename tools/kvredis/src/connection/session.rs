@@ -125,6 +125,7 @@ impl Session {
 
     async fn dispatch(&mut self, command: Command) -> io::Result<()> {
         *self.link.gateway.stats.lock().commands.entry(command.spec.name).or_default() += 1;
+        self.link.peer.state.lock().command = command.spec.name;
         let run = command.spec.run;
         if self.is_guest()
             && !matches!(run, Run::Control(Control::Auth | Control::Hello | Control::Quit | Control::Reset))
