@@ -30,7 +30,8 @@ mod reference;
 mod resp;
 mod scripts;
 mod server;
-#[cfg(all(test, feature = "simulation"))]
+#[cfg(test)]
+#[cfg(feature = "simulation")]
 mod simulation;
 mod sweeper;
 mod tls;
