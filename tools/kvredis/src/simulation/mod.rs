@@ -87,6 +87,7 @@ impl TestGateway {
                 if is_running && runtime.block_on(runtime.spawn(advance(MS))).is_err() {
                     return;
                 }
+                // The virtual clock may be stopped, so this thread polls in real time.
                 std::thread::sleep(MS);
             }
         });

@@ -96,6 +96,7 @@ async fn a_waiter_outlasts_an_outage_and_keeps_its_timeout() {
     sleep(1000 * MS).await;
     let outage = [cluster.crash(1).await.unwrap(), cluster.crash(2).await.unwrap()];
     assert_eq!(worker.read().await, Some(Reply::Null));
+    // The simulated cluster has paused the clock, so this is virtual time.
     assert!((3000 * MS..3010 * MS).contains(&began.elapsed()));
     sleep(60_000 * MS).await;
     drop(outage);

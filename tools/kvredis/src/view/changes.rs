@@ -9,7 +9,7 @@ use crate::collection::Collection;
 use crate::layout::{self, Kind};
 use crate::limits::TTL_MS_MAX;
 
-/// When a key expires after a write.
+/// The effect of a write on its key's time to live.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Expiry {
     Keep,
