@@ -193,6 +193,7 @@ impl Watch {
     /// # Errors
     /// [`ErrorKind::Unavailable`] if no node answers, or a group of the keys has no leader, for
     /// [`crate::ClientOptions::timeout`]. Call it again to go on waiting; the watch then continues where it stands.
+    /// That is futile if [`Error::is_another_cluster`]: a mirror has failed over, or a mirrored cluster was replaced.
     /// [`ErrorKind::Busy`] if the keys change faster than this client reads them.
     pub async fn next(&mut self) -> Result<WatchEvent, Error> {
         loop {
@@ -320,7 +321,7 @@ impl Watch {
         self.opening.spawn(async move {
             sleep(pause).await;
             let Some(address) = address else {
-                return Err(Error::not_executed(ErrorKind::Unavailable, "no node is known"));
+                return Err(connection.shared.with(|engine| engine.cluster.unreachable_error()));
             };
             let opened = timeout(OPEN_TIMEOUT, open_at(&connection, &address, request)).await;
             opened.unwrap_or_else(|_| {

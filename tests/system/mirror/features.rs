@@ -1,8 +1,12 @@
 //! The state that a mirror doesn't copy, or that a failover leaves behind.
 
+use std::time::Duration;
+
+use client::{Client, ClientOptions, Error, SnapshotOptions, WatchOptions, WatchedKeys};
 use kvstore::key::shard_of;
 use serde_json::{Value, json};
 use tests::nodes::{Nodes, Plan, TIMEOUT, until};
+use tests::work::runtime;
 use tests::{kvctl, kvctl_alone};
 
 use super::{between, single};
@@ -92,4 +96,39 @@ fn tokens_grow_through_failovers_and_a_restore() {
     kvctl(&restored.endpoints(), &["backup", "restore", &file]);
     tokens.push(token(&restored.endpoints()));
     assert!(tokens.is_sorted_by(|a, b| a < b), "{tokens:?}");
+}
+
+#[test]
+#[ignore = "slow: switches over, restores a backup, and waits for timeouts"]
+fn watches_and_snapshots_notice_that_a_restore_has_replaced_a_mirrored_cluster() {
+    let (source, mut target, dir) = (single(), single(), tempfile::tempdir().unwrap());
+    let (mirror, file) = (between(&source, &target), dir.path().join("backup").display().to_string());
+    kvctl(&source.endpoints(), &["backup", "create", &file]);
+    let mut restored = Nodes::plan(Plan::new(1).with("--awaits_backup=true"));
+    restored.start_all();
+    kvctl(&restored.endpoints(), &["backup", "restore", &file]);
+    restored.kill(&[1]);
+    drop(mirror.start());
+    mirror.switch_to("target");
+
+    let (runtime, key) = (runtime(), || WatchedKeys::Key(b"a".to_vec()));
+    let endpoints = [target.endpoints(), restored.endpoints()].concat();
+    let options = ClientOptions { endpoints, timeout: Duration::from_secs(2), ..ClientOptions::default() };
+    let client =
+        until("the client connects", TIMEOUT, || runtime.block_on(Client::connect(options.clone())).ok());
+    let begin_watch = || runtime.block_on(client.watch(key(), WatchOptions::default()));
+    let mut watch = until("the watch begins", TIMEOUT, || begin_watch().ok());
+    target.kill(&[1]);
+    restored.start_all();
+
+    let notices = |what: &str, call: &mut dyn FnMut() -> Option<Error>| {
+        until(what, TIMEOUT, || {
+            call().expect("the other cluster is never used").is_another_cluster().then_some(())
+        });
+    };
+    notices("a running watch notices", &mut || runtime.block_on(watch.next()).err());
+    notices("a new watch notices", &mut || begin_watch().err());
+    notices("a snapshot notices", &mut || {
+        runtime.block_on(client.snapshot(SnapshotOptions::default())).err()
+    });
 }

@@ -36,7 +36,7 @@ use super::pair::{Pair, number};
 use super::router::{GroupIndex, Router};
 use super::{Key, Response, Signal};
 use crate::backoff;
-use crate::error::ErrorKind;
+use crate::error::{Error, ErrorKind};
 use crate::options::Consistency;
 use crate::routing::Routing;
 use link::Link;
@@ -212,6 +212,14 @@ impl Cluster {
         }
         links.sort_by_key(|link| (!link.is_usable(), link.failures));
         links.into_iter().map(|link| link.address.clone()).collect()
+    }
+
+    /// The error of a call for which [`Cluster::reachable`] has no address.
+    pub(crate) fn unreachable_error(&self) -> Error {
+        match self.replaced_at() {
+            Some(address) => Error::another_cluster(address),
+            None => Error::not_executed(ErrorKind::Unavailable, "no node of the cluster answers"),
+        }
     }
 
     /// Addresses at which nodes of this cluster are connected, responsive ones first.

@@ -139,10 +139,7 @@ impl Calls {
                 let node = match known {
                     Some((_, node)) => node,
                     None if address.is_empty() => {
-                        return Err(Error::not_executed(
-                            ErrorKind::Unavailable,
-                            "no node of the cluster answers",
-                        ));
+                        return Err(self.shared.with(|engine| engine.cluster.unreachable_error()));
                     }
                     None => connect(&address, time_limit, &access).await?,
                 };

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
-use client::{Client, Consistency, ErrorKind, Watch, WatchKind, WatchOptions, WatchedKeys};
+use client::{Client, ErrorKind, Watch, WatchKind, WatchOptions, WatchedKeys};
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
@@ -169,13 +169,7 @@ impl Bus {
                     }
                 }
                 Ok(_) => {}
-                Err(error) if error.kind == ErrorKind::Unavailable => {
-                    // A watch may keep waiting for a cluster that a restore has replaced. A read reports that.
-                    if let Err(error) = self.client.get(&self.key, Consistency::Lease).await
-                        && error.is_another_cluster()
-                    {
-                        return error.to_string();
-                    }
+                Err(error) if error.kind == ErrorKind::Unavailable && !error.is_another_cluster() => {
                     sleep(RETRY_PAUSE).await;
                 }
                 Err(error) => return error.to_string(),
