@@ -32,6 +32,8 @@ fi
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 export PATH=$venv/bin:$tools/bin:$PATH PACKAGES=$work/packages PYTHONPYCACHEPREFIX=$venv/cache LC_ALL=C.UTF-8
+# This cache starts empty. Unless Python may fill it, each start compiles the standard library again.
+unset PYTHONDONTWRITEBYTECODE
 BIN=$(realpath "${BIN:-target/debug}")
 export BIN
 

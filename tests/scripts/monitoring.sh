@@ -24,6 +24,8 @@ if [ "$*" != rules ]; then
 fi
 [ -d "$tools/venv" ] || python3 -m venv "$tools/venv"
 export PATH=$tools/venv/bin:$tools/conda/bin:$tools/debian/usr/bin:$PATH PYTHONPYCACHEPREFIX=$tools/cache
+# This cache starts empty. Unless Python may fill it, each start compiles the standard library again.
+unset PYTHONDONTWRITEBYTECODE
 pip install --quiet --disable-pip-version-check --no-compile \
   googleapis-common-protos grafana-foundation-sdk==0.0.21 grpcio-tools opentelemetry-proto pytest pyyaml \
   ruff==0.14.0 mypy==1.18.2

@@ -10,6 +10,8 @@ cd "$(dirname "$0")/../.."
 work=$PWD/target/python
 generated=clients/python/src/synod/generated
 export PIP_DISABLE_PIP_VERSION_CHECK=1 PYTHONPYCACHEPREFIX=$work/bytecode RUFF_NO_CACHE=true
+# This cache starts empty. Unless Python may fill it, each start compiles the standard library again.
+unset PYTHONDONTWRITEBYTECODE
 
 # Arguments: the name of an environment, its interpreter, and its packages.
 prepare() {

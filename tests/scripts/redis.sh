@@ -11,6 +11,8 @@ tests=tools/kvredis/tests
 SYNOD_KVCTL=$(cd "${BIN:-target/debug}" && pwd)/kvctl
 export SYNOD_KVCTL PATH=$PATH:$work/valkey/bin:$work/selene/bin NODE_PATH=$work/node_modules
 export PIP_DISABLE_PIP_VERSION_CHECK=1 PYTHONPYCACHEPREFIX=$work/bytecode RUFF_NO_CACHE=true
+# This cache starts empty. Unless Python may fill it, each start compiles the standard library again.
+unset PYTHONDONTWRITEBYTECODE
 
 packages=(grpcio==1.86.1 protobuf==7.37.1 pytest==9.2.0 ruff==0.14.0 mypy==1.18.2)
 selection='not slow'
