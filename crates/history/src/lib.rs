@@ -193,9 +193,15 @@ pub fn check_within(history: &History, steps: u64) -> Verdict {
     let mut figures = Figures { parts: parts.len(), ..Figures::default() };
     for part in &parts {
         figures.operations += part.ops.len();
-        let mut search = search::Search::new(part, steps - figures.steps);
-        let end = search.run();
+        let mut search = search::Search::guided(part, steps - figures.steps);
+        let mut end = search.run();
         figures.steps += search.steps();
+        if end == search::End::Stuck && search.is_guided() {
+            // Only a search without guides finds the place of the violation.
+            search = search::Search::new(part, steps - figures.steps);
+            end = search.run();
+            figures.steps += search.steps();
+        }
         match end {
             search::End::Ordered => {}
             search::End::Undecided | search::End::Stopped => return Verdict::Undecided(figures),

@@ -15,6 +15,8 @@
 //! - Operations with an unknown outcome are used as late as possible. Those that bring the state closest to
 //!   the needs of the due operation come first, then those that were called first. A point is a dead end if
 //!   the same point with fewer of them was one.
+//! - In a [guided](Search::guided) search, a key that is only appended to must agree with its longest read, however
+//!   late that read is.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -68,6 +70,8 @@ pub(super) struct Search<'p, 'a> {
     by_return: Vec<usize>,
     /// For each operation with an unknown outcome, the previous one that made the same request.
     twins: Vec<Option<usize>>,
+    /// For keys that only grow, the longest value that an operation needs. Empty unless the search is guided.
+    guides: HashMap<usize, &'a [u8]>,
     state: State,
     done: Vec<bool>,
     /// The operations that aren't done, in the order of their calls: a doubly linked list. Its head is the
@@ -119,6 +123,7 @@ impl<'p, 'a> Search<'p, 'a> {
             crossings: vec![Crossing::Never; by_return.len() + 1],
             by_return,
             twins: part.ops.iter().enumerate().map(twin).collect(),
+            guides: HashMap::new(),
             state: State::new(part.initial.clone()),
             done: vec![false; count],
             next: (0..=count).map(|op| if op == count { 0 } else { op + 1 }).collect(),
@@ -138,9 +143,28 @@ impl<'p, 'a> Search<'p, 'a> {
         }
     }
 
+    /// Creates a search that takes the order of appends from later reads. Otherwise it may try all orders of those with an
+    /// unknown outcome. It can get stuck long before a wrong read, so it doesn't tell where a violation is.
+    pub(super) fn guided(part: &'p Part<'a>, steps_max: u64) -> Search<'p, 'a> {
+        let mut guides = HashMap::new();
+        for (key, need) in part.ops.iter().flat_map(|op| &op.needs) {
+            if let Need::Is(Some(value)) = *need
+                && part.grows[*key]
+                && guides.get(key).is_none_or(|known: &&[u8]| known.len() < value.len())
+            {
+                guides.insert(*key, value);
+            }
+        }
+        Search { guides, ..Search::new(part, steps_max) }
+    }
+
     /// Creates a search over the same part that stops at a point which another search has reached.
     pub(super) fn until(part: &'p Part<'a>, boundary: usize, point: Point) -> Search<'p, 'a> {
         Search { stop: Some((boundary, point)), ..Search::new(part, u64::MAX) }
+    }
+
+    pub(super) fn is_guided(&self) -> bool {
+        !self.guides.is_empty()
     }
 
     pub(super) fn steps(&self) -> u64 {
@@ -255,6 +279,10 @@ impl<'p, 'a> Search<'p, 'a> {
         if this.returned.is_none() && self.state.changed_since(mark).is_empty() {
             return false;
         }
+        if !self.follows_guides(mark) {
+            self.state.back_to(mark);
+            return false;
+        }
         self.steps += 1;
         self.done[op] = true;
         self.unlink(op);
@@ -346,6 +374,14 @@ impl<'p, 'a> Search<'p, 'a> {
                 let at = makes.binary_search_by_key(&key, |(key, _)| *key);
                 other != op && at.is_ok_and(|at| need.may_hold(makes[at].1))
             })
+    }
+
+    /// Whether each value that has changed since the mark is a prefix of its guide, or continues it.
+    fn follows_guides(&self, mark: usize) -> bool {
+        self.state.changed_since(mark).iter().all(|(key, _)| {
+            let value = self.state.value(*key).unwrap_or_default();
+            self.guides.get(key).is_none_or(|guide| guide.starts_with(value) || value.starts_with(guide))
+        })
     }
 
     /// Checks the needs of the operations that have just become candidates.

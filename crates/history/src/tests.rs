@@ -286,6 +286,23 @@ fn balances_are_explained_although_most_transfers_were_never_answered() {
 }
 
 #[test]
+fn a_late_read_orders_many_appends_that_were_never_answered() {
+    let lost = |token: char| TxnOp::Append { key: bytes("l"), value: bytes(&token.to_string()) };
+    let mut operations: Vec<_> = ('a'..='z').map(|token| Operation::unknown(1, 1, lost(token))).collect();
+    // The answered appends show only how many of the others came before them.
+    operations.extend([append((2, 2, 3), "l", "1", 11), append((2, 4, 5), "l", "2", 21)]);
+    operations.push(get((3, 6, 7), "l", "zyxwvutsrq1ponmlkjih2g"));
+    check_within(&history(&operations), 100).ordered().unwrap();
+}
+
+#[test]
+fn a_wrong_late_read_is_blamed_instead_of_the_appends_that_it_contradicts() {
+    let appends = [append((1, 1, 2), "l", "a", 1), append((2, 3, 4), "l", "b", 2)];
+    let table = wrong(&history(&[&appends[..], &[get((3, 5, 6), "l", "ba")]].concat()), &[3]);
+    assert!(table.contains("before: l = \"ab\""), "{table}");
+}
+
+#[test]
 fn a_search_that_takes_too_long_is_no_success() {
     let shape = Shape { kind: Kind::Lists, operations: 100, clients: 5, keys: 1, values: 0, unknown: 0 };
     let drawn = drawn::history(&mut Prng::new(1), shape);
