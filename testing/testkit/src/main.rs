@@ -28,6 +28,8 @@ const USAGE: u8 = 2;
 const LAST_LINES: usize = 40;
 /// Maximum real time for each run of `--seeds` or `--fresh`. A typical run takes less than a second.
 const RUN_TIMEOUT: Duration = Duration::from_secs(300);
+/// Number of seeds between two lines of progress, where no progress bar can be drawn.
+const SEEDS_PER_LINE: u64 = 100;
 
 /// Simulates whole clusters in virtual time and checks the properties P0 to P18. Exits with 0 if all
 /// properties hold, 1 after a violation, and 2 for wrong usage.
@@ -216,6 +218,11 @@ fn many(arguments: &Arguments, seeds: Range<u64>) -> Result<u8> {
                     progress.inc(1);
                     figures.add(&of_run);
                     failures.extend(failed.inspect(|failure| progress.suspend(|| print(arguments, failure))));
+                    if progress.is_hidden() && figures.runs % SEEDS_PER_LINE == 0 {
+                        let (runs, failed) = (figures.runs, failures.len());
+                        let _closed =
+                            writeln!(io::stderr(), "{runs} of the seeds {seeds:?} are done, {failed} failed");
+                    }
                 }
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => break,
@@ -312,7 +319,13 @@ fn conclude(arguments: &Arguments, figures: &Figures, failures: Vec<Failure>) ->
     let code = if failures.is_empty() { 0 } else { VIOLATED };
     let mut out = io::stdout().lock();
     match arguments.output {
-        Output::Text => writeln!(out, "{figures}")?,
+        Output::Text => {
+            writeln!(out, "{figures}")?;
+            // The traces may be far above, and a log may keep only the last lines.
+            for Failure { property, replay, .. } in &failures {
+                writeln!(out, "{property} failed: {replay}")?;
+            }
+        }
         Output::Json => {
             let all = serde_json::json!({ "figures": figures, "failures": failures });
             writeln!(out, "{all:#}")?;

@@ -25,6 +25,13 @@ fn no_seed_begins_after_the_budget_and_those_that_ran_are_named() {
     assert_eq!(sim(&["--seed", "7", "--budget", "5m"]).status.code(), Some(2), "for many seeds only");
 }
 
+#[test]
+fn the_last_lines_name_the_seeds_that_failed() {
+    let stdout = String::from_utf8(sim(&["--seeds", "0..2", "--canary"]).stdout).unwrap();
+    let failed = |seed: u64| format!("canary failed: cargo x replay sim {seed} --canary\n");
+    assert!(stdout.ends_with(&format!("\n2 violations\n{}{}", failed(0), failed(1))), "{stdout}");
+}
+
 #[cfg(feature = "mutants")]
 #[test]
 fn a_seed_that_catches_a_bug_is_told_with_the_way_to_see_it_again() {
