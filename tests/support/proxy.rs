@@ -4,7 +4,7 @@
 //! A link has a direction: it carries all data from one node to another, over all connections. To find out
 //! which node opened a connection, the proxy looks in `/proc` for the process that owns the other end. If
 //! that isn't a known node, it is a client, [`CLIENT`]. This takes milliseconds, and starting nodes try to
-//! connect hundreds of times per second, so the proxy does it only while some link has a fault.
+//! connect hundreds of times per second, so the proxy does it only while the links differ.
 //!
 //! TCP hides packet loss: a lost packet is retransmitted, and all later data waits for it. So the proxy
 //! simulates a loss as a delay of one retransmission timeout. A cut link holds the data back until it heals,
@@ -43,16 +43,19 @@ pub struct Link {
     pub loss_percent: u32,
 }
 
-/// All links with faults, by sender and receiver, and the number of resets.
+/// The faults of all links, and the number of resets.
 #[derive(Clone, Debug, Default)]
 struct Links {
+    /// The faults of each link that has none of its own.
+    common: Link,
+    /// The links with faults of their own, by sender and receiver.
     worse: BTreeMap<(u32, u32), Link>,
     resets: u64,
 }
 
 impl Links {
     fn link(&self, from: u32, to: u32) -> Link {
-        self.worse.get(&(from, to)).copied().unwrap_or_default()
+        self.worse.get(&(from, to)).copied().unwrap_or(self.common)
     }
 }
 
@@ -71,7 +74,7 @@ impl Ends {
     /// true, otherwise back.
     fn link(&self, links: &Links, forth: bool) -> Link {
         if links.worse.is_empty() {
-            return Link::default();
+            return links.common;
         }
         // Other connections go on meanwhile. Otherwise nodes that reconnect on a busy machine would all time out.
         let find = || tokio::task::block_in_place(|| self.shared.owner(self.addresses));
@@ -165,14 +168,12 @@ impl Proxy {
         self.set(from, to, Link { cut: true, ..link });
     }
 
-    /// Sets the faults of all links between these nodes, and between them and clients.
-    pub fn set_all(&self, nodes: &[u32], link: Link) {
-        let ends: Vec<u32> = nodes.iter().copied().chain([CLIENT]).collect();
-        for from in &ends {
-            for to in ends.iter().filter(|to| *to != from) {
-                self.set(*from, *to, link);
-            }
-        }
+    /// Gives all links the same faults, including those of clients.
+    pub fn set_all(&self, link: Link) {
+        self.shared.links.send_modify(|links| {
+            links.common = link;
+            links.worse.clear();
+        });
     }
 
     /// Partitions the nodes. Two nodes can communicate only if one of the sides contains both. Clients can
@@ -188,7 +189,7 @@ impl Proxy {
 
     /// Removes all faults. Data that was held back arrives.
     pub fn heal(&self) {
-        self.shared.links.send_modify(|links| links.worse.clear());
+        self.set_all(Link::default());
     }
 
     /// Closes all connections.
@@ -397,8 +398,9 @@ mod tests {
     fn delay_counts_in_each_direction_and_a_loss_is_a_stall() {
         let (proxy, mut client) = echo();
         let link = Link { delay: Duration::from_millis(30), ..Link::default() };
-        proxy.set_all(&[1], link);
+        proxy.set_all(link);
         assert!(round_trip(&mut client).unwrap() >= 2 * link.delay);
+        assert!(proxy.shared.owners.lock().searched.is_none(), "equal links need no search for the sender");
         proxy.set(CLIENT, 1, Link { loss_percent: 100, ..Link::default() });
         assert!(round_trip(&mut client).unwrap() >= RETRANSMISSION);
         proxy.heal();

@@ -114,7 +114,7 @@ fn slow_lossy_and_broken_links_lose_nothing() {
     let bad = Link { cut: false, delay: ms(2), jitter: ms(20), loss_percent: 1 };
     let worse = Link { cut: false, delay: ms(10), jitter: ms(60), loss_percent: 2 };
     for link in [bad, worse] {
-        nodes.links().set_all(&nodes.ids(), link);
+        nodes.links().set_all(link);
         for _ in 0..3 {
             let before = nodes.links().pieces();
             until("data on the bad links", TIMEOUT, || (nodes.links().pieces() > before + 200).then_some(()));
