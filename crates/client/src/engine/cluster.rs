@@ -709,6 +709,12 @@ impl Cluster {
         is_news
     }
 
+    /// Forgets a redirect to a group that doesn't serve the shard. The move may have been cancelled, and then no routing
+    /// table would correct it.
+    pub(super) fn revert_redirect(&mut self, shard: ShardId, asked: GroupIndex) {
+        self.owners_changed |= self.router.revert_redirect(shard, asked);
+    }
+
     /// Handles a group that doesn't serve a shard, and names the owner and that one's leader if it knows
     /// them. Returns whether this client knows another group to ask.
     pub(super) fn wrong_group(
@@ -728,8 +734,7 @@ impl Cluster {
                 self.hinted(group, node);
             }
         }
-        // An earlier redirect to this group may still be valid, or the move may have been cancelled.
-        self.owners_changed |= self.router.revert_redirect(shard, asked);
+        self.revert_redirect(shard, asked);
         // If one shard has moved, others may have moved too.
         self.want_refresh();
         self.router.owner(shard).is_some_and(|owner| owner != asked)

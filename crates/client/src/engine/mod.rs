@@ -745,6 +745,9 @@ impl Engine {
             Response::Reply(_) | Response::Found(_) => {
                 let by_leader = call.kind != Kind::Read(Consistency::Stale);
                 let group = call.group;
+                if let Response::Found(Answer::WrongGroup { shard, .. }) = response {
+                    self.cluster.revert_redirect(shard, group);
+                }
                 self.overload.on_success(call, self.options.timeout, now);
                 self.cluster.pair.keep_timeline();
                 self.finish(key, Ok(response));
@@ -880,7 +883,13 @@ impl Engine {
         let shard = match call.target {
             Target::Shard(shard) => shard,
             // A caller that named a group must learn that the group doesn't serve the shard.
-            Target::Group(_) => return self.finish(key, Ok(Response::Elsewhere)),
+            Target::Group(_) => {
+                // The refusal names no shard.
+                for shard in 0..self.cluster.router.shards() {
+                    self.cluster.revert_redirect(ShardId(shard), call.group);
+                }
+                return self.finish(key, Ok(Response::Elsewhere));
+            }
         };
         let is_known = self.cluster.wrong_group(shard, call.group, owner, leader, now);
         let redirects = &mut call.retries().redirects;

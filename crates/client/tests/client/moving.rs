@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use client::{Client, ClientOptions, ErrorKind, Outcome, ScanOptions};
+use client::{Client, ClientOptions, Consistency, ErrorKind, Outcome, ScanOptions};
 use fakecluster::{Fake, SHARDS, key_of};
 use paxos::ids::GroupId;
 use tokio::time::Instant;
@@ -154,6 +154,39 @@ async fn a_scan_stops_waiting_for_the_leader_of_a_group_that_has_lost_its_last_s
     };
     let (page, ()) = tokio::join!(scan.next_page(), recover);
     assert_eq!(page.unwrap().unwrap().len(), usize::from(SHARDS));
+}
+
+/// Redirects the client to group 2 for shard 0, and cancels that move. No routing table ever shows it.
+async fn follow_a_cancelled_move(fake: &Fake, client: &Client) {
+    let redirect = |group: u32, epoch: u64| {
+        fake.world.owners.lock()[0] = group;
+        fake.world.epochs.lock()[0] = epoch;
+    };
+    redirect(2, 2);
+    client.put(&key_of(0), b"v").await.unwrap();
+    assert_eq!(client.routing().await.locate(&key_of(0)).unwrap().group, GroupId(2));
+    redirect(1, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn scans_and_reads_of_several_keys_return_to_the_source_of_a_cancelled_move() {
+    // The destination's leader names the shard in its answer. A former leader refuses without naming it.
+    for has_new_leader in [false, true] {
+        let fake = Fake::in_memory(2);
+        let client = fake.client().await;
+        let cancel = async || {
+            follow_a_cancelled_move(&fake, &client).await;
+            if has_new_leader {
+                fake.world.leaders.lock().entry(2).and_modify(|leader| *leader = *leader % 3 + 1);
+            }
+        };
+        cancel().await;
+        let read = client.read_keys(&[key_of(0)], Consistency::Linearizable).await.unwrap();
+        assert_eq!(read.states[0].as_ref().unwrap().value, b"v");
+        cancel().await;
+        let page = client.scan(b"", ScanOptions::default()).next_page().await.unwrap();
+        assert_eq!(page.unwrap()[0].key, key_of(0));
+    }
 }
 
 #[tokio::test(start_paused = true)]
