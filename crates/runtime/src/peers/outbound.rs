@@ -482,6 +482,8 @@ impl PeerAddresses {
 
 #[cfg(test)]
 mod tests {
+    use paxos::ids::Slot;
+
     use super::*;
 
     const NODE: NodeId = NodeId(2);
@@ -490,7 +492,8 @@ mod tests {
     async fn without_receipts_a_large_message_is_repeated_when_it_should_have_arrived() {
         let outbox = Outbox::default();
         let push = |slot| {
-            let id = MessageId::CatchUp { instance: crate::record::NODE, from: paxos::ids::Slot(slot) };
+            let id =
+                MessageId::CatchUp { instance: crate::record::NODE, from: Slot(slot), end: Slot(slot + 1) };
             let envelope = v1::PeerEnvelope { message: vec![0; 256 << 10].into(), ..Default::default() };
             assert!(outbox.push(envelope, Some(id), usize::MAX));
             outbox.state.lock().envelopes.len()

@@ -24,12 +24,12 @@ const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
 /// Maximum number of messages between two receipts, which bounds the memory for their IDs.
 const RECEIPT_INTERVAL: u64 = 256;
 
-/// Identifies a message. A retransmission has the same ID.
+/// Identifies a message. A retransmission has the same ID, except that a `CatchUp` may have another `end`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum MessageId {
     Accept { instance: GroupInstance, ballot: Ballot, slot: Slot },
     Promise { instance: GroupInstance, ballot: Ballot, chosen_end: Slot, chunk: u32, chunks: u32 },
-    CatchUp { instance: GroupInstance, from: Slot },
+    CatchUp { instance: GroupInstance, from: Slot, end: Slot },
 }
 
 impl MessageId {
@@ -40,7 +40,8 @@ impl MessageId {
         } else if let Message::Promise { ballot, chosen_end, chunk, chunks, .. } = *message {
             Some(MessageId::Promise { instance, ballot, chosen_end, chunk, chunks })
         } else if let Message::CatchUpResponse { from, ref entries, .. } = *message {
-            (!entries.is_empty()).then_some(MessageId::CatchUp { instance, from })
+            let end = Slot(from.0 + entries.len() as u64);
+            (!entries.is_empty()).then_some(MessageId::CatchUp { instance, from, end })
         } else {
             None
         }
@@ -85,6 +86,21 @@ impl InTransit {
     }
 
     fn is_copy(&mut self, id: MessageId) -> bool {
+        let MessageId::CatchUp { instance, from, .. } = id else { return self.is_unanswered(id) };
+        // Each response causes the next request. So two that overlap would begin two series with the same entries.
+        let overlaps = |(earlier, stage): (&MessageId, &Stage)| {
+            let MessageId::CatchUp { instance: other, from: start, end } = *earlier else { return None };
+            let brings_more = matches!(*stage, Stage::OnItsWay { bytes, .. } if bytes >= BYTES_MIN);
+            (other == instance && (start == from || brings_more && (start..end).contains(&from)))
+                .then_some(*earlier)
+        };
+        let earlier: Vec<MessageId> = self.messages.iter().filter_map(overlaps).collect();
+        // All are visited, so that the order of the map doesn't decide whether a receipt is requested.
+        earlier.into_iter().filter(|id| self.is_unanswered(*id)).count() > 0
+    }
+
+    /// Whether the message is on its way, or the peer hasn't had the time to answer it.
+    fn is_unanswered(&mut self, id: MessageId) -> bool {
         match self.messages.get(&id) {
             Some(Stage::OnItsWay { .. }) => self.is_on_its_way(id),
             Some(Stage::Arrived { answer_due }) => Instant::now() < *answer_due,
@@ -126,5 +142,26 @@ impl InTransit {
             Stage::OnItsWay { .. } => true,
             Stage::Arrived { answer_due } => now < answer_due,
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_response_is_dropped_while_an_earlier_one_brings_its_first_entry() {
+        let mut transit = InTransit::new(true);
+        let send = |transit: &mut InTransit, from: u64, end: u64| {
+            let id = MessageId::CatchUp { instance: crate::record::NODE, from: Slot(from), end: Slot(end) };
+            transit.insert(Some(id), BYTES_MIN)
+        };
+        assert!(send(&mut transit, 10, 14));
+        assert!(!send(&mut transit, 10, 16), "a repeated request");
+        assert!(!send(&mut transit, 13, 18), "the follower has got some entries from Accepts");
+        assert!(send(&mut transit, 14, 18));
+        transit.on_receipt(2);
+        assert!(!send(&mut transit, 14, 20), "the follower may still be writing");
+        assert!(send(&mut transit, 16, 20), "the follower has taken only a part");
     }
 }
