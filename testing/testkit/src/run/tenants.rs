@@ -141,8 +141,11 @@ pub(super) async fn fill(cluster: &Cluster, client: &Client, keys_max: u64) -> R
         while let Err(error) = client.put(&key, b"refill").await {
             if !error.is_quota_exceeded() {
                 return Err(error);
-            } else if keys.len() as u64 >= keys_max || Instant::now() > deadline {
+            } else if keys.len() as u64 >= keys_max {
                 return Ok(keys.len() as u64);
+            } else if Instant::now() > deadline {
+                // An abandoned write may have added a key since the first scan.
+                return Ok(cluster.scan("keys/").await?.len() as u64);
             }
             sleep(POLL_INTERVAL).await;
         }
