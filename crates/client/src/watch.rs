@@ -302,6 +302,7 @@ impl Watch {
             };
             if is_over || !may_pass {
                 self.closed = None;
+                self.connection.shared.with(|engine| engine.cluster.check_mirror_not_replaced())?;
                 return Err(error);
             }
         }
@@ -321,7 +322,7 @@ impl Watch {
         self.opening.spawn(async move {
             sleep(pause).await;
             let Some(address) = address else {
-                return Err(connection.shared.with(|engine| engine.cluster.unreachable_error()));
+                return Err(Error::not_executed(ErrorKind::Unavailable, "no node is known"));
             };
             let opened = timeout(OPEN_TIMEOUT, open_at(&connection, &address, request)).await;
             opened.unwrap_or_else(|_| {

@@ -214,11 +214,12 @@ impl Cluster {
         links.into_iter().map(|link| link.address.clone()).collect()
     }
 
-    /// The error of a call for which [`Cluster::reachable`] has no address.
-    pub(crate) fn unreachable_error(&self) -> Error {
+    /// Fails if another cluster has replaced a mirrored one. [`Cluster::reachable`] omits its nodes, so calls to those
+    /// addresses can't find that out by themselves.
+    pub(crate) fn check_mirror_not_replaced(&self) -> Result<(), Error> {
         match self.replaced_at() {
-            Some(address) => Error::another_cluster(address),
-            None => Error::not_executed(ErrorKind::Unavailable, "no node of the cluster answers"),
+            Some(address) if self.pair.id.is_some() => Err(Error::another_cluster(address)),
+            Some(_) | None => Ok(()),
         }
     }
 

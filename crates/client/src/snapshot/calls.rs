@@ -139,7 +139,10 @@ impl Calls {
                 let node = match known {
                     Some((_, node)) => node,
                     None if address.is_empty() => {
-                        return Err(self.shared.with(|engine| engine.cluster.unreachable_error()));
+                        return Err(Error::not_executed(
+                            ErrorKind::Unavailable,
+                            "no node of the cluster answers",
+                        ));
                     }
                     None => connect(&address, time_limit, &access).await?,
                 };
@@ -173,6 +176,7 @@ impl Calls {
             }
             let pause = self.shared.with(|engine| engine.pause(backoff::SNAPSHOT));
             if Instant::now() + pause >= end {
+                self.shared.with(|engine| engine.cluster.check_mirror_not_replaced())?;
                 return Err(reason.unwrap_or(error));
             }
             sleep(pause).await;
