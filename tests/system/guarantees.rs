@@ -190,10 +190,15 @@ fn in_a_restore() {
     let mut program = Program::begin(&endpoints);
     kvctl(&endpoints, &["backup", "create", &file]);
     let lost = program.write_more();
+    let mut running =
+        program.runtime.block_on(program.client.watch(watched(), WatchOptions::default())).unwrap();
     drop(old);
     let _new = start_at(Plan::new(1).with("--awaits_backup=true"), &addresses);
     kvctl(&endpoints, &["backup", "restore", &file]);
     program.restart(&endpoints);
+    let event =
+        until("the running watch continues", TIMEOUT, || program.runtime.block_on(running.next()).ok());
+    assert_eq!(event.kind, WatchKind::Resync);
     program.tenant_is_full();
     program.reads_the_whole_transaction();
     program.retry_is_not_executed_again(&endpoints);

@@ -1,5 +1,7 @@
 //! The state that a mirror doesn't copy, or that a failover leaves behind.
 
+use std::io::read_to_string;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use client::{Client, ClientOptions, Error, SnapshotOptions, WatchOptions, WatchedKeys};
@@ -7,7 +9,7 @@ use kvstore::key::shard_of;
 use serde_json::{Value, json};
 use tests::nodes::{Nodes, Plan, TIMEOUT, until};
 use tests::work::runtime;
-use tests::{kvctl, kvctl_alone};
+use tests::{Process, binaries, kvctl, kvctl_alone};
 
 use super::{between, single};
 
@@ -113,6 +115,12 @@ fn watches_and_snapshots_notice_that_a_restore_has_replaced_a_mirrored_cluster()
 
     let (runtime, key) = (runtime(), || WatchedKeys::Key(b"a".to_vec()));
     let endpoints = [target.endpoints(), restored.endpoints()].concat();
+    let cursor = dir.path().join("cursor");
+    let mut command = Command::new(binaries().join("kvctl"));
+    command.args(["-e", &endpoints.join(","), "--timeout", "20s", "watch", "a"]);
+    command.args(["--from", &format!("@{}", cursor.display())]).stderr(Stdio::piped());
+    let mut kvctl_watch = Process(command.spawn().unwrap());
+    until("kvctl watches", TIMEOUT, || cursor.exists().then_some(()));
     let options = ClientOptions { endpoints, timeout: Duration::from_secs(2), ..ClientOptions::default() };
     let client =
         until("the client connects", TIMEOUT, || runtime.block_on(Client::connect(options.clone())).ok());
@@ -131,4 +139,7 @@ fn watches_and_snapshots_notice_that_a_restore_has_replaced_a_mirrored_cluster()
     notices("a snapshot notices", &mut || {
         runtime.block_on(client.snapshot(SnapshotOptions::default())).err()
     });
+    let status = until("kvctl notices", TIMEOUT, || kvctl_watch.0.try_wait().unwrap());
+    let stderr = read_to_string(kvctl_watch.0.stderr.take().unwrap()).unwrap();
+    assert!(status.code() == Some(5) && stderr.contains("error[ANOTHER_CLUSTER]"), "{status}: {stderr}");
 }
