@@ -81,7 +81,8 @@ struct State {
     watchers: Watchers,
     /// Number of changes in the watched shards since the last pause.
     changes: u64,
-    /// Owners of shards that are newer than the routing table.
+    /// Owners of shards that are newer than the routing table. No table corrects the destination of a cancelled move, so
+    /// an owner is forgotten if it doesn't serve the shard or doesn't answer. The source then names it again, or serves.
     moved: BTreeMap<ShardId, Owner>,
     /// When each group on this node was first seen without a leader.
     leaderless: BTreeMap<GroupId, Instant>,
@@ -221,9 +222,10 @@ impl State {
     }
 
     fn note_owner(&mut self, shard: ShardId, owner: Option<Owner>) {
-        if let Some(owner) = owner {
-            self.moved.insert(shard, owner);
-        }
+        match owner {
+            Some(owner) => self.moved.insert(shard, owner),
+            None => self.moved.remove(&shard),
+        };
     }
 }
 
@@ -545,7 +547,12 @@ impl Feeds {
 
     /// Reads from the group's leader, linearizably.
     pub(crate) async fn read_at_leader(&self, from: GroupRef, query: Query) -> Option<Answer> {
-        timeout(REMOTE_TIMEOUT, self.groups.query_store(from, query)).await.ok()?.ok()
+        let answer = timeout(REMOTE_TIMEOUT, self.groups.query_store(from, query)).await;
+        let answer = answer.ok().and_then(Result::ok);
+        if answer.is_none() {
+            self.state.lock().moved.retain(|_, owner| owner.group != from);
+        }
+        answer
     }
 
     /// Adds a watcher, which begins at these versions. It doesn't read the other shards until it has a position in

@@ -181,6 +181,27 @@ async fn a_client_that_reads_late_misses_nothing() {
     assert_eq!(known.keys[&b"a/49"[..]].1, b"499");
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_watch_returns_to_the_source_of_a_cancelled_move() {
+    // The destination either knows no owner, or has left the cluster.
+    for has_left in [false, true] {
+        let mut world = World::new();
+        let mut responses = world.watch(prefix("k")).await;
+        next(&mut responses).await;
+        world.put("k", "before");
+        assert_eq!(next(&mut responses).await.events[0].value, "before");
+
+        let shard = shard_of(b"k", SHARDS);
+        let mut destination = world.feeds.context.directory.table().owner(shard).unwrap();
+        destination.epoch.0 += 1;
+        destination.group.group = GroupId(if has_left { 9 } else { 3 - destination.group.group.0 });
+        world.feeds.note_owner(shard, Some(destination));
+        world.put("k", "after");
+        let response = next(&mut responses).await;
+        assert_eq!(Vec::from_iter(response.events.iter().map(|event| &event.value)), ["after"], "{has_left}");
+    }
+}
+
 #[tokio::test]
 async fn a_watch_goes_on_from_its_cursor() {
     let mut world = World::new();
