@@ -69,6 +69,20 @@ struct Sample {
 }
 
 impl CatchUp {
+    /// Records that a peer has compacted further entries during a transfer. If only the earlier ones arrived from another
+    /// peer and ended the transfer, the next one would begin from zero.
+    pub(crate) fn on_repeated_request(&mut self, repeated: Wanted) {
+        if let Stage::Fetching { wanted, .. } = &mut self.stage {
+            wanted.at_least = wanted.at_least.max(repeated.at_least);
+        }
+    }
+
+    /// Whether the entries that a snapshot should replace have arrived after all.
+    pub(crate) fn has_got_entries(&self, applied_end: Slot) -> bool {
+        let (Stage::Waiting(wanted) | Stage::Fetching { wanted, .. }) = self.stage else { return false };
+        applied_end >= wanted.at_least && !wanted.saves_space
+    }
+
     /// Ends the replay if this message brings a replica at `applied_end` up to date.
     pub(crate) fn on_message(&mut self, message: &Message<Payload>, applied_end: Slot) {
         let is_current = if let Message::Heartbeat { chosen_end, .. } = message {
@@ -121,5 +135,22 @@ impl CatchUp {
             Stage::Done => plain(CatchUpPhase::Done),
         };
         Some(v1::CatchUp { attempt: self.since.0, ..report })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_transfer_goes_on_until_all_compacted_entries_have_arrived() {
+        let below = |slot| Wanted { from: NodeId(1), at_least: Slot(slot), saves_space: false };
+        let stage =
+            Stage::Fetching { wanted: below(10), progress: Arc::default(), _cancel: oneshot::channel().0 };
+        let mut catch_up = CatchUp { stage, ..CatchUp::default() };
+        assert_eq!([9, 10].map(|end| catch_up.has_got_entries(Slot(end))), [false, true]);
+        catch_up.on_repeated_request(below(20));
+        catch_up.on_repeated_request(below(15));
+        assert_eq!([10, 19, 20].map(|end| catch_up.has_got_entries(Slot(end))), [false, false, true]);
     }
 }

@@ -45,7 +45,7 @@ impl<S: StateMachine> Node<S> {
         let is_from_leader = hosted.replica.leader_hint() == Some(wanted.from);
         let catch_up = &mut hosted.catch_up;
         match catch_up.stage {
-            Stage::Fetching { .. } => return,
+            Stage::Fetching { .. } => return catch_up.on_repeated_request(wanted),
             // Another follower may lack entries that the leader has kept.
             Stage::Replaying { .. } if !is_from_leader && now < catch_up.advanced_at.plus(RETRY_US) => return,
             Stage::Waiting(_) if catch_up.unloaded.is_some() => return,
@@ -224,12 +224,7 @@ impl<S: StateMachine> Node<S> {
         let hosted = &mut self.hosted[index];
         let applied_end = hosted.replica.applied_end();
         hosted.catch_up.measure(now, applied_end, fetched_bytes);
-        if let Stage::Waiting(wanted) | Stage::Fetching { wanted, .. } = hosted.catch_up.stage
-            && hosted.has_state()
-            && applied_end >= wanted.at_least
-            && !wanted.saves_space
-        {
-            // The missing entries have arrived after all.
+        if hosted.catch_up.has_got_entries(applied_end) && hosted.has_state() {
             hosted.catch_up.stage = Stage::Replaying { applied_before: hosted.applied_bytes };
         }
         if hosted.replica.leading().is_some() {

@@ -32,7 +32,8 @@ const SNAPSHOTS_MAX: u64 = 2;
 pub struct P18 {
     resources: Resources,
     stores: BTreeMap<GroupRef, Store>,
-    /// Number of snapshots that each replica has installed since the load began.
+    /// Number of snapshots that each replica has installed since the load began. It is 0 for a replica that has asked
+    /// for compacted entries, and has got them from another peer before its snapshot.
     snapshots: BTreeMap<At, u64>,
     /// The nodes that have lagged too far to take an Accept. They get entries twice, since they fetch them later.
     far_behind: BTreeSet<NodeId>,
@@ -77,13 +78,13 @@ impl P18 {
             .then(|| format!("small puts were slow for {slow_for:.1?} after them"))
     }
 
-    /// An upper bound for the size of the snapshots that a node has installed. A load never shrinks a state.
+    /// An upper bound for the size of the snapshots that a node has needed. A load never shrinks a state.
     fn snapshot_bytes(&self, node: NodeId) -> u64 {
         let mut bytes = 0;
         for (at, count) in self.snapshots.iter().filter(|(at, _)| at.node == node) {
             let Some(store) = self.stores.get(&at.group) else { continue };
             store.clone().into_pages(&mut |page| {
-                bytes += count * page.body.len() as u64;
+                bytes += count.max(&1) * page.body.len() as u64;
                 ControlFlow::Continue(())
             });
         }
@@ -107,6 +108,11 @@ impl Checker for P18 {
                     && replica.log().vote(slot).is_none()
                 {
                     self.far_behind.insert(at.node);
+                }
+                if let Message::CatchUpResponse { compacted_end, .. } = envelope.message
+                    && replica.chosen_end() < compacted_end
+                {
+                    self.snapshots.entry(at).or_default();
                 }
             }
             Observation::LoadBegan => {
