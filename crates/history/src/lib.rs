@@ -5,7 +5,8 @@
 //!
 //! The search is that of Wing and Gong ("Testing and Verifying Concurrent Objects", 1993) with Lowe's cache
 //! of failed states ("Testing for Linearizability", 2017), as in Porcupine. `search` describes the additions
-//! to it. Keys that are linked by transactions are checked together, all others separately (`part`). The
+//! to it. Keys that are linked by transactions are checked together, all others separately (`part`). If only
+//! reads link them, the checker first tries an order that it has found for each set of keys (`projection`). The
 //! sequential specification (`spec`) is a plain map, independent of the store's implementation. It has no
 //! versions, so a condition on the version of an existing value may hold or not.
 //!
@@ -22,6 +23,7 @@ mod need;
 mod op;
 mod part;
 pub mod prng;
+mod projection;
 mod search;
 mod spec;
 #[cfg(test)]
@@ -31,6 +33,8 @@ mod window;
 /// Default step limit of [`check`]. A search that reaches it takes some minutes, and 2 GB of memory if nearly
 /// all steps fail.
 pub const STEPS: u64 = 10_000_000;
+/// A guess may use one in this many of the remaining steps.
+const GUESS_SHARE: u64 = 10;
 
 /// A transaction, as in the client library.
 pub type Txn = kvstore::txn::Txn<FirstCondition>;
@@ -193,6 +197,11 @@ pub fn check_within(history: &History, steps: u64) -> Verdict {
     let mut figures = Figures { parts: parts.len(), ..Figures::default() };
     for part in &parts {
         figures.operations += part.ops.len();
+        let (is_ordered, used) = try_guess(part, (steps - figures.steps) / GUESS_SHARE);
+        figures.steps += used;
+        if is_ordered {
+            continue;
+        }
         let mut search = search::Search::guided(part, steps - figures.steps);
         let mut end = search.run();
         figures.steps += search.steps();
@@ -209,4 +218,14 @@ pub fn check_within(history: &History, steps: u64) -> Verdict {
         }
     }
     Verdict::Ordered(figures)
+}
+
+/// Tries the order of writes that the projections of a part suggest. Returns whether it is valid, and the number of steps.
+fn try_guess(part: &part::Part<'_>, steps_max: u64) -> (bool, u64) {
+    let mut steps_left = steps_max;
+    let Some(writes) = projection::order_of_writes(part, &mut steps_left) else {
+        return (false, steps_max - steps_left);
+    };
+    let mut search = search::Search::with_writes(part, &writes, steps_left);
+    (search.run() == search::End::Ordered, steps_max - steps_left + search.steps())
 }

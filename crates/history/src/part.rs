@@ -24,10 +24,14 @@ pub(super) struct Part<'a> {
 }
 
 /// A union-find structure: each member points towards the first member of its set.
-struct Sets(Vec<usize>);
+pub(super) struct Sets(Vec<usize>);
 
 impl Sets {
-    fn find(&mut self, mut member: usize) -> usize {
+    pub(super) fn new(members: usize) -> Sets {
+        Sets((0..members).collect())
+    }
+
+    pub(super) fn find(&mut self, mut member: usize) -> usize {
         while self.0[member] != member {
             self.0[member] = self.0[self.0[member]];
             member = self.0[member];
@@ -35,9 +39,12 @@ impl Sets {
         member
     }
 
-    fn unite(&mut self, a: usize, b: usize) {
-        let (a, b) = (self.find(a), self.find(b));
-        self.0[a.max(b)] = a.min(b);
+    /// Unites the sets of these members.
+    pub(super) fn link(&mut self, members: &[usize]) {
+        for pair in members.windows(2) {
+            let (a, b) = (self.find(pair[0]), self.find(pair[1]));
+            self.0[a.max(b)] = a.min(b);
+        }
     }
 }
 
@@ -50,12 +57,10 @@ pub(super) fn split(history: &History) -> Vec<Part<'_>> {
         let next = numbers.len();
         numbers.entry(key).or_insert(next);
     }
-    let mut sets = Sets((0..numbers.len()).collect());
+    let mut sets = Sets::new(numbers.len());
     for operation in &executed {
         let keys: Vec<usize> = operation.txn.accesses().keys().map(|key| numbers[key]).collect();
-        for pair in keys.windows(2) {
-            sets.unite(pair[0], pair[1]);
-        }
+        sets.link(&keys);
     }
     // Operations without any key form a part of their own.
     let (mut keys, mut operations) = (BTreeMap::new(), BTreeMap::new());

@@ -68,8 +68,9 @@ pub(super) struct Search<'p, 'a> {
     part: &'p Part<'a>,
     /// The operations that must be done, sorted by the time of their answers.
     by_return: Vec<usize>,
-    /// For each operation with an unknown outcome, the previous one that made the same request.
-    twins: Vec<Option<usize>>,
+    /// For each operation, those that must be done before it. Usually, only an operation with an unknown outcome has one:
+    /// the previous one that made the same request.
+    predecessors: Vec<Vec<usize>>,
     /// For keys that only grow, the longest value that an operation needs. Empty unless the search is guided.
     guides: HashMap<usize, &'a [u8]>,
     state: State,
@@ -122,7 +123,7 @@ impl<'p, 'a> Search<'p, 'a> {
             part,
             crossings: vec![Crossing::Never; by_return.len() + 1],
             by_return,
-            twins: part.ops.iter().enumerate().map(twin).collect(),
+            predecessors: part.ops.iter().enumerate().map(twin).map(Vec::from_iter).collect(),
             guides: HashMap::new(),
             state: State::new(part.initial.clone()),
             done: vec![false; count],
@@ -158,6 +159,22 @@ impl<'p, 'a> Search<'p, 'a> {
         Search { guides, ..Search::new(part, steps_max) }
     }
 
+    /// Creates a search that uses only these writes, and keeps their order on each key. If it gets stuck, there may be
+    /// another valid order.
+    pub(super) fn with_writes(part: &'p Part<'a>, writes: &[usize], steps_max: u64) -> Search<'p, 'a> {
+        // A write that isn't in the list waits for itself.
+        let waits = |(number, op): (usize, &Op<'_>)| if op.observes() { Vec::new() } else { vec![number] };
+        let mut predecessors: Vec<Vec<usize>> = part.ops.iter().enumerate().map(waits).collect();
+        let mut last_writes = vec![None; part.keys.len()];
+        for number in writes {
+            let op = &part.ops[*number];
+            predecessors[*number] =
+                op.reads.iter().chain(&op.writes).filter_map(|key| last_writes[*key]).collect();
+            op.writes.iter().for_each(|key| last_writes[*key] = Some(*number));
+        }
+        Search { predecessors, ..Search::new(part, steps_max) }
+    }
+
     /// Creates a search over the same part that stops at a point which another search has reached.
     pub(super) fn until(part: &'p Part<'a>, boundary: usize, point: Point) -> Search<'p, 'a> {
         Search { stop: Some((boundary, point)), ..Search::new(part, u64::MAX) }
@@ -169,6 +186,11 @@ impl<'p, 'a> Search<'p, 'a> {
 
     pub(super) fn steps(&self) -> u64 {
         self.steps
+    }
+
+    /// After a search that found an order: its operations.
+    pub(super) fn order(&self) -> impl Iterator<Item = usize> {
+        self.frames.iter().filter_map(|frame| frame.op)
     }
 
     /// After a search that found no order: the operation that no order got past. It was never done, or it
@@ -438,7 +460,7 @@ impl<'p, 'a> Search<'p, 'a> {
         let mut ranked = Vec::new();
         for (op, rank) in near {
             let this = &self.part.ops[op];
-            if self.twins[op].is_some_and(|twin| !self.done[twin]) {
+            if self.predecessors[op].iter().any(|earlier| !self.done[*earlier]) {
                 continue;
             }
             for held in this.ways() {

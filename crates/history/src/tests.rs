@@ -286,6 +286,40 @@ fn balances_are_explained_although_most_transfers_were_never_answered() {
 }
 
 #[test]
+fn a_read_of_all_keys_does_not_multiply_the_costs_of_unrelated_ones() {
+    let shape = Shape { kind: Kind::Bank, operations: 80, clients: 5, keys: 2, values: 0, unknown: 200 };
+    let mut banks = History::default();
+    for bank in 0..8 {
+        let rename = |key: &[u8]| [&[bank], key].concat();
+        let mut drawn = drawn::history(&mut Prng::new(bank.into()), shape);
+        for step in drawn.operations.iter_mut().flat_map(|operation| &mut operation.txn.then) {
+            let (TxnOp::Get { key } | TxnOp::Incr { key, .. }) = step else { panic!("{step:?}") };
+            *key = rename(key);
+        }
+        banks.initial.extend(drawn.initial.into_iter().map(|(key, value)| (rename(&key), value)));
+        banks.operations.extend(drawn.operations);
+    }
+    let apart = check(&banks).ordered().unwrap();
+    let read = |(key, value): (&Vec<u8>, &Vec<u8>)| {
+        (TxnOp::Get { key: key.clone() }, TxnResult::Value(Some((value.clone(), 1))))
+    };
+    let (then, results) = banks.initial.iter().map(read).unzip();
+    banks.operations.push(txn((9, 0, 0), then, results));
+    let linked = check_within(&banks, 50_000).ordered().unwrap();
+    assert_eq!((apart.parts, linked.parts), (8, 1));
+    assert!(linked.steps < 2 * apart.steps, "{apart:?} {linked:?}");
+}
+
+#[test]
+fn a_read_must_fit_one_moment_although_each_of_its_keys_fits_another() {
+    let lost = Operation::unknown(4, 1, TxnOp::Put { key: bytes("a"), value: bytes("2") });
+    let writes = [put((1, 2, 3), "a", "1"), put((2, 4, 5), "b", "1"), lost];
+    let with_read = |a| history(&[&writes[..], &[get_all((3, 1, 9), &[("a", a), ("b", "1")])]].concat());
+    right(&with_read("2"));
+    assert!(matches!(check(&with_read("")), Verdict::Violation(_)));
+}
+
+#[test]
 fn a_late_read_orders_many_appends_that_were_never_answered() {
     let lost = |token: char| TxnOp::Append { key: bytes("l"), value: bytes(&token.to_string()) };
     let mut operations: Vec<_> = ('a'..='z').map(|token| Operation::unknown(1, 1, lost(token))).collect();
