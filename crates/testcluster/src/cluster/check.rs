@@ -7,12 +7,15 @@ use std::time::Duration;
 
 use client::Access;
 use history::{Figures, Verdict, Window};
+use shardmaster::ids::SHARDMASTER;
+use tokio::time::Instant;
 use wire::v1::groups_client::GroupsClient;
 use wire::v1::peer_client::PeerClient;
-use wire::v1::{CopyLoad, IdentifyRequest, LoadRequest};
+use wire::v1::{CopyLoad, IdentifyRequest, LoadRequest, LoadResponse};
 
 use super::TestCluster;
-use crate::error::{Error, Replay};
+use super::wait::POLL;
+use crate::error::{Error, Replay, TimedOut};
 use crate::mode::Mode;
 use crate::view::View;
 
@@ -190,24 +193,41 @@ impl<'a> Check<'a> {
     /// shardmaster wants. Returns the number of shards.
     ///
     /// # Errors
-    /// [`CheckError::Owners`]; [`CheckError::NotAtRest`] if moves don't end.
+    /// [`CheckError::Owners`] if the owners are still wrong at the timeout; [`CheckError::NotAtRest`] if moves
+    /// or elections don't end.
     pub async fn owners(self) -> Result<usize, CheckError> {
-        self.cluster.wait().timeout(self.timeout).settled().await?;
-        let client = self.cluster.client().await?;
-        let newest = client.shardmaster().query(0).await;
-        let desired = newest.map_err(Error::Client)?.desired;
-        let mut copies: BTreeMap<u32, Vec<CopyLoad>> = BTreeMap::new();
-        for config in self.cluster.configs() {
-            let asked = copies_led_by(&config.listen.peer, self.cluster.access()).await;
-            let silent = |why| CheckError::Silent { node: config.node, why, replay: self.replay() };
-            for copy in asked.map_err(silent)? {
-                copies.entry(copy.shard).or_default().push(copy);
+        let began = Instant::now();
+        // The nodes answer at different times, and a new leader may not have applied the last move yet. So only
+        // a mismatch that lasts is a violation.
+        loop {
+            self.cluster.wait().timeout(self.timeout.saturating_sub(began.elapsed())).settled().await?;
+            let newest = self.cluster.client().await?.shardmaster().query(0).await;
+            let desired = newest.map_err(Error::Client)?.desired;
+            let loads = self.loads().await?;
+            let (after, replay) = (began.elapsed(), self.replay());
+            let error = if let Some(missing) = without_one_leader(&loads) {
+                let (what, view) = ("stable leaders".to_string(), self.cluster.view().await);
+                Error::TimedOut(Box::new(TimedOut { what, after, missing, view, replay })).into()
+            } else if let Some(what) = misowned(&desired, &by_shard(loads)) {
+                CheckError::Owners { what, replay }
+            } else {
+                return Ok(desired.len());
+            };
+            if after >= self.timeout {
+                return Err(error);
             }
+            tokio::time::sleep(POLL).await;
         }
-        match misowned(&desired, &copies) {
-            Some(what) => Err(CheckError::Owners { what, replay: self.replay() }),
-            None => Ok(desired.len()),
+    }
+
+    async fn loads(self) -> Result<Loads, CheckError> {
+        let mut loads = Loads::new();
+        for config in self.cluster.configs() {
+            let silent = |why| CheckError::Silent { node: config.node, why, replay: self.replay() };
+            let load = load_of(&config.listen.peer, self.cluster.access()).await.map_err(silent)?;
+            loads.insert(config.node, load);
         }
+        Ok(loads)
     }
 
     fn replay(self) -> Replay {
@@ -215,16 +235,39 @@ impl<'a> Check<'a> {
     }
 }
 
-async fn copies_led_by(address: &str, access: &Access) -> Result<Vec<CopyLoad>, String> {
+/// The answer of each node. It lists the copies of shards only for the groups that the node leads.
+type Loads = BTreeMap<u32, LoadResponse>;
+
+async fn load_of(address: &str, access: &Access) -> Result<LoadResponse, String> {
     let asked = async {
         let channel = access.channel(address, CALL_TIMEOUT).await.map_err(|error| error.to_string())?;
         let message = |status: tonic::Status| status.message().to_string();
         let hello = PeerClient::new(channel.clone()).identify(IdentifyRequest {}).await.map_err(message)?;
         let request = LoadRequest { cluster: hello.into_inner().cluster, ..LoadRequest::default() };
         let response = GroupsClient::new(channel).load(request).await;
-        response.map(|response| response.into_inner().copies).map_err(message)
+        response.map(tonic::Response::into_inner).map_err(message)
     };
     tokio::time::timeout(CALL_TIMEOUT, asked).await.unwrap_or_else(|_| Err("no answer".to_string()))
+}
+
+/// Describes the first group whose copies are missing or listed twice, because its leader has changed.
+fn without_one_leader(loads: &Loads) -> Option<String> {
+    let mut leaders: BTreeMap<u32, Vec<u32>> = BTreeMap::new();
+    for (node, load) in loads {
+        for replica in load.groups.iter().filter(|replica| replica.group != SHARDMASTER.0) {
+            leaders.entry(replica.group).or_default().extend((replica.leader == *node).then_some(*node));
+        }
+    }
+    let (group, nodes) = leaders.into_iter().find(|(_, nodes)| nodes.len() != 1)?;
+    Some(format!("the nodes that claim to lead group {group} are {nodes:?}"))
+}
+
+fn by_shard(loads: Loads) -> BTreeMap<u32, Vec<CopyLoad>> {
+    let mut copies: BTreeMap<u32, Vec<CopyLoad>> = BTreeMap::new();
+    for copy in loads.into_values().flat_map(|load| load.copies) {
+        copies.entry(copy.shard).or_default().push(copy);
+    }
+    copies
 }
 
 /// Returns the first shard that isn't served by exactly its desired group.
@@ -245,6 +288,8 @@ fn misowned(desired: &[u32], copies: &BTreeMap<u32, Vec<CopyLoad>>) -> Option<St
 
 #[cfg(test)]
 mod tests {
+    use wire::v1::GroupHealth;
+
     use super::*;
 
     fn copy(shard: u32, group: u32, epoch: u64, phase: &str) -> CopyLoad {
@@ -252,9 +297,23 @@ mod tests {
     }
 
     fn misowned_of(copies: Vec<CopyLoad>) -> Option<String> {
-        let mut by_shard: BTreeMap<u32, Vec<CopyLoad>> = BTreeMap::new();
-        copies.into_iter().for_each(|copy| by_shard.entry(copy.shard).or_default().push(copy));
-        misowned(&[1, 2], &by_shard)
+        misowned(&[1, 2], &by_shard([(1, LoadResponse { copies, ..LoadResponse::default() })].into()))
+    }
+
+    #[test]
+    fn the_answers_count_only_if_each_group_has_one_leader() {
+        // The leader of group 1 according to nodes 1 and 2. The shardmaster has none, and needs none.
+        let problem = |leaders: [u32; 2]| {
+            let replica = |group, leader| GroupHealth { group, leader, ..GroupHealth::default() };
+            let load = |leader| LoadResponse {
+                groups: vec![replica(0, 0), replica(1, leader)],
+                ..LoadResponse::default()
+            };
+            without_one_leader(&(1..).zip(leaders.map(load)).collect())
+        };
+        assert_eq!((problem([1, 1]), problem([0, 2])), (None, None));
+        assert_eq!(problem([2, 1]).unwrap(), "the nodes that claim to lead group 1 are []");
+        assert_eq!(problem([1, 2]).unwrap(), "the nodes that claim to lead group 1 are [1, 2]");
     }
 
     #[test]

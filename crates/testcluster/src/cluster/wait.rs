@@ -11,7 +11,7 @@ use crate::supervisor::NodeState;
 use crate::view::View;
 
 /// Interval between checks of the condition.
-const POLL: Duration = Duration::from_millis(25);
+pub(super) const POLL: Duration = Duration::from_millis(25);
 
 /// Selects the condition to wait for, see [`TestCluster::wait`].
 ///

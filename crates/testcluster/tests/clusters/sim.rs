@@ -362,3 +362,38 @@ fn a_bug_that_some_seeds_find_is_found_again_by_them() {
         assert_eq!(run(seed), *before, "seed {seed}");
     }
 }
+
+/// Asks the leader of group 1 to hand over to another node, as a node does that balances leaders.
+async fn transfer_leader(cluster: &TestCluster, to: u32) {
+    let leader = cluster.wait().leader(1).await.unwrap();
+    let address = &cluster.endpoints()[leader as usize - 1];
+    let mut admin = client::admin(address, Duration::from_secs(5), cluster.access()).await.unwrap();
+    admin.transfer_leader(wire::v1::TransferLeaderRequest { group: 1, to }).await.unwrap();
+}
+
+#[tokio::test]
+async fn p8_a_leader_that_changes_during_the_check_is_no_violation() {
+    let cluster = small().await;
+    let transfers = async {
+        // In both directions, so that the check can miss the leader, and can see two.
+        for to in [1, 3, 2, 1, 2, 3].into_iter().cycle().take(18) {
+            transfer_leader(&cluster, to).await;
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    let mut checks = 0;
+    let check_forever = async {
+        loop {
+            assert_eq!(cluster.check().owners().await.unwrap(), 16);
+            checks += 1;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = transfers => {}
+        () = check_forever => {}
+    }
+    let view = cluster.view().await;
+    let elections = view.groups()[&1].iter().map(|(_, replica)| replica.promised_round).max().unwrap();
+    assert!(elections >= 10 && checks >= 10, "{elections} elections, {checks} checks");
+}
