@@ -77,6 +77,8 @@ impl Overload {
     /// Moves on to the next stage. [`Overload::limit`] must follow for each of the `calls`.
     pub(super) fn begin_tick(&mut self, calls: usize, now: Instant) {
         self.stage = match self.stage {
+            // The backlog is gone. A probe that began now would take the next burst for a growing one.
+            _ if calls == 0 => None,
             Some(Stage::Shedding { until, has_shed }) if until <= now => {
                 has_shed.then_some(Stage::Probing { until: now + STAGE, calls })
             }

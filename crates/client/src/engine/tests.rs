@@ -1,6 +1,7 @@
 //! Tests of what callers can't see: the links to nodes that move.
 
 use std::task::{Context, Waker};
+use std::time::Duration;
 
 use bytes::Bytes;
 use kvstore::command::{Op, Request, ShardId};
@@ -268,5 +269,30 @@ fn only_the_full_memory_of_a_primary_ends_a_write() {
         full.state_full = true;
         let error = error_of_put_with_ttl(&mut engine, |id| vec![(id, Response::Refused(full))]);
         assert_eq!((error.is_state_full(), error.is_not_primary()), (primary, !primary));
+    }
+}
+
+#[test]
+fn an_overload_ends_when_the_client_has_no_calls() {
+    for has_rested in [false, true] {
+        let (mut engine, timeout) = (engine(), Duration::from_secs(1));
+        engine.options.timeout = timeout;
+        assert_eq!(error_of_put_with_ttl(&mut engine, |_| Vec::new()).kind, ErrorKind::Timeout);
+        let now = Instant::now() + 2 * timeout;
+        if has_rested {
+            assert_eq!(engine.tick(now), None);
+        }
+        // A burst, of which one call ends, and the other one waits for a fifth of its timeout.
+        let [first, second] = [(); 2].map(|()| {
+            let key = engine.begin(Target::Shard(ShardId(0)), Kind::Write, 1, None, now).unwrap();
+            engine.submit(key, Bytes::from_static(b"w"), now);
+            key
+        });
+        engine.tick(now);
+        engine.cancel(first);
+        engine.tick(now + timeout / 5);
+        let is_shed =
+            matches!(engine.event(second), Some(Event::Done(Err(it))) if it.kind == ErrorKind::Busy);
+        assert_eq!(is_shed, !has_rested, "has rested: {has_rested}");
     }
 }
