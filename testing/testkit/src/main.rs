@@ -15,6 +15,7 @@ use clap::{ArgGroup, Parser, ValueEnum};
 use indicatif::{ProgressBar, ProgressStyle};
 use parking_lot::Mutex;
 use paxos::mutants::Mutant;
+use rustix::time::{ClockId, clock_gettime};
 use serde::Serialize;
 use testkit::figures::Figures;
 use testkit::minimize::minimize;
@@ -26,8 +27,11 @@ const VIOLATED: u8 = 1;
 const USAGE: u8 = 2;
 /// Number of trace lines printed for a failed run.
 const LAST_LINES: usize = 40;
-/// Maximum real time for each run of `--seeds` or `--fresh`. A typical run takes less than a second.
+/// Maximum time for each run of `--seeds` or `--fresh`. A typical run takes a few seconds. The process must also have
+/// used this much CPU time meanwhile, so that a run doesn't fail because other programs occupy the machine.
 const RUN_TIMEOUT: Duration = Duration::from_secs(300);
+/// Maximum real time for a run in any case, since a deadlock uses no CPU time.
+const BLOCKED_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Number of seeds between two lines of progress, where no progress bar can be drawn.
 const SEEDS_PER_LINE: u64 = 100;
 
@@ -189,7 +193,21 @@ fn fresh() -> u64 {
 // ------------------------------------------------------------------------------------------------ many seeds
 
 /// The seeds that are being run, each with the time of its start.
-type Running = Mutex<BTreeMap<u64, Instant>>;
+type Running = Mutex<BTreeMap<u64, Clocks>>;
+
+/// The real time, and the CPU time of this process.
+#[derive(Clone, Copy)]
+struct Clocks {
+    real: Instant,
+    cpu: Duration,
+}
+
+impl Clocks {
+    fn now() -> Clocks {
+        let cpu = clock_gettime(ClockId::ProcessCPUTime).try_into().unwrap_or_default();
+        Clocks { real: Instant::now(), cpu }
+    }
+}
 
 fn many(arguments: &Arguments, seeds: Range<u64>) -> Result<u8> {
     let began = Instant::now();
@@ -227,7 +245,7 @@ fn many(arguments: &Arguments, seeds: Range<u64>) -> Result<u8> {
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => break,
             }
-            if let Some(failure) = hung(arguments, &running, Instant::now()) {
+            if let Some(failure) = hung(arguments, &running, Clocks::now()) {
                 progress.finish_and_clear();
                 print(arguments, &failure);
                 failures.push(failure);
@@ -262,7 +280,7 @@ fn many(arguments: &Arguments, seeds: Range<u64>) -> Result<u8> {
 
 fn run_seed(arguments: &Arguments, seed: u64, running: &Running) -> (Figures, Option<Failure>) {
     let plan = plan_of(arguments, seed);
-    running.lock().insert(seed, Instant::now());
+    running.lock().insert(seed, Clocks::now());
     let report = run(&plan, &Options { canary: arguments.canary, trace: Trace::Off });
     running.lock().remove(&seed);
     (report.figures, failure(arguments, &plan, &report, again(arguments, &seed.to_string())))
@@ -270,10 +288,12 @@ fn run_seed(arguments: &Arguments, seed: u64, running: &Running) -> (Figures, Op
 
 /// Describes a run that doesn't end. Virtual time stands still while a task is in a busy loop, so no checker
 /// notices it.
-fn hung(arguments: &Arguments, running: &Running, now: Instant) -> Option<Failure> {
-    let seed = *running.lock().iter().find(|(_, began)| now - **began >= RUN_TIMEOUT)?.0;
-    let detail =
-        format!("the run hasn't ended after {} s; a task may be in a busy loop", RUN_TIMEOUT.as_secs());
+fn hung(arguments: &Arguments, running: &Running, now: Clocks) -> Option<Failure> {
+    let (seed, real) = running.lock().iter().find_map(|(seed, began)| {
+        let (real, cpu) = (now.real - began.real, now.cpu.saturating_sub(began.cpu));
+        (real.min(cpu) >= RUN_TIMEOUT || real >= BLOCKED_TIMEOUT).then_some((*seed, real))
+    })?;
+    let detail = format!("the run hasn't ended after {} s; a task may be in a busy loop", real.as_secs());
     let replay = again(arguments, &seed.to_string());
     Some(Failure { seed, property: "P10", detail, replay, last: Vec::new() })
 }
@@ -369,10 +389,14 @@ mod tests {
     #[test]
     fn a_run_that_does_not_end_is_reported_with_its_seed() {
         let arguments = Arguments::parse_from(["sim", "--seeds", "0..9"]);
-        let began = Instant::now();
-        let running = Mutex::new(BTreeMap::from([(3, began + RUN_TIMEOUT / 2), (7, began)]));
-        assert!(hung(&arguments, &running, began + RUN_TIMEOUT / 2).is_none());
-        let failure = hung(&arguments, &running, began + RUN_TIMEOUT).unwrap();
-        assert_eq!(failure.replay, "cargo x replay sim 7");
+        let began = Clocks::now();
+        let after = |real, cpu| Clocks { real: began.real + real, cpu: began.cpu + cpu };
+        let half = RUN_TIMEOUT / 2;
+        let running = Mutex::new(BTreeMap::from([(3, after(half, half)), (7, began)]));
+        let replay = |real, cpu| hung(&arguments, &running, after(real, cpu)).map(|failure| failure.replay);
+        assert_eq!(replay(half, 8 * half), None, "several jobs have used the CPU time");
+        assert_eq!(replay(4 * half, half), None, "the machine is busy");
+        assert_eq!(replay(RUN_TIMEOUT, RUN_TIMEOUT).unwrap(), "cargo x replay sim 7");
+        assert_eq!(replay(BLOCKED_TIMEOUT, half).unwrap(), "cargo x replay sim 7");
     }
 }
