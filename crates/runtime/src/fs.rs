@@ -272,12 +272,17 @@ impl RealFile {
     }
 }
 
-/// An open file with an `flock`. Closing the file releases the lock.
-struct RealLock {
-    _held: std::fs::File,
-}
+/// An open file with an `flock`.
+struct RealLock(std::fs::File);
 
 impl FsLock for RealLock {}
+
+impl Drop for RealLock {
+    /// Closing the file isn't enough: a process that another thread is starting has a copy of its descriptor.
+    fn drop(&mut self) {
+        let _closed_anyway = self.0.unlock();
+    }
+}
 
 /// Explains the error of a file system that has no locks.
 fn lock_error(error: io::Error) -> io::Error {
@@ -410,7 +415,7 @@ impl Fs for RealFs {
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FsLock>> {
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
         match file.try_lock() {
-            Ok(()) => Ok(Box::new(RealLock { _held: file })),
+            Ok(()) => Ok(Box::new(RealLock(file))),
             Err(TryLockError::WouldBlock) => Err(ErrorKind::WouldBlock.into()),
             Err(TryLockError::Error(error)) => Err(lock_error(error)),
         }
@@ -428,6 +433,18 @@ mod tests {
         let dir = root.path().join("parent").join("data");
         RealFs.create_dir(&dir).unwrap();
         assert_eq!(std::fs::metadata(&dir).unwrap().permissions().mode() & 0o777, 0o700);
+    }
+
+    #[test]
+    fn a_lock_is_released_while_a_child_process_has_a_copy_of_its_descriptor() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("lock");
+        let lock = RealLock(std::fs::File::create(&path).unwrap());
+        lock.0.lock().unwrap();
+        let _inherited = lock.0.try_clone().unwrap();
+        assert_eq!(RealFs.lock(&path).err().map(|error| error.kind()), Some(ErrorKind::WouldBlock));
+        drop(lock);
+        assert!(RealFs.lock(&path).is_ok());
     }
 
     #[test]

@@ -118,7 +118,8 @@ impl Load {
             clients::run(self.options.clone(), Arc::clone(live), pace, Arc::clone(&self.reads), orders);
         let task = tokio::spawn(async move {
             clients.await;
-            drop(lock);
+            // Closing the file isn't enough: a command that is just starting has a copy of its descriptor.
+            let _closed_anyway = lock.unlock();
         });
         Some(RunningLoad { over, task })
     }

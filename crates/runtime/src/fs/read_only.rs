@@ -89,7 +89,7 @@ impl Fs for ReadOnlyFs {
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FsLock>> {
         let file = File::open(path)?;
         match file.try_lock_shared() {
-            Ok(()) => Ok(Box::new(RealLock { _held: file })),
+            Ok(()) => Ok(Box::new(RealLock(file))),
             Err(TryLockError::WouldBlock) => Err(ErrorKind::WouldBlock.into()),
             Err(TryLockError::Error(error)) => Err(super::lock_error(error)),
         }
