@@ -364,6 +364,7 @@ mod tests {
 
     #[test]
     fn a_home_keeps_what_was_written() {
+        let _alone = crate::DESCRIPTORS.blocking_lock();
         let directory = tempfile::tempdir().unwrap();
         let home = DemoDirectory::open(directory.path()).unwrap();
         assert_eq!(home.read().unwrap_err().exit(), Exit::Usage);

@@ -123,6 +123,7 @@ mod tests {
 
     #[test]
     fn a_console_is_next_to_the_nodes() {
+        let _alone = crate::DESCRIPTORS.blocking_lock();
         let at = |client: u16, http: u16| Addresses {
             client: format!("127.0.0.1:{client}"),
             peer: format!("127.0.0.1:{}", client + 100),
@@ -138,6 +139,7 @@ mod tests {
 
     #[test]
     fn a_taken_port_is_named() {
+        let _alone = crate::DESCRIPTORS.blocking_lock();
         let (addresses, _) = choose(1, Some(0)).unwrap();
         let held = TcpListener::bind(&addresses[0].peer).unwrap();
         assert_eq!(first_taken(&addresses[0]), Some(addresses[0].peer.as_str()));

@@ -6,7 +6,6 @@
 mod terminal;
 
 use std::io::{BufRead as _, BufReader, Read as _};
-use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::process::{Child, ChildStdout, Command, Output, Stdio};
 use std::time::{Duration, Instant};
@@ -226,15 +225,21 @@ fn a_command_is_guarded_from_its_first_moment() {
 fn a_program_that_cannot_start_frees_the_lock() {
     let (cluster, directory) = (Fake::start(1), tempfile::tempdir().unwrap());
     let script = directory.path().join("script");
-    std::fs::write(&script, "#!/no/such/interpreter\n").unwrap();
-    std::fs::set_permissions(&script, std::fs::Permissions::from_mode(0o755)).unwrap();
+    // If this process wrote the script, a child of another test could inherit the open file, and the system
+    // would refuse to run it.
+    let write_script = |line: &str| {
+        let mut shell = Command::new("/bin/sh");
+        shell.args(["-c", r#"echo "$1" >"$0" && chmod 755 "$0""#]).arg(&script).arg(line);
+        assert!(shell.status().unwrap().success());
+    };
+    write_script("#!/no/such/interpreter");
     let (code, _, stderr) = run(&cluster, &["lock", "a", "--", script.to_str().unwrap()]);
     assert!(code == 126 && stderr.starts_with("error[IO]: cannot run "), "{code} {stderr}");
     let (code, _, stderr) = run(&cluster, &["-o", "json", "lock", "a", "--", script.to_str().unwrap()]);
     let error: serde_json::Value = serde_json::from_str(&stderr).unwrap();
     assert_eq!((code, error["error"]["code"].as_str()), (126, Some("IO")));
     // A script without `#!` is for the shell.
-    std::fs::write(&script, "exit $1\n").unwrap();
+    write_script("exit $1");
     assert_eq!(run(&cluster, &["lock", "a", "--", script.to_str().unwrap(), "7"]).0, 7);
     assert_eq!(run(&cluster, &["lock", "a", "--", "/dev/null"]).0, 126);
     assert_eq!(run(&cluster, &["get", "a"]).0, 3, "the lock is free");

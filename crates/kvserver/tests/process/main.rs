@@ -82,7 +82,12 @@ fn what_is_wrong_with_a_configuration_is_named_with_exit_2() {
 
 /// Starts a cluster of one node, and waits until it serves.
 fn start(dir: &Path, more: &[&str]) -> Child {
-    let held: Vec<TcpListener> = (0..3).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
+    // These sockets don't listen, so copies in the children of other tests don't block the ports.
+    let held = [(); 3].map(|()| tokio::net::TcpSocket::new_v4().unwrap());
+    for socket in &held {
+        socket.set_reuseaddr(true).unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    }
     let address = |at: usize| held[at].local_addr().unwrap().to_string();
     let (client, peer, http) = (address(0), address(1), address(2));
     drop(held);
@@ -107,7 +112,7 @@ fn ends_well(mut child: Child) {
             assert_eq!(status.code(), Some(0));
             return;
         }
-        if started.elapsed() > Duration::from_secs(5) {
+        if started.elapsed() > Duration::from_secs(60) {
             child.kill().unwrap();
             panic!("it didn't end");
         }

@@ -47,12 +47,14 @@ async fn who_has_a_connection_to_a_node_that_starts_again_reaches_the_new_one() 
     let channel =
         tonic::transport::Endpoint::from_shared(format!("http://{address}")).unwrap().connect_lazy();
     let client = wire::v1::peer_client::PeerClient::new(channel);
-    for boot in 1..=3 {
+    // A start that finds its port still in use counts as a boot, too.
+    let last_boot = std::cell::Cell::new(0);
+    for _ in 0..3 {
         cluster
             .until("an answer of the node that runs", async || {
                 // A call may fail if its connection is just being closed.
                 let answer = client.clone().identify(wire::v1::IdentifyRequest {}).await;
-                answer.is_ok_and(|hello| hello.into_inner().boot == boot)
+                answer.map(|hello| hello.into_inner().boot).is_ok_and(|boot| last_boot.replace(boot) < boot)
             })
             .await;
         cluster.stop_node(3).await;
