@@ -92,8 +92,14 @@ fn a_commit_that_waits_returns_when_it_is_durable_whoever_writes_it() {
         assert!(log.durable() >= frame);
     }
     fs.fail_sync(1);
-    log.append(vote(100, 700).as_record(), false);
-    assert_eq!(log.commit_and_wait(states), Committed::Failed);
+    // The sync that fails may be that of a spare. Then some more frames can become durable.
+    let mut commits = (100..1000).map(|slot| {
+        log.append(vote(slot, 700).as_record(), false);
+        log.commit_and_wait(states)
+    });
+    assert_eq!(commits.find(|end| !matches!(end, Committed::Durable(_))), Some(Committed::Failed));
+    // The thread that failed reports the error after it has woken this one.
+    drop(log);
     assert_eq!(fatal.lock().len(), 1);
 }
 
