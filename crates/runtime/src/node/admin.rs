@@ -210,11 +210,9 @@ impl<S: StateMachine> Node<S> {
         self.network.stopping.send_replace(true);
         self.links.close();
         let waiting = self.stopping.take().map_or(Vec::new(), |shutdown| shutdown.waiting);
-        let inbox = self.inbox.clone();
         // The log and the directory lock are released once everything is dropped and a running checkpoint has
         // ended.
         drop(self);
-        drop(inbox.tasks.lock().take());
         for answer in waiting {
             let _gone = answer.send(());
         }

@@ -670,6 +670,19 @@ pub(crate) struct Inbox<S: StateMachine> {
     new_bytes: AtomicUsize,
 }
 
+/// Closes the inbox when its node is dropped, also by a crash. Waiting calls can refer to the inbox through
+/// their sinks, so they would never be freed.
+pub(super) struct InboxGuard<S: StateMachine>(pub(super) Arc<Inbox<S>>);
+
+impl<S: StateMachine> Drop for InboxGuard<S> {
+    fn drop(&mut self) {
+        // They are dropped without the locks, because a sink may use the inbox when it is dropped.
+        let calls = self.0.calls.lock().take();
+        let tasks = self.0.tasks.lock().take();
+        drop((calls, tasks));
+    }
+}
+
 /// Maximum size of the calls between two turns, in bytes. Other threads go on submitting while the node's thread stalls.
 const NEW_BYTES_MAX: usize = 256 << 20;
 /// Estimated memory of a call beside a write's request, in bytes.
@@ -770,6 +783,17 @@ mod tests {
             }
             assert_eq!(inbox.take_calls().len(), 256);
         }
+    }
+
+    #[test]
+    fn a_crash_frees_the_calls_and_tasks_that_wait() {
+        let (inbox, sink) = (Arc::new(Inbox::<Machine>::new()), Arc::new(()));
+        let call = Call::Read { query: (), consistency: ReadConsistency::Lease };
+        inbox.submit([Submitted { group: GroupId(1), call, number: 0, sink: sink.clone() }].into_iter());
+        let cycle = inbox.clone();
+        inbox.run(move |_| drop(cycle));
+        drop(InboxGuard(inbox.clone()));
+        assert_eq!((Arc::strong_count(&sink), Arc::strong_count(&inbox)), (1, 1));
     }
 
     /// Without another turn the remaining reads would wait for the next timer.

@@ -56,7 +56,8 @@ use crate::hosting::GroupInit;
 use crate::identity::Identity;
 use crate::log::{FrameNo, Log, RecordBuf};
 use crate::node::api::{
-    Call, CallResult, Counters, Dues, Inbox, ReadConsistency, Refused, RefusedReason, Shared, Submitted,
+    Call, CallResult, Counters, Dues, Inbox, InboxGuard, ReadConsistency, Refused, RefusedReason, Shared,
+    Submitted,
 };
 use crate::node::capacity::Capacity;
 use crate::node::catch_up::Wanted;
@@ -136,6 +137,8 @@ pub(crate) struct Node<S: StateMachine> {
     started: MonotonicTime,
     /// The last log frame from before this start.
     first_frame: FrameNo,
+    /// The last field, so that callers who wait for the end return only after the log is closed.
+    _closes_inbox: InboxGuard<S>,
 }
 
 impl<S: StateMachine> Node<S> {

@@ -26,7 +26,7 @@ use crate::genesis::Genesis;
 use crate::hosting::{GroupInit, Peer};
 use crate::identity::{Identity, IdentityError};
 use crate::log::{self, Committed, FatalError, Hooks, Log, LogError, LogOptions, SegmentNo};
-use crate::node::api::{Counters, Handle, Inbox, Shared, Trace};
+use crate::node::api::{Counters, Handle, Inbox, InboxGuard, Shared, Trace};
 use crate::node::capacity::{Capacity, Volume};
 use crate::node::checkpointing::Checkpoints;
 use crate::node::fetching::Fetches;
@@ -170,6 +170,7 @@ pub async fn start_with<S: StateMachine>(
         instances: GroupInstances::default(),
         hosted: Vec::new(),
         pending_changes: VecDeque::new(),
+        _closes_inbox: InboxGuard(inbox.clone()),
         inbox,
         dues: handle.dues.clone(),
         tracer: StepTracer::new(env.clone(), options.node, shared.clone()),
