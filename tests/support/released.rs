@@ -28,10 +28,12 @@ pub const V0_1: Release = Release { version: "0.1.0", commit: "2e1952b" };
 pub const V0_2: Release = Release { version: "0.2.0", commit: "091a5f5" };
 /// The release that added mirrors, tenants, roles, `kvmon`, the crate `service` and the Python package.
 pub const V0_3: Release = Release { version: "0.3.0", commit: "653577e" };
+/// The release that added bundles, batches, `kvredis` and the exercises.
+pub const V0_4: Release = Release { version: "0.4.0", commit: "823103c" };
 /// All releases, oldest first.
-pub const ALL: [Release; 3] = [V0_1, V0_2, V0_3];
+pub const ALL: [Release; 4] = [V0_1, V0_2, V0_3, V0_4];
 /// The release whose nodes can be in one cluster with those of this build.
-pub const PREVIOUS: Release = V0_3;
+pub const PREVIOUS: Release = V0_4;
 
 /// The data directories of a cluster of three nodes after `kill -9`.
 pub struct Data {
@@ -56,7 +58,7 @@ impl Release {
 
     /// Unpacks its data directories. They have checkpoints, recycled log segments, a group that joined and one
     /// that left, a long value, and the empty key. From 0.2.0 on, they also have keys that expire, a watched
-    /// prefix, a replaced node and a drained one, and from 0.3.0 on a full tenant.
+    /// prefix, a replaced node and a drained one, from 0.3.0 on a full tenant, and from 0.4.0 on bundles.
     ///
     /// # Panics
     /// If the archive is damaged, or the temporary directory can't be written.

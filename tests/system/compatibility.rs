@@ -176,6 +176,13 @@ certs user Alice
 token create
 token create alice.token
 tenant remove absent
+whoami
+certs list
+certs create --config node.toml --dir second --authority certs
+lock ls
+import records.tsv --no-header --dry-run
+bench --workload txn --txn-keys 2 --across --clients 2 --seconds 1 --keys 1000
+del --all
 ";
 
 /// The files that [`CALLS`] read. They have every key of their kind.

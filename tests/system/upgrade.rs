@@ -26,7 +26,8 @@ type Log = (u32, u64, Vec<(Vec<u8>, u128)>);
 
 /// The logs of 0.1.0 and 0.2.0 come from scripts about shards, with moves, transactions, expiry, watches and snapshots.
 /// Those of 0.3.0 come from a mirror with full tenants, which switched over, failed over, rejoined and was removed, and
-/// from a node that trimmed its changelogs.
+/// from a node that trimmed its changelogs. Those of 0.4.0 come from simulated clusters with bundles, deadlines, large
+/// transactions, tenants and mirrors.
 #[test]
 fn released_log_entries_give_the_same_state() {
     let founders: Vec<_> = (1..=3).map(|node| (NodeId(node), Incarnation(u64::from(node)))).collect();
@@ -108,6 +109,14 @@ async fn write_everything(client: &Client, round: u32) {
     assert!(client.scan(b"", ScanOptions::default()).next_page().await.unwrap().is_some());
     client.put_for(&key("short"), b"1", Duration::from_millis(100)).await.unwrap();
     assert!(client.expire(&a, Duration::from_secs(3600)).await.unwrap());
+    assert!(
+        client.transact_with([], [KeyExpiry::keep(&a)], Transaction::new().put(&a, "4")).await.unwrap().held
+    );
+    let pairs: Vec<_> = (0..300).map(|number| (key(&format!("many{number}")), "1")).collect();
+    client.multi_put(&pairs).await.unwrap();
+    let read = client.read_keys(&[&a, &pairs[299].0], Consistency::Linearizable).await.unwrap();
+    assert!(read.states[0].as_ref().unwrap().deadline.is_some());
+    assert!(read.states[1].is_some());
     let options = ClaimOptions { ttl: Duration::from_secs(60), ..ClaimOptions::default() };
     assert!(client.lock(&key("lock"), options).await.unwrap().release().await.unwrap());
     let snapshot = client.snapshot(SnapshotOptions::default()).await.unwrap();
@@ -185,34 +194,7 @@ fn a_released_cluster_is_upgraded_node_by_node_under_load() {
     nodes.await_agreement(&nodes.ids());
 }
 
-#[test]
-#[ignore = "slow: builds the previous release"]
-fn deadlines_and_large_transactions_work_once_the_last_node_is_upgraded() {
-    let mut nodes = released_cluster(Plan::new(3).with_long_leases());
-    nodes.await_serving(TIMEOUT);
-    let runtime = runtime();
-    let client = runtime.block_on(connect(nodes.endpoints()));
-    let pairs: Vec<_> = (0..4096).map(|number| (format!("key{number}"), "1")).collect();
-    let keep = || {
-        runtime.block_on(client.transact_with([], [KeyExpiry::keep("a")], Transaction::new().put("a", "1")))
-    };
-    let read = || runtime.block_on(client.read_keys(&["a", "key4095"], Consistency::Linearizable));
-    assert!(read().unwrap_err().is_old_release());
-    for id in nodes.ids() {
-        assert!(keep().unwrap_err().is_old_release());
-        let error = runtime.block_on(client.multi_put(&pairs)).unwrap_err();
-        assert!(error.is_old_release() || error.kind == ErrorKind::TooLarge, "{error}");
-        assert_eq!(runtime.block_on(client.multi_get(&["a", "{a}b"])).unwrap(), [None, None]);
-        restart(&mut nodes, id, None);
-    }
-    until("a deadline is kept", TIMEOUT, || keep().ok());
-    until("a large transaction commits", TIMEOUT, || runtime.block_on(client.multi_put(&pairs)).ok());
-    assert!(read().unwrap().states.iter().all(Option::is_some));
-    nodes.await_agreement(&nodes.ids());
-}
-
-/// Both groups coordinate transfers between a few accounts. They turn bundles on after the last node, in the middle of
-/// the transfers.
+/// Both groups coordinate transfers between a few accounts, so replicas of both releases apply bundles.
 #[test]
 #[ignore = "slow: builds the previous release"]
 fn a_released_cluster_is_upgraded_node_by_node_under_bank_transfers() {
@@ -233,14 +215,14 @@ fn a_released_cluster_is_upgraded_node_by_node_under_bank_transfers() {
     ));
     runtime.block_on(running.await_answers(3));
 
-    // One node goes back to the release. At the end, one recovers a log with bundles.
+    // One node goes back to the release. Each one recovers a log with bundles.
     for (id, program) in [(1, None), (2, None), (1, Some(old)), (1, None), (3, None)] {
+        until("a bundle has several members", TIMEOUT, || {
+            runtime.block_on(has_bundle(&endpoints)).then_some(())
+        });
         restart(&mut nodes, id, program);
         runtime.block_on(running.await_answers(3));
     }
-    until("a bundle has several members", TIMEOUT, || runtime.block_on(has_bundle(&endpoints)).then_some(()));
-    restart(&mut nodes, 2, None);
-    runtime.block_on(running.await_answers(3));
     let seen = runtime.block_on(running.finish_with(client));
     println!("{}", seen.summary());
     seen.assert_right();

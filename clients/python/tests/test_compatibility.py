@@ -15,7 +15,7 @@ from synod import pytest_plugin
 from synod.testing import Cluster
 
 # The last one is written again if RECORD_RELEASE is set.
-RELEASES = [PACKAGE / "../../tests/fixtures/releases" / version / "python.json" for version in ["0.3.0"]]
+RELEASES = [PACKAGE / "../../tests/fixtures/releases" / version / "python.json" for version in ["0.3.0", "0.4.0"]]
 
 # A name has a list of facts, such as its base classes or its parameters.
 Interface = dict[str, list[str]]

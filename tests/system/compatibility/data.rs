@@ -13,7 +13,9 @@ use tests::released::{self, Data, Release};
 use super::{Process, first_line_with};
 
 /// The releases whose data has a backup and a recording.
-const WITH_BACKUPS: [Release; 2] = [released::V0_2, released::V0_3];
+const WITH_BACKUPS: [Release; 3] = [released::V0_2, released::V0_3, released::V0_4];
+/// The releases that have usage samples and a service.
+const WITH_SERVICES: [Release; 2] = [released::V0_3, released::V0_4];
 
 /// The nodes of a release's data, started with the programs of this build.
 struct Cluster {
@@ -72,16 +74,42 @@ impl Cluster {
         assert_eq!((&event["kind"], &event["value"]), (&"put".into(), &"three".into()), "{event}");
     }
 
-    /// Continues an import that had written 1,120 records and six batches of 16. They aren't in this data, so each
-    /// one that is written again shows.
-    fn assert_import_continues(&self, release: Release) {
+    /// Checks the full tenant, which the data has from 0.3.0 on.
+    fn assert_tenant_is_limited(&self) {
+        assert_eq!(self.command(&["put", "shop/c", "3"]).output().unwrap().status.code(), Some(8));
+        let shop = &self.json(&["tenant", "list"])["tenants"][0];
+        let settings = ["tenant", "prefix", "max_keys", "max_bytes", "write_rate"].map(|key| &shop[key]);
+        assert_eq!(json!(settings), json!(["shop", "shop/", 2, 1 << 30, 5000]));
+    }
+
+    /// Runs `kvmirror` with the file of the data's mirror.
+    fn kvmirror(&self, arguments: &[&str]) {
+        let dir = self.data.dir.path();
+        let settings = fs::read_to_string(dir.join("mirror.toml")).unwrap();
+        let file = dir.join("patient.toml");
+        fs::write(&file, format!("timeout = '30s'\n{settings}")).unwrap();
+        let mut command = Command::new(tests::binaries().join("kvmirror"));
+        command.args(arguments).arg(file);
+        stdout(command);
+    }
+
+    fn assert_mirror_switches_over(&self) {
+        let records = stdout(self.command(&["export", "--format", "tsv"]));
+        self.kvmirror(&["switchover", "--to", "target", "--max-pause", "40s"]);
+        let export = ["--endpoints", "127.0.0.1:27451", "export", "--format", "tsv"];
+        assert!(stdout(kvctl(self.data.dir.path(), &export)) == records);
+    }
+
+    /// Continues an import of 3,000 records, which must write `count` of them, from `first` on. The others aren't in
+    /// this data, so each one that is written again shows.
+    fn assert_import_continues(&self, release: Release, count: usize, first: &str) {
         let records: String = (0..3000).map(|number| format!("import/{number:04}\t{number}\n")).collect();
         let dir = self.data.dir.path();
         fs::write(dir.join("records.tsv"), records).unwrap();
         fs::copy(release.file("import-progress.json"), dir.join("records.tsv.kvctl-import")).unwrap();
         stdout(self.command(&["import", "records.tsv"]));
         let keys = String::from_utf8(stdout(self.command(&["scan", "import/", "--keys-only"]))).unwrap();
-        assert_eq!((keys.lines().count(), keys.lines().next()), (1784, Some("import/1126")));
+        assert_eq!((keys.lines().count(), keys.lines().next()), (count, Some(first)));
     }
 }
 
@@ -126,35 +154,43 @@ fn data_of_0_3_opens_whole_with_its_tenant_its_import_and_its_mirror() {
     let cluster = Cluster::start(released::V0_3);
     cluster.assert_whole();
     cluster.assert_cursor_continues();
-    assert_eq!(cluster.command(&["put", "shop/c", "3"]).output().unwrap().status.code(), Some(8));
-    let shop = &cluster.json(&["tenant", "list"])["tenants"][0];
-    let settings = ["tenant", "prefix", "max_keys", "max_bytes", "write_rate"].map(|key| &shop[key]);
-    assert_eq!(json!(settings), json!(["shop", "shop/", 2, 1 << 30, 5000]));
-    cluster.assert_import_continues(released::V0_3);
-
-    let dir = cluster.data.dir.path();
-    let records = stdout(cluster.command(&["export", "--format", "tsv"]));
-    let file = dir.join("mirror.toml");
-    fs::write(&file, format!("timeout = '30s'\n{}", fs::read_to_string(&file).unwrap())).unwrap();
-    let mut switchover = Command::new(tests::binaries().join("kvmirror"));
-    switchover.args(["switchover", "--to", "target", "--max-pause", "40s"]).arg(file);
-    stdout(switchover);
-    assert!(stdout(kvctl(dir, &["--endpoints", "127.0.0.1:27451", "export", "--format", "tsv"])) == records);
+    cluster.assert_tenant_is_limited();
+    cluster.assert_import_continues(released::V0_3, 1784, "import/1126");
+    cluster.assert_mirror_switches_over();
 }
 
 #[test]
-fn usage_samples_of_0_3_give_the_same_report() {
-    let data = released::V0_3.data();
-    let report = stdout(kvctl(data.dir.path(), &["-o", "json", "usage", "--from", "samples"]));
-    let report: Value = serde_json::from_slice(&report).unwrap();
-    let places = ["/samples", "/groups/0/keys", "/groups/1/bytes", "/nodes/2/node", "/advice/0/subject"];
-    let figures = places.map(|place| report.pointer(place));
-    assert_eq!(json!(figures), json!([2, 1519, 1_044_467, 4, "shop"]));
+fn data_of_0_4_opens_whole_and_its_import_continues_after_a_failover() {
+    let cluster = Cluster::start(released::V0_4);
+    cluster.assert_whole();
+    cluster.assert_cursor_continues();
+    cluster.assert_tenant_is_limited();
+    cluster.assert_mirror_switches_over();
+    // Only the timeline after a failover makes an import write version 5 of its file.
+    cluster.kvmirror(&["failover", "--to", "source", "--accept-loss"]);
+    cluster.assert_import_continues(released::V0_4, 1836, "import/1148");
 }
 
 #[test]
-fn a_service_of_0_3_has_all_its_jobs() {
-    let dir = released::V0_3.unpack("service-data.tar.xz");
+fn released_usage_samples_give_the_same_report() {
+    for data in WITH_SERVICES.map(Release::data) {
+        let report = stdout(kvctl(data.dir.path(), &["-o", "json", "usage", "--from", "samples"]));
+        let report: Value = serde_json::from_slice(&report).unwrap();
+        let places = ["/samples", "/groups/0/keys", "/groups/1/bytes", "/nodes/2/node", "/advice/0/subject"];
+        let figures = places.map(|place| report.pointer(place));
+        assert_eq!(json!(figures), json!([2, 1519, 1_044_467, 4, "shop"]));
+    }
+}
+
+#[test]
+fn released_services_have_all_their_jobs() {
+    for release in WITH_SERVICES {
+        assert_has_all_jobs(release);
+    }
+}
+
+fn assert_has_all_jobs(release: Release) {
+    let dir = release.unpack("service-data.tar.xz");
     let _lock = lock_addresses("service");
     let job_queue = |line: &str| {
         let mut command = Command::new(tests::binaries().join("job-queue"));

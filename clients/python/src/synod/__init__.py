@@ -22,7 +22,7 @@ from ._txn import Txn, TxnResult
 from ._values import Entry
 from ._watch import Event, EventKind, Watch
 
-__version__ = "0.4.0"
+__version__ = "0.5.0"
 
 __all__ = [
     "AccessError",
