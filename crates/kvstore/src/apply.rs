@@ -143,7 +143,7 @@ fn apply_group_request(store: &mut Store, bytes: &[u8], formats: Formats, step: 
         }
         GroupCommand::Txn(_) | GroupCommand::Txns(_) => Reply::Refused(Refusal::Invalid),
         GroupCommand::StartBundles => {
-            store.queue_mut();
+            store.start_bundles();
             Reply::Acked
         }
         GroupCommand::Watch { shards, previous } => {
@@ -180,8 +180,8 @@ fn apply_between(store: &mut Store, command: TxnCommand, step: &mut Step<'_>) ->
 /// Turns bundles on before a transaction with their formats gets into the state. Snapshots then have a version that older
 /// releases refuse, which would otherwise treat that transaction differently (P5).
 fn start_bundles_for(store: &mut Store, formats: Formats) {
-    if formats >= Formats::BUNDLES && !store.has_bundles() {
-        store.queue_mut();
+    if formats >= Formats::BUNDLES {
+        store.start_bundles();
     }
 }
 
@@ -280,22 +280,11 @@ fn resume_waiters(store: &mut Store, shard: ShardId, step: &mut Step<'_>) {
         // One bundle after another may lock a hot key, so this is the only moment at which it is free (P10, P12).
         run_parked(store, shard, step);
         extensions::remove_overdue(store, shard, step.led_ms_before);
-        grant_locks(store, shard, step);
+        txn::grant_locks(store, shard, step);
     } else {
-        grant_locks(store, shard, step);
-        run_parked(store, shard, step);
+        txn::legacy::resume_waiters(store, shard, step, txn::grant_locks, run_parked);
     }
     store.freeze_if_drained(shard);
-}
-
-fn grant_locks(store: &mut Store, shard: ShardId, step: &mut Step<'_>) {
-    while store.shard(shard).is_ok_and(|tables| tables.txns().locks().has_waiters())
-        && let Ok(Some(lock)) =
-            store.open(shard, |open| open.change_txns(|id, txns, digest| txns.grant_next(id, digest)))
-    {
-        store.last_batch.grant(shard, lock);
-        txn::deliver_grant(store, shard, lock, step);
-    }
 }
 
 fn run_parked(store: &mut Store, shard: ShardId, step: &mut Step<'_>) {

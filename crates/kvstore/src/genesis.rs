@@ -138,7 +138,9 @@ impl Genesis {
                 Machine::Master(Box::new(master))
             }
             (group, Generation(1)) => Machine::Store(Box::new(self.store(group))),
-            (_, _) => Machine::Store(Box::new(Store::new(self.limits.clone(), self.shards(), &[]))),
+            (_, _) => {
+                Machine::Store(Box::new(Store::without_bundles(self.limits.clone(), self.shards(), &[])))
+            }
         }
     }
 
@@ -148,7 +150,7 @@ impl Genesis {
             (0..self.shards()).map(ShardId).filter(|s| self.owners[usize::from(s.0)] == group).collect();
         match self.version {
             AWAITS_BACKUP_VERSION => Store::awaiting_backup(self.limits.clone(), self.shards(), &owned),
-            _ => Store::new(self.limits.clone(), self.shards(), &owned),
+            _ => Store::without_bundles(self.limits.clone(), self.shards(), &owned),
         }
     }
 }

@@ -385,9 +385,9 @@ pub(crate) fn restore(empty: Store, pages: &mut dyn Iterator<Item = Page>) -> Re
     let first = pages.next().filter(|page| PageKey::decode(&page.key) == Some(PageKey::Header));
     let first = first.ok_or_else(|| refused("no header"))?;
     let header = read_header(&empty, &first.body)?;
-    let mut store = Store::new(header.limits, header.shards, &[]);
+    let mut store = Store::without_bundles(header.limits, header.shards, &[]);
     if header.version >= BUNDLES_VERSION {
-        store.queue_mut();
+        store.start_bundles();
     }
     let mut last = first.key;
     let mut shard: Option<StateBuilder> = None;

@@ -97,7 +97,16 @@ pub struct Store {
 impl Store {
     /// The empty state of a group that serves the shards `owned` from the start, in a cluster with `shards`
     /// shards. Ids out of range are ignored.
+    ///
+    /// It has bundles, as a real group has from its first transaction with another group on.
     pub fn new(limits: Limits, shards: u16, owned: &[ShardId]) -> Store {
+        let mut store = Store::without_bundles(limits, shards, owned);
+        store.start_bundles();
+        store
+    }
+
+    /// Like [`Store::new`], but with the rules that every release knows. A real group begins with this state.
+    pub fn without_bundles(limits: Limits, shards: u16, owned: &[ShardId]) -> Store {
         let mut store = Store {
             limits: Arc::new(limits),
             log_time: LogTime(0),
@@ -125,9 +134,9 @@ impl Store {
         store
     }
 
-    /// Like [`Store::new`], but the shards serve only after they were restored from a backup.
+    /// Like [`Store::without_bundles`], but the shards serve only after they were restored from a backup.
     pub fn awaiting_backup(limits: Limits, shards: u16, owned: &[ShardId]) -> Store {
-        let mut store = Store::new(limits, shards, &[]);
+        let mut store = Store::without_bundles(limits, shards, &[]);
         for id in owned {
             store.change(*id, |state| *state = ShardState::awaiting_backup(*id));
         }
@@ -336,7 +345,14 @@ impl Store {
         self.queue.iter().flat_map(|queue| queue.members())
     }
 
-    /// The queue, for changes. The first call turns bundles on.
+    /// Turns bundles on for good. A second call changes nothing.
+    pub(crate) fn start_bundles(&mut self) {
+        if !self.has_bundles() {
+            self.queue_mut();
+        }
+    }
+
+    /// The queue, for changes. A group that has none gets one, and with it bundles.
     pub(crate) fn queue_mut(&mut self) -> &mut Queue {
         let shards = self.shard_count();
         Arc::make_mut(self.queue.get_or_insert_with(|| Arc::new(Queue::new(shards))))

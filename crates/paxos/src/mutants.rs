@@ -82,7 +82,7 @@ seeded! {
         "A frozen copy answers reads." against "P8: who gave a shard away doesn't serve it";
     14 ReleasedBeforeMoved "released-before-moved" in "crates/shardmaster/src/duties.rs":
         "The source is told to drop its copy when the move begins, not when the destination serves." against "P8, P9: one whole copy at any time";
-    15 DecisionNotLogged "decision-not-logged" in "crates/kvstore/src/txn/commit.rs":
+    15 DecisionNotLogged "decision-not-logged" in "crates/kvstore/src/txn/commit/coordinator.rs":
         "A decision is sent, and the coordinator's log doesn't keep it." against "P7: what is sent is what was applied, until all know it";
     16 LocksNotInSnapshot "locks-not-in-snapshot" in "crates/kvstore/src/snapshot.rs":
         "A leader that begins from a snapshot knows of no locks." against "P5, P7: locks are replicated state";
@@ -100,9 +100,9 @@ seeded! {
         "Release drops whatever copy of the shard there is." against "P8: an order names its copy by the epoch";
     23 RefusalRecorded "refusal-recorded" in "crates/kvstore/src/handoff/state.rs":
         "A request that is refused for lack of room is kept in the session table." against "P9: a refused request leaves no trace";
-    24 StrangerAcknowledges "stranger-acknowledges" in "crates/kvstore/src/txn/commit.rs":
+    24 StrangerAcknowledges "stranger-acknowledges" in "crates/kvstore/src/txn/commit/participant.rs":
         "A group that doesn't serve the shard acknowledges a decision." against "P7: only the serving owner answers";
-    25 LockNumberIgnored "lock-number-ignored" in "crates/kvstore/src/txn/commit.rs":
+    25 LockNumberIgnored "lock-number-ignored" in "crates/kvstore/src/txn/commit/participant.rs":
         "A late Prepare locks again, and a repeated Commit is installed under that lock." against "P9: a Commit names the lock that it was voted under";
     26 RecordLeftBehind "record-left-behind" in "crates/kvstore/src/handoff/pull.rs":
         "A home shard moves without the decisions that it still has to tell." against "P7: the coordinator's records move with their shard";
@@ -222,7 +222,7 @@ seeded! {
         "The quota is checked before the session table." against "P9: a retry gets the reply of the first execution";
     84 QuotaRefusalRecorded "quota-refusal-recorded" in "crates/kvstore/src/extensions/quota/charge.rs":
         "A refusal by a quota is stored as the reply." against "P9: a refused request leaves no trace";
-    85 ParticipantChecksQuota "participant-checks-quota" in "crates/kvstore/src/txn/commit.rs":
+    85 ParticipantChecksQuota "participant-checks-quota" in "crates/kvstore/src/txn/seeded.rs":
         "A participant without an allowance drops committed writes." against "P7: a transaction takes effect in all shards or in none";
     86 AllowanceOutlivesRound "allowance-outlives-round" in "crates/kvstore/src/extensions/quota/charge.rs":
         "A new primary spends allowances that were granted before its last round." against "P16 with a mirror: a limit holds through a switchover";
@@ -240,7 +240,7 @@ seeded! {
         "A follower fetches entries whose Accepts are still on their way." against "P18: an entry passes a link once";
     93 AgePerShard "age-per-shard" in "crates/kvstore/src/txn/record.rs":
         "In each shard, a bundle has the age of its oldest member there." against "P10: bundles never wait for each other in a cycle";
-    94 AgeOfYoungest "age-of-youngest" in "crates/kvstore/src/txn/commit.rs":
+    94 AgeOfYoungest "age-of-youngest" in "crates/kvstore/src/txn/commit/coordinator.rs":
         "A bundle has the age of its youngest member." against "P10: the oldest transaction wins";
     95 FirstAccess "first-access" in "crates/kvstore/src/txn/member.rs":
         "A bundle locks a key only for its first use." against "P7: a key is locked for the uses of all members";
@@ -258,7 +258,7 @@ seeded! {
         "A key that a member has written keeps the version in its vote." against "P7: only the shard assigns a version";
     102 LastWriteOnly "last-write-only" in "crates/kvstore/src/txn/run.rs":
         "A commit contains only the last write of each key." against "P11: a watch reports the changes of every member";
-    103 SeriesLockIgnored "series-lock-ignored" in "crates/kvstore/src/txn/commit.rs":
+    103 SeriesLockIgnored "series-lock-ignored" in "crates/kvstore/src/txn/commit/participant.rs":
         "A late Prepare locks again, and a repeated series is installed under that lock." against "P9: a series names the lock that it was voted under";
     104 SnapshotFirstStep "snapshot-first-step" in "crates/kvstore/src/extensions/cluster_snapshot/read.rs":
         "A cluster snapshot contains only the first step of a series." against "P14: a snapshot contains all committed transactions";

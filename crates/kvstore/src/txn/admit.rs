@@ -1,5 +1,5 @@
 //! Admits a client's transaction. If its keys are all here and free, it runs at once. Otherwise it needs two-phase
-//! commit: it joins the queue for the next bundle, or begins an attempt of its own in a group without bundles.
+//! commit: it joins the queue for the next bundle.
 
 use std::slice;
 use std::sync::Arc;
@@ -12,19 +12,10 @@ use crate::handoff::NotServing;
 use crate::session::Head;
 use crate::store::Store;
 use crate::txn::commit::{begin, next_attempt, set_record};
-use crate::txn::locks::Locks;
 use crate::txn::member::{KeyUse, Member, Wait, keys_of};
+use crate::txn::plan::{Admission, Plan, plan};
 use crate::txn::run::{check_session, run_here};
-use crate::txn::{Attempt, RecordState, Step, Txn};
-
-/// The next step of a transaction that holds no lock.
-pub(super) enum Plan {
-    RunHere,
-    Begin,
-    /// Wait until something is unlocked in this shard.
-    Wait(ShardId),
-    Refuse(BusyReason),
-}
+use crate::txn::{RecordState, Step, Txn, legacy};
 
 /// Applies a client's transaction, whose log entry is `bytes`. Returns `None` if the reply comes in a later
 /// step.
@@ -49,55 +40,29 @@ pub(crate) fn apply_txn(
         return Ok(enqueue(store, member));
     }
     let keys = keys_of(slice::from_ref(&member), shards);
-    match plan(store, &keys, &next_attempt(store, &member)) {
-        Plan::RunHere => run_here(store, &member, &keys).map(Some),
-        Plan::Refuse(reason) => Ok(Some(busy(reason))),
-        // Like a put, it runs in the step that unlocks its key. So the renewal of a lock comes before its expiry (P12).
-        Plan::Begin | Plan::Wait(_) if has_bundles && keys.len() == 1 => {
-            park(store, keys[0].shard, bytes, step)
-        }
-        Plan::Begin | Plan::Wait(_) if has_bundles => Ok(enqueue(store, member)),
-        Plan::Wait(shard) => park(store, shard, bytes, step),
-        Plan::Begin => {
+    let plan = plan(store, &keys, &next_attempt(store, &member));
+    let admission = if has_bundles { admission(plan, &keys) } else { legacy::admission(plan) };
+    match admission {
+        Admission::RunHere => run_here(store, &member, &keys).map(Some),
+        Admission::Refuse(reason) => Ok(Some(busy(reason))),
+        Admission::Park(shard) => park(store, shard, bytes, step),
+        Admission::Enqueue => Ok(enqueue(store, member)),
+        Admission::BeginAlone => {
             begin(store, vec![member], step);
             Ok(None)
         }
     }
 }
 
-/// The next step of a transaction with these keys, which would lock them as a member of `attempt`.
-pub(super) fn plan(store: &Store, keys: &[KeyUse<'_>], attempt: &Attempt) -> Plan {
-    let is_draining = || keys.iter().any(|it| store.is_draining(it.shard));
-    if keys.iter().all(|it| store.shard(it.shard).is_ok()) {
-        match find_shard(store, keys, |locks, it| !locks.allows(&[(it.key, it.access)])) {
-            None => return Plan::RunHere,
-            // In a shard that is about to move, no more keys are locked. A transaction that one entry can execute
-            // still waits and runs.
-            Some(shard) if is_draining() => return Plan::Wait(shard),
-            Some(_) => {}
-        }
-    } else if is_draining() {
-        return Plan::Refuse(BusyReason::Moving);
+/// Only a bundle begins an attempt, so a transaction that needs locks joins the queue.
+fn admission(plan: Plan, keys: &[KeyUse<'_>]) -> Admission {
+    match (plan, keys) {
+        (Plan::RunHere, _) => Admission::RunHere,
+        (Plan::Refuse(reason), _) => Admission::Refuse(reason),
+        // Like a put, it runs in the step that unlocks its key. So the renewal of a lock comes before its expiry (P12).
+        (Plan::Begin | Plan::Wait(_), [only]) => Admission::Park(only.shard),
+        (Plan::Begin | Plan::Wait(_), _) => Admission::Enqueue,
     }
-    if !store.shard(attempt.home).is_ok_and(|home| home.txns().has_room(&store.limits)) {
-        return Plan::Refuse(BusyReason::Transactions);
-    }
-    // The transaction holds no lock yet, so it may wait for older ones. For younger ones it waits in the lock table
-    // instead, where it comes before later transactions. Otherwise, with many keys, it might never find all of them
-    // free at once.
-    find_shard(store, keys, |locks, it| locks.refuses(attempt, &[(it.key, it.access)]))
-        .map_or(Plan::Begin, Plan::Wait)
-}
-
-/// The first shard of this group whose locks block one of the keys.
-fn find_shard(
-    store: &Store,
-    keys: &[KeyUse<'_>],
-    blocks: impl Fn(&Locks, &KeyUse<'_>) -> bool,
-) -> Option<ShardId> {
-    let is_blocked =
-        |it: &&KeyUse<'_>| store.shard(it.shard).is_ok_and(|tables| blocks(tables.txns().locks(), it));
-    keys.iter().find(is_blocked).map(|it| it.shard)
 }
 
 /// Number of the undecided attempt whose oldest member has the same client and sequence.

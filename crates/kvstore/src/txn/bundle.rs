@@ -14,9 +14,10 @@ use crate::handoff::NotServing;
 use crate::limits::{BUNDLE_KEYS_MAX, BUNDLE_MEMBERS_MAX, BUNDLE_WAIT_MS, Limits};
 use crate::store::Store;
 use crate::txn::Step;
-use crate::txn::admit::{Plan, attach, busy, plan, undecided_original};
+use crate::txn::admit::{attach, busy, undecided_original};
 use crate::txn::commit::{begin, next_attempt};
 use crate::txn::member::{KeyUse, Member, by_shard, keys_of};
+use crate::txn::plan::{Plan, plan};
 use crate::txn::run::{check_again, run_here};
 
 /// Number of returns to the queue after which a transaction no longer joins a bundle that writes its keys.

@@ -168,7 +168,43 @@ pub enum Expiry {
     In(u64),
 }
 
+/// What a vote says about the value of a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum VotedValue<'a> {
+    /// The key is absent, or it is only written and no storage limit needs its length.
+    None,
+    /// The key is read. The version has its highest bit set if the key expires.
+    Read { value: &'a [u8], version: u64 },
+    /// The key is only written, and its tenant has a storage limit.
+    Length(u64),
+}
+
+/// What a vote says about a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct VotedKey<'a> {
+    pub(crate) value: VotedValue<'a>,
+    /// Its deadline, if it has one and the attempt compares it.
+    pub(crate) deadline: Option<u64>,
+}
+
 impl PreparedVote {
+    /// Decodes [`PreparedVote::found`] for the keys of the Prepare, which have these accesses.
+    pub(crate) fn keys(
+        &self,
+        accesses: impl ExactSizeIterator<Item = Access>,
+    ) -> impl Iterator<Item = VotedKey<'_>> {
+        let mut deadlines = self.found.iter().skip(accesses.len()).map(|found| Some(found.as_ref()?.1));
+        accesses.zip(&self.found).map(move |(access, found)| {
+            let value = match found {
+                None => VotedValue::None,
+                Some((value, version)) if access.reads => VotedValue::Read { value, version: *version },
+                Some((_, length)) => VotedValue::Length(*length),
+            };
+            let deadline = if access.reads_deadline { deadlines.next().flatten() } else { None };
+            VotedKey { value, deadline }
+        })
+    }
+
     /// Size of the values, in bytes.
     pub fn bytes(&self) -> u64 {
         self.found.iter().flatten().map(|(value, _)| value.len() as u64).sum()

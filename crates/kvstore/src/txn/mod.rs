@@ -7,7 +7,7 @@
 //! long as a group has no majority.
 //!
 //! Begin with `admit`, `commit` and `locks`. Under load, `bundle` makes one attempt of many transactions, and `run` runs
-//! them one after the other when the votes have arrived.
+//! them one after the other when the votes have arrived. `legacy` has the rules of a group that has no bundles yet.
 
 mod admit;
 mod bundle;
@@ -17,13 +17,16 @@ mod evaluate;
 mod foresee;
 mod hashed;
 mod language;
+pub(crate) mod legacy;
 mod locks;
 mod member;
 mod messages;
 mod overlay;
+mod plan;
 mod queue;
 mod record;
 mod run;
+mod seeded;
 mod step;
 mod table;
 
@@ -38,7 +41,7 @@ pub use messages::{
 
 pub(crate) use admit::{apply_txn, park};
 pub(crate) use bundle::{begin_bundle, expire_queued, wakes_in_ms};
-pub(crate) use commit::{apply_between, count_responses, deliver_grant, is_well_formed, refuse_waiters};
+pub(crate) use commit::{apply_between, count_responses, grant_locks, is_well_formed, refuse_waiters};
 pub(crate) use ephemeral::{Due, LastBatch};
 pub(crate) use foresee::foresee;
 pub(crate) use hashed::Hashed;

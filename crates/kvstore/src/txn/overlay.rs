@@ -9,6 +9,7 @@ use crate::btree::HAS_DEADLINE;
 use crate::key::shard_of;
 use crate::txn::evaluate::Evaluated;
 use crate::txn::member::{KeyUse, by_shard, keys_of};
+use crate::txn::messages::VotedValue;
 use crate::txn::record::Undecided;
 use crate::txn::{Compare, Condition, Expiry, Txn, TxnResult};
 
@@ -26,7 +27,7 @@ pub(super) struct Overlay<'a> {
 struct Cell<'a> {
     shard: ShardId,
     key: &'a [u8],
-    /// Value and version, as in a vote.
+    /// Value and version, if a member reads the key or has written it.
     found: Option<(Cow<'a, [u8]>, u64)>,
     /// Length of the value in the shard, if the vote says it.
     voted_length: Option<usize>,
@@ -50,18 +51,20 @@ impl<'a> Overlay<'a> {
             let Some(grant) = undecided.votes.get(&shard).and_then(|asked| asked.grant.as_ref()) else {
                 continue;
             };
-            let mut deadlines = grant.found.iter().skip(keys.len()).map(|found| Some(found.as_ref()?.1));
-            for (&KeyUse { key, access, .. }, found) in keys.iter().zip(&grant.found) {
-                let voted_length = found.as_ref().and_then(|(value, number)| {
-                    if access.reads { Some(value.len()) } else { usize::try_from(*number).ok() }
-                });
-                let found = found.as_ref().map(|(value, version)| (Cow::from(value), *version));
+            for (&KeyUse { key, .. }, voted) in keys.iter().zip(grant.keys(keys.iter().map(|it| it.access))) {
+                let (found, voted_length) = match voted.value {
+                    VotedValue::None => (None, None),
+                    VotedValue::Read { value, version } => {
+                        (Some((Cow::from(value), version)), Some(value.len()))
+                    }
+                    VotedValue::Length(length) => (None, usize::try_from(length).ok()),
+                };
                 cells.push(Cell {
                     shard,
                     key,
                     found,
                     voted_length,
-                    voted_deadline: if access.reads_deadline { deadlines.next().flatten() } else { None },
+                    voted_deadline: voted.deadline,
                     is_written: false,
                     has_new_deadline: false,
                 });

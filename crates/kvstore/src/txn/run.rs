@@ -16,7 +16,7 @@ use crate::txn::evaluate::{Bounds, Evaluated, Writes, evaluate};
 use crate::txn::member::{KeyUse, Member, by_shard};
 use crate::txn::overlay::Overlay;
 use crate::txn::record::{ParticipantVote, Undecided};
-use crate::txn::{Changes, ChangesView, Conflict, Decision, Expiry, Step, Txn, TxnError};
+use crate::txn::{Changes, ChangesView, Conflict, Decision, Expiry, Step, TxnError, legacy, seeded};
 
 /// Minimum number of operations for which prefetching pays.
 const PREFETCHED_MIN: usize = 8;
@@ -78,8 +78,8 @@ pub(super) fn run_members(
         let home = if mutants::is_on(Mutant::SessionInAnchor) { anchor } else { member.home(shards) };
         match run.member(store, home, member) {
             Outcome::Executed(reply) => {
-                // A member is executed only if its home shard serves.
-                let _served = remember(store, home, member, &reply);
+                let stored = remember(store, home, member, &reply);
+                debug_assert!(stored.is_ok(), "a member is executed only if its home shard serves");
                 step.reply_to(member, reply);
             }
             Outcome::Skipped(reply) => step.reply_to(member, reply),
@@ -127,7 +127,7 @@ impl Run<'_> {
             Some(Conflict::TooLarge) if is_bundle && !mutants::is_on(Mutant::TooLargeFailsAll) => {
                 Outcome::Deferred { runs_alone: true }
             }
-            Some(Conflict::TooLarge) if !store.has_bundles() => too_large,
+            Some(Conflict::TooLarge) if legacy::fails_without_session_check(store) => too_large,
             Some(Conflict::TooLarge) => check_again(store, member).map_or(too_large, Outcome::Skipped),
             // The shard may refuse every bundle because of other members, whose key is stuck (P10).
             Some(Conflict::Older) if is_bundle && is_old => Outcome::Deferred { runs_alone: true },
@@ -149,9 +149,7 @@ impl Run<'_> {
             match evaluate(&member.txn, &bounds, |key| overlay.get(key), |key| overlay.deadline(key)) {
                 Ok(evaluated) => evaluated,
                 Err((op, error)) => {
-                    if mutants::is_on(Mutant::FailedMemberWrites) {
-                        apply_first_ops(overlay, &member.txn, op as usize, &bounds);
-                    }
+                    seeded::keep_first_writes(overlay, &member.txn, op as usize, &bounds);
                     return Outcome::Executed(Reply::TxnFailed { op, error });
                 }
             };
@@ -202,8 +200,7 @@ pub(super) fn check_session(store: &Store, member: &Member) -> Result<Option<Rep
 /// may have given up.
 pub(super) fn check_again(store: &Store, member: &Member) -> Option<Reply> {
     if !store.has_bundles() {
-        let is_over = store.shard(member.home(store.shard_count())).ok()?.sessions().is_over(&member.head);
-        return is_over.then_some(Reply::Refused(Refusal::Conflict(Conflict::GivenUp)));
+        return legacy::check_again(store, member);
     }
     match check_session(store, member) {
         Ok(reply) => reply.filter(|_| !mutants::is_on(Mutant::CheckedOnArrival)),
@@ -255,14 +252,4 @@ fn split(writes: Writes<'_>, expiries: BTreeMap<Vec<u8>, Expiry>, shards: u16) -
         parts.entry(shard_of(&key, shards)).or_default().expiries.push((key, expiry));
     }
     parts
-}
-
-/// A seeded bug: keeps the writes before a failed operation.
-fn apply_first_ops(overlay: &mut Overlay<'_>, txn: &Txn, count: usize, bounds: &Bounds) {
-    let mut first = txn.clone();
-    first.then.truncate(count);
-    first.otherwise.truncate(count);
-    if let Ok(evaluated) = evaluate(&first, bounds, |key| overlay.get(key), |key| overlay.deadline(key)) {
-        overlay.apply(&evaluated);
-    }
 }

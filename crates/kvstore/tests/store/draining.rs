@@ -1,6 +1,7 @@
 //! A shard that is about to move waits for its transactions to end. Repeated freeze commands change nothing.
 
-use kvstore::command::{Op, Request, ShardId};
+use crate::common::{apply_bytes, batch_of};
+use kvstore::command::{Op, Refusal, Reply, Request, ShardId};
 use kvstore::entry::GroupRequest;
 use kvstore::handoff::HandoffCommand;
 use kvstore::key::shard_of;
@@ -88,11 +89,10 @@ fn a_transaction_that_could_not_lock_all_its_keys_turns_nobody_away() {
     assert_eq!(store.state_hash(), hash, "and leaves no trace");
 }
 
-#[test]
-fn a_transaction_of_one_entry_goes_on_in_a_draining_shard() {
+/// A transaction of one shard waits for a lock while that shard drains. Returns its reply when the lock is released.
+fn wait_in_a_draining_shard(mut store: Store) -> Reply {
     let keys: Vec<_> =
         (0..).map(|n| format!("k{n}").into_bytes()).filter(|key| shard_of(key, 2) == HERE).take(2).collect();
-    let mut store = Store::new(Limits::default(), 2, &[HERE]);
     let age = Age { sent_at: LogTime(9), client: ClientId(7), sequence: Sequence(1) };
     let attempt = Attempt { home: ShardId(1), number: 1, age };
     let locked = vec![(keys[0].clone(), Access::READ_WRITE)];
@@ -110,9 +110,23 @@ fn a_transaction_of_one_entry_goes_on_in_a_draining_shard() {
         op: Op::<Vec<u8>>::Txn(Box::new(Txn { then: reads, ..Txn::default() })),
     });
     assert_eq!(enter(&mut store, &older), 0, "it waits for the lock, and locks nothing");
-    assert_eq!((store.parked().len(), store.txns().len()), (1, 1));
+    assert_eq!(store.txns().len(), 1);
     let decide = TxnCommand::Decide { attempt, shard: HERE, decision: Decision::Abort };
     let request = GroupRequest { client: ClientId(1), sequence: Sequence(1), command: decide.into() };
-    assert_eq!(enter(&mut store, &request.encode()), 2, "both are answered");
-    assert!(store.shards().next().is_none(), "and then it was frozen");
+    let mut replies = apply_bytes(&mut store, &batch_of(0, &[request.encode()]));
+    assert_eq!(replies.len(), 2, "both are answered");
+    assert!(store.shards().next().is_none(), "the shard is frozen in the same step");
+    replies.remove(1).1
+}
+
+#[test]
+fn a_queued_transaction_is_sent_on_when_its_shard_has_drained() {
+    let reply = wait_in_a_draining_shard(Store::new(Limits::default(), 2, &[HERE]));
+    assert!(matches!(reply, Reply::Refused(Refusal::WrongGroup { owner: Some(_) })), "{reply:?}");
+}
+
+#[test]
+fn without_bundles_it_runs_before_the_shard_freezes() {
+    let reply = wait_in_a_draining_shard(Store::without_bundles(Limits::default(), 2, &[HERE]));
+    assert!(matches!(reply, Reply::Txn(_)), "{reply:?}");
 }

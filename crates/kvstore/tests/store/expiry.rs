@@ -21,7 +21,9 @@ use proptest::prelude::*;
 use shardmaster::ids::{Epoch, GroupRef};
 use shardmaster::orders::Order;
 
-use crate::common::{SHARDS, append, apply, between_groups, cas, delete, incr, key, put, request, store};
+use crate::common::{
+    SHARDS, append, apply, between_groups, cas, delete, first_store, incr, key, put, request, store,
+};
 
 /// A group with its leader.
 pub(crate) struct Group {
@@ -305,14 +307,14 @@ fn many_keys_that_expire_at_once_go_in_several_batches() {
 
 #[test]
 fn no_release_that_cannot_read_it_sees_anything_new() {
-    let mut old = store(Limits::default());
+    let mut old = first_store();
     let refused = Reply::Refused(Refusal::Invalid);
     // In a batch of version 1, the new operation is as invalid as it was for the release that wrote it.
     assert_eq!(apply(&mut old, 0, &request(7, 1, 0, 0, put_for("a", 100))), refused);
     apply(&mut old, 0, &request(7, 2, 0, 0, put("a", "1")));
     let version = |store: &Store| store.pages().next().map(|page| page.body[0]);
     assert_eq!(version(&old), Some(3));
-    let mut new = Group::whole();
+    let mut new = Group::new(first_store());
     new.ask(0, put_for("a", 100));
     assert_eq!(version(&new.store), Some(4));
     for ttl_ms in [0, u64::MAX] {

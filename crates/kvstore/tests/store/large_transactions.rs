@@ -8,7 +8,7 @@ use paxos::ids::LogTime;
 use paxos::rsm::batch::BatchBuilder;
 use paxos::rsm::formats::Formats;
 
-use crate::common::{SHARDS, apply_bytes, between_groups, key, request, store};
+use crate::common::{SHARDS, apply_bytes, between_groups, first_store, key, request, store};
 use crate::deadlines::{KEEP, when};
 use crate::expiry::Group;
 use crate::transactions::{get, prepare, put, stranger, txn};
@@ -27,7 +27,7 @@ fn batches_of_earlier_releases_keep_their_limits_and_conditions() {
         between_groups(TxnCommand::Prepare { attempt: stranger(1, 1), shard: ShardId(0), keys });
     // Whether the entry is valid, and whether it has turned bundles on.
     let apply = |entry: &[u8], formats| {
-        let (mut store, mut batch) = (store(Limits::default()), BatchBuilder::default());
+        let (mut store, mut batch) = (first_store(), BatchBuilder::default());
         batch.need(formats);
         batch.push(entry);
         let (_, reply) = apply_bytes(&mut store, &batch.finish(LogTime(0))).remove(0);

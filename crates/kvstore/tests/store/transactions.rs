@@ -1,9 +1,9 @@
 //! Tests transactions at one store: the formats of batches, commands from other groups, and all limits. The
 //! steps between groups are tested by the scripts `27` to `57` and `66` to `70` in `tests/golden/shard`.
 
-use crate::common::{self, AGENT, SHARDS, apply_bytes, between_groups, key};
+use crate::common::{self, AGENT, SHARDS, apply_bytes, batch_of, between_groups, key};
 use kvstore::command::{BusyReason, Op, Refusal, Reply, Request, ShardId};
-use kvstore::limits::Limits;
+use kvstore::limits::{BUNDLE_WAIT_MS, Limits};
 use kvstore::store::Store;
 use kvstore::txn::{
     Access, Age, Attempt, Compare, Condition, Conflict, Decision, PreparedVote, Relation, Txn, TxnAnswer,
@@ -198,8 +198,12 @@ fn every_bound_is_kept() {
     assert_eq!(ask(&mut store, &own(10, 0)), []);
     assert_eq!(ask(&mut store, &incr(30)), [], "it waits");
     assert_eq!(ask(&mut store, &incr(31)), busy(31, BusyReason::Locked));
-    assert_eq!(ask(&mut store, &own(11, 0)), busy(11, BusyReason::Locked), "a transaction waits likewise");
-    assert_eq!(ask(&mut store, &own(8, 1)), []);
-    assert_eq!(ask(&mut store, &own(7, 2)), busy(7, BusyReason::Transactions));
+    assert_eq!(ask(&mut store, &own(8, 1)), [], "it is queued");
+    assert_eq!(ask(&mut store, &own(11, 0)), busy(11, BusyReason::Locked), "the queue has the same limit");
+    let end_delay =
+        |store: &mut Store| apply_bytes(store, &batch_of(store.log_time().0 + BUNDLE_WAIT_MS, &[]));
+    assert_eq!(end_delay(&mut store), []);
+    assert_eq!(ask(&mut store, &own(7, 2)), []);
+    assert_eq!(end_delay(&mut store)[0].1, Reply::Refused(Refusal::Busy(BusyReason::Transactions)));
     assert_eq!(between(&mut store, prepare(stranger(1, 1), 0, 1)), TxnAnswer::Refused(Conflict::Full));
 }

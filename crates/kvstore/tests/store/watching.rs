@@ -18,7 +18,9 @@ use proptest::prelude::*;
 use shardmaster::ids::{Epoch, GroupRef};
 use shardmaster::orders::Order;
 
-use crate::common::{SHARDS, append, apply_bytes, batch_of, between_groups, cas, incr, key, store};
+use crate::common::{
+    SHARDS, append, apply_bytes, batch_of, between_groups, cas, first_store, incr, key, store,
+};
 use crate::expiry::{Group, put_for};
 
 fn watch(group: &mut Group, previous: bool) {
@@ -226,13 +228,13 @@ fn a_filtered_answer_covers_the_other_keys_also_if_it_is_cut_off() {
 
 #[test]
 fn releases_without_changelogs_read_everything_until_a_shard_is_watched() {
-    let mut old = store(Limits::default());
+    let mut old = first_store();
     let watch = between_groups(GroupCommand::Watch { shards: vec![ShardId(0)], previous: false });
     let refused = apply_bytes(&mut old, &batch_of(0, std::slice::from_ref(&watch)));
     assert_eq!(refused[0].1, Reply::Refused(Refusal::Invalid));
     let version = |store: &Store| store.pages().next().map(|page| page.body[0]);
     assert_eq!(version(&old), Some(3));
-    let mut new = Group::whole();
+    let mut new = Group::new(first_store());
     new.log(0, &[watch]);
     assert_eq!(version(&new.store), Some(5));
 }

@@ -50,7 +50,9 @@ fn count(from: u16, to: u16) -> Op {
 
 impl Cluster {
     fn without_bundles(limits: &Limits) -> Cluster {
-        let group = |shards: [u16; 2]| Group::new(Store::new(limits.clone(), SHARDS, &shards.map(ShardId)));
+        let group = |shards: [u16; 2]| {
+            Group::new(Store::without_bundles(limits.clone(), SHARDS, &shards.map(ShardId)))
+        };
         Cluster { groups: [[0, 1], [2, 3]].map(group), replies: Vec::new() }
     }
 

@@ -19,6 +19,12 @@ pub(crate) fn store(limits: Limits) -> Store {
     Store::new(limits, SHARDS, &owned)
 }
 
+/// The same without bundles, so that it has the formats of the first release until a test adds something.
+pub(crate) fn first_store() -> Store {
+    let owned: Vec<ShardId> = (0..SHARDS).map(ShardId).collect();
+    Store::without_bundles(Limits::default(), SHARDS, &owned)
+}
+
 /// Small limits, so that tests reach them.
 pub(crate) fn small_limits() -> Limits {
     Limits {

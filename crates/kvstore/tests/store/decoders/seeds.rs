@@ -192,10 +192,10 @@ fn watch() -> GroupCommand {
 }
 
 /// Three groups in the middle of a move and a transaction. The first one serves the first three shards, the
-/// second one the last.
+/// second one the last. Only the second one has bundles, so the snapshots have several versions.
 pub(crate) fn groups() -> Vec<Store> {
     let owned = [&[ShardId(0), ShardId(1), ShardId(2)][..], &[ShardId(3)], &[]];
-    let mut stores = owned.map(|owned| Store::new(limits(), SHARDS, owned)).to_vec();
+    let mut stores = owned.map(|owned| Store::without_bundles(limits(), SHARDS, owned)).to_vec();
     let log = |store: &mut Store, entry: Vec<u8>| drop(apply_bytes(store, &batch_of(2, &[entry])));
     let mut batch = BatchBuilder::default();
     batch.push(&between_groups(watch()));

@@ -1,0 +1,108 @@
+//! Two-phase commit over several groups.
+//!
+//! The home shard of a transaction coordinates it. Its group begins an attempt, collects votes, decides, and
+//! sends the decision until all participants know it. The last missing vote causes the decision in the same
+//! step. So the decision is a function of the log, and nothing is sent before it is applied (J. Gray and L.
+//! Lamport, "Consensus on Transaction Commit", TODS 2006, §3; here the coordinator is a replicated state
+//! machine instead of a process).
+//!
+//! An attempt may have several transactions as its members. The protocol is the same for one and for many.
+//!
+//! This file passes each command to the `coordinator` or to a `participant`. If one group has both roles, they call
+//! each other in the same step, without a message.
+
+mod coordinator;
+mod participant;
+
+use shardmaster::ids::ShardId;
+
+use self::coordinator::{expire, is_over, respond, vote};
+use self::participant::{apply_decision, prepare};
+use crate::key::shard_of;
+use crate::limits::{BUNDLE_MEMBERS_MAX, KEY_BYTES_MAX};
+use crate::store::Store;
+use crate::txn::messages::ChangesView;
+use crate::txn::step::Response;
+use crate::txn::{Attempt, Conflict, Decision, PreparedVote, Step, TxnAnswer, TxnCommand, TxnDuty, seeded};
+
+pub(crate) use self::coordinator::count_responses;
+pub(super) use self::coordinator::{begin, next_attempt, set_record};
+pub(crate) use self::participant::{grant_locks, refuse_waiters};
+
+/// Applies a command about a transaction, from another group or from this group's leader. The command must
+/// be [well-formed](is_well_formed).
+pub(crate) fn apply_between(store: &mut Store, command: TxnCommand, step: &mut Step<'_>) -> TxnAnswer {
+    match command {
+        // The Prepare arrived late. Its lock would belong to no transaction.
+        TxnCommand::Prepare { attempt, .. } if is_over(store, &attempt) => {
+            TxnAnswer::Decided(Decision::Abort)
+        }
+        TxnCommand::Prepare { attempt, shard, keys } => prepare(store, attempt, shard, keys, step),
+        TxnCommand::Vote { attempt, shard, grant } => vote(store, &attempt, shard, grant, step),
+        TxnCommand::Refuse { attempt, shard, conflict } => {
+            respond(store, &attempt, shard, Response::Refused(conflict), step)
+        }
+        TxnCommand::Expire { attempt } => expire(store, &attempt, step),
+        TxnCommand::Decide { attempt, shard, decision } => {
+            let decision = seeded::check_quota_again(store, shard, decision);
+            apply_decision(store, &attempt, shard, &decision, step)
+        }
+        TxnCommand::Acked { attempt, shard } => respond(store, &attempt, shard, Response::Acked, step),
+    }
+}
+
+/// Passes a vote to its coordinator. If another group serves the home shard, it is queued as a message.
+fn send_vote(store: &mut Store, attempt: Attempt, shard: ShardId, grant: PreparedVote, step: &mut Step<'_>) {
+    if store.shard(attempt.home).is_ok() {
+        respond(store, &attempt, shard, Response::Granted(grant), step);
+    } else {
+        let command = TxnCommand::Vote { attempt, shard, grant };
+        store.due.push(TxnDuty { to: attempt.home, urgent: true, command });
+    }
+}
+
+/// Like [`send_vote`], for an attempt that has lost its place among the waiters. Another group would also notice that
+/// at its next retry, but the message saves the wait.
+fn send_refusal(
+    store: &mut Store,
+    attempt: Attempt,
+    shard: ShardId,
+    conflict: Conflict,
+    step: &mut Step<'_>,
+) {
+    if store.shard(attempt.home).is_ok() {
+        respond(store, &attempt, shard, Response::Refused(conflict), step);
+    } else {
+        let command = TxnCommand::Refuse { attempt, shard, conflict };
+        store.due.push(TxnDuty { to: attempt.home, urgent: true, command });
+    }
+}
+
+/// Whether the keys are in order, in their shard and within the limits. Anything else must not get into the
+/// tables of a shard.
+pub(crate) fn is_well_formed(store: &Store, command: &TxnCommand) -> bool {
+    let shards = store.shard_count();
+    let fits = |shard: ShardId, key: &[u8]| key.len() <= KEY_BYTES_MAX && shard_of(key, shards) == shard;
+    match command {
+        TxnCommand::Prepare { shard, keys, .. } => {
+            let few = (1..=store.limits.txn_keys_max()).contains(&(keys.len() as u64));
+            few && keys.is_sorted_by(|a, b| a.0 < b.0) && keys.iter().all(|(key, _)| fits(*shard, key))
+        }
+        TxnCommand::Decide { shard, decision, .. } => {
+            let small = |value: &Option<Vec<u8>>| {
+                value.as_ref().is_none_or(|value| value.len() as u64 <= store.limits.value_bytes_max)
+            };
+            decision.changes().count() <= BUNDLE_MEMBERS_MAX
+                && decision.changes().all(|ChangesView { writes, expiries }| {
+                    writes.is_sorted_by(|a, b| a.0 < b.0)
+                        && writes.iter().all(|(key, value)| fits(*shard, key) && small(value))
+                        && expiries.is_sorted_by(|a, b| a.0 < b.0)
+                        && expiries.iter().all(|(key, _)| fits(*shard, key))
+                })
+        }
+        TxnCommand::Vote { .. }
+        | TxnCommand::Refuse { .. }
+        | TxnCommand::Expire { .. }
+        | TxnCommand::Acked { .. } => true,
+    }
+}

@@ -1,0 +1,132 @@
+//! A participant of two-phase commit: locks keys and votes, applies the decision, and lets waiting attempts continue.
+//! Its state is a lock in its shard.
+
+use paxos::mutants::{self, Mutant};
+use shardmaster::ids::ShardId;
+
+use super::{send_refusal, send_vote};
+use crate::store::Store;
+use crate::txn::locks::Prepared;
+use crate::txn::run::install;
+use crate::txn::{Access, Attempt, Conflict, Decision, Step, TxnAnswer};
+
+/// Locks the keys of an attempt in a shard, either all or none.
+pub(super) fn prepare(
+    store: &mut Store,
+    attempt: Attempt,
+    shard: ShardId,
+    keys: Vec<(Vec<u8>, Access)>,
+    step: &mut Step<'_>,
+) -> TxnAnswer {
+    let (limits, now) = (store.limits.clone(), store.log_time);
+    let is_new = store.shard(shard).is_ok_and(|tables| tables.txns().locks().of_attempt(&attempt).is_none());
+    let prepared = store.open(shard, |open| {
+        let txns = open.shard().txns();
+        if open.is_draining() && is_new {
+            return (Prepared::Refused(Conflict::Moving), Vec::new());
+        }
+        let values = keys.iter().filter(|(_, access)| access.reads);
+        let values = values.filter_map(|(key, _)| open.shard().data().pairs.get(&key[..]));
+        if values.map(|value| value.as_bytes().len() as u64).sum::<u64>() > limits.txn_bytes {
+            // A transaction that holds a lock may be about to make a value smaller.
+            let conflict = if txns.locks().allows(&keys) { Conflict::TooLarge } else { Conflict::Older };
+            return (Prepared::Refused(conflict), Vec::new());
+        }
+        open.change_txns(|id, txns, digest| txns.prepare(id, attempt, keys, now, &limits, digest))
+    });
+    let (prepared, dropped) = match prepared {
+        Ok(prepared) => prepared,
+        Err(not_serving) => return not_serving.txn_answer(),
+    };
+    if !dropped.is_empty() {
+        // Other transactions may have waited behind the dropped ones.
+        step.mark_unlocked(shard);
+    }
+    for younger in &dropped {
+        send_refusal(store, *younger, shard, Conflict::Older, step);
+    }
+    match prepared {
+        Prepared::Granted(lock) => {
+            if is_new {
+                store.last_batch.grant(shard, lock);
+            }
+            store.grant(shard, lock).map_or(TxnAnswer::Later, TxnAnswer::Granted)
+        }
+        Prepared::Waiting => TxnAnswer::Waiting,
+        Prepared::Refused(why) => TxnAnswer::Refused(why),
+    }
+}
+
+/// Applies a decision and releases the lock. Only the group that serves the shard may acknowledge it.
+pub(super) fn apply_decision(
+    store: &mut Store,
+    attempt: &Attempt,
+    shard: ShardId,
+    decision: &Decision,
+    step: &mut Step<'_>,
+) -> TxnAnswer {
+    let is_series = matches!(decision, Decision::Series { .. });
+    let lock_mutant = if is_series { Mutant::SeriesLockIgnored } else { Mutant::LockNumberIgnored };
+    let lock = match store.shard(shard) {
+        Ok(tables) => tables.txns().locks().of_attempt(attempt),
+        Err(_) if mutants::is_on(Mutant::StrangerAcknowledges) => return TxnAnswer::Done,
+        Err(not_serving) => return not_serving.txn_answer(),
+    };
+    let Some(lock) = lock else { return TxnAnswer::Done };
+    if let Some(named) = decision.lock() {
+        // The decision was already applied under the lock that it names. The present lock was made by a late
+        // Prepare.
+        if named != lock && !mutants::is_on(lock_mutant) {
+            return TxnAnswer::Done;
+        }
+        let installed = install(store, shard, decision.changes());
+        debug_assert!(installed.is_ok(), "the shard of a lock is served here");
+    }
+    let unlocked = store.open(shard, |open| open.change_txns(|_, txns, digest| txns.unlock(lock, digest)));
+    debug_assert!(unlocked.is_ok(), "the shard of a lock is served here");
+    step.mark_unlocked(shard);
+    TxnAnswer::Done
+}
+
+/// Grants the waiting locks of a shard whose keys are free.
+pub(crate) fn grant_locks(store: &mut Store, shard: ShardId, step: &mut Step<'_>) {
+    while store.shard(shard).is_ok_and(|tables| tables.txns().locks().has_waiters())
+        && let Ok(Some(lock)) =
+            store.open(shard, |open| open.change_txns(|id, txns, digest| txns.grant_next(id, digest)))
+    {
+        store.last_batch.grant(shard, lock);
+        deliver_grant(store, shard, lock, step);
+    }
+}
+
+/// Delivers the vote for a lock that was granted after waiting.
+fn deliver_grant(store: &mut Store, shard: ShardId, number: u64, step: &mut Step<'_>) {
+    let Some(grant) = store.grant(shard, number) else { return };
+    let Some(attempt) =
+        store.shard(shard).ok().and_then(|tables| tables.txns().locks().get(number)).map(|lock| lock.attempt)
+    else {
+        return;
+    };
+    send_vote(store, attempt, shard, grant, step);
+}
+
+/// Refuses the attempts that wait for locks in a shard that is about to move.
+pub(crate) fn refuse_waiters(store: &mut Store, shard: ShardId, step: &mut Step<'_>) {
+    let draining = store.open(shard, |open| open.is_draining());
+    if draining != Ok(true) {
+        return;
+    }
+    let waiting = store.shard(shard).map_or(Vec::new(), |tables| tables.txns().locks().waiting());
+    if waiting.is_empty() {
+        // A repeated Freeze changes nothing, so requests that wait for a lock keep their places.
+        return;
+    }
+    for number in waiting {
+        let removed =
+            store.open(shard, |open| open.change_txns(|_, txns, digest| txns.unlock(number, digest)));
+        if let Ok(Some(attempt)) = removed {
+            send_refusal(store, attempt, shard, Conflict::Moving, step);
+        }
+    }
+    step.mark_unlocked(shard);
+}
