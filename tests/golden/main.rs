@@ -1,8 +1,9 @@
 //! Runs the golden scripts. `UPDATE_GOLDEN=1` records their output again. Review the differences.
 
+use std::fs;
 use std::path::Path;
 
-use scripted::golden::{Language, check};
+use scripted::golden::{Language, check, replay, scripts};
 use scripted::{replication, script, shard};
 
 fn scripts_print_what_they_record<L: Language>(folder: &str) {
@@ -15,6 +16,30 @@ fn scripts_print_what_they_record<L: Language>(folder: &str) {
 #[test]
 fn consensus() {
     scripts_print_what_they_record::<script::Script>("consensus");
+}
+
+/// The scripts of consensus that elect a leader or restart a node without waiting for a lease to end.
+const WITHOUT_LEASES: [&str; 13] =
+    ["06", "07", "09", "13", "15", "17", "35", "36", "45", "47", "50", "53", "54"];
+
+/// Real nodes have leases. Scripts turn them off by default, so that a timer may fire while no time passes.
+#[test]
+fn consensus_with_leases() {
+    let is_default = |line: &str| {
+        line.starts_with("> cluster") && !line.contains("leases=") && !line.contains("pre_vote=")
+    };
+    let mut different = Vec::new();
+    for path in scripts(&Path::new(env!("CARGO_MANIFEST_DIR")).join("golden/consensus")).unwrap() {
+        let recorded = fs::read_to_string(&path).unwrap();
+        let lines = recorded
+            .lines()
+            .map(|line| format!("{line}{}\n", if is_default(line) { " leases=true" } else { "" }));
+        let with_leases: String = lines.collect();
+        if replay::<script::Script>(&with_leases) != with_leases {
+            different.push(path.file_name().unwrap().to_string_lossy()[..2].to_string());
+        }
+    }
+    assert_eq!(different, WITHOUT_LEASES);
 }
 
 #[test]

@@ -6,7 +6,7 @@
 //! learns each version where it first appears. After that the version of a value must stay the same, and must
 //! be higher for each new value.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kvstore::command::{Op, Reply, ShardId};
 use kvstore::key::shard_of;
@@ -34,6 +34,8 @@ pub(super) struct Reference {
     keys: BTreeMap<Vec<u8>, ReferenceValue>,
     /// Values from before a decided transaction whose writes may not be installed yet.
     before: BTreeMap<Vec<u8>, Option<ReferenceValue>>,
+    /// The keys that transactions have written since their owner was last observed.
+    just_written: BTreeSet<Vec<u8>>,
     /// The highest known version of each key.
     newest: BTreeMap<Vec<u8>, u64>,
     /// The true time, in ms.
@@ -188,8 +190,10 @@ impl Reference {
                     && ops.iter().zip(expected.iter().zip(results)).all(|(op, pair)| self.is_same(op, pair));
                 for (key, value) in writes {
                     // The writes of earlier transactions to this key are installed: otherwise it would still
-                    // be locked.
-                    self.before.insert(key.clone(), self.keys.get(&key).cloned());
+                    // be locked. Only the members of a bundle are installed together.
+                    if self.just_written.insert(key.clone()) {
+                        self.before.insert(key.clone(), self.keys.get(&key).cloned());
+                    }
                     self.set(&key, value);
                 }
                 for op in ops {
@@ -316,6 +320,7 @@ impl Reference {
         pairs: &[Pair],
         waits: impl Fn(&[u8]) -> bool,
     ) -> Result<(), Vec<u8>> {
+        self.just_written.retain(|key| shard_of(key, shards) != shard);
         let own = self.keys.keys().chain(self.before.keys()).filter(|key| shard_of(key, shards) == shard);
         let keys: Vec<Vec<u8>> = own.chain(pairs.iter().map(|pair| &pair.key)).cloned().collect();
         for key in keys {

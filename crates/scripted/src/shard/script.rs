@@ -15,7 +15,7 @@ use crate::shard::clients::Reading;
 use crate::shard::message::{Body, Message, Party};
 use crate::shard::trace::Fact;
 use crate::shard::world::inspection::Inspection;
-use crate::shard::world::{MakeBatch, Settings, World};
+use crate::shard::world::{MakeBatch, Rules, Settings, World};
 use crate::shard::{language, text};
 use crate::words::{self, number};
 
@@ -24,6 +24,8 @@ cluster [shards=2] [groups=2] [chunk=1] [lag=0] [rounds=2] [pairs=2] [ttl=100] [
         [txns=9] [parked=9]   groups with equal parts of the shards; bounds: bytes of a chunk, items left at the
                               freeze, passes before it, moves from a group to another, ms, answers kept for a client,
                               clients and transactions of a shard, requests that wait in it
+cluster .. bundles=false      groups begin with the rules from before bundles
+bundles g1                    the group turns bundles on
 join 3 [1 2 3], leave 1       a group begins on these nodes; a group ends
 move 0 1 to 2                 these shards are to be served by group 2
 swap 0 1                      two shards are to change places
@@ -42,6 +44,7 @@ txn c1: if 0/a = 5, .. then OP, .. else OP, ..
                               compares: = != < > a value or a version (v3); number < 5; present, absent. Beside them: a key
                               expires 50 ms after the branch, or never: 0/a lives 50, 0/a lives forever [otherwise]
 retry c1 [#2] [at g2]         c1's last request again, or another one, bit for bit
+batch txn c1: ..; put c2 ..   the requests for one group arrive in one batch; transactions then form a bundle
 lose reply c1                 the next reply to c1 is lost
 give up c1                    c1 waits for no answer any more, and its next request says so
 get 0/a, scan 0 [at g2]       a read; waits for transactions that are about to change what it reads
@@ -80,6 +83,9 @@ bug NAME, bug off             switches a seeded bug on or off, in builds that ha
 quiet COMMAND                 without its trace";
 
 const NO_MESSAGE: &str = "no such message is under way";
+/// The commands that a batch may have. Each sends one request.
+const BATCHED: &[&str] =
+    &["put", "append", "delete", "incr", "cas", "claim", "expire", "persist", "ack", "txn", "retry"];
 /// Maximum time in a script, in ms. Leaders count it in µs, and add durations to it.
 const CLOCK_MS_MAX: u64 = 1 << 50;
 
@@ -149,8 +155,8 @@ fn settings(words: &[&str]) -> Result<Settings, String> {
         ahead_max_ms: 20,
         ..Limits::default()
     };
-    let mut settings =
-        Settings { shards: 2, groups: 2, limits, master: shardmaster::limits::Limits::default() };
+    let master = shardmaster::limits::Limits::default();
+    let mut settings = Settings { shards: 2, groups: 2, limits, master, rules: Rules::Bundles };
     for word in words {
         let (name, value) = words::setting(word)?;
         match name {
@@ -166,6 +172,13 @@ fn settings(words: &[&str]) -> Result<Settings, String> {
             "txns" => settings.limits.txns_per_shard = number(value)?,
             "parked" => settings.limits.parked_per_shard = number(value)?,
             "pairs" => settings.master.moves_per_pair = number(value)?,
+            "bundles" => {
+                settings.rules = match value {
+                    "true" => Rules::Bundles,
+                    "false" => Rules::Legacy,
+                    _ => return Err(format!("{value} is neither true nor false")),
+                }
+            }
             _ => return Err(format!("{name} is no setting")),
         }
     }
@@ -181,6 +194,8 @@ fn run(world: &mut World, words: &[&str]) -> Result<(), String> {
         ["changes", shard, "after", version, "at", "follower"] => {
             return world.changes(ShardId(number(shard)?), number(version)?, None, true);
         }
+        ["batch", words @ ..] => return batch(world, words),
+        ["bundles", which] => world.start_bundles(group(world, which)?),
         ["follower", ..] => return follower(world, words),
         ["cut", ..] => return cluster_snapshot(world, words),
         [words @ .., "at", group] => return ask(world, words, Some(text::group_id(group)?)),
@@ -238,6 +253,29 @@ fn run(world: &mut World, words: &[&str]) -> Result<(), String> {
         _ => return ask(world, words, None),
     }
     Ok(())
+}
+
+/// Splits the words after `batch` into its commands. A semicolon at the end of a word ends a command.
+pub fn batch_commands<'a>(words: &[&'a str]) -> Vec<Vec<&'a str>> {
+    let command = |words: &[&'a str]| -> Vec<&'a str> {
+        words.iter().map(|word| word.trim_end_matches(';')).filter(|word| !word.is_empty()).collect()
+    };
+    words.split_inclusive(|word| word.ends_with(';')).map(command).collect()
+}
+
+/// Sends several requests in one batch.
+fn batch(world: &mut World, words: &[&str]) -> Result<(), String> {
+    let commands = batch_commands(words);
+    let is_request = |command: &Vec<&str>| command.first().is_some_and(|verb| BATCHED.contains(verb));
+    if commands.is_empty() || !commands.iter().all(is_request) {
+        return Err("a batch has only writes and transactions, with `;` between them".to_string());
+    }
+    world.gather(|world| {
+        commands.iter().try_for_each(|command| match &command[..] {
+            [words @ .., "at", group] => ask(world, words, Some(text::group_id(group)?)),
+            words => ask(world, words, None),
+        })
+    })
 }
 
 /// Runs the commands for the follower of a group.
@@ -488,6 +526,11 @@ mod tests {
             "deliver #1",
             "duplicate #x",
             "tick 18446744073709551615",
+            "batch",
+            "batch get 0/a",
+            "batch put c1 0/a x; batch put c2 0/a y",
+            "bundles g7",
+            "cluster bundles=maybe",
         ];
         let found = run(&wrong);
         assert_eq!(found.len(), wrong.len() - 1, "all but one are mistakes: {found:?}");
@@ -514,6 +557,15 @@ mod tests {
             let found = run(&["cluster", "put c1 0/a x for 50", "delete c1 0/a", "leader g1 dies", request]);
             assert_eq!(found.last().unwrap(), "  -> c2 refused: was never here");
         }
+    }
+
+    #[test]
+    fn an_attempt_may_be_aborted_in_the_batch_in_which_it_begins() {
+        let locked = ["cluster bundles=false", "txn c4: get 0/a, get 1/a", "deliver Prepare"];
+        let found =
+            run(&[&locked[..], &["batch txn c3: swap 1/a 0/b; txn c1: swap 1/a 0/c", "finish"]].concat());
+        assert!(found.iter().any(|line| line.starts_with("  -> c3 #1 refused: conflict")), "{found:#?}");
+        assert_eq!(found.last().unwrap(), "all is answered");
     }
 
     #[test]

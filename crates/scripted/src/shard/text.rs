@@ -6,6 +6,7 @@ use kvstore::handoff::{CopyPosition, Item, Position};
 use kvstore::key::shard_of;
 use kvstore::query::{Change, ChangeKind, ShardChanges};
 use paxos::ids::{ClientId, Generation, GroupId};
+use paxos::rsm::state_machine::RequestId;
 use shardmaster::ids::{GroupRef, Owner, ShardId};
 
 /// `g1`, or `g3.2` for a group that the second ShardMap created.
@@ -25,6 +26,11 @@ pub(crate) fn group_id(word: &str) -> Result<GroupId, String> {
 /// `c1`.
 pub fn client(client: ClientId) -> String {
     format!("c{}", client.0)
+}
+
+/// `c1 #3`: a request, by its client and its sequence.
+pub fn request(id: RequestId) -> String {
+    format!("{} {}", client(id.client), id.sequence)
 }
 
 /// Parses `c1`.

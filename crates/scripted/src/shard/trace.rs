@@ -36,6 +36,10 @@ pub enum Fact {
     NoEffect,
     /// Keys have expired.
     KeysExpired,
+    /// A transaction or a request has waited for as long as it may.
+    WaitIsOver,
+    /// A transaction waits for the next bundle.
+    Queued,
     /// The shardmaster names the owner of a shard.
     Owner,
     /// The copy of a shard is in this phase.

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use kvstore::command::Request;
 use kvstore::handoff::{CopyPhase, CopyStatus};
 use kvstore::store::Store;
-use kvstore::txn::TxnState;
+use kvstore::txn::{Attempt, TxnState};
 use paxos::codec;
 use shardmaster::ids::{Epoch, ShardId};
 use shardmaster::master::Master;
@@ -75,7 +75,7 @@ pub fn group(store: &Store) -> View {
 }
 
 /// The transactions at a group: records of those that it coordinates, locks, and requests that wait for
-/// locks.
+/// locks or for a bundle.
 pub(crate) fn txns(store: &Store) -> View {
     let mut view = View::new();
     for status in store.txns() {
@@ -85,7 +85,7 @@ pub(crate) fn txns(store: &Store) -> View {
         let (kind, rest) = match status.state {
             TxnState::Prepared | TxnState::Waiting => ("lock", keys.join(" ")),
             TxnState::Undecided | TxnState::Committed | TxnState::Aborted => {
-                ("record", format!("waits for {}", waits_for.join(", ")))
+                ("record", format!("waits for {}{}", waits_for.join(", "), bundle(store, &status.attempt)))
             }
         };
         let line = Fact::Txn(status.state).line(format!("{}, {rest}", status.state.word()));
@@ -98,7 +98,16 @@ pub(crate) fn txns(store: &Store) -> View {
             view.insert(name, language::request(&request.op, store.shard_count()).into());
         }
     }
+    for id in store.queued() {
+        view.insert(format!("queue {}", text::request(id)), Fact::Queued.line("waits for the next bundle"));
+    }
     view
+}
+
+/// Names the members of an undecided attempt, if it has several.
+fn bundle(store: &Store, attempt: &Attempt) -> String {
+    let members: Vec<String> = store.members(attempt).into_iter().map(text::request).collect();
+    if members.len() > 1 { format!("; a bundle of {}", members.join(", ")) } else { String::new() }
 }
 
 fn copy_line(copy: &CopyStatus, fence: Epoch, is_draining: bool) -> Line {

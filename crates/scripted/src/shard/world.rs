@@ -30,6 +30,7 @@ use crate::shard::trace::{Fact, Line};
 use crate::shard::{language, text, view};
 use crate::violation::{Violation, listed};
 
+mod batches;
 mod cluster_snapshots;
 mod faults;
 pub(super) mod inspection;
@@ -54,6 +55,16 @@ pub(super) struct Settings {
     pub(super) groups: u32,
     pub(super) limits: Limits,
     pub(super) master: shardmaster::limits::Limits,
+    pub(super) rules: Rules,
+}
+
+/// The rules for transactions with which a group begins.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Rules {
+    /// Those of a real group from its first transaction with another group on.
+    Bundles,
+    /// Those before it, until the script turns bundles on.
+    Legacy,
 }
 
 /// A group, as its applied state. An entry is chosen and applied in the step that delivers it, which is what
@@ -90,6 +101,9 @@ pub(super) struct World {
     pub(super) master_up: bool,
     pub(super) groups: BTreeMap<GroupRef, Group>,
     limits: Limits,
+    rules: Rules,
+    /// The requests that will arrive in one batch at each group, while a script lists them.
+    gathered: Option<Vec<(GroupRef, Request)>>,
     pub(super) net: Queue<Message>,
     /// Messages that were delivered, but whose duty isn't done yet. They are repeated only once nothing else
     /// changes.
@@ -111,8 +125,11 @@ pub(super) struct World {
 }
 
 impl Group {
-    fn new(limits: &Limits, shards: u16, owned: &[ShardId]) -> Group {
-        let store = Store::new(limits.clone(), shards, owned);
+    fn new(rules: Rules, limits: &Limits, shards: u16, owned: &[ShardId]) -> Group {
+        let store = match rules {
+            Rules::Bundles => Store::new(limits.clone(), shards, owned),
+            Rules::Legacy => Store::without_bundles(limits.clone(), shards, owned),
+        };
         let (ballot, clock) = (Ballot { round: 1, node: NodeId(1) }, LeaderClock::default());
         Group {
             store,
@@ -140,11 +157,11 @@ impl Group {
         replies
     }
 
-    /// Builds the batch for an entry, as a leader does.
-    fn batch_of(&mut self, entry: Option<&[u8]>, time: LogTime, now_ms: u64) -> Vec<u8> {
+    /// Builds the batch for some entries, as a leader does.
+    fn batch_of(&mut self, entries: &[Vec<u8>], time: LogTime, now_ms: u64) -> Vec<u8> {
         let mut batch = BatchBuilder::default();
-        let formats = entry.map_or(Formats::BASE, formats_of);
-        if let Some(entry) = entry {
+        let formats = entries.iter().map(|entry| formats_of(entry)).max().unwrap_or(Formats::BASE);
+        for entry in entries {
             batch.push(entry);
         }
         batch.need(formats);
@@ -172,7 +189,7 @@ impl Group {
 
 impl World {
     pub(super) fn new(settings: &Settings) -> World {
-        let Settings { shards, groups, limits, master } = settings;
+        let Settings { shards, groups, limits, master, rules } = settings;
         let ids: Vec<GroupId> = (1..=*groups).map(GroupId).collect();
         let owner = |shard: u16| ids[usize::from(shard) * ids.len() / usize::from(*shards)];
         let owners: Vec<GroupId> = (0..*shards).map(owner).collect();
@@ -183,6 +200,8 @@ impl World {
             master_up: true,
             groups: BTreeMap::new(),
             limits: limits.clone(),
+            rules: *rules,
+            gathered: None,
             net: Queue::default(),
             given: Vec::new(),
             clients: Clients::default(),
@@ -197,7 +216,7 @@ impl World {
         };
         for at in world.master.groups().map(|group| group.group_ref) {
             let owned = (0..*shards).filter(|shard| owner(*shard) == at.group).map(ShardId);
-            world.groups.insert(at, Group::new(limits, *shards, &owned.collect::<Vec<_>>()));
+            world.groups.insert(at, Group::new(*rules, limits, *shards, &owned.collect::<Vec<_>>()));
         }
         for Member { node, incarnation } in (1..=NODES).map(member) {
             let peer = String::new();
@@ -263,7 +282,7 @@ impl World {
         let named: Vec<GroupRef> = self.master.groups().map(|group| group.group_ref).collect();
         self.groups.retain(|at, _| named.contains(at));
         for at in named {
-            let new = || Group::new(&self.limits, self.master.shard_count(), &[]);
+            let new = || Group::new(self.rules, &self.limits, self.master.shard_count(), &[]);
             self.groups.entry(at).or_insert_with(new);
         }
     }
@@ -306,7 +325,7 @@ impl World {
         for op in ops {
             let request = self.clients.request(client, op, self.master.shard_count(), LogTime(self.clock_ms));
             let at = self.asked(request.shard, None)?;
-            let replies = self.apply(at, &paxos::codec::encode(&request));
+            let replies = self.apply(at, &[paxos::codec::encode(&request)]);
             self.answer_clients(at, replies, Some(RequestId { client, sequence: request.sequence }));
         }
         self.lines.truncate(lines);
@@ -325,17 +344,20 @@ impl World {
         let at = self.asked(request.shard, at)?;
         self.clients.on_attempt(request);
         let Some(group) = self.groups.get(&at) else { return Ok(()) };
-        let op = language::request(&request.op, self.master.shard_count());
         let to = text::group(at);
-        let what = format!("{} {} {op}", text::client(request.client), request.sequence);
+        let what = self.words_of(request);
         if !group.up {
             self.note(format!("{to} <- {what}: down"));
+            return Ok(());
+        }
+        if let Some(gathered) = &mut self.gathered {
+            gathered.push((at, request.clone()));
             return Ok(());
         }
         let (end, before) = (group.end, group.store.clone());
         self.note(format!("{to} {end} <- {what}"));
         let id = RequestId { client: request.client, sequence: request.sequence };
-        let replies = self.apply(at, &paxos::codec::encode(request));
+        let replies = self.apply(at, &[paxos::codec::encode(request)]);
         let own = replies.iter().find(|(of, _)| *of == id).map(|(_, reply)| reply.clone());
         if own.is_none() {
             self.note(Fact::Waits.line("  waits"));
@@ -349,6 +371,12 @@ impl World {
         self.act(at);
         self.check();
         Ok(())
+    }
+
+    /// The client, the sequence and the operation of a request.
+    fn words_of(&self, request: &Request) -> String {
+        let op = language::request(&request.op, self.master.shard_count());
+        format!("{} {} {op}", text::client(request.client), request.sequence)
     }
 
     /// Checks that a request without an effect left the state unchanged, except for the log time and the led time.
@@ -440,19 +468,19 @@ impl World {
 
     // Groups.
 
-    /// Puts an entry into the log of a group, where it is chosen and applied. Returns all replies of this
+    /// Puts a batch into the log of a group, where it is chosen and applied. Returns all replies of this
     /// step.
-    fn apply(&mut self, at: GroupRef, entry: &[u8]) -> Vec<(RequestId, Reply)> {
+    fn apply(&mut self, at: GroupRef, entries: &[Vec<u8>]) -> Vec<(RequestId, Reply)> {
         let Some(group) = self.groups.get_mut(&at) else { return Vec::new() };
         let time = LogTime(self.clock_ms.saturating_sub(group.behind_ms));
-        let batch = match &mut self.hostile {
-            Some(make) => make(entry, time),
-            None => group.batch_of(Some(entry), time, self.clock_ms),
-        };
+        if let Some(make) = &mut self.hostile {
+            return entries.iter().flat_map(|entry| group.apply(make(entry, time))).collect();
+        }
+        let batch = group.batch_of(entries, time, self.clock_ms);
         group.apply(batch)
     }
 
-    /// Lets time pass. Leaders propose empty batches where keys expire.
+    /// Lets time pass. Leaders propose empty batches where keys expire, and where transactions wait for a bundle.
     pub(super) fn pass(&mut self, ms: u64) {
         let end = self.clock_ms + ms;
         loop {
@@ -460,23 +488,7 @@ impl World {
             let Some((wakes_at, at)) = wakes.min().filter(|(wakes_at, _)| *wakes_at <= end) else { break };
             self.clock_ms = self.clock_ms.max(wakes_at);
             self.checker.set_time(self.clock_ms);
-            let Some(group) = self.groups.get_mut(&at) else { break };
-            let (keys, slot) = (group.store.keys(), group.end);
-            let time = LogTime(self.clock_ms.saturating_sub(group.behind_ms));
-            let batch = group.batch_of(None, time, self.clock_ms);
-            let was_closed = group.store.is_closed();
-            group.apply(batch);
-            let has_opened = was_closed && !group.store.is_closed();
-            let expired = keys - group.store.keys();
-            if expired > 0 {
-                let line = format!("{} {slot}: {expired} expired at {}", text::group(at), self.clock_ms);
-                self.note(Fact::KeysExpired.line(line));
-            }
-            if has_opened {
-                self.note(format!("{} {slot}: opens by itself at {}", text::group(at), self.clock_ms));
-                self.act(at);
-            }
-            self.check();
+            self.wake(at);
         }
         self.clock_ms = end;
         self.checker.set_time(end);
@@ -486,7 +498,7 @@ impl World {
     fn log(&mut self, at: GroupRef, command: GroupCommand) -> Option<Reply> {
         self.sequence += 1;
         let request = GroupRequest { client: AGENT, sequence: Sequence(self.sequence), command };
-        let mut replies = self.apply(at, &request.encode());
+        let mut replies = self.apply(at, &[request.encode()]);
         let own = replies.extract_if(.., |(id, _)| *id == request.id()).last();
         self.answer_clients(at, replies, None);
         own.map(|(_, reply)| reply)
@@ -522,7 +534,9 @@ impl World {
                 command => command.attempt().home,
             };
             let is_courtesy = matches!(duty.command, TxnCommand::Refuse { .. });
-            if !pending.contains(&duty) && !is_courtesy && served.contains(&sender) {
+            let is_recorded =
+                pending.contains(&duty) || pending.iter().any(|it| overtakes(&it.command, &duty.command));
+            if !is_recorded && !is_courtesy && served.contains(&sender) {
                 self.record_verdict(Err(self.checker.unrecorded(at, &duty.command)));
             }
             if let Some(message) = self.addressed(at, duty)
@@ -821,7 +835,10 @@ impl World {
         let groups = self.groups.iter().map(|(at, group)| (text::group(*at), view::group(&group.store)));
         let is_selected = |line: &String| {
             only.is_none_or(|shard| {
-                line.starts_with(&format!("{shard}:")) || line.starts_with(&format!("{shard} "))
+                // The queue belongs to the whole group.
+                [format!("{shard}:"), format!("{shard} "), "queue ".to_string()]
+                    .iter()
+                    .any(|it| line.starts_with(it))
             })
         };
         let lines = views.chain(groups).flat_map(|(party, view)| {
@@ -836,6 +853,13 @@ impl World {
 fn received(message: &Message, slot: Slot) -> Line {
     let Message { from, to, body } = message;
     Fact::Received(Box::new(body.clone())).line(format!("{to} {slot} <- {from} {message}"))
+}
+
+/// Whether a decision makes a Prepare obsolete. An attempt may be aborted in the batch in which it begins, and then its
+/// leader sends both.
+fn overtakes(decide: &TxnCommand, prepare: &TxnCommand) -> bool {
+    matches!((decide, prepare), (TxnCommand::Decide { .. }, TxnCommand::Prepare { .. }))
+        && (decide.attempt(), decide.to()) == (prepare.attempt(), prepare.to())
 }
 
 /// The members of the first groups.

@@ -61,7 +61,7 @@ fn every_lesson_and_puzzle_passes_its_checks() {
     let mistakes: Vec<String> =
         catalog.lessons.iter().chain(&catalog.puzzles).filter_map(|e| check(&e.name)).collect();
     assert!(mistakes.is_empty(), "{mistakes:#?}");
-    assert_eq!(catalog.lessons.len(), 24);
+    assert_eq!(catalog.lessons.len(), 25);
     assert_eq!(catalog.bugs.len(), catalog.puzzles.len());
 }
 
@@ -70,7 +70,7 @@ fn every_bug_that_breaks_a_property_in_a_golden_script_has_a_puzzle() {
     let catalog = catalog::catalog().unwrap();
     let scripts = catalog.scripts.iter().filter(|script| script.world != WorldName::Replication);
     let scripts: Vec<Script> = scripts.map(|script| catalog::golden(&script.name).unwrap()).collect();
-    // Scripts run none of the code of nodes, and have no mirrors, tenants or bundles.
+    // Scripts run none of the code of nodes, and have no mirrors or tenants. The bugs of bundles have no puzzles.
     let is_scripted = |bug: &&Mutant| {
         !["P15", "P16"].iter().any(|property| bug.rule().starts_with(property))
             && !bug.name().contains("quota")

@@ -1,6 +1,6 @@
 //! The pictures of the worlds of shards and replication show what happened, and their limits are enforced.
 
-use lab::script::WorldName;
+use lab::script::{Script, WorldName};
 use lab::view::{PendingKind, Row, View};
 
 use crate::play;
@@ -75,4 +75,35 @@ fn a_command_past_a_limit_is_refused() {
         let errors = play(world, &commands).errors;
         assert!(errors.len() == 1 && errors[0].text.contains(reason), "{commands}: {errors:?}");
     }
+}
+
+/// Returns the picture of the shards after these commands, which may contain semicolons.
+fn play_lines(commands: &[&str]) -> View {
+    lab::view(&Script::parse(WorldName::Shard, &commands.join("\n")).unwrap()).unwrap()
+}
+
+#[test]
+fn a_bundle_shows_its_members_the_queue_and_all_writes_of_its_commit() {
+    let bundle = "batch txn c1: incr 0/a -1, incr 1/b 1; txn c2: incr 0/c -2, incr 1/b 2";
+    let begun = ["cluster", bundle, "txn c3: incr 0/d -3, incr 1/b 3"];
+    let view = play_lines(&begun);
+    assert_eq!(
+        row(&view, "g1").facts,
+        ["the bundle of c1 #1, c2 #1 is undecided", "c1 #1 locks a, c", "c3 #1 is queued"]
+    );
+
+    let view = play_lines(&[&begun[..], &["deliver Prepare", "deliver Granted"]].concat());
+    assert_eq!(row(&view, "g2").pending[0].detail, "c1 #1: commit, b=1, b=3");
+}
+
+#[test]
+fn a_batch_is_within_the_limits() {
+    let batch = |clients: &[u32]| {
+        let requests: Vec<String> = clients.iter().map(|client| format!("ack c{client}")).collect();
+        format!("batch {}", requests.join("; "))
+    };
+    let errors = play_lines(&["cluster", &batch(&[1; 11])]).errors;
+    assert!(errors[0].text.contains("at most 10 requests"), "{errors:?}");
+    let errors = play_lines(&["cluster", &batch(&[1, 2, 3, 4, 5, 6]), &batch(&[7, 8, 9, 10, 11])]).errors;
+    assert!(errors[0].text.contains("at most 10 clients"), "{errors:?}");
 }

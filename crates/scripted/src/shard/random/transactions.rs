@@ -1,5 +1,6 @@
 //! Random scripts of transactions over shards that move. There are transfers between accounts, reads of the
 //! whole bank, lists that transactions append to, swaps in opposite directions, and requests on single keys.
+//! Some arrive in one batch, and form bundles.
 //! Leaders die, groups lose their majority, and messages are lost, repeated, late or misdirected. P7, P8 and
 //! P9 are checked after every step. When the faults are over, everything is answered and nothing is locked
 //! (P10).
@@ -7,6 +8,8 @@
 use crate::prng::Prng;
 
 const SHARDS: u64 = 4;
+/// Share of the scripts whose groups turn bundles on only in the middle, each at its own time, as real groups do.
+const UPGRADES_PER_MILLE: u64 = 200;
 /// Reads all accounts. There is one in each shard, and their sum is always 0.
 const BANK: &str = "get 0/a, get 1/a, get 2/a, get 3/a";
 
@@ -38,6 +41,15 @@ fn ask(prng: &mut Prng) -> String {
     }
 }
 
+/// Generates requests that arrive together. The transactions among them that have one coordinator form a bundle.
+fn batch(prng: &mut Prng) -> String {
+    let count = prng.between(2, 5);
+    let mut requests: Vec<String> = (0..count).map(|_| ask(prng)).collect();
+    requests.retain(|request| !request.starts_with("get") && !request.starts_with("scan"));
+    requests.push(format!("retry c{}", prng.below(4) + 1));
+    format!("batch {}", requests.join("; "))
+}
+
 /// Generates a single step of a transaction. In scripts of such steps few messages are repeated, so that a
 /// lost or misdirected one matters.
 fn step(prng: &mut Prng) -> String {
@@ -66,7 +78,8 @@ fn draw(prng: &mut Prng, terse: bool) -> String {
     let place = if prng.chance(200) { "m".to_string() } else { format!("g{group}") };
     let first = prng.below(3) + 1;
     match prng.below(60) {
-        0..=13 => ask(prng),
+        0..=10 => ask(prng),
+        11..=13 => batch(prng),
         14..=15 => format!("retry c{client} at g{group}"),
         16..=17 => format!("retry c{client}"),
         18 => format!("retry c{client} #{}", first),
@@ -114,6 +127,13 @@ pub fn script(seed: u64) -> Vec<String> {
     )];
     let terse = prng.chance(500);
     commands.extend((0..super::STEPS).map(|_| draw(&mut prng, terse)));
+    if prng.chance(UPGRADES_PER_MILLE) {
+        commands[0].push_str(" bundles=false");
+        for group in 1..=4 {
+            let place = prng.between(1, super::STEPS) as usize;
+            commands.insert(place, format!("bundles g{group}"));
+        }
+    }
     commands.extend(super::calm().chain(["release", "finish"].map(String::from)));
     commands.extend([format!("txn c9: {BANK}"), "finish".to_string()]);
     commands

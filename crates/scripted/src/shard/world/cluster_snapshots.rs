@@ -207,11 +207,11 @@ impl World {
     fn restored(&self, snapshot: &KeptClusterSnapshot<'_>) -> Result<Vec<String>, Violation> {
         let shards: Vec<ShardId> = (0..snapshot.shards).map(ShardId).collect();
         let store = Store::awaiting_backup(self.limits.clone(), snapshot.shards, &shards);
-        let mut group = Group { store, ..Group::new(&self.limits, snapshot.shards, &[]) };
+        let mut group = Group { store, ..Group::new(self.rules, &self.limits, snapshot.shards, &[]) };
         let commands = snapshot.restore_commands(self.clock_ms / 1000).map_err(inconsistent)?;
         for command in commands.into_iter().map(GroupCommand::Restore) {
             let entry = GroupRequest { client: AGENT, sequence: Sequence(group.end.0), command }.encode();
-            let batch = group.batch_of(Some(&entry), LogTime(0), 0);
+            let batch = group.batch_of(&[entry], LogTime(0), 0);
             group.apply(batch);
         }
         let mut lines = Vec::new();

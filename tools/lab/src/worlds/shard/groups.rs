@@ -145,20 +145,25 @@ fn cell(cluster: Inspection<'_>, store: &Store, shard: ShardId) -> Cell {
     }
 }
 
-/// Describes the records, the locks, and the requests that wait for locks.
+/// Describes the records, the locks, and the requests that wait for a bundle or for locks.
 fn transactions(store: &Store) -> Vec<String> {
     let mut facts = Vec::new();
     for txn in store.txns() {
         let name = format!("{} {}", text::client(txn.attempt.age.client), txn.attempt.age.sequence);
+        let members: Vec<String> = store.members(&txn.attempt).into_iter().map(text::request).collect();
         let keys = txn.keys.iter().map(|key| text::name(key)).collect::<Vec<_>>().join(", ");
         facts.push(match txn.state {
             TxnState::Prepared => format!("{name} locks {keys}"),
             TxnState::Waiting => format!("{name} waits for {keys}"),
+            TxnState::Undecided if members.len() > 1 => {
+                format!("the bundle of {} is undecided", members.join(", "))
+            }
             TxnState::Undecided | TxnState::Committed | TxnState::Aborted => {
                 format!("{name} is {}", txn.state.word())
             }
         });
     }
+    facts.extend(store.queued().into_iter().map(|id| format!("{} is queued", text::request(id))));
     let parked =
         store.parked().into_iter().filter_map(|(_, bytes)| paxos::codec::decode::<Request>(&bytes).ok());
     facts

@@ -1,9 +1,11 @@
 //! The world of shards: clients, the shardmaster and groups. A group is one row, because consensus makes its
 //! replicas act as one.
 
+use std::collections::BTreeSet;
+
 use scripted::shard::Inspection;
 use scripted::shard::message::Party;
-use scripted::shard::script::Script;
+use scripted::shard::script::{Script, batch_commands};
 use scripted::shard::text;
 
 use crate::diagram::{ArrowKind, Caption};
@@ -27,6 +29,8 @@ const KEYS_MAX: u64 = 1_200;
 const MOVING_KEYS_MAX: u64 = 64;
 /// Number of messages from which on no more are copied.
 const MESSAGES_MAX: usize = 32;
+/// Maximum number of requests in a batch. Each is a line in the picture.
+const BATCHED_MAX: usize = 10;
 /// Maximum number of rounds in one command.
 const ROUNDS_MAX: u64 = 100;
 /// Maximum time that passes in one command, in ms. While keys expire, each second is an entry.
@@ -114,14 +118,11 @@ fn admit_setting(word: &str) -> Result<(), String> {
 
 fn admit(cluster: Inspection<'_>, words: &[&str]) -> Result<(), String> {
     let require = |holds: bool, limit: String| holds.then_some(()).ok_or(format!("the laboratory {limit}"));
-    if let [verb, client, ..] = words
-        && REQUESTS.contains(verb)
-        && client.starts_with('c')
-    {
-        let calls = cluster.calls();
-        let is_known = calls.keys().any(|id| text::client(*id) == client.trim_end_matches(':'));
-        require(is_known || calls.len() < CLIENTS_MAX, format!("allows at most {CLIENTS_MAX} clients"))?;
-    }
+    let commands = if let ["batch", rest @ ..] = words { batch_commands(rest) } else { vec![words.to_vec()] };
+    require(commands.len() <= BATCHED_MAX, format!("allows at most {BATCHED_MAX} requests in a batch"))?;
+    let mut clients: BTreeSet<String> = cluster.calls().into_keys().map(text::client).collect();
+    clients.extend(commands.iter().filter_map(|command| sender(command)).map(String::from));
+    require(clients.len() <= CLIENTS_MAX, format!("allows at most {CLIENTS_MAX} clients"))?;
     match words {
         ["round", count] => at_most(count, ROUNDS_MAX, "rounds in one step"),
         ["tick", ms] if keys(cluster) > MOVING_KEYS_MAX => {
@@ -149,6 +150,12 @@ fn admit(cluster: Inspection<'_>, words: &[&str]) -> Result<(), String> {
         }
         _ => Ok(()),
     }
+}
+
+/// The client of a command that sends a new request.
+fn sender<'a>(words: &[&'a str]) -> Option<&'a str> {
+    let [verb, client, ..] = words else { return None };
+    (REQUESTS.contains(verb) && client.starts_with('c')).then(|| client.trim_end_matches(':'))
 }
 
 fn keys(cluster: Inspection<'_>) -> u64 {

@@ -89,8 +89,10 @@ fn answer(answer: &TxnAnswer) -> String {
 }
 
 fn decision(decision: &Decision) -> String {
-    let (Decision::Commit { writes, .. } | Decision::Install { writes, .. }) = decision else {
-        return "abort".to_string();
+    let writes: Vec<_> = match decision {
+        Decision::Abort => return "abort".to_string(),
+        Decision::Commit { writes, .. } | Decision::Install { writes, .. } => writes.iter().collect(),
+        Decision::Series { steps, .. } => steps.iter().flat_map(|step| &step.writes).collect(),
     };
     let writes = writes.iter().map(|(key, value)| match value {
         Some(value) => format!(", {}={}", text::name(key), text::lossy(value)),
@@ -170,9 +172,10 @@ pub(super) fn caption(event: &Event) -> Option<Caption> {
             Some(Caption::new(Shape::Answer, colour, text))
         }
         Input::Received { from, .. } if is_client(from) => {
-            let has = |fact| event.facts.contains(&fact);
-            let text = if has(Fact::Waits) { "waits" } else { "" };
-            dot(Colour::Group, if has(Fact::Txn(TxnState::Prepared)) { "locks" } else { text })
+            let texts =
+                [(Fact::Txn(TxnState::Prepared), "locks"), (Fact::Queued, "queues"), (Fact::Waits, "waits")];
+            let text = texts.into_iter().find(|(fact, _)| event.facts.contains(fact));
+            dot(Colour::Group, text.map_or("", |(_, text)| text))
         }
         Input::Received { .. } => reaction(&event.facts).or_else(|| dot(Colour::Group, "")),
         Input::Lost { .. } => dot(Colour::Bad, "lost"),
@@ -183,6 +186,9 @@ pub(super) fn caption(event: &Event) -> Option<Caption> {
         }
         Input::Other(_) if event.facts.contains(&Fact::KeysExpired) => {
             Some(Caption::new(Shape::Clock, Colour::Election, "keys expire"))
+        }
+        Input::Other(_) if event.facts.contains(&Fact::WaitIsOver) => {
+            Some(Caption::new(Shape::Clock, Colour::Group, "stops waiting"))
         }
         Input::Other(text) => match text.strip_prefix("<- ") {
             Some(command) => match command.split(':').next().unwrap_or(command) {
