@@ -8,7 +8,7 @@ use crate::groups::{append, request};
 use crate::kind::Kind;
 use crate::lease::bounds::{FAST, SLOW};
 use crate::replicas::bounds::{Before, Bounds, FIXED};
-use crate::txn::bounds::{append_to, get, single, transaction};
+use crate::txn::bounds::{Rules, append_to, get, single, transaction};
 use crate::{claims, expiry, handoff, lease, once, pair, txn, watch};
 
 pub mod bundles;
@@ -252,7 +252,7 @@ fn basic() -> Vec<Named> {
             name: "two-phase-commit",
             about: "two transactions append to the same two keys, each from its side, two tries each",
             kind: Kind::Commit(two_phase_commit()),
-            states: 145_075,
+            states: 97_447,
         },
         Named {
             name: "two-phase-commit-readers",
@@ -264,19 +264,13 @@ fn basic() -> Vec<Named> {
                 ],
                 ..two_phase_commit()
             }),
-            states: 151_555,
+            states: 100_687,
         },
         Named {
             name: "two-phase-commit-side",
             about: "as two-phase-commit, but both have the same home shard",
-            kind: Kind::Commit(txn::bounds::Bounds {
-                ops: vec![
-                    transaction(2, vec![append_to("a", b'1'), append_to("d", b'1')]),
-                    transaction(3, vec![append_to("a", b'2'), append_to("d", b'2')]),
-                ],
-                ..two_phase_commit()
-            }),
-            states: 568_125,
+            kind: Kind::Commit(same_home()),
+            states: 563_197,
         },
         Named {
             name: "two-phase-commit-slow",
@@ -287,13 +281,19 @@ fn basic() -> Vec<Named> {
                 late: 2,
                 ..two_phase_commit()
             }),
-            states: 128_531,
+            states: 114_503,
         },
         Named {
             name: "two-phase-commit-single",
             about: "a transaction that may take too long, a write of one of its keys, a read of both",
             kind: Kind::Commit(txn::bounds::Bounds { expires: 1, ..with_single() }),
-            states: 262_498,
+            states: 263_228,
+        },
+        Named {
+            name: "two-phase-commit-legacy",
+            about: "as two-phase-commit-side, in groups that have no bundles yet",
+            kind: Kind::Commit(txn::bounds::Bounds { rules: Rules::Legacy, ..same_home() }),
+            states: 568_125,
         },
         Named {
             name: "move-during-commit",
@@ -312,7 +312,7 @@ fn basic() -> Vec<Named> {
                 cancels: false,
                 ..move_during_commit()
             }),
-            states: 216_871,
+            states: 199_546,
         },
         Named {
             name: "move-during-commit-single",
@@ -322,7 +322,7 @@ fn basic() -> Vec<Named> {
                 moves: move_during_commit().moves,
                 ..with_single()
             }),
-            states: 104_266,
+            states: 104_347,
         },
         Named {
             name: "naive-replication",
@@ -524,7 +524,19 @@ pub fn two_phase_commit() -> txn::bounds::Bounds {
         late: 1,
         moves: &[],
         cancels: false,
+        rules: Rules::Bundles,
         bug: None,
+    }
+}
+
+/// Two transactions that append to the same two keys in the same order, and so have one coordinator.
+pub fn same_home() -> txn::bounds::Bounds {
+    txn::bounds::Bounds {
+        ops: vec![
+            transaction(2, vec![append_to("a", b'1'), append_to("d", b'1')]),
+            transaction(3, vec![append_to("a", b'2'), append_to("d", b'2')]),
+        ],
+        ..two_phase_commit()
     }
 }
 

@@ -99,9 +99,11 @@ pub(crate) fn ask(store: &mut Store, request: &Request) -> Reply {
     enter(store, &codec::encode(request)).pop().map_or(Reply::Acked, |(_, reply)| reply)
 }
 
-/// Applies an entry without a request, which only advances the log time.
-pub(crate) fn tick(store: &mut Store, time: LogTime) {
-    store.apply_each(&BatchBuilder::default().finish(time), |_, _| {});
+/// Applies an entry without a request, which advances the log time. Returns the replies to requests that waited.
+pub(crate) fn tick(store: &mut Store, time: LogTime) -> Vec<(RequestId, Reply)> {
+    let mut replies = Vec::new();
+    store.apply_each(&BatchBuilder::default().finish(time), |id, reply| replies.push((id, reply)));
+    replies
 }
 
 /// The log entry for a command of a group.

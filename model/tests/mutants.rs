@@ -9,6 +9,7 @@ use std::time::Duration;
 use model::catalog;
 use model::check::{Options, Verdict};
 use model::counterexample::{self, Ending, Recording};
+use model::kind::Kind;
 use model::{cluster_snapshot, lease, replicas, watch};
 use paxos::mutants::{Mutant, switch_on};
 use scripted::golden::replay;
@@ -150,6 +151,28 @@ fn the_models_of_members_watches_and_cluster_snapshots_find_the_bugs_of_their_ru
             assert_eq!(replay::<Script>(&recording.text), recording.text);
         } else {
             assert_needs_its_bug(mutant, &recording);
+        }
+    }
+}
+
+#[test]
+fn the_large_models_of_two_phase_commit_find_the_bugs_of_its_rules() {
+    use model::txn::properties::{P0, SERIAL};
+
+    let _alone = alone();
+    for model in catalog::all() {
+        let Kind::Commit(bounds) = &model.kind else { continue };
+        found(Mutant::LocksNotInSnapshot, model.name, P0);
+        // The other bugs lose or repeat the writes of a participant, and here participants only read.
+        if model.name == "two-phase-commit-readers" {
+            continue;
+        }
+        found(Mutant::DecisionNotLogged, model.name, SERIAL);
+        if bounds.late > 0 {
+            found(Mutant::LockNumberIgnored, model.name, SERIAL);
+        }
+        if bounds.strays() {
+            found(Mutant::StrangerAcknowledges, model.name, SERIAL);
         }
     }
 }

@@ -122,7 +122,7 @@ impl Machines {
 
     fn empty(&self, at: usize) -> Store {
         let owned: Vec<_> = (0..SHARDS).map(ShardId).filter(|shard| first_owner(*shard) == at).collect();
-        Store::new(self.limits.clone(), SHARDS, &owned)
+        Store::without_bundles(self.limits.clone(), SHARDS, &owned)
     }
 
     fn group(&self, at: usize, mut store: Store) -> Checked<Shared<Group>> {

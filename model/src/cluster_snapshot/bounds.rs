@@ -1,12 +1,10 @@
 //! The bounds of the models of cluster snapshots, and the operations of clients.
 
 use kvstore::command::{Request, ShardId};
-use kvstore::entry::GroupCommand;
 use kvstore::limits::Limits;
 use kvstore::store::Store;
 use paxos::codec;
 
-use crate::groups::entry;
 use crate::txn::bounds::{SHARDS, append_to, single, transaction};
 
 /// The keys, by shard.
@@ -61,12 +59,6 @@ pub(crate) fn entries_with(ops: &[Operation], number: usize) -> Vec<Vec<u8>> {
         .filter_map(|number| ops[number].request(number))
         .map(|request| codec::encode(&request))
         .collect()
-}
-
-/// The entry that turns bundles on, if the operations form one.
-pub(crate) fn bundle_switch(ops: &[Operation]) -> Option<Vec<u8>> {
-    (ops.iter().filter(|op| **op == Operation::AppendBoth).count() > 1)
-        .then(|| entry(GroupCommand::StartBundles))
 }
 
 /// The digit that the operation with this number appends.

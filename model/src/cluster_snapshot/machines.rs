@@ -18,7 +18,7 @@ use paxos::rsm::formats::Formats;
 use paxos::rsm::state_machine::{RequestId, StateMachine};
 use shardmaster::orders::{Order, Report};
 
-use crate::cluster_snapshot::bounds::{Bounds, KEYS, bundle_switch, entries_with};
+use crate::cluster_snapshot::bounds::{Bounds, KEYS, entries_with};
 use crate::groups::{
     apply_batch, batch_of, check, enter_at, entry, group, hash_of_store, is_answer, tick_of, txn_duty,
 };
@@ -88,7 +88,7 @@ impl Machines {
     /// A group whose leader has begun to count time.
     pub(super) fn first(&self, at: usize) -> Shared<Group> {
         let mut store = self.bounds.store(at);
-        enter_at(&mut store, tick_of(1, None), bundle_switch(self.bounds.ops).as_deref());
+        enter_at(&mut store, tick_of(1, None), None);
         self.group(at, store).expect("P5: an empty group equals its snapshot")
     }
 

@@ -11,7 +11,6 @@ use std::hash::Hash;
 use std::sync::Arc;
 
 use kvstore::command::{Op, Reply, ShardId};
-use kvstore::entry::GroupCommand;
 use kvstore::handoff::HandoffCommand;
 use kvstore::query::{Answer, Query};
 use kvstore::store::Store;
@@ -259,8 +258,7 @@ impl World for Expiry {
     fn start(&self) -> State {
         let mut stores = [0, 1].map(|at| self.bounds.store(at));
         for store in &mut stores {
-            let switch = self.bounds.commits.then(|| entry(GroupCommand::StartBundles));
-            enter_at(store, tick_of(1, None), switch.as_deref());
+            enter_at(store, tick_of(1, None), None);
         }
         enter_at(&mut stores[1], tick_of(1, Some(self.bounds.ahead)), None);
         let mut at = 0..;

@@ -29,7 +29,7 @@ use shardmaster::ids::Epoch;
 use shardmaster::orders::Order;
 use stateright::Property;
 
-use crate::cluster_snapshot::bounds::{KEYS, batch_with, bundle_switch, entries_with};
+use crate::cluster_snapshot::bounds::{KEYS, batch_with, entries_with};
 use crate::groups::{self, GROUPS, enter_at, entry, group, is_answer, request, tick_of, txn_duty};
 use crate::hashed::{Hashed, Shared, hash_of};
 use crate::memo::Memo;
@@ -312,7 +312,7 @@ impl World for Mirror {
         let first = |side, at| {
             let mut store = clusters::empty(at);
             groups::tick(&mut store, if side == Side::Source { LOG_TIME } else { LogTime(0) });
-            enter_at(&mut store, tick_of(1, None), bundle_switch(bounds.ops).as_deref());
+            enter_at(&mut store, tick_of(1, None), None);
             enter_at(&mut store, tick_of(1, Some(if side == Side::Source { 0 } else { TTL_MS + 1 })), None);
             machines.group(at, store).expect("P5: an empty group equals its snapshot")
         };

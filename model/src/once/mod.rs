@@ -335,9 +335,9 @@ impl World for Once {
                 let done = self.step(&state.group, ticks, |store| {
                     let later = LogTime(StateMachine::log_time(store).0 + 1);
                     if ticks {
-                        tick(store, later)
+                        tick(store, later);
                     } else {
-                        self.restore(store)
+                        self.restore(store);
                     }
                     Reply::Acked
                 })?;

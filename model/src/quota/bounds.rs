@@ -1,12 +1,11 @@
 //! The bounds of a model of quotas.
 
 use kvstore::command::{Op, Request, ShardId};
-use kvstore::entry::GroupCommand;
 use kvstore::txn::{Txn, TxnOp};
 use paxos::codec;
 
 use crate::cluster_snapshot::bounds::KEYS;
-use crate::groups::{GROUPS, entry, request};
+use crate::groups::{GROUPS, request};
 
 /// The prefix of the tenant.
 pub(super) const PREFIX: &str = "t/";
@@ -68,7 +67,6 @@ impl Write {
         if let Write::BundleFrom(_) = self {
             let second = Request { op: first.op, ..self.request(number + 10) };
             entries.extend([second, self.request(number + 20)].iter().map(codec::encode));
-            entries.insert(0, entry(GroupCommand::StartBundles));
         }
         entries
     }

@@ -58,6 +58,15 @@ pub fn only_reads(request: &Request) -> bool {
     matches!(&request.op, Op::Txn(txn) if txn.is_read_only())
 }
 
+/// The rules for transactions that both groups follow.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Rules {
+    /// Those of a real group from its first transaction with another group on.
+    Bundles,
+    /// Those before it, which old logs and nodes of release 0.3.0 need.
+    Legacy,
+}
+
 /// The size of a model.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bounds {
@@ -76,6 +85,8 @@ pub struct Bounds {
     pub moves: &'static [ShardId],
     /// Whether the move may be cancelled.
     pub cancels: bool,
+    /// The rules of the groups.
+    pub rules: Rules,
     /// A seeded bug.
     pub bug: Option<Bug>,
 }
@@ -83,8 +94,11 @@ pub struct Bounds {
 impl Bounds {
     /// A group at its beginning.
     pub fn store(&self, at: usize) -> Store {
-        let owned = (0..SHARDS).map(ShardId).filter(|shard| first_owner(*shard) == at);
-        Store::new(Limits::default(), SHARDS, &owned.collect::<Vec<_>>())
+        let owned: Vec<_> = (0..SHARDS).map(ShardId).filter(|shard| first_owner(*shard) == at).collect();
+        match self.rules {
+            Rules::Bundles => Store::new(Limits::default(), SHARDS, &owned),
+            Rules::Legacy => Store::without_bundles(Limits::default(), SHARDS, &owned),
+        }
     }
 
     /// The keys that the requests name, ascending.
@@ -93,6 +107,14 @@ impl Bounds {
         keys.sort();
         keys.dedup();
         keys
+    }
+
+    /// Whether a transaction must wait for a bundle while the attempt of another one is undecided.
+    pub fn queues(&self) -> bool {
+        let homes: Vec<_> =
+            self.ops.iter().filter(|op| matches!(op.op, Op::Txn(_))).map(|op| op.shard).collect();
+        let share_a_home = (1..homes.len()).any(|at| homes[..at].contains(&homes[at]));
+        self.rules == Rules::Bundles && share_a_home
     }
 
     /// Whether a shard may move, so that messages and requests may arrive at either group.

@@ -153,23 +153,25 @@ impl<'a> Run<'a> {
         self.advance_move()?;
         let mut values = self.values()?;
         for message in self.groups.iter().flat_map(|group| &group.sends) {
-            let TxnCommand::Decide { attempt, shard, decision: Decision::Commit { lock, writes } } =
-                &message.value
-            else {
-                continue;
-            };
+            let TxnCommand::Decide { attempt, shard, decision } = &message.value else { continue };
+            let Some(lock) = decision.lock() else { continue };
             let at = self.server(*shard).ok_or("nobody serves a shard")?;
-            if self.groups[at].lock_of(attempt, *shard) != Some(*lock) {
+            if self.groups[at].lock_of(attempt, *shard) != Some(lock) {
                 continue;
             }
             let status = self.groups[at].store.shard_status(*shard);
             let mut revision = status.map_or(0, |status| status.revision);
-            for (key, value) in writes {
-                let before = values.remove(key);
+            for (key, value) in decision.expand().into_iter().flat_map(writes_of) {
+                let before = values.remove(&key);
                 revision += u64::from(value.is_some() || before.is_some());
-                values.extend(value.clone().map(|value| (key.clone(), (value, revision))));
+                values.extend(value.map(|value| (key, (value, revision))));
             }
         }
         Ok(values)
     }
+}
+
+/// The writes of one transaction. No key expires in these models.
+fn writes_of(decision: Decision) -> Vec<(Vec<u8>, Option<Vec<u8>>)> {
+    if let Decision::Commit { writes, .. } = decision { writes } else { Vec::new() }
 }

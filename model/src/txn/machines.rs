@@ -5,14 +5,16 @@ use std::sync::Arc;
 
 use kvstore::command::{Op, Refusal, Reply, Request, ShardId};
 use kvstore::handoff::{CopyPhase, CopyStatus};
+use kvstore::limits::BUNDLE_WAIT_MS;
 use kvstore::query::{Answer, Query};
 use kvstore::store::Store;
 use kvstore::txn::{Access, Attempt, Decision, TxnAnswer, TxnCommand, TxnDuty, TxnState, TxnStatus};
 use paxos::codec;
+use paxos::ids::LogTime;
 use paxos::rsm::state_machine::{RequestId, StateMachine};
 
 use crate::bugs::Bug;
-use crate::groups::{GROUPS, SENDER, check, enter, enter_command, hash_of_store, is_serving, txn_duty};
+use crate::groups::{GROUPS, SENDER, check, enter, enter_command, hash_of_store, is_serving, tick, txn_duty};
 use crate::hashed::{Hashed, Shared};
 use crate::memo::Memo;
 use crate::steps::{Checked, Panics, Steps};
@@ -74,6 +76,12 @@ impl Group {
     /// The phase of its copy of a shard.
     pub fn phase(&self, shard: ShardId) -> Option<CopyPhase> {
         self.copies.iter().find(|copy| copy.shard == shard).map(|copy| copy.phase)
+    }
+
+    /// Whether queued transactions wait for an undecided attempt, and would go on if time passed.
+    pub fn delays_bundle(&self) -> bool {
+        let is_recent = |txn: &TxnStatus| txn.state == TxnState::Undecided && txn.since_ms < BUNDLE_WAIT_MS;
+        self.txns.iter().any(is_recent) && !self.store.queued().is_empty()
     }
 
     /// Whether it serves a shard.
@@ -181,6 +189,14 @@ impl Machines {
     /// A request of a client arrives at a group.
     pub fn request(&self, at: usize, group: &Shared<Group>, n: usize) -> Checked<Arc<Done>> {
         self.entry(at, group, n, |store| (enter(store, &codec::encode(&self.bounds.ops[n])), None))
+    }
+
+    /// The leader of a group proposes an empty batch, because the next bundle has waited long enough.
+    pub fn end_delay(&self, at: usize, group: &Shared<Group>) -> Checked<Arc<Done>> {
+        self.entry(at, group, "delay ends", |store| {
+            let time = LogTime(store.log_time().0 + BUNDLE_WAIT_MS);
+            (tick(store, time), None)
+        })
     }
 
     /// A new leader of a group doesn't know the locks: only with [`Bug::LocksLost`].

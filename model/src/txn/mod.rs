@@ -5,6 +5,9 @@
 //! leader logs after an answer is what `TxnDuty::take` says. It is in the network too, since leaders change,
 //! and may act twice.
 //!
+//! A transaction stays in its group's queue while an earlier attempt of that group is undecided. Time stands still
+//! otherwise, so `Action::EndDelay` lets it begin beside that attempt, as a leader does after `BUNDLE_WAIT_MS`.
+//!
 //! `TxnDuty::expire` ends an attempt that takes too long. Requests that are refused or answered from the
 //! session table may arrive any number of times.
 //!
@@ -18,6 +21,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use kvstore::command::{Refusal, Reply, ShardId};
+use kvstore::limits::BUNDLE_WAIT_MS;
 use kvstore::txn::{TxnCommand, TxnState, TxnStatus};
 use scripted::shard::language;
 use scripted::shard::message::{self, Body, Party};
@@ -60,6 +64,8 @@ pub enum Action {
         /// Index of the group.
         to: usize,
     },
+    /// The next bundle of a group has waited long enough for an undecided attempt.
+    EndDelay(usize),
     /// A move begins or continues.
     Move(ShardId),
     /// The move is cancelled.
@@ -191,6 +197,7 @@ impl World for Commit {
             let expires = group.expires.iter().filter(|_| state.expires < self.bounds.expires);
             let own = expires.chain(group.forgets.iter().filter(|_| self.bounds.forgets));
             actions.extend(own.cloned().map(|message| Action::Deliver { message, to }));
+            actions.extend(group.delays_bundle().then_some(Action::EndDelay(to)));
         }
         let moves = self.bounds.moves.iter().filter(|shard| state.moves.is_none_or(|moves| moves == **shard));
         actions.extend(moves.filter(|_| !state.cancelled).copied().map(Action::Move));
@@ -223,6 +230,11 @@ impl World for Commit {
                 let done = self.machines.request(*to, &state.groups[*to], *op)?;
                 next.tries[*op] += u8::from(done.group != state.groups[*to]);
                 self.take(&mut next, *to, &done)?;
+                sent.clone_from(&done.due);
+            }
+            Action::EndDelay(at) => {
+                let done = self.machines.end_delay(*at, &state.groups[*at])?;
+                self.take(&mut next, *at, &done)?;
                 sent.clone_from(&done.due);
             }
             Action::LoseLocks(at) => {
@@ -270,6 +282,7 @@ impl World for Commit {
                 let request = &self.bounds.ops[*op];
                 format!("{} <- operation {op}: {}", name(*to), language::request(&request.op, SHARDS))
             }
+            Action::EndDelay(at) => format!("{BUNDLE_WAIT_MS} ms pass in {}", name(*at)),
             Action::Move(shard) => format!("{shard} moves to {}", name(1 - first_owner(*shard))),
             Action::Cancel(shard) => format!("the move of {shard} is cancelled"),
             Action::LoseLocks(at) => format!("{}: a new leader doesn't know the locks", name(*at)),

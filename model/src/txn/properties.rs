@@ -55,6 +55,16 @@ pub(super) fn all(bounds: &Bounds) -> Vec<P> {
             is_any(state, TxnState::Waiting)
         }));
     }
+    if bounds.queues() {
+        all.push(P::sometimes("a transaction waits for the next bundle", |_, state| {
+            state.groups.iter().any(|group| group.delays_bundle())
+        }));
+        all.push(P::sometimes("it begins while the attempt before it is undecided", |_, state| {
+            let undecided =
+                |group: &Group| group.txns.iter().filter(|txn| txn.state == TxnState::Undecided).count();
+            state.groups.iter().any(|group| undecided(group) > 1)
+        }));
+    }
     if bounds.tries.iter().any(|tries| *tries > 1) {
         all.push(P::sometimes("an attempt is given up and the next one commits", |_, state| {
             next_one_commits(state)

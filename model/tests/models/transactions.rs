@@ -59,7 +59,7 @@ fn an_abort_is_forgotten_while_a_shard_moves() {
 #[test]
 #[ignore = "slow: visits many states"]
 fn two_transactions_in_each_others_way() {
-    exhaust::<Commit>(&two(), 8_649);
+    exhaust::<Commit>(&two(), 7_785);
 }
 
 #[test]
@@ -71,7 +71,7 @@ fn one_transaction_while_a_shard_moves() {
 #[ignore = "slow: visits many states"]
 fn two_transactions_while_a_shard_moves() {
     let ops = catalog::two_phase_commit().ops;
-    exhaust::<Commit>(&Bounds { ops, expires: 0, late: 0, ..moving() }, 16_542);
+    exhaust::<Commit>(&Bounds { ops, expires: 0, late: 0, ..moving() }, 15_690);
 }
 
 #[test]
