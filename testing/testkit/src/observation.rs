@@ -255,4 +255,8 @@ pub struct CallRecord {
     pub returned_us: Option<u64>,
     /// The error, if it failed.
     pub failed: Option<String>,
+    /// Whether the error is `BUSY`, and the call had no effect.
+    pub is_busy: bool,
+    /// When the same client last missed a deadline before this call, in µs.
+    pub last_miss_us: Option<u64>,
 }

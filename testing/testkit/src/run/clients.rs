@@ -1,10 +1,10 @@
 //! Runs the steps of each client with the shipped client library, and records all calls.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{Client, Consistency, Error, KeyExpiry, Transaction};
+use client::{Client, ClientId, Consistency, Error, ErrorKind, KeyExpiry, Outcome, Transaction};
 use parking_lot::Mutex;
 use paxos::invariants::Violation;
 use testcluster::{Recorded, Recorder};
@@ -28,7 +28,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The calls of all clients, in order.
 #[derive(Clone, Default)]
-pub(super) struct Calls(Arc<Mutex<Vec<CallRecord>>>);
+pub(super) struct Calls {
+    records: Arc<Mutex<Vec<CallRecord>>>,
+    /// When each client last missed a deadline, in µs. It may shed load afterwards.
+    misses_us: Arc<Mutex<BTreeMap<ClientId, u64>>>,
+}
 
 /// The clients of a run.
 pub(super) struct Clients {
@@ -51,9 +55,19 @@ impl Calls {
         operation: impl Future<Output = Result<T, Error>>,
     ) -> Option<T> {
         let number = {
-            let mut calls = self.0.lock();
+            let mut calls = self.records.lock();
             let (invoked_us, timeout_us) = (cluster.now_us(), cluster.timeout_us());
-            calls.push(CallRecord { what, invoked_us, timeout_us, returned_us: None, failed: None });
+            let last_miss_us =
+                client.and_then(|client| self.misses_us.lock().get(&client.session().0).copied());
+            calls.push(CallRecord {
+                what,
+                invoked_us,
+                timeout_us,
+                returned_us: None,
+                failed: None,
+                is_busy: false,
+                last_miss_us,
+            });
             calls.len() - 1
         };
         let throttled_attempts = || client.map(|client| client.contention().throttled);
@@ -67,14 +81,20 @@ impl Calls {
                     format!("{kind}: {message} ({outcome})")
                 },
             );
-        let mut calls = self.0.lock();
+        let mut calls = self.records.lock();
         calls[number].returned_us = Some(cluster.now_us());
         let called = &calls[number];
         cluster.observer.trace_line(|| {
             let us = called.returned_us.unwrap_or_default() - called.invoked_us;
             format!("{} after {} ms: {}", called.what, us / 1_000, failed.as_deref().unwrap_or("done"))
         });
+        if let Some(client) = client.filter(|_| failed.is_some()) {
+            self.note_miss(cluster, client, calls[number].invoked_us);
+        }
         calls[number].failed = failed;
+        calls[number].is_busy = answer
+            .as_ref()
+            .is_err_and(|error| (error.kind, error.outcome) == (ErrorKind::Busy, Outcome::NotExecuted));
         // A rate serves its callers in no order, so one of them may wait for any time.
         let is_late = Duration::from_micros(cluster.now_us() - calls[number].invoked_us) > cluster.bound();
         if is_throttled
@@ -86,8 +106,15 @@ impl Calls {
         answer.ok()
     }
 
+    /// Records a missed deadline if the client has waited long enough since `began_us`. It may give up after half its timeout.
+    fn note_miss(&self, cluster: &Cluster, client: &Client, began_us: u64) {
+        if 2 * cluster.now_us().saturating_sub(began_us) >= cluster.timeout_us() {
+            self.misses_us.lock().insert(client.session().0, cluster.now_us());
+        }
+    }
+
     pub(super) fn taken(&self) -> Vec<CallRecord> {
-        self.0.lock().clone()
+        self.records.lock().clone()
     }
 }
 
@@ -138,7 +165,10 @@ impl Clients {
                         Step::Hold(lock, ms) | Step::Nap(lock, ms) => {
                             let time = Duration::from_millis(*ms);
                             let is_paused = matches!(step, Step::Nap(..));
+                            let began_us = cluster.now_us();
                             holders.hold(&cluster, (client.client(), number), lock, time, is_paused).await;
+                            // The calls of a holder aren't recorded, and one may have missed its deadline.
+                            calls.note_miss(&cluster, client.client(), began_us + ms * 1_000);
                         }
                         _ => {
                             let operation = act(&client, &recorder, step, token.as_bytes());

@@ -6,9 +6,10 @@ use std::sync::mpsc;
 use std::time::Duration;
 use std::{fs, thread};
 
+use kvserver::config::Config;
 use testkit::features::Feature;
 use testkit::observer::Trace;
-use testkit::plan::{COMBINING, CONTENDED, Plan, draw};
+use testkit::plan::{COMBINING, CONTENDED, OPTIMISTIC, Plan, draw};
 use testkit::run::{Options, Report, replay, run};
 
 /// Number of trace lines printed for a failed run.
@@ -117,6 +118,16 @@ fn bundles_with_losers_and_deferred_members_meet_every_other_feature() {
         }
     }
     panic!("no run has bundles together with {unmet:?}");
+}
+
+/// Drawn plans have at most 16 shards, so that their few keys meet.
+#[test]
+#[ignore = "slow: simulates several clusters"]
+fn clusters_with_the_default_number_of_shards_run_without_a_violation() {
+    for mut plan in (OPTIMISTIC..).map(draw).take(8) {
+        plan.shape.shards = Config::default().shards;
+        assert_right(&format!("{}, with shards={} in its plan", plan.seed, plan.shape.shards), &plan);
+    }
 }
 
 /// A limit that `docs/contributing/storage.md` states: no other node can notice the copy.
