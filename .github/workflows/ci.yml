@@ -1,16 +1,18 @@
-# Each job runs some steps of .ci/run, so that every check can be repeated on a developer's machine.
+# Each job runs a group of .ci/run, so that every check can be repeated on a developer's machine.
 name: CI
 
 on:
   push:
     branches: [main]
   pull_request:
+  schedule:
+    - cron: "17 2 * * *"
 
 permissions:
   contents: read
 
 concurrency:
-  group: ${{ github.workflow }}-${{ github.ref }}
+  group: ${{ github.workflow }}-${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
@@ -21,25 +23,14 @@ jobs:
     container:
       image: rust:1.95-bookworm
       options: --privileged --init
-    timeout-minutes: 60
+    timeout-minutes: ${{ github.event_name == 'schedule' && 360 || 90 }}
     strategy:
       fail-fast: false
+      # The runners work in parallel, so no group has to wait for its turn. At night, one runner runs every step.
       matrix:
-        include:
-          - name: lint
-            steps: scripts lint measurements
-          - name: tests
-            steps: test hostile-input root-faults outside
-          - name: slow tests
-            steps: slow slow-searches smoke course python
-          - name: docs and console
-            steps: tour examples page languages security alert-rules kvmon
-          - name: laboratory
-            steps: lab site lab-page exercises
-          - name: gateway
-            steps: redis
-          - name: searches
-            steps: mutants models schedules simulations
+        name: >-
+          ${{ fromJSON(github.event_name == 'schedule' && '["--all"]'
+          || '["proof", "learners", "clients", "faults", "operations"]') }}
     steps:
       - uses: actions/checkout@v4
         with:
@@ -55,9 +46,8 @@ jobs:
           workspaces: |
             . -> target
             tools/lab -> ../../target/lab
-      - if: matrix.name == 'lint' || matrix.name == 'laboratory' || matrix.name == 'gateway'
-        uses: mamba-org/setup-micromamba@v2
-      - run: .ci/run ${{ matrix.steps }}
+      - uses: mamba-org/setup-micromamba@v2
+      - run: .ci/run ${{ matrix.name }}
 
   macos:
     name: macOS

@@ -1,13 +1,11 @@
-//! Checks that CI runs every test and every step: an ignored test names its tier, and the workflow names all steps
-//! that `.ci/run` runs by default.
-
-use std::collections::BTreeSet;
+//! Checks that CI runs every test and every step: an ignored test names its tier, each step has a group, and the workflow
+//! runs every group.
 
 use super::{Tree, assert_none, the_tree};
 
 const SCRIPT: &str = ".ci/run";
 const WORKFLOW: &str = ".github/workflows/ci.yml";
-/// The first words of the reasons of ignored tests. `.ci/run` selects tests by them, and runs all tiers but the last.
+/// The first words of the reasons of ignored tests. `.ci/run` runs all of these tiers.
 const TIERS: &[&str] = &["slow", "root", "outside", "endurance"];
 
 fn tests_without_tier(tree: &Tree) -> Vec<String> {
@@ -81,35 +79,82 @@ fn a_test_that_a_manifest_switches_off_is_noticed() {
     assert_eq!(found("\n[lib]\ndoctest = false", "//! ```text\n//! ```\n#[cfg(test)]"), 0);
 }
 
-/// Returns the words that follow one of these beginnings of lines.
-fn words_after<'a>(text: &'a str, beginnings: &[&str]) -> BTreeSet<&'a str> {
-    let rest = |line: &'a str| beginnings.iter().find_map(|word| line.trim_start().strip_prefix(word));
-    text.lines().filter_map(rest).flat_map(str::split_whitespace).collect()
+/// The steps that must run on every machine.
+const PROOF: [&str; 9] =
+    ["scripts", "test", "lint", "slow", "models", "mutants", "slow-searches", "schedules", "simulations"];
+
+/// A line of the table in the script.
+struct Step<'a> {
+    name: &'a str,
+    group: &'a str,
+    needs: Vec<&'a str>,
 }
 
-/// Returns the steps of a whole run that no job of the workflow runs, by name or because another step needs them.
-fn steps_without_job<'a>(script: &'a str, workflow: &'a str) -> Vec<&'a str> {
-    let (table, rest) = script.split_once("all_steps() {").expect("the script has this function");
-    let (all_steps, _) = rest.split_once('}').expect("the function ends");
-    let mut covered = words_after(workflow, &["steps: "]);
-    // The table lists a step after those that it needs.
-    for line in table.lines().rev() {
-        let mut words = line.split_whitespace();
-        if words.next().is_some_and(|step| covered.contains(step)) {
-            covered.extend(words.next().unwrap_or_default().split(','));
-        }
-    }
-    words_after(all_steps, &["run ", "in_background "]).difference(&covered).copied().collect()
+fn between<'a>(text: &'a str, begin: &str, end: &str) -> &'a str {
+    let (_, rest) = text.split_once(begin).expect(begin);
+    rest.split_once(end).expect(end).0
+}
+
+fn steps(script: &str) -> Vec<Step<'_>> {
+    let lines = between(script, "STEPS='\n", "\n'").lines();
+    let columns = lines.map(|line| line.split_whitespace().collect::<Vec<_>>());
+    columns.map(|it| Step { name: it[0], group: it[1], needs: it[3].split(',').collect() }).collect()
+}
+
+fn rotating_groups(script: &str) -> Vec<&str> {
+    between(script, "ROTATING=(", ")").split(' ').collect()
+}
+
+/// Returns the steps that `.ci/run --all` doesn't reach.
+fn steps_that_never_run(script: &str) -> Vec<&str> {
+    let all = steps(script);
+    let proof: Vec<&str> = between(script, "run_proof() {", "}").split_whitespace().collect();
+    let is_reached = |step: &Step<'_>| match step.group {
+        "setup" => all.iter().any(|other| other.needs.contains(&step.name)),
+        "proof" => proof.contains(&step.name),
+        "nightly" => true,
+        group => rotating_groups(script).contains(&group),
+    };
+    all.iter().filter(|step| !is_reached(step)).map(|step| step.name).collect()
 }
 
 #[test]
-fn the_workflow_runs_every_step() {
+fn every_step_is_in_a_group_that_runs() {
+    assert_eq!(steps_that_never_run(&the_tree().files[SCRIPT]), [""; 0]);
+}
+
+#[test]
+fn every_need_is_a_step() {
     let tree = the_tree();
-    assert_eq!(steps_without_job(&tree.files[SCRIPT], &tree.files[WORKFLOW]), [""; 0]);
+    let all = steps(&tree.files[SCRIPT]);
+    for need in all.iter().flat_map(|step| &step.needs).filter(|need| **need != "-") {
+        assert!(all.iter().any(|step| step.name == *need), "there is no step {need}");
+    }
 }
 
 #[test]
-fn a_step_without_job_is_noticed() {
-    let script = "a - x\nb a x\nc b x\nd - x\nall_steps() {\n  in_background a d\n  run b c\n}";
-    assert_eq!(steps_without_job(script, "  steps: c\n"), ["d"]);
+fn a_step_that_never_runs_is_noticed() {
+    let table = "a setup 0 - x\nb setup 0 - x\nc proof 1 a x\nd proof 1 - x\ne odd 1 - x\nf other 1 - x\ng nightly 1 - x";
+    let script = format!("STEPS='\n{table}\n'\nROTATING=(odd even)\nrun_proof() {{\n  run c\n}}");
+    assert_eq!(steps_that_never_run(&script), ["b", "d", "f"]);
+}
+
+#[test]
+fn the_tests_and_searches_run_on_every_machine() {
+    let tree = the_tree();
+    let mut always = steps(&tree.files[SCRIPT]);
+    always.retain(|step| step.group == "proof");
+    assert_eq!(always.iter().map(|step| step.name).collect::<Vec<_>>(), PROOF);
+    assert!(
+        !tree.files[".ci/commands.sh"].contains("--budget"),
+        "a budget shortens a search on a slow machine"
+    );
+}
+
+#[test]
+fn the_workflow_runs_every_group() {
+    let tree = the_tree();
+    for name in rotating_groups(&tree.files[SCRIPT]).into_iter().chain(["proof", "--all"]) {
+        assert!(tree.files[WORKFLOW].contains(&format!("\"{name}\"")), "no job runs {name}");
+    }
 }

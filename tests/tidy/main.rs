@@ -6,6 +6,7 @@
 
 mod arrows;
 mod ci;
+mod ci_runner;
 mod excerpts;
 mod extensions;
 mod imports;

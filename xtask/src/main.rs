@@ -110,8 +110,8 @@ const VERBS: &[Verb] = &[
     },
     Verb {
         name: "ci",
-        arguments: "[STEP...]",
-        about: "runs what CI runs, or only the steps named",
+        arguments: "[NAME...]",
+        about: "runs what CI runs, or only the steps or groups named",
         help: Some(
             "The same as .ci/run, for Debian, as root or with sudo: it installs tools for some tests.\n\
              `cargo x ci --list` lists the steps.",
