@@ -1,4 +1,4 @@
-"""Opens the data of earlier releases, and compares the gateway's flags, commands, metrics and exit codes with theirs."""
+"""Opens the data of earlier releases, and keeps their flags, commands, metrics and exit codes."""
 
 import fcntl
 import json
@@ -72,8 +72,8 @@ def test_released_flags_commands_and_metrics_still_exist(gateway, shared):
 @pytest.fixture(params=RELEASES, ids=lambda release: release.name)
 def released(request, stack, tmp_path):
     """A gateway in front of a node with released data. That has fixed ports, so only one can run at a time."""
-    lock = stack.enter_context(Path(tempfile.gettempdir(), "synod-released-redis.lock").open("w"))
-    fcntl.flock(lock, fcntl.LOCK_EX)
+    lock = Path(tempfile.gettempdir(), "synod-released-redis.lock")
+    fcntl.flock(stack.enter_context(lock.open("w")), fcntl.LOCK_EX)
     subprocess.run(["tar", "-xJf", request.param / "redis-data.tar.xz"], cwd=tmp_path, check=True)
     command = [KVREDIS.with_name("kvserver"), "--config", "node.toml"]
     node = stack.enter_context(subprocess.Popen(command, cwd=tmp_path, env=ENV))
