@@ -36,7 +36,7 @@ pub(super) fn plan(store: &Store, keys: &[KeyUse<'_>], attempt: &Attempt) -> Pla
         match find_shard(store, keys, |locks, it| !locks.allows(&[(it.key, it.access)])) {
             None => return Plan::RunHere,
             // In a shard that is about to move, no more keys are locked. A transaction that one entry can execute
-            // still waits and runs.
+            // still waits. If it waits in the queue, the shard may freeze first, and its client tries the next owner.
             Some(shard) if is_draining() => return Plan::Wait(shard),
             Some(_) => {}
         }
