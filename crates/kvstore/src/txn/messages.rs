@@ -168,7 +168,7 @@ pub enum Expiry {
     In(u64),
 }
 
-/// What a vote says about the value of a key.
+/// The value of a key in a vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum VotedValue<'a> {
     /// The key is absent, or it is only written and no storage limit needs its length.
@@ -179,7 +179,7 @@ pub(crate) enum VotedValue<'a> {
     Length(u64),
 }
 
-/// What a vote says about a key.
+/// The value and the deadline of a key in a vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct VotedKey<'a> {
     pub(crate) value: VotedValue<'a>,

@@ -17,7 +17,7 @@ pub(super) enum Plan {
     Refuse(BusyReason),
 }
 
-/// What a group does with a transaction that has just arrived.
+/// The next action for a new transaction.
 pub(super) enum Admission {
     RunHere,
     /// Wait for the next bundle.
